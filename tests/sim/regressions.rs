@@ -18,6 +18,7 @@ const FOUND: &[(u64, &str)] = &[
         1_558,
         "who got a lock by another question than the one that waited was handed it again when he was gone",
     ),
+    (24_777, "a duplicated acquire handed away a vote that the client still counted"),
 ];
 
 #[test]

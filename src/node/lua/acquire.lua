@@ -1,8 +1,7 @@
--- Asks for the lock. If another has it, the owner waits in the queue, or is refused if it does not wait. An owner that
--- asks again offers its lock to the first in the queue. Follows admitted.lua; counting.lua, hand_over.lua and token.lua
--- follow.
--- A request is '<value of the key> <s> <µs> <ttl> <channel> <number> <idle>', with the node's time. The queue sorts by
--- owner id, which begins with the time of the first question.
+-- Acquires the key. If another owner has it, a waiting owner is queued and any other is refused. A waiter that already
+-- has the key offers it to the head of the queue. Follows admitted.lua; counting.lua, hand_over.lua and token.lua follow.
+-- A queue entry is '<value of the key> <s> <µs> <ttl> <channel> <number> <idle>', with the node's time. The queue sorts
+-- by owner ID, which begins with the time of the first request.
 -- KEYS[1]: the lock's key. KEYS[5]: its queue. ARGV[1]: the value of the key. ARGV[2]: ttl in ms. ARGV[3]: how long the
 -- counter stays, in ms, or 0 for a lock without a token. ARGV[4]: the number of the owner's question, from 1 on, or 0 if
 -- it does not wait. ARGV[5]: the channel of the owner, or '-'.
@@ -17,22 +16,35 @@ end
 if set and set.err and redis.call('EXISTS', KEYS[1]) == 0 then
   fail(set.err)
 end
-if question == 0 and not is_granted then
-  local left = redis.call('PTTL', KEYS[1])
-  if set or redis.pcall('GET', KEYS[1]) ~= ARGV[1] then
-    return string.format('2 %.0f %s', left, to)
+-- Only the first execution of a request may offer the key: the client may already count the vote when a duplicate runs.
+-- Two entries behind the owner's request identify duplicates. '<owner>_<number>' is the highest sequence number so far,
+-- and '<owner>^' shows that one is recorded, because the documented ACL cannot read a sorted set without changing it.
+-- Both are dated 1970, so a hand-over of any protocol version skips them.
+local may_offer = false
+if question > 1 then
+  local owner, expired = string.sub(ARGV[1], 1, 32), ' 0 0 0 - 0 0'
+  local sequence = string.format('%s_%010.0f', owner, question)
+  redis.pcall('ZREMRANGEBYLEX', KEYS[5], '[' .. owner, '(' .. owner .. '^')
+  may_offer = redis.pcall('ZREMRANGEBYLEX', KEYS[5], '[' .. owner .. '_', '(' .. sequence) == 1
+    or redis.pcall('ZADD', KEYS[5], 0, owner .. '^' .. expired) == 1
+  if may_offer then
+    redis.pcall('ZADD', KEYS[5], 0, sequence .. expired)
+    redis.call('PEXPIRE', KEYS[5], 5000)
+    nobody_waits = false
   end
-  -- The owner lost an answer. Its key lives for at least the ttl.
+end
+if not is_granted and not (set and question < 2) then
+  holder = redis.pcall('GET', KEYS[1])
+end
+if holder == ARGV[1] and not may_offer then
+  local left = redis.call('PTTL', KEYS[1])
   if left >= 0 and left < tonumber(ARGV[2]) then
     redis.call('PEXPIRE', KEYS[1], ARGV[2])
   end
   is_granted = true
 end
--- Only a later question can find an earlier request.
-if question > 1 then
-  local owner = string.sub(ARGV[1], 1, 32)
-  redis.pcall('ZREMRANGEBYLEX', KEYS[5], '[' .. owner, '(' .. owner .. '~')
-  holder = redis.pcall('GET', KEYS[1])
+if question == 0 and not is_granted then
+  return string.format('2 %.0f %s', redis.call('PTTL', KEYS[1]), to)
 end
 if not is_granted then
   -- pcall: a client without the right to queues asks again.

@@ -129,6 +129,9 @@ macro_rules! conformance_tests {
             a_node_says_who_has_a_lock
             a_node_remembers_a_text_for_its_time
             what_goes_together_hands_over_in_order
+            duplicate_acquire_keeps_the_vote_it_was_granted
+            duplicate_acquires_in_any_order_keep_a_handed_over_vote
+            batched_release_removes_the_sequence_number
         }
     };
     (@each $test:meta, $world:expr; $($behaviour:ident)*) => {

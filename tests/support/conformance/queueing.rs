@@ -9,7 +9,7 @@ use quorumlock::{
 
 use super::{
     KEY, LONG, LONGER, LinkOf, MARKER, SHORT, SOMEONE, SOON, World, acquire, ask, assert_lives_for,
-    assert_taken_for_at_most, connect, eventually, ms, release,
+    assert_taken_for_at_most, connect, eventually, extend, ms, release,
 };
 use crate::support::admit::Admitted;
 
@@ -201,7 +201,8 @@ pub async fn who_waits_for_a_client_that_hands_over_to_nobody_asks_again(world: 
     assert_taken_for_at_most(&ask(&link, wait(first, 2)).await, LONG);
     world.delete(KEY);
     assert_eq!(ask(&link, wait(first, 3)).await, done());
-    assert_eq!(world.pttl(QUEUE), -2, "he does not wait any more");
+    assert_eq!(ask(&link, release(first)).await, done());
+    assert_eq!((world.get(KEY), world.pttl(QUEUE)), (None, -2));
 }
 
 pub async fn a_node_says_who_has_a_lock(world: &impl World) {
@@ -236,4 +237,41 @@ pub async fn what_goes_together_hands_over_in_order(world: &impl World) {
     assert!(are_queued, "{outcomes:?}");
     assert_eq!([hears(&mut link).await.owner, hears(&mut link).await.owner], [first, second]);
     assert_holds(world, second);
+}
+
+pub async fn duplicate_acquire_keeps_the_vote_it_was_granted(world: &impl World) {
+    let (link, [older, younger, holder]) = (client(world).await, owners());
+    assert_eq!(ask(&link, wait(holder, 1)).await, done());
+    assert!(waits(&link, wait(older, 1)).await && waits(&link, wait(younger, 1)).await);
+    world.delete(KEY);
+    for _ in 0..3 {
+        assert_eq!(ask(&link, wait(younger, 2)).await, done());
+        assert_holds(world, younger);
+    }
+    assert!(waits(&link, wait(younger, 3)).await, "a new request still offers the vote");
+    assert_holds(world, older);
+}
+
+pub async fn duplicate_acquires_in_any_order_keep_a_handed_over_vote(world: &impl World) {
+    let (mut link, [older, younger, holder]) = (client(world).await, owners());
+    assert_eq!(ask(&link, wait(holder, 1)).await, done());
+    for number in 1..=11 {
+        assert!(waits(&link, wait(younger, number)).await);
+    }
+    assert_eq!(ask(&link, release(holder)).await, done());
+    assert_eq!(hears(&mut link).await.number, 11);
+    assert!(waits(&link, wait(older, 1)).await);
+    assert_eq!(ask(&link, extend(younger, LONGER)).await, done());
+    for number in [11, 2, 9, 10, 1, 11] {
+        assert_eq!(ask(&link, wait(younger, number)).await, done(), "request {number}");
+        assert_holds(world, younger);
+        assert_lives_for(world, LONGER);
+    }
+}
+
+pub async fn batched_release_removes_the_sequence_number(world: &impl World) {
+    let (link, [owner]) = (client(world).await, owners());
+    let outcomes = link.call_together(vec![wait(owner, 2), release(owner)], SOON).await;
+    assert_eq!(outcomes, Ok(vec![done(), done()]));
+    assert_eq!((world.get(KEY), world.pttl(QUEUE)), (None, -2));
 }

@@ -21,7 +21,7 @@ use crate::{
     options::{Defaults, LockOptions, OptionsError, Renewal, millis},
     redlock::Redlock,
     servers::Server,
-    tasks::{Environment, Spawner},
+    tasks::{Environment, Placement, Spawner},
     validity::ClockDrift,
 };
 
@@ -48,6 +48,7 @@ const LONGEST_IDLE: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 /// | `trust_durability` | no |
 /// | `allow_eviction` | no |
 /// | `identity` | the host's name and the process id |
+/// | `dedicated_thread`, `runtime` | a dedicated thread, except on a current-thread runtime |
 ///
 /// `Debug` does not show the nodes, whose URLs may contain passwords.
 ///
@@ -87,6 +88,7 @@ pub struct RedlockBuilder {
     allow_eviction: bool,
     make_wait: bool,
     identity: Option<String>,
+    placement: Placement,
     #[cfg(feature = "sim")]
     sim: Option<SimClient>,
 }
@@ -107,6 +109,7 @@ impl RedlockBuilder {
             allow_eviction: false,
             make_wait: true,
             identity: None,
+            placement: Placement::Auto,
             #[cfg(feature = "sim")]
             sim: None,
         }
@@ -306,6 +309,27 @@ impl RedlockBuilder {
         self
     }
 
+    /// Runs connections and renewal on a thread owned by the client, so that blocking application code cannot make it
+    /// lose a lock. This is the default when [`connect`](Self::connect) is called on a multi-threaded runtime.
+    ///
+    /// The thread stops when the last clone and guard of the client are dropped, on [`Redlock::shutdown`], or when the
+    /// runtime that called `connect` shuts down. A hung process keeps its locks unless [`max_hold`](Self::max_hold) is
+    /// set. Simulated clients ignore this option.
+    pub fn dedicated_thread(mut self) -> Self {
+        self.placement = Placement::DedicatedThread;
+        self
+    }
+
+    /// Runs connections and renewal on the given runtime, which must have I/O and timers enabled.
+    ///
+    /// Passing [`Handle::current`] saves two thread switches per request, but a task that blocks that runtime can then
+    /// delay renewal until locks expire. The client works until the given runtime shuts down, whichever runtime called
+    /// [`connect`](Self::connect). Simulated clients ignore this option.
+    pub fn runtime(mut self, handle: Handle) -> Self {
+        self.placement = Placement::Runtime(handle);
+        self
+    }
+
     /// Lets nodes vote at once that may have forgotten locks. Only to show in a test what the wait is good for.
     #[cfg(feature = "sim")]
     #[cfg_attr(docsrs, doc(cfg(feature = "sim")))]
@@ -338,12 +362,6 @@ impl RedlockBuilder {
             check_members(&nodes.iter().map(Node::name), nodes.len() == 1)?;
             return self.connect_to(nodes, node_timeout, client.environment(runtime)).await;
         }
-        let environment = Environment {
-            spawner: Spawner::new(runtime),
-            clock: Clock::System,
-            entropy: Entropy::System,
-            identity: identity::of_process(),
-        };
         let nodes: Vec<RedisNode> = match &*self.servers {
             [server] if self.single_node => {
                 let (node, prefix) = server.single(self.connect_timeout, &self.key_prefix)?;
@@ -356,6 +374,13 @@ impl RedlockBuilder {
             }
         };
         check_members(&nodes.iter().map(Node::name), self.single_node)?;
+        let environment = Environment {
+            spawner: Spawner::placed(&self.placement, runtime)
+                .map_err(|error| ConnectError::IoThread { cause: error.to_string() })?,
+            clock: Clock::System,
+            entropy: Entropy::System,
+            identity: identity::of_process(),
+        };
         self.connect_to(nodes, node_timeout, environment).await
     }
 

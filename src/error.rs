@@ -384,4 +384,10 @@ pub enum ConnectError {
     /// There is no tokio runtime to run on.
     #[error("must be called inside a tokio runtime")]
     NoRuntime,
+    /// The operating system refused to create the client's I/O thread or its runtime.
+    #[error("cannot start the I/O thread: {cause}; check the limits on threads and open files")]
+    IoThread {
+        /// The operating system's error message.
+        cause: String,
+    },
 }

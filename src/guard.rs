@@ -122,7 +122,7 @@ impl LockGuard {
             }
             tokio::select! {
                 biased;
-                () = listeners.lost.cancelled() => return Duration::ZERO,
+                () = self.lost() => return Duration::ZERO,
                 () = failed => {}
             }
         }

@@ -29,8 +29,9 @@ use crate::{
 
 /// Locks on a fixed set of servers. Cheap to clone; clones share the connections.
 ///
-/// The connections belong to the tokio runtime in which it was connected. That runtime has to go on for as long as
-/// locks are used. They end with the last clone and guard, or with [`shutdown`](Self::shutdown).
+/// On a multi-threaded runtime, connections and renewal run on a
+/// [dedicated thread](crate::RedlockBuilder::dedicated_thread). They stop when the last clone and guard are dropped, on
+/// [`shutdown`](Self::shutdown), or when the runtime that called `connect` shuts down.
 ///
 /// # Examples
 ///

@@ -8,7 +8,10 @@ use std::{
 };
 
 use crate::{
-    error::WithLockError, guard::LockGuard, lock::loss::Tenure, options::LockOptions,
+    error::WithLockError,
+    guard::LockGuard,
+    lock::loss::{Tenure, lost},
+    options::LockOptions,
     redlock::Redlock,
 };
 
@@ -17,7 +20,6 @@ pub(crate) async fn while_held<T>(
     lease: &Arc<impl Tenure>,
     mut body: Pin<&mut impl Future<Output = T>>,
 ) -> Option<T> {
-    let lost = lease.loss().listeners().lost.clone();
     // The clock is read before each step. After a pause of the process, the body may be woken before it is told.
     let body = poll_fn(|cx| {
         if lease.remaining().is_zero() {
@@ -27,8 +29,9 @@ pub(crate) async fn while_held<T>(
     });
     tokio::select! {
         biased;
-        () = lost.cancelled() => None,
         value = body => value,
+        // Uses a timer of the caller's runtime, because the client's runtime may be blocked or gone.
+        () = lost(&**lease) => None,
     }
 }
 

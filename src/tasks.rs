@@ -1,9 +1,19 @@
 //! What the rest of the library gets from the machine: the one place that starts tasks, so that each
 //! has an owner and an end, with the clock and the chance that they use.
 
-use tokio::{runtime::Handle, task::JoinHandle};
+use std::{future::poll_fn, io, mem, task::Poll};
 
-use crate::{clock::Clock, entropy::Entropy};
+use tokio::{
+    runtime::{Handle, RuntimeFlavor},
+    task::JoinHandle,
+};
+use tracing::{Dispatch, instrument::WithSubscriber, subscriber::NoSubscriber};
+
+use crate::{
+    clock::Clock,
+    entropy::Entropy,
+    io_thread::{self, KeepAlive},
+};
 
 /// What a `Redlock` gets from the machine that it runs on.
 #[derive(Debug)]
@@ -15,41 +25,59 @@ pub(crate) struct Environment {
     pub(crate) identity: String,
 }
 
-/// Starts a `Redlock`'s tasks on its runtime.
+/// Where a client runs its connections and renewals.
+#[derive(Clone, Debug, Default)]
+pub(crate) enum Placement {
+    /// On the caller's runtime if that is a current-thread runtime, and otherwise on a dedicated thread.
+    #[default]
+    Auto,
+    DedicatedThread,
+    Runtime(Handle),
+}
+
+/// Spawns a client's tasks. A dedicated thread runs for as long as a spawner or one of its tasks exists.
 #[derive(Clone, Debug)]
 pub(crate) struct Spawner {
     runtime: Handle,
+    thread: Option<KeepAlive>,
+    /// The caller's tracing dispatcher, for tasks that run on another runtime.
+    dispatch: Option<Dispatch>,
     #[cfg(feature = "sim")]
     gate: Option<crate::gate::Gate>,
 }
 
 impl Spawner {
-    /// Starts tasks on `runtime`.
+    /// Spawns tasks on `runtime`.
     pub(crate) fn new(runtime: Handle) -> Self {
         Self {
             runtime,
+            thread: None,
+            dispatch: None,
             #[cfg(feature = "sim")]
             gate: None,
         }
     }
 
-    /// Starts tasks that stand still while `gate` is closed.
-    #[cfg(feature = "sim")]
-    pub(crate) fn gated(runtime: Handle, gate: crate::gate::Gate) -> Self {
-        Self { runtime, gate: Some(gate) }
+    /// Spawns tasks according to `placement`. Fails if a dedicated thread is needed and cannot be started.
+    pub(crate) fn placed(placement: &Placement, caller: Handle) -> io::Result<Self> {
+        let (runtime, thread): (Handle, Option<KeepAlive>) = match placement {
+            Placement::Auto if caller.runtime_flavor() == RuntimeFlavor::CurrentThread => {
+                return Ok(Self::new(caller));
+            }
+            Placement::Auto | Placement::DedicatedThread => {
+                io_thread::start(&caller).map(|(runtime, thread)| (runtime, Some(thread)))?
+            }
+            Placement::Runtime(runtime) => (runtime.clone(), None),
+        };
+        // Carrying over the absence of a subscriber would hide a global one that is installed later.
+        let dispatch = Some(Dispatch::default()).filter(|current| !current.is::<NoSubscriber>());
+        Ok(Self { thread, dispatch, ..Self::new(runtime) })
     }
 
-    /// Where the tasks run, unless that is a simulation.
-    #[cfg_attr(
-        not(feature = "sim"),
-        expect(clippy::unnecessary_wraps, reason = "a simulation has none")
-    )]
-    pub(crate) fn runtime(&self) -> Option<Handle> {
-        #[cfg(feature = "sim")]
-        if self.gate.is_some() {
-            return None;
-        }
-        Some(self.runtime.clone())
+    /// Spawns tasks that are paused while `gate` is closed.
+    #[cfg(feature = "sim")]
+    pub(crate) fn gated(runtime: Handle, gate: crate::gate::Gate) -> Self {
+        Self { gate: Some(gate), ..Self::new(runtime) }
     }
 
     #[expect(clippy::disallowed_methods, reason = "the one place that starts tasks")]
@@ -61,6 +89,26 @@ impl Spawner {
                 task.await;
             });
         }
-        self.runtime.spawn(task)
+        let (task, thread, dispatch) = (Box::pin(task), self.thread.clone(), self.dispatch.clone());
+        self.runtime.spawn(async move {
+            match dispatch {
+                Some(dispatch) => task.with_subscriber(dispatch).await,
+                None => task.await,
+            }
+            drop(thread);
+        })
     }
+}
+
+/// Reschedules the current task behind all runnable tasks. Unlike tokio's `yield_now`, it does not wait for an I/O poll.
+pub(crate) async fn let_others_run() {
+    let mut has_yielded: bool = false;
+    poll_fn(|cx| {
+        if mem::replace(&mut has_yielded, true) {
+            return Poll::Ready(());
+        }
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
 }

@@ -48,7 +48,6 @@ use self::status::Shown;
 use crate::{
     board::Board,
     clock::due_after,
-    engine::Engine,
     entropy::Entropy,
     node::{Node, NodeFailure, NodeName, Operation},
     options::LONGEST_NODE_TIMEOUT,
@@ -145,7 +144,6 @@ impl Common {
 pub(crate) struct Lane {
     requests: mpsc::UnboundedSender<Request>,
     view: View,
-    engine: Engine,
 }
 
 impl Lane {
@@ -168,14 +166,18 @@ impl Lane {
             shown,
         };
         let candidacy = candidacy::Candidacy::new(Arc::clone(board), place);
-        let (engine, queue) = Engine::new(queue, spawner.runtime());
         let worker = worker::Worker::new(node, queue, common.clone(), show, owed, candidacy);
-        let task = spawner.spawn(engine.clone().run(worker.run()));
-        (Self { requests, view, engine }, task)
+        let task = spawner.spawn(worker.run());
+        (Self { requests, view }, task)
     }
 
     pub(crate) fn name(&self) -> &NodeName {
         &self.view.name
+    }
+
+    /// Whether the driver has stopped accepting requests, after a shutdown or with its runtime.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.requests.is_closed()
     }
 
     /// Puts a vote into the queue. It is answered in any case, at once if it cannot be sent.
@@ -226,7 +228,7 @@ impl Lane {
 
     fn put(&self, request: Request) {
         let Err(mpsc::error::SendError(request)) = self.requests.send(request) else {
-            return self.engine.see();
+            return;
         };
         match request {
             Request::Vote { reply_to, .. } | Request::Release { reply_to: Some(reply_to), .. } => {

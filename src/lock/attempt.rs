@@ -19,6 +19,7 @@ use crate::{
     backoff::Backoff,
     clock::{Moment, due_after},
     error::{AcquireError, FailedAttempt, NodeOutcome},
+    lane::Lane,
     node::NodeFailure,
     options::Terms,
     resource::Key,
@@ -172,7 +173,8 @@ async fn queue(claim: &mut Claim, terms: &Terms, wait: Duration) -> Decision {
                 claim.ask(were_cut_off(&claim.votes), terms, true);
             }
             again = alarm.until(Some((due.min(end), again))) => {
-                if Instant::now() >= end {
+                // A driver that ends with its runtime never replies to the requests in flight.
+                if Instant::now() >= end || quorum.lanes.iter().any(Lane::is_closed) {
                     return ask_once(claim, terms).await;
                 }
                 pace.asks(again);

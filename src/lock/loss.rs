@@ -1,7 +1,8 @@
 //! Tells the guard's listeners that a lock is lost, or at risk.
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    thread,
     time::Duration,
 };
 
@@ -31,6 +32,33 @@ pub(crate) async fn lost(lock: &impl Tenure) {
             biased;
             () = token.cancelled() => return,
             () = sleep(remaining.min(LOOK)) => {}
+        }
+    }
+}
+
+/// Signals the loss of locks that outlive their client's runtime, when each one expires.
+///
+/// No task is left to cancel their tokens, so a thread polls them. `expire` signals the loss if it is due, and returns
+/// whether the lock has ended.
+pub(crate) fn expire_without_runtime<L: Tenure + Send + Sync + 'static>(
+    locks: &[Arc<L>],
+    expire: fn(&L) -> bool,
+) {
+    if locks.is_empty() {
+        return;
+    }
+    let mut held: Vec<Weak<L>> = locks.iter().map(Arc::downgrade).collect();
+    let spawned = thread::Builder::new().name("quorumlock-expiry".to_owned()).spawn(move || {
+        while !held.is_empty() {
+            let remaining = held.iter().filter_map(Weak::upgrade).map(|lock| lock.remaining());
+            thread::park_timeout(remaining.fold(LOOK, Duration::min));
+            held.retain(|lock| lock.upgrade().is_some_and(|lock| !expire(&lock)));
+        }
+    });
+    if spawned.is_err() {
+        // An early signal is safe; a missing one is not.
+        for lock in locks {
+            lock.loss().tell();
         }
     }
 }

@@ -17,6 +17,7 @@ use tokio::{sync::Notify, time::sleep};
 
 use super::{
     lease::{Lease, SharedLease},
+    loss::expire_without_runtime,
     tally::{Tally, Verdict},
 };
 use crate::{
@@ -314,6 +315,16 @@ impl Task {
         }
         if tally.is_complete() {
             self.rounds.remove(&reply.round);
+        }
+    }
+}
+
+impl Drop for Task {
+    fn drop(&mut self) {
+        // A simulated clock cannot be read from another thread.
+        if matches!(self.shared.clock, Clock::System) {
+            let held: Vec<SharedLease> = self.shared.schedule().due.values().cloned().collect();
+            expire_without_runtime(&held, Lease::expire);
         }
     }
 }

@@ -19,12 +19,13 @@
 )]
 
 mod list;
+mod etcd;
 mod bench;
 
 use std::process::ExitCode;
 
 use bench::{Bench, Trial};
-use list::{MUTANTS, Mutant};
+use list::Mutant;
 
 fn main() -> ExitCode {
     let chosen = chosen();
@@ -43,9 +44,13 @@ fn main() -> ExitCode {
     if failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
+fn all() -> impl Iterator<Item = &'static Mutant> {
+    [list::MUTANTS, etcd::MUTANTS].into_iter().flatten()
+}
+
 fn chosen() -> Vec<&'static Mutant> {
-    let Ok(names) = std::env::var("MUTANT") else { return MUTANTS.iter().collect() };
-    let named = |name| MUTANTS.iter().find(|mutant| mutant.name == name);
+    let Ok(names) = std::env::var("MUTANT") else { return all().collect() };
+    let named = |name| all().find(|mutant| mutant.name == name);
     let names = names.split(',');
     names.map(|name| named(name).unwrap_or_else(|| panic!("no mutant is called {name}"))).collect()
 }

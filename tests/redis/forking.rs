@@ -12,7 +12,8 @@ const WORKERS: usize = 4;
 const LOCKS: usize = 5;
 
 fn runtime() -> Runtime {
-    Builder::new_current_thread().enable_all().build().unwrap()
+    // Multi-threaded, so that the parent and each child start an I/O thread.
+    Builder::new_multi_thread().enable_all().build().unwrap()
 }
 
 /// Takes some locks, and tells by which owner ids.

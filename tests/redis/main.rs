@@ -22,6 +22,7 @@ mod fenced;
 mod differential;
 mod locking;
 mod holding;
+mod io_thread;
 mod jobs;
 mod several;
 mod waiting;

@@ -252,11 +252,6 @@ impl Calls {
         }
     }
 
-    /// Whether one or two tasks are at work, as far as the last call shows.
-    pub(super) fn has_few_askers(&self) -> bool {
-        self.has_few_askers
-    }
-
     /// Whether there are answers to read before anything is sent. Answers to calls that have ended do not count.
     pub(super) fn has_answers(&self) -> bool {
         self.came.iter().any(|(id, _)| self.unanswered.contains(*id))

@@ -13,7 +13,7 @@ use std::{
 
 use futures::future::BoxFuture;
 use tokio::{
-    sync::{oneshot, watch},
+    sync::{mpsc, oneshot, watch},
     time::Instant,
 };
 
@@ -32,10 +32,10 @@ use crate::{
     awaited::Awaited,
     backoff::Backoff,
     clock::due_after,
-    engine::{Requests, let_others_run},
     metrics,
     node::{Link, LinkId, News, Node, NodeFailure, Operation, Outcome},
     owner_id::OwnerId,
+    tasks::let_others_run,
 };
 
 /// How long a silent connection is kept before it is given up for a new one.
@@ -83,7 +83,7 @@ type Confirmation = BoxFuture<'static, Result<(), NodeFailure>>;
 
 pub(super) struct Worker<N: Node> {
     node: Arc<N>,
-    queue: Requests<Request>,
+    queue: mpsc::UnboundedReceiver<Request>,
     queue_open: bool,
     common: Common,
     show: watch::Sender<Shown>,
@@ -115,7 +115,7 @@ pub(super) struct Worker<N: Node> {
 impl<N: Node> Worker<N> {
     pub(super) fn new(
         node: Arc<N>,
-        queue: Requests<Request>,
+        queue: mpsc::UnboundedReceiver<Request>,
         common: Common,
         show: watch::Sender<Shown>,
         owed: Arc<AtomicUsize>,
@@ -214,7 +214,6 @@ impl<N: Node> Worker<N> {
         }
         if let Connection::Open { link, .. } = &self.connection {
             self.calls.flush(link, self.candidacy.ballot(), self.candidacy.none());
-            self.queue.has_few(self.calls.has_few_askers());
         }
     }
 

@@ -4,7 +4,6 @@ use super::*;
 use crate::{
     admission::Fleet,
     board::Board,
-    engine::Engine,
     lane::{Inbox, Permit, Release, ReplyTo},
     node::FleetKeys,
     owner_id::OwnerId,
@@ -36,7 +35,6 @@ fn worker() -> (SimCluster, mpsc::UnboundedSender<Request>, Worker<impl Node>) {
     let (requests, queue) = mpsc::unbounded_channel();
     let common = Common::new(1_024, SECOND, ClockDrift::default(), &Arc::default(), &entropy);
     let (show, owed) = (watch::channel(Shown::new()).0, Arc::default());
-    let (_, queue) = Engine::new(queue, None);
     let worker = Worker::new(node, queue, common, show, owed, Candidacy::new(board, 0));
     (cluster, requests, worker)
 }

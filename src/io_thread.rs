@@ -1,0 +1,73 @@
+//! The thread on which a client runs its connections and renewals.
+//!
+//! One blocked tokio worker can stall the timers and I/O of its whole runtime, so renewal needs a runtime that runs no
+//! application code. Each client has its own thread. There is no process-wide state for a forked child to inherit.
+
+use std::{convert::Infallible, io, sync::mpsc, thread, time::Duration};
+
+use tokio::{
+    runtime::{Builder, Handle},
+    sync::{oneshot, watch},
+};
+
+/// How long the shutdown of the parent runtime waits for the thread to stop.
+const STOP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Keeps the thread running until the last clone is dropped.
+#[derive(Clone, Debug)]
+pub(crate) struct KeepAlive {
+    _receiver: watch::Receiver<()>,
+}
+
+/// Starts the thread. It stops when every [`KeepAlive`] is dropped, or when `parent` shuts down.
+pub(crate) fn start(parent: &Handle) -> io::Result<(Handle, KeepAlive)> {
+    let (users, receiver) = watch::channel(());
+    let (stop, stop_requested) = oneshot::channel::<Infallible>();
+    let (started, lifetime) = mpsc::channel::<io::Result<Handle>>();
+    thread::Builder::new().name("quorumlock-io".to_owned()).spawn(move || {
+        // Built here because a runtime cannot be dropped in async code, as it would be if the spawn failed.
+        let runtime = match Builder::new_current_thread().enable_all().build() {
+            Ok(runtime) => runtime,
+            Err(error) => return drop(started.send(Err(error))),
+        };
+        started.send(Ok(runtime.handle().clone())).ok();
+        runtime.block_on(async {
+            tokio::select! {
+                () = users.closed() => {}
+                _ = stop_requested => {}
+            }
+        });
+        // Does not wait for DNS lookups.
+        runtime.shutdown_background();
+    })?;
+    let runtime: Handle = lifetime.recv().map_err(io::Error::other)??;
+    #[expect(clippy::disallowed_methods, reason = "the task ends with the thread")]
+    parent.spawn(StopOnDrop { stop: Some(stop), lifetime }.until_stopped());
+    Ok((runtime, KeepAlive { _receiver: receiver }))
+}
+
+/// Lives in a task of the parent runtime, which drops it on shutdown.
+struct StopOnDrop {
+    stop: Option<oneshot::Sender<Infallible>>,
+    /// Disconnects once the thread has dropped its tasks.
+    lifetime: mpsc::Receiver<io::Result<Handle>>,
+}
+
+impl StopOnDrop {
+    async fn until_stopped(mut self) {
+        if let Some(stop) = &mut self.stop {
+            stop.closed().await;
+        }
+        self.stop = None;
+    }
+}
+
+impl Drop for StopOnDrop {
+    fn drop(&mut self) {
+        if let Some(stop) = self.stop.take() {
+            drop(stop);
+            // No lock may be granted after the parent's shutdown has returned, because it would never be renewed.
+            self.lifetime.recv_timeout(STOP_TIMEOUT).ok();
+        }
+    }
+}

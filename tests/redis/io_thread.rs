@@ -1,0 +1,148 @@
+//! Where connections and renewal run, and what happens when that runtime is blocked or shuts down.
+
+use std::{future::pending, thread, time::Duration};
+
+use quorumlock::{AcquireError, LockOptions, Redlock, RedlockBuilder, WithLockError};
+use tokio::{
+    runtime::{Builder, Runtime},
+    time::{Instant, timeout},
+};
+
+use crate::{
+    support::{Server, aftermath::key, eventually},
+    warnings::Warnings,
+};
+
+const TTL: Duration = Duration::from_secs(2);
+const SOON: Duration = Duration::from_secs(15);
+
+fn builder(server: &Server) -> RedlockBuilder {
+    Redlock::builder().new_fleet().ttl(TTL).node_timeout(TTL.div_f32(2.0)).single_node(server.url())
+}
+
+fn multi_thread(workers: usize) -> Runtime {
+    Builder::new_multi_thread().worker_threads(workers).enable_all().build().unwrap()
+}
+
+fn current_thread() -> Runtime {
+    Builder::new_current_thread().enable_all().build().unwrap()
+}
+
+/// Whether a lock survives while its task blocks a thread of `runtime` for longer than the TTL.
+fn survives_blocking(runtime: &Runtime, builder: RedlockBuilder) -> bool {
+    let task = runtime.spawn(async {
+        let redlock: Redlock = builder.connect().await.unwrap();
+        let guard = redlock.acquire("r").await.unwrap();
+        thread::sleep(TTL.mul_f32(1.25));
+        !guard.is_lost()
+    });
+    runtime.block_on(task).unwrap()
+}
+
+#[test]
+fn blocked_worker_does_not_cost_a_lock() {
+    for workers in [1, 4] {
+        assert!(survives_blocking(&multi_thread(workers), builder(&Server::start())));
+    }
+}
+
+#[test]
+fn current_thread_runtime_gets_a_dedicated_thread_only_on_request() {
+    assert!(!survives_blocking(&current_thread(), builder(&Server::start())));
+    assert!(survives_blocking(&current_thread(), builder(&Server::start()).dedicated_thread()));
+}
+
+#[test]
+fn client_lives_as_long_as_the_given_runtime() {
+    let (server, given) = (Server::start(), multi_thread(1));
+    let connect = builder(&server).runtime(given.handle().clone()).connect();
+    let redlock: Redlock = multi_thread(1).block_on(connect).unwrap();
+    drop(current_thread().block_on(redlock.acquire("a")).unwrap());
+    drop(given);
+    let error: AcquireError = current_thread().block_on(redlock.acquire("b")).unwrap_err();
+    assert_eq!(error, AcquireError::RuntimeEnded);
+}
+
+#[test]
+fn thread_stops_with_the_runtime_that_connected() {
+    let server = Server::start();
+    let redlock: Redlock = multi_thread(1).block_on(builder(&server).connect()).unwrap();
+    let error: AcquireError = current_thread().block_on(redlock.try_acquire("r")).unwrap_err();
+    assert_eq!(error, AcquireError::RuntimeEnded);
+}
+
+#[test]
+fn thread_stops_after_releasing_the_last_guard() {
+    let (server, runtime) = (Server::start(), multi_thread(1));
+    let redlock: Redlock = runtime.block_on(builder(&server).ttl(SOON * 2).connect()).unwrap();
+    let guard = runtime.block_on(redlock.acquire("r")).unwrap();
+    drop(redlock);
+    // The client's only task on this runtime waits for the thread to stop.
+    assert_eq!(runtime.metrics().num_alive_tasks(), 1);
+    drop(guard);
+    eventually("the thread to stop", SOON, || runtime.metrics().num_alive_tasks() == 0);
+    assert!(!server.exists(&key("r")));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn thread_logs_to_the_callers_subscriber() {
+    let server = Server::with_args(&["--maxmemory-policy", "volatile-lru"]);
+    let warnings = Warnings::default();
+    let _default = tracing::subscriber::set_default(warnings.clone());
+    builder(&server).connect().await.unwrap();
+    assert!(warnings.told().iter().any(|warning| warning.contains("noeviction")));
+}
+
+#[test]
+fn body_is_dropped_at_expiry_when_the_clients_runtime_has_ended_or_is_idle() {
+    for ends in [true, false] {
+        let server = Server::start();
+        let home: Runtime = current_thread();
+        let redlock: Redlock = home.block_on(builder(&server).connect()).unwrap();
+        let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
+        let home = thread::spawn(move || {
+            home.block_on(stopped).unwrap();
+            (!ends).then_some(home)
+        });
+        let mut expiry: Option<Instant> = None;
+        let work = redlock.with_lock("r", LockOptions::new(), async |guard| {
+            stop.send(()).unwrap();
+            expiry = Instant::now().checked_add(guard.remaining());
+            pending::<()>().await;
+        });
+        current_thread().block_on(async {
+            tokio::select! {
+                // First, so that this timer cannot be what wakes the body.
+                biased;
+                () = tokio::time::sleep(SOON) => panic!("the body is still running"),
+                result = work => assert_eq!(result, Err(WithLockError::Lost)),
+            }
+        });
+        assert!(Instant::now() >= expiry.unwrap(), "dropped while the lock was valid");
+        drop(home.join().unwrap());
+    }
+}
+
+#[test]
+fn lost_token_is_cancelled_at_expiry_after_the_clients_runtime_has_ended() {
+    let (server, home) = (Server::start(), multi_thread(1));
+    let redlock: Redlock = home.block_on(builder(&server).connect()).unwrap();
+    let guard = home.block_on(redlock.acquire("r")).unwrap();
+    let token = guard.lost_token();
+    drop(home);
+    eventually("the token to be cancelled", SOON, || token.is_cancelled());
+    assert!(guard.is_lost());
+}
+
+#[test]
+fn acquire_in_flight_returns_when_the_clients_runtime_ends() {
+    let (server, home, other) = (Server::start(), multi_thread(1), multi_thread(1));
+    let connect = builder(&server).wait(Duration::MAX).connect();
+    let redlock: Redlock = home.block_on(connect).unwrap();
+    server.freeze();
+    let client: Redlock = redlock.clone();
+    let waiter = other.spawn(async move { timeout(SOON, client.acquire("r")).await });
+    eventually("the request to be sent", SOON, || redlock.nodes()[0].in_flight == 1);
+    drop(home);
+    assert_eq!(other.block_on(waiter).unwrap().unwrap().unwrap_err(), AcquireError::RuntimeEnded);
+}

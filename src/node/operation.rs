@@ -33,7 +33,7 @@ pub enum Operation {
         /// What another node granted.
         token: FencingToken,
     },
-    /// Set the key again if there is none, with the token that goes with it.
+    /// Restore the key of a held lock, with its token. If another owner has the key, queue a reservation for it.
     Refill {
         /// The lock's key.
         key: Key,
@@ -43,7 +43,7 @@ pub enum Operation {
         ttl_ms: u64,
         /// As for `Acquire`.
         idle_ms: u64,
-        /// The token of the lock.
+        /// The token of the lock; 0 if it is unfenced.
         token: FencingToken,
     },
     /// Let the key live for at least this long if it is still the owner's. Never shortens.

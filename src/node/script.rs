@@ -68,16 +68,25 @@ impl Script {
     pub const fn text(self) -> &'static str {
         match self {
             Self::Acquire => {
-                texts!("fail", "alone", "admitted", "acquire", "counting", "hand_over", "token")
+                texts!(
+                    "fail",
+                    "publish",
+                    "alone",
+                    "admitted",
+                    "acquire",
+                    "counting",
+                    "hand_over",
+                    "token"
+                )
             }
             Self::Raise => texts!("fail", "alone", "admitted", "counting", "raise"),
             Self::Refill => texts!("fail", "alone", "admitted", "counting", "refill"),
             Self::Rights => texts!("rights"),
             Self::Mark => texts!("mark"),
             Self::Extend => texts!("alone", "extend"),
-            Self::Release => texts!("fail", "alone", "release", "counting", "hand_over"),
+            Self::Release => texts!("fail", "publish", "alone", "release", "counting", "hand_over"),
             Self::Together => concat!(
-                texts!("fail"),
+                texts!("fail", "publish"),
                 "local to, mark, marker, nobody_waits = ''\n",
                 "local function operation(name, KEYS, ARGV)\n",
                 operation!("acquire", "acquire", "counting", "hand_over", "token"),

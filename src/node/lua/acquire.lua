@@ -62,4 +62,4 @@ if not is_granted then
     return string.format('%d %.0f %s', will_tell and 7 or 2, redis.call('PTTL', KEYS[1]), to)
   end
 end
-local asks, request = true, not is_granted and redis.pcall('ZPOPMIN', KEYS[5])[1]
+local released, request = nil, not is_granted and redis.pcall('ZPOPMIN', KEYS[5])[1]

@@ -1,5 +1,5 @@
 -- Gives the owner's lock to the first waiter that is there. Follows counting.lua, and acquire.lua or release.lua, which
--- set `request`, the first in the queue, and `asks`, whether the owner wants the lock itself.
+-- set `request`, the first in the queue, and `released`, the reply to a release, or nil if the owner wants the lock.
 -- Publishes '<owner id> <number of the question> <µs since then> <token or 0>'.
 while request do
   local whose, seconds, micros, ttl, channel, question, idle =
@@ -15,18 +15,18 @@ while request do
       redis.call('SET', KEYS[1], whose, 'PX', ttl)
       local since = (time[1] - seconds) * 1000000 + time[2] - micros
       local told = string.sub(whose, 1, 32) .. ' ' .. question .. ' ' .. since .. ' ' .. token
-      if channel == '-' or redis.pcall('PUBLISH', channel, told) ~= 0 then
-        return (asks and '7 ' .. ttl .. ' ' or '1 0 ') .. to
+      if channel == '-' or publish(channel, told) ~= 0 then
+        return (released or '7 ' .. ttl .. ' ') .. to
       end
     end
-  elseif asks then
+  elseif not released then
     break
   end
   request = redis.pcall('ZPOPMIN', KEYS[5])[1]
 end
-if not asks then
+if released then
   redis.call('DEL', KEYS[1])
-  return '1 0 ' .. to
+  return released .. to
 end
 if not is_granted then
   -- The owner keeps the lock, for the whole ttl again.

@@ -8,6 +8,7 @@ mod counting;
 mod keys;
 mod links;
 mod queueing;
+mod reservations;
 
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ use quorumlock::{
 
 use super::admit::Admitted;
 
-pub use self::{admission::*, counting::*, keys::*, links::*, queueing::*};
+pub use self::{admission::*, counting::*, keys::*, links::*, queueing::*, reservations::*};
 
 /// One node, and what may happen to it from outside.
 pub trait World {
@@ -132,6 +133,9 @@ macro_rules! conformance_tests {
             duplicate_acquire_keeps_the_vote_it_was_granted
             duplicate_acquires_in_any_order_keep_a_handed_over_vote
             batched_release_removes_the_sequence_number
+            reservation_takes_the_key_from_an_older_waiter
+            released_reservation_is_handed_over_and_does_not_count_as_held
+            refill_and_release_remove_a_queued_reservation
         }
     };
     (@each $test:meta, $world:expr; $($behaviour:ident)*) => {

@@ -13,21 +13,21 @@ use super::{
 };
 use crate::support::admit::Admitted;
 
-const QUEUE: &str = "test:wait:lock:a";
+pub(super) const QUEUE: &str = "test:wait:lock:a";
 
 /// A client that is called something, as all are that wait.
-async fn client<W: World>(world: &W) -> Admitted<LinkOf<W>> {
+pub(super) async fn client<W: World>(world: &W) -> Admitted<LinkOf<W>> {
     connect(world).await.called("me")
 }
 
 /// Owners in the order in which they came.
-fn owners<const N: usize>() -> [OwnerId; N] {
+pub(super) fn owners<const N: usize>() -> [OwnerId; N] {
     let mut owners = [(); N].map(|()| OwnerId::random());
     owners.sort_unstable();
     owners
 }
 
-fn wait(owner: OwnerId, number: u32) -> Operation {
+pub(super) fn wait(owner: OwnerId, number: u32) -> Operation {
     Operation::Acquire { key: Key::new(KEY), owner, ttl_ms: ms(LONG), idle_ms: 0, number }
 }
 
@@ -37,7 +37,7 @@ fn wait_fenced(owner: OwnerId, number: u32) -> Operation {
 }
 
 /// What is handed over on this connection.
-async fn hears(link: &mut Admitted<impl Link>) -> HandedOver {
+pub(super) async fn hears(link: &mut Admitted<impl Link>) -> HandedOver {
     let news = tokio::time::timeout(SOON, link.next()).await;
     let News::HandedOver(lock) = news.expect("waited in vain for the lock") else {
         panic!("the connection has ended")
@@ -51,17 +51,17 @@ async fn hears_nothing(link: &mut Admitted<impl Link>) {
 }
 
 #[track_caller]
-fn assert_holds(world: &impl World, owner: OwnerId) {
+pub(super) fn assert_holds(world: &impl World, owner: OwnerId) {
     assert_eq!(world.get(KEY), Some(format!("{owner}@me")));
 }
 
 /// Whether the node will hand over what is asked for.
-async fn waits(link: &Admitted<impl Link>, operation: Operation) -> bool {
+pub(super) async fn waits(link: &Admitted<impl Link>, operation: Operation) -> bool {
     matches!(ask(link, operation).await, Ok(Answer::Queued { remaining: Some(_) }))
 }
 
 #[expect(clippy::unnecessary_wraps, reason = "to be compared with what a node said")]
-fn done() -> Outcome {
+pub(super) fn done() -> Outcome {
     Ok(Answer::Done)
 }
 

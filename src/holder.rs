@@ -38,13 +38,25 @@ impl Holder {
 /// What one node says: whose the key is, and for how long; `None` if there is none.
 type Said = Option<(String, Duration)>;
 
-/// Whose the lock is for a quorum of so many nodes.
-fn decide(said: &[Said], nodes: usize) -> Option<Holder> {
+/// The remaining TTLs of each owner's keys. A reservation is not a key of its owner.
+fn keys_by_owner(said: &[Said]) -> BTreeMap<&str, Vec<Duration>> {
     let mut by_value: BTreeMap<&str, Vec<Duration>> = BTreeMap::new();
-    for (value, left) in said.iter().flatten() {
+    for (value, left) in said.iter().flatten().filter(|(value, _)| !value.starts_with('!')) {
         by_value.entry(value).or_default().push(*left);
     }
-    let (value, mut left) = by_value.into_iter().find(|(_, left)| left.len() >= quorum(nodes))?;
+    by_value
+}
+
+/// Whether no owner can have a quorum, whatever the nodes that have not replied hold.
+fn is_free(said: &[Said], nodes: usize) -> bool {
+    let most_keys: usize = keys_by_owner(said).values().map(Vec::len).fold(0, usize::max);
+    most_keys.saturating_add(nodes.saturating_sub(said.len())) < quorum(nodes)
+}
+
+/// Whose the lock is for a quorum of so many nodes.
+fn decide(said: &[Said], nodes: usize) -> Option<Holder> {
+    let (value, mut left) =
+        keys_by_owner(said).into_iter().find(|(_, left)| left.len() >= quorum(nodes))?;
     // For so long a quorum has it.
     left.sort_unstable_by(|a, b| b.cmp(a));
     let remaining = left.get(quorum(nodes).saturating_sub(1)).copied()?;
@@ -58,7 +70,8 @@ impl Redlock {
     ///
     /// # Errors
     ///
-    /// [`AcquireError::Options`] for a name that cannot be one, [`AcquireError::NoQuorum`] if too few nodes answered.
+    /// [`AcquireError::Options`] for an invalid name. [`AcquireError::NoQuorum`] if the nodes that did not reply could
+    /// complete a majority for some owner.
     ///
     /// # Cancel safety
     ///
@@ -96,7 +109,7 @@ impl Redlock {
             None
         };
         let holder = timeout(terms.node_timeout, decided).await.unwrap_or(None);
-        if holder.is_some() || all_said.len() >= quorum.size() {
+        if holder.is_some() || is_free(&all_said, nodes) {
             return Ok(holder);
         }
         Err(AcquireError::NoQuorum(quorum.attempt(&outcomes, started)))
@@ -117,5 +130,15 @@ mod tests {
         assert_eq!(decide(&said[2..3], 1).unwrap().identity(), "b");
         assert_eq!(decide(&[key("1", 1)], 1).unwrap().identity(), "", "of the first release");
         assert_eq!(decide(&[None, None], 3), None);
+    }
+
+    #[test]
+    fn lock_is_free_only_if_missing_replies_cannot_complete_a_majority() {
+        let key = |value: &str| Some((value.to_owned(), Duration::from_secs(1)));
+        assert!(is_free(&[None, None], 3));
+        assert!(!is_free(&[key("1@a"), None], 3));
+        assert!(is_free(&[key("1@a"), key("2@b"), None, None], 5));
+        assert!(!is_free(&[key("1@a"), None, None], 5));
+        assert!(is_free(&[key("!1@a"), key("!1@a")], 3), "reservations are not votes");
     }
 }

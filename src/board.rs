@@ -18,6 +18,7 @@ use crate::{
     entropy::Entropy,
     fleet_time::FleetTime,
     node::{Ballot, Facts, FleetKeys, Marker, marker::waited},
+    options::DEFAULT_TTL,
 };
 
 /// Wakes one lane when any node has changed. A lane asks at each turn, and a `Notify` would take a lock twice for
@@ -51,6 +52,7 @@ pub(crate) struct Board {
     time: FleetTime,
     /// One for each lane.
     news: Vec<Arc<Bell>>,
+    warned_of_long_ttl: AtomicBool,
 }
 
 impl Board {
@@ -65,7 +67,15 @@ impl Board {
         };
         let news = (0..nodes).map(|_| Arc::default()).collect();
         let time = FleetTime::new(nodes, clock.unix_ms(), clock.now());
-        Self { fleet, clock, entropy, sight: Mutex::new(sight), time, news }
+        Self {
+            fleet,
+            clock,
+            entropy,
+            sight: Mutex::new(sight),
+            time,
+            news,
+            warned_of_long_ttl: AtomicBool::new(false),
+        }
     }
 
     fn sight(&self) -> MutexGuard<'_, Sight> {
@@ -93,6 +103,19 @@ impl Board {
     pub(crate) fn wants_ttl(&self, ttl_ms: u64) {
         let mut sight = self.sight();
         sight.wanted_ms = sight.wanted_ms.max(ttl_ms);
+    }
+
+    /// Warns once if a lock could outlast the quarantine that clients with default options apply.
+    pub(crate) fn warn_of_long_ttl(&self, ttl: Duration) {
+        let is_unbounded: bool = ttl > DEFAULT_TTL && self.fleet.max_ttl.is_none();
+        if is_unbounded && !self.warned_of_long_ttl.swap(true, Ordering::Relaxed) {
+            tracing::warn!(
+                ?ttl,
+                "a TTL above 10 s is used without max_ttl: set max_ttl to the longest TTL in every program, or a \
+                 restart can allow two holders. Every later restart will be quarantined this long; renewal makes \
+                 long TTLs unnecessary"
+            );
+        }
     }
 
     pub(crate) fn now(&self) -> Moment {

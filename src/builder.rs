@@ -188,8 +188,9 @@ impl RedlockBuilder {
 
     /// The largest ttl that this client may ask for. Defaults to 60 s.
     ///
-    /// If it is set, a node that may have forgotten locks waits for at least so long. Where programs have different
-    /// ttls, set it to the longest in all of them.
+    /// If any lock's TTL exceeds the [`ttl`](Self::ttl) of any program, set this to the longest TTL in **every** program,
+    /// including the CLI. Otherwise a restart can allow two holders. Once it is set, a restarted node is quarantined for
+    /// at least this long. Held locks are renewed, so long TTLs are rarely needed.
     pub fn max_ttl(mut self, max_ttl: Duration) -> Self {
         self.defaults.max_ttl = max_ttl;
         self.max_ttl = Some(max_ttl);
@@ -202,9 +203,11 @@ impl RedlockBuilder {
         self
     }
 
-    /// How long one node may take for one answer. A tenth of the ttl by default, 1 ms to 200 ms.
+    /// How long a caller waits for one node's reply. Defaults to a tenth of the TTL, between 1 ms and 200 ms.
     ///
-    /// A node that was silent for so long, and for 100 ms at least, is not asked again until it answers a probe.
+    /// A node that misses this timeout, and at least 100 ms, receives only renewals until it replies to a probe. Late
+    /// replies to background renewals still count. A waiting acquisition doubles the timeout after each attempt that
+    /// times out, up to a quarter of the TTL or 1 s, whichever is shorter.
     pub fn node_timeout(mut self, node_timeout: Duration) -> Self {
         self.defaults.node_timeout = Some(node_timeout);
         self
@@ -223,7 +226,7 @@ impl RedlockBuilder {
     }
 
     /// The longest time for which renewals keep a lock, measured from the start of the attempt that
-    /// acquired it. Defaults to no limit.
+    /// acquired it. Defaults to no limit, so a hung process keeps its locks.
     pub fn max_hold(mut self, max_hold: Duration) -> Self {
         self.defaults.max_hold = Some(max_hold);
         self
@@ -259,8 +262,11 @@ impl RedlockBuilder {
         self
     }
 
-    /// How many votes one node may leave unanswered. Further ones fail at once, as
-    /// [`NodeFailure::Overloaded`](crate::NodeFailure::Overloaded). Defaults to 1024.
+    /// How many acquire requests may be in flight to one node. Defaults to 1024.
+    ///
+    /// Waiting acquisitions send a quarter of this number at a time, and queue in the client beyond that. A
+    /// `try_acquire` over the limit fails with [`NodeFailure::Overloaded`](crate::NodeFailure::Overloaded). Renewals and
+    /// releases each have a separate limit of the same size.
     pub fn max_in_flight(mut self, max_in_flight: usize) -> Self {
         self.max_in_flight = max_in_flight;
         self
@@ -417,7 +423,7 @@ impl RedlockBuilder {
         }
         let (watchdog, watching) = Watchdog::new(clock, self.max_in_flight.div_ceil(2));
         tasks.push(spawner.spawn(watching));
-        let quorum = Quorum::new(lanes, clock, entropy, board, courtesy);
+        let quorum = Quorum::new(lanes, clock, entropy, board, courtesy, self.max_in_flight);
         let key_prefix = self.key_prefix.into_boxed_str();
         let redlock = Redlock::new(quorum, self.defaults, key_prefix, watchdog, tasks);
         match wait_for_quorum(&redlock, self.connect_timeout).await {

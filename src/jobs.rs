@@ -291,7 +291,7 @@ impl Memory<'_> {
     /// Has all nodes remember who did the work.
     async fn write(&self, who: &str, left: Duration) -> NodeReports {
         let mut round = self.remember(who, left, |_| true);
-        let all_said = |tally: Tally| tally.is_complete().then_some(());
+        let all_said = |outcomes: &[NodeOutcome]| Tally::of(outcomes).is_complete().then_some(());
         round.decided(self.timeout, all_said).await;
         self.quorum.reports(round.outcomes())
     }

@@ -127,7 +127,10 @@ pub enum OptionsError {
         drift: Duration,
     },
     /// The ttl is above the largest of this fleet.
-    #[error("ttl {ttl:?} is above max_ttl {max_ttl:?}")]
+    #[error(
+        "ttl {ttl:?} is above max_ttl {max_ttl:?}. Held locks are renewed, so the TTL need not cover the work. To use \
+         it anyway, raise max_ttl in every program; every later Redis restart will be quarantined this long"
+    )]
     TtlTooLong {
         /// The ttl asked for.
         ttl: Duration,
@@ -184,6 +187,8 @@ pub enum OptionsError {
     },
 }
 
+pub(crate) const DEFAULT_TTL: Duration = Duration::from_secs(10);
+
 /// The choices of a `Redlock` that apply to each of its locks.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Defaults {
@@ -200,7 +205,7 @@ pub(crate) struct Defaults {
 impl Default for Defaults {
     fn default() -> Self {
         Self {
-            ttl: Duration::from_secs(10),
+            ttl: DEFAULT_TTL,
             max_ttl: Duration::from_secs(60),
             wait: Duration::from_secs(30),
             node_timeout: None,

@@ -11,14 +11,15 @@
 //! 2. A release stays owed until the node has answered it, over any number of connections.
 //! 3. No vote is sent on a connection before the node has answered every release that was owed when
 //!    the connection was made or came back to life, or that it rejected. This bounds what can pile up
-//!    on a node that flaps.
+//!    on a node that flaps. Background renewals are exempt, because they add no release.
 //! 4. A vote is answered exactly once and in time, also when its connection is lost, and at once by a
 //!    node that is known not to answer.
-//! 5. At most `max_in_flight` votes are in the queue and on the wire together.
+//! 5. At most `max_in_flight` requests of each class are queued or in flight ([`capacity`]).
 //!
 //! What is asked for at the same time goes to the node as one command. That changes neither the order nor
 //! what each operation does, and a call ends in its own time ([`outbox`], [`calls`]).
 
+mod capacity;
 mod inbox;
 mod ledger;
 mod outbox;
@@ -44,7 +45,10 @@ use tokio::{
     time::Instant,
 };
 
-use self::status::Shown;
+use self::{
+    capacity::{Class, Permit},
+    status::Shown,
+};
 use crate::{
     board::Board,
     clock::due_after,
@@ -67,23 +71,6 @@ pub(crate) use self::{
 /// The bounds of the silence after which a node seems frozen, whatever the node timeout is.
 const SILENT_AT_LEAST: Duration = Duration::from_millis(100);
 const SILENT_AT_MOST: Duration = Duration::from_secs(1);
-
-/// Counts one vote against the bound for as long as it exists.
-#[derive(Debug)]
-struct Permit(Arc<AtomicUsize>);
-
-impl Permit {
-    fn take(in_flight: &Arc<AtomicUsize>, max: usize) -> Option<Self> {
-        let permit = Self(Arc::clone(in_flight));
-        (in_flight.fetch_add(1, Ordering::Relaxed) < max).then_some(permit)
-    }
-}
-
-impl Drop for Permit {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
-    }
-}
 
 #[derive(Debug)]
 enum Request {
@@ -160,7 +147,7 @@ impl Lane {
         let owed = Arc::new(AtomicUsize::new(0));
         let view = View {
             name: node.name().clone(),
-            in_flight: Arc::new(AtomicUsize::new(0)),
+            in_flight: Arc::default(),
             max_in_flight: common.max_in_flight,
             owed: Arc::clone(&owed),
             shown,
@@ -185,17 +172,30 @@ impl Lane {
     /// A node that is known not to answer is not even queued for: a round that is dropped at once then
     /// knows already that it has nothing to take back there.
     pub(crate) fn vote(&self, operation: Operation, timeout: Duration, reply_to: ReplyTo) {
+        let is_acquire: bool = matches!(operation, Operation::Acquire { .. });
+        let class = if is_acquire { Class::Acquire } else { Class::Holder };
+        self.submit(operation, class, timeout, reply_to);
+    }
+
+    /// Queues a background renewal, whose reply is awaited for `timeout`.
+    ///
+    /// Unlike a vote, it is also sent to an unresponsive node: the node may only be slow, and no caller is waiting.
+    pub(crate) fn renew(&self, operation: Operation, timeout: Duration, reply_to: ReplyTo) {
+        self.submit(operation, Class::Renewal, timeout, reply_to);
+    }
+
+    fn submit(&self, operation: Operation, class: Class, timeout: Duration, reply_to: ReplyTo) {
         let View { in_flight, max_in_flight, shown, .. } = &self.view;
         // The lane may have ended with its runtime. Then its last state stays.
         if self.requests.is_closed() {
             reply_to.send(Err(NodeFailure::ShutDown));
             return;
         }
-        if let Some(why_not) = shown.borrow().why_not(&operation) {
+        if let Some(why_not) = shown.borrow().why_not(&operation, class) {
             reply_to.send(Err(why_not));
             return;
         }
-        let Some(permit) = Permit::take(in_flight, *max_in_flight) else {
+        let Some(permit) = Permit::take(in_flight, class, *max_in_flight) else {
             reply_to.send(Err(NodeFailure::Overloaded { in_flight: *max_in_flight }));
             return;
         };

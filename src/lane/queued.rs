@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use super::ReplyTo;
 use crate::{
     clock::Moment,
-    node::{Answer, HandedOver, NodeFailure},
+    node::{Answer, HandedOver, NodeFailure, Outcome},
     owner_id::OwnerId,
     validity::ClockDrift,
 };
@@ -14,6 +14,8 @@ use crate::{
 #[derive(Debug)]
 struct Waiting {
     number: u32,
+    /// The request could offer a vote, and is not known to have been executed.
+    is_in_doubt: bool,
     asked: Moment,
     reply_to: ReplyTo,
 }
@@ -43,7 +45,19 @@ impl Queue {
     /// Notes a question. It replaces the owner's earlier one.
     pub(super) fn enter(&mut self, owner: OwnerId, number: u32, asked: Moment, reply_to: &ReplyTo) {
         let reply_to = reply_to.clone();
-        self.0.insert(owner, Waiting { number, asked, reply_to });
+        self.0.insert(owner, Waiting { number, is_in_doubt: number > 1, asked, reply_to });
+    }
+
+    /// Records the outcome of a request, unless the owner has sent a later one.
+    pub(super) fn replied(&mut self, owner: OwnerId, number: u32, outcome: &Outcome) {
+        let Some(latest) = self.0.get_mut(&owner).filter(|latest| latest.number == number) else {
+            return;
+        };
+        match outcome {
+            Ok(Answer::Queued { .. } | Answer::Taken { .. }) => latest.is_in_doubt = false,
+            Err(NodeFailure::Timeout { .. }) => {}
+            _ => self.leave(owner),
+        }
     }
 
     /// The owner does not wait any more.
@@ -69,12 +83,12 @@ impl Queue {
         Some(ToTell { reply_to, answer, later: later.min(now.since(asked)) })
     }
 
-    /// The connection has ended, so no owner will hear of its lock. Returns all owners.
+    /// The connection has ended, so no hand-over will be delivered. Returns the owners whose request is in doubt.
     pub(super) fn end(&mut self, failure: &NodeFailure) -> impl Iterator<Item = OwnerId> + use<> {
         let all = std::mem::take(&mut self.0);
         let mut owners = Vec::new();
-        for (owner, Waiting { reply_to, .. }) in all {
-            owners.push(owner);
+        for (owner, Waiting { reply_to, is_in_doubt, .. }) in all {
+            owners.extend(is_in_doubt.then_some(owner));
             reply_to.send(Err(failure.clone()));
         }
         owners.into_iter()

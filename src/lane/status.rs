@@ -12,6 +12,7 @@ use std::{
 use futures::{FutureExt, future::select_all};
 use tokio::{sync::watch, time::Instant};
 
+use super::capacity::{Class, InFlight};
 use crate::node::{NodeFailure, NodeName, Operation};
 
 /// Whether a node is asked for its vote, and why not.
@@ -56,11 +57,17 @@ impl NodeState {
     ///
     /// A grant needs a node that has been admitted; that a key is still ours every node can say.
     pub(super) fn why_not(&self, operation: &Operation) -> Option<NodeFailure> {
-        let unreachable = |cause: &str| NodeFailure::Unreachable { cause: cause.to_owned() };
         let is_grant = operation.is_grant();
+        let is_unadmitted: bool =
+            matches!(self, Self::Joining | Self::Quarantined { .. } | Self::Refused { .. });
+        if is_unadmitted && !is_grant { None } else { self.why_no_vote() }
+    }
+
+    /// Why a node in this state cannot grant a lock; `None` if it can.
+    pub(crate) fn why_no_vote(&self) -> Option<NodeFailure> {
+        let unreachable = |cause: &str| NodeFailure::Unreachable { cause: cause.to_owned() };
         match self {
             Self::Voting => None,
-            Self::Joining | Self::Quarantined { .. } | Self::Refused { .. } if !is_grant => None,
             Self::Quarantined { .. } | Self::Refused { .. } => {
                 Some(NodeFailure::NotAdmitted { why: self.to_string() })
             }
@@ -68,9 +75,7 @@ impl NodeState {
             Self::Joining => {
                 Some(NodeFailure::NotAdmitted { why: "connected, and being looked at".to_owned() })
             }
-            Self::CatchingUp => {
-                Some(unreachable("back, but has not yet answered the releases that it missed"))
-            }
+            Self::CatchingUp => Some(unreachable(NodeFailure::CATCHING_UP)),
             Self::Unresponsive => Some(NodeFailure::Unresponsive),
             Self::Unreachable { cause } => Some(cause.clone()),
             Self::ShutDown => Some(NodeFailure::ShutDown),
@@ -114,7 +119,8 @@ pub struct NodeStatus {
     /// latest while it is connected; 0 before the first look. None should be one that may be promoted:
     /// it lacks the last locks.
     pub replicas: u32,
-    /// Votes queued for it or sent to it and not answered.
+    /// Requests that are queued for it or awaiting its reply. Acquisitions, background renewals and other requests of
+    /// holders are limited separately; this is the largest of the three counts.
     pub in_flight: usize,
     /// The bound on `in_flight`; above it a vote is *unknown: overloaded* at once.
     pub max_in_flight: usize,
@@ -139,7 +145,11 @@ impl Shown {
     }
 
     /// Why a node is not even to be queued for; `None` if it is.
-    pub(super) fn why_not(&self, operation: &Operation) -> Option<NodeFailure> {
+    pub(super) fn why_not(&self, operation: &Operation, class: Class) -> Option<NodeFailure> {
+        let is_slow: bool = matches!(self.state, NodeState::Unresponsive | NodeState::CatchingUp);
+        if is_slow && class == Class::Renewal {
+            return None;
+        }
         self.state.why_not(operation).filter(|_| !self.is_opening)
     }
 
@@ -158,7 +168,7 @@ impl Shown {
 #[derive(Clone, Debug)]
 pub(crate) struct View {
     pub(super) name: NodeName,
-    pub(super) in_flight: Arc<AtomicUsize>,
+    pub(super) in_flight: Arc<InFlight>,
     pub(super) max_in_flight: usize,
     pub(super) owed: Arc<AtomicUsize>,
     pub(super) shown: watch::Receiver<Shown>,
@@ -168,6 +178,12 @@ impl View {
     pub(crate) fn status(&self) -> NodeStatus {
         let shown = self.shown.borrow().clone();
         self.status_with(shown)
+    }
+
+    /// Whether the node is connected but not yet admitted, as after a restart. It grants no lock in that state.
+    pub(crate) fn is_rejoining(&self) -> bool {
+        let state: &NodeState = &self.shown.borrow().state;
+        matches!(state, NodeState::Joining | NodeState::CatchingUp | NodeState::Quarantined { .. })
     }
 
     /// The status, which then counts as seen.
@@ -183,7 +199,7 @@ impl View {
             state,
             since,
             replicas,
-            in_flight: self.in_flight.load(Ordering::Relaxed),
+            in_flight: self.in_flight.busiest(),
             max_in_flight: self.max_in_flight,
             owed_releases: self.owed.load(Ordering::Relaxed),
         }

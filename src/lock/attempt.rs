@@ -5,21 +5,24 @@ use std::{
     time::Duration,
 };
 
-use tokio::time::{Instant, sleep, timeout};
+use tokio::{
+    sync::SemaphorePermit,
+    task::yield_now,
+    time::{Instant, sleep, timeout, timeout_at},
+};
 
 use super::{
     Quorum,
     claim::Claim,
     tally::{Decision, Tally},
     token::confirm,
-    waiting::{Pace, were_cut_off},
+    waiting::{Pace, is_in_doubt, next_timeout, were_cut_off},
 };
 use crate::{
     alarm::Alarm,
     backoff::Backoff,
     clock::{Moment, due_after},
     error::{AcquireError, FailedAttempt, NodeOutcome},
-    lane::Lane,
     node::NodeFailure,
     options::Terms,
     resource::Key,
@@ -54,20 +57,26 @@ pub(crate) async fn acquire(
     terms: &Terms,
 ) -> Result<Granted, AcquireError> {
     let (called, since) = (quorum.clock.now(), quorum.board.time());
+    quorum.board.warn_of_long_ttl(terms.ttl);
     if terms.wait.is_zero() {
-        return Box::pin(attempt(quorum, key, is_fenced, terms, since, Duration::ZERO)).await;
+        return Box::pin(try_acquire(quorum, key, is_fenced, terms, since)).await;
     }
     quorum.courtesy.give_way(key).await;
-    let in_line = quorum.lines.enter(key);
+    let in_line = quorum.throttle.waiters.enter(key);
     let Ok(_turn) = timeout(terms.wait, in_line.turn()).await else {
         return Err(never_had_its_turn(quorum, called));
     };
     let mut attempts: u32 = 0;
+    let mut node_timeout: Duration = terms.node_timeout;
     loop {
         attempts = attempts.saturating_add(1);
         let left = terms.wait.saturating_sub(quorum.clock.now().since(called));
+        let end: Instant = due_after(left);
+        let permit = timeout_at(end, quorum.throttle.first_requests.acquire()).await;
+        let permit = permit.ok().and_then(Result::ok).filter(|_| !left.is_zero());
+        let wait: Option<Wait<'_>> = permit.map(|permit| Wait { end, node_timeout, permit });
         // Boxed, since it is large: many tasks wait for their turn without it.
-        let attempt = Box::pin(attempt(quorum, key, is_fenced, terms, since, left));
+        let attempt = Box::pin(attempt(quorum, key, is_fenced, terms, since, wait));
         let mut error = match attempt.await {
             Ok(granted) => {
                 quorum.is_told_of.store(false, Ordering::Relaxed);
@@ -78,6 +87,7 @@ pub(crate) async fn acquire(
         let waited = quorum.clock.now().since(called);
         if let Some(attempt) = error.attempt_mut() {
             (attempt.attempts, attempt.waited) = (attempts, waited);
+            node_timeout = next_timeout(node_timeout, terms.ttl, &attempt.nodes);
         }
         let left = terms.wait.saturating_sub(waited);
         if left.is_zero() || !error.is_retryable() {
@@ -90,6 +100,35 @@ pub(crate) async fn acquire(
         }
         sleep(RETRY.random_delay(attempts, &quorum.entropy).min(left)).await;
     }
+}
+
+/// Makes a single attempt.
+async fn try_acquire(
+    quorum: &Arc<Quorum>,
+    key: &Key,
+    is_fenced: bool,
+    terms: &Terms,
+    since: u64,
+) -> Result<Granted, AcquireError> {
+    let in_line = quorum.throttle.tries.enter(key);
+    let result = match in_line.try_turn() {
+        Some(_turn) => attempt(quorum, key, is_fenced, terms, since, None).await,
+        None => Err(never_had_its_turn(quorum, quorum.clock.now())),
+    };
+    if result.is_err() {
+        // The attempt may have failed without I/O. A caller that retries in a loop must not starve renewal.
+        yield_now().await;
+    }
+    result
+}
+
+/// How one attempt waits in the nodes' queues.
+struct Wait<'a> {
+    end: Instant,
+    /// Replaces the configured node timeout until `end`.
+    node_timeout: Duration,
+    /// Allows the first request.
+    permit: SemaphorePermit<'a>,
 }
 
 /// The error of a task that never had its turn in the line of this process. No node was asked.
@@ -105,19 +144,25 @@ async fn attempt(
     is_fenced: bool,
     terms: &Terms,
     since: u64,
-    wait: Duration,
+    wait: Option<Wait<'_>>,
 ) -> Result<Granted, AcquireError> {
     // Read before anything is sent: latency may shorten validity, never lengthen it.
     let started = quorum.clock.now();
     let mut claim = Claim::new(quorum, key.clone(), is_fenced, terms, since);
-    let mut decision = if wait.is_zero() {
-        ask_once(&mut claim, terms).await
+    let mut node_timeout: Duration = terms.node_timeout;
+    let mut decision = if let Some(wait) = wait {
+        let (end, extended): (Instant, Duration) = (wait.end, wait.node_timeout);
+        let decision: Decision = queue(quorum, &mut claim, terms, wait).await;
+        node_timeout =
+            end.saturating_duration_since(Instant::now()).min(extended).max(node_timeout);
+        decision
     } else {
-        queue(&mut claim, terms, wait).await
+        claim.ask(0..claim.votes.len(), terms, false);
+        decide(&mut claim, terms).await
     };
     let mut was_raised = false;
     if decision == Decision::Granted && is_fenced {
-        match confirm(&mut claim, terms).await {
+        match confirm(&mut claim, &Terms { node_timeout, ..*terms }).await {
             Some((token, raised)) => {
                 claim.set_token(token);
                 was_raised = raised;
@@ -127,15 +172,15 @@ async fn attempt(
     }
     let (now, valid_until) = (quorum.clock.now(), claim.votes.quorum_until());
     let counted_from = valid_until.before(claim.votes.valid_for());
+    claim.votes.granted(now.plus(terms.node_timeout));
     match judge(decision, terms, now, valid_until, counted_from) {
         Ok(()) => Ok(Granted { claim, started: counted_from, valid_until, was_raised }),
         Err(refusal) => Err(error(refusal, &mut claim, terms, started)),
     }
 }
 
-/// Asks each node once, and does not wait for another holder.
-async fn ask_once(claim: &mut Claim, terms: &Terms) -> Decision {
-    claim.ask(0..claim.votes.len(), terms, false);
+/// Decides on the requests in flight, without waiting for another holder.
+async fn decide(claim: &mut Claim, terms: &Terms) -> Decision {
     let quorum = Arc::clone(claim.quorum());
     let votes = &mut claim.votes;
     let decided = async {
@@ -155,33 +200,54 @@ async fn ask_once(claim: &mut Claim, terms: &Terms) -> Decision {
     Tally::of(votes.outcomes()).decision().unwrap_or(Decision::NoQuorum)
 }
 
-/// Waits in the nodes' queues for at most `wait`, and then asks once more.
-async fn queue(claim: &mut Claim, terms: &Terms, wait: Duration) -> Decision {
-    let quorum = Arc::clone(claim.quorum());
-    let (end, mut pace, mut alarm) =
-        (due_after(wait), Pace::new(terms, claim.owner()), Alarm::default());
-    claim.ask(0..claim.votes.len(), terms, true);
+/// Waits in the nodes' queues until the wait ends, and then sends one last request.
+async fn queue(quorum: &Quorum, claim: &mut Claim, terms: &Terms, wait: Wait<'_>) -> Decision {
+    let Wait { end, node_timeout, permit } = wait;
+    let mut permit: Option<SemaphorePermit<'_>> = Some(permit);
+    let patient: &Terms = &Terms { node_timeout, ..*terms };
+    let (mut pace, mut alarm) = (Pace::new(terms, claim.owner()), Alarm::default());
+    claim.ask(0..claim.votes.len(), patient, true);
     loop {
         if let Some(decision) = Tally::of(claim.votes.outcomes()).decision_in_time() {
             return decision;
         }
+        // That node will never vote for this owner ID. The next attempt has a new ID and the same queue position.
+        if is_in_doubt(&claim.votes) {
+            return Decision::Contended;
+        }
+        permit.take_if(|_| !claim.votes.awaits_replies());
         let (due, again) = pace.next(&claim.votes);
+        let may_poll = async {
+            alarm.until(Some((due.min(end), ()))).await;
+            if permit.is_none() {
+                permit = timeout_at(end, quorum.throttle.polls.acquire())
+                    .await
+                    .ok()
+                    .and_then(Result::ok);
+            }
+        };
         tokio::select! {
             biased;
             took = claim.votes.next(|| quorum.clock.now()) => {
                 pace.answered_after(took);
-                claim.ask(were_cut_off(&claim.votes), terms, true);
+                claim.ask(were_cut_off(&claim.votes), patient, true);
             }
-            again = alarm.until(Some((due.min(end), again))) => {
+            () = may_poll => {
                 // A driver that ends with its runtime never replies to the requests in flight.
-                if Instant::now() >= end || quorum.lanes.iter().any(Lane::is_closed) {
-                    return ask_once(claim, terms).await;
+                if Instant::now() >= end || quorum.closed().is_some() {
+                    break;
                 }
                 pace.asks(again);
-                claim.ask(again.places(&claim.votes), terms, true);
+                claim.ask(again.places(&claim.votes), patient, true);
             }
         }
     }
+    // Votes are refreshed without being offered. Elsewhere the request must replace the queue entry, or the key could be
+    // handed to this owner a second time after another client has held the lock.
+    let queued: Vec<usize> = claim.votes.places(|outcome| !outcome.is_done());
+    claim.ask(claim.votes.places(NodeOutcome::is_done), terms, false);
+    claim.ask(queued, terms, true);
+    decide(claim, terms).await
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -211,10 +277,8 @@ fn judge(
 }
 
 fn error(refusal: Refusal, claim: &mut Claim, terms: &Terms, started: Moment) -> AcquireError {
-    let shut_down = NodeOutcome::Failed(NodeFailure::ShutDown);
-    if claim.votes.outcomes().any(|outcome| *outcome == shut_down) {
-        let is_shut_down = claim.quorum().is_shut_down.load(Ordering::Relaxed);
-        return if is_shut_down { AcquireError::ShutDown } else { AcquireError::RuntimeEnded };
+    if let Some(closed) = claim.quorum().closed() {
+        return closed;
     }
     claim.votes.take();
     let attempt = claim.quorum().attempt(claim.votes.outcomes(), started);

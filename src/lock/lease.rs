@@ -21,8 +21,9 @@ use super::{
     attempt::Granted,
     claim::Claim,
     loss::{Loss, Tenure},
+    ownership::{self, Origin},
     round::Round,
-    tally::{Tally, Verdict},
+    tally::Verdict,
 };
 use crate::{
     clock::Moment,
@@ -204,8 +205,9 @@ impl Lease {
         if state.end.is_some() || started >= state.valid_until {
             return None;
         }
+        let until: Moment = state.valid_until;
         for place in 0..state.claim.quorum().lanes.len() {
-            state.claim.renew(&self.terms, reply_to(place));
+            state.claim.renew(&self.terms, until, reply_to(place));
         }
         Some(started)
     }
@@ -220,8 +222,18 @@ impl Lease {
     pub(crate) fn refill(&self, reply_to: ReplyTo) {
         let mut state = self.state();
         if state.end.is_none() && state.claim.now() < state.valid_until {
-            state.claim.refill(&self.terms, reply_to);
+            let until: Moment = state.valid_until;
+            state.claim.renew(&self.terms, until, reply_to);
         }
+    }
+
+    /// The verdict on a renewal with these outcomes, as soon as there is one.
+    pub(super) fn verdict(&self, outcomes: &[NodeOutcome]) -> Option<Verdict> {
+        ownership::after_renewal(outcomes, |node| self.is_rejoining(node))
+    }
+
+    fn is_rejoining(&self, node: usize) -> bool {
+        self.state().claim.quorum().lanes.get(node).is_some_and(|lane| lane.view().is_rejoining())
     }
 
     /// What a round that was asked at `started` comes to, and what that makes of the lease.
@@ -306,7 +318,11 @@ impl Lease {
         let Some(mut round) = releasing else {
             return Err(ReleaseError::Lost { nodes: self.reports() });
         };
-        let verdict = round.decided(self.terms.node_timeout, Tally::verdict).await;
+        let origins: Vec<Origin> = self.state().claim.origins();
+        let decide = |outcomes: &[NodeOutcome]| {
+            ownership::after_release(outcomes, &origins, |node| self.is_rejoining(node))
+        };
+        let verdict = round.decided(self.terms.node_timeout, decide).await;
         let nodes = |round: &mut Round| self.state().claim.quorum().reports(round.outcomes());
         match verdict.unwrap_or(Verdict::Unknown) {
             Verdict::Ours if !lost => Ok(()),
@@ -333,7 +349,7 @@ impl Lease {
             }
             (state.claim.extend(&terms), started)
         };
-        let verdict = round.decided(terms.node_timeout, Tally::verdict).await;
+        let verdict = round.decided(terms.node_timeout, |outcomes| self.verdict(outcomes)).await;
         {
             let mut state = self.state();
             for (place, outcome) in round.outcomes().iter().enumerate() {

@@ -3,6 +3,7 @@
 //! If an attempt fails, the lanes release whatever it may have set: see [`claim`].
 
 pub(crate) mod tally;
+mod ownership;
 pub(crate) mod round;
 pub(crate) mod claim;
 pub(crate) mod line;
@@ -14,14 +15,17 @@ pub(crate) mod loss;
 pub(crate) mod lease;
 pub(crate) mod renewal;
 
-use std::sync::{Arc, atomic::AtomicBool};
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
 
-use self::line::Lines;
+use self::line::Throttle;
 use crate::{
     board::Board,
     clock::{Clock, Moment},
     entropy::Entropy,
-    error::{FailedAttempt, NodeOutcome, NodeReport, NodeReports},
+    error::{AcquireError, FailedAttempt, NodeOutcome, NodeReport, NodeReports},
     lane::Lane,
     node::Answer,
     released::Courtesy,
@@ -35,8 +39,7 @@ pub(crate) struct Quorum {
     pub(crate) entropy: Entropy,
     /// What is known of the nodes.
     pub(crate) board: Arc<Board>,
-    /// The tasks that want the same lock.
-    pub(crate) lines: Lines,
+    pub(crate) throttle: Throttle,
     pub(crate) courtesy: Arc<Courtesy>,
     /// Set by `shutdown`. Lanes also end with their runtime.
     pub(crate) is_shut_down: AtomicBool,
@@ -51,13 +54,14 @@ impl Quorum {
         entropy: Entropy,
         board: Arc<Board>,
         courtesy: Arc<Courtesy>,
+        max_in_flight: usize,
     ) -> Self {
         Self {
             lanes,
             clock,
             entropy,
             board,
-            lines: Lines::default(),
+            throttle: Throttle::new(max_in_flight),
             courtesy,
             is_shut_down: AtomicBool::new(false),
             is_told_of: AtomicBool::new(false),
@@ -67,6 +71,14 @@ impl Quorum {
     /// How many nodes have to grant.
     pub(crate) fn size(&self) -> usize {
         tally::quorum(self.lanes.len())
+    }
+
+    /// The error for new calls once the node drivers have stopped; `None` while they run.
+    pub(crate) fn closed(&self) -> Option<AcquireError> {
+        self.lanes.iter().any(Lane::is_closed).then(|| {
+            let is_shut_down = self.is_shut_down.load(Ordering::Relaxed);
+            if is_shut_down { AcquireError::ShutDown } else { AcquireError::RuntimeEnded }
+        })
     }
 
     /// What the nodes said to one who asked them since `started`.

@@ -85,6 +85,7 @@ impl Watchdog {
             waiting: BTreeMap::new(),
             rounds: BTreeMap::new(),
             renewing: BTreeSet::new(),
+            timeouts: BTreeSet::new(),
             last_round: NOBODY,
         };
         (Arc::new(Self(shared)), task.run())
@@ -198,6 +199,19 @@ struct Round {
     judged: bool,
 }
 
+impl Round {
+    /// Restores the key on the nodes that reported it missing.
+    fn repair(&mut self, inbox: &Arc<Inbox>) {
+        for place in mem::take(&mut self.missing) {
+            self.lease.refill(ReplyTo { round: NOBODY, place, to: Arc::clone(inbox) });
+        }
+    }
+
+    fn timeout(&self) -> Moment {
+        self.started.plus(self.lease.terms.node_timeout)
+    }
+}
+
 struct Task {
     shared: Arc<Shared>,
     inbox: Arc<Inbox>,
@@ -210,6 +224,8 @@ struct Task {
     rounds: BTreeMap<u64, Round>,
     /// The locks whose renewal waits or is not decided.
     renewing: BTreeSet<u64>,
+    /// The undecided rounds, by the end of their node timeout.
+    timeouts: BTreeSet<(Moment, u64)>,
     last_round: u64,
 }
 
@@ -234,6 +250,7 @@ impl Task {
         let shared = Arc::clone(&self.shared);
         let _looking = shared.looking.lock().unwrap_or_else(PoisonError::into_inner);
         let now = self.shared.clock.now();
+        self.time_out_rounds(now);
         loop {
             let due = shared.schedule().take_due(now);
             let Some((id, lease)) = due else { break };
@@ -251,9 +268,24 @@ impl Task {
         if schedule.closed {
             return Next::Over;
         }
-        let next = schedule.due.first_key_value().map(|((due, _), _)| due.since(now).min(LOOK));
+        let first = schedule.due.keys().next().into_iter().chain(self.timeouts.first()).min();
+        let next = first.map(|(due, _)| due.since(now).min(LOOK));
         schedule.next_look = next.map(|wait| now.plus(wait));
         next.map_or(Next::WhenWoken, Next::After)
+    }
+
+    /// Marks locks as at risk, and schedules a retry, when their renewal is undecided after the node timeout. The round
+    /// stays open, so that late replies still count.
+    fn time_out_rounds(&mut self, now: Moment) {
+        while let Some(&(_, number)) = self.timeouts.first().filter(|(at, _)| *at <= now) {
+            self.timeouts.pop_first();
+            if let Some(round) = self.rounds.get_mut(&number) {
+                round.lease.judge(Verdict::Unknown, round.started, *round.lease.terms);
+                self.renewing.remove(&round.id);
+                self.shared.put(round.id, &round.lease);
+                round.repair(&self.inbox);
+            }
+        }
     }
 
     fn renew(&mut self, id: u64, lease: &SharedLease) {
@@ -281,7 +313,9 @@ impl Task {
             let outcomes = vec![NodeOutcome::Pending; lease.nodes()];
             let missing = Vec::new();
             let judged = false;
-            self.rounds.insert(round, Round { lease, id, started, outcomes, missing, judged });
+            let sent = Round { lease, id, started, outcomes, missing, judged };
+            self.timeouts.insert((sent.timeout(), round));
+            self.rounds.insert(round, sent);
             self.last_round = round;
         }
     }
@@ -297,21 +331,21 @@ impl Task {
         }
         let tally = Tally::of(&round.outcomes);
         if !round.judged {
-            let verdict = tally.verdict();
-            if let Some(verdict) =
-                verdict.or_else(|| tally.is_complete().then_some(Verdict::Unknown))
-            {
+            if let Some(verdict) = round.lease.verdict(&round.outcomes) {
                 round.judged = true;
-                round.lease.judge(verdict, round.started, *round.lease.terms);
-                self.renewing.remove(&round.id);
-                self.shared.put(round.id, &round.lease);
+                let is_in_time: bool = self.timeouts.remove(&(round.timeout(), reply.round));
+                if is_in_time {
+                    self.renewing.remove(&round.id);
+                }
+                // A late failure adds nothing, and a retry may have succeeded since.
+                if is_in_time || verdict != Verdict::Unknown {
+                    round.lease.judge(verdict, round.started, *round.lease.terms);
+                    self.shared.put(round.id, &round.lease);
+                }
             }
         }
         if round.judged {
-            for place in mem::take(&mut round.missing) {
-                let to = Arc::clone(&self.inbox);
-                round.lease.refill(ReplyTo { round: NOBODY, place, to });
-            }
+            round.repair(&self.inbox);
         }
         if tally.is_complete() {
             self.rounds.remove(&reply.round);

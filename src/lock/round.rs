@@ -4,7 +4,6 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::time::timeout;
 
-use super::tally::Tally;
 use crate::{
     error::NodeOutcome,
     lane::{Inbox, Reply, ReplyTo},
@@ -52,18 +51,18 @@ impl Round {
     pub(crate) async fn decided<V>(
         &mut self,
         limit: Duration,
-        decide: impl Fn(Tally) -> Option<V>,
+        decide: impl Fn(&[NodeOutcome]) -> Option<V>,
     ) -> Option<V> {
         if let Ok(verdict) = timeout(limit, self.verdict(&decide)).await {
             return verdict;
         }
         self.give_up(&NodeFailure::Timeout { after: limit });
-        decide(Tally::of(self.outcomes.iter()))
+        decide(&self.outcomes)
     }
 
-    async fn verdict<V>(&mut self, decide: impl Fn(Tally) -> Option<V>) -> Option<V> {
+    async fn verdict<V>(&mut self, decide: impl Fn(&[NodeOutcome]) -> Option<V>) -> Option<V> {
         loop {
-            if let Some(verdict) = decide(Tally::of(self.outcomes.iter())) {
+            if let Some(verdict) = decide(&self.outcomes) {
                 return Some(verdict);
             }
             if !self.outcomes.contains(&NodeOutcome::Pending) {

@@ -8,6 +8,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use super::ownership::Origin;
 use crate::{
     clock::Moment,
     error::NodeOutcome,
@@ -31,6 +32,8 @@ pub(super) struct Vote {
     counts: bool,
     /// Until when its vote counts, or would.
     until: Moment,
+    /// How the key came to be there; `None` until the node is known to have had it.
+    origin: Option<Origin>,
 }
 
 #[derive(Debug)]
@@ -38,6 +41,8 @@ pub(crate) struct Votes {
     /// How long a vote counts: the ttl without the drift.
     valid_for: Duration,
     nodes: Box<[Vote]>,
+    /// Hand-overs after the grant are prompt until this time. [`Moment::NEVER`] before the grant.
+    prompt_until: Moment,
     /// `None` while no answer is to come.
     inbox: Option<Arc<Inbox>>,
 }
@@ -51,9 +56,10 @@ impl Votes {
             may_be_left: false,
             counts: false,
             until: Moment::default(),
+            origin: None,
         };
         let nodes = (0..nodes).map(|_| not_asked()).collect();
-        Self { valid_for, nodes, inbox: None }
+        Self { valid_for, nodes, prompt_until: Moment::NEVER, inbox: None }
     }
 
     /// A node is asked now: which question it is, and where the answer goes. What it had granted does not count any
@@ -63,6 +69,7 @@ impl Votes {
         vote.number = vote.number.saturating_add(1);
         vote.may_be_left |= vote.leaves();
         vote.waits = waits;
+        vote.origin = None;
         (vote.outcome, vote.counts) = (NodeOutcome::Pending, false);
         vote.until = now.plus(self.valid_for);
         let to = Arc::clone(self.inbox.get_or_insert_default());
@@ -102,12 +109,38 @@ impl Votes {
             return Duration::ZERO;
         }
         let asked = vote.until.before(self.valid_for);
+        let is_direct: bool = vote.outcome == NodeOutcome::Pending && reply.later.is_zero();
         vote.outcome = reply.outcome.into();
+        if vote.outcome.is_done() {
+            vote.origin.get_or_insert(origin(
+                is_direct,
+                asked.plus(reply.later),
+                self.prompt_until,
+            ));
+        }
         if !vote.counts {
             vote.until = vote.until.plus(reply.later);
             vote.counts = vote.outcome.is_done();
         }
         if reply.later.is_zero() { now.since(asked) } else { Duration::ZERO }
+    }
+
+    /// Records that the lock was granted. Later hand-overs are prompt until `prompt_until`.
+    pub(super) fn granted(&mut self, prompt_until: Moment) {
+        self.prompt_until = prompt_until;
+    }
+
+    /// How the key came to be on each node, if it is there `now`.
+    pub(super) fn origins(&self, now: Moment) -> Vec<Origin> {
+        let unreported =
+            |vote: &Vote| origin(vote.outcome == NodeOutcome::Pending, now, self.prompt_until);
+        self.nodes.iter().map(|vote| vote.origin.unwrap_or_else(|| unreported(vote))).collect()
+    }
+
+    /// Whether a quorum still depends on requests that are in flight.
+    pub(super) fn awaits_replies(&self) -> bool {
+        self.outcomes().filter(|outcome| **outcome != NodeOutcome::Pending).count()
+            < quorum(self.len())
     }
 
     /// What came of the last question to each node.
@@ -153,6 +186,7 @@ impl Votes {
         if let Some(vote) = self.nodes.get_mut(place) {
             vote.until = until.map_or(Moment::default(), |until| until.max(vote.until()));
             vote.counts = until.is_some();
+            vote.origin = Some(Origin::Vote);
         }
     }
 
@@ -171,6 +205,17 @@ impl Votes {
             if is_open { NodeOutcome::Pending } else { vote.outcome.clone() }
         });
         open.collect()
+    }
+}
+
+/// The origin of a key that was set `at` this time, directly by a request or by a hand-over.
+fn origin(is_direct: bool, at: Moment, prompt_until: Moment) -> Origin {
+    if is_direct || prompt_until == Moment::NEVER {
+        Origin::Vote
+    } else if at <= prompt_until {
+        Origin::PromptHandOver
+    } else {
+        Origin::Late
     }
 }
 

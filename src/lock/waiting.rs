@@ -8,7 +8,7 @@ use super::votes::Votes;
 use crate::{
     backoff::Backoff,
     clock::due_after,
-    error::NodeOutcome,
+    error::{NodeOutcome, NodeReports},
     majority::quorum,
     node::{Answer, NodeFailure},
     options::Terms,
@@ -26,6 +26,9 @@ const UNTOLD: Backoff =
 const KEEP_AT_MOST: Duration = Duration::from_millis(200);
 /// After how long at least.
 const KEEP_AT_LEAST: Duration = Duration::from_micros(500);
+
+/// The limit for [`next_timeout`]. It is well below the time after which a connection is replaced.
+const MAX_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Which nodes to ask again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -140,4 +143,21 @@ impl Pace {
 /// The nodes whose connection was lost. They cannot tell us of a lock that they hand over.
 pub(super) fn were_cut_off(votes: &Votes) -> Vec<usize> {
     votes.places(|outcome| matches!(outcome, NodeOutcome::Failed(NodeFailure::Disconnected { .. })))
+}
+
+/// Whether a node refuses this owner because of a request on a lost connection.
+pub(super) fn is_in_doubt(votes: &Votes) -> bool {
+    votes.outcomes().any(|outcome| {
+        matches!(outcome, NodeOutcome::Failed(failure) if failure.is_caused_by(NodeFailure::IN_DOUBT))
+    })
+}
+
+/// The node timeout for a waiter's next attempt. It doubles after a timeout, because an equally short one would fail on
+/// slow nodes again and add to their load.
+pub(super) fn next_timeout(current: Duration, ttl: Duration, failed: &NodeReports) -> Duration {
+    let timed_out: bool = failed
+        .iter()
+        .any(|node| matches!(node.outcome, NodeOutcome::Failed(NodeFailure::Timeout { .. })));
+    let limit: Duration = ttl.checked_div(4).unwrap_or_default().min(MAX_TIMEOUT);
+    if timed_out { current.saturating_mul(2).min(limit).max(current) } else { current }
 }

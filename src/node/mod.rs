@@ -115,6 +115,17 @@ pub enum NodeFailure {
 }
 
 impl NodeFailure {
+    /// The cause of [`Unreachable`](Self::Unreachable) for a node that is recovering from a timeout or a lost connection.
+    pub(crate) const CATCHING_UP: &str =
+        "the node has not yet confirmed the releases that it missed";
+    /// The cause of [`Unreachable`](Self::Unreachable) for an owner whose vote a delayed request could still give away.
+    pub(crate) const IN_DOUBT: &str = "a request on a lost connection may still be executed";
+
+    /// Whether the node was not contacted for this cause.
+    pub(crate) fn is_caused_by(&self, expected: &str) -> bool {
+        matches!(self, Self::Unreachable { cause } if cause == expected)
+    }
+
     /// Whether the operation may have been executed, now or later: only `false` is a certainty.
     #[must_use]
     pub fn may_have_run(&self) -> bool {

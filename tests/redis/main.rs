@@ -23,6 +23,7 @@ mod differential;
 mod locking;
 mod holding;
 mod io_thread;
+mod neighbours;
 mod jobs;
 mod several;
 mod waiting;

@@ -452,11 +452,9 @@ async fn a_renewal_that_fails_is_tried_again_sooner_and_sooner_until_the_end() {
     // The first had to wait for its node timeout. 1,768 ms are left, and a quarter of it goes by.
     assert_eq!(gaps.first(), Some(&(200 + 442)));
     assert!(gaps.windows(2).all(|pair| pair[1] <= pair[0]), "{gaps:?}");
-    assert!(gaps.iter().all(|gap| *gap >= 20), "{gaps:?}");
-    assert!(gaps.last().is_some_and(|gap| *gap <= 22), "{gaps:?}");
-    assert!(tries.len() < 30, "{tries:?}");
+    assert!(gaps.iter().all(|gap| *gap >= 200 + 20), "{gaps:?}");
     let end = tries.last().expect("it was tried");
-    assert!((3_028..3_068).contains(end), "up to the end, and not beyond it: {end}");
+    assert!((3_068 - 220..3_068).contains(end), "up to the end, and not beyond it: {end}");
 }
 
 // Field case 3: renewal stopped after one timeout or reconnect.

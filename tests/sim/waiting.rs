@@ -397,7 +397,7 @@ async fn a_question_that_is_read_late_gives_away_no_lock() {
 // The holder has the lock by two other nodes. Then the first node may not give it a vote that an old question could offer.
 #[tokio::test(start_paused = true)]
 async fn a_question_that_is_read_late_gives_away_no_renewed_lock() {
-    for may_kill in [true, false] {
+    for (may_kill, still_waits) in [(true, false), (false, false), (false, true)] {
         let cluster = SimCluster::new(3);
         cluster.allow_client_kill(0, may_kill);
         let held = hold(&process(&cluster).await.1).await;
@@ -409,10 +409,14 @@ async fn a_question_that_is_read_late_gives_away_no_renewed_lock() {
         client.set_link(0, LinkFaults::latency(6_000, 6_000));
         sleep(MS(350)).await;
         client.set_link(0, LinkFaults::default());
-        client.reset_link(0);
-        sleep(MS(200)).await;
+        if still_waits {
+            // A waiter changes its owner ID, which makes the delayed request harmless.
+            client.reset_link(0);
+            sleep(MS(200)).await;
+        }
         held.release().await.unwrap();
         let first = first.await.unwrap();
+        client.reset_link(0);
         // By the nodes' clocks the second waiter came before the holder.
         (0..3).for_each(|node| cluster.jump_clock(node, -1_500));
         let second = wait(&process(&cluster).await.1);
@@ -425,7 +429,7 @@ async fn a_question_that_is_read_late_gives_away_no_renewed_lock() {
             sleep(MS(10)).await;
             assert!(first.is_lost() || !second.is_finished(), "two holders: {may_kill}");
         }
-        assert_eq!(first.is_lost(), !may_kill);
+        assert_eq!(first.is_lost(), !may_kill && !still_waits);
         second.abort();
     }
 }

@@ -12,6 +12,7 @@ use super::{
 };
 use crate::{
     awaited::Awaited,
+    clock::due_after,
     node::{Ballot, Link, NodeFailure, Operation, Outcome},
     owner_id::OwnerId,
 };
@@ -20,6 +21,8 @@ use crate::{
 const MANY: usize = 4;
 /// One task has so many calls unanswered: a release, and the vote of a node that was not needed.
 const FEW: usize = 2;
+/// How long batching is suspended after the ACL has refused a batch.
+const UNBATCHED_FOR: Duration = Duration::from_secs(5);
 
 /// Something sent to the node and not answered.
 pub(super) enum Call {
@@ -43,6 +46,8 @@ pub(super) struct Vote {
     pub(super) ballot: Option<Arc<Ballot>>,
     pub(super) timeout: Duration,
     pub(super) deadline: Instant,
+    /// When the node counts as unresponsive, if that is before the deadline.
+    pub(super) overdue: Option<Instant>,
     pub(super) reply_to: ReplyTo,
     pub(super) permit: Permit,
     /// Its owner's release was answered before it: sent again, it would run after that.
@@ -73,6 +78,10 @@ impl Vote {
 }
 
 impl Call {
+    fn is_release(&self) -> bool {
+        matches!(self, Self::Release { .. })
+    }
+
     fn ballot(&self) -> Option<Arc<Ballot>> {
         match self {
             Self::Vote(vote) => vote.ballot.clone(),
@@ -89,7 +98,7 @@ impl Call {
 
     fn strange_from(&self) -> Option<Instant> {
         match self {
-            Self::Vote(_) => None,
+            Self::Vote(vote) => vote.overdue,
             Self::Release { limits, .. } | Self::Probe { limits } => Some(limits.strange_from),
         }
     }
@@ -123,15 +132,17 @@ pub(super) struct Calls {
     overdue: Option<Instant>,
     /// No call ends before this, in the same way.
     ends: Option<Instant>,
-    /// The node refused a command for several operations. From then on each operation goes alone.
-    each_alone: bool,
+    /// Set when the ACL has refused a batch because of one of its keys.
+    unbatched_until: Option<Instant>,
+    /// How many of the unanswered calls are releases.
+    releases: usize,
     /// When something was last sent, it went alone, and hardly anything else was unanswered.
     has_few_askers: bool,
 }
 
 impl Calls {
-    pub(super) fn len(&self) -> usize {
-        self.unanswered.len()
+    pub(super) fn releases(&self) -> usize {
+        self.releases
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -143,6 +154,7 @@ impl Calls {
         let ballot = call.ballot();
         self.overdue = earliest([self.overdue, call.strange_from()]);
         self.ends = earliest([self.ends, Some(call.until())]);
+        self.releases = self.releases.saturating_add(call.is_release().into());
         let id = self.unanswered.put(call);
         self.outbox.put(Queued { id, operation, ballot });
     }
@@ -160,7 +172,8 @@ impl Calls {
     ///
     /// `none` is what is sent with all but votes while the node may not vote.
     pub(super) fn flush<L: Link>(&mut self, link: &L, ballot: Option<&Arc<Ballot>>, none: &Ballot) {
-        let most = if self.each_alone { 1 } else { link.most_together() };
+        self.unbatched_until.take_if(|until| *until <= Instant::now());
+        let most = if self.unbatched_until.is_some() { 1 } else { link.most_together() };
         while let Some(parcel) = self.outbox.take(most, ballot) {
             self.has_few_askers =
                 matches!(parcel, Parcel::Alone(_)) && self.unanswered.len() <= FEW;
@@ -194,6 +207,7 @@ impl Calls {
         loop {
             while let Some((id, end)) = self.came.pop_front() {
                 if let Some(call) = self.unanswered.remove(id) {
+                    self.releases = self.releases.saturating_sub(call.is_release().into());
                     self.disown_before(id, &call);
                     return (call, end);
                 }
@@ -209,7 +223,9 @@ impl Calls {
                 Came::Together(ids, Err(failure)) => {
                     // Before it did anything, the server looked at the keys of all.
                     let is_for_a_key = failure.is_forbidden_key();
-                    self.each_alone |= is_for_a_key;
+                    if is_for_a_key {
+                        self.unbatched_until = Some(due_after(UNBATCHED_FOR));
+                    }
                     let said = || {
                         if is_for_a_key {
                             CallEnd::RefusedTogether
@@ -276,6 +292,7 @@ impl Calls {
     /// Takes out the calls that have had their time by now.
     pub(super) fn end(&mut self, now: Instant) -> Vec<Call> {
         let ended = self.unanswered.remove_if(|call| call.until() <= now);
+        self.releases = self.unanswered.iter().filter(|call| call.is_release()).count();
         self.ends = earliest(self.unanswered.iter().map(|call| Some(call.until())));
         ended
     }
@@ -290,7 +307,7 @@ impl Calls {
         self.came.clear();
         self.answers = Awaited::default();
         (self.overdue, self.ends) = (None, None);
-        self.each_alone = false;
+        (self.unbatched_until, self.releases) = (None, 0);
         self.unanswered.take()
     }
 }

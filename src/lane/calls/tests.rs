@@ -121,7 +121,8 @@ fn vote(operation: &Operation) -> Call {
         timeout: Duration::MAX,
         deadline: Instant::now(),
         reply_to: ReplyTo { round: 0, place: 0, to: Arc::default() },
-        permit: Permit::take(&Arc::default(), 1).unwrap(),
+        permit: Permit::take(&Arc::default(), crate::lane::Class::Acquire, 1).unwrap(),
+        overdue: None,
         disowned: false,
         may_have_run: false,
     })

@@ -313,6 +313,7 @@ impl<N: Node> Worker<N> {
                     ballot: None,
                     timeout,
                     deadline,
+                    overdue: None,
                     reply_to,
                     permit,
                     disowned: false,
@@ -348,7 +349,8 @@ impl<N: Node> Worker<N> {
         }
     }
 
-    fn send_vote(&mut self, vote: Vote) {
+    fn send_vote(&mut self, mut vote: Vote) {
+        vote.overdue = vote.permit.is_renewal().then(|| due_after(self.common.patience));
         if let Some((owner, number)) = vote.waits() {
             self.queued.enter(owner, number, self.candidacy.now(), &vote.reply_to);
         }

@@ -11,7 +11,9 @@ use crate::{
 impl<N: Node> Worker<N> {
     /// Sends the releases that are due, as far as the connection and the bound allow.
     pub(super) fn send_releases(&mut self) {
-        while self.connection.why_not().is_none() && self.calls.len() < self.common.max_in_flight {
+        while self.connection.why_not().is_none()
+            && self.calls.releases() < self.common.max_in_flight
+        {
             let Some(owner) = self.ledger.next() else { break };
             self.send_release(owner);
         }

@@ -61,7 +61,7 @@ async fn what_is_in_the_queue_when_a_lane_has_to_end_is_answered_and_counted() {
         timeout: SECOND,
         deadline: due_after(SECOND),
         reply_to: reply_to(0),
-        permit: Permit::take(&Arc::default(), 1).unwrap(),
+        permit: Permit::take(&Arc::default(), crate::lane::Class::Acquire, 1).unwrap(),
     };
     requests.send(request).unwrap();
     let release = Request::Release { release: release(owner), reply_to: Some(reply_to(1)) };
@@ -102,7 +102,8 @@ async fn a_vote_that_was_refused_is_not_asked_for_again_behind_its_release() {
             timeout: SECOND,
             deadline: due_after(SECOND),
             reply_to: ReplyTo { round: 0, place: 0, to: Arc::clone(&inbox) },
-            permit: Permit::take(&Arc::default(), 1).unwrap(),
+            permit: Permit::take(&Arc::default(), crate::lane::Class::Acquire, 1).unwrap(),
+            overdue: None,
             disowned: false,
             may_have_run: false,
         };

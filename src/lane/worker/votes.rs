@@ -26,9 +26,14 @@ pub(super) struct Yes {
 
 impl<N: Node> Worker<N> {
     pub(super) fn vote(&mut self, mut vote: Vote) {
-        let state = if self.ending.is_some() { NodeState::ShutDown } else { self.state() };
+        let is_renewal: bool = vote.permit.is_renewal();
+        let state: NodeState = match self.connection {
+            _ if self.ending.is_some() => NodeState::ShutDown,
+            Connection::Open { .. } if is_renewal => self.candidacy.standing().clone(),
+            Connection::Open { .. } | Connection::Trying { .. } => self.state(),
+        };
         let catches_up = || NodeState::CatchingUp.why_not(&vote.operation);
-        let catches_up = || (!self.ledger.caught_up()).then(catches_up).flatten();
+        let catches_up = || (!is_renewal && !self.ledger.caught_up()).then(catches_up).flatten();
         let why_not = state.why_not(&vote.operation).or_else(catches_up);
         let is_opening = self.ending.is_none() && self.is_opening();
         if let Some(why_not) = why_not.clone().filter(|_| !is_opening) {
@@ -44,7 +49,7 @@ impl<N: Node> Worker<N> {
         };
         let is_doubtful = |owner| self.doubtful.contains(&owner);
         if vote.operation.is_grant() && vote.operation.owner().is_some_and(is_doubtful) {
-            let cause = "an earlier question may still be on its way there".to_owned();
+            let cause = NodeFailure::IN_DOUBT.to_owned();
             return vote.answer(Err(NodeFailure::Unreachable { cause }));
         }
         if why_not.is_none() && self.candidacy.allows(&vote.operation, link, PATIENCE) {
@@ -97,14 +102,8 @@ impl<N: Node> Worker<N> {
                 self.probe_quietly();
             }
         }
-        if let Some((owner, _)) = vote.waits() {
-            let may_be_told = matches!(
-                outcome,
-                Ok(Answer::Queued { .. } | Answer::Taken { .. }) | Err(NodeFailure::Timeout { .. })
-            );
-            if !may_be_told {
-                self.queued.leave(owner);
-            }
+        if let Some((owner, number)) = vote.waits() {
+            self.queued.replied(owner, number, &outcome);
         }
         self.count(vote, outcome);
         self.show_state();

@@ -1,0 +1,71 @@
+//! Load on other names, and other users of the same server, do not affect a lock.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use quorumlock::{
+    Key, LockGuard, OwnerId, Redlock,
+    node::{Answer, Link, Node, Operation, redis::RedisNode},
+};
+use tokio::{task::JoinSet, time::Instant};
+
+use crate::support::{Server, admit::Admitted, eventually};
+
+const SOON: Duration = Duration::from_secs(10);
+
+/// Holds 20 locks for longer than their TTL while 5,000 tasks lock other names in a loop.
+async fn held_locks_survive_load(waits: bool) {
+    let (server, ttl) = (Server::start(), Duration::from_secs(6));
+    let builder = Redlock::builder().new_fleet().ttl(ttl).wait(Duration::from_secs(120));
+    let redlock: Redlock = builder.single_node(server.url()).connect().await.unwrap();
+    let held: Vec<LockGuard> =
+        join_all((0..20).map(async |n| redlock.acquire(&format!("held{n}")).await.unwrap())).await;
+    let (started, mut tasks) = (Instant::now(), JoinSet::<()>::new());
+    for task in 0..5_000 {
+        let (redlock, name) = (redlock.clone(), format!("load{task}"));
+        tasks.spawn(async move {
+            while started.elapsed() < ttl {
+                if waits {
+                    drop(redlock.acquire(&name).await.unwrap());
+                } else {
+                    drop(redlock.try_acquire(&name).await);
+                }
+            }
+        });
+    }
+    tasks.join_all().await;
+    assert_eq!(held.iter().filter(|guard| guard.is_lost()).count(), 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn thousands_of_waiting_tasks_cost_no_held_lock() {
+    held_locks_survive_load(true).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn thousands_of_retrying_tasks_cost_no_held_lock() {
+    held_locks_survive_load(false).await;
+}
+
+#[tokio::test]
+async fn pattern_subscriber_is_not_mistaken_for_a_waiter() {
+    let server = Server::start();
+    let _monitor = server.send(&["PSUBSCRIBE", "*"]);
+    eventually("the subscription", SOON, || server.command(&["PUBSUB", "NUMPAT"]).into_int() == 1);
+    let node = RedisNode::from_url(&server.url(), SOON).unwrap();
+    let connect = async || Admitted::admit(node.connect(&[]).await.unwrap()).await.called("me");
+    let (link, closed) = (connect().await, connect().await);
+    // The release of this owner looks for protocol v1 waiters.
+    let holder = std::iter::repeat_with(OwnerId::random).find(|id| id.to_string().ends_with('0'));
+    let (holder, key) = (holder.unwrap(), Key::new("lock:a"));
+    let mut waiters: [OwnerId; 2] = [OwnerId::random(), OwnerId::random()];
+    waiters.sort_unstable();
+    for (link, owner) in [(&link, holder), (&closed, waiters[0]), (&link, waiters[1])] {
+        let key: Key = key.clone();
+        let acquire = Operation::Acquire { key, owner, ttl_ms: 30_000, idle_ms: 0, number: 1 };
+        link.call(&acquire, SOON).await.unwrap();
+    }
+    server.command(&["CLIENT", "KILL", "ID", &closed.id().client_id.unwrap().to_string()]);
+    assert_eq!(link.call(&Operation::Release { key, owner: holder }, SOON).await, Ok(Answer::Done));
+    assert_eq!(server.get("lock:a"), Some(format!("{}@me", waiters[1])));
+}

@@ -52,8 +52,9 @@ pub(crate) async fn wait_for_quorum(
     limit: Duration,
 ) -> Result<(), ConnectError> {
     let started = Instant::now();
-    let (end, soon) = (due_after(limit.saturating_add(LAST_WORDS)), due_after(SOON));
+    let (end, mut soon) = (due_after(limit.saturating_add(LAST_WORDS)), due_after(SOON));
     let mut grace = None;
+    let mut most_settled: usize = 0;
     let mut events = redlock.node_events();
     loop {
         let seen = redlock.nodes();
@@ -66,6 +67,10 @@ pub(crate) async fn wait_for_quorum(
             }
         }
         let settled = seen.iter().filter(|status| is_settled(&status.state)).count();
+        // A new fleet's bootstrap begins when its last node is reached, which may be long after the call.
+        if settled > most_settled {
+            (most_settled, soon) = (settled, due_after(SOON));
+        }
         let quorum = tally::quorum(seen.len());
         let deadline = if settled < quorum {
             end

@@ -3,7 +3,7 @@
 use std::{fmt, time::Duration};
 
 use crate::{
-    node::{NodeName, redis::ConfigError},
+    node::{NodeFailure, NodeName, redis::ConfigError},
     options::OptionsError,
     report::{extended, released},
 };
@@ -22,6 +22,28 @@ pub struct FailedAttempt {
     pub attempts: u32,
     /// How long the acquisition took, from the call to the end of the last attempt.
     pub waited: Duration,
+}
+
+impl FailedAttempt {
+    /// What the caller can do about the missing quorum, as a suffix for the error message.
+    fn advice(&self) -> &'static str {
+        let any = |is_match: fn(&NodeFailure) -> bool| {
+            self.nodes
+                .iter()
+                .any(|node| matches!(&node.outcome, NodeOutcome::Failed(why) if is_match(why)))
+        };
+        let is_slow = |why: &NodeFailure| {
+            matches!(why, NodeFailure::Timeout { .. } | NodeFailure::Unresponsive)
+                || why.is_caused_by(NodeFailure::CATCHING_UP)
+        };
+        if any(|why| matches!(why, NodeFailure::NotAdmitted { .. })) {
+            "; a quarantine only elapses while a client is connected, for example in wait_until_ready()"
+        } else if any(is_slow) {
+            "; if a Redis node is slow rather than down, raise node_timeout"
+        } else {
+            ""
+        }
+    }
 }
 
 impl fmt::Display for FailedAttempt {
@@ -65,8 +87,8 @@ pub enum AcquireError {
     /// it. Retrying is sensible.
     #[error("held by another owner: {0}")]
     Contended(FailedAttempt),
-    /// Too few nodes answered. Retrying will not help until nodes come back.
-    #[error("too few nodes answered: {0}")]
+    /// Too few nodes could vote, because they are down, slow or quarantined.
+    #[error("too few nodes answered: {0}{advice}", advice = .0.advice())]
     NoQuorum(FailedAttempt),
     /// A quorum granted, but so late that nothing of the ttl was left.
     #[error(

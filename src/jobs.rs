@@ -73,6 +73,8 @@ impl Redlock {
     /// Does not wait for another that is at it. Work that fails, panics or loses its lock is not remembered, and the next
     /// call does it. What is remembered outlives restarts of programs, and of nodes as long as one that knows it is left.
     ///
+    /// If restarted nodes are quarantined, it first waits as [`wait_until_ready`](Self::wait_until_ready) does.
+    ///
     /// # Errors
     ///
     /// [`OnceError`], with what the body returned if it ran to its end.
@@ -179,7 +181,14 @@ impl Redlock {
 
     /// The lock; `None` if somebody has it.
     async fn take(&self, name: &str) -> Result<Option<LockGuard>, AcquireError> {
-        match self.try_acquire(name).await {
+        let mut tried: Result<LockGuard, AcquireError> = self.try_acquire(name).await;
+        // After the attempt, which may be the first request to reveal that a node has lost its data.
+        if tried.as_ref().is_err_and(AcquireError::is_retryable)
+            && self.wait_for_admission().await?
+        {
+            tried = self.try_acquire(name).await;
+        }
+        match tried {
             Err(error) if error.is_retryable() => {}
             acquired => return acquired.map(Some),
         }

@@ -33,6 +33,7 @@
 //! | have several locks at once | [`Redlock::acquire_all`] |
 //! | let a number of holders in, instead of one | [`Redlock::permit`] |
 //! | see who has a lock | [`Redlock::holder`] |
+//! | wait for a restarted server | [`Redlock::wait_until_ready`], [`Redlock::is_ready`] |
 //! | see how the servers are | [`Redlock::nodes`], [`Redlock::node_events`] |
 //! | test your own code without servers | `sim`, with the feature of that name |
 //!
@@ -98,6 +99,7 @@ mod lock;
 mod guard;
 mod fenced_guard;
 mod redlock;
+mod readiness;
 mod identity;
 mod holder;
 mod scope;

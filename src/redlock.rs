@@ -109,7 +109,8 @@ impl Redlock {
 
     /// Acquires the lock in exactly one round, or says why not.
     ///
-    /// Takes at most a node timeout: a tenth of the ttl, at most 200 ms, by default.
+    /// Takes at most a node timeout: a tenth of the ttl, at most 200 ms, by default. It fails while restarted servers are
+    /// quarantined, so a short-lived program should call [`wait_until_ready`](Self::wait_until_ready) first.
     ///
     /// # Errors
     ///
@@ -197,6 +198,10 @@ impl Redlock {
         // One that counts has a token when it is granted. Resources refuse 0 once they know another.
         let token = token.unwrap_or(FencingToken::new(0));
         Ok(FencedGuard::new(guard, token, was_raised))
+    }
+
+    pub(crate) fn quorum(&self) -> &Quorum {
+        &self.inner.quorum
     }
 
     /// The nodes, and what it takes to look at a lock there.

@@ -100,6 +100,8 @@ impl Redlock {
     /// for each other in a circle, as long as they hold no other locks. A name that is given twice counts once. There may
     /// be 64. Gives up after the builder's [`wait`](crate::RedlockBuilder::wait), 30 s by default for all together.
     ///
+    /// It takes one round trip per name, even if all locks are free.
+    ///
     /// # Errors
     ///
     /// [`AcquireError`], of the lock that was not acquired. On any error nothing is held.

@@ -116,13 +116,10 @@ impl fmt::Display for Why {
             Self::MayHaveForgotten => {
                 "it has restarted or was flushed and may have forgotten locks"
             }
-            Self::NobodyRemembers => {
-                "no node that was reached knows of this fleet; a new one need not wait if its clients say \
-                 so: new_fleet()"
-            }
+            Self::NobodyRemembers => "no reachable node has been used for locks yet",
             Self::Evicts => {
-                "it evicts keys and may have forgotten locks: set maxmemory-policy noeviction, or give \
-                 the locks a server of their own"
+                "it evicts keys and grants no locks until that stops: set maxmemory-policy noeviction, \
+                 or accept the risk of two holders with allow_eviction()"
             }
         })
     }
@@ -284,7 +281,8 @@ impl Node<'_> {
 
     /// Why the node waits that has this marker.
     fn why(self, marker: &Marker) -> Why {
-        if self.seen.facts.evictions().is_some_and(|evicted| evicted > 0) {
+        let has_evicted: bool = self.seen.facts.evictions().is_some_and(|evicted| evicted > 0);
+        if has_evicted && !self.fleet.allows_eviction {
             Why::Evicts
         } else if marker.max_ttl_ms > 0 || self.sight.known.is_some() {
             Why::MayHaveForgotten

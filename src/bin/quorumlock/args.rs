@@ -89,10 +89,14 @@ pub(crate) enum Action {
 #[derive(Args, Debug)]
 #[command(after_long_help = STATUSES, after_help = STATUSES)]
 pub(crate) struct Run {
-    /// Do not wait for the lock
+    /// Do not wait if another process holds the lock
+    ///
+    /// This still waits for the quarantine of a restarted server, 10 s by default. Use -w 0 to fail instead.
     #[arg(short = 'n', long, conflicts_with = "wait")]
     pub(crate) no_wait: bool,
     /// How long to wait for the lock, as 30s or 5m [default: until it is free]
+    ///
+    /// Includes connecting and the quarantine of a restarted server. Connecting is always allowed 2 s.
     #[arg(short = 'w', long, value_name = "TIME", value_parser = span::parse)]
     pub(crate) wait: Option<Duration>,
     /// The exit status if somebody else has the lock. With 0 nothing is printed either

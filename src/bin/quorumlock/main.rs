@@ -17,6 +17,7 @@ mod show;
 mod signals;
 mod span;
 mod terminal;
+mod wait;
 mod watched;
 mod watcher;
 mod who;

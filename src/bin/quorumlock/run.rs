@@ -5,18 +5,23 @@ use std::{
     time::Duration,
 };
 
-use quorumlock::{AcquireError, LockGuard, LockOptions, Once, OnceError, Redlock, RedlockBuilder};
-use tokio::time::{sleep, timeout};
+use quorumlock::{
+    AcquireError, FencingToken, LockGuard, LockOptions, Once, OnceError, Redlock, RedlockBuilder,
+};
+use tokio::{
+    sync::{Mutex, oneshot},
+    time::{sleep, timeout},
+};
 
 use crate::{
     args::{Run, Task},
-    clock,
     job::Job,
     limits::{End, part},
     say::{Failure, note},
     servers::Fleet,
     show::printable,
     signals::Signals,
+    wait::{Wait, node_states},
 };
 
 /// How long the last releases may take at the end, beyond those that a quorum has confirmed.
@@ -24,10 +29,11 @@ const LAST_RELEASES: Duration = Duration::from_millis(500);
 
 /// Runs a command once.
 pub(crate) async fn run(fleet: &Fleet, run: &Run) -> Result<End, Failure> {
-    let wait = if run.no_wait { Duration::ZERO } else { run.wait.unwrap_or(Duration::MAX) };
+    let wait: Wait =
+        if run.no_wait { Wait::none() } else { Wait::up_to(run.wait.unwrap_or(Duration::MAX)) };
     let max_hold = run.max_hold.unwrap_or(Duration::MAX);
     let mut session = Session::begin(fleet, &run.task, run.conflict_exit_code, |builder| {
-        builder.max_hold(max_hold).wait(wait)
+        builder.max_hold(max_hold).wait(wait.for_lock()).connect_timeout(wait.for_connect())
     })
     .await?;
     let end = match run.once_per {
@@ -42,7 +48,7 @@ pub(crate) async fn run(fleet: &Fleet, run: &Run) -> Result<End, Failure> {
 pub(crate) async fn lead(fleet: &Fleet, task: &Task) -> Result<End, Failure> {
     let mut session = Session::begin(fleet, task, 0, |builder| builder).await?;
     loop {
-        let end = session.locked(Duration::MAX, None).await;
+        let end = session.locked(Wait::up_to(Duration::MAX), None).await;
         if !matches!(end, Ok(End::Lost)) || session.signals.ending.is_some() {
             session.end().await;
             return end;
@@ -69,12 +75,18 @@ impl<'a> Session<'a> {
         options: impl Fn(RedlockBuilder) -> RedlockBuilder,
     ) -> Result<Self, Failure> {
         let mut signals = Signals::listen().map_err(|error| Failure::new(End::Usage, &error))?;
-        // A new process on a busy machine is slow.
-        let set = |builder: RedlockBuilder| builder.ttl(task.ttl).node_timeout(part(task.ttl, 10));
+        // A new process on a busy machine is slow. The command gets SIGTERM with a quarter of the TTL left, so renewal
+        // starts early enough to retry after a stall of a third.
+        let set = |builder: RedlockBuilder| {
+            builder.ttl(task.ttl).node_timeout(part(task.ttl, 10)).renew_every(part(task.ttl, 4))
+        };
         let redlock = tokio::select! {
             redlock = fleet.connect_with(|builder| options(set(builder))) => redlock?,
             signal = signals.next() => return Err(Failure::silent(End::by(signal))),
         };
+        if task.ttl > DEFAULT_TTL && fleet.max_ttl.is_none() {
+            tell_people(LONG_TTL);
+        }
         Ok(Self { redlock, signals, task, held })
     }
 
@@ -83,16 +95,32 @@ impl<'a> Session<'a> {
     }
 
     /// Runs the command under the lock, or in one of so many places.
-    async fn locked(&mut self, wait: Duration, places: Option<usize>) -> Result<End, Failure> {
+    async fn locked(&mut self, wait: Wait, places: Option<usize>) -> Result<End, Failure> {
         let Self { redlock, signals, task, .. } = self;
-        let options = LockOptions::new().wait_timeout(wait);
-        let acquired = async {
+        let acquire = async || -> Result<(LockGuard, Option<FencingToken>), AcquireError> {
             if let Some(places) = places {
-                return Ok((redlock.permit(&task.name, places).await?, None));
+                // The client's own wait does not account for the time spent connecting.
+                let left: Duration = wait.for_lock();
+                if !left.is_zero() {
+                    if let Ok(permit) = timeout(left, redlock.permit(&task.name, places)).await {
+                        return Ok((permit?, None));
+                    }
+                }
+                return Ok((redlock.try_permit(&task.name, places).await?, None));
             }
+            let options = LockOptions::new().wait_timeout(wait.for_lock());
             let lock = redlock.acquire_fenced_with(&task.name, options).await?;
             let token = lock.token();
             Ok((LockGuard::from(lock), Some(token)))
+        };
+        let acquired = async {
+            match acquire().await {
+                Err(error) if error.is_no_quorum() && !wait.for_quarantine().is_zero() => {
+                    redlock.wait_until_ready().await?;
+                    acquire().await
+                }
+                result => result,
+            }
         };
         let lock = tokio::select! {
             lock = acquired => lock,
@@ -120,12 +148,12 @@ impl<'a> Session<'a> {
     }
 
     /// Runs the command unless that was done in this period. Waits for another that is at it: it may fail.
-    async fn once_per(&mut self, period: Duration, wait: Duration) -> Result<End, Failure> {
-        let (began, mut is_told) = (clock::now(), false);
+    async fn once_per(&mut self, period: Duration, wait: Wait) -> Result<End, Failure> {
+        let mut is_told: bool = false;
         loop {
-            let end = self.once_now(period).await;
+            let end = self.once_now(period, wait).await;
             let may_pass = |failure: &Failure| matches!(failure.end, End::Held(_) | End::NoQuorum);
-            let left = wait.saturating_sub(clock::now().saturating_sub(began));
+            let left = wait.for_lock();
             if left.is_zero() || !end.as_ref().is_err_and(may_pass) {
                 return end;
             }
@@ -139,15 +167,34 @@ impl<'a> Session<'a> {
         }
     }
 
-    async fn once_now(&mut self, period: Duration) -> Result<End, Failure> {
+    async fn once_now(&mut self, period: Duration, wait: Wait) -> Result<End, Failure> {
         let Self { redlock, signals, task, .. } = self;
         let mut begun = None;
+        // Signals interrupt the wait until the body starts, and are then forwarded to the command.
+        let (started, has_started) = oneshot::channel::<()>();
+        let shared: Mutex<&mut Signals> = Mutex::new(signals);
+        let interrupted = async {
+            let mut signals = shared.lock().await;
+            tokio::select! {
+                biased;
+                signal = signals.next() => Some(Failure::silent(End::by(signal))),
+                _ = has_started => None,
+                failure = wait.expired_without_quorum(redlock) => Some(failure),
+            }
+        };
         let body = async |lock: &mut LockGuard| {
+            drop(started);
+            let mut signals = shared.lock().await;
             let job = begun.insert(Job::start(task, lock, None).await?);
-            let end = job.ended(Some(lock), signals).await;
+            let end = job.ended(Some(lock), &mut signals).await;
             if end == End::Exited(0) { Ok(()) } else { Err(end) }
         };
-        let end = match redlock.once_per(&task.name, period, body).await {
+        let result = tokio::select! {
+            biased;
+            result = redlock.once_per(&task.name, period, body) => result,
+            Some(failure) = interrupted => return Err(failure),
+        };
+        let end = match result {
             Ok(Once::Ran(())) => End::Exited(0),
             Ok(Once::AlreadyRan) => {
                 tell_people(&format!("{} was done in this period", task.name));
@@ -176,6 +223,10 @@ impl<'a> Session<'a> {
         if error.is_contended() {
             return self.held().await;
         }
+        // The library's advice names methods and options that the command line does not have.
+        if let AcquireError::NoQuorum(attempt) = error {
+            return Failure::new(End::NoQuorum, &format!("too few nodes answered: {attempt}"));
+        }
         let is_usage = matches!(error, AcquireError::Options(_));
         Failure::new(if is_usage { End::Usage } else { End::NoQuorum }, error)
     }
@@ -193,7 +244,11 @@ impl<'a> Session<'a> {
 /// Says whom a person waits for. Never returns.
 async fn tell_of_waiting<T>(redlock: &Redlock, name: &str) -> T {
     sleep(Duration::from_secs(1)).await;
-    tell_people(&format!("waits for {name}{}", whose(redlock, name).await));
+    if redlock.is_ready() {
+        tell_people(&format!("waits for {name}{}", whose(redlock, name).await));
+    } else {
+        tell_people(&format!("waiting for a quorum [{}]", node_states(redlock)));
+    }
     std::future::pending().await
 }
 
@@ -202,6 +257,11 @@ async fn whose(redlock: &Redlock, name: &str) -> String {
     let holder = redlock.holder(name).await.ok().flatten();
     holder.map_or(String::new(), |holder| format!(", which {} has", printable(holder.identity())))
 }
+
+const DEFAULT_TTL: Duration = Duration::from_secs(10);
+const LONG_TTL: &str = "with a --ttl above 10s, set max_ttl in the config file and in every program that uses these \
+    servers, or a restart can allow two holders. Every later restart will be quarantined this long; the lock is renewed, \
+    so the TTL need not cover the command";
 
 const ENDED: &str = "ended the command, because its lock has ended";
 

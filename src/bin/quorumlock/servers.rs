@@ -18,7 +18,7 @@ use crate::{args, limits::End, say::Failure, span};
 pub(crate) struct Fleet {
     pub(crate) nodes: Vec<String>,
     key_prefix: Option<String>,
-    max_ttl: Option<String>,
+    pub(crate) max_ttl: Option<String>,
     #[serde(default, rename = "existing_fleet")]
     pub(crate) is_existing: bool,
 }

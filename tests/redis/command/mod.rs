@@ -2,6 +2,7 @@
 
 mod run;
 mod look;
+mod availability;
 
 use std::{
     env, fs,

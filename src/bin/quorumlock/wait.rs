@@ -1,0 +1,64 @@
+//! How long a run may wait before its command starts.
+
+use std::time::Duration;
+
+use quorumlock::Redlock;
+use tokio::time::sleep;
+
+use crate::{clock, limits::End, say::Failure};
+
+/// Covers the one-second bootstrap of servers that were never used.
+const MIN_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+const MAX_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Deadlines on the machine's clock.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Wait {
+    lock: Duration,
+    quarantine: Duration,
+}
+
+impl Wait {
+    /// `-n` waits only for a quarantine, which would never elapse if every run gave up at once.
+    pub(crate) fn none() -> Self {
+        Self { lock: Duration::ZERO, quarantine: Duration::MAX }
+    }
+
+    /// `-w` bounds all waiting, starting now.
+    pub(crate) fn up_to(limit: Duration) -> Self {
+        let deadline: Duration = clock::now().saturating_add(limit);
+        Self { lock: deadline, quarantine: deadline }
+    }
+
+    pub(crate) fn for_lock(self) -> Duration {
+        self.lock.saturating_sub(clock::now())
+    }
+
+    pub(crate) fn for_quarantine(self) -> Duration {
+        self.quarantine.saturating_sub(clock::now())
+    }
+
+    pub(crate) fn for_connect(self) -> Duration {
+        self.for_quarantine().clamp(MIN_CONNECT_TIMEOUT, MAX_CONNECT_TIMEOUT)
+    }
+
+    /// Resolves once the deadline has passed and too few nodes vote. An attempt on healthy nodes may finish.
+    pub(crate) async fn expired_without_quorum(self, redlock: &Redlock) -> Failure {
+        sleep(self.for_quarantine()).await;
+        let mut events = redlock.node_events();
+        while redlock.is_ready() {
+            events.next().await;
+        }
+        Failure::new(
+            End::NoQuorum,
+            &format!("timed out waiting for a quorum [{}]", node_states(redlock)),
+        )
+    }
+}
+
+/// The state of each node, for a message.
+pub(crate) fn node_states(redlock: &Redlock) -> String {
+    let states: Vec<String> =
+        redlock.nodes().iter().map(|status| format!("{}: {}", status.node, status.state)).collect();
+    states.join("; ")
+}

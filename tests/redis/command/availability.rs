@@ -1,0 +1,73 @@
+//! `quorumlock run` after a server restart and during a stall.
+
+use std::thread;
+
+use super::*;
+
+const MODES: [&[&str]; 3] = [&[], &["--once-per", "1h"], &["--permits", "2"]];
+
+/// One server that has restarted with its data, and will be quarantined for `ttl`.
+fn restarted(ttl: &str) -> Fleet {
+    let fleet = Fleet::start(1);
+    assert!(run(&fleet, &["run", "--ttl", ttl, "setup", "true"]).status.success());
+    fleet[0].command(&["SAVE"]);
+    fleet[0].kill();
+    fleet[0].restart();
+    fleet
+}
+
+fn echo(fleet: &Fleet, options: &[&str], mode: &[&str]) -> Command {
+    quorumlock(fleet, &[&["run"], options, mode, &["job", "echo", "ran"]].concat())
+}
+
+#[test]
+fn run_without_waiting_outlasts_the_quarantine() {
+    thread::scope(|scope| {
+        for mode in MODES {
+            scope.spawn(move || {
+                let fleet: Fleet = restarted("5s");
+                let output: Output = echo(&fleet, &["-n", "--ttl", "5s"], mode).output().unwrap();
+                assert_eq!(text(&output.stdout), "ran\n", "{mode:?}: {output:?}");
+            });
+        }
+    });
+}
+
+#[test]
+fn wait_option_bounds_the_quarantine() {
+    let fleet: Fleet = restarted("60s");
+    for (wait, mode) in ["0", "300ms"].into_iter().flat_map(|wait| MODES.map(|mode| (wait, mode))) {
+        let output: Output = echo(&fleet, &["-w", wait], mode).output().unwrap();
+        assert_eq!(output.status.code(), Some(69), "{mode:?}: {output:?}");
+        assert!(text(&output.stderr).contains("quarantine"), "{mode:?}: {output:?}");
+    }
+}
+
+#[test]
+fn signal_interrupts_the_wait_for_a_quarantine() {
+    let fleet: Fleet = restarted("60s");
+    for mode in MODES {
+        let before: Option<String> = fleet[0].get("quorumlock:waited");
+        let mut child: Child = echo(&fleet, &["-n"], mode).spawn().unwrap();
+        eventually("the wait to begin", SOON, || fleet[0].get("quorumlock:waited") != before);
+        signal(child.id(), Signal::TERM);
+        eventually("the run to end", SOON, || child.try_wait().unwrap().is_some());
+        assert_eq!(child.wait().unwrap().code(), Some(143), "{mode:?}");
+    }
+}
+
+#[test]
+fn command_survives_a_stall_of_a_third_of_the_ttl() {
+    let fleet = Fleet::start(1);
+    let script: &str = "echo $$ >pids; until [ -e done ]; do sleep 0.1; done";
+    let mut held = Held::start(&fleet, &[], script, 1);
+    let left = || fleet[0].pttl("quorumlock:lock:job");
+    eventually("a renewal to be almost due", SOON, || left() < 7_700);
+    fleet[0].freeze();
+    thread::sleep(Duration::from_millis(3_300));
+    fleet[0].thaw();
+    eventually("a renewal", SOON, || left() > 9_000);
+    eventually("the first deadline to pass", SOON, || left() < 8_000);
+    fs::write(held.folder.path().join("done"), "").unwrap();
+    assert_eq!(held.status(), 0);
+}

@@ -311,7 +311,7 @@ fn link_faults(rng: &mut StdRng) -> LinkFaults {
     faults
 }
 
-fn pick<'a, T>(rng: &mut StdRng, of: &'a [T]) -> &'a T {
+pub(crate) fn pick<'a, T>(rng: &mut StdRng, of: &'a [T]) -> &'a T {
     &of[rng.random_range(0..of.len())]
 }
 

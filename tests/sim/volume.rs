@@ -12,7 +12,7 @@ use crate::{
     run::{Report, run},
 };
 
-fn number(variable: &str) -> Option<u64> {
+pub(crate) fn number(variable: &str) -> Option<u64> {
     std::env::var(variable).ok().map(|text| text.parse().expect("a number"))
 }
 
@@ -51,28 +51,30 @@ fn smallest(plan: &Plan) -> Plan {
     }
 }
 
-/// Checks so many schedules, from this seed on.
-fn check_all(from: u64, runs: u64) {
-    let started = Instant::now();
+/// Calls `check` for `runs` seeds starting at `from`, on all cores.
+pub(crate) fn for_each_seed(from: u64, runs: u64, check: impl Fn(u64) + Sync) {
     let next = AtomicU64::new(from);
-    let [acquired, tokens, expected, operations] = [const { AtomicU64::new(0) }; 4];
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     std::thread::scope(|scope| {
         for _ in 0..threads {
             scope.spawn(|| {
-                loop {
-                    let seed = next.fetch_add(1, Ordering::Relaxed);
-                    if seed >= from + runs {
-                        break;
-                    }
-                    let report = check(&Plan::of_seed(seed));
-                    acquired.fetch_add(report.acquired as u64, Ordering::Relaxed);
-                    tokens.fetch_add(report.tokens as u64, Ordering::Relaxed);
-                    expected.fetch_add(report.expected.len() as u64, Ordering::Relaxed);
-                    operations.fetch_add(report.operations, Ordering::Relaxed);
-                }
+                let seeds = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
+                seeds.take_while(|seed| *seed < from + runs).for_each(&check);
             });
         }
+    });
+}
+
+/// Checks so many schedules, from this seed on.
+fn check_all(from: u64, runs: u64) {
+    let started = Instant::now();
+    let [acquired, tokens, expected, operations] = [const { AtomicU64::new(0) }; 4];
+    for_each_seed(from, runs, |seed| {
+        let report = check(&Plan::of_seed(seed));
+        acquired.fetch_add(report.acquired as u64, Ordering::Relaxed);
+        tokens.fetch_add(report.tokens as u64, Ordering::Relaxed);
+        expected.fetch_add(report.expected.len() as u64, Ordering::Relaxed);
+        operations.fetch_add(report.operations, Ordering::Relaxed);
     });
     let took = started.elapsed();
     let (acquired, expected) = (acquired.into_inner(), expected.into_inner());
@@ -88,7 +90,7 @@ fn check_all(from: u64, runs: u64) {
     assert!(runs < 1_000 || expected > 0, "broken assumptions showed no violation");
 }
 
-fn from_and_runs() -> (u64, u64) {
+pub(crate) fn from_and_runs() -> (u64, u64) {
     let runs = if cfg!(debug_assertions) { 500 } else { 20_000 };
     (number("FROM").unwrap_or(0), number("RUNS").unwrap_or(runs))
 }

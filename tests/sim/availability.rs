@@ -1,0 +1,198 @@
+//! Slow nodes, bursts and minority votes do not cost a lock or falsify a result.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use quorumlock::{
+    LockGuard, LockOptions, Redlock, RedlockBuilder,
+    sim::{LinkFaults, SimClient, SimCluster},
+};
+use tokio::time::{sleep, timeout};
+
+use crate::behaviours::{owner_on, timed};
+
+const MS: fn(u64) -> Duration = Duration::from_millis;
+const KEY: &str = "quorumlock:lock:r";
+
+async fn connect(cluster: &SimCluster, builder: RedlockBuilder) -> (SimClient, Redlock) {
+    let process: SimClient = cluster.client();
+    let redlock: Redlock = builder.new_fleet().sim_client(&process).connect().await.unwrap();
+    (process, redlock)
+}
+
+async fn client(cluster: &SimCluster) -> Redlock {
+    connect(cluster, Redlock::builder()).await.1
+}
+
+fn set_round_trip(cluster: &SimCluster, process: &SimClient, ms: u64) {
+    (0..cluster.len()).for_each(|node| process.set_link(node, LinkFaults::latency(ms / 2, ms / 2)));
+}
+
+/// Acquires "r" on the first two of three nodes. The holder stays queued on the third, whose key is free afterwards.
+async fn hold_on_two(cluster: &SimCluster, redlock: &Redlock) -> LockGuard {
+    cluster.set_key(2, KEY, Some("another"), Some(MS(5)));
+    let guard: LockGuard = redlock.acquire("r").await.unwrap();
+    sleep(MS(10)).await;
+    guard
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_renewal_counts_from_its_own_request() {
+    let cluster = SimCluster::new(3);
+    let (process, redlock) = connect(&cluster, Redlock::builder()).await;
+    let mut guard: LockGuard = redlock.acquire("r").await.unwrap();
+    set_round_trip(&cluster, &process, 1_900);
+    guard.at_risk().await;
+    // The reply arrives after the retry was sent.
+    sleep(MS(1_701)).await;
+    assert_eq!(guard.remaining(), MS(9_898 - 200 - 1_701));
+    sleep(MS(60_000)).await;
+    let (extended, took) = timed(guard.extend(MS(10_000))).await;
+    assert!(!extended.unwrap_err().is_lost() && took <= MS(200), "{took:?}");
+    let (released, took) = timed(guard.release()).await;
+    assert!(!released.unwrap_err().is_lost() && took <= MS(200), "{took:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_replies_cost_none_of_many_locks() {
+    let cluster = SimCluster::new(1);
+    let (process, redlock) = connect(&cluster, Redlock::builder().max_in_flight(16)).await;
+    let guards: Vec<LockGuard> =
+        join_all((0..100).map(async |n| redlock.acquire(&format!("r{n}")).await.unwrap())).await;
+    set_round_trip(&cluster, &process, 250);
+    sleep(MS(30_000)).await;
+    assert_eq!(guards.iter().filter(|guard| guard.is_lost()).count(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_reply_still_reveals_a_loss() {
+    let cluster = SimCluster::new(1);
+    let (process, redlock) = connect(&cluster, Redlock::builder()).await;
+    let guard: LockGuard = redlock.acquire("r").await.unwrap();
+    set_round_trip(&cluster, &process, 250);
+    cluster.delete_key(0, KEY);
+    timeout(MS(3_600), guard.lost()).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_nodes_grant_a_waiting_acquire_and_other_errors_name_the_option() {
+    let cluster = SimCluster::new(3);
+    let (process, redlock) = connect(&cluster, Redlock::builder()).await;
+    set_round_trip(&cluster, &process, 250);
+    for _ in 0..20 {
+        let error: String = redlock.try_acquire("r").await.unwrap_err().to_string();
+        assert!(error.contains("node_timeout"), "{error}");
+        sleep(MS(70)).await;
+    }
+    assert!(!redlock.acquire_fenced("r").await.unwrap().is_lost());
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiters_beyond_the_capacity_leave_room_for_other_callers() {
+    let cluster = SimCluster::new(1);
+    let holder: Redlock = client(&cluster).await;
+    let (process, redlock) = connect(&cluster, Redlock::builder().max_in_flight(8)).await;
+    set_round_trip(&cluster, &process, 40);
+    let acquire_all = async |redlock: &Redlock| -> Vec<LockGuard> {
+        join_all((0..200).map(async |n| redlock.acquire(&format!("r{n}")).await.unwrap())).await
+    };
+    let held: Vec<LockGuard> = acquire_all(&holder).await;
+    tokio::join!(acquire_all(&redlock), async {
+        for _ in 0..200 {
+            drop(redlock.try_acquire("other").await.unwrap());
+        }
+        drop(held);
+    });
+}
+
+#[tokio::test(start_paused = true)]
+async fn release_is_sent_while_acquires_fill_the_capacity() {
+    let cluster = SimCluster::new(1);
+    let (process, redlock) = connect(&cluster, Redlock::builder().max_in_flight(2)).await;
+    let guard: LockGuard = redlock.acquire("r").await.unwrap();
+    set_round_trip(&cluster, &process, 150);
+    let load = join_all(["a", "b"].map(|name| redlock.try_acquire(name)));
+    futures::future::join(load, guard.release()).await.1.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn lock_on_a_bare_majority_survives_a_restart_beside_a_standby() {
+    let cluster = SimCluster::new(3);
+    let (leader, standby) = (client(&cluster).await, client(&cluster).await);
+    cluster.set_key(2, KEY, Some("another"), Some(MS(5)));
+    let guard: LockGuard = leader.try_acquire("r").await.unwrap();
+    sleep(MS(10)).await;
+    cluster.crash(1);
+    cluster.restart(1);
+    standby.acquire("r").await.unwrap_err();
+    guard.release().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn extend_repairs_a_node_that_refused_the_acquire() {
+    let cluster = SimCluster::new(3);
+    let (_, redlock) = connect(&cluster, Redlock::builder().without_renewal()).await;
+    cluster.set_key(2, KEY, Some("another"), Some(MS(5)));
+    let mut guard: LockGuard = redlock.try_acquire("r").await.unwrap();
+    sleep(MS(10)).await;
+    guard.extend(MS(10_000)).await.unwrap();
+    assert_eq!(owner_on(&cluster, 2), Some(guard.owner_id().to_string()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn holder_is_unknown_while_a_frozen_node_could_complete_a_majority() {
+    let cluster = SimCluster::new(3);
+    let redlock: Redlock = client(&cluster).await;
+    let _guard: LockGuard = hold_on_two(&cluster, &redlock).await;
+    cluster.freeze(1);
+    assert!(redlock.holder("r").await.unwrap_err().is_no_quorum());
+    assert_eq!(redlock.holder("free").await, Ok(None));
+}
+
+#[tokio::test(start_paused = true)]
+async fn release_fails_after_a_clock_jump_let_another_client_in_and_out() {
+    for (delay, is_frozen) in [(0, false), (1_000, false), (1_000, true)] {
+        let cluster = SimCluster::new(3);
+        let (first, second) = (client(&cluster).await, client(&cluster).await);
+        let guard: LockGuard = hold_on_two(&cluster, &first).await;
+        sleep(MS(delay)).await;
+        cluster.jump_clock(1, 11_000);
+        second.acquire("r").await.unwrap().release().await.unwrap();
+        assert_eq!(owner_on(&cluster, 2), Some(guard.owner_id().to_string()));
+        if is_frozen {
+            cluster.freeze(1);
+        }
+        assert_eq!(guard.release().await.unwrap_err().is_lost(), !is_frozen);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn lock_granted_by_the_last_request_of_a_wait_is_not_handed_over_again() {
+    let cluster = SimCluster::new(1);
+    let (first, second) = (client(&cluster).await, client(&cluster).await);
+    cluster.set_key(0, KEY, Some("another"), Some(MS(5_000)));
+    let options = LockOptions::new().ttl(MS(1_000)).wait_timeout(MS(100));
+    let (guard, ()) = tokio::join!(first.acquire_with("r", options), async {
+        sleep(MS(50)).await;
+        cluster.delete_key(0, KEY);
+    });
+    cluster.jump_clock(0, 1_500);
+    second.acquire("r").await.unwrap().release().await.unwrap();
+    assert!(guard.unwrap().release().await.unwrap_err().is_lost());
+}
+
+#[tokio::test(start_paused = true)]
+async fn release_after_a_hand_over_succeeds_when_a_voter_crashes() {
+    let cluster = SimCluster::new(3);
+    let (process, first) = connect(&cluster, Redlock::builder()).await;
+    let second: Redlock = client(&cluster).await;
+    let held: LockGuard = first.acquire("r").await.unwrap();
+    process.set_link(2, LinkFaults::latency(20, 20));
+    let (guard, ()) = tokio::join!(second.acquire("r"), async {
+        sleep(MS(50)).await;
+        drop(held);
+    });
+    sleep(MS(500)).await;
+    cluster.crash(0);
+    guard.unwrap().release().await.unwrap();
+}

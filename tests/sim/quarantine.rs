@@ -1,0 +1,160 @@
+//! How new and short-lived clients get a lock from servers that have just started.
+
+use std::time::Duration;
+
+use quorumlock::{
+    AcquireError, LockOptions, Once, Redlock,
+    sim::{Persistence, SimCluster},
+};
+use tokio::time::sleep;
+
+use crate::{behaviours::timed, warnings::Warnings};
+
+const MS: fn(u64) -> Duration = Duration::from_millis;
+
+async fn client(cluster: &SimCluster) -> Redlock {
+    Redlock::builder().sim(cluster).connect().await.unwrap()
+}
+
+/// Servers that have restarted with their data while no client was connected.
+async fn restarted(nodes: usize) -> SimCluster {
+    let cluster = SimCluster::new(nodes);
+    client(&cluster).await.shutdown().await;
+    for node in 0..nodes {
+        cluster.set_persistence(node, Persistence::Always);
+        cluster.crash(node);
+        cluster.restart(node);
+    }
+    cluster
+}
+
+async fn run_job(redlock: &Redlock) -> Once<()> {
+    redlock.once("job", MS(60_000), async |_| Ok::<(), ()>(())).await.unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn first_job_after_a_restart_waits_out_the_quarantine() {
+    for nodes in [1, 3] {
+        let cluster: SimCluster = restarted(nodes).await;
+        let (redlock, took) = timed(client(&cluster)).await;
+        assert!(took < MS(100), "connect waited {took:?}");
+        let (result, took) = timed(run_job(&redlock)).await;
+        assert_eq!(result, Once::Ran(()));
+        assert!((MS(10_100)..MS(10_400)).contains(&took), "{took:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn job_waits_out_a_quarantine_that_its_own_request_reveals() {
+    let cluster = SimCluster::new(1);
+    let redlock: Redlock = client(&cluster).await;
+    cluster.flush_all(0);
+    assert_eq!(run_job(&redlock).await, Once::Ran(()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn try_acquire_succeeds_after_the_call_that_its_error_names() {
+    let cluster: SimCluster = restarted(1).await;
+    let redlock: Redlock = client(&cluster).await;
+    let error: String = redlock.try_acquire("r").await.unwrap_err().to_string();
+    assert!(error.contains("wait_until_ready()") && !redlock.is_ready(), "{error}");
+    // Neither a stall nor the server's wall clock ends the wait.
+    let ((ready, took), ()) = tokio::join!(timed(redlock.wait_until_ready()), async {
+        sleep(MS(4_000)).await;
+        cluster.jump_clock(0, 60_000);
+        cluster.freeze(0);
+        sleep(MS(1_000)).await;
+        cluster.thaw(0);
+    });
+    assert!(ready.is_ok() && took > MS(10_000) && redlock.is_ready(), "{ready:?} after {took:?}");
+    drop(redlock.try_acquire("r").await.unwrap());
+}
+
+#[tokio::test(start_paused = true)]
+async fn wait_is_bounded_when_the_quarantine_keeps_restarting() {
+    let cluster: SimCluster = restarted(1).await;
+    let redlock: Redlock = client(&cluster).await;
+    let ((ready, took), ()) = tokio::join!(timed(redlock.wait_until_ready()), async {
+        for _ in 0..60 {
+            sleep(MS(500)).await;
+            cluster.flush_all(0);
+        }
+    });
+    assert!(ready.unwrap_err().is_no_quorum() && took < MS(14_000), "{took:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn wait_fails_with_a_dead_majority_and_after_shutdown() {
+    let cluster: SimCluster = restarted(3).await;
+    let redlock: Redlock = client(&cluster).await;
+    (0..2).for_each(|node| cluster.crash(node));
+    sleep(MS(10)).await;
+    let (ready, took) = timed(redlock.wait_until_ready()).await;
+    assert!(ready.unwrap_err().is_no_quorum() && took == MS(1_500), "{took:?}");
+    let (ready, _) = tokio::join!(redlock.wait_until_ready(), redlock.shutdown());
+    assert_eq!(ready, Err(AcquireError::ShutDown));
+}
+
+#[tokio::test(start_paused = true)]
+async fn fresh_servers_that_start_during_connect_are_ready_when_it_returns() {
+    for (nodes, seed) in [1, 3].into_iter().cycle().zip(0..20) {
+        let cluster = SimCluster::with_seed(nodes, seed);
+        (0..nodes).for_each(|node| cluster.crash(node));
+        let (redlock, ()) = tokio::join!(client(&cluster), async {
+            sleep(MS(1_000)).await;
+            (0..nodes).for_each(|node| cluster.restart(node));
+        });
+        assert!(redlock.is_ready(), "seed {seed}: {redlock:?}");
+        assert_eq!(run_job(&redlock).await, Once::Ran(()));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn job_waits_for_a_fresh_fleet_that_cannot_bootstrap() {
+    let cluster = SimCluster::new(3);
+    cluster.crash(0);
+    let redlock = Redlock::builder().sim(&cluster).connect_timeout(MS(50)).connect().await.unwrap();
+    let error: String = redlock.try_acquire("r").await.unwrap_err().to_string();
+    assert!(!error.contains("new_fleet"), "{error}");
+    assert_eq!(run_job(&redlock).await, Once::Ran(()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn shared_max_ttl_protects_a_long_lock_that_no_reachable_node_remembers() {
+    for is_shared in [false, true] {
+        let cluster = SimCluster::new(3);
+        let holder: Redlock = client(&cluster).await;
+        cluster.set_persistence(2, Persistence::Always);
+        cluster.crash(2);
+        let options = LockOptions::new().ttl(MS(60_000)).without_renewal();
+        let process = cluster.client();
+        let long = Redlock::builder().sim_client(&process).connect().await.unwrap();
+        holder.shutdown().await;
+        let guard = long.acquire_with("r", options).await.unwrap();
+        process.pause();
+        (0..2).for_each(|node| cluster.crash(node));
+        (1..3).for_each(|node| cluster.restart(node));
+        let builder = Redlock::builder().sim(&cluster).wait(MS(90_000));
+        let builder = if is_shared { builder.max_ttl(MS(60_000)) } else { builder };
+        let _second = builder.connect().await.unwrap().acquire("r").await.unwrap();
+        assert_eq!(guard.is_lost(), is_shared);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn long_ttl_without_max_ttl_is_reported_once() {
+    for (builder, expected) in [
+        (Redlock::builder(), 0),
+        (Redlock::builder().ttl(MS(10_001)), 1),
+        (Redlock::builder().ttl(MS(10_001)).max_ttl(MS(60_000)), 0),
+    ] {
+        let warnings = Warnings::default();
+        let _default = tracing::subscriber::set_default(warnings.clone());
+        let redlock: Redlock = builder.sim(&SimCluster::new(1)).connect().await.unwrap();
+        drop(redlock.acquire_all(["a", "b"]).await.unwrap());
+        assert_eq!(
+            warnings.told().iter().filter(|text| text.contains("max_ttl")).count(),
+            expected
+        );
+    }
+}

@@ -20,11 +20,11 @@ use tokio::sync::{
 
 use super::{
     deployment::{Deployment, Master},
+    forbidden::Forbidden,
     look::{Commands, Hearing},
     open::{Task, UNBOUNDED, send},
     reply::{decode, decode_together, failed_call, handed_over},
     request,
-    setup::Forbidden,
 };
 use crate::{
     node::{

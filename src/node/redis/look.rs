@@ -13,9 +13,9 @@ use fred::{clients::Client, interfaces::PubsubInterface, types::Value};
 use futures::future::try_join_all;
 
 use super::{
+    forbidden::Forbidden,
     open::send,
-    reply::{failed_call, out_of_step},
-    setup::Forbidden,
+    reply::{failed_call, is_transient, out_of_step},
 };
 use crate::{
     fencing_token,
@@ -57,7 +57,9 @@ impl Commands {
         reply.map_err(|error| failed_call(&error, self.timeout))
     }
 
-    /// `None` where the server forbids the command, and for other errors that it answers with.
+    /// Sends an optional command. Returns `None` if the server refuses it, or did so recently.
+    ///
+    /// `command` includes the subcommand, if any, because each has its own ACL permission.
     pub(super) async fn ask_if_allowed(
         &self,
         command: &'static str,
@@ -66,9 +68,19 @@ impl Commands {
         if self.forbidden.has(command) {
             return Ok(None);
         }
-        match self.ask(command, args).await {
-            Err(NodeFailure::Rejected { message }) => {
-                self.forbidden.note(command, &message);
+        let mut words = command.split(' ');
+        let name: &'static str = words.next().unwrap_or(command);
+        let mut all_args: Vec<&str> = words.collect();
+        all_args.extend(args);
+        match self.ask(name, &all_args).await {
+            Err(NodeFailure::Rejected { message }) if !is_transient(&message) => {
+                if self.forbidden.insert(command) {
+                    tracing::warn!(
+                        command,
+                        error = message,
+                        "optional command refused; see docs/operations.md for the effect"
+                    );
+                }
                 Ok(None)
             }
             answered => answered.map(Some),
@@ -146,7 +158,7 @@ impl Commands {
         // A replica that is promoted lacks the last writes, whatever is on its disk.
         if wanted.durability && failover.is_none() {
             // Where that is forbidden, it is not relied on.
-            let policy = self.ask_if_allowed("CONFIG", &["GET", "append*"]).await?;
+            let policy = self.ask_if_allowed("CONFIG GET", &["append*"]).await?;
             facts.is_durable = policy.is_some_and(is_durable);
         }
         Ok(facts)

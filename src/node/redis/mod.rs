@@ -16,6 +16,7 @@ mod config;
 mod reply;
 mod open;
 mod deployment;
+mod forbidden;
 mod look;
 mod request;
 mod setup;
@@ -48,11 +49,12 @@ use fred::{
 use self::{
     config::Login,
     deployment::{Deployment, Master},
+    forbidden::Forbidden,
     look::Commands,
     open::{Task, open},
     reply::unreachable,
     request::{MOST_TO_ONE, MOST_TOGETHER},
-    setup::{Forbidden, cannot_serve},
+    setup::cannot_serve,
 };
 use super::{
     LinkId, Node, NodeFailure, NodeName,

@@ -115,6 +115,21 @@ pub(super) fn failed_call(error: &Error, timeout: Duration) -> NodeFailure {
     }
 }
 
+/// Whether an error reply reports a temporary server state instead of refusing the command.
+pub(super) fn is_transient(error: &str) -> bool {
+    const PREFIXES: [&str; 8] = [
+        "BUSY",
+        "LOADING",
+        "MASTERDOWN",
+        "CLUSTERDOWN",
+        "TRYAGAIN",
+        "MISCONF",
+        "OOM",
+        "ERR max number of clients",
+    ];
+    PREFIXES.iter().any(|prefix| error.starts_with(prefix))
+}
+
 /// The error of a command in a script. Redis before 7.0 says in front of it where in the script it came up.
 fn of_script(error: &str) -> &str {
     let is_old = error.starts_with("ERR Error running script") || error.starts_with("@user_script");

@@ -1,33 +1,10 @@
 //! What is asked on a new connection first, and what is left of the old ones.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Mutex, PoisonError},
-};
-
 use super::{
     look::Commands,
     reply::{run_id_of, unreachable},
 };
 use crate::node::{LinkId, NodeFailure};
-
-/// The commands that a server has refused. Managed servers forbid some, and note each try.
-#[derive(Debug, Default)]
-pub(super) struct Forbidden(Mutex<BTreeSet<&'static str>>);
-
-impl Forbidden {
-    pub(super) fn has(&self, command: &str) -> bool {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).contains(command)
-    }
-
-    /// Notes a command if this error is a refusal.
-    pub(super) fn note(&self, command: &'static str, error: &str) {
-        if error.starts_with("NOPERM") || error.starts_with("ERR unknown") {
-            tracing::warn!(command, error, "forbidden: docs/operations.md says what that means");
-            self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(command);
-        }
-    }
-}
 
 impl Commands {
     /// Which connection it is, and whether nothing is left of the stale ones.
@@ -37,7 +14,7 @@ impl Commands {
         let run_id = run_id.ok_or_else(|| NodeFailure::Unfit {
             reason: "not a Redis or Valkey server: its INFO has no run_id".to_owned(),
         })?;
-        let client_id = self.ask_if_allowed("CLIENT", &["ID"]).await?;
+        let client_id = self.ask_if_allowed("CLIENT ID", &[]).await?;
         let mut has_ended_stale = true;
         for old in stale.iter().filter(|old| old.run_id == run_id) {
             has_ended_stale &= self.kill(old).await?;
@@ -49,7 +26,7 @@ impl Commands {
     /// let us, a command in its buffers can still run later; its ttl bounds what that leaves.
     async fn kill(&self, old: &LinkId) -> Result<bool, NodeFailure> {
         let Some(id) = old.client_id else { return Ok(false) };
-        Ok(self.ask_if_allowed("CLIENT", &["KILL", "ID", &id.to_string()]).await?.is_some())
+        Ok(self.ask_if_allowed("CLIENT KILL", &["ID", &id.to_string()]).await?.is_some())
     }
 }
 

@@ -1,0 +1,32 @@
+//! A cache of the optional commands that a server has recently refused.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use tokio::time::Instant;
+
+/// How long a refusal is cached. Redis merges equal denials that are less than 60 s apart, so
+/// periodic retries occupy a single entry in its ACL log.
+const RETRY_AFTER: Duration = Duration::from_secs(30);
+
+/// The time of each command's latest refusal, shared by all connections to one node.
+#[derive(Debug, Default)]
+pub(super) struct Forbidden(Mutex<BTreeMap<&'static str, Instant>>);
+
+impl Forbidden {
+    pub(super) fn has(&self, command: &str) -> bool {
+        self.refusals().get(command).is_some_and(|refused| refused.elapsed() < RETRY_AFTER)
+    }
+
+    /// Records a refusal, and returns whether it is the first for this command.
+    pub(super) fn insert(&self, command: &'static str) -> bool {
+        self.refusals().insert(command, Instant::now()).is_none()
+    }
+
+    fn refusals(&self) -> MutexGuard<'_, BTreeMap<&'static str, Instant>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -3,7 +3,7 @@
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -21,10 +21,11 @@ use tokio::sync::{
 use super::{
     deployment::{Deployment, Master},
     forbidden::Forbidden,
-    look::{Commands, Hearing},
+    look::Commands,
     open::{Task, UNBOUNDED, send},
     reply::{decode, decode_together, failed_call, handed_over},
     request,
+    subscription::Subscription,
 };
 use crate::{
     node::{
@@ -50,8 +51,7 @@ pub struct RedisLink {
     pub(super) messages: broadcast::Receiver<Message>,
     /// The end of the name of its channel.
     pub(super) channel: String,
-    pub(super) hears: Arc<AtomicBool>,
-    pub(super) is_deaf: Arc<AtomicBool>,
+    pub(super) subscription: Arc<Subscription>,
     pub(super) forbidden: Arc<Forbidden>,
     /// The deployment of which this server was the master when it was connected.
     pub(super) reigns_in: Option<(Arc<Deployment>, Master)>,
@@ -63,7 +63,7 @@ pub struct RedisLink {
 impl RedisLink {
     /// Whether it is told of what is handed over.
     pub(super) fn hears(&self) -> bool {
-        self.hears.load(Ordering::Relaxed)
+        self.subscription.is_active()
     }
 
     pub(super) fn commands(&self, timeout: Duration) -> Commands {
@@ -138,14 +138,19 @@ impl Link for RedisLink {
         wanted: Wanted,
         timeout: Duration,
     ) -> impl Future<Output = Result<Facts, NodeFailure>> + Send + 'static {
-        let hearing = Hearing {
-            channel: format!("{}{}{}", keys.prefix.as_str(), request::CHANNEL, self.channel),
-            hears: Arc::clone(&self.hears),
-            is_deaf: Arc::clone(&self.is_deaf),
-        };
+        let channel: String =
+            format!("{}{}{}", keys.prefix.as_str(), request::CHANNEL, self.channel);
+        let subscription: Arc<Subscription> = Arc::clone(&self.subscription);
         let failover = self.reigns_in.as_ref().map(|(_, master)| master.failover);
         let commands = self.commands(timeout);
-        let look = commands.look(self.id.run_id.clone(), keys.clone(), wanted, hearing, failover);
+        let look = commands.look(
+            self.id.run_id.clone(),
+            keys.clone(),
+            wanted,
+            subscription,
+            channel,
+            failover,
+        );
         let confirmed = self.confirmed();
         async move {
             let facts = Box::pin(look).await?;

@@ -1,21 +1,15 @@
 //! What is asked of a server and written to it so that it may vote.
 
-use std::{
-    collections::BTreeMap,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use fred::{clients::Client, interfaces::PubsubInterface, types::Value};
+use fred::{clients::Client, types::Value};
 use futures::future::try_join_all;
 
 use super::{
     forbidden::Forbidden,
     open::send,
     reply::{failed_call, is_transient, out_of_step},
+    subscription::Subscription,
 };
 use crate::{
     fencing_token,
@@ -32,15 +26,6 @@ pub(super) struct Commands {
     pub(super) client: Client,
     pub(super) timeout: Duration,
     pub(super) forbidden: Arc<Forbidden>,
-}
-
-/// How a connection hears of locks that are handed over to its waiters.
-pub(super) struct Hearing {
-    pub(super) channel: String,
-    /// Set when it does.
-    pub(super) hears: Arc<AtomicBool>,
-    /// Set when the server does not let it.
-    pub(super) is_deaf: Arc<AtomicBool>,
 }
 
 /// The commands that queues need. Without them waiters ask again and again.
@@ -98,7 +83,8 @@ impl Commands {
         run_id: String,
         keys: FleetKeys,
         wanted: Wanted,
-        hearing: Hearing,
+        subscription: Arc<Subscription>,
+        channel: String,
         failover: Option<u64>,
     ) -> Result<Facts, NodeFailure> {
         let info = self.ask("INFO", &[]).await?;
@@ -121,11 +107,11 @@ impl Commands {
             // Redis before 7.0 does not say it in `INFO`.
             facts.unix_ms = self.time().await?;
         }
-        if wanted.scripts {
-            let texts = Script::WORK.map(|script| script.text_for(&run_id));
-            try_join_all(texts.iter().map(|text| self.load(text))).await?;
-            self.listen(hearing).await?;
-        }
+        let texts = wanted.scripts.then(|| Script::WORK.map(|script| script.text_for(&run_id)));
+        let loads = try_join_all(texts.iter().flatten().map(|text| self.load(text)));
+        // A failed subscription must close the connection, so a failed load may not cancel or mask it.
+        let (loaded, subscribed) = futures::join!(loads, subscription.ensure(&self, &channel));
+        subscribed.and(loaded)?;
         let forbidden = self.forbidden(&keys, &run_id).await?.into_iter();
         let (for_queues, needed) = forbidden.partition::<Vec<_>, _>(|c| FOR_QUEUES.contains(&&**c));
         facts.forbidden = needed;
@@ -171,25 +157,17 @@ impl Commands {
         Ok(time.map(|(s, us)| s.saturating_mul(1_000).saturating_add(us / 1_000)))
     }
 
-    /// Subscribes to a channel of this connection's own.
-    async fn listen(&self, hearing: Hearing) -> Result<(), NodeFailure> {
-        let Hearing { channel, hears, is_deaf } = hearing;
-        if hears.load(Ordering::Relaxed) || is_deaf.load(Ordering::Relaxed) {
-            return Ok(());
+    /// Runs a script that takes no keys, and loads it if the server has not cached it.
+    pub(super) async fn eval(&self, text: &str, args: &[&str]) -> Result<Value, NodeFailure> {
+        let digest: String = digest(text);
+        let args: Vec<&str> = [&[digest.as_str(), "0"], args].concat();
+        match self.ask("EVALSHA", &args).await {
+            Err(NodeFailure::NoScript) => {
+                self.load(text).await?;
+                self.ask("EVALSHA", &args).await
+            }
+            reply => reply,
         }
-        let subscribed = self.client.subscribe(channel.as_str()).await;
-        subscribed.map_err(|error| failed_call(&error, self.timeout))?;
-        // fred does not wait for the reply. If the server refuses, that comes to the next question, and then all are
-        // out of step: the next connection does without.
-        let pong = self.ask("PING", &[&channel]).await;
-        if pong.is_ok_and(|pong| pong.as_str().as_deref() == Some(&channel)) {
-            hears.store(true, Ordering::Relaxed);
-            return Ok(());
-        }
-        is_deaf.store(true, Ordering::Relaxed);
-        tracing::warn!(%channel, "may not subscribe: who waits for a lock asks again and again");
-        let cause = "the subscription is refused".to_owned();
-        Err(NodeFailure::Disconnected { cause })
     }
 
     async fn load(&self, text: &str) -> Result<(), NodeFailure> {
@@ -226,15 +204,9 @@ impl Commands {
     }
 
     async fn forbidden(&self, keys: &FleetKeys, run_id: &str) -> Result<Vec<String>, NodeFailure> {
-        let text = Script::Rights.text();
-        let digest = digest(text);
-        let args = [digest.as_str(), "0", run_id, keys.marker.as_str()];
-        let mut reply = self.ask("EVALSHA", &args).await;
-        if reply == Err(NodeFailure::NoScript) {
-            self.load(text).await?;
-            reply = self.ask("EVALSHA", &args).await;
-        }
-        let reply = reply?.into_string().ok_or_else(out_of_step)?;
+        let reply: Value =
+            self.eval(Script::Rights.text(), &[run_id, keys.marker.as_str()]).await?;
+        let reply = reply.into_string().ok_or_else(out_of_step)?;
         let said =
             Said::read(&reply).filter(|said| said.to == run_id && said.code == script::RIGHTS);
         let forbidden = said.ok_or_else(out_of_step)?.more;

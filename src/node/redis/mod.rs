@@ -20,6 +20,7 @@ mod forbidden;
 mod look;
 mod request;
 mod setup;
+mod subscription;
 mod link;
 
 pub use config::ConfigError;
@@ -30,10 +31,7 @@ pub use link::RedisLink;
 
 use std::{
     fmt,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
-    },
+    sync::{Arc, atomic::AtomicU64},
     time::Duration,
 };
 
@@ -55,6 +53,7 @@ use self::{
     reply::unreachable,
     request::{MOST_TO_ONE, MOST_TOGETHER},
     setup::cannot_serve,
+    subscription::Subscription,
 };
 use super::{
     LinkId, Node, NodeFailure, NodeName,
@@ -69,8 +68,6 @@ pub struct RedisNode {
     config: Config,
     deployment: Option<Arc<Deployment>>,
     connect_timeout: Duration,
-    /// The server refuses subscriptions, or does not speak RESP3. Then waiters ask again and again.
-    is_deaf: Arc<AtomicBool>,
     forbidden: Arc<Forbidden>,
     most_together: usize,
 }
@@ -124,9 +121,9 @@ impl RedisNode {
         deployment: Option<Arc<Deployment>>,
         connect_timeout: Duration,
     ) -> Self {
-        let (is_deaf, forbidden) = Default::default();
+        let forbidden: Arc<Forbidden> = Arc::default();
         let most_together = MOST_TOGETHER;
-        Self { name, config, deployment, connect_timeout, is_deaf, forbidden, most_together }
+        Self { name, config, deployment, connect_timeout, forbidden, most_together }
     }
 
     /// The same node under another name.
@@ -135,9 +132,11 @@ impl RedisNode {
         Self { name, ..self }
     }
 
-    async fn open(&self, master: Option<&Master>) -> Result<(Client, Task), NodeFailure> {
-        let is_deaf = self.is_deaf.load(Ordering::Relaxed);
-        let version = if is_deaf { RespVersion::RESP2 } else { RespVersion::RESP3 };
+    async fn open(
+        &self,
+        master: Option<&Master>,
+        version: RespVersion,
+    ) -> Result<(Client, Task), NodeFailure> {
         let mut config = self.config.clone();
         if let Some(Master { host, port, .. }) = master {
             config.server = ServerConfig::new_centralized(host.as_str(), *port);
@@ -163,10 +162,9 @@ impl RedisNode {
             Some(deployment) => Some(deployment.master().await?),
             None => None,
         };
-        let mut opened = self.open(master.as_ref()).await;
+        let mut opened = self.open(master.as_ref(), RespVersion::RESP3).await;
         if opened.as_ref().is_err_and(speaks_resp2_only) {
-            self.is_deaf.store(true, Ordering::Relaxed);
-            opened = self.open(master.as_ref()).await;
+            opened = self.open(master.as_ref(), RespVersion::RESP2).await;
         }
         let (client, mut task) = opened?;
         let commands = Commands {
@@ -174,6 +172,7 @@ impl RedisNode {
             timeout: self.connect_timeout,
             forbidden: Arc::clone(&self.forbidden),
         };
+        let subscription: Arc<Subscription> = Arc::new(Subscription::new(&commands));
         let (id, has_ended_stale) = tokio::select! {
             biased;
             // fred takes commands after its task has ended and never answers them.
@@ -191,8 +190,7 @@ impl RedisNode {
             digests,
             numbers: AtomicU64::new(u64::try_from(first >> 64).unwrap_or(0)),
             channel: format!("{:016x}", channel >> 64),
-            hears: Arc::default(),
-            is_deaf: Arc::clone(&self.is_deaf),
+            subscription,
             forbidden: Arc::clone(&self.forbidden),
             reigns_in: self.deployment.clone().zip(master),
             is_deposed: Arc::default(),

@@ -143,17 +143,17 @@ impl Link for RedisLink {
         let subscription: Arc<Subscription> = Arc::clone(&self.subscription);
         let failover = self.reigns_in.as_ref().map(|(_, master)| master.failover);
         let commands = self.commands(timeout);
-        let look = commands.look(
+        let look = Box::pin(commands.look(
             self.id.run_id.clone(),
             keys.clone(),
             wanted,
             subscription,
             channel,
             failover,
-        );
+        ));
         let confirmed = self.confirmed();
         async move {
-            let facts = Box::pin(look).await?;
+            let facts = look.await?;
             if let Some(confirmed) = confirmed {
                 confirmed.await?;
             }

@@ -32,6 +32,7 @@ mod connecting;
 mod admission;
 mod nodes;
 mod rights;
+mod recovery;
 #[cfg(target_os = "linux")]
 mod wall_clock;
 mod fencing;

@@ -45,7 +45,7 @@ const DISPENSABLE: [&str; 9] = [
 
 /// Makes or changes a user.
 #[track_caller]
-fn set_user(server: &Server, name: &str, rules: &[&str]) {
+pub(crate) fn set_user(server: &Server, name: &str, rules: &[&str]) {
     let command: Vec<&str> =
         ["ACL", "SETUSER", name].into_iter().chain(rules.iter().copied()).collect();
     assert_eq!(server.command(&command), Reply::Text("OK".to_owned()));

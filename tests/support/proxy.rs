@@ -145,6 +145,17 @@ impl Proxy {
         self.shared.changed.notify_all();
     }
 
+    /// Replaces the next occurrence of `from`, in either direction, after all earlier replacements
+    /// have been applied. The pattern must arrive in a single read.
+    pub fn rewrite_once(&self, from: &str, to: &str) {
+        self.shared.lock().rewrites.push_back((from.to_owned(), to.to_owned()));
+    }
+
+    /// The number of replacements that have not been applied yet.
+    pub fn pending_rewrites(&self) -> usize {
+        self.shared.lock().rewrites.len()
+    }
+
     /// How many connections were accepted in all, those closed at once by [`cut`](Self::cut)
     /// included.
     pub fn connections(&self) -> u64 {

@@ -12,7 +12,7 @@
 //! 3. No lock is held during a read or a write.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     io::{self, Read, Write},
     net::{Shutdown, SocketAddr, TcpListener, TcpStream},
     sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
@@ -56,6 +56,19 @@ pub(super) struct State {
     pub(super) swallowed: usize,
     /// Local ports of the proxy's connections to itself, which are neither counted nor passed on.
     pub(super) markers: BTreeSet<u16>,
+    /// Pending replacements as (pattern, replacement), applied in order.
+    pub(super) rewrites: VecDeque<(String, String)>,
+}
+
+impl State {
+    /// Applies and removes the next pending replacement if `bytes` contains its pattern.
+    fn rewrite(&mut self, bytes: &mut Vec<u8>) {
+        let Some((from, to)) = self.rewrites.front() else { return };
+        if let Some(start) = bytes.windows(from.len()).position(|part| part == from.as_bytes()) {
+            bytes.splice(start..start.saturating_add(from.len()), to.bytes());
+            self.rewrites.pop_front();
+        }
+    }
 }
 
 impl Shared {
@@ -69,6 +82,7 @@ impl Shared {
             writes: 0,
             swallowed: 0,
             markers: BTreeSet::new(),
+            rewrites: VecDeque::new(),
         };
         Self { target, state: Mutex::new(state), changed: Condvar::new() }
     }
@@ -88,8 +102,9 @@ impl Shared {
     }
 
     /// Puts what a reader got into its queue. Returns whether to read on.
-    fn arrive(&self, id: u64, direction: Direction, bytes: Vec<u8>) -> bool {
+    fn arrive(&self, id: u64, direction: Direction, mut bytes: Vec<u8>) -> bool {
         let mut state = self.lock();
+        state.rewrite(&mut bytes);
         let Some(link) = state.links.get_mut(&id) else {
             return false;
         };

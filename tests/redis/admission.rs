@@ -287,7 +287,7 @@ async fn a_server_that_evicted_keys_waits_unless_that_is_allowed() {
 
     eventually("the node to wait", SOON, || is_quarantined(&redlock, 0));
     let error = redlock.try_acquire("r").await.unwrap_err().to_string();
-    assert!(error.contains("it evicts keys") && error.contains("noeviction"), "{error}");
+    assert!(error.contains("allow_eviction()") && error.contains("noeviction"), "{error}");
     redlock.acquire("r").await.unwrap().release().await.unwrap();
 }
 

@@ -213,3 +213,14 @@ async fn connect_succeeds_while_the_server_loads_its_dataset() {
         assert!(inspect(&link).await.unwrap().is_loading);
     }
 }
+
+#[tokio::test]
+async fn proxy_that_never_accepts_a_subscription_still_serves_locks() {
+    let server: Server = Server::start();
+    let proxy: Proxy = Proxy::start(server.port());
+    (0..1_000).for_each(|_| proxy.rewrite_once("$9\r\nSUBSCRIBE", "$4\r\nQUIT"));
+    let builder = Redlock::builder().new_fleet().connect_timeout(TIMEOUT);
+    let redlock: Redlock = builder.single_node(proxy.url()).connect().await.unwrap();
+    drop(redlock.acquire("r").await.unwrap());
+    assert!(!has_subscriber(&server));
+}

@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Mutex, MutexGuard, PoisonError, atomic::AtomicU32},
     time::Duration,
 };
 
@@ -14,7 +14,11 @@ const RETRY_AFTER: Duration = Duration::from_secs(30);
 
 /// The time of each command's latest refusal, shared by all connections to one node.
 #[derive(Debug, Default)]
-pub(super) struct Forbidden(Mutex<BTreeMap<&'static str, Instant>>);
+pub(super) struct Forbidden {
+    refusals: Mutex<BTreeMap<&'static str, Instant>>,
+    /// The number of consecutive `SUBSCRIBE` commands that did not succeed.
+    pub(super) failed_subscriptions: AtomicU32,
+}
 
 impl Forbidden {
     pub(super) fn has(&self, command: &str) -> bool {
@@ -27,6 +31,6 @@ impl Forbidden {
     }
 
     fn refusals(&self) -> MutexGuard<'_, BTreeMap<&'static str, Instant>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.refusals.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -4,7 +4,10 @@
 //! connection must be closed. The client therefore checks its ACL permissions first, and never
 //! retries on an established connection after a refusal that this check did not predict.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{
+    Mutex, MutexGuard, PoisonError,
+    atomic::{AtomicU32, Ordering},
+};
 
 use fred::{
     interfaces::{ClientLike, PubsubInterface},
@@ -18,6 +21,8 @@ use super::{
 use crate::node::NodeFailure;
 
 const SUBSCRIBE: &str = "SUBSCRIBE";
+/// This many consecutive failures count as a refusal: a proxy may close the connection instead of sending an error.
+const MAX_FAILURES: u32 = 3;
 
 /// Returns 0 if the client cannot subscribe to the channel `ARGV[1]`, without writing to the ACL
 /// log. Redis before 7.0 cannot check this and returns 1. A renamed command raises an error.
@@ -66,7 +71,16 @@ impl Subscription {
         }
         let is_allowed: Value = commands.eval(MAY_SUBSCRIBE, &[channel]).await?;
         if is_allowed.as_i64().ok_or_else(out_of_step)? == 1 {
+            // Counted in advance, because this future is dropped when the connection closes.
+            let failures: &AtomicU32 = &commands.forbidden.failed_subscriptions;
+            if failures.fetch_add(1, Ordering::Relaxed) >= MAX_FAILURES {
+                failures.store(0, Ordering::Relaxed);
+                warn_of_polling(channel, "SUBSCRIBE failed repeatedly");
+                *self.state() = State::Unavailable;
+                return Ok(());
+            }
             subscribe(commands, channel).await?;
+            failures.store(0, Ordering::Relaxed);
             *self.state() = State::Active;
         } else if state == State::Untried {
             warn_of_polling(channel, "no permission for SUBSCRIBE, PING or the channel");

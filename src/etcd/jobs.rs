@@ -9,7 +9,7 @@ use etcd_client::{PutOptions, TxnOp};
 use super::{
     Etcd, EtcdGuard,
     lease::Lease,
-    members::INSIST,
+    members::{Class, INSIST},
     queue::{Claim, PREFIX, found, no_answer},
     whole_seconds,
 };
@@ -92,7 +92,8 @@ impl Etcd {
         };
         let result = async {
             let done = format!("{PREFIX}done/{name}");
-            let looked = guard.claim.while_there(INSIST, TxnOp::get(&*done, None)).await;
+            let looked =
+                guard.claim.while_there(Class::Release, INSIST, TxnOp::get(&*done, None)).await;
             let looked = looked.map_err(|nodes| OnceError::Acquire(no_answer(nodes)))?;
             if found(&looked.value).next().is_some() {
                 return Ok(Once::AlreadyRan);
@@ -154,11 +155,16 @@ impl Claim {
     /// Writes this key for so long, if the lock is still ours.
     async fn remember(&self, key: &str, ttl: Duration) -> Result<(), NodeReports> {
         let Lease { shared, terms, .. } = &*self.lease;
-        let lease =
-            Lease::grant(shared, Terms { ttl, renew_every: None, ..*terms }, INSIST).await?;
+        let lease = Lease::grant(
+            shared,
+            Terms { ttl, renew_every: None, ..*terms },
+            Class::Release,
+            INSIST,
+        )
+        .await?;
         let put = PutOptions::new().with_lease(lease.id);
         let put = TxnOp::put(key, &*shared.identity, Some(put));
-        let said = self.while_there(INSIST, put).await?;
+        let said = self.while_there(Class::Release, INSIST, put).await?;
         if !said.value.succeeded() {
             return Err(said.report(Answer::Missing));
         }

@@ -7,19 +7,19 @@
 
 use std::{
     mem,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
     time::Duration,
 };
 
 use etcd_client::{Client, Error, LeaseGrantOptions};
-use tokio::time::{sleep, timeout};
 
 use super::{
     Shared,
-    members::{EXISTS, INSIST, NOT_FOUND, or_if},
+    member::{EXISTS, NOT_FOUND, or_if},
+    members::Class,
 };
 use crate::{
-    clock::Moment,
+    clock::{Clock, Moment},
     entropy::Entropy,
     error::NodeReports,
     lock::loss::{Loss, Tenure},
@@ -56,7 +56,7 @@ struct State {
 impl State {
     /// Etcd has confirmed what was sent at that moment. After the end that is too late.
     fn renewed(&mut self, sent: Moment, now: Moment, terms: Terms) {
-        if now < self.until {
+        if now < self.until && sent >= self.sent {
             let until = valid_until(sent, terms.ttl, terms.drift);
             self.until = self.longest.map_or(until, |longest| longest.min(until));
             self.sent = sent;
@@ -83,24 +83,16 @@ impl Lease {
     pub(super) async fn grant(
         shared: &Arc<Shared>,
         terms: Terms,
+        class: Class,
         limit: Duration,
     ) -> Result<Self, NodeReports> {
-        let spare = shared.spare(terms);
-        // Chosen here, so that the grant can be repeated: 63 bits.
-        let new = || i64::try_from(Entropy::System.bits() >> 65).unwrap_or(i64::MAX);
-        let (id, sent) = spare.unwrap_or_else(|| (new(), shared.clock.now()));
+        let (id, sent): (i64, Moment) = match shared.spare(terms) {
+            Some(spare) => spare,
+            None => shared.grant(terms.ttl, class, limit).await?,
+        };
         let until = valid_until(sent, terms.ttl, terms.drift);
         let state = Mutex::new(State { sent, until, longest: None, is_left: false });
-        let lease = Self { shared: Arc::clone(shared), id, terms, loss: Loss::default(), state };
-        if spare.is_some() {
-            return Ok(lease);
-        }
-        let seconds = i64::try_from(terms.ttl.as_secs()).unwrap_or(i64::MAX);
-        let grant = async |client: Arc<Client>| {
-            let options = Some(LeaseGrantOptions::new().with_id(id));
-            or_if(client.lease_client().grant(seconds, options).await.map(drop), EXISTS, ())
-        };
-        shared.members.ask(limit, grant).await.map(|_| lease)
+        Ok(Self { shared: Arc::clone(shared), id, terms, loss: Loss::default(), state })
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -136,39 +128,39 @@ impl Lease {
         was_valid
     }
 
-    /// Renews the lease when it is due, and tells of its loss.
-    pub(super) async fn keep(self: Arc<Self>) {
-        loop {
-            let State { sent, until, longest, .. } = *self.state();
-            let third = self.terms.ttl.checked_div(3);
-            let every = if longest.is_some() { self.terms.renew_every } else { third };
-            let now = self.shared.clock.now();
-            if now >= until {
-                self.end();
-                return;
-            }
-            if every.is_some_and(|every| now.since(sent) >= every) {
-                // The end is told in time, whether anybody answers or not.
-                timeout(until.since(now), self.renew()).await.ok();
-            }
-            sleep(until.since(self.shared.clock.now()).min(LOOK)).await;
+    /// Signals the loss if the validity has run out. Returns whether the lease has ended.
+    pub(super) fn expire(&self) -> bool {
+        let has_ended: bool = self.remaining().is_zero();
+        if has_ended {
+            self.end();
         }
+        has_ended
     }
 
-    /// Renews the lease now.
+    /// The time since a renewal became due, or `None` if none is due.
+    pub(super) fn overdue(&self) -> Option<Duration> {
+        let State { sent, longest, .. } = *self.state();
+        let third = self.terms.ttl.checked_div(3);
+        let every = if longest.is_some() { self.terms.renew_every } else { third };
+        self.shared.clock.now().since(sent).checked_sub(every?)
+    }
+
+    /// Renews the lease now. A reply counts until the validity ends, and is dated from its own request.
     pub(super) async fn renew(&self) {
-        let (sent, id) = (self.shared.clock.now(), self.id);
+        let (clock, id): (Clock, i64) = (self.shared.clock, self.id);
         // A stream for each renewal: one that lasts would have to be opened again after each failure.
-        let renewed = self.shared.members.ask(INSIST, async |client| {
+        let renew = move |client: Arc<Client>| async move {
+            let sent: Moment = clock.now();
             match client.lease_client().keep_alive(id).await {
-                Err(Error::LeaseKeepAliveError(_)) => Ok(false),
-                renewed => renewed.map(|_| true),
+                Err(Error::LeaseKeepAliveError(_)) => Ok(None),
+                renewed => renewed.map(|_| Some(sent)),
             }
-        });
+        };
+        let renewed = self.shared.members.ask(Class::Renew, self.remaining(), renew);
         match renewed.await.map(|said| said.value) {
-            Ok(true) => self.state().renewed(sent, self.shared.clock.now(), self.terms),
-            Ok(false) if self.end() => self.loss.tell(),
-            Ok(false) | Err(_) => {}
+            Ok(Some(sent)) => self.state().renewed(sent, clock.now(), self.terms),
+            Ok(None) if self.end() => self.loss.tell(),
+            Ok(None) | Err(_) => {}
         }
     }
 }
@@ -179,16 +171,41 @@ impl Drop for Lease {
         if self.state().is_left {
             return;
         }
-        self.shared.spawner.spawn(async move {
-            let revoke = async |client: Arc<Client>| {
+        self.shared.members.dispatcher.submit(async move {
+            let revoke = move |client: Arc<Client>| async move {
                 or_if(client.lease_client().revoke(id).await.map(drop), NOT_FOUND, ())
             };
-            shared.members.ask(GIVE_BACK, revoke).await.ok();
+            shared.members.ask(Class::Release, GIVE_BACK, revoke).await.ok();
         });
     }
 }
 
 impl Shared {
+    /// Creates a lease, and returns its ID and the start of its validity. A cancelled grant can leave a lease without
+    /// keys, which expires by itself.
+    async fn grant(
+        &self,
+        ttl: Duration,
+        class: Class,
+        limit: Duration,
+    ) -> Result<(i64, Moment), NodeReports> {
+        // Chosen here, so that the grant can be repeated: 63 bits.
+        let id: i64 = i64::try_from(Entropy::System.bits() >> 65).unwrap_or(i64::MAX);
+        let seconds: i64 = i64::try_from(ttl.as_secs()).unwrap_or(i64::MAX);
+        let (clock, first): (Clock, OnceLock<Moment>) = (self.clock, OnceLock::new());
+        let grant = move |client: Arc<Client>| {
+            let sent: Moment = clock.now();
+            let first_sent: Moment = *first.get_or_init(|| sent);
+            async move {
+                let options = Some(LeaseGrantOptions::new().with_id(id));
+                let granted = client.lease_client().grant(seconds, options).await;
+                // If the lease exists, any earlier copy of the request may have created it.
+                or_if(granted.map(|_| sent), EXISTS, first_sent)
+            }
+        };
+        self.members.ask(class, limit, grant).await.map(|reply| (id, reply.value))
+    }
+
     fn spares(&self) -> MutexGuard<'_, Vec<Spare>> {
         self.spares.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -196,9 +213,9 @@ impl Shared {
     /// A spare lease for these terms, and when it was last confirmed.
     fn spare(&self, terms: Terms) -> Option<(i64, Moment)> {
         let (now, mut spares) = (self.clock.now(), self.spares());
-        // Older ones end by themselves: a lock begins with half of its ttl at least.
+        // An older lease might not survive a stall of half its TTL, so it is left to expire.
         spares.retain(|Spare(_, sent, ttl)| {
-            now.since(*sent) < ttl.checked_div(2).unwrap_or_default()
+            now.since(*sent) < ttl.checked_div(3).unwrap_or_default()
         });
         let fits = |spare: &Spare| spare.2 == terms.ttl && terms.renew_every.is_some();
         let place = spares.iter().position(fits)?;

@@ -1,27 +1,27 @@
-//! The members of the cluster. Each speaks for all, so one answer is enough.
+//! Sends requests to the cluster, with concurrency limits and failover. One member's reply is enough.
 
 use std::{
-    error::Error as _,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicUsize, Ordering},
     },
     time::Duration,
 };
 
-use etcd_client::{Client, ConnectOptions, Error, Txn, TxnResponse};
-use percent_encoding::percent_decode_str;
-use tokio::time::{Instant, sleep, timeout};
-use url::Url;
+use etcd_client::{Client, Error};
+use futures::{StreamExt, stream::FuturesUnordered};
+use tokio::{
+    sync::{Semaphore, SemaphorePermit, oneshot, watch},
+    time::{Instant, sleep_until, timeout, timeout_at},
+};
+use tracing::Instrument;
 
-use super::lease::LOOK;
+use super::{dispatcher::Dispatcher, lease::LOOK, member::Member};
 use crate::{
     clock::due_after,
     error::{NodeOutcome, NodeReport, NodeReports},
-    node::{
-        Answer, NodeFailure, NodeName,
-        redis::{ConfigError, redacted},
-    },
+    node::{Answer, NodeFailure, NodeName},
+    tasks::Spawner,
 };
 
 /// How long one member is waited for. The shortest ttl leaves time to renew a lock with the next one.
@@ -29,27 +29,48 @@ const CALL: Duration = Duration::from_secs(1);
 /// How long an election may take: what has to be done is tried for so long.
 pub(super) const INSIST: Duration = Duration::from_secs(5);
 
-#[derive(Default)]
-pub(super) struct Members {
-    pub(super) all: Vec<Member>,
-    /// The place of the one that answered last. It is asked first.
-    pub(super) preferred: AtomicUsize,
+/// The purpose of a request. Each class has its own capacity, so a burst in one cannot starve another.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Class {
+    /// The lease grant that starts an acquisition.
+    Grant,
+    /// The remaining requests of an acquisition.
+    Acquire,
+    /// Releases, lease revocations and completion records.
+    Release,
+    Renew,
 }
 
-pub(super) struct Member {
-    pub(super) name: NodeName,
-    /// Without its login, which is among the options.
-    url: String,
-    options: ConnectOptions,
-    /// `None` until it is needed, and after each failure: the connection, or its login, may be the reason.
-    client: Mutex<Option<Arc<Client>>>,
+impl Class {
+    /// The maximum number of concurrent requests.
+    pub(super) const fn capacity(self) -> usize {
+        match self {
+            // The smallest, so that a burst queues before it has leases to renew.
+            Self::Grant => 32,
+            Self::Acquire | Self::Release => 64,
+            Self::Renew => 256,
+        }
+    }
+}
+
+pub(super) struct Members {
+    all: Vec<Member>,
+    /// The place of the one that answered last. It is asked first.
+    preferred: AtomicUsize,
+    pub(super) dispatcher: Dispatcher,
+    spawner: Spawner,
+    are_grants_paused: watch::Sender<bool>,
+    grants: Semaphore,
+    acquires: Semaphore,
+    releases: Semaphore,
+    renewals: Semaphore,
 }
 
 /// What a member answered.
 pub(super) struct Said<T> {
     pub(super) value: T,
     node: NodeName,
-    /// Others were asked before, and may have executed the same, or still do.
+    /// The request was sent more than once. The other copies may have been executed, or may still be.
     pub(super) is_repeated: bool,
 }
 
@@ -65,28 +86,124 @@ impl<T> Said<T> {
 }
 
 impl Members {
-    /// Asks one member after another until one answers: each once, and then again for as long as `limit` says.
-    pub(super) async fn ask<T, F: Future<Output = Result<T, Error>>>(
-        &self,
+    pub(super) fn new(all: Vec<Member>, spawner: Spawner) -> Self {
+        Self {
+            all,
+            preferred: AtomicUsize::new(0),
+            dispatcher: Dispatcher::start(&spawner),
+            spawner,
+            are_grants_paused: watch::Sender::new(false),
+            grants: Semaphore::new(Class::Grant.capacity()),
+            acquires: Semaphore::new(Class::Acquire.capacity()),
+            releases: Semaphore::new(Class::Release.capacity()),
+            renewals: Semaphore::new(Class::Renew.capacity()),
+        }
+    }
+
+    /// Waits for capacity, then tries each member once, and again until `limit` has elapsed.
+    ///
+    /// The request runs on the client's runtime, so a caller that is blocked or no longer polled does not hold capacity.
+    /// Dropping the future cancels the request.
+    pub(super) async fn ask<T, F>(
+        self: &Arc<Self>,
+        class: Class,
         limit: Duration,
+        call: impl Fn(Arc<Client>) -> F + Send + Sync + 'static,
+    ) -> Asked<T>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, Error>> + Send + 'static,
+    {
+        let (members, end): (Arc<Self>, Instant) = (Arc::clone(self), due_after(limit));
+        let queue_timeout: Duration = limit.max(INSIST);
+        let reply_timeout: Duration = if class == Class::Renew { limit } else { INSIST };
+        let (mut sender, receiver) = oneshot::channel::<Asked<T>>();
+        let request = async move {
+            let Ok(_slot) = timeout(queue_timeout, members.slot(class)).await else {
+                return Err(
+                    members.report(&NodeFailure::Overloaded { in_flight: class.capacity() })
+                );
+            };
+            members.send(end, reply_timeout, call).await
+        };
+        let request = request.in_current_span();
+        self.dispatcher.submit(async move {
+            tokio::select! {
+                biased;
+                () = sender.closed() => {}
+                result = request => drop(sender.send(result)),
+            }
+        });
+        // The request's own timeouts never fire on a current-thread runtime that is no longer driven.
+        let round: Duration =
+            CALL.saturating_mul(u32::try_from(self.all.len()).unwrap_or(u32::MAX));
+        let after: Duration = queue_timeout.saturating_add(round).saturating_add(INSIST);
+        match timeout_at(due_after(after), receiver).await {
+            Ok(Ok(result)) => result,
+            Ok(Err(_)) => Err(self.report(&NodeFailure::ShutDown)),
+            Err(_) => Err(self.report(&NodeFailure::Timeout { after })),
+        }
+    }
+
+    async fn slot(&self, class: Class) -> Option<SemaphorePermit<'_>> {
+        let slots: &Semaphore = match class {
+            Class::Grant => &self.grants,
+            Class::Acquire => &self.acquires,
+            Class::Release => &self.releases,
+            Class::Renew => &self.renewals,
+        };
+        let slot: Option<SemaphorePermit<'_>> = slots.acquire().await.ok();
+        if class == Class::Grant {
+            self.are_grants_paused.subscribe().wait_for(|is_paused| !is_paused).await.ok();
+        }
+        slot
+    }
+
+    /// Pauses or resumes requests of [`Class::Grant`].
+    pub(super) fn pause_grants(&self, is_paused: bool) {
+        self.are_grants_paused.send_replace(is_paused);
+    }
+
+    /// Sends a hedged request: after [`CALL`] the next member is tried, but an earlier reply is still accepted.
+    async fn send<T, F: Future<Output = Result<T, Error>>>(
+        &self,
+        end: Instant,
+        reply_timeout: Duration,
         call: impl Fn(Arc<Client>) -> F,
     ) -> Asked<T> {
-        let (end, mut failed) = (due_after(limit), NodeReports(Vec::new()));
-        let first = self.preferred.load(Ordering::Relaxed);
-        for (turn, (place, member)) in self.all.iter().enumerate().cycle().skip(first).enumerate() {
-            let answer = async { call(member.client().await?).await };
-            let node = member.name.clone();
-            let failure = match timeout(CALL, answer).await {
-                Ok(Ok(value)) => {
-                    self.preferred.store(place, Ordering::Relaxed);
-                    return Ok(Said { value, node, is_repeated: turn > 0 });
+        let mut failed: NodeReports = NodeReports(Vec::new());
+        let mut next_round: Instant = due_after(LOOK);
+        let mut pending = FuturesUnordered::new();
+        let first: usize = self.preferred.load(Ordering::Relaxed);
+        for (turn, (index, member)) in self.all.iter().enumerate().cycle().skip(first).enumerate() {
+            let (sent, hedge_at): (Instant, Instant) = (Instant::now(), due_after(CALL));
+            let reply = timeout(reply_timeout, member.call(&self.spawner, &call));
+            pending.push(async move { (turn, index, member, reply.await) });
+            let (member, failure): (&Member, NodeFailure) = loop {
+                match timeout_at(hedge_at, pending.next()).await {
+                    Ok(Some((_, index, member, Ok(Ok(value))))) => {
+                        self.preferred.store(index, Ordering::Relaxed);
+                        return Ok(Said {
+                            value,
+                            node: member.name.clone(),
+                            is_repeated: turn > 0,
+                        });
+                    }
+                    Ok(Some((of_turn, _, member, Ok(Err(failure)))))
+                        if of_turn == turn || is_final(&failure) =>
+                    {
+                        break (member, failure);
+                    }
+                    // Already reported as a timeout.
+                    Ok(Some(_)) => {}
+                    Ok(None) | Err(_) => break (member, NodeFailure::Timeout { after: CALL }),
                 }
-                Ok(Err(error)) => failure(&error),
-                Err(_) => NodeFailure::Timeout { after: CALL },
             };
-            member.keep_client(None);
-            let is_final = matches!(failure, NodeFailure::Unfit { .. });
-            failed.0.push(NodeReport { node, outcome: NodeOutcome::Failed(failure) });
+            let is_final: bool = is_final(&failure);
+            if !is_final {
+                member.reconnect_if_unresponsive(&self.spawner, sent);
+            }
+            failed.0.push(member.report(failure));
             let is_round = failed.0.len() == self.all.len();
             if is_final || is_round && Instant::now() >= end {
                 break;
@@ -96,88 +213,19 @@ impl Members {
                     tracing::warn!("no member of etcd answers: {failed}");
                 }
                 failed.0.clear();
-                sleep(LOOK).await;
+                sleep_until(next_round).await;
+                next_round = due_after(LOOK);
             }
         }
         Err(failed)
     }
 
-    pub(super) async fn txn(&self, limit: Duration, txn: &Txn) -> Asked<TxnResponse> {
-        self.ask(limit, async |client| client.kv_client().txn(txn.clone()).await).await
+    /// Reports the same failure for every member.
+    pub(super) fn report(&self, failure: &NodeFailure) -> NodeReports {
+        NodeReports(self.all.iter().map(|member| member.report(failure.clone())).collect())
     }
 }
 
-impl Member {
-    /// Reads `[http[s]://][user:password@]host:port`.
-    pub(super) fn new(text: &str, mut options: ConnectOptions) -> Result<Self, ConfigError> {
-        let invalid =
-            |reason: &str| ConfigError::Url { url: redacted(text), reason: reason.to_owned() };
-        let scheme = if text.contains("://") { "" } else { "http://" };
-        let url = Url::parse(&format!("{scheme}{text}"));
-        let url = url.map_err(|error| invalid(&error.to_string()))?;
-        match url.scheme() {
-            "http" => {}
-            "https" if cfg!(feature = "rustls") => {}
-            "https" => return Err(invalid("TLS needs the feature `rustls`")),
-            _ => return Err(invalid("the scheme is not http or https")),
-        }
-        if url.path() != "/" || url.query().or(url.fragment()).is_some() {
-            return Err(invalid("path, query and fragment have no meaning here"));
-        }
-        let decoded = |text| percent_decode_str(text).decode_utf8_lossy();
-        let (user, password) = (url.username(), url.password().unwrap_or_default());
-        if !(user.is_empty() && password.is_empty()) {
-            options = options.with_user(decoded(user), decoded(password));
-        }
-        let port = url.port_or_known_default().unwrap_or_default();
-        let name = format!("{}:{port}", url.host_str().unwrap_or_default());
-        let url = format!("{}://{name}", url.scheme());
-        Ok(Self { name: NodeName::new(&name), url, options, client: Mutex::default() })
-    }
-
-    fn keep_client(&self, client: Option<Arc<Client>>) {
-        *self.client.lock().unwrap_or_else(PoisonError::into_inner) = client;
-    }
-
-    async fn client(&self) -> Result<Arc<Client>, Error> {
-        let known = self.client.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        if let Some(client) = known {
-            return Ok(client);
-        }
-        // Boxed, since it is large, and rarely needed.
-        let client = Client::connect([&self.url], Some(self.options.clone()));
-        let client = Arc::new(Box::pin(client).await?);
-        self.keep_client(Some(Arc::clone(&client)));
-        Ok(client)
-    }
-}
-
-/// The codes of gRPC for a lease that is gone, and for one that is there already.
-pub(super) const NOT_FOUND: i32 = 5;
-pub(super) const EXISTS: i32 = 9;
-/// Those for an invalid argument, a missing right and a refused login: another try ends the same way.
-const FINAL: [i32; 3] = [3, 7, 16];
-
-/// Takes an error with this code for another answer.
-pub(super) fn or_if<T>(said: Result<T, Error>, code: i32, answer: T) -> Result<T, Error> {
-    let is_it = matches!(&said, Err(Error::GRpcStatus(s)) if i32::from(s.code()) == code);
-    if is_it { Ok(answer) } else { said }
-}
-
-fn failure(error: &Error) -> NodeFailure {
-    let Error::GRpcStatus(status) = error else {
-        return NodeFailure::Rejected { message: error.to_string() };
-    };
-    if let Some(mut cause) = status.source() {
-        while let Some(deeper) = cause.source() {
-            cause = deeper;
-        }
-        return NodeFailure::Disconnected { cause: cause.to_string() };
-    }
-    let message = status.message().to_owned();
-    // A login from before a change of the users is old. The next connection has a new one.
-    if FINAL.contains(&status.code().into()) && !message.contains("is old") {
-        return NodeFailure::Unfit { reason: message };
-    }
-    NodeFailure::Rejected { message }
+fn is_final(failure: &NodeFailure) -> bool {
+    matches!(failure, NodeFailure::Unfit { .. })
 }

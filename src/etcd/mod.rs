@@ -25,8 +25,12 @@
 // With the Redis modes it shares errors, options, loss and `while_held`. `with_lock`, `once` and `lead` are written
 // again: generic over the guards they would be longer than both.
 
+mod dispatcher;
+mod member;
 mod members;
 mod lease;
+mod renewal;
+mod local_queue;
 mod queue;
 mod guard;
 mod jobs;
@@ -45,8 +49,11 @@ use tokio::runtime::Handle;
 pub use self::guard::EtcdGuard;
 use self::{
     lease::Spare,
-    members::{INSIST, Member, Members},
+    local_queue::LocalQueues,
+    member::Member,
+    members::{Class, INSIST, Members},
     queue::PREFIX,
+    renewal::Renewals,
 };
 use crate::{
     clock::Clock,
@@ -57,20 +64,26 @@ use crate::{
     options::{Defaults, LockOptions},
     resource::Resource,
     scope::while_held,
-    tasks::Spawner,
+    tasks::{Placement, Spawner},
 };
 
 /// Locks on an etcd cluster. Cheap to clone; clones share the connections.
 ///
-/// The connections belong to the tokio runtime in which it was connected. That runtime has to go on for as long as
-/// locks are used.
+/// A client that connects on a multi-threaded runtime runs its connections and renewals on a dedicated thread, so a
+/// blocked worker does not cost a lock. A hung process therefore keeps its locks unless [`LockOptions::max_hold`] is set.
+/// On a current-thread runtime, the client runs on that runtime.
+///
+/// The thread stops when the last clone and guard are dropped, or when the connecting runtime shuts down. After a
+/// shutdown, acquisitions return [`AcquireError::RuntimeEnded`] and held locks expire.
 #[derive(Clone)]
 pub struct Etcd {
     shared: Arc<Shared>,
 }
 
 struct Shared {
-    members: Members,
+    members: Arc<Members>,
+    renewals: Renewals,
+    local_queues: LocalQueues,
     spares: Mutex<Vec<Spare>>,
     clock: Clock,
     spawner: Spawner,
@@ -98,7 +111,7 @@ impl Etcd {
         urls: impl IntoIterator<Item = U>,
     ) -> Result<Self, ConnectError> {
         let urls: Vec<U> = urls.into_iter().collect();
-        let options = ConnectOptions::new().with_auto_token_refresh(true);
+        let options = ConnectOptions::new();
         #[cfg(feature = "rustls")]
         let options = if urls.iter().any(|url| url.as_ref().starts_with("https:")) {
             options.with_tls(etcd_client::TlsOptions::new().with_enabled_roots())
@@ -109,6 +122,8 @@ impl Etcd {
     }
 
     /// Connects with options of one's own, as certificates. A login in a URL comes before theirs.
+    ///
+    /// An expired auth token is always refreshed, regardless of `options`.
     ///
     /// # Errors
     ///
@@ -128,16 +143,21 @@ impl Etcd {
         }
         let runtime = Handle::try_current().map_err(|_| ConnectError::NoRuntime)?;
         metrics::describe();
+        let spawner: Spawner = Spawner::placed(&Placement::Auto, runtime)
+            .map_err(|error| ConnectError::IoThread { cause: error.to_string() })?;
+        let members: Arc<Members> = Arc::new(Members::new(members, spawner.clone()));
         let shared = Shared {
-            members: Members { all: members, ..Members::default() },
+            renewals: Renewals::start(&spawner, Arc::clone(&members)),
+            members,
+            local_queues: LocalQueues::default(),
             spares: Mutex::default(),
             clock: Clock::System,
-            spawner: Spawner::new(runtime),
+            spawner,
             identity: identity::of_process(),
         };
         // Connections open when they are needed, and only a question tells what the login may do.
         let look = async |client: Arc<Client>| client.kv_client().get(PREFIX, None).await;
-        if let Err(nodes) = shared.members.ask(INSIST, look).await {
+        if let Err(nodes) = shared.members.ask(Class::Acquire, INSIST, look).await {
             let last = nodes.0.last().cloned().map(|last| (last.node, last.outcome));
             if let Some((node, NodeOutcome::Failed(NodeFailure::Unfit { reason }))) = last {
                 return Err(ConnectError::Unfit { node, reason });
@@ -148,6 +168,8 @@ impl Etcd {
     }
 
     /// Acquires the lock, waiting until it is free, for 30 s at most. Waiters get it first come, first served.
+    ///
+    /// At most 100 tasks of a client wait in etcd for one name. Further tasks queue locally, in order.
     ///
     /// # Errors
     ///

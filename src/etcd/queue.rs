@@ -12,20 +12,25 @@ use etcd_client::{
     Client, Compare, CompareOp, GetOptions, KeyValue, PutOptions, SortOrder, SortTarget, Txn,
     TxnOp, TxnOpResponse, TxnResponse, WatchFilterType, WatchOptions,
 };
-use tokio::time::{sleep, timeout};
-use tokio_util::task::AbortOnDropHandle;
+use tokio::{
+    sync::SemaphorePermit,
+    time::{sleep, timeout, timeout_at},
+};
 
 use super::{
     Shared,
     lease::{LOOK, Lease},
-    members::{Asked, INSIST, NOT_FOUND, Said, or_if},
+    local_queue::Ticket,
+    member::{NOT_FOUND, or_if},
+    members::{Asked, Class, INSIST, Said},
+    renewal::Registration,
 };
 use crate::{
-    clock::Moment,
+    clock::{Moment, due_after},
     entropy::Entropy,
-    error::{AcquireError, FailedAttempt, NodeReports, ReleaseError},
+    error::{AcquireError, FailedAttempt, NodeOutcome, NodeReports, ReleaseError},
     lock::loss::Tenure,
-    node::Answer,
+    node::{Answer, NodeFailure},
     options::Terms,
 };
 
@@ -38,7 +43,7 @@ const PATROL: Duration = Duration::from_secs(3);
 
 /// A key in the queue, and the lease that keeps it. Both are given back when it is dropped.
 pub(super) struct Claim {
-    _keeper: AbortOnDropHandle<()>,
+    _renewal: Registration,
     pub(super) lease: Arc<Lease>,
     /// What the keys of the queue begin with.
     queue: String,
@@ -53,17 +58,38 @@ impl Shared {
     /// Waits until the lock is ours, for as long as the terms say.
     pub(super) async fn acquire(self: &Arc<Self>, name: &str, terms: Terms) -> Result<Claim> {
         let called = self.clock.now();
-        let until = called.plus(terms.wait);
+        self.acquire_until(name, terms, called.plus(terms.wait)).await.map_err(|mut error| {
+            let waited = self.clock.now().since(called);
+            error.attempt_mut().into_iter().for_each(|attempt| attempt.waited = waited);
+            error
+        })
+    }
+
+    async fn acquire_until(
+        self: &Arc<Self>,
+        name: &str,
+        terms: Terms,
+        until: Moment,
+    ) -> Result<Claim> {
+        let ticket: Ticket<'_> = self.local_queues.enter(name);
+        let _turn: Option<SemaphorePermit<'_>> = if terms.wait.is_zero() {
+            None
+        } else {
+            let contended =
+                |_| AcquireError::Contended(failed(self.members.report(&NodeFailure::NotAsked)));
+            timeout_at(due_after(terms.wait), ticket.turn()).await.map_err(contended)?
+        };
         loop {
-            match Box::pin(self.attempt(name, terms, until)).await {
-                Ok(Some(claim)) => return Ok(claim),
-                Ok(None) => tracing::debug!(name, "waits anew, since its lease has ended"),
-                Err(mut error) => {
-                    let waited = self.clock.now().since(called);
-                    error.attempt_mut().into_iter().for_each(|attempt| attempt.waited = waited);
-                    return Err(error);
-                }
+            if let Some(claim) = Box::pin(self.attempt(name, terms, until)).await? {
+                return Ok(claim);
             }
+            // A revoked spare lease is retried even after the deadline, but slow replies could exhaust every new lease.
+            if self.clock.now() >= until.plus(INSIST) {
+                return Err(no_answer(
+                    self.members.report(&NodeFailure::Timeout { after: terms.ttl }),
+                ));
+            }
+            tracing::debug!(name, "waits anew, since its lease has ended");
         }
     }
 
@@ -74,17 +100,14 @@ impl Shared {
         terms: Terms,
         until: Moment,
     ) -> Result<Option<Claim>> {
-        let lease = Lease::grant(self, terms, until.since(self.clock.now())).await;
+        let lease = Lease::grant(self, terms, Class::Grant, until.since(self.clock.now())).await;
         let lease = Arc::new(lease.map_err(no_answer)?);
-        let keeper = AbortOnDropHandle::new(self.spawner.spawn(Arc::clone(&lease).keep()));
-        if keeper.is_finished() {
-            return Err(AcquireError::RuntimeEnded);
-        }
+        let renewal: Registration = self.renewals.register(Arc::clone(&lease));
         // A name that is the beginning of another, up to a slash, must not see its keys.
         let queue = format!("{PREFIX}lock/{}/", name.replace('%', "%25").replace('/', "%2F"));
         let key = format!("{queue}{:x}", Entropy::System.bits());
         let mut claim =
-            Claim { _keeper: keeper, lease, queue, key, revision: 0, may_come_back: true };
+            Claim { _renewal: renewal, lease, queue, key, revision: 0, may_come_back: true };
         let mut earlier = claim.enter(until).await?;
         // Nobody will renew it later.
         let is_late = earlier.is_some() && terms.renew_every.is_none();
@@ -96,6 +119,9 @@ impl Shared {
         }
         if is_late {
             claim.lease.renew().await;
+        }
+        if self.renewals.is_stopped() {
+            return Err(AcquireError::RuntimeEnded);
         }
         claim.lease.hold();
         Ok((!claim.lease.remaining().is_zero()).then_some(claim))
@@ -123,8 +149,9 @@ impl Claim {
             (is_new, vec![put, last_two], TxnOp::get(&*self.key, None))
         };
         let enter = Txn::new().when([is_free]).and_then(enter).or_else([other]);
-        let said = members.ask(until.since(clock.now()), async |client| {
-            or_if(client.kv_client().txn(enter.clone()).await.map(Some), NOT_FOUND, None)
+        let said = members.ask(Class::Acquire, until.since(clock.now()), move |client| {
+            let enter: Txn = enter.clone();
+            async move { or_if(client.kv_client().txn(enter).await.map(Some), NOT_FOUND, None) }
         });
         let said = said.await.map_err(no_answer)?;
         let Some(entered) = &said.value else {
@@ -154,7 +181,8 @@ impl Claim {
         let now = self.lease.shared.clock.now();
         let earlier = GetOptions::new().with_max_create_revision(self.revision.saturating_sub(1));
         let look = some_of(&self.queue, earlier.with_limit(1), SortOrder::Descend);
-        let said = self.while_there(until.since(now), look).await.map_err(no_answer)?;
+        let said =
+            self.while_there(Class::Acquire, until.since(now), look).await.map_err(no_answer)?;
         if !said.value.succeeded() {
             self.lease.end();
         }
@@ -166,11 +194,14 @@ impl Claim {
 
     /// Returns when this key was deleted at that revision or later, or when that cannot be told any more.
     async fn gone(&self, key: &[u8], from: i64) {
-        let watching = self.lease.shared.members.ask(Duration::ZERO, async |client| {
-            let options = WatchOptions::new().with_start_revision(from);
-            let options = options.with_filters([WatchFilterType::NoPut]);
-            client.watch_client().watch(key, Some(options)).await
-        });
+        let key: Vec<u8> = key.to_vec();
+        let watching =
+            self.lease.shared.members.ask(Class::Acquire, Duration::ZERO, move |client| {
+                let key: Vec<u8> = key.clone();
+                let options = WatchOptions::new().with_start_revision(from);
+                let options = options.with_filters([WatchFilterType::NoPut]);
+                async move { client.watch_client().watch(key, Some(options)).await }
+            });
         let Ok(mut watch) = watching.await else { return sleep(LOOK).await };
         while let Ok(Some(news)) = watch.value.message().await {
             if news.canceled() || !news.events().is_empty() {
@@ -182,9 +213,13 @@ impl Claim {
     /// Deletes the key, and says whether the lock was ours until then.
     pub(super) async fn release(self) -> Result<(), ReleaseError> {
         let was_valid = self.lease.end();
+        let key: String = self.key.clone();
         // With a comparison, a lock and its release take etcd a fifth longer.
-        let delete = async |client: Arc<Client>| client.kv_client().delete(&*self.key, None).await;
-        let said = match self.lease.shared.members.ask(INSIST, delete).await {
+        let delete = move |client: Arc<Client>| {
+            let key: String = key.clone();
+            async move { client.kv_client().delete(key, None).await }
+        };
+        let said = match self.lease.shared.members.ask(Class::Release, INSIST, delete).await {
             Ok(said) => said,
             Err(nodes) if was_valid => return Err(ReleaseError::Unconfirmed { nodes }),
             Err(nodes) => return Err(ReleaseError::Lost { nodes }),
@@ -202,17 +237,28 @@ impl Claim {
     }
 
     /// Does that if our key is there, and not another one of the same name.
-    pub(super) async fn while_there(&self, limit: Duration, what: TxnOp) -> Asked<TxnResponse> {
+    pub(super) async fn while_there(
+        &self,
+        class: Class,
+        limit: Duration,
+        what: TxnOp,
+    ) -> Asked<TxnResponse> {
         let is_there = Compare::create_revision(&*self.key, CompareOp::Equal, self.revision);
         let txn = Txn::new().when([is_there]).and_then([what]);
-        self.lease.shared.members.txn(limit, &txn).await
+        let send = move |client: Arc<Client>| {
+            let txn: Txn = txn.clone();
+            async move { client.kv_client().txn(txn).await }
+        };
+        self.lease.shared.members.ask(class, limit, send).await
     }
 
     /// The lock is another's, with this key.
     async fn held_by<T>(&self, other: Option<KeyValue>, said: &Said<T>) -> AcquireError {
         let lease = other.map_or(0, |other| other.lease());
-        let ttl = async |client: Arc<Client>| client.lease_client().time_to_live(lease, None).await;
-        let left = self.lease.shared.members.ask(Duration::ZERO, ttl).await;
+        let ttl = move |client: Arc<Client>| async move {
+            client.lease_client().time_to_live(lease, None).await
+        };
+        let left = self.lease.shared.members.ask(Class::Acquire, Duration::ZERO, ttl).await;
         let left = left.map_or(0, |said| u64::try_from(said.value.ttl()).unwrap_or(0));
         // A key without a lease was made by hand.
         let remaining = (lease != 0).then_some(Duration::from_secs(left));
@@ -243,5 +289,8 @@ fn failed(nodes: NodeReports) -> FailedAttempt {
 }
 
 pub(super) fn no_answer(nodes: NodeReports) -> AcquireError {
+    if nodes.0.iter().any(|node| node.outcome == NodeOutcome::Failed(NodeFailure::ShutDown)) {
+        return AcquireError::RuntimeEnded;
+    }
     AcquireError::NoQuorum(failed(nodes))
 }

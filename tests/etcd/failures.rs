@@ -9,10 +9,9 @@ use std::{
 };
 
 use super::*;
-use crate::support::Proxy;
 
 /// The place of the leader among the members.
-async fn leader(etcds: &Etcds) -> usize {
+pub(super) async fn leader(etcds: &Etcds) -> usize {
     for (place, url) in etcds.urls().iter().enumerate() {
         let status = Client::connect([url], None).await.unwrap().status().await.unwrap();
         if status.header().unwrap().member_id() == status.leader() {

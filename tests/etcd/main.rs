@@ -19,19 +19,22 @@ mod locking;
 mod failures;
 mod jobs;
 mod inputs;
+mod availability;
+mod load;
+mod runtimes;
 
 use std::time::Duration;
 
 use quorumlock::{
     LockOptions,
     etcd::{
-        Etcd,
+        Etcd, EtcdGuard,
         etcd_client::{Client, GetOptions},
     },
 };
 use tokio::time::{Instant, sleep};
 
-use support::{etcd::Etcds, process};
+use support::{Proxy, etcd::Etcds, process};
 
 const SOON: Duration = Duration::from_secs(20);
 const MS: fn(u64) -> Duration = Duration::from_millis;
@@ -90,4 +93,32 @@ async fn nothing_is_left(client: &mut Client) {
 
 fn ttl(ms: u64) -> LockOptions {
     LockOptions::new().ttl(MS(ms))
+}
+
+/// Connects to the first member through a proxy.
+async fn connect_by_proxy(etcds: &Etcds) -> (Etcd, Proxy) {
+    let proxy: Proxy = Proxy::start(etcds.port(0));
+    (Etcd::connect([proxy.addr()]).await.unwrap(), proxy)
+}
+
+/// Acquires `count` locks with default options.
+async fn hold(etcd: &Etcd, count: usize) -> Vec<EtcdGuard> {
+    let acquire = async |index: usize| etcd.acquire(&format!("held-{index}")).await.unwrap();
+    futures::future::join_all((0..count).map(acquire)).await
+}
+
+/// Waits until every lock has been renewed again. Panics if one is lost.
+async fn wait_for_renewal(guards: &[EtcdGuard]) {
+    // The clock reads are ordered so that a pause between them cannot be mistaken for a renewal.
+    let expiry = |guard: &EtcdGuard| {
+        let remaining: Duration = guard.remaining();
+        Instant::now() + remaining
+    };
+    let expiries: Vec<Instant> = guards.iter().map(expiry).collect();
+    for (guard, expiry) in guards.iter().zip(expiries) {
+        while Instant::now() + guard.remaining() < expiry + MS(100) && !guard.is_lost() {
+            sleep(MS(10)).await;
+        }
+    }
+    assert_eq!(guards.iter().filter(|guard| guard.is_lost()).count(), 0, "locks were lost");
 }

@@ -67,4 +67,28 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         instead: "Some((id, now.max(sent)))",
         witness: Etcd("counted_from_before_the_question"),
     },
+    Mutant {
+        name: "a_slow_renewal_counts_from_its_reply",
+        rule: "a slow renewal reply is dated from its own request",
+        file: "src/etcd/lease.rs",
+        text: "renewed.map(|_| Some(sent))",
+        instead: "renewed.map(|_| Some(sent.max(clock.now())))",
+        witness: Etcd("slow_replies_count"),
+    },
+    Mutant {
+        name: "an_existing_lease_counts_from_the_retry",
+        rule: "a lease that already exists is dated from the first grant request",
+        file: "src/etcd/lease.rs",
+        text: "EXISTS, first_sent)",
+        instead: "EXISTS, first_sent.max(sent))",
+        witness: Etcd("repeated_grant_counts"),
+    },
+    Mutant {
+        name: "an_etcd_lock_expires_unnoticed_after_shutdown",
+        rule: "lost tokens are cancelled at expiry after the runtime has shut down",
+        file: "src/etcd/renewal.rs",
+        text: "expire_without_runtime(&leases, Lease::expire);",
+        instead: "expire_without_runtime(&leases[..0], Lease::expire);",
+        witness: Etcd("runtime_shutdown_fails_waiters"),
+    },
 ];

@@ -123,6 +123,15 @@ impl Etcds {
         self.members.iter().filter_map(|member| member.child().as_ref().map(Child::id)).collect()
     }
 
+    /// The number of calls to a gRPC method that a member has received since it started.
+    #[track_caller]
+    pub fn calls(&self, index: usize, method: &str) -> u64 {
+        let metrics: String = self.members[index].http_get("/metrics").expect("metrics");
+        let series: String = format!("grpc_server_started_total{{grpc_method=\"{method}\"");
+        let line: &str = metrics.lines().find(|line| line.starts_with(&series)).expect("a counter");
+        line.rsplit(' ').next().and_then(|count| count.parse().ok()).expect("an integer")
+    }
+
     /// Stops a member in its tracks: its connections stay open, and nothing answers.
     #[track_caller]
     pub fn freeze(&self, place: usize) {
@@ -183,16 +192,17 @@ impl Member {
     }
 
     fn is_healthy(&self) -> bool {
-        let ask = || -> std::io::Result<String> {
-            let address = SocketAddr::from((Ipv4Addr::LOCALHOST, self.port));
-            let mut stream = TcpStream::connect_timeout(&address, Duration::from_secs(1))?;
-            stream.set_read_timeout(Some(Duration::from_secs(5)))?;
-            stream.write_all(b"GET /health HTTP/1.0\r\n\r\n")?;
-            let mut answer = String::new();
-            stream.read_to_string(&mut answer)?;
-            Ok(answer)
-        };
-        ask().is_ok_and(|answer| answer.contains("\"true\""))
+        self.http_get("/health").is_ok_and(|response| response.contains("\"true\""))
+    }
+
+    fn http_get(&self, path: &str) -> std::io::Result<String> {
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, self.port));
+        let mut stream = TcpStream::connect_timeout(&address, Duration::from_secs(1))?;
+        stream.set_read_timeout(Some(Duration::from_secs(5)))?;
+        stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes())?;
+        let mut response = String::new();
+        stream.read_to_string(&mut response)?;
+        Ok(response)
     }
 }
 

@@ -1,0 +1,86 @@
+//! Bursts of acquisitions queue locally and do not affect held locks.
+
+use futures::{FutureExt, future::join_all};
+use tokio::task::JoinSet;
+
+use super::*;
+
+/// Long enough for a burst in a debug build on a busy machine.
+const PATIENT: LockOptions = LockOptions::new().wait_timeout(Duration::from_secs(300));
+
+#[tokio::test(flavor = "multi_thread")]
+async fn five_thousand_concurrent_acquires_succeed_on_few_connections() {
+    let etcds: Etcds = Etcds::start(1);
+    let (etcd, proxy): (Etcd, Proxy) = connect_by_proxy(&etcds).await;
+    let guards: Vec<EtcdGuard> = hold(&etcd, 20).await;
+    let mut tasks: JoinSet<()> = JoinSet::new();
+    for index in 0..5_000 {
+        let etcd: Etcd = etcd.clone();
+        tasks.spawn(async move {
+            etcd.acquire_with(&index.to_string(), PATIENT).await.unwrap().release().await.unwrap();
+        });
+    }
+    while !tasks.is_empty() {
+        sleep(MS(10)).await;
+        std::iter::from_fn(|| tasks.try_join_next()).for_each(Result::unwrap);
+        assert!(proxy.connections() < 50, "{} connections", proxy.connections());
+    }
+    wait_for_renewal(&guards).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn waiters_beyond_a_hundred_per_name_queue_locally() {
+    let etcds: Etcds = Etcds::start(1);
+    let (etcd, mut client): (Etcd, Client) = (connect(&etcds).await, observer(&etcds).await);
+    let guards: Vec<EtcdGuard> = hold(&etcd, 1).await;
+    let mut tasks: JoinSet<()> = JoinSet::new();
+    for _ in 0..150 {
+        let etcd: Etcd = etcd.clone();
+        tasks.spawn(async move {
+            etcd.acquire_with("held-0", PATIENT).await.unwrap().release().await.unwrap();
+        });
+    }
+    wait_for_renewal(&guards).await;
+    assert!(keys(&mut client).await.len() <= 101);
+    wait_for_keys(&mut client, 101).await;
+    let brief: LockOptions = LockOptions::new().wait_timeout(MS(50));
+    assert!(etcd.acquire_with("held-0", brief).await.unwrap_err().is_contended());
+    etcd.acquire("other").await.unwrap().release().await.unwrap();
+    drop(guards);
+    tasks.join_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn release_overtakes_queued_acquires() {
+    let etcds: Etcds = Etcds::start(1);
+    let (etcd, proxy): (Etcd, Proxy) = connect_by_proxy(&etcds).await;
+    let guard: EtcdGuard = etcd.acquire("r").await.unwrap();
+    proxy.delay(MS(200));
+    let names: Vec<String> = (0..1_000).map(|index: u32| index.to_string()).collect();
+    let mut burst: Vec<_> = names.iter().map(|name| Box::pin(etcd.acquire(name))).collect();
+    for acquire in &mut burst {
+        assert!(tokio::task::unconstrained(acquire).now_or_never().is_none());
+    }
+    guard.release().await.unwrap();
+    assert!(etcds.calls(0, "LeaseGrant") < 500);
+    // Futures that are no longer polled must not keep their capacity.
+    proxy.pass();
+    etcd.acquire("r").await.unwrap().release().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn acquisitions_pause_while_renewals_are_backlogged() {
+    let etcds: Etcds = Etcds::start(1);
+    let (etcd, proxy): (Etcd, Proxy) = connect_by_proxy(&etcds).await;
+    let options: LockOptions = ttl(30_000).renew_every(MS(2_000));
+    let acquire = async |index: u32| etcd.acquire_with(&index.to_string(), options).await.unwrap();
+    let guards: Vec<EtcdGuard> = join_all((0..300).map(acquire)).await;
+    proxy.hold();
+    while !etcd.try_acquire("r").await.unwrap_err().to_string().contains("overloaded") {
+        assert!(guards[0].remaining() > MS(10_000), "acquisitions were never paused");
+    }
+    proxy.cut_once();
+    proxy.pass();
+    etcd.acquire("r").await.unwrap().release().await.unwrap();
+    wait_for_renewal(&guards).await;
+}

@@ -1,0 +1,56 @@
+//! The I/O thread, and runtimes that block or shut down.
+
+use std::thread;
+
+use quorumlock::AcquireError;
+use tokio::runtime::{Builder, Runtime};
+use tokio_util::sync::CancellationToken;
+
+use super::*;
+use crate::support::eventually;
+
+fn runtime() -> Runtime {
+    Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap()
+}
+
+#[test]
+fn blocked_worker_does_not_cost_the_lock() {
+    let (etcds, runtime): (Etcds, Runtime) = (Etcds::start(1), runtime());
+    let holder = runtime.spawn(async move {
+        let guard: EtcdGuard = connect(&etcds).await.acquire_with("r", ttl(4_000)).await.unwrap();
+        thread::sleep(MS(5_000));
+        guard.release().await
+    });
+    runtime.block_on(holder).unwrap().unwrap();
+}
+
+#[test]
+fn io_thread_stops_after_the_last_guard_is_released() {
+    let (etcds, parent): (Etcds, Runtime) = (Etcds::start(1), runtime());
+    let (etcd, proxy): (Etcd, Proxy) = parent.block_on(connect_by_proxy(&etcds));
+    let guards: Vec<EtcdGuard> = parent.block_on(hold(&etcd, 1));
+    drop(etcd);
+    parent.block_on(wait_for_renewal(&guards));
+    // The only task on the parent runtime is the one that ends with the thread.
+    assert_eq!(parent.metrics().num_alive_tasks(), 1);
+    drop(guards);
+    eventually("the thread to stop", SOON, || parent.metrics().num_alive_tasks() == 0);
+    eventually("the connection to close", SOON, || proxy.open() == 0);
+    assert!(etcds.calls(0, "LeaseRevoke") > 0);
+}
+
+#[test]
+fn runtime_shutdown_fails_waiters_and_cancels_lost_tokens_at_expiry() {
+    let (etcds, parent, other): (Etcds, Runtime, Runtime) = (Etcds::start(1), runtime(), runtime());
+    let etcd: Etcd = parent.block_on(connect(&etcds));
+    let guard: EtcdGuard = other.block_on(etcd.acquire_with("r", ttl(4_000))).unwrap();
+    let lost: CancellationToken = guard.lost_token();
+    let client: Etcd = etcd.clone();
+    let waiter = other.spawn(async move { client.acquire("r").await });
+    other.block_on(async { wait_for_keys(&mut observer(&etcds).await, 2).await });
+    drop(parent);
+    assert!(!lost.is_cancelled() || guard.is_lost());
+    assert_eq!(other.block_on(waiter).unwrap().unwrap_err(), AcquireError::RuntimeEnded);
+    assert_eq!(other.block_on(etcd.try_acquire("s")).unwrap_err(), AcquireError::RuntimeEnded);
+    eventually("the lost token to be cancelled", SOON, || lost.is_cancelled());
+}

@@ -113,7 +113,7 @@ pub enum AcquireError {
     ShutDown,
     /// The tokio runtime in which the [`Redlock`](crate::Redlock) was connected has ended, and its connections with it.
     /// Connect in a runtime that lives for as long as locks are used.
-    #[error("the tokio runtime in which the Redlock was connected has ended")]
+    #[error("the client's tokio runtime has ended; connect on a runtime that outlives the client")]
     RuntimeEnded,
 }
 

@@ -30,7 +30,6 @@ mod member;
 mod members;
 mod lease;
 mod renewal;
-mod local_queue;
 mod queue;
 mod guard;
 mod jobs;
@@ -49,7 +48,6 @@ use tokio::runtime::Handle;
 pub use self::guard::EtcdGuard;
 use self::{
     lease::Spare,
-    local_queue::LocalQueues,
     member::Member,
     members::{Class, INSIST, Members},
     queue::PREFIX,
@@ -59,6 +57,7 @@ use crate::{
     clock::Clock,
     error::{AcquireError, ConnectError, NodeOutcome, WithLockError},
     identity,
+    lock::line::Lines,
     metrics::{self, Waiting},
     node::NodeFailure,
     options::{Defaults, LockOptions},
@@ -83,7 +82,7 @@ pub struct Etcd {
 struct Shared {
     members: Arc<Members>,
     renewals: Renewals,
-    local_queues: LocalQueues,
+    local_queues: Lines,
     spares: Mutex<Vec<Spare>>,
     clock: Clock,
     spawner: Spawner,
@@ -149,7 +148,7 @@ impl Etcd {
         let shared = Shared {
             renewals: Renewals::start(&spawner, Arc::clone(&members)),
             members,
-            local_queues: LocalQueues::default(),
+            local_queues: Lines::of_waiters(),
             spares: Mutex::default(),
             clock: Clock::System,
             spawner,

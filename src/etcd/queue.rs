@@ -20,7 +20,6 @@ use tokio::{
 use super::{
     Shared,
     lease::{LOOK, Lease},
-    local_queue::Ticket,
     member::{NOT_FOUND, or_if},
     members::{Asked, Class, INSIST, Said},
     renewal::Registration,
@@ -29,9 +28,11 @@ use crate::{
     clock::{Moment, due_after},
     entropy::Entropy,
     error::{AcquireError, FailedAttempt, NodeOutcome, NodeReports, ReleaseError},
+    lock::line::Waiter,
     lock::loss::Tenure,
     node::{Answer, NodeFailure},
     options::Terms,
+    resource::Key,
 };
 
 type Result<T, E = AcquireError> = std::result::Result<T, E>;
@@ -71,7 +72,8 @@ impl Shared {
         terms: Terms,
         until: Moment,
     ) -> Result<Claim> {
-        let ticket: Ticket<'_> = self.local_queues.enter(name);
+        let line = Key::new(name);
+        let ticket: Waiter<'_> = self.local_queues.enter(&line);
         let _turn: Option<SemaphorePermit<'_>> = if terms.wait.is_zero() {
             None
         } else {

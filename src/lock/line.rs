@@ -32,7 +32,7 @@ impl Throttle {
     pub(super) fn new(max_in_flight: usize) -> Self {
         let share: usize = max_in_flight.div_ceil(4).min(Semaphore::MAX_PERMITS);
         Self {
-            waiters: Lines { by_key: Mutex::default(), turns: MOST },
+            waiters: Lines::of_waiters(),
             tries: Lines { by_key: Mutex::default(), turns: share },
             first_requests: Semaphore::new(share),
             polls: Semaphore::new(share),
@@ -42,14 +42,14 @@ impl Throttle {
 
 /// One semaphore for each lock that is in demand.
 #[derive(Debug)]
-pub(super) struct Lines {
+pub(crate) struct Lines {
     by_key: Mutex<BTreeMap<Key, Arc<Semaphore>>>,
     turns: usize,
 }
 
 /// Somebody in a line, which is left by dropping it.
 #[derive(Debug)]
-pub(super) struct Waiter<'a> {
+pub(crate) struct Waiter<'a> {
     lines: &'a Lines,
     key: &'a Key,
     /// Taken out when it is left.
@@ -57,8 +57,13 @@ pub(super) struct Waiter<'a> {
 }
 
 impl Lines {
+    /// Limits how many tasks wait on the servers for each lock.
+    pub(crate) fn of_waiters() -> Self {
+        Self { by_key: Mutex::default(), turns: MOST }
+    }
+
     /// Somebody who wants this lock, and has no turn yet.
-    pub(super) fn enter<'a>(&'a self, key: &'a Key) -> Waiter<'a> {
+    pub(crate) fn enter<'a>(&'a self, key: &'a Key) -> Waiter<'a> {
         let mut lines = self.by_key.lock().unwrap_or_else(PoisonError::into_inner);
         let line = lines.entry(key.clone()).or_insert_with(|| Arc::new(Semaphore::new(self.turns)));
         Waiter { lines: self, key, line: Some(Arc::clone(line)) }
@@ -67,7 +72,7 @@ impl Lines {
 
 impl Waiter<'_> {
     /// Waits until it may ask the nodes, for as long as what is returned lives. Cancel safe.
-    pub(super) async fn turn(&self) -> Option<SemaphorePermit<'_>> {
+    pub(crate) async fn turn(&self) -> Option<SemaphorePermit<'_>> {
         self.line.as_ref()?.acquire().await.ok()
     }
 

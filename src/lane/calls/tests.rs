@@ -206,6 +206,18 @@ async fn what_is_refused_together_is_asked_again_and_from_then_on_each_goes_alon
     assert_eq!(*link.sent.lock().unwrap(), [3, 1, 1, 1, 2]);
 }
 
+#[tokio::test(start_paused = true)]
+async fn batching_resumes_after_a_refused_batch() {
+    let message: String = "NOPERM No permissions to access a key".to_owned();
+    let link = link(Some(Err(NodeFailure::Rejected { message })));
+    let mut calls = Calls::default();
+    send(&mut calls, &link, &[1_000; 2]);
+    calls.answered().await;
+    tokio::time::sleep(UNBATCHED_FOR).await;
+    send(&mut calls, &link, &[1_000; 2]);
+    assert_eq!(*link.sent.lock().unwrap(), [2, 2]);
+}
+
 #[tokio::test]
 async fn any_other_failure_is_that_of_all_that_went_together() {
     let lost = NodeFailure::Disconnected { cause: "lost".to_owned() };

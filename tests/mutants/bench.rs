@@ -61,6 +61,8 @@ enum Suite {
     Simulation,
     /// What is to happen in one situation, to the millisecond.
     Scenarios,
+    /// The simulated tests with this in their name.
+    Scenario(&'static str),
     Units,
     /// Those with this in their name.
     Servers(&'static str),
@@ -136,6 +138,7 @@ impl Bench {
             Witness::Simulation => {
                 vec![Suite::Simulation, Suite::Units, Suite::Scenarios, Suite::Search]
             }
+            Witness::Scenario(tests) => vec![Suite::Scenario(tests)],
             Witness::Units => vec![Suite::Units],
             Witness::Servers(tests) if self.has_server => vec![Suite::Servers(tests)],
             Witness::Etcd(tests) if runs("etcd") => vec![Suite::Etcd(tests)],
@@ -262,7 +265,7 @@ impl Suite {
     /// What to build of it.
     fn target(self) -> &'static [&'static str] {
         match self {
-            Self::Simulation => &["--features", "sim", "--test", "sim"],
+            Self::Simulation | Self::Scenario(_) => &["--features", "sim", "--test", "sim"],
             Self::Scenarios | Self::Search => &["--release", "--features", "sim", "--test", "sim"],
             Self::Units => &["--features", "sim", "--lib"],
             Self::Servers(_) => &["--features", "sim", "--test", "redis"],
@@ -293,7 +296,7 @@ impl Suite {
             Self::Search => vec!["no_schedule_breaks_a_promise"],
             // Without the search through the model, which takes longer than a mutant may.
             Self::Units => vec!["--skip", "fence::model"],
-            Self::Servers(tests) | Self::Etcd(tests) => vec![tests],
+            Self::Scenario(tests) | Self::Servers(tests) | Self::Etcd(tests) => vec![tests],
         }
     }
 }
@@ -303,6 +306,7 @@ impl fmt::Display for Suite {
         match self {
             Self::Simulation | Self::Search => f.write_str("simulation"),
             Self::Scenarios => f.write_str("scenario"),
+            Self::Scenario(tests) => write!(f, "scenario ({tests})"),
             Self::Units => f.write_str("unit test"),
             Self::Servers(tests) => write!(f, "servers ({tests})"),
             Self::Etcd(tests) => write!(f, "etcd ({tests})"),

@@ -17,6 +17,8 @@ pub(crate) struct Mutant {
 pub(crate) enum Witness {
     /// A schedule of the simulation, or else a unit test.
     Simulation,
+    /// A test on simulated nodes with this in its name.
+    Scenario(&'static str),
     /// A unit test, of what is decided by one function alone.
     Units,
     /// A test on real servers with this in its name.
@@ -25,7 +27,7 @@ pub(crate) enum Witness {
     Etcd(&'static str),
 }
 
-use Witness::{Servers, Simulation, Units};
+use Witness::{Scenario, Servers, Simulation, Units};
 
 pub(crate) const MUTANTS: &[Mutant] = &[
     // Counting votes.
@@ -445,8 +447,8 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         name: "release_waits_too_long",
         rule: "a release ends after a node timeout",
         file: "src/lock/lease.rs",
-        text: "round.decided(self.terms.node_timeout, Tally::verdict).await;",
-        instead: "round.decided(self.terms.node_timeout.saturating_mul(3), Tally::verdict).await;",
+        text: "self.terms.node_timeout, decide)",
+        instead: "self.terms.node_timeout.saturating_mul(3), decide)",
         witness: Simulation,
     },
     // Renewing, losing, waiting.
@@ -480,10 +482,8 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         name: "refilled_before_the_verdict",
         rule: "the keys of a lock that turns out to be lost are not set again",
         file: "src/lock/renewal.rs",
-        text: "        if round.judged {
-            for place in",
-        instead: "        if true {
-            for place in",
+        text: "if round.judged {",
+        instead: "if true {",
         witness: Servers("a_release_of_a_lost_lock_tells"),
     },
     Mutant {
@@ -586,7 +586,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         file: "src/lock/attempt.rs",
         text: "    let mut was_raised = false;
 ",
-        instead: "    if decision == Decision::Granted && !wait.is_zero() {
+        instead: "    if decision == Decision::Granted && !terms.wait.is_zero() {
         let until = claim.votes.quorum_until();
         claim.ask(0..claim.votes.len(), terms, true);
         (0..claim.votes.len()).for_each(|place| claim.votes.renewed(place, Some(until)));
@@ -660,10 +660,9 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         name: "his_place_is_lost",
         rule: "who cannot reach a quorum begins again with the same time",
         file: "src/lock/attempt.rs",
-        text: "let attempt = Box::pin(attempt(quorum, key, is_fenced, terms, since, left));",
-        instead: "let since = since.max(quorum.board.time());
-        let attempt = Box::pin(attempt(quorum, key, is_fenced, terms, since, left));",
-        witness: Simulation,
+        text: "terms, since, wait));",
+        instead: "terms, since.max(quorum.board.time()), wait));",
+        witness: Scenario("waiting::"),
     },
     Mutant {
         name: "who_waits_does_not_ask_again",
@@ -720,27 +719,25 @@ if",
         name: "the_gone_are_not_passed_over",
         rule: "a waiter that was killed costs nothing",
         file: "src/node/lua/hand_over.lua",
-        text: "redis.pcall('PUBLISH', channel, told) ~= 0",
-        instead: "redis.pcall('PUBLISH', channel, told)",
-        witness: Servers("conformance"),
+        text: "publish(channel, told) ~= 0",
+        instead: "publish(channel, told)",
+        witness: Servers("who_is_gone"),
     },
     Mutant {
         name: "a_request_stays_beside_the_next",
         rule: "a new question takes the place of the request before",
         file: "src/node/lua/acquire.lua",
-        text: "  redis.pcall('ZREMRANGEBYLEX', KEYS[5], '[' .. owner, '(' .. owner .. '~')
-",
+        text: "redis.pcall('ZREMRANGEBYLEX', KEYS[5], '[' .. owner, '(' .. owner .. '^')",
         instead: "",
-        witness: Servers("conformance"),
+        witness: Servers("duplicate_acquire"),
     },
     Mutant {
         name: "a_holder_leaves_his_request",
         rule: "who releases has no request any more, however he got the lock",
         file: "src/node/lua/release.lua",
-        text: "redis.pcall('ZREMRANGEBYLEX', KEYS[5], '[' .. owner, '(' .. owner .. '~')
-marker",
-        instead: "marker",
-        witness: Servers("conformance"),
+        text: "if has_queue then",
+        instead: "if has_queue and holder ~= ARGV[1] then",
+        witness: Servers("leaves_no_request"),
     },
     Mutant {
         name: "what_is_handed_over_is_not_counted",
@@ -882,16 +879,16 @@ marker",
         name: "waiting_node_is_not_extended",
         rule: "a node that waits still extends for those who counted it",
         file: "src/lane/status.rs",
-        text: "Self::Joining | Self::Quarantined { .. } | Self::Refused { .. } if !is_grant => None,",
-        instead: "Self::Joining | Self::Quarantined { .. } | Self::Refused { .. } if false => None,",
+        text: "if is_unadmitted && !is_grant {",
+        instead: "if is_unadmitted && !is_grant && false {",
         witness: Servers("a_lock_is_renewed_and_released_also"),
     },
     Mutant {
         name: "extended_where_it_did_not_count",
         rule: "a node whose vote was not counted all the time is asked anew",
         file: "src/lock/claim.rs",
-        text: "if self.now() >= self.votes.until(reply_to.place) {",
-        instead: "if false {",
+        text: "if self.now() < self.votes.until(place) {",
+        instead: "if true {",
         witness: Simulation,
     },
     Mutant {
@@ -1037,8 +1034,8 @@ marker",
         name: "refill_without_the_token",
         rule: "a refill brings the token along",
         file: "src/lock/claim.rs",
-        text: "let operation = match self.token {",
-        instead: "let operation = match self.token.filter(|_| false) {",
+        text: "self.token.map_or(",
+        instead: "self.token.filter(|_| false).map_or(",
         witness: Servers("a_refill_brings_the_token_along"),
     },
     Mutant {
@@ -1219,7 +1216,7 @@ marker",
         name: "simulated_release_of_anothers_key",
         rule: "only the owner's key is deleted",
         file: "src/sim/queue.rs",
-        text: "let answer = self.whose(key.as_str(), &ballot.keys.whose(owner), now)?;",
+        text: "let answer = self.whose(key.as_str(), &whose, now)?;",
         instead: "let answer = Answer::Done;",
         witness: Simulation,
     },
@@ -1337,9 +1334,9 @@ marker",
         name: "refused_together_is_asked_together_again",
         rule: "what was refused for the company it was in is asked again alone",
         file: "src/lane/calls/mod.rs",
-        text: "let most = if self.each_alone { 1 } else { link.most_together() };",
-        instead: "let most = link.most_together();",
-        witness: Simulation,
+        text: "if self.unbatched_until.is_some() {",
+        instead: "if false {",
+        witness: Units,
     },
     Mutant {
         name: "asked_again_behind_its_release",
@@ -1654,10 +1651,9 @@ marker",
         name: "work_goes_on_after_a_loss",
         rule: "work under a lock is dropped when the lock is lost",
         file: "src/scope.rs",
-        text: "        () = lost.cancelled() => None,
-",
+        text: "() = lost(&**lease) => None,",
         instead: "",
-        witness: Simulation,
+        witness: Servers("body_is_dropped_at_expiry"),
     },
     Mutant {
         name: "work_goes_on_after_a_pause",

@@ -19,6 +19,7 @@
 )]
 
 mod list;
+mod availability;
 mod etcd;
 mod bench;
 
@@ -45,7 +46,7 @@ fn main() -> ExitCode {
 }
 
 fn all() -> impl Iterator<Item = &'static Mutant> {
-    [list::MUTANTS, etcd::MUTANTS].into_iter().flatten()
+    [list::MUTANTS, availability::MUTANTS, etcd::MUTANTS].into_iter().flatten()
 }
 
 fn chosen() -> Vec<&'static Mutant> {

@@ -106,6 +106,17 @@ async fn waiters_beyond_the_capacity_leave_room_for_other_callers() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn renewal_is_sent_while_acquires_fill_the_capacity() {
+    let cluster = SimCluster::new(1);
+    let (process, redlock) = connect(&cluster, Redlock::builder().max_in_flight(2)).await;
+    let guard: LockGuard = redlock.acquire("r").await.unwrap();
+    set_round_trip(&cluster, &process, 150);
+    sleep(MS(3_250)).await;
+    join_all(["a", "b"].map(|name| redlock.try_acquire(name))).await;
+    timeout(MS(1_000), guard.at_risk()).await.unwrap_err();
+}
+
+#[tokio::test(start_paused = true)]
 async fn release_is_sent_while_acquires_fill_the_capacity() {
     let cluster = SimCluster::new(1);
     let (process, redlock) = connect(&cluster, Redlock::builder().max_in_flight(2)).await;

@@ -25,8 +25,8 @@ use crate::{
 /// What all clients are started with.
 #[derive(Debug)]
 pub(crate) struct Setup {
-    pub(crate) seed: u64,
-    pub(crate) resource: String,
+    /// The subcommand and its arguments. The client ID, node URLs and log path are appended.
+    pub(crate) args: Vec<String>,
     /// For each side, where its masters are.
     pub(crate) urls: Vec<String>,
     pub(crate) dir: PathBuf,
@@ -122,9 +122,9 @@ impl Slot {
         let said = File::create(self.setup.dir.join(format!("client-{client}.err")));
         let mut command = mortal_command(env::current_exe().expect("this program"));
         command
-            .args(["worker", &client.to_string(), &self.setup.seed.to_string()])
+            .args(&self.setup.args)
+            .arg(client.to_string())
             .arg(&self.setup.urls[self.number % self.setup.urls.len()])
-            .arg(&self.setup.resource)
             .arg(&log)
             .envs(state.lives.is_empty().then_some((NEW_FLEET, "yes")))
             .stdin(Stdio::piped())

@@ -5,7 +5,7 @@ use std::{sync::Mutex, thread, time::Duration};
 use crate::{
     client::Slot,
     clock,
-    fault::{Action, Done, MASTERS, SIDES, Target},
+    fault::{Action, Done, SIDES, Target},
     masters::Masters,
     plan::Round,
     support::Proxy,
@@ -22,8 +22,16 @@ pub(crate) struct World {
 impl World {
     /// A proxy to each master for each side.
     pub(crate) fn links(masters: &Masters) -> Vec<Vec<Proxy>> {
-        let links = |_| (0..MASTERS).map(|master| Proxy::start(masters.port(master))).collect();
+        let links =
+            |_| (0..masters.count()).map(|master| Proxy::start(masters.port(master))).collect();
         (0..SIDES).map(links).collect()
+    }
+
+    /// The comma-separated proxy URLs of each side.
+    pub(crate) fn urls(links: &[Vec<Proxy>]) -> Vec<String> {
+        let join =
+            |side: &Vec<Proxy>| side.iter().map(Proxy::url).collect::<Vec<String>>().join(",");
+        links.iter().map(join).collect()
     }
 
     /// Carries out a round, and returns what was done and when.
@@ -61,7 +69,7 @@ impl World {
 
     /// The end of all faults.
     pub(crate) fn heal(&self) {
-        for master in 0..MASTERS {
+        for master in 0..self.masters.count() {
             self.masters.heal(master);
         }
         self.masters.wait_until_all_answer();

@@ -7,7 +7,7 @@ use crate::{
     client::{self, Seen, Setup, Slot},
     clock,
     event::TTL_MAX,
-    fault::{CLIENTS, Done, JUMP_MAX_MS},
+    fault::{CLIENTS, Done, JUMP_MAX_MS, MASTERS},
     judge::{Verdict, judge},
     masters::Masters,
     nemesis::World,
@@ -54,7 +54,7 @@ pub(crate) fn main() -> ExitCode {
     let settings = Settings::read();
     let run = Run::begin();
     let Settings { seed, seconds, persistence } = settings;
-    let masters = Masters::start(&run, persistence);
+    let masters = Masters::start(&run, MASTERS, persistence);
     let clocks = if masters.has_clocks { "can" } else { "cannot" };
     println!(
         "chaos: seed {seed}, {seconds} s, {persistence:?} masters as {}; their clocks {clocks} be moved",
@@ -62,12 +62,9 @@ pub(crate) fn main() -> ExitCode {
     );
     let terms = Terms { has_clocks: masters.has_clocks };
     let links = World::links(&masters);
-    let urls =
-        |links: &Vec<_>| links.iter().map(crate::support::Proxy::url).collect::<Vec<_>>().join(",");
     let setup = Arc::new(Setup {
-        seed,
-        resource: resource::serve().to_string(),
-        urls: links.iter().map(urls).collect(),
+        args: vec!["worker".to_owned(), seed.to_string(), resource::serve().to_string()],
+        urls: World::urls(&links),
         dir: run.dir.clone(),
     });
     let clients = (0..CLIENTS).map(|slot| Slot::new(slot, &setup)).collect();

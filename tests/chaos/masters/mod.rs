@@ -16,7 +16,7 @@ use process::Process;
 use crate::{
     assumptions::Persistence,
     clock,
-    fault::{Action, MASTERS},
+    fault::Action,
     owner::Run,
     support::{
         Conn, Reply,
@@ -48,14 +48,14 @@ enum Backing {
 
 impl Masters {
     /// Starts them, in containers if Docker answers and there is an image.
-    pub(crate) fn start(run: &Run, persistence: Persistence) -> Self {
+    pub(crate) fn start(run: &Run, count: usize, persistence: Persistence) -> Self {
         let config = match persistence {
             Persistence::Durable => "docker/durable.conf",
             Persistence::Volatile => "docker/volatile.conf",
         };
         let config = Path::new(env!("CARGO_MANIFEST_DIR")).join(config);
         let clock = |number| WallClock::create(run.dir.join(format!("clock-{number}")));
-        let clocks = (0..MASTERS).map(clock).map(Arc::new);
+        let clocks = (0..count).map(clock).map(Arc::new);
         let (what, has_clocks, masters) = match docker::image() {
             Ok(image) => {
                 let what = format!("containers of {}", image.name);
@@ -85,6 +85,10 @@ impl Masters {
         let masters = Self { what, has_clocks, all: masters };
         masters.wait_until_all_answer();
         masters
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.all.len()
     }
 
     pub(crate) fn port(&self, master: usize) -> u16 {

@@ -12,6 +12,9 @@
 //!
 //! One round of three breaks assumptions; then two holders are counted and are no failure.
 //!
+//! That is the safety scenario. The [`availability`] scenario follows it and runs about half as long.
+//! `CHAOS_SCENARIO=safety` or `CHAOS_SCENARIO=availability` runs one of them for all of `CHAOS_SECONDS`.
+//!
 //! This program is also each of the client processes, and the one that clears up after it.
 #![allow(
     clippy::unwrap_used,
@@ -63,6 +66,10 @@ mod selfcheck;
 mod report;
 #[cfg(target_os = "linux")]
 mod run;
+#[cfg(target_os = "linux")]
+mod settings;
+#[cfg(target_os = "linux")]
+mod availability;
 
 use std::process::ExitCode;
 
@@ -73,8 +80,27 @@ fn main() -> ExitCode {
         ["worker", seed, resource, client, urls, log] => {
             worker::main(client, seed, urls, resource, log)
         }
+        [availability::worker::SUBCOMMAND, client, urls, log] => {
+            availability::worker::main(client, urls, log)
+        }
         ["clear-up", run] => owner::clear_up_after(run),
-        _ => run::main(),
+        _ => run_scenarios(settings::Settings::read()),
+    }
+}
+
+#[cfg(target_os = "linux")]
+fn run_scenarios(settings: settings::Settings) -> ExitCode {
+    use settings::Scenario;
+
+    match settings.scenario {
+        Scenario::Safety => run::main(settings),
+        Scenario::Availability => availability::main(settings.seed, settings.seconds),
+        Scenario::Both => {
+            let safety: ExitCode = run::main(settings);
+            println!();
+            let availability: ExitCode = availability::main(settings.seed, settings.seconds / 2);
+            if safety == ExitCode::SUCCESS { availability } else { safety }
+        }
     }
 }
 

@@ -67,12 +67,17 @@ impl World {
         }
     }
 
-    /// The end of all faults.
-    pub(crate) fn heal(&self) {
+    /// Resumes or starts every master, and waits until all respond.
+    pub(crate) fn heal_masters(&self) {
         for master in 0..self.masters.count() {
             self.masters.heal(master);
         }
         self.masters.wait_until_all_answer();
+    }
+
+    /// The end of all faults.
+    pub(crate) fn heal(&self) {
+        self.heal_masters();
         for link in self.links.iter().flatten() {
             switch(link, Action::Heal);
         }

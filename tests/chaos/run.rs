@@ -1,6 +1,6 @@
 //! A run: rounds of faults, after each of which all comes to rest and is looked at.
 
-use std::{env, fmt::Write as _, fs, process::ExitCode, sync::Arc, time::Duration};
+use std::{fmt::Write as _, fs, process::ExitCode, sync::Arc, time::Duration};
 
 use crate::{
     assumptions::Persistence,
@@ -15,10 +15,10 @@ use crate::{
     plan::{Round, Terms, rounds},
     report::Totals,
     resource, selfcheck,
+    settings::Settings,
     worker::{OWN, PROGRESS_WITHIN},
 };
 
-const SECONDS: u64 = 120;
 /// From so many seconds on, every kind of fault has to have been there.
 const SECONDS_FOR_ALL: u64 = 100;
 /// How long the clients may take to come to rest: an acquisition that is under way, and one of each.
@@ -28,32 +28,10 @@ const CLEAN_WITHIN: Duration = Duration::from_secs(2);
 /// How many violations are printed.
 const PRINTED: usize = 10;
 
-struct Settings {
-    seed: u64,
-    seconds: u64,
-    persistence: Persistence,
-}
-
-impl Settings {
-    fn read() -> Self {
-        let number = |name| env::var(name).ok().map(|value| value.parse().expect("a number"));
-        let persistence = match env::var("CHAOS_PERSISTENCE").as_deref() {
-            Ok("volatile") => Persistence::Volatile,
-            _ => Persistence::Durable,
-        };
-        Self {
-            seed: number("SEED").unwrap_or(0),
-            seconds: number("CHAOS_SECONDS").unwrap_or(SECONDS),
-            persistence,
-        }
-    }
-}
-
-pub(crate) fn main() -> ExitCode {
+pub(crate) fn main(settings: Settings) -> ExitCode {
     selfcheck::all();
-    let settings = Settings::read();
     let run = Run::begin();
-    let Settings { seed, seconds, persistence } = settings;
+    let Settings { seed, seconds, persistence, .. } = settings;
     let masters = Masters::start(&run, MASTERS, persistence);
     let clocks = if masters.has_clocks { "can" } else { "cannot" };
     println!(
@@ -112,7 +90,7 @@ pub(crate) fn main() -> ExitCode {
         println!("VIOLATION {violation}");
     }
     println!(
-        "chaos: failed. Logs: {}\nThe same faults again: SEED={seed} CHAOS_SECONDS={seconds} cargo test --test chaos",
+        "chaos: failed. Logs: {}\nThe same faults again: CHAOS_SCENARIO=safety SEED={seed} CHAOS_SECONDS={seconds} cargo test --test chaos",
         run.dir.display()
     );
     ExitCode::FAILURE

@@ -137,6 +137,11 @@ impl Masters {
         found
     }
 
+    /// The reply to a `GET` of the lock's key, or `None` if the master is unresponsive.
+    pub(crate) fn lock_value(&self, master: usize, lock: &str) -> Option<Reply> {
+        self.all[master].ask(&["GET", &format!("quorumlock:lock:{lock}")])
+    }
+
     /// What they have written to their logs.
     pub(crate) fn logs(&self, to: &Path) {
         for (number, master) in self.all.iter().enumerate() {

@@ -49,8 +49,30 @@ async fn thousands_of_retrying_tasks_cost_no_held_lock() {
 
 #[tokio::test]
 async fn pattern_subscriber_is_not_mistaken_for_a_waiter() {
+    for pattern in ["*", "*-", "test:*"] {
+        hands_over_to_the_connected_waiter(pattern).await;
+    }
+}
+
+#[tokio::test]
+async fn misleading_pattern_subscriber_does_not_cause_two_holders() {
     let server = Server::start();
-    let _monitor = server.send(&["PSUBSCRIBE", "*"]);
+    // Matches the channel on which pattern subscribers are counted, and no waiter's channel.
+    let _monitor = server.send(&["PSUBSCRIBE", &format!("*to:{}", "?".repeat(17))]);
+    eventually("the subscription", SOON, || server.command(&["PUBSUB", "NUMPAT"]).into_int() == 1);
+    let redlock: Redlock =
+        Redlock::builder().new_fleet().single_node(server.url()).connect().await.unwrap();
+    let hold = async |_| {
+        let guard: LockGuard = redlock.acquire("r").await.unwrap();
+        let value: String = server.get("quorumlock:lock:r").unwrap();
+        assert!(value.starts_with(&guard.owner_id().to_string()));
+    };
+    join_all((0..3).map(hold)).await;
+}
+
+async fn hands_over_to_the_connected_waiter(pattern: &str) {
+    let server = Server::start();
+    let _monitor = server.send(&["PSUBSCRIBE", pattern]);
     eventually("the subscription", SOON, || server.command(&["PUBSUB", "NUMPAT"]).into_int() == 1);
     let node = RedisNode::from_url(&server.url(), SOON).unwrap();
     let connect = async || Admitted::admit(node.connect(&[]).await.unwrap()).await.called("me");

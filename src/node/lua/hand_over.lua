@@ -8,6 +8,11 @@ while request do
     local time = redis.call('TIME')
     -- A client that has not asked again for 5 s is frozen.
     local is_counted, token = time[1] - seconds < 5, '0'
+    if is_counted and channel ~= '-' then
+      -- Skips a disconnected waiter before the grant is published. A grant that has any receiver must stand.
+      local patterns = pattern_subscribers(channel)
+      is_counted = patterns == 0 or publish(channel, '') ~= patterns
+    end
     if is_counted and idle ~= '0' then
       is_counted, token = pcall(next_number, idle)
     end

@@ -1,9 +1,9 @@
--- Publishes a message and returns the number of clients subscribed to exactly this channel, or nil if the ACL forbids it.
--- PUBLISH also counts pattern subscribers, such as a monitoring tool. A channel that no client uses has only those.
+-- Publishes a message and returns the number of receivers, or nil if the ACL forbids it.
 local function publish(channel, message)
-  local receivers = tonumber(redis.pcall('PUBLISH', channel, message))
-  if receivers and receivers > 0 then
-    return receivers - (tonumber(redis.pcall('PUBLISH', channel .. '-', '')) or 0)
-  end
-  return receivers
+  return tonumber(redis.pcall('PUBLISH', channel, message))
+end
+-- Estimates how many of a channel's receivers are pattern subscribers, such as a monitoring tool, from an unused channel
+-- with the same prefix and suffix. An unusual pattern can falsify the result, so safety must not depend on it.
+local function pattern_subscribers(channel)
+  return publish(channel .. string.sub(channel, -1), '') or 0
 end

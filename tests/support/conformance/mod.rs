@@ -136,6 +136,7 @@ macro_rules! conformance_tests {
             reservation_takes_the_key_from_an_older_waiter
             released_reservation_is_handed_over_and_does_not_count_as_held
             refill_and_release_remove_a_queued_reservation
+            duplicate_acquire_keeps_a_refilled_vote
         }
     };
     (@each $test:meta, $world:expr; $($behaviour:ident)*) => {

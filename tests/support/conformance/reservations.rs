@@ -49,5 +49,16 @@ pub async fn refill_and_release_remove_a_queued_reservation(world: &impl World) 
     assert!(world.pttl(QUEUE) > 0);
     world.delete(KEY);
     assert_eq!(ask(&link, refill(holder)).await, done());
-    assert_eq!(world.pttl(QUEUE), -2);
+    world.delete(KEY);
+    assert_eq!(ask(&link, wait(waiter, 1)).await, done());
+    assert_eq!(ask(&link, release(waiter)).await, done());
+    assert_eq!((world.get(KEY), world.pttl(QUEUE)), (None, -2));
+}
+
+pub async fn duplicate_acquire_keeps_a_refilled_vote(world: &impl World) {
+    let (link, [waiter, holder]) = (client(world).await, owners());
+    assert_eq!(ask(&link, refill(holder)).await, done());
+    assert!(waits(&link, wait(waiter, 1)).await);
+    assert_eq!(ask(&link, wait(holder, 2)).await, done());
+    assert_holds(world, holder);
 }

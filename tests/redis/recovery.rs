@@ -82,8 +82,10 @@ async fn transient_failure_while_subscribing_does_not_disable_notifications() {
     for fault in faults {
         let proxy: Proxy = Proxy::start(server.port());
         let node: RedisNode = node(&proxy.url());
-        fault(&proxy);
-        inspect(&node.connect(&[]).await.unwrap()).await.unwrap_err();
+        for fault in [faults[0], faults[0], fault] {
+            fault(&proxy);
+            inspect(&node.connect(&[]).await.unwrap()).await.unwrap_err();
+        }
         assert!(subscribes(&node, &server).await);
     }
 }

@@ -107,7 +107,9 @@ async fn subscribe(commands: &Commands, channel: &str) -> Result<(), NodeFailure
             Err(failure) => failure,
         };
     if let NodeFailure::Rejected { message } = &failure {
-        if !is_transient(message) && commands.forbidden.insert(SUBSCRIBE) {
+        if is_transient(message) {
+            commands.forbidden.failed_subscriptions.store(0, Ordering::Relaxed);
+        } else if commands.forbidden.insert(SUBSCRIBE) {
             warn_of_polling(channel, message);
         }
     }

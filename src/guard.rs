@@ -122,7 +122,7 @@ impl LockGuard {
             }
             tokio::select! {
                 biased;
-                () = self.lost() => return Duration::ZERO,
+                () = listeners.lost.cancelled() => return Duration::ZERO,
                 () = failed => {}
             }
         }

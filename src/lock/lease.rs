@@ -227,12 +227,7 @@ impl Lease {
         }
     }
 
-    /// The verdict on a renewal with these outcomes, as soon as there is one.
-    pub(super) fn verdict(&self, outcomes: &[NodeOutcome]) -> Option<Verdict> {
-        ownership::after_renewal(outcomes, |node| self.is_rejoining(node))
-    }
-
-    fn is_rejoining(&self, node: usize) -> bool {
+    pub(super) fn is_rejoining(&self, node: usize) -> bool {
         self.state().claim.quorum().lanes.get(node).is_some_and(|lane| lane.view().is_rejoining())
     }
 
@@ -349,7 +344,10 @@ impl Lease {
             }
             (state.claim.extend(&terms), started)
         };
-        let verdict = round.decided(terms.node_timeout, |outcomes| self.verdict(outcomes)).await;
+        let decide = |outcomes: &[NodeOutcome]| {
+            ownership::after_renewal(outcomes, |node| self.is_rejoining(node))
+        };
+        let verdict = round.decided(terms.node_timeout, decide).await;
         {
             let mut state = self.state();
             for (place, outcome) in round.outcomes().iter().enumerate() {

@@ -18,6 +18,7 @@ use tokio::{sync::Notify, time::sleep};
 use super::{
     lease::{Lease, SharedLease},
     loss::expire_without_runtime,
+    ownership,
     tally::{Tally, Verdict},
 };
 use crate::{
@@ -196,6 +197,8 @@ struct Round {
     outcomes: Vec<NodeOutcome>,
     /// Nodes that lack our key. They get it again if the lock is not lost.
     missing: Vec<usize>,
+    /// Nodes that were awaiting admission when they replied. They may vote again before the round is decided.
+    rejoining: Vec<usize>,
     judged: bool,
 }
 
@@ -311,9 +314,9 @@ impl Task {
                 continue;
             };
             let outcomes = vec![NodeOutcome::Pending; lease.nodes()];
-            let missing = Vec::new();
+            let (missing, rejoining): (Vec<usize>, Vec<usize>) = Default::default();
             let judged = false;
-            let sent = Round { lease, id, started, outcomes, missing, judged };
+            let sent = Round { lease, id, started, outcomes, missing, rejoining, judged };
             self.timeouts.insert((sent.timeout(), round));
             self.rounds.insert(round, sent);
             self.last_round = round;
@@ -326,12 +329,16 @@ impl Task {
         if reply.outcome == Ok(Answer::Missing) {
             round.missing.push(reply.place);
         }
+        if reply.outcome != Ok(Answer::Done) && round.lease.is_rejoining(reply.place) {
+            round.rejoining.push(reply.place);
+        }
         if let Some(slot) = round.outcomes.get_mut(reply.place) {
             *slot = reply.outcome.into();
         }
         let tally = Tally::of(&round.outcomes);
         if !round.judged {
-            if let Some(verdict) = round.lease.verdict(&round.outcomes) {
+            let is_rejoining = |node: usize| round.rejoining.contains(&node);
+            if let Some(verdict) = ownership::after_renewal(&round.outcomes, is_rejoining) {
                 round.judged = true;
                 let is_in_time: bool = self.timeouts.remove(&(round.timeout(), reply.round));
                 if is_in_time {

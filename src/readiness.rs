@@ -57,7 +57,7 @@ impl Redlock {
     /// Returns whether a quorum of nodes was voting when last observed. It sends no request.
     #[must_use]
     pub fn is_ready(&self) -> bool {
-        self.quorum().closed().is_none() && Readiness::of_quorum(&self.nodes()) == Readiness::Ready
+        self.quorum().closed().is_none() && self.quorum().is_voting()
     }
 
     /// Waits until a quorum of nodes can grant locks.

@@ -26,7 +26,7 @@ pub(super) struct InFlight {
 }
 
 impl InFlight {
-    fn counter(&self, class: Class) -> &AtomicUsize {
+    pub(super) fn counter(&self, class: Class) -> &AtomicUsize {
         match class {
             Class::Acquire => &self.acquire,
             Class::Holder => &self.holder,

@@ -162,6 +162,10 @@ impl Lane {
         &self.view.name
     }
 
+    pub(crate) fn acquires_in_flight(&self) -> usize {
+        self.view.in_flight.counter(Class::Acquire).load(Ordering::Relaxed)
+    }
+
     /// Whether the driver has stopped accepting requests, after a shutdown or with its runtime.
     pub(crate) fn is_closed(&self) -> bool {
         self.requests.is_closed()

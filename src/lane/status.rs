@@ -180,6 +180,10 @@ impl View {
         self.status_with(shown)
     }
 
+    pub(crate) fn is_voting(&self) -> bool {
+        self.shown.borrow().state == NodeState::Voting
+    }
+
     /// Whether the node is connected but not yet admitted, as after a restart. It grants no lock in that state.
     pub(crate) fn is_rejoining(&self) -> bool {
         let state: &NodeState = &self.shown.borrow().state;

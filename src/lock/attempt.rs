@@ -6,15 +6,15 @@ use std::{
 };
 
 use tokio::{
-    sync::SemaphorePermit,
     task::yield_now,
-    time::{Instant, sleep, timeout, timeout_at},
+    time::{Instant, sleep, timeout},
 };
 
 use super::{
     Quorum,
     claim::Claim,
     tally::{Decision, Tally},
+    throttle::{Permit, Request},
     token::confirm,
     waiting::{Pace, is_in_doubt, next_timeout, were_cut_off},
 };
@@ -23,6 +23,7 @@ use crate::{
     backoff::Backoff,
     clock::{Moment, due_after},
     error::{AcquireError, FailedAttempt, NodeOutcome},
+    lane::{Lane, NodeStatus},
     node::NodeFailure,
     options::Terms,
     resource::Key,
@@ -72,12 +73,17 @@ pub(crate) async fn acquire(
         attempts = attempts.saturating_add(1);
         let left = terms.wait.saturating_sub(quorum.clock.now().since(called));
         let end: Instant = due_after(left);
-        let permit = timeout_at(end, quorum.throttle.first_requests.acquire()).await;
-        let permit = permit.ok().and_then(Result::ok).filter(|_| !left.is_zero());
-        let wait: Option<Wait<'_>> = permit.map(|permit| Wait { end, node_timeout, permit });
-        // Boxed, since it is large: many tasks wait for their turn without it.
-        let attempt = Box::pin(attempt(quorum, key, is_fenced, terms, since, wait));
-        let mut error = match attempt.await {
+        // A failed attempt keeps its permit through the backoff, which limits the rate of retries during an overload.
+        let mut permit: Option<Permit<'_>> = quorum.permit(Request::First, end).await;
+        let result: Result<Granted, AcquireError> = if permit.is_none() || quorum.is_futile() {
+            Err(quorum.closed().unwrap_or_else(|| overloaded(quorum, called)))
+        } else {
+            let wait: Option<Wait<'_, '_>> =
+                (Instant::now() < end).then_some(Wait { end, node_timeout, permit: &mut permit });
+            // Boxed, since it is large: many tasks wait for their turn without it.
+            Box::pin(attempt(quorum, key, is_fenced, terms, since, wait)).await
+        };
+        let mut error = match result {
             Ok(granted) => {
                 quorum.is_told_of.store(false, Ordering::Relaxed);
                 return Ok(granted);
@@ -123,12 +129,12 @@ async fn try_acquire(
 }
 
 /// How one attempt waits in the nodes' queues.
-struct Wait<'a> {
+struct Wait<'a, 'q> {
     end: Instant,
     /// Replaces the configured node timeout until `end`.
     node_timeout: Duration,
-    /// Allows the first request.
-    permit: SemaphorePermit<'a>,
+    /// Held while requests are in flight.
+    permit: &'a mut Option<Permit<'q>>,
 }
 
 /// The error of a task that never had its turn in the line of this process. No node was asked.
@@ -137,14 +143,24 @@ fn never_had_its_turn(quorum: &Quorum, called: Moment) -> AcquireError {
     AcquireError::Contended(FailedAttempt { attempts: 0, ..quorum.attempt(&not_asked, called) })
 }
 
+/// The error of an attempt that the local queue did not let through.
+fn overloaded(quorum: &Quorum, called: Moment) -> AcquireError {
+    let outcome = |lane: &Lane| {
+        let NodeStatus { state, in_flight, .. } = lane.view().status();
+        NodeOutcome::Failed(state.why_no_vote().unwrap_or(NodeFailure::Overloaded { in_flight }))
+    };
+    let outcomes: Vec<NodeOutcome> = quorum.lanes.iter().map(outcome).collect();
+    AcquireError::NoQuorum(quorum.attempt(&outcomes, called))
+}
+
 /// Asks the nodes with a fresh owner id, and decides as early as the votes allow. The queues sort by `since`.
-async fn attempt(
-    quorum: &Arc<Quorum>,
+async fn attempt<'q>(
+    quorum: &'q Arc<Quorum>,
     key: &Key,
     is_fenced: bool,
     terms: &Terms,
     since: u64,
-    wait: Option<Wait<'_>>,
+    wait: Option<Wait<'_, 'q>>,
 ) -> Result<Granted, AcquireError> {
     // Read before anything is sent: latency may shorten validity, never lengthen it.
     let started = quorum.clock.now();
@@ -201,9 +217,13 @@ async fn decide(claim: &mut Claim, terms: &Terms) -> Decision {
 }
 
 /// Waits in the nodes' queues until the wait ends, and then sends one last request.
-async fn queue(quorum: &Quorum, claim: &mut Claim, terms: &Terms, wait: Wait<'_>) -> Decision {
+async fn queue<'q>(
+    quorum: &'q Quorum,
+    claim: &mut Claim,
+    terms: &Terms,
+    wait: Wait<'_, 'q>,
+) -> Decision {
     let Wait { end, node_timeout, permit } = wait;
-    let mut permit: Option<SemaphorePermit<'_>> = Some(permit);
     let patient: &Terms = &Terms { node_timeout, ..*terms };
     let (mut pace, mut alarm) = (Pace::new(terms, claim.owner()), Alarm::default());
     claim.ask(0..claim.votes.len(), patient, true);
@@ -220,10 +240,7 @@ async fn queue(quorum: &Quorum, claim: &mut Claim, terms: &Terms, wait: Wait<'_>
         let may_poll = async {
             alarm.until(Some((due.min(end), ()))).await;
             if permit.is_none() {
-                permit = timeout_at(end, quorum.throttle.polls.acquire())
-                    .await
-                    .ok()
-                    .and_then(Result::ok);
+                *permit = quorum.permit(Request::Poll, end).await;
             }
         };
         tokio::select! {
@@ -241,6 +258,9 @@ async fn queue(quorum: &Quorum, claim: &mut Claim, terms: &Terms, wait: Wait<'_>
                 claim.ask(again.places(&claim.votes), patient, true);
             }
         }
+    }
+    if permit.is_none() {
+        return Decision::Contended;
     }
     // Votes are refreshed without being offered. Elsewhere the request must replace the queue entry, or the key could be
     // handed to this owner a second time after another client has held the lock.

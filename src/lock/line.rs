@@ -1,7 +1,4 @@
-//! Limits how many of a client's acquisitions reach the nodes at once.
-//!
-//! New waiters, polling waiters and the non-waiting callers of any one name each get a quarter of `max_in_flight`. No
-//! burst of waiters, and no load on a single name, can therefore use up a node's capacity for acquisitions.
+//! Limits how many of a client's tasks request the same lock at once, so that the others take no memory on the servers.
 
 use std::{
     collections::BTreeMap,
@@ -14,31 +11,6 @@ use crate::resource::Key;
 
 /// How many waiting tasks ask the nodes at a time, for each lock.
 const MOST: usize = 100;
-
-/// The local queues of one client.
-#[derive(Debug)]
-pub(crate) struct Throttle {
-    /// The waiters that have an entry in the nodes' queues.
-    pub(super) waiters: Lines,
-    /// The attempts in flight that do not wait.
-    pub(super) tries: Lines,
-    /// A waiter holds a permit while its first request is in flight.
-    pub(super) first_requests: Semaphore,
-    /// The same for later requests, which must not wait behind a burst: queue entries expire after 5 s.
-    pub(super) polls: Semaphore,
-}
-
-impl Throttle {
-    pub(super) fn new(max_in_flight: usize) -> Self {
-        let share: usize = max_in_flight.div_ceil(4).min(Semaphore::MAX_PERMITS);
-        Self {
-            waiters: Lines::of_waiters(),
-            tries: Lines { by_key: Mutex::default(), turns: share },
-            first_requests: Semaphore::new(share),
-            polls: Semaphore::new(share),
-        }
-    }
-}
 
 /// One semaphore for each lock that is in demand.
 #[derive(Debug)]
@@ -59,7 +31,11 @@ pub(crate) struct Waiter<'a> {
 impl Lines {
     /// Limits how many tasks wait on the servers for each lock.
     pub(crate) fn of_waiters() -> Self {
-        Self { by_key: Mutex::default(), turns: MOST }
+        Self::new(MOST)
+    }
+
+    pub(super) fn new(turns: usize) -> Self {
+        Self { by_key: Mutex::default(), turns }
     }
 
     /// Somebody who wants this lock, and has no turn yet.

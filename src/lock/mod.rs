@@ -7,6 +7,7 @@ mod ownership;
 pub(crate) mod round;
 pub(crate) mod claim;
 pub(crate) mod line;
+mod throttle;
 mod votes;
 mod waiting;
 mod token;
@@ -20,7 +21,9 @@ use std::sync::{
     atomic::{AtomicBool, Ordering},
 };
 
-use self::line::Throttle;
+use tokio::time::Instant;
+
+use self::throttle::{Permit, Request, Throttle};
 use crate::{
     board::Board,
     clock::{Clock, Moment},
@@ -39,7 +42,7 @@ pub(crate) struct Quorum {
     pub(crate) entropy: Entropy,
     /// What is known of the nodes.
     pub(crate) board: Arc<Board>,
-    pub(crate) throttle: Throttle,
+    throttle: Throttle,
     pub(crate) courtesy: Arc<Courtesy>,
     /// Set by `shutdown`. Lanes also end with their runtime.
     pub(crate) is_shut_down: AtomicBool,
@@ -71,6 +74,26 @@ impl Quorum {
     /// How many nodes have to grant.
     pub(crate) fn size(&self) -> usize {
         tally::quorum(self.lanes.len())
+    }
+
+    /// Waits until `end` for permission to send a waiter's request.
+    async fn permit(&self, request: Request, end: Instant) -> Option<Permit<'_>> {
+        self.throttle.permit(request, end, || self.acquires_in_flight()).await
+    }
+
+    /// Whether further requests cannot reach a quorum and would only add to the load of the remaining nodes.
+    fn is_futile(&self) -> bool {
+        !self.throttle.is_idle(self.acquires_in_flight()) && !self.is_voting()
+    }
+
+    /// The number of acquire requests in flight to the busiest node.
+    fn acquires_in_flight(&self) -> usize {
+        self.lanes.iter().map(Lane::acquires_in_flight).fold(0, usize::max)
+    }
+
+    /// Whether enough nodes vote to grant a lock.
+    pub(crate) fn is_voting(&self) -> bool {
+        self.lanes.iter().filter(|lane| lane.view().is_voting()).count() >= self.size()
     }
 
     /// The error for new calls once the node drivers have stopped; `None` while they run.

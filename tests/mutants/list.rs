@@ -660,8 +660,8 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         name: "his_place_is_lost",
         rule: "who cannot reach a quorum begins again with the same time",
         file: "src/lock/attempt.rs",
-        text: "terms, since, wait));",
-        instead: "terms, since.max(quorum.board.time()), wait));",
+        text: "terms, since, wait))",
+        instead: "terms, since.max(quorum.board.time()), wait))",
         witness: Scenario("waiting::"),
     },
     Mutant {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::{StreamExt, future::join_all, stream};
 use quorumlock::{
     LockGuard, LockOptions, Redlock, RedlockBuilder,
     sim::{LinkFaults, SimClient, SimCluster},
@@ -206,4 +206,55 @@ async fn release_after_a_hand_over_succeeds_when_a_voter_crashes() {
     sleep(MS(500)).await;
     cluster.crash(0);
     guard.unwrap().release().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn failing_and_expiring_waiters_do_not_flood_a_node() {
+    for crashed in [0, 2] {
+        let cluster = SimCluster::new(3);
+        let builder: RedlockBuilder = Redlock::builder().max_in_flight(16).wait(MS(100));
+        let (process, redlock) = connect(&cluster, builder).await;
+        (0..crashed).for_each(|node| cluster.crash(node));
+        sleep(MS(10)).await;
+        set_round_trip(&cluster, &process, 10);
+        let burst = join_all((0..200).map(async |n| redlock.acquire(&format!("r{n}")).await));
+        tokio::join!(burst, async {
+            for _ in 0..120 {
+                assert!(
+                    redlock.nodes()[2].in_flight < 16,
+                    "{crashed} crashed, at {:?}",
+                    cluster.now()
+                );
+                sleep(MS(1)).await;
+            }
+        });
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn futures_that_are_not_polled_do_not_block_other_acquisitions() {
+    let cluster = SimCluster::new(1);
+    let (_, redlock) = connect(&cluster, Redlock::builder().max_in_flight(16)).await;
+    let acquire = async |n: usize| redlock.acquire(&format!("r{n}")).await.unwrap();
+    let mut guards = stream::iter(0..50).map(acquire).buffer_unordered(20);
+    while let Some(_guard) = guards.next().await {
+        drop(timeout(MS(50), acquire(99)).await.unwrap());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn late_refusal_does_not_end_a_lock_that_was_repaired_meanwhile() {
+    let cluster = SimCluster::new(3);
+    let (process, redlock) = connect(&cluster, Redlock::builder().ttl(MS(1_000))).await;
+    let guard: LockGuard = redlock.acquire("r").await.unwrap();
+    // Node 1 restarts with the key and loses it shortly before its admission.
+    cluster.set_persistence(1, quorumlock::sim::Persistence::Always);
+    cluster.crash(1);
+    cluster.restart(1);
+    sleep(MS(900)).await;
+    cluster.delete_key(1, KEY);
+    cluster.set_key(2, KEY, Some("another"), Some(MS(5_000)));
+    process.set_link(2, LinkFaults::latency(280, 280));
+    sleep(MS(3_000)).await;
+    assert!(!guard.is_lost());
 }

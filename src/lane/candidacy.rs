@@ -205,8 +205,8 @@ impl Candidacy {
         self.step.as_ref().and_then(|_| self.began.checked_add(silence))
     }
 
-    /// The node has answered a probe that was sent later: it is slow, and not silent.
-    pub(super) fn is_answered_later(&mut self) {
+    /// Restarts the timer behind [`overdue_at`](Self::overdue_at).
+    pub(super) fn restart_timer(&mut self) {
         self.began = Instant::now();
     }
 

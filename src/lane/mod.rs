@@ -13,7 +13,7 @@
 //!    the connection was made or came back to life, or that it rejected. This bounds what can pile up
 //!    on a node that flaps. Background renewals are exempt, because they add no release.
 //! 4. A vote is answered exactly once and in time, also when its connection is lost, and at once by a
-//!    node that is known not to answer.
+//!    node that is known not to answer. Only a renewal can also receive a late reply from a replaced connection.
 //! 5. At most `max_in_flight` requests of each class are queued or in flight ([`capacity`]).
 //!
 //! What is asked for at the same time goes to the node as one command. That changes neither the order nor

@@ -78,6 +78,12 @@ impl<T> Unanswered<T> {
         self.waiting.iter().flatten()
     }
 
+    pub(super) fn numbered(&self) -> impl Iterator<Item = (u64, &T)> {
+        (self.first..)
+            .zip(&self.waiting)
+            .filter_map(|(number, slot)| Some((number, slot.as_ref()?)))
+    }
+
     /// Takes out all. The numbers go on.
     pub(super) fn take(&mut self) -> impl Iterator<Item = T> + use<T> {
         self.first = self.next_number();

@@ -246,4 +246,28 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         instead: "false",
         witness: Scenario("quarantine::"),
     },
+    Mutant {
+        name: "replaced_connection_is_not_read",
+        rule: "a renewal reply counts until the next connection is ready",
+        file: "src/lane/worker/link.rs",
+        text: "late_renewals.await;",
+        instead: "",
+        witness: Scenario("availability::"),
+    },
+    Mutant {
+        name: "probes_renew_the_suspicion",
+        rule: "a slow node votes again once it replies to a probe",
+        file: "src/lane/worker/mod.rs",
+        text: "if is_suspected {",
+        instead: "if false {",
+        witness: Scenario("availability::"),
+    },
+    Mutant {
+        name: "long_inspection_is_a_timeout",
+        rule: "the node timeout applies to one round trip",
+        file: "src/lane/worker/link.rs",
+        text: "self.probe_quietly();",
+        instead: "self.suspect();",
+        witness: Servers("inspection_that_outlasts"),
+    },
 ];

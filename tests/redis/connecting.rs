@@ -261,3 +261,15 @@ async fn a_connect_that_is_dropped_leaves_no_client() {
     let accepted: Vec<u64> = fleet.iter().map(Server::total_connections).collect();
     assert_eq!(accepted, [1, 1, 1], "nobody goes on connecting");
 }
+
+#[tokio::test]
+async fn inspection_that_outlasts_the_node_timeout_does_not_fail_the_first_lock() {
+    let server = Server::start();
+    let proxy = crate::support::Proxy::start(server.port());
+    proxy.delay(Duration::from_millis(100));
+    let builder = Redlock::builder().new_fleet().node_timeout(Duration::from_secs(1));
+    let builder = builder.connect_timeout(Duration::from_secs(30)).single_node(proxy.url());
+    let redlock: Redlock = builder.connect().await.unwrap();
+    assert!(redlock.is_ready(), "{redlock:?}");
+    drop(redlock.try_acquire("r").await.unwrap());
+}

@@ -258,3 +258,48 @@ async fn late_refusal_does_not_end_a_lock_that_was_repaired_meanwhile() {
     sleep(MS(3_000)).await;
     assert!(!guard.is_lost());
 }
+
+#[tokio::test(start_paused = true)]
+async fn renewal_on_a_replaced_connection_outlasts_a_slow_reconnect() {
+    for batch_size in [1, 8] {
+        let cluster = SimCluster::new(1);
+        cluster.send_together(batch_size);
+        // The simulated handshake kills the old connection at once; a real one takes several round trips.
+        cluster.allow_client_kill(0, false);
+        let (process, redlock) = connect(&cluster, Redlock::builder()).await;
+        let guard = redlock.acquire_all(["a", "b"]).await.unwrap();
+        set_round_trip(&cluster, &process, 1_000);
+        sleep(MS(3_300)).await;
+        cluster.freeze(0);
+        sleep(MS(4_900)).await;
+        cluster.thaw(0);
+        sleep(MS(20_000)).await;
+        assert!(!guard.is_lost());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn probes_do_not_keep_a_slow_node_unresponsive() {
+    let cluster = SimCluster::new(1);
+    let (process, redlock) = connect(&cluster, Redlock::builder()).await;
+    set_round_trip(&cluster, &process, 600);
+    assert!(!redlock.acquire("r").await.unwrap().is_lost());
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiters_that_poll_together_leave_room_for_other_callers() {
+    let cluster = SimCluster::new(1);
+    let (process, redlock) = connect(&cluster, Redlock::builder().max_in_flight(16)).await;
+    set_round_trip(&cluster, &process, 20);
+    // All waiters poll when these keys expire.
+    let waiters = join_all((0..100).map(async |n| {
+        cluster.set_key(0, &format!("{KEY}{n}"), Some("another"), Some(MS(1_000)));
+        redlock.acquire(&format!("r{n}")).await.unwrap()
+    }));
+    tokio::join!(waiters, async {
+        for _ in 0..1_500 {
+            assert!(redlock.nodes()[0].in_flight < 16);
+            sleep(MS(1)).await;
+        }
+    });
+}

@@ -1,6 +1,10 @@
 //! What was sent to the node and is not answered.
 
-use std::{collections::VecDeque, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+    time::Duration,
+};
 
 use futures::FutureExt;
 use tokio::time::Instant;
@@ -13,7 +17,7 @@ use super::{
 use crate::{
     awaited::Awaited,
     clock::due_after,
-    node::{Ballot, Link, NodeFailure, Operation, Outcome},
+    node::{Answer, Ballot, Link, NodeFailure, Operation, Outcome},
     owner_id::OwnerId,
 };
 
@@ -299,6 +303,36 @@ impl Calls {
 
     pub(super) fn is_probing(&self) -> bool {
         self.unanswered.iter().any(|call| matches!(call, Call::Probe { .. }))
+    }
+
+    /// Detaches the outstanding replies, before [`take`](Self::take). The future reports each background extension that
+    /// still succeeds, in addition to the outcome of its call. It ends when replies no longer match their requests.
+    pub(super) fn late_renewals(&mut self) -> impl Future<Output = ()> + Send + use<> {
+        let extension = |(id, call): (u64, &Call)| {
+            let Call::Vote(vote) = call else { return None };
+            let is_extension: bool = vote.permit.is_renewal() && !vote.operation.is_grant();
+            is_extension.then(|| (id, (vote.deadline, vote.reply_to.clone())))
+        };
+        let mut open: BTreeMap<u64, (Instant, ReplyTo)> =
+            self.unanswered.numbered().filter_map(extension).collect();
+        let mut answers: Awaited<Came> = std::mem::take(&mut self.answers);
+        async move {
+            while !open.is_empty() {
+                let replies: Vec<(u64, Outcome)> = match answers.next().await {
+                    Came::Alone(_, Err(NodeFailure::Disconnected { .. }))
+                    | Came::Together(_, Err(_)) => return,
+                    Came::Alone(id, outcome) => vec![(id, outcome)],
+                    Came::Together(ids, Ok(outcomes)) => ids.into_iter().zip(outcomes).collect(),
+                    Came::Told => continue,
+                };
+                for (id, outcome) in replies {
+                    let Some((deadline, reply_to)) = open.remove(&id) else { continue };
+                    if outcome == Ok(Answer::Done) && Instant::now() < deadline {
+                        reply_to.send(outcome);
+                    }
+                }
+            }
+        }
     }
 
     /// Takes out all calls: their connection is gone, and no answer will come.

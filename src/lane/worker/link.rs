@@ -27,7 +27,7 @@ impl<N: Node> Worker<N> {
         if let Connection::Open { probe_again, .. } = &mut self.connection {
             // With several probes on the way, the first answer is the one that counts.
             if probe_again.take().is_some() {
-                self.candidacy.is_answered_later();
+                self.candidacy.restart_timer();
                 self.back();
             }
         }
@@ -42,8 +42,12 @@ impl<N: Node> Worker<N> {
     pub(super) fn suspect_if_overdue(&mut self) {
         let now = Instant::now();
         let looks_until = self.candidacy.overdue_at(self.common.silence);
-        if self.calls.is_overdue(now) || looks_until.is_some_and(|until| until <= now) {
+        if self.calls.is_overdue(now) {
             self.suspect();
+        } else if looks_until.is_some_and(|until| until <= now) {
+            // An inspection takes several round trips, so only a probe can show that the node is unresponsive.
+            self.candidacy.restart_timer();
+            self.probe_quietly();
         }
     }
 
@@ -69,16 +73,38 @@ impl<N: Node> Worker<N> {
         }
     }
 
-    pub(super) fn lose_link(&mut self, cause: &str) {
+    /// Replaces an unresponsive connection.
+    ///
+    /// The server may only be stalled. It then replies on the old connection many round trips before the new one is ready,
+    /// so the old one is kept until then for the renewals in flight. Sentinel and Cluster replies would need confirming.
+    pub(super) fn retire_link(&mut self) {
         let Connection::Open { link, .. } = &self.connection else { return };
+        let late_renewals = link.confirmed().is_none().then(|| self.calls.late_renewals());
+        let old: Option<Connection<N::Link>> = self.disconnect("no answer for too long");
+        if let Some(late_renewals) = late_renewals {
+            self.retired.push(async move {
+                late_renewals.await;
+                drop(old);
+            });
+        }
+    }
+
+    pub(super) fn lose_link(&mut self, cause: &str) {
+        self.disconnect(cause);
+    }
+
+    /// Stops using the open connection, and returns it.
+    fn disconnect(&mut self, cause: &str) -> Option<Connection<N::Link>> {
+        let Connection::Open { link, .. } = &self.connection else { return None };
         self.stale.push(link.id().clone());
         let failure = NodeFailure::Disconnected { cause: cause.to_owned() };
         self.doubtful.extend(self.queued.end(&failure));
         self.take_back_all_calls(&failure);
-        self.not_connected(NodeFailure::Unreachable { cause: cause.to_owned() });
+        Some(self.not_connected(NodeFailure::Unreachable { cause: cause.to_owned() }))
     }
 
-    pub(super) fn not_connected(&mut self, cause: NodeFailure) {
+    /// Starts the next connection attempt, and returns the connection or attempt that it replaces.
+    pub(super) fn not_connected(&mut self, cause: NodeFailure) -> Connection<N::Link> {
         self.candidacy.disconnected();
         self.failures = self.failures.saturating_add(1);
         // The server may have closed an idle connection while a caller needs it. So the first attempt has no delay.
@@ -89,7 +115,9 @@ impl<N: Node> Worker<N> {
         if self.is_away {
             self.answer_held_back(&cause);
         }
-        self.connection = Connection::attempt(&self.node, self.stale.clone(), delay, cause);
+        let attempt = Connection::attempt(&self.node, self.stale.clone(), delay, cause);
+        let previous: Connection<N::Link> = std::mem::replace(&mut self.connection, attempt);
         self.show_state();
+        previous
     }
 }

@@ -103,6 +103,8 @@ pub(super) struct Worker<N: Node> {
     /// What waits for the next question whether the node is still the master.
     unconfirmed: Option<(Confirmation, Vec<Yes>)>,
     confirming: Awaited<()>,
+    /// Receives late renewal replies on a connection that is being replaced.
+    retired: Awaited<()>,
     /// Owners whose question may still sit in the buffer of a lost connection. The node could read it late, and hand
     /// on a lock that the owner has by then.
     doubtful: BTreeSet<OwnerId>,
@@ -139,6 +141,7 @@ impl<N: Node> Worker<N> {
             queued: Queue::default(),
             unconfirmed: None,
             confirming: Awaited::default(),
+            retired: Awaited::default(),
             doubtful: BTreeSet::new(),
             retry_releases: None,
             alarm: Alarm::default(),
@@ -195,6 +198,7 @@ impl<N: Node> Worker<N> {
             (call, end) = self.calls.answered() => Event::Answered(call, end),
             change = self.connection.changed() => Event::Connection(change),
             () = self.confirming.next() => Event::Confirmed,
+            () = self.retired.next(), if !self.retired.is_empty() => Event::Confirmed,
             due = self.alarm.until(next) => Event::Due(due),
             request = self.queue.recv(), if self.queue_open => Event::Requested(request),
             step = self.candidacy.next() => Event::Candidacy(step),
@@ -359,7 +363,9 @@ impl<N: Node> Worker<N> {
     }
 
     fn send_probe(&mut self) {
-        let limits = limits(self.common.silence);
+        // Otherwise the probes still in flight when a slow node replies would mark it unresponsive again, indefinitely.
+        let is_suspected: bool = self.connection.probe_again_at().is_some();
+        let limits = limits(if is_suspected { PATIENCE } else { self.common.silence });
         let operation = Operation::Ping { nonce: self.calls.nonce() };
         self.send(Call::Probe { limits }, operation);
     }
@@ -388,10 +394,10 @@ impl<N: Node> Worker<N> {
             Call::Release { owner, .. } => {
                 self.release_answered(owner, outcome);
                 if timed_out {
-                    self.lose_link("no answer for too long");
+                    self.retire_link();
                 }
             }
-            Call::Probe { .. } if timed_out => self.lose_link("no answer for too long"),
+            Call::Probe { .. } if timed_out => self.retire_link(),
             // An answer in step: all that was sent before has been executed.
             Call::Probe { .. } => self.back_from_silence(),
         }

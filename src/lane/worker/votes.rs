@@ -6,6 +6,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{PATIENCE, Worker};
 use crate::{
+    awaited::Awaited,
     clock::due_after,
     lane::{NodeState, calls::Vote, candidacy::Step, connection::Connection},
     node::{Answer, HandedOver, Link, Node, NodeFailure, Outcome},
@@ -189,7 +190,7 @@ impl<N: Node> Worker<N> {
         match step {
             Step::Looked(Err(NodeFailure::Timeout { .. }))
             | Step::Marked(Err(NodeFailure::Timeout { .. })) => {
-                return self.lose_link("no answer for too long");
+                return self.retire_link();
             }
             Step::Looked(Err(NodeFailure::Disconnected { cause }))
             | Step::Marked(Err(NodeFailure::Disconnected { cause })) => {
@@ -199,6 +200,7 @@ impl<N: Node> Worker<N> {
             Step::Marked(Err(failure)) => self.candidacy.rejected("written to", &failure),
             Step::Looked(Ok(facts)) => {
                 self.failures = 0;
+                self.retired = Awaited::default();
                 let loaded_scripts = self.candidacy.looked(facts);
                 self.candidacy.proceed(link, PATIENCE);
                 if loaded_scripts {

@@ -91,12 +91,14 @@ pub(crate) enum Action {
 pub(crate) struct Run {
     /// Do not wait if another process holds the lock
     ///
-    /// This still waits for the quarantine of a restarted server, 10 s by default. Use -w 0 to fail instead.
+    /// If restarted servers prevent a quorum, this still waits for their quarantine, 10 s by default. With -w 0 runs fail
+    /// instead, and keep failing until a client stays connected for that long.
     #[arg(short = 'n', long, conflicts_with = "wait")]
     pub(crate) no_wait: bool,
     /// How long to wait for the lock, as 30s or 5m [default: until it is free]
     ///
-    /// Includes connecting and the quarantine of a restarted server. Connecting is always allowed 2 s.
+    /// Time spent connecting or waiting for a quarantine counts towards this limit. Connecting itself times out after
+    /// TIME, but after at least 2 s and at most 5 s.
     #[arg(short = 'w', long, value_name = "TIME", value_parser = span::parse)]
     pub(crate) wait: Option<Duration>,
     /// The exit status if somebody else has the lock. With 0 nothing is printed either

@@ -21,7 +21,7 @@ use crate::{
     servers::Fleet,
     show::printable,
     signals::Signals,
-    wait::{Wait, node_states},
+    wait::{Wait, finish_handshake, no_quorum, node_states},
 };
 
 /// How long the last releases may take at the end, beyond those that a quorum has confirmed.
@@ -80,8 +80,13 @@ impl<'a> Session<'a> {
         let set = |builder: RedlockBuilder| {
             builder.ttl(task.ttl).node_timeout(part(task.ttl, 10)).renew_every(part(task.ttl, 4))
         };
+        let connect = async {
+            let redlock: Redlock = fleet.connect_with(|builder| options(set(builder))).await?;
+            finish_handshake(&redlock).await;
+            Ok::<Redlock, Failure>(redlock)
+        };
         let redlock = tokio::select! {
-            redlock = fleet.connect_with(|builder| options(set(builder))) => redlock?,
+            redlock = connect => redlock?,
             signal = signals.next() => return Err(Failure::silent(End::by(signal))),
         };
         if task.ttl > DEFAULT_TTL && fleet.max_ttl.is_none() {
@@ -179,7 +184,7 @@ impl<'a> Session<'a> {
                 biased;
                 signal = signals.next() => Some(Failure::silent(End::by(signal))),
                 _ = has_started => None,
-                failure = wait.expired_without_quorum(redlock) => Some(failure),
+                () = wait.expired_without_quorum(redlock) => Some(no_quorum(redlock, &task.name, &node_states(redlock))),
             }
         };
         let body = async |lock: &mut LockGuard| {
@@ -223,9 +228,8 @@ impl<'a> Session<'a> {
         if error.is_contended() {
             return self.held().await;
         }
-        // The library's advice names methods and options that the command line does not have.
         if let AcquireError::NoQuorum(attempt) = error {
-            return Failure::new(End::NoQuorum, &format!("too few nodes answered: {attempt}"));
+            return no_quorum(&self.redlock, &self.task.name, &attempt.nodes.to_string());
         }
         let is_usage = matches!(error, AcquireError::Options(_));
         Failure::new(if is_usage { End::Usage } else { End::NoQuorum }, error)

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use quorumlock::Redlock;
-use tokio::time::sleep;
+use quorumlock::{NodeState, Redlock};
+use tokio::time::{sleep, timeout};
 
 use crate::{clock, limits::End, say::Failure};
 
@@ -43,17 +43,42 @@ impl Wait {
     }
 
     /// Resolves once the deadline has passed and too few nodes vote. An attempt on healthy nodes may finish.
-    pub(crate) async fn expired_without_quorum(self, redlock: &Redlock) -> Failure {
+    pub(crate) async fn expired_without_quorum(self, redlock: &Redlock) {
         sleep(self.for_quarantine()).await;
         let mut events = redlock.node_events();
         while redlock.is_ready() {
             events.next().await;
         }
-        Failure::new(
-            End::NoQuorum,
-            &format!("timed out waiting for a quorum [{}]", node_states(redlock)),
-        )
     }
+}
+
+/// Reports a missing quorum. The library's own message recommends methods that the command line does not have.
+pub(crate) fn no_quorum(redlock: &Redlock, name: &str, nodes: &str) -> Failure {
+    let is_quarantined: bool = redlock
+        .nodes()
+        .iter()
+        .any(|node| matches!(node.state, NodeState::Quarantined { until: Some(_), .. }));
+    let advice: &str = if is_quarantined {
+        "; a quarantine only elapses while a client is connected, for example with -n or a long enough -w"
+    } else {
+        ""
+    };
+    Failure::new(
+        End::NoQuorum,
+        &format!("cannot acquire {name:?}: too few nodes can vote [{nodes}]{advice}"),
+    )
+}
+
+/// Lets distant servers that are already replying finish their handshake after a short connect timeout.
+pub(crate) async fn finish_handshake(redlock: &Redlock) {
+    let mut events = redlock.node_events();
+    let is_joining = || redlock.nodes().iter().any(|node| node.state == NodeState::Joining);
+    let finished = async {
+        while !redlock.is_ready() && is_joining() {
+            events.next().await;
+        }
+    };
+    timeout(MAX_CONNECT_TIMEOUT.saturating_sub(MIN_CONNECT_TIMEOUT), finished).await.ok();
 }
 
 /// The state of each node, for a message.

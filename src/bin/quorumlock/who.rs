@@ -6,6 +6,7 @@ use std::{
 };
 
 use futures::{StreamExt, TryStreamExt, future::join_all, stream};
+use quorumlock::AcquireError;
 use serde_json::{Value, json};
 
 use crate::{
@@ -29,7 +30,7 @@ pub(crate) async fn who(fleet: &Fleet, who: Who) -> Result<End, Failure> {
     let redlock = fleet.connect().await?;
     let holders = stream::iter(names).map(async |name| {
         let holder = redlock.holder(&name).await;
-        let row = holder.map_err(|error| Failure::new(End::NoQuorum, &error))?.map(|holder| {
+        let row = holder.map_err(|error| unknown_holder(&name, &error))?.map(|holder| {
             let left_ms = u64::try_from(holder.remaining().as_millis()).unwrap_or(u64::MAX);
             json!({ "lock": name, "holder": holder.identity(), "remaining_ms": left_ms })
         });
@@ -44,6 +45,13 @@ pub(crate) async fn who(fleet: &Fleet, who: Who) -> Result<End, Failure> {
         show(who.json, &held.into(), "", &["lock", "holder", "remaining_ms"]);
     }
     Ok(End::Exited(u8::from(nobody)))
+}
+
+fn unknown_holder(name: &str, error: &AcquireError) -> Failure {
+    let cause: String = error
+        .nodes()
+        .map_or_else(|| error.to_string(), |nodes| format!("too few nodes replied [{nodes}]"));
+    Failure::new(End::NoQuorum, &format!("cannot determine the holder of {name:?}: {cause}"))
 }
 
 /// What is locked on any node.
@@ -90,7 +98,7 @@ const DELETE: &str = "
 pub(crate) async fn free(fleet: &Fleet, free: Free) -> Result<End, Failure> {
     let holder = fleet.connect().await?.holder(&free.name).await;
     let name = printable(&free.name);
-    let Some(holder) = holder.map_err(|error| Failure::new(End::NoQuorum, &error))? else {
+    let Some(holder) = holder.map_err(|error| unknown_holder(&free.name, &error))? else {
         note(&format!("nobody has {name}"));
         return Ok(End::Exited(1));
     };

@@ -71,3 +71,13 @@ fn command_survives_a_stall_of_a_third_of_the_ttl() {
     fs::write(held.folder.path().join("done"), "").unwrap();
     assert_eq!(held.status(), 0);
 }
+
+#[test]
+fn zero_wait_still_allows_the_handshake_with_a_distant_server() {
+    let fleet = Fleet::start(1);
+    assert!(run(&fleet, &["run", "setup", "true"]).status.success());
+    let proxy = crate::support::Proxy::start(fleet[0].port());
+    proxy.delay(Duration::from_millis(130));
+    let output: Output = echo(&fleet, &["-w", "0", "--nodes", &proxy.url()], &[]).output().unwrap();
+    assert_eq!(text(&output.stdout), "ran\n", "{output:?}");
+}

@@ -188,7 +188,7 @@ impl RedlockBuilder {
 
     /// The largest ttl that this client may ask for. Defaults to 60 s.
     ///
-    /// If any lock's TTL exceeds the [`ttl`](Self::ttl) of any program, set this to the longest TTL in **every** program,
+    /// Unless all programs and locks use the same TTL, set this to the longest one in **every** program,
     /// including the CLI. Otherwise a restart can allow two holders. Once it is set, a restarted node is quarantined for
     /// at least this long. Held locks are renewed, so long TTLs are rarely needed.
     pub fn max_ttl(mut self, max_ttl: Duration) -> Self {
@@ -205,8 +205,10 @@ impl RedlockBuilder {
 
     /// How long a caller waits for one node's reply. Defaults to a tenth of the TTL, between 1 ms and 200 ms.
     ///
-    /// A node that misses this timeout, and at least 100 ms, receives only renewals until it replies to a probe. Late
-    /// replies to background renewals still count. A waiting acquisition doubles the timeout after each attempt that
+    /// A node that does not reply within this timeout or 100 ms, whichever is longer, receives only renewals until it
+    /// replies to a probe. Late replies to background renewals still count.
+    ///
+    /// A waiting acquisition doubles the timeout after each attempt that
     /// times out, up to a quarter of the TTL or 1 s, whichever is shorter.
     pub fn node_timeout(mut self, node_timeout: Duration) -> Self {
         self.defaults.node_timeout = Some(node_timeout);

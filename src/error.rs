@@ -392,7 +392,7 @@ pub enum ConnectError {
         reason: String,
     },
     /// Too few nodes could be reached in time.
-    #[error("only {connected} of {quorum} required nodes connected within {waited:?}: {nodes}")]
+    #[error("only {connected} of {quorum} required nodes connected within {waited:.1?}: {nodes}")]
     NoQuorum {
         /// How many were connected.
         connected: usize,

@@ -19,6 +19,7 @@ const FOUND: &[(u64, &str)] = &[
         "who got a lock by another question than the one that waited was handed it again when he was gone",
     ),
     (24_777, "a duplicated acquire handed away a vote that the client still counted"),
+    (18_048, "mismatched replies to expired requests were ignored, which delayed the reconnect"),
 ];
 
 #[test]

@@ -215,6 +215,11 @@ impl Calls {
                     self.disown_before(id, &call);
                     return (call, end);
                 }
+                // The call has timed out, but its reply shows that the connection is broken for the others too.
+                if matches!(end, CallEnd::Outcome(Err(NodeFailure::Disconnected { .. }))) {
+                    self.came
+                        .extend(self.unanswered.numbered().next().map(|(oldest, _)| (oldest, end)));
+                }
             }
             match self.answers.next().await {
                 Came::Alone(id, outcome) => {

@@ -225,8 +225,8 @@ fn profile() -> Table {
     Table {
         scenario: profile::NAME,
         title: "What the client does for one of them",
-        about: "µs of processor time for lock and release, with one task on one server. The system calls are the \
-                same three for each command. quorumlock and the bare commands use fred, rslock uses redis-rs."
+        about: "µs of processor time for lock and release, with one task on one server. For quorumlock this includes \
+                waking its I/O thread. quorumlock and the bare commands use fred, rslock uses redis-rs."
             .to_owned(),
         rows: profile::PARTS.map(|(part, _)| part.to_owned()).into(),
         columns: heads.into_iter().zip(profile::KINDS).map(|(head, kind)| column(head, kind)).collect(),

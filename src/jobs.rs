@@ -73,7 +73,7 @@ impl Redlock {
     /// Does not wait for another that is at it. Work that fails, panics or loses its lock is not remembered, and the next
     /// call does it. What is remembered outlives restarts of programs, and of nodes as long as one that knows it is left.
     ///
-    /// If restarted nodes are quarantined, it first waits as [`wait_until_ready`](Self::wait_until_ready) does.
+    /// If a quarantine prevents a quorum, it first waits as [`wait_until_ready`](Self::wait_until_ready) does.
     ///
     /// # Errors
     ///

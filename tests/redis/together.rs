@@ -62,7 +62,7 @@ fn any_before() -> impl Strategy<Value = Before> {
         4 => (0..KEYS.len()).prop_map(Before::Foreign),
         4 => (0..KEYS.len()).prop_map(Before::Nonsense),
         4 => (0..KEYS.len()).prop_map(Before::Full),
-        1 => Just(Before::NoMarker),
+        4 => Just(Before::NoMarker),
         1 => Just(Before::NonsenseMarker),
     ]
 }

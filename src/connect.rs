@@ -5,6 +5,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 use crate::{
+    admission::Refusal,
     clock::due_after,
     error::{ConnectError, NodeOutcome, NodeReport, NodeReports},
     lane::{NodeState, NodeStatus},
@@ -58,12 +59,18 @@ pub(crate) async fn wait_for_quorum(
     let mut events = redlock.node_events();
     loop {
         let seen = redlock.nodes();
+        let mut replica: Option<ConnectError> = None;
         for NodeStatus { node, state, .. } in &seen {
             if let NodeState::Unreachable { cause: NodeFailure::Unfit { reason } } = state {
                 return Err(ConnectError::Unfit { node: node.clone(), reason: reason.clone() });
             }
             if let NodeState::Refused { why } = state {
-                return Err(ConnectError::Unfit { node: node.clone(), reason: why.clone() });
+                let unfit = ConnectError::Unfit { node: node.clone(), reason: why.clone() };
+                // During a failover, an address can lead to the demoted master for a moment.
+                if *why != Refusal::Replica.to_string() {
+                    return Err(unfit);
+                }
+                replica = Some(unfit);
             }
         }
         let settled = seen.iter().filter(|status| is_settled(&status.state)).count();
@@ -72,7 +79,7 @@ pub(crate) async fn wait_for_quorum(
             (most_settled, soon) = (settled, due_after(SOON));
         }
         let quorum = tally::quorum(seen.len());
-        let deadline = if settled < quorum {
+        let deadline = if settled < quorum || replica.is_some() {
             end
         } else if seen.iter().any(|status| votes_by(&status.state, soon)) {
             end.min(soon)
@@ -82,6 +89,9 @@ pub(crate) async fn wait_for_quorum(
             *grace.get_or_insert_with(|| due_after(GRACE))
         };
         let Ok(Some(_)) = timeout_at(deadline, events.next()).await else {
+            if let Some(unfit) = replica {
+                return Err(unfit);
+            }
             let connected = seen.iter().filter(|status| is_connected(&status.state)).count();
             if connected >= quorum {
                 return Ok(());

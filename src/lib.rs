@@ -66,6 +66,8 @@
 )]
 
 // Bottom-up: a module uses only modules declared above it. `tests/it/layering.rs` checks that.
+mod urls;
+mod credentials;
 mod entropy;
 #[cfg(feature = "sim")]
 mod gate;
@@ -126,6 +128,7 @@ struct Readme;
 pub use fred;
 
 pub use builder::RedlockBuilder;
+pub use credentials::Credentials;
 pub use error::{
     AcquireError, ConnectError, ExtendError, FailedAttempt, NodeOutcome, NodeReport, NodeReports,
     ReleaseError, WithLockError,
@@ -137,6 +140,9 @@ pub use holder::Holder;
 pub use jobs::{Once, OnceError};
 pub use lane::{NodeEvents, NodeState, NodeStatus};
 pub use leader::LeadError;
+#[cfg(feature = "rustls")]
+#[cfg_attr(docsrs, doc(cfg(feature = "rustls")))]
+pub use node::redis::TlsOptions;
 pub use node::{Answer, NodeFailure, NodeName, redis::ConfigError};
 pub use options::{LockOptions, OptionsError};
 pub use owner_id::OwnerId;
@@ -149,4 +155,6 @@ pub use resource::Key;
 #[doc(hidden)]
 pub use servers::in_one_slot;
 pub use several::AllGuard;
+#[doc(hidden)]
+pub use urls::split_urls;
 pub use validity::ClockDrift;

@@ -1,12 +1,10 @@
 //! The servers of a `Redlock`, as a program names them.
 
-use std::time::Duration;
-
 use fred::types::config::Config;
 
 use crate::node::{
     NodeName,
-    redis::{ConfigError, RedisNode, parse_any},
+    redis::{ConfigError, ConnectOptions, Endpoint, RedisNode},
 };
 
 pub(crate) enum Server {
@@ -17,32 +15,29 @@ pub(crate) enum Server {
 }
 
 impl Server {
-    /// The node that it is. `connect_timeout` bounds each attempt to connect.
-    pub(crate) fn node(&self, connect_timeout: Duration) -> Result<RedisNode, ConfigError> {
+    /// Creates one member of a quorum.
+    pub(crate) fn node(&self, options: &ConnectOptions) -> Result<RedisNode, ConfigError> {
+        let of_url = |url: &str| RedisNode::standalone(Endpoint::parse_standalone(url)?, options);
         match self {
-            Self::Url(url) => RedisNode::from_url(url, connect_timeout),
-            Self::Named(name, url) => {
-                Ok(RedisNode::from_url(url, connect_timeout)?.named(NodeName::new(name)))
-            }
-            Self::Config(config) => {
-                RedisNode::from_config(config.as_ref().clone(), connect_timeout)
-            }
+            Self::Url(url) => of_url(url),
+            Self::Named(name, url) => Ok(of_url(url)?.named(NodeName::new(name))),
+            Self::Config(config) => RedisNode::standalone(config.as_ref().clone().into(), options),
         }
     }
 
-    /// The only node, which may be the master of a deployment; and the prefix of its keys.
+    /// Creates a client's only node, and returns it with the effective key prefix.
     pub(crate) fn single(
         &self,
-        connect_timeout: Duration,
+        options: &ConnectOptions,
         prefix: &str,
     ) -> Result<(RedisNode, String), ConfigError> {
-        let (config, login) = match self {
-            Self::Url(url) | Self::Named(_, url) => parse_any(url)?,
-            Self::Config(config) => (config.as_ref().clone(), (None, None)),
+        let endpoint: Endpoint = match self {
+            Self::Url(url) | Self::Named(_, url) => Endpoint::parse(url)?,
+            Self::Config(config) => config.as_ref().clone().into(),
         };
-        let is_cluster = config.server.is_clustered();
-        let prefix = if is_cluster { in_one_slot(prefix) } else { prefix.to_owned() };
-        Ok((RedisNode::alone(config, login, &prefix, connect_timeout)?, prefix))
+        let is_cluster: bool = endpoint.config.server.is_clustered();
+        let prefix: String = if is_cluster { in_one_slot(prefix) } else { prefix.to_owned() };
+        Ok((RedisNode::single(endpoint, options, &prefix)?, prefix))
     }
 }
 
@@ -68,7 +63,8 @@ mod tests {
     fn a_deployment_without_a_server_is_none() {
         let server = ServerConfig::new_clustered(Vec::<(String, u16)>::new());
         let config = Config { server, ..Config::default() };
-        let error = Server::Config(Box::new(config)).single(Duration::ZERO, "").unwrap_err();
+        let error =
+            Server::Config(Box::new(config)).single(&ConnectOptions::default(), "").unwrap_err();
         assert!(matches!(error, ConfigError::NotStandalone { .. }), "{error:?}");
     }
 

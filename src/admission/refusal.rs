@@ -1,10 +1,7 @@
 //! What a server has to be and to have so that it can be a node.
 
 use super::{Fleet, Seen, Sight};
-use crate::node::{NodeName, Server};
-
-/// The oldest Redis that can be a node: it has RESP3 and users with rights.
-const REDIS_AT_LEAST: u32 = 6;
+use crate::node::{NodeName, Server, facts::MIN_REDIS_VERSION};
 
 /// Why a server cannot be a node.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -38,7 +35,7 @@ impl Fleet {
         let facts = &seen.facts;
         match &facts.server {
             Server::Other(name) => return Err(Refusal::OtherServer(name.clone())),
-            Server::Redis(major, _) if *major < REDIS_AT_LEAST => {
+            Server::Redis(major, _) if *major < MIN_REDIS_VERSION => {
                 return Err(Refusal::TooOld { server: facts.server.clone() });
             }
             Server::Redis(..) | Server::Valkey(..) => {}

@@ -1,5 +1,6 @@
 //! The options of a `Redlock`.
 
+mod connection;
 mod start;
 
 use std::{fmt, time::Duration};
@@ -12,6 +13,7 @@ use crate::redlock::Redlock;
 #[cfg(feature = "sim")]
 use crate::sim::{SimClient, SimCluster};
 use crate::{
+    node::redis::ConnectOptions,
     options::{Defaults, Renewal},
     servers::Server,
     tasks::Placement,
@@ -71,7 +73,7 @@ pub struct RedlockBuilder {
     servers: Vec<Server>,
     single_node: bool,
     defaults: Defaults,
-    connect_timeout: Duration,
+    connection: ConnectOptions,
     key_prefix: String,
     max_in_flight: usize,
     max_ttl: Option<Duration>,
@@ -92,7 +94,10 @@ impl RedlockBuilder {
             servers: Vec::new(),
             single_node: false,
             defaults: Defaults::default(),
-            connect_timeout: Duration::from_secs(5),
+            connection: ConnectOptions {
+                timeout: Duration::from_secs(5),
+                ..ConnectOptions::default()
+            },
             key_prefix: "quorumlock:".to_owned(),
             max_in_flight: 1024,
             max_ttl: None,
@@ -246,7 +251,7 @@ impl RedlockBuilder {
     /// How long [`connect`](Self::connect) waits for a quorum, and how long any later attempt to
     /// connect to a node may take. Defaults to 5 s.
     pub fn connect_timeout(mut self, connect_timeout: Duration) -> Self {
-        self.connect_timeout = connect_timeout;
+        self.connection.timeout = connect_timeout;
         self
     }
 

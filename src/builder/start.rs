@@ -31,7 +31,8 @@ impl RedlockBuilder {
     /// # Errors
     ///
     /// [`ConnectError`]. Options, URLs and configurations that cannot work, before anything is sent;
-    /// [`Unfit`](ConnectError::Unfit) as soon as any server says that it cannot serve;
+    /// [`Unfit`](ConnectError::Unfit) as soon as any server says that it cannot serve, or after the timeout
+    /// if an address still leads to a replica;
     /// [`NoQuorum`](ConnectError::NoQuorum) when fewer than a quorum could be reached within
     /// [`connect_timeout`](Self::connect_timeout), with the reason for each.
     ///
@@ -43,18 +44,18 @@ impl RedlockBuilder {
         let node_timeout = self.check_options()?;
         #[cfg(feature = "sim")]
         if let Some(client) = self.sim.take() {
-            let nodes = client.nodes(self.connect_timeout);
+            let nodes = client.nodes(self.connection.timeout);
             check_members(&nodes.iter().map(Node::name), nodes.len() == 1)?;
             return self.connect_to(nodes, node_timeout, client.environment(runtime)).await;
         }
         let nodes: Vec<RedisNode> = match &*self.servers {
             [server] if self.single_node => {
-                let (node, prefix) = server.single(self.connect_timeout, &self.key_prefix)?;
+                let (node, prefix) = server.single(&self.connection, &self.key_prefix)?;
                 self.key_prefix = prefix;
                 vec![node]
             }
             servers => {
-                let nodes = servers.iter().map(|server| server.node(self.connect_timeout));
+                let nodes = servers.iter().map(|server| server.node(&self.connection));
                 nodes.collect::<Result<_, _>>()?
             }
         };
@@ -87,8 +88,8 @@ impl RedlockBuilder {
             keys: FleetKeys::with_prefix(&self.key_prefix).called(identity),
             max_ttl: self.max_ttl,
             drift: self.defaults.drift,
-            is_new: self.new_fleet,
-            is_existing: self.existing_fleet,
+            is_new: self.new_fleet && !self.connection.is_serverless,
+            is_existing: self.existing_fleet || self.connection.is_serverless,
             trusts_durability: self.trust_durability,
             allows_eviction: self.allow_eviction,
             makes_wait: self.make_wait,
@@ -105,7 +106,7 @@ impl RedlockBuilder {
         let quorum = Quorum::new(lanes, clock, entropy, board, courtesy, self.max_in_flight);
         let key_prefix = self.key_prefix.into_boxed_str();
         let redlock = Redlock::new(quorum, self.defaults, key_prefix, watchdog, tasks);
-        match wait_for_quorum(&redlock, self.connect_timeout).await {
+        match wait_for_quorum(&redlock, self.connection.timeout).await {
             Ok(()) => Ok(redlock),
             Err(error) => {
                 redlock.shutdown().await;
@@ -117,7 +118,7 @@ impl RedlockBuilder {
     /// The node timeout of an attempt without options of its own.
     fn check_options(&self) -> Result<Duration, OptionsError> {
         let terms = self.defaults.terms(LockOptions::new())?;
-        if self.connect_timeout.is_zero() {
+        if self.connection.timeout.is_zero() {
             return Err(OptionsError::Zero { name: "connect_timeout" });
         }
         if let Some(identity) = &self.identity {

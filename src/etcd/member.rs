@@ -20,11 +20,9 @@ use url::Url;
 
 use crate::{
     error::{NodeOutcome, NodeReport},
-    node::{
-        NodeFailure, NodeName,
-        redis::{ConfigError, redacted},
-    },
+    node::{NodeFailure, NodeName, redis::ConfigError},
     tasks::Spawner,
+    urls::redacted,
 };
 
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);

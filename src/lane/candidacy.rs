@@ -288,7 +288,8 @@ impl Candidacy {
     }
 
     fn warn_of_eviction(&mut self, facts: &Facts) {
-        if facts.evictions().is_some() && !self.warned_of_eviction {
+        let may_evict: bool = facts.eviction.as_ref().is_some_and(|policy| policy != "noeviction");
+        if may_evict && !self.warned_of_eviction {
             self.warned_of_eviction = true;
             tracing::warn!(
                 run_id = %facts.run_id,
@@ -315,7 +316,7 @@ impl Candidacy {
         let why = format!("it cannot be {what}: {failure}");
         // A missing right, or a key that is not ours, has to be mended by a person. A busy or full node recovers.
         let is_for_good = matches!(failure, NodeFailure::Rejected { message }
-            if ["NOPERM", "WRONGTYPE", "ERR"].iter().any(|code| message.starts_with(code)));
+            if ["NOPERM", "WRONGTYPE", "CROSSSLOT", "ERR"].iter().any(|code| message.starts_with(code)));
         self.standing = if is_for_good {
             NodeState::Refused { why }
         } else {

@@ -1,11 +1,14 @@
 //! What a server says of itself, as far as it decides whether it may vote.
 
-use std::{fmt, time::Duration};
+use std::{collections::BTreeSet, fmt, time::Duration};
 
 use super::Reign;
 
 /// Servers that speak the protocol and are something else. Whether they forget cannot be told.
 const FOREIGN: [&str; 3] = ["dragonfly", "kvrocks", "garnet"];
+
+/// The first major version of Redis with RESP3 and ACLs.
+pub(crate) const MIN_REDIS_VERSION: u32 = 6;
 
 /// What kind of server it is.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -78,29 +81,28 @@ impl Facts {
         self.evicted.filter(|_| self.eviction.as_deref() != Some("noeviction"))
     }
 
-    /// The same for the master of a deployment, which this failover made it.
-    pub(crate) fn of_master(info: &str, failover: u64) -> Option<Self> {
-        let replid2 = info.lines().find_map(|line| line.strip_prefix("master_replid2:"));
-        let replid2 = replid2.unwrap_or_default().trim().to_owned();
-        let reign = Some(Reign { failover, replid2 });
-        Some(Self { is_cluster: false, reign, ..Self::of_info(info)? })
-    }
-
-    /// Reads the reply to `INFO`; the rest is filled in with what is safe. `None` if it is none.
+    /// Parses the reply to `INFO`, with safe defaults for the fields that need other commands.
+    ///
+    /// Returns `None` if it has no `run_id`.
     #[must_use]
     pub fn of_info(info: &str) -> Option<Self> {
-        let field = |name: &str| {
-            let of_line = |line: &str| {
-                line.strip_prefix(name)?.strip_prefix(':').map(|value| value.trim().to_owned())
-            };
-            info.lines().find_map(of_line)
-        };
-        Some(Self {
-            run_id: field("run_id").filter(|id| !id.is_empty())?,
-            server: server(info, &field)?,
-            is_master: field("role")? == "master",
-            is_cluster: field("cluster_enabled").is_some_and(|enabled| enabled != "0"),
-            is_loading: field("loading").is_none_or(|loading| loading != "0"),
+        info_field(info, "run_id").map(|_| Self::parse(info, None))
+    }
+
+    /// Parses the reply to `INFO`. Hosted services omit fields, so all of them are optional.
+    ///
+    /// `epoch` is the failover epoch, if Sentinel or Cluster discovery led to this server.
+    pub(crate) fn parse(info: &str, epoch: Option<u64>) -> Self {
+        let field = |name: &str| info_field(info, name).map(str::to_owned);
+        let replid2: String = field("master_replid2").unwrap_or_default();
+        Self {
+            run_id: run_id(info).to_owned(),
+            server: server(info, &field).unwrap_or(Server::Redis(MIN_REDIS_VERSION, 0)),
+            // A server that hides `role` or `loading` still rejects writes with `READONLY` or `LOADING`.
+            is_master: field("role").is_none_or(|role| role == "master"),
+            is_cluster: epoch.is_none()
+                && field("cluster_enabled").is_some_and(|enabled| enabled != "0"),
+            is_loading: field("loading").is_some_and(|loading| loading != "0"),
             eviction: field("maxmemory_policy"),
             evicted: field("evicted_keys").and_then(|n| n.parse().ok()),
             is_durable: false,
@@ -110,12 +112,29 @@ impl Facts {
             max: None,
             waited: Duration::ZERO,
             had_marker: true,
-            reign: None,
+            reign: epoch.map(|failover| Reign { failover, replid2 }),
             unix_ms: field("server_time_usec")
                 .and_then(|us| us.parse().ok())
                 .map(|us: u64| us / 1_000),
-        })
+        }
     }
+}
+
+/// Returns a non-empty field of an `INFO` reply.
+pub(crate) fn info_field<'a>(info: &'a str, name: &str) -> Option<&'a str> {
+    let value: &str = info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
+    Some(value.trim()).filter(|value| !value.is_empty())
+}
+
+/// Returns the server's `run_id`, or `0` if it has none.
+pub(crate) fn run_id(info: &str) -> &str {
+    info_field(info, "run_id").unwrap_or("0")
+}
+
+/// Whether a `run_id` could have been generated at random, as opposed to a placeholder that survives failovers.
+pub(crate) fn identifies_process(run_id: &str) -> bool {
+    let digits: BTreeSet<char> = run_id.chars().filter(char::is_ascii_hexdigit).collect();
+    run_id.len() >= 16 && digits.len() > 2
 }
 
 fn server(info: &str, field: &impl Fn(&str) -> Option<String>) -> Option<Server> {
@@ -165,7 +184,7 @@ mod tests {
         assert!(!facts(|info| info.replace("role:master", "role:slave")).is_master);
         assert!(facts(|info| info.replace("cluster_enabled:0", "cluster_enabled:1")).is_cluster);
         assert!(facts(|info| info.replace("loading:0", "loading:1")).is_loading);
-        assert!(facts(|info| info.replace("loading:0", "")).is_loading, "in doubt it is");
+        assert!(!facts(|info| info.replace("loading:0", "")).is_loading);
     }
 
     #[test]
@@ -184,9 +203,12 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_run_id_or_role_is_no_server() {
+    fn missing_or_constant_run_id_identifies_no_process() {
         assert_eq!(Facts::of_info(""), None);
         assert_eq!(Facts::of_info("redis_version:7.0.15\r\nrole:master\r\n"), None);
-        assert_eq!(Facts::of_info("redis_version:7.0.15\r\nrun_id:1\r\n"), None);
+        for placeholder in ["0", "unknown", &"0".repeat(40), &format!("{:040}", 1)] {
+            assert!(!identifies_process(placeholder), "{placeholder}");
+        }
+        assert!(identifies_process("3e42ee32286952a72dd69a625f8ecb401fd47ed3"));
     }
 }

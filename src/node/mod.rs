@@ -5,7 +5,7 @@
 //! confused. Everything above is written against this port and does not know what is behind it.
 
 pub mod script;
-mod facts;
+pub(crate) mod facts;
 pub(crate) mod marker;
 mod operation;
 pub mod redis;
@@ -131,7 +131,7 @@ impl NodeFailure {
     pub fn may_have_run(&self) -> bool {
         match self {
             Self::Timeout { .. } | Self::Disconnected { .. } => true,
-            Self::Rejected { .. } => !self.is_forbidden_key(),
+            Self::Rejected { .. } => !self.is_refused_for_keys(),
             Self::Unreachable { .. }
             | Self::Unresponsive
             | Self::Overloaded { .. }
@@ -157,9 +157,20 @@ impl NodeFailure {
             || self.is_rejection("NOPERM this user has no permissions to access one of the keys")
     }
 
+    /// Whether the server refused a whole command, without executing it, because of one of its keys.
+    pub(crate) fn is_refused_for_keys(&self) -> bool {
+        self.is_forbidden_key()
+            || matches!(self, Self::Rejected { message } if is_migration(message))
+    }
+
     fn is_rejection(&self, beginning: &str) -> bool {
         matches!(self, Self::Rejected { message } if message.starts_with(beginning))
     }
+}
+
+/// Whether an error reply means that the slot is migrating and a key of the command is absent from this server.
+pub(crate) fn is_migration(error: &str) -> bool {
+    error.starts_with("ASK ") || error.starts_with("TRYAGAIN Multiple keys")
 }
 
 /// An answer or the reason why there is none.

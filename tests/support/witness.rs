@@ -1,7 +1,7 @@
 //! Sentinels that say what a test wants them to.
 
 use std::{
-    io::{self, Write},
+    io::{self, Read, Write},
     net::{TcpListener, TcpStream},
     sync::{
         Arc,
@@ -110,7 +110,15 @@ fn others(ports: &[u16], place: usize) -> String {
     format!("*2\r\n{}", said.collect::<String>())
 }
 
-fn serve(stream: TcpStream, place: usize, witness: &Witness, others: &str) -> Option<io::Error> {
+fn serve(
+    mut stream: TcpStream,
+    place: usize,
+    witness: &Witness,
+    others: &str,
+) -> Option<io::Error> {
+    // The client begins with an inline command, which `Conn` cannot parse.
+    stream.read_exact(&mut [0; b"HELLO 3\r\n".len()]).ok()?;
+    stream.write_all(b"%0\r\n").ok()?;
     let mut conn = Conn::over(stream);
     loop {
         let command = match conn.receive() {

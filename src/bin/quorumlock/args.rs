@@ -34,7 +34,7 @@ pub(crate) struct Servers {
     /// The servers, or the one: redis://[[user:]password@]host[:port][/database]
     ///
     /// Everybody on this machine can read the command line: a URL with a password belongs into the variable or the file.
-    #[arg(long, value_name = "URL,…", value_delimiter = ',', global = true)]
+    #[arg(long, value_name = "URL,…", global = true)]
     #[arg(env = "QUORUMLOCK_NODES", hide_env_values = true)]
     pub(crate) nodes: Vec<String>,
     /// A file with the line: nodes = ["redis://…", …]

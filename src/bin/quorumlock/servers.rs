@@ -6,7 +6,9 @@ use std::{
     time::Duration,
 };
 
-use quorumlock::{ConnectError, NodeState, NodeStatus, Redlock, RedlockBuilder, in_one_slot};
+use quorumlock::{
+    ConnectError, NodeState, NodeStatus, Redlock, RedlockBuilder, in_one_slot, split_urls,
+};
 use serde::Deserialize;
 use tokio::time::{Instant, timeout};
 
@@ -21,6 +23,8 @@ pub(crate) struct Fleet {
     pub(crate) max_ttl: Option<String>,
     #[serde(default, rename = "existing_fleet")]
     pub(crate) is_existing: bool,
+    #[serde(default)]
+    serverless: bool,
 }
 
 impl Fleet {
@@ -32,7 +36,7 @@ impl Fleet {
         let file = given.config.or_else(|| usual.into_iter().find(|file| file.exists()));
         let mut fleet = file.as_deref().map(read).transpose()?.unwrap_or_default();
         if !given.nodes.is_empty() {
-            fleet.nodes = given.nodes;
+            fleet.nodes = given.nodes.iter().flat_map(|list| split_urls(list)).collect();
         }
         if fleet.nodes.is_empty() {
             return Err(Failure::new(End::Usage, NO_NODES));
@@ -51,6 +55,9 @@ impl Fleet {
         if let Some(max_ttl) = &self.max_ttl {
             let wrong = |why| Failure::new(End::Usage, &format!("max_ttl: {why}"));
             builder = builder.max_ttl(span::parse(max_ttl).map_err(wrong)?);
+        }
+        if self.serverless {
+            builder = builder.serverless();
         }
         Ok(if self.is_existing { builder.existing_fleet() } else { builder })
     }
@@ -116,5 +123,5 @@ fn read(file: &Path) -> Result<Fleet, Failure> {
     toml::from_str(&text).map_err(|_| wrong(FIELDS))
 }
 
-const FIELDS: &str = "it may have nodes = [\"redis://…\", …], key_prefix = \"…\", max_ttl = \"60s\" and \
+const FIELDS: &str = "it may have nodes = [\"redis://…\", …], key_prefix = \"…\", max_ttl = \"60s\", serverless = true and \
     existing_fleet = true, and nothing else";

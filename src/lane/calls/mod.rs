@@ -25,7 +25,7 @@ use crate::{
 const MANY: usize = 4;
 /// One task has so many calls unanswered: a release, and the vote of a node that was not needed.
 const FEW: usize = 2;
-/// How long batching is suspended after the ACL has refused a batch.
+/// How long batching is suspended after an ACL or a slot migration has blocked a batch.
 const UNBATCHED_FOR: Duration = Duration::from_secs(5);
 
 /// Something sent to the node and not answered.
@@ -136,7 +136,7 @@ pub(super) struct Calls {
     overdue: Option<Instant>,
     /// No call ends before this, in the same way.
     ends: Option<Instant>,
-    /// Set when the ACL has refused a batch because of one of its keys.
+    /// Set when the server has refused a batch because of one of its keys.
     unbatched_until: Option<Instant>,
     /// How many of the unanswered calls are releases.
     releases: usize,
@@ -231,7 +231,7 @@ impl Calls {
                 }
                 Came::Together(ids, Err(failure)) => {
                     // Before it did anything, the server looked at the keys of all.
-                    let is_for_a_key = failure.is_forbidden_key();
+                    let is_for_a_key = failure.is_refused_for_keys();
                     if is_for_a_key {
                         self.unbatched_until = Some(due_after(UNBATCHED_FOR));
                     }

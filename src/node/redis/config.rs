@@ -1,8 +1,16 @@
-//! From a URL to a fred configuration, and from that to a node's name.
+//! Parses and validates the description of one node.
 
-use fred::types::config::{Config, ServerConfig};
+use std::time::Duration;
 
-use crate::node::NodeName;
+use fred::types::config::{ClusterDiscoveryPolicy, Config, Server, ServerConfig};
+use percent_encoding::percent_decode_str;
+use url::Url;
+
+use crate::{
+    credentials::{Credentials, CredentialsCallback},
+    node::NodeName,
+    urls::{redacted, split_scheme},
+};
 
 /// A URL or configuration that does not describe one server that stands alone.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -22,149 +30,237 @@ pub enum ConfigError {
         /// What it is for.
         found: &'static str,
     },
+    /// The TLS settings are invalid.
+    #[error("invalid TLS configuration: {reason}")]
+    Tls {
+        /// The problem with the settings.
+        reason: String,
+    },
+    /// An option cannot be combined with the configured servers.
+    #[error("{option} requires {requirement}")]
+    Incompatible {
+        /// The builder method.
+        option: &'static str,
+        /// The kind of server that it applies to.
+        requirement: &'static str,
+    },
 }
 
-/// A user name and a password, if there are any.
-pub(crate) type Login = (Option<String>, Option<String>);
-
-/// What a URL leads to.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Kind {
-    Server,
-    Sentinel,
-    Cluster,
+/// The builder options that apply to every connection.
+#[derive(Clone, Default)]
+pub(crate) struct ConnectOptions {
+    /// The limit for each connection attempt.
+    pub(crate) timeout: Duration,
+    pub(crate) credentials: Option<CredentialsCallback>,
+    #[cfg(feature = "rustls")]
+    pub(crate) tls: Option<super::tls::TlsOptions>,
+    pub(crate) is_serverless: bool,
 }
 
-/// Reads `redis://[[user:]password@]host[:port][/database]` (also `valkey://`, `rediss://`,
-/// `valkeys://`).
-pub(super) fn parse_url(url: &str) -> Result<Config, ConfigError> {
-    match parse(url)? {
-        (config, _, Kind::Server) => Ok(config),
-        (_, _, Kind::Sentinel | Kind::Cluster) => Err(ConfigError::Url {
+/// A standalone server, or the seed addresses of a Sentinel or Cluster deployment.
+pub(crate) struct Endpoint {
+    pub(crate) config: Config,
+    /// Whether the URL's scheme requires TLS. The connector adds it to `config`.
+    pub(super) requires_tls: bool,
+    pub(super) sentinel_credentials: Option<Credentials>,
+}
+
+impl From<Config> for Endpoint {
+    fn from(config: Config) -> Self {
+        Self { config, requires_tls: false, sentinel_credentials: None }
+    }
+}
+
+impl Endpoint {
+    pub(crate) fn parse(url: &str) -> Result<Self, ConfigError> {
+        parse(url).map_err(|reason| ConfigError::Url { url: redacted(url), reason })
+    }
+
+    /// Parses the URL of one member of a quorum.
+    pub(crate) fn parse_standalone(url: &str) -> Result<Self, ConfigError> {
+        let endpoint: Self = Self::parse(url)?;
+        endpoint.standalone_name().map_err(|_| ConfigError::Url {
             url: redacted(url),
             reason: "a Sentinel or Cluster deployment is one node: use single_node(url)".to_owned(),
-        }),
+        })?;
+        Ok(endpoint)
+    }
+
+    /// Returns `host:port` or the socket path. Markers store this name, so its format must not change.
+    pub(super) fn standalone_name(&self) -> Result<NodeName, ConfigError> {
+        let found: &'static str = match &self.config.server {
+            ServerConfig::Centralized { server } => {
+                return Ok(NodeName::new(&format!(
+                    "{}:{}",
+                    server.host.to_lowercase(),
+                    server.port
+                )));
+            }
+            #[cfg(unix)]
+            ServerConfig::Unix { path } => return Ok(NodeName::new(&path.to_string_lossy())),
+            ServerConfig::Clustered { .. } => "a cluster",
+            ServerConfig::Sentinel { .. } => "a sentinel's replica set",
+        };
+        Err(ConfigError::NotStandalone { found })
     }
 }
 
-/// Reads also `redis-sentinel://host[:port][/database]?sentinelServiceName=name` and `redis-cluster://host[:port]`, each
-/// with any number of `node=host:port`. With what to log in to sentinels, if the URL says it.
-pub(crate) fn parse_any(url: &str) -> Result<(Config, Login), ConfigError> {
-    parse(url).map(|(config, login, _)| (config, login))
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Standalone,
+    Sentinel,
+    Cluster,
+    Unix,
 }
 
-fn parse(url: &str) -> Result<(Config, Login, Kind), ConfigError> {
-    let invalid = |reason: &str| ConfigError::Url { url: redacted(url), reason: reason.to_owned() };
-    let (scheme, rest) = url.split_once("://").ok_or_else(|| invalid("no scheme"))?;
-    let (scheme, kind) = match scheme.rsplit_once('-') {
-        Some((scheme, "sentinel")) => (scheme, Kind::Sentinel),
-        Some((scheme, "cluster")) => (scheme, Kind::Cluster),
-        _ => (scheme, Kind::Server),
-    };
-    match scheme {
-        "redis" | "valkey" => {}
-        "rediss" | "valkeys" if cfg!(feature = "rustls") => {}
-        "rediss" | "valkeys" => return Err(invalid("TLS needs the feature `rustls`")),
-        _ => {
-            return Err(invalid(
-                "the scheme is not redis, rediss, valkey or valkeys, nor one of these with -sentinel or -cluster",
-            ));
+impl Kind {
+    /// Also returns whether the scheme requires TLS.
+    fn of_scheme(scheme: &str) -> Result<(Self, bool), &'static str> {
+        let (base, kind): (&str, Self) =
+            [("-sentinel", Self::Sentinel), ("-cluster", Self::Cluster), ("+unix", Self::Unix)]
+                .into_iter()
+                .find_map(|(suffix, kind)| Some((scheme.strip_suffix(suffix)?, kind)))
+                .unwrap_or((scheme, Self::Standalone));
+        match base {
+            "redis" | "valkey" => Ok((kind, false)),
+            "rediss" | "valkeys" if kind == Self::Unix => Err("Unix sockets do not support TLS"),
+            "rediss" | "valkeys" if cfg!(feature = "rustls") => Ok((kind, true)),
+            "rediss" | "valkeys" => Err("TLS requires the `rustls` feature"),
+            _ => Err(
+                "unknown scheme; use redis, rediss, valkey or valkeys, optionally with -sentinel, -cluster or +unix",
+            ),
         }
     }
-    let (rest, query) = match rest.split_once('?') {
-        Some((rest, query)) if kind != Kind::Server && !query.contains('@') => (rest, query),
-        _ => (rest, ""),
-    };
-    if rest.rsplit_once('@').is_some_and(|(login, _)| login.contains(['/', '?', '#'])) {
-        return Err(invalid(
-            "`/`, `?` and `#` in a user name or a password have to be percent-encoded: %2F, %3F, %23",
-        ));
-    }
-    if rest.contains(['?', '#']) {
-        return Err(invalid("query and fragment have no meaning here"));
-    }
-    let host = authority(rest);
-    if host.is_empty() || host.starts_with(':') {
-        return Err(invalid("no host"));
-    }
-    let (login, has_service) = read_query(query, kind).map_err(|reason| invalid(&reason))?;
-    if kind == Kind::Sentinel && !has_service {
-        return Err(invalid("it does not name the master: add ?sentinelServiceName=mymaster"));
-    }
-    let config = match kind {
-        Kind::Server => Config::from_url_centralized(url),
-        Kind::Sentinel => Config::from_url_sentinel(url),
-        Kind::Cluster => Config::from_url_clustered(url),
-    };
-    let config = config.map_err(|error| invalid(error.details()))?;
-    let path = rest.split_once('/').map_or("", |(_, path)| path).trim_end_matches('/');
-    if kind == Kind::Cluster && !["", "0"].contains(&path) {
-        return Err(invalid("a Cluster has one database only"));
-    }
-    let database = config.database.map_or_else(|| "0".to_owned(), |n| n.to_string());
-    if !path.is_empty() && database != path {
-        return Err(invalid("the database is not a number from 0 to 255"));
-    }
-    Ok((config, login, kind))
-}
 
-/// With what to log in to sentinels, and whether the query names the master.
-fn read_query(query: &str, kind: Kind) -> Result<(Login, bool), String> {
-    let (mut login, mut has_service) = ((None, None), false);
-    for (name, value) in form_urlencoded::parse(query.as_bytes()) {
-        match &*name {
-            "node" => {}
-            "sentinelServiceName" if kind == Kind::Sentinel => has_service = !value.is_empty(),
-            "sentinelUsername" if kind == Kind::Sentinel => login.0 = Some(value.into_owned()),
-            "sentinelPassword" if kind == Kind::Sentinel => login.1 = Some(value.into_owned()),
-            _ => return Err(format!("{name:?} has no meaning in its query")),
+    /// The query parameters that are accepted in addition to `username` and `password`.
+    fn parameters(self) -> &'static [&'static str] {
+        match self {
+            Self::Standalone => &[],
+            Self::Sentinel => {
+                &["node", "sentinelServiceName", "sentinelUsername", "sentinelPassword"]
+            }
+            Self::Cluster => &["node"],
+            Self::Unix => &["db"],
         }
     }
-    Ok((login, has_service))
 }
 
-/// The part between credentials and path: `host[:port]`.
-fn authority(rest: &str) -> &str {
-    let authority = rest.split_once('/').map_or(rest, |(authority, _)| authority);
-    authority.rsplit_once('@').map_or(authority, |(_, host)| host)
-}
-
-/// The URL without its credentials, fit to be shown.
-pub(crate) fn redacted(url: &str) -> String {
-    let (scheme, rest) = url.split_once("://").map_or(("", url), |(scheme, rest)| (scheme, rest));
-    let rest = rest.split("sentinelPassword").next().unwrap_or_default();
-    // Everything before the last `@` goes, wherever a malformed URL may have put it.
-    let shown = rest.rsplit_once('@').map_or(rest, |(_, shown)| shown);
-    // A port that is none may be a password whose host was forgotten.
-    let shown = match shown.rsplit_once(':') {
-        Some((host, port)) if !port.starts_with(|c: char| c.is_ascii_digit()) => host,
-        _ => shown,
+/// Errors never quote the input: in a malformed URL, any part may belong to the password.
+fn parse(text: &str) -> Result<Endpoint, String> {
+    let (scheme, rest) = split_scheme(text).ok_or("no scheme, such as redis://")?;
+    let (kind, requires_tls) = Kind::of_scheme(scheme)?;
+    let url: Url = parse_syntax(kind, rest)?;
+    let credential = |encoded: &str, name: &str| match (encoded, parameter(&url, name)) {
+        ("", value) => Ok(value),
+        (_, None) => decode(encoded).map(Some),
+        (_, Some(_)) => Err(format!("the {name} is given twice")),
     };
-    if scheme.is_empty() { shown.to_owned() } else { format!("{scheme}://{shown}") }
+    let config: Config = Config {
+        username: credential(url.username(), "username")?,
+        password: credential(url.password().unwrap_or_default(), "password")?,
+        server: servers(kind, &url)?,
+        database: database(kind, &url)?,
+        ..Config::default()
+    };
+    let sentinel_credentials: Option<Credentials> = parameter(&url, "sentinelPassword")
+        .map(|password| Credentials { username: parameter(&url, "sentinelUsername"), password });
+    Ok(Endpoint { config, requires_tls, sentinel_credentials })
 }
 
-/// Host and port: two nodes with the same are one server.
-fn server_address(config: &Config) -> Result<(String, u16), ConfigError> {
-    #[expect(clippy::wildcard_enum_match_arm, reason = "fred has more variants with more features")]
-    let found = match &config.server {
-        ServerConfig::Centralized { server } => {
-            return Ok((server.host.to_lowercase(), server.port));
+fn parse_syntax(kind: Kind, rest: &str) -> Result<Url, String> {
+    let (authority, tail) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
+    let host: &str = authority.rsplit('@').next().unwrap_or_default();
+    let is_socket: bool = kind == Kind::Unix && ["", "localhost"].contains(&host);
+    if tail.contains('#') || tail.contains('@') && !is_socket {
+        return Err(
+            "`/`, `?`, `#` and `@` in credentials must be percent-encoded: %2F, %3F, %23, %40"
+                .into(),
+        );
+    }
+    if kind == Kind::Unix && !(is_socket && tail.starts_with('/')) {
+        return Err("expected an absolute socket path, as in redis+unix:///run/redis.sock".into());
+    }
+    if !is_socket && (host.is_empty() || host.starts_with(':')) {
+        return Err("no host".into());
+    }
+    if host.contains([',', ';', '&', '=']) {
+        return Err("invalid host; in a list, each URL needs its own scheme".into());
+    }
+    // The `url` crate rejects credentials without a host.
+    let placeholder: &str = if host.is_empty() { "localhost" } else { "" };
+    let url: Url = Url::parse(&format!("redis://{authority}{placeholder}{tail}"))
+        .map_err(|error| error.to_string())?;
+    let known: Vec<&str> = [&["username", "password"], kind.parameters()].concat();
+    if url.query_pairs().any(|(name, _)| !known.contains(&&*name)) {
+        return Err(format!("unknown query parameter; expected one of {}", known.join(", ")));
+    }
+    Ok(url)
+}
+
+fn parameter(url: &Url, name: &str) -> Option<String> {
+    let (_, value) = url.query_pairs().find(|(key, value)| key == name && !value.is_empty())?;
+    Some(value.into_owned())
+}
+
+fn decode(text: &str) -> Result<String, String> {
+    let decoded = percent_decode_str(text).decode_utf8();
+    Ok(decoded.map_err(|_| "percent-encoded text must be valid UTF-8")?.into_owned())
+}
+
+fn servers(kind: Kind, url: &Url) -> Result<ServerConfig, String> {
+    let port: u16 = url.port().unwrap_or(if kind == Kind::Sentinel { 26379 } else { 6379 });
+    let server: Server = Server::new(url.host_str().unwrap_or_default(), port);
+    let mut hosts: Vec<Server> = vec![server.clone()];
+    for (_, node) in url.query_pairs().filter(|(name, _)| name == "node") {
+        let node: Option<Server> = parse_address(&node).filter(|node| !node.host.is_empty());
+        hosts.push(node.ok_or("each `node` parameter must be host:port")?);
+    }
+    Ok(match kind {
+        Kind::Standalone => ServerConfig::Centralized { server },
+        Kind::Cluster => {
+            ServerConfig::Clustered { hosts, policy: ClusterDiscoveryPolicy::default() }
         }
-        other if other.is_clustered() => "a cluster",
-        other if other.is_sentinel() => "a sentinel's replica set",
-        _ => "something else",
-    };
-    Err(ConfigError::NotStandalone { found })
+        Kind::Sentinel => ServerConfig::new_sentinel(
+            hosts.iter().map(|server| (&*server.host, server.port)).collect(),
+            parameter(url, "sentinelServiceName")
+                .ok_or("the master's name is missing: add ?sentinelServiceName=mymaster")?,
+        ),
+        #[cfg(unix)]
+        Kind::Unix => ServerConfig::new_unix_socket(decode(url.path())?),
+        #[cfg(not(unix))]
+        Kind::Unix => return Err("this platform does not support Unix sockets".into()),
+    })
 }
 
-pub(super) fn node_name(config: &Config) -> Result<NodeName, ConfigError> {
-    let (host, port) = server_address(config)?;
-    Ok(NodeName::new(&format!("{host}:{port}")))
+fn database(kind: Kind, url: &Url) -> Result<Option<u8>, &'static str> {
+    let db: String = parameter(url, "db").unwrap_or_default();
+    match (kind, if kind == Kind::Unix { &*db } else { url.path().trim_matches('/') }) {
+        // The default database needs no `SELECT`, which proxies and ACLs may refuse.
+        (_, "" | "0") => Ok(None),
+        (Kind::Cluster, _) => Err("a Cluster has one database only"),
+        (_, number) => {
+            number.parse().map(Some).map_err(|_| "the database is not a number from 0 to 255")
+        }
+    }
+}
+
+/// Parses `host:port`. An IPv6 host may be written with or without brackets.
+pub(super) fn parse_address(address: &str) -> Option<Server> {
+    let (host, port) = address.rsplit_once(':')?;
+    Some(Server::new(host, port.parse().ok()?))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn parse_url(url: &str) -> Result<Config, ConfigError> {
+        Endpoint::parse_standalone(url).map(|endpoint| endpoint.config)
+    }
+
+    fn node_name(config: &Config) -> Result<NodeName, ConfigError> {
+        Endpoint::from(config.clone()).standalone_name()
+    }
 
     #[test]
     fn a_url_may_carry_user_password_and_database() {
@@ -183,7 +279,7 @@ mod tests {
     #[test]
     fn an_ipv6_address_is_a_host() {
         let config = parse_url("redis://[::1]:6380").unwrap();
-        assert_eq!(server_address(&config).unwrap().1, 6380);
+        assert_eq!(node_name(&config).unwrap().as_str(), "[::1]:6380");
     }
 
     #[test]
@@ -220,7 +316,7 @@ mod tests {
     fn a_password_with_a_character_that_ends_it_is_to_be_percent_encoded() {
         for login in [":hunter/2", "u:?hunter2", "hunter#2", "u/:hunter2", ":/#?"] {
             let error = parse_url(&format!("redis://{login}@h:6379/3")).unwrap_err().to_string();
-            assert!(error.contains("percent-encoded") && error.contains("h:6379/3"), "{error}");
+            assert!(error.contains("percent-encoded") && error.contains("h:6379"), "{error}");
             assert!(!error.contains("hunter"), "{error}");
         }
         let config = parse_url("redis://:hunter%2F2%3F%23@h:6379/3").unwrap();
@@ -237,15 +333,15 @@ mod tests {
     #[cfg(feature = "rustls")]
     #[test]
     fn tls_is_set_up_with_the_feature() {
-        assert!(parse_url("rediss://h").unwrap().tls.is_some());
-        assert!(parse_url("redis://h").unwrap().tls.is_none());
+        assert!(parse("rediss://h").unwrap().requires_tls);
+        assert!(!parse("redis://h").unwrap().requires_tls);
     }
 
     #[test]
     fn clusters_and_sentinels_are_not_nodes() {
         let cluster = Config::from_url("redis-cluster://h:1?node=i:2").unwrap();
-        assert!(matches!(server_address(&cluster), Err(ConfigError::NotStandalone { .. })));
+        assert!(matches!(node_name(&cluster), Err(ConfigError::NotStandalone { .. })));
         let sentinel = Config::from_url("redis-sentinel://h:1?sentinelServiceName=s").unwrap();
-        assert!(matches!(server_address(&sentinel), Err(ConfigError::NotStandalone { .. })));
+        assert!(matches!(node_name(&sentinel), Err(ConfigError::NotStandalone { .. })));
     }
 }

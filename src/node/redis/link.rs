@@ -19,12 +19,12 @@ use tokio::sync::{
 };
 
 use super::{
-    deployment::{Deployment, Master},
     forbidden::Forbidden,
     look::Commands,
     open::{Task, UNBOUNDED, send},
-    reply::{decode, decode_together, failed_call, handed_over},
+    reply::{decode, decode_together, failed_call, handed_over, io_message},
     request,
+    route::Route,
     subscription::Subscription,
 };
 use crate::{
@@ -53,8 +53,7 @@ pub struct RedisLink {
     pub(super) channel: String,
     pub(super) subscription: Arc<Subscription>,
     pub(super) forbidden: Arc<Forbidden>,
-    /// The deployment of which this server was the master when it was connected.
-    pub(super) reigns_in: Option<(Arc<Deployment>, Master)>,
+    pub(super) route: Arc<Route>,
     /// Told when it is the master no more.
     pub(super) is_deposed: Arc<Notify>,
     pub(super) most_together: usize,
@@ -141,16 +140,16 @@ impl Link for RedisLink {
         let channel: String =
             format!("{}{}{}", keys.prefix.as_str(), request::CHANNEL, self.channel);
         let subscription: Arc<Subscription> = Arc::clone(&self.subscription);
-        let failover = self.reigns_in.as_ref().map(|(_, master)| master.failover);
-        let commands = self.commands(timeout);
-        let look = Box::pin(commands.look(
-            self.id.run_id.clone(),
-            keys.clone(),
-            wanted,
-            subscription,
-            channel,
-            failover,
-        ));
+        let (commands, route) = (self.commands(timeout), Arc::clone(&self.route));
+        let (run_id, keys) = (self.id.run_id.clone(), keys.clone());
+        let look = Box::pin(async move {
+            let facts: Facts = commands.info(route.master().map(|master| master.epoch)).await?;
+            if !facts.is_master && route.now_leads_to_master().await {
+                let cause: String = "the address has moved to a new master".to_owned();
+                return Err(NodeFailure::Disconnected { cause });
+            }
+            commands.look(facts, run_id, keys, wanted, subscription, channel).await
+        });
         let confirmed = self.confirmed();
         async move {
             let facts = look.await?;
@@ -162,10 +161,11 @@ impl Link for RedisLink {
     }
 
     fn confirmed(&self) -> Option<BoxFuture<'static, Result<(), NodeFailure>>> {
-        let (deployment, master) = self.reigns_in.clone()?;
+        let Route::Discovered { discovery, master } = &*self.route else { return None };
+        let (discovery, master) = (Arc::clone(discovery), master.clone());
         let is_deposed = Arc::clone(&self.is_deposed);
         let confirmed = async move {
-            let still = deployment.is_still(&master).await;
+            let still = discovery.confirm(&master).await;
             if still.is_err() {
                 is_deposed.notify_one();
             }
@@ -209,7 +209,7 @@ impl Link for RedisLink {
                     return News::Closed("it is not known to be the master any more".to_owned());
                 }
                 ended = &mut self.task => return News::Closed(match ended {
-                    Ok(Err(error)) => error.details().to_owned(),
+                    Ok(Err(error)) => io_message(error.details()),
                     Ok(Ok(())) | Err(_) => "closed".to_owned(),
                 }),
             }

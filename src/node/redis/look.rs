@@ -7,8 +7,8 @@ use futures::future::try_join_all;
 
 use super::{
     forbidden::Forbidden,
-    open::send,
-    reply::{failed_call, is_transient, out_of_step},
+    open::request,
+    reply::{is_transient, out_of_step},
     subscription::Subscription,
 };
 use crate::{
@@ -37,9 +37,7 @@ impl Commands {
         command: &'static str,
         args: &[&str],
     ) -> Result<Value, NodeFailure> {
-        let args = args.iter().map(|arg| Value::from(*arg)).collect();
-        let reply = send(&self.client, command, args, self.timeout).await;
-        reply.map_err(|error| failed_call(&error, self.timeout))
+        request(&self.client, command, args, self.timeout).await
     }
 
     /// Sends an optional command. Returns `None` if the server refuses it, or did so recently.
@@ -72,29 +70,32 @@ impl Commands {
         }
     }
 
-    async fn get(&self, key: &Key) -> Result<Option<String>, NodeFailure> {
+    pub(super) async fn get(&self, key: &Key) -> Result<Option<String>, NodeFailure> {
         let value = self.ask("GET", &[key.as_str()]).await?;
         Ok((!value.is_null()).then(|| value.into_string().unwrap_or_default()))
     }
 
-    /// Looks at the process with this `run_id`, to which the connection was made.
+    /// Reads `INFO`. `epoch` is the failover epoch of a discovered master.
+    pub(super) async fn info(&self, epoch: Option<u64>) -> Result<Facts, NodeFailure> {
+        let info: String = self.ask("INFO", &[]).await?.into_string().ok_or_else(out_of_step)?;
+        // Every field is optional, so this is what distinguishes the reply to another command.
+        if info.ends_with('\n') || info.contains("run_id:") {
+            Ok(Facts::parse(&info, epoch))
+        } else {
+            Err(out_of_step())
+        }
+    }
+
+    /// Completes the inspection that [`info`](Self::info) began. `run_id` is the process that accepted the connection.
     pub(super) async fn look(
         self,
+        mut facts: Facts,
         run_id: String,
         keys: FleetKeys,
         wanted: Wanted,
         subscription: Arc<Subscription>,
         channel: String,
-        failover: Option<u64>,
     ) -> Result<Facts, NodeFailure> {
-        let info = self.ask("INFO", &[]).await?;
-        let facts = info.as_str().and_then(|info| match failover {
-            Some(failover) => Facts::of_master(&info, failover),
-            None => Facts::of_info(&info),
-        });
-        let mut facts = facts.ok_or_else(|| NodeFailure::Rejected {
-            message: "INFO says neither run_id nor role: not a Redis or Valkey server".to_owned(),
-        })?;
         if facts.run_id != run_id {
             let cause = "the connection leads to another server by now".to_owned();
             return Err(NodeFailure::Disconnected { cause });
@@ -110,7 +111,8 @@ impl Commands {
         let texts = wanted.scripts.then(|| Script::WORK.map(|script| script.text_for(&run_id)));
         let loads = try_join_all(texts.iter().flatten().map(|text| self.load(text)));
         // A failed subscription must close the connection, so a failed load may not cancel or mask it.
-        let (loaded, subscribed) = futures::join!(loads, subscription.ensure(&self, &channel));
+        let (loaded, subscribed) =
+            futures::join!(loads, subscription.ensure(&self, &keys.marker, &channel));
         subscribed.and(loaded)?;
         let forbidden = self.forbidden(&keys, &run_id).await?.into_iter();
         let (for_queues, needed) = forbidden.partition::<Vec<_>, _>(|c| FOR_QUEUES.contains(&&**c));
@@ -142,7 +144,7 @@ impl Commands {
         }
         facts.marker = marker;
         // A replica that is promoted lacks the last writes, whatever is on its disk.
-        if wanted.durability && failover.is_none() {
+        if wanted.durability && facts.reign.is_none() {
             // Where that is forbidden, it is not relied on.
             let policy = self.ask_if_allowed("CONFIG GET", &["append*"]).await?;
             facts.is_durable = policy.is_some_and(is_durable);
@@ -157,10 +159,15 @@ impl Commands {
         Ok(time.map(|(s, us)| s.saturating_mul(1_000).saturating_add(us / 1_000)))
     }
 
-    /// Runs a script that takes no keys, and loads it if the server has not cached it.
-    pub(super) async fn eval(&self, text: &str, args: &[&str]) -> Result<Value, NodeFailure> {
+    /// Runs a script, and loads it if the server has not cached it. Proxies need a key even if the script uses none.
+    pub(super) async fn eval(
+        &self,
+        text: &str,
+        key: &Key,
+        args: &[&str],
+    ) -> Result<Value, NodeFailure> {
         let digest: String = digest(text);
-        let args: Vec<&str> = [&[digest.as_str(), "0"], args].concat();
+        let args: Vec<&str> = [&[digest.as_str(), "1", key.as_str()], args].concat();
         match self.ask("EVALSHA", &args).await {
             Err(NodeFailure::NoScript) => {
                 self.load(text).await?;
@@ -204,8 +211,13 @@ impl Commands {
     }
 
     async fn forbidden(&self, keys: &FleetKeys, run_id: &str) -> Result<Vec<String>, NodeFailure> {
-        let reply: Value =
-            self.eval(Script::Rights.text(), &[run_id, keys.marker.as_str()]).await?;
+        let args: [&str; 2] = [run_id, keys.marker.as_str()];
+        let reply: Value = match self.eval(Script::Rights.text(), &keys.marker, &args).await {
+            Err(failure) if failure.is_forbidden_key() => {
+                return Ok(vec!["GET".into(), "SET".into()]);
+            }
+            reply => reply?,
+        };
         let reply = reply.into_string().ok_or_else(out_of_step)?;
         let said =
             Said::read(&reply).filter(|said| said.to == run_id && said.code == script::RIGHTS);

@@ -12,64 +12,71 @@
 //!    answers them: the lane, which hears of the end, answers what was in flight.
 //! 3. A call's future is polled to its end by the lane: fred sends what a dropped future asked for.
 
+#[cfg(feature = "rustls")]
+mod tls;
 mod config;
 mod reply;
 mod open;
-mod deployment;
+mod connector;
+mod discovery;
 mod forbidden;
 mod look;
 mod request;
+mod route;
 mod setup;
 mod subscription;
 mod link;
 
 pub use config::ConfigError;
-pub(crate) use config::parse_any;
-#[cfg(feature = "etcd")]
-pub(crate) use config::redacted;
+pub(crate) use config::{ConnectOptions, Endpoint};
 pub use link::RedisLink;
+#[cfg(feature = "rustls")]
+pub use tls::TlsOptions;
 
 use std::{
     fmt,
-    sync::{Arc, atomic::AtomicU64},
+    sync::{Arc, Mutex, atomic::AtomicU64},
     time::Duration,
 };
 
 use fred::{
-    clients::Client,
     interfaces::EventInterface,
-    types::{
-        RespVersion,
-        config::{Config, ServerConfig},
-    },
+    types::config::{Config, ServerConfig},
 };
+use tokio::time::Instant;
 
 use self::{
-    config::Login,
-    deployment::{Deployment, Master},
+    connector::Connector,
+    discovery::Discovery,
     forbidden::Forbidden,
     look::Commands,
-    open::{Task, open},
-    reply::unreachable,
+    open::{Purpose, Socket, while_open},
+    reply::timed_out,
     request::{MOST_TO_ONE, MOST_TOGETHER},
+    route::Route,
     setup::cannot_serve,
     subscription::Subscription,
 };
 use super::{
-    LinkId, Node, NodeFailure, NodeName,
+    FleetKeys, LinkId, Node, NodeFailure, NodeName,
     script::{Script, digest},
     sealed::Sealed,
 };
 use crate::entropy::Entropy;
 
-/// A Redis or Valkey server that stands alone, or the master of a deployment. `Debug` does not show its credentials.
+const NOT_SERVERLESS: ConfigError = ConfigError::Incompatible {
+    option: "serverless()",
+    requirement: "a single standalone or Cluster URL",
+};
+
+/// A standalone Redis or Valkey server, or the master of a Sentinel or Cluster deployment. `Debug` omits the credentials.
 pub struct RedisNode {
     name: NodeName,
-    config: Config,
-    deployment: Option<Arc<Deployment>>,
-    connect_timeout: Duration,
+    connector: Arc<Connector>,
+    discovery: Option<Arc<Discovery>>,
     forbidden: Arc<Forbidden>,
     most_together: usize,
+    is_serverless: bool,
 }
 
 impl RedisNode {
@@ -80,7 +87,8 @@ impl RedisNode {
     ///
     /// [`ConfigError`], which names the URL without its credentials.
     pub fn from_url(url: &str, connect_timeout: Duration) -> Result<Self, ConfigError> {
-        Self::from_config(config::parse_url(url)?, connect_timeout)
+        let options = ConnectOptions { timeout: connect_timeout, ..ConnectOptions::default() };
+        Self::standalone(Endpoint::parse_standalone(url)?, &options)
     }
 
     /// A node from a fred configuration for one server that stands alone.
@@ -89,41 +97,59 @@ impl RedisNode {
     ///
     /// [`ConfigError`] for a cluster or sentinel configuration.
     pub fn from_config(config: Config, connect_timeout: Duration) -> Result<Self, ConfigError> {
-        let name = config::node_name(&config)?;
-        Ok(Self::new(name, config, None, connect_timeout))
+        let options = ConnectOptions { timeout: connect_timeout, ..ConnectOptions::default() };
+        Self::standalone(config.into(), &options)
     }
 
-    /// The master of the deployment that is described, or the server.
-    ///
-    /// `login`: for the sentinels. `key`: one of our keys, which all lie in one slot of a Cluster.
-    pub(crate) fn alone(
-        config: Config,
-        login: Login,
-        key: &str,
-        connect_timeout: Duration,
+    /// Creates one member of a quorum.
+    pub(crate) fn standalone(
+        endpoint: Endpoint,
+        options: &ConnectOptions,
     ) -> Result<Self, ConfigError> {
-        let Some(deployment) = Deployment::of(&config, login, key, connect_timeout) else {
-            let node = Self::from_config(config, connect_timeout)?;
-            return Ok(Self { most_together: MOST_TO_ONE, ..node });
-        };
-        let name = if let ServerConfig::Sentinel { service_name, .. } = &config.server {
+        if options.is_serverless {
+            return Err(NOT_SERVERLESS);
+        }
+        Self::new(endpoint.standalone_name()?, endpoint, options)
+    }
+
+    /// Creates a client's only node, which may be a Sentinel or Cluster deployment.
+    pub(crate) fn single(
+        endpoint: Endpoint,
+        options: &ConnectOptions,
+        key_prefix: &str,
+    ) -> Result<Self, ConfigError> {
+        let standalone: Result<NodeName, ConfigError> = endpoint.standalone_name();
+        let is_deployment: bool = standalone.is_err() && !endpoint.config.server.hosts().is_empty();
+        let name: NodeName = if !is_deployment {
+            standalone?
+        } else if let ServerConfig::Sentinel { service_name, .. } = &endpoint.config.server {
+            if options.is_serverless {
+                return Err(NOT_SERVERLESS);
+            }
             NodeName::new(service_name)
         } else {
             NodeName::new("cluster")
         };
-        let node = Self::new(name, config, Some(Arc::new(deployment)), connect_timeout);
-        Ok(Self { most_together: MOST_TO_ONE, ..node })
+        let node: Self = Self::new(name, endpoint, options)?;
+        let discovery: Option<Arc<Discovery>> = is_deployment.then(|| {
+            Arc::new(Discovery::new(&node.connector, FleetKeys::with_prefix(key_prefix).marker))
+        });
+        Ok(Self { discovery, most_together: MOST_TO_ONE, ..node })
     }
 
     fn new(
         name: NodeName,
-        config: Config,
-        deployment: Option<Arc<Deployment>>,
-        connect_timeout: Duration,
-    ) -> Self {
-        let forbidden: Arc<Forbidden> = Arc::default();
-        let most_together = MOST_TOGETHER;
-        Self { name, config, deployment, connect_timeout, forbidden, most_together }
+        endpoint: Endpoint,
+        options: &ConnectOptions,
+    ) -> Result<Self, ConfigError> {
+        Ok(Self {
+            name,
+            connector: Arc::new(Connector::new(endpoint, options)?),
+            discovery: None,
+            forbidden: Arc::default(),
+            most_together: MOST_TOGETHER,
+            is_serverless: options.is_serverless,
+        })
     }
 
     /// The same node under another name.
@@ -132,53 +158,34 @@ impl RedisNode {
         Self { name, ..self }
     }
 
-    async fn open(
-        &self,
-        master: Option<&Master>,
-        version: RespVersion,
-    ) -> Result<(Client, Task), NodeFailure> {
-        let mut config = self.config.clone();
-        if let Some(Master { host, port, .. }) = master {
-            config.server = ServerConfig::new_centralized(host.as_str(), *port);
-        }
-        open(&config, version, self.connect_timeout).await
-    }
-
-    /// A server that expects TLS, or expects none, does not say so.
-    fn with_hint_of_tls(&self, failure: NodeFailure) -> NodeFailure {
-        let NodeFailure::Unreachable { cause } = &failure else { return failure };
-        let hint = if self.config.uses_tls() && is_silence(cause) {
-            "perhaps the server does not speak TLS on this port"
-        } else if !self.config.uses_tls() && cause.contains("reset by peer") {
-            "perhaps the server expects TLS on this port: rediss://"
-        } else {
-            return failure;
+    async fn route(&self) -> Result<Route, NodeFailure> {
+        let Some(discovery) = &self.discovery else {
+            let next_check: Mutex<Instant> = Mutex::new(Instant::now());
+            return Ok(Route::Address { connector: Arc::clone(&self.connector), next_check });
         };
-        unreachable(&format!("{cause}; {hint}"))
+        Ok(Route::Discovered {
+            master: discovery.locate().await?,
+            discovery: Arc::clone(discovery),
+        })
     }
 
     async fn connect_and_set_up(&self, stale: &[LinkId]) -> Result<RedisLink, NodeFailure> {
-        let master = match &self.deployment {
-            Some(deployment) => Some(deployment.master().await?),
-            None => None,
-        };
-        let mut opened = self.open(master.as_ref(), RespVersion::RESP3).await;
-        if opened.as_ref().is_err_and(speaks_resp2_only) {
-            opened = self.open(master.as_ref(), RespVersion::RESP2).await;
-        }
-        let (client, mut task) = opened?;
+        let route: Route = self.route().await?;
+        let address = route.master().map(|master| &master.address);
+        let Socket { client, mut task } = self.connector.open(address, Purpose::Data).await?;
         let commands = Commands {
             client: client.clone(),
-            timeout: self.connect_timeout,
+            timeout: self.connector.timeout,
             forbidden: Arc::clone(&self.forbidden),
         };
         let subscription: Arc<Subscription> = Arc::new(Subscription::new(&commands));
-        let (id, has_ended_stale) = tokio::select! {
-            biased;
-            // fred takes commands after its task has ended and never answers them.
-            _ = &mut task => return Err(unreachable("the connection was closed")),
-            set_up = commands.set_up(stale) => set_up.map_err(|failure| cannot_serve(&failure))?,
+        let set_up = async {
+            let (id, has_ended_stale) = commands.set_up(stale, self.is_serverless).await?;
+            route.verify(&commands, &id.run_id).await?;
+            Ok((id, has_ended_stale))
         };
+        let (id, has_ended_stale) =
+            while_open(&mut task, set_up).await.map_err(|failure| cannot_serve(&failure))?;
         let digests = Script::WORK.map(|script| digest(&script.text_for(&id.run_id)));
         let (first, channel) = (Entropy::System.bits(), Entropy::System.bits());
         Ok(RedisLink {
@@ -192,22 +199,11 @@ impl RedisNode {
             channel: format!("{:016x}", channel >> 64),
             subscription,
             forbidden: Arc::clone(&self.forbidden),
-            reigns_in: self.deployment.clone().zip(master),
+            route: Arc::new(route),
             is_deposed: Arc::default(),
             most_together: self.most_together,
         })
     }
-}
-
-/// In our words, or in fred's.
-fn is_silence(cause: &str) -> bool {
-    cause.starts_with("no answer") || cause.contains("timed out")
-}
-
-/// Whether the server does not know how to change to RESP3.
-fn speaks_resp2_only(failure: &NodeFailure) -> bool {
-    let told = failure.to_string();
-    told.contains("NOPROTO") || told.contains("unknown command") && told.contains("HELLO")
 }
 
 impl fmt::Debug for RedisNode {
@@ -226,9 +222,8 @@ impl Node for RedisNode {
     }
 
     async fn connect(&self, stale: &[LinkId]) -> Result<RedisLink, NodeFailure> {
-        tokio::time::timeout(self.connect_timeout, self.connect_and_set_up(stale))
+        tokio::time::timeout(self.connector.timeout, Box::pin(self.connect_and_set_up(stale)))
             .await
-            .unwrap_or_else(|_| Err(unreachable("no answer to the connection attempt")))
-            .map_err(|failure| self.with_hint_of_tls(failure))
+            .unwrap_or_else(|_| Err(timed_out(self.connector.uses_tls())))
     }
 }

@@ -1,11 +1,11 @@
-//! One connection to one server, as this library needs it.
+//! A fred client that is used for exactly one connection.
 
 use std::time::Duration;
 
 use fred::{
     clients::Client,
-    error::Error,
-    interfaces::ClientLike,
+    error::{Error, ErrorKind},
+    interfaces::{AuthInterface, ClientLike},
     types::{
         CustomCommand, RespVersion, Value,
         config::{Config, ConnectionConfig, Options, PerformanceConfig, TcpConfig},
@@ -13,57 +13,108 @@ use fred::{
 };
 use tokio_util::task::AbortOnDropHandle;
 
-use super::reply::{not_connected, unreachable};
+use super::reply::{CLOSED, failed_call, is_transient, unreachable};
 use crate::node::NodeFailure;
 
-/// How many messages about handed-over locks a connection buffers. Waiters that miss one ask again later. fred
-/// allocates eight times as much.
-const HANDED_OVER: usize = 128;
+/// How many hand-off notifications a data connection buffers. Waiters that miss one retry later. fred allocates eight
+/// buffers of this size.
+const NOTIFICATION_BUFFER: usize = 128;
 
-const LOOK_AGAIN: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The connection, which ends with it.
+/// fred's I/O task. Dropping it closes the connection.
 pub(super) type Task = AbortOnDropHandle<Result<(), Error>>;
 
-/// The parts of the configuration that the protocol depends on are set here, whatever it says.
-fn client(config: &Config, version: RespVersion, connect_timeout: Duration) -> Client {
-    let config = Config { fail_fast: true, version, ..config.clone() };
-    let connection = ConnectionConfig {
-        connection_timeout: connect_timeout,
-        internal_command_timeout: connect_timeout,
-        max_command_attempts: 1,
-        tcp: TcpConfig { nodelay: Some(true), ..TcpConfig::default() },
-        ..ConnectionConfig::default()
-    };
-    let performance = PerformanceConfig {
-        default_command_timeout: connect_timeout,
-        broadcast_channel_capacity: HANDED_OVER,
-        ..PerformanceConfig::default()
-    };
-    Client::new(config, Some(performance), Some(connection), None)
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    Data,
+    Discovery,
 }
 
-/// Connects. Cancel safe: dropping the future closes the half-made connection.
-pub(super) async fn open(
-    config: &Config,
-    version: RespVersion,
-    connect_timeout: Duration,
-) -> Result<(Client, Task), NodeFailure> {
-    let client = client(config, version, connect_timeout);
-    let mut task = AbortOnDropHandle::new(client.connect());
-    while !client.is_connected() {
-        tokio::select! {
-            biased;
-            ended = &mut task => return Err(match ended {
-                Ok(Err(error)) => not_connected(&error),
-                Ok(Ok(())) | Err(_) => unreachable("the connection was closed"),
-            }),
-            // fred subscribes to the event only after it looked at the state, so that the event
-            // can be missed in between: look again soon.
-            _ = tokio::time::timeout(LOOK_AGAIN, client.wait_for_connect()) => {}
+pub(super) struct Socket {
+    pub(super) client: Client,
+    pub(super) task: Task,
+}
+
+impl Socket {
+    /// Connects, overriding the settings that the lock protocol depends on. Cancel safe.
+    pub(super) async fn open(
+        config: &Config,
+        version: RespVersion,
+        purpose: Purpose,
+        timeout: Duration,
+    ) -> Result<Self, Error> {
+        let config = Config { fail_fast: true, version, ..config.clone() };
+        let connection = ConnectionConfig {
+            connection_timeout: timeout,
+            internal_command_timeout: timeout,
+            max_command_attempts: 1,
+            tcp: TcpConfig { nodelay: Some(true), ..TcpConfig::default() },
+            ..ConnectionConfig::default()
+        };
+        let performance = PerformanceConfig {
+            default_command_timeout: timeout,
+            broadcast_channel_capacity: if purpose == Purpose::Data {
+                NOTIFICATION_BUFFER
+            } else {
+                1
+            },
+            ..PerformanceConfig::default()
+        };
+        let client: Client = Client::new(config, Some(performance), Some(connection), None);
+        let mut task: Task = AbortOnDropHandle::new(client.connect());
+        while !client.is_connected() {
+            tokio::select! {
+                biased;
+                error = closed(&mut task) => return Err(error),
+                // fred checks the state before it subscribes to the event, so it can miss the event.
+                _ = tokio::time::timeout(POLL_INTERVAL, client.wait_for_connect()) => {}
+            }
         }
+        Ok(Self { client, task })
     }
-    Ok((client, task))
+
+    /// Switches to RESP3, unless the server refuses it.
+    pub(super) async fn try_resp3(mut self) -> Result<Self, Error> {
+        let reply: Result<(), Error> = tokio::select! {
+            biased;
+            error = closed(&mut self.task) => return Err(error),
+            reply = self.client.hello(RespVersion::RESP3, None, None) => reply,
+        };
+        let Err(error) = reply else { return Ok(self) };
+        let is_refused: bool =
+            matches!(failed_call(&error, UNBOUNDED), NodeFailure::Rejected { .. });
+        if is_refused && !is_transient(error.details()) { Ok(self) } else { Err(error) }
+    }
+}
+
+/// Runs `requests` until the connection closes. fred accepts commands after that, but never replies to them.
+///
+/// The connection must be dropped after an error.
+pub(super) async fn while_open<T>(
+    task: &mut Task,
+    requests: impl Future<Output = Result<T, NodeFailure>>,
+) -> Result<T, NodeFailure> {
+    tokio::select! {
+        biased;
+        _ = task => Err(unreachable(CLOSED)),
+        result = requests => result,
+    }
+}
+
+async fn closed(task: &mut Task) -> Error {
+    task.await.ok().and_then(Result::err).unwrap_or_else(|| Error::new(ErrorKind::IO, CLOSED))
+}
+
+/// Sends a command with text arguments.
+pub(super) async fn request(
+    client: &Client,
+    command: &'static str,
+    args: &[&str],
+    timeout: Duration,
+) -> Result<Value, NodeFailure> {
+    let args: Vec<Value> = args.iter().map(|arg| Value::from(*arg)).collect();
+    send(client, command, args, timeout).await.map_err(|error| failed_call(&error, timeout))
 }
 
 /// To fred a timeout of zero means none at all.

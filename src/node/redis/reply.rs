@@ -8,12 +8,15 @@ use fred::{
 };
 
 use crate::{
+    credentials::Credentials,
     node::{
-        Answer, HandedOver, NodeFailure, Operation, Outcome,
+        Answer, HandedOver, NodeFailure, Operation, Outcome, is_migration,
         script::{self, Said},
     },
     owner_id::OwnerId,
 };
+
+pub(super) const CLOSED: &str = "the connection was closed";
 
 /// Reads a reply, and makes sure that it is the one to this operation.
 ///
@@ -88,12 +91,6 @@ pub(super) fn decode_together(
     if is_complete { Ok(outcomes) } else { Err(out_of_step()) }
 }
 
-/// The process, in the reply to `INFO`.
-pub(super) fn run_id_of(info: &str) -> Option<String> {
-    let run_id = info.lines().find_map(|line| line.strip_prefix("run_id:"))?;
-    Some(run_id.trim().to_owned())
-}
-
 /// What a failed call says about the operation. In doubt, that it may have run.
 pub(super) fn failed_call(error: &Error, timeout: Duration) -> NodeFailure {
     let details = of_script(error.details());
@@ -108,10 +105,10 @@ pub(super) fn failed_call(error: &Error, timeout: Duration) -> NodeFailure {
     match error.kind() {
         ErrorKind::Timeout => NodeFailure::Timeout { after: timeout },
         ErrorKind::IO | ErrorKind::Canceled | ErrorKind::Protocol | ErrorKind::Parse => {
-            NodeFailure::Disconnected { cause: details.to_owned() }
+            NodeFailure::Disconnected { cause: io_message(details) }
         }
         // Mostly an error that the server sent. The rest is fred's own, and no more certain.
-        _ => NodeFailure::Rejected { message: details.to_owned() },
+        _ => NodeFailure::Rejected { message: with_advice(details) },
     }
 }
 
@@ -137,34 +134,91 @@ fn of_script(error: &str) -> &str {
     behind_place().filter(|_| is_old).map_or(error, |(_, error)| error)
 }
 
-/// What a failed connection attempt says about the server.
-pub(super) fn not_connected(error: &Error) -> NodeFailure {
-    let details = error.details();
+/// Appends the remedy to errors that are caused by the server's configuration.
+fn with_advice(error: &str) -> String {
+    let advice: &str = if error.contains("CROSSSLOT") {
+        r#"; this server requires all keys in one slot: set key_prefix("{quorumlock}:") in every client"#
+    } else if is_migration(error) {
+        "; locks cannot be acquired or released until the slot migration finishes"
+    } else {
+        ""
+    };
+    format!("{error}{advice}")
+}
+
+/// Classifies a failed connection attempt. `sent` holds the credentials, which an error reply may echo.
+pub(super) fn not_connected(
+    error: &Error,
+    uses_tls: bool,
+    sent: Option<&Credentials>,
+) -> NodeFailure {
+    let details: &str = error.details();
+    let is_permanent: bool =
+        ["ERR AUTH", "NOPERM", "DB index"].iter().any(|part| details.contains(part));
     let unfit = |reason: String| NodeFailure::Unfit { reason };
     #[expect(clippy::wildcard_enum_match_arm, reason = "fred has more kinds with more features")]
     match error.kind() {
-        ErrorKind::Auth | ErrorKind::Config | ErrorKind::Url => unfit(details.to_owned()),
-        // That is how fred reads the end of a connection in the middle of AUTH.
-        ErrorKind::Protocol if details == "Expected string." => {
-            unreachable("the connection was closed")
-        }
+        ErrorKind::Timeout => timed_out(uses_tls),
+        ErrorKind::IO if !uses_tls && details.contains("ConnectionReset") => unreachable(
+            "connection reset by peer; if the server expects TLS on this port, use rediss://",
+        ),
+        ErrorKind::IO => unreachable(&io_message(details)),
+        // fred reports this when the connection closes during `AUTH`.
+        ErrorKind::Protocol if details == "Expected string." => unreachable(CLOSED),
         ErrorKind::Protocol | ErrorKind::Parse => {
-            unfit(format!("not a Redis or Valkey server: {details}"))
+            unfit("not a Redis or Valkey server: its reply is not valid RESP".to_owned())
         }
-        _ if details.starts_with("ERR AUTH")
-            || details.starts_with("NOPERM")
-            || details.contains("DB index") =>
-        {
-            unfit(details.to_owned())
+        ErrorKind::Auth | ErrorKind::Config | ErrorKind::Url => {
+            unfit(without_password(details, sent))
         }
-        _ => unreachable(in_words(details)),
+        _ if is_permanent => unfit(without_password(details, sent)),
+        _ => unreachable(&without_password(details, sent)),
     }
 }
 
-/// What an error of the system says to people, out of how it is written for programs.
-fn in_words(details: &str) -> &str {
-    let message = details.split_once("message: \"").and_then(|(_, rest)| rest.split_once('"'));
-    message.map_or(details, |(message, _)| message)
+/// The failure of a connection attempt that timed out. A plaintext server does not reply to a TLS handshake.
+pub(super) fn timed_out(uses_tls: bool) -> NodeFailure {
+    let hint: &str =
+        if uses_tls { "; perhaps the server does not speak TLS on this port" } else { "" };
+    unreachable(&format!("no answer to the connection attempt{hint}"))
+}
+
+fn without_password(reply: &str, sent: Option<&Credentials>) -> String {
+    const HARMLESS: [&str; 7] = [
+        "WRONGPASS invalid username-password pair",
+        "WRONGPASS",
+        "NOAUTH",
+        "no permissions to run the 'select' command",
+        "ERR DB index is out of range",
+        "ERR max number of clients",
+        "ERR unknown command",
+    ];
+    if !sent.is_some_and(|sent| sent.appears_in(reply) || reply.contains("args beginning")) {
+        return reply.to_owned();
+    }
+    let known: Option<&str> = HARMLESS.into_iter().find(|part| reply.contains(part));
+    let shown: &str =
+        known.unwrap_or("the reply is omitted because it may contain the credentials");
+    format!("the server rejected the handshake: {shown}")
+}
+
+/// Turns fred's `Debug` dump of an I/O error into a message.
+pub(super) fn io_message(details: &str) -> String {
+    const TLS_ERRORS: [(&str, &str); 7] = [
+        ("UnknownIssuer", "the server's certificate has an unknown issuer; configure its CA"),
+        ("NotValidForName", "the server's certificate is not valid for this host name"),
+        ("InvalidCertificate(Expired", "the server's certificate has expired"),
+        ("CertificateRequired", "the server requires a client certificate"),
+        ("UnknownCA", "the server does not trust the client certificate"),
+        ("InvalidContentType", "the server does not speak TLS on this port"),
+        ("close_notify", CLOSED),
+    ];
+    if let Some((_, message)) = TLS_ERRORS.iter().find(|(name, _)| details.contains(name)) {
+        return (*message).to_owned();
+    }
+    let inner = ["message: ", "error: "].iter().find_map(|field| details.split_once(field));
+    let inner: Option<&str> = inner.and_then(|(_, inner)| inner.strip_suffix(" }"));
+    inner.map_or(details, |inner| inner.trim_matches('"')).to_owned()
 }
 
 pub(super) fn out_of_step() -> NodeFailure {

@@ -1,19 +1,30 @@
 //! What is asked on a new connection first, and what is left of the old ones.
 
-use super::{
-    look::Commands,
-    reply::{run_id_of, unreachable},
+use super::{look::Commands, reply::unreachable};
+use crate::node::{
+    LinkId, NodeFailure,
+    facts::{identifies_process, run_id},
 };
-use crate::node::{LinkId, NodeFailure};
+
+const NO_RUN_ID: &str = "INFO reports no usable run_id, so restarts and failovers cannot be detected; if this is a \
+    serverless service that never loses an acknowledged write, use single_node(url) with serverless()";
 
 impl Commands {
-    /// Which connection it is, and whether nothing is left of the stale ones.
-    pub(super) async fn set_up(self, stale: &[LinkId]) -> Result<(LinkId, bool), NodeFailure> {
-        let info = self.ask("INFO", &["server"]).await?;
-        let run_id = info.as_str().as_deref().and_then(run_id_of);
-        let run_id = run_id.ok_or_else(|| NodeFailure::Unfit {
-            reason: "not a Redis or Valkey server: its INFO has no run_id".to_owned(),
-        })?;
+    /// Identifies this connection and kills the `stale` ones. Also returns whether all of them are known to be closed.
+    pub(super) async fn set_up(
+        &self,
+        stale: &[LinkId],
+        is_serverless: bool,
+    ) -> Result<(LinkId, bool), NodeFailure> {
+        let info: String = self.ask("INFO", &["server"]).await?.into_string().unwrap_or_default();
+        let run_id: String = run_id(&info).to_owned();
+        if is_serverless {
+            // Client IDs are only unique within one process, so `CLIENT KILL` could hit another client.
+            return Ok((LinkId { run_id, client_id: None }, stale.is_empty()));
+        }
+        if !identifies_process(&run_id) {
+            return Err(NodeFailure::Unfit { reason: NO_RUN_ID.to_owned() });
+        }
         let client_id = self.ask_if_allowed("CLIENT ID", &[]).await?;
         let mut has_ended_stale = true;
         for old in stale.iter().filter(|old| old.run_id == run_id) {
@@ -32,6 +43,9 @@ impl Commands {
 
 /// What a failure in this means for the attempt to connect.
 pub(super) fn cannot_serve(failure: &NodeFailure) -> NodeFailure {
+    if let NodeFailure::Unreachable { .. } = failure {
+        return failure.clone();
+    }
     let reason = failure.to_string();
     let is_for_good = matches!(failure, NodeFailure::Unfit { .. }) || reason.contains("NOPERM");
     if is_for_good { NodeFailure::Unfit { reason } } else { unreachable(&reason) }

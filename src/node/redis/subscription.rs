@@ -18,7 +18,7 @@ use super::{
     look::Commands,
     reply::{failed_call, is_transient, out_of_step},
 };
-use crate::node::NodeFailure;
+use crate::{node::NodeFailure, resource::Key};
 
 const SUBSCRIBE: &str = "SUBSCRIBE";
 /// This many consecutive failures count as a refusal: a proxy may close the connection instead of sending an error.
@@ -63,13 +63,18 @@ impl Subscription {
     pub(super) async fn ensure(
         &self,
         commands: &Commands,
+        marker: &Key,
         channel: &str,
     ) -> Result<(), NodeFailure> {
         let state: State = *self.state();
         if matches!(state, State::Active | State::Unavailable) {
             return Ok(());
         }
-        let is_allowed: Value = commands.eval(MAY_SUBSCRIBE, &[channel]).await?;
+        let is_allowed: Value = match commands.eval(MAY_SUBSCRIBE, marker, &[channel]).await {
+            // The inspection reports this missing permission.
+            Err(failure) if failure.is_forbidden_key() => return Ok(()),
+            reply => reply?,
+        };
         if is_allowed.as_i64().ok_or_else(out_of_step)? == 1 {
             // Counted in advance, because this future is dropped when the connection closes.
             let failures: &AtomicU32 = &commands.forbidden.failed_subscriptions;

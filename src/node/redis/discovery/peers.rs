@@ -1,0 +1,272 @@
+//! Tracks the peers of a deployment: which are members, what they reported, and which to query next.
+//!
+//! An address may be reused by another deployment, so membership is recorded by ID. Non-members neither count nor
+//! introduce addresses. A peer becomes a member if:
+//!
+//! - it replies at a seed address;
+//! - it is a Cluster node whose ID a member lists; or
+//! - it is a sentinel that reports the adopted master, or the same master as a member in the same round.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use fred::types::config::Server;
+use tokio::time::Instant;
+
+use super::{
+    report::{Master, Report},
+    resolve::Evidence,
+};
+
+/// Peers that are not needed for a quorum are queried at most this often, to keep their state current.
+pub(super) const REFRESH: Duration = Duration::from_secs(2);
+/// Bounds the connections to an unresponsive peer. The driver runs two confirmations and one inspection at a time.
+const MAX_IN_FLIGHT: usize = 3;
+
+#[derive(Default)]
+struct Peer {
+    is_seed: bool,
+    /// The ID that last replied at this address. It outlives failures.
+    id: Option<String>,
+    /// The latest round for which a request was sent.
+    sent: u64,
+    sent_at: Option<Instant>,
+    in_flight: usize,
+    /// The round of `reply`.
+    replied: u64,
+    reply: Option<Result<Report, String>>,
+    is_slow: bool,
+}
+
+impl Peer {
+    fn report(&self) -> Option<&Report> {
+        self.reply.as_ref()?.as_ref().ok()
+    }
+
+    fn is_responsive(&self) -> bool {
+        !self.is_slow && !matches!(self.reply, Some(Err(_)))
+    }
+}
+
+/// The peers that a round waits for.
+#[derive(Clone, Copy)]
+pub(super) enum Scope {
+    /// Just enough responsive peers to confirm the master.
+    Minimal,
+    All,
+}
+
+pub(super) struct Peers {
+    by_address: BTreeMap<Server, Peer>,
+    members: BTreeSet<String>,
+    adopted: Option<Master>,
+    /// The number of the latest round.
+    round: u64,
+    /// Whether a report has changed since the last pruning.
+    has_changed: bool,
+}
+
+impl Peers {
+    pub(super) fn new(seeds: Vec<Server>) -> Self {
+        let seed = |address: Server| (address, Peer { is_seed: true, ..Peer::default() });
+        let by_address: BTreeMap<Server, Peer> = seeds.into_iter().map(seed).collect();
+        Self { by_address, members: BTreeSet::new(), adopted: None, round: 0, has_changed: false }
+    }
+
+    pub(super) fn begin_round(&mut self) -> u64 {
+        self.round = self.round.saturating_add(1);
+        self.round
+    }
+
+    fn member_report<'a>(&self, peer: &'a Peer) -> Option<&'a Report> {
+        peer.report().filter(|report| self.members.contains(&report.sender))
+    }
+
+    fn reports_since(&self, round: u64) -> impl Iterator<Item = &Report> {
+        let peers = self.by_address.values().filter(move |peer| peer.replied >= round);
+        peers.filter_map(|peer| self.member_report(peer))
+    }
+
+    pub(super) fn evidence(&self, round: u64) -> Evidence<'_> {
+        Evidence {
+            fresh: self.reports_since(round).collect(),
+            latest: self.reports_since(0).collect(),
+        }
+    }
+
+    /// The peers in `scope` that have not replied in this round.
+    pub(super) fn pending(&self, round: u64, scope: Scope) -> Vec<Server> {
+        let peers: Vec<(&Server, &Peer)> = match scope {
+            Scope::Minimal => self.minimal(),
+            Scope::All => self.by_address.iter().collect(),
+        };
+        let pending = peers.into_iter().filter(|(_, peer)| peer.replied < round);
+        pending.map(|(address, _)| address.clone()).collect()
+    }
+
+    fn minimal(&self) -> Vec<(&Server, &Peer)> {
+        let evidence: Evidence<'_> = self.evidence(self.round);
+        let voters: BTreeMap<&str, (&Server, &Peer)> = (self.by_address.iter())
+            .filter_map(|(address, peer)| {
+                let report: &Report = self.member_report(peer)?;
+                (report.is_voter && peer.is_responsive())
+                    .then_some((&*report.sender, (address, peer)))
+            })
+            .collect();
+        let mut chosen: Vec<(&Server, &Peer)> =
+            voters.into_values().take(evidence.quorum()).collect();
+        if chosen.len() < evidence.quorum() || evidence.shards() == 1 {
+            chosen.extend(self.responsive_replicas());
+        }
+        chosen
+    }
+
+    fn responsive_replicas(&self) -> impl Iterator<Item = (&Server, &Peer)> {
+        let topologies = self.reports_since(0).filter_map(|report| report.cluster.as_ref());
+        let replicas = topologies.flat_map(|topology| topology.replicas.values());
+        let peers = replicas.filter_map(|address| self.by_address.get_key_value(address));
+        peers.filter(|(_, peer)| peer.is_responsive())
+    }
+
+    /// Returns the requests to send now, and marks them as sent. Each reply counts for all rounds begun so far.
+    pub(super) fn dispatch(
+        &mut self,
+        round: u64,
+        pending: &[Server],
+        now: Instant,
+    ) -> Vec<(Server, u64)> {
+        let mut requests: Vec<(Server, u64)> = Vec::new();
+        for (address, peer) in &mut self.by_address {
+            let is_due = || peer.sent_at.is_none_or(|sent| now.duration_since(sent) >= REFRESH);
+            if peer.sent < round
+                && peer.in_flight < MAX_IN_FLIGHT
+                && (is_due() || pending.contains(address))
+            {
+                (peer.sent, peer.sent_at) = (self.round, Some(now));
+                peer.in_flight = peer.in_flight.saturating_add(1);
+                requests.push((address.clone(), self.round));
+            }
+        }
+        requests
+    }
+
+    /// Leaves the peers that have not replied in time out of later minimal rounds, until they reply.
+    pub(super) fn mark_slow(&mut self, round: u64) {
+        for peer in self.by_address.values_mut() {
+            peer.is_slow |= peer.in_flight > 0 && peer.replied < round;
+        }
+    }
+
+    pub(super) fn record(&mut self, address: &Server, round: u64, reply: Result<Report, String>) {
+        let Some(peer) = self.by_address.get_mut(address) else { return };
+        peer.in_flight = peer.in_flight.saturating_sub(1);
+        if round <= peer.replied {
+            return;
+        }
+        if let Ok(report) = &reply {
+            peer.id = Some(report.sender.clone());
+        }
+        self.has_changed |= peer.reply.as_ref() != Some(&reply);
+        (peer.replied, peer.reply, peer.is_slow) = (round, Some(reply), false);
+        while let Some(id) =
+            self.by_address.values().find_map(|peer| self.new_member(peer)).cloned()
+        {
+            self.members.insert(id);
+            self.has_changed = true;
+        }
+        if self.has_changed {
+            for address in self.listed_addresses() {
+                self.by_address.entry(address).or_default();
+            }
+            self.members.extend(self.listed_ids());
+        }
+    }
+
+    /// Returns the peer's ID if it qualifies for membership and is not a member yet.
+    fn new_member<'a>(&self, peer: &'a Peer) -> Option<&'a String> {
+        let report: &Report =
+            peer.report().filter(|report| !self.members.contains(&report.sender))?;
+        let mut ours =
+            self.reports_since(peer.replied).map(|member| &member.master).chain(&self.adopted);
+        let is_our_sentinel: bool =
+            report.cluster.is_none() && ours.any(|ours| *ours == report.master);
+        (peer.is_seed || is_our_sentinel).then_some(&report.sender)
+    }
+
+    fn listed_addresses(&self) -> BTreeSet<Server> {
+        self.reports_since(0).flat_map(|report| &report.peers).cloned().collect()
+    }
+
+    fn listed_ids(&self) -> BTreeSet<String> {
+        self.evidence(0).topologies().flat_map(|topology| &topology.ids).cloned().collect()
+    }
+
+    /// Returns the master once this round has adopted or confirmed it.
+    pub(super) fn decide(&mut self, round: u64) -> Option<Master> {
+        let (evidence, adopted) = (self.evidence(round), self.adopted.as_ref());
+        // With one shard, only the replicas can reveal a failover.
+        if evidence.shards() == 1
+            && self.responsive_replicas().any(|(_, peer)| peer.replied < round)
+        {
+            return None;
+        }
+        let master: Master = evidence
+            .find(|master| evidence.adopts(master, adopted))
+            .or_else(|| adopted.filter(|master| evidence.confirms(master)))?
+            .clone();
+        self.adopt(master.clone());
+        // Only with a quorum: during an outage, the remembered addresses are the way back.
+        if std::mem::take(&mut self.has_changed) {
+            self.prune();
+        }
+        Some(master)
+    }
+
+    pub(super) fn adopt(&mut self, master: Master) {
+        self.adopted = Some(master);
+    }
+
+    /// Drops the addresses and IDs that no member lists or uses.
+    fn prune(&mut self) {
+        let (addresses, mut ids) = (self.listed_addresses(), self.listed_ids());
+        self.by_address.retain(|address, peer| {
+            // A sentinel does not list itself, and lists no other just after a reset.
+            let is_live_sentinel: bool = (peer.report()).is_some_and(|report| {
+                report.cluster.is_none() && self.members.contains(&report.sender)
+            });
+            peer.is_seed || is_live_sentinel || addresses.contains(address)
+        });
+        ids.extend(self.by_address.values().filter_map(|peer| peer.id.clone()));
+        self.members.retain(|id| ids.contains(id));
+    }
+
+    pub(super) fn contains(&self, address: &Server) -> bool {
+        self.by_address.contains_key(address)
+    }
+
+    /// Explains why this round found no master.
+    pub(super) fn explain(&self, round: u64) -> String {
+        let replies: Vec<String> = (self.by_address.iter())
+            .map(|(address, peer)| match (&peer.reply, self.member_report(peer)) {
+                (Some(Err(error)), _) => format!("{address}: {error}"),
+                _ if peer.replied < round => format!("{address}: no reply"),
+                (_, Some(Report { master, .. })) => {
+                    format!("{address} reports {} in epoch {}", master.address, master.epoch)
+                }
+                (_, None) => format!("{address} is not a known member of this deployment"),
+            })
+            .collect();
+        let evidence: Evidence<'_> = self.evidence(round);
+        let replied: BTreeSet<&String> =
+            evidence.fresh.iter().map(|report| &report.sender).collect();
+        let (quorum, replies): (usize, String) = (evidence.quorum(), replies.join("; "));
+        let advice: &str = if evidence.shards() == 0 && (1..quorum).contains(&replied.len()) {
+            "; if replaced sentinels are still listed, run SENTINEL RESET on each remaining sentinel, one at a time"
+        } else {
+            ""
+        };
+        format!("no quorum on the current master, {quorum} must agree ({replies}){advice}")
+    }
+}

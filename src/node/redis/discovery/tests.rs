@@ -1,0 +1,167 @@
+//! The membership and quorum rules, without I/O. Servers are identified by their port.
+
+use fred::types::config::Server;
+
+use super::{
+    peers::Peers,
+    report::{Fields, Report},
+};
+
+fn at(port: u16) -> Server {
+    Server::new("h", port)
+}
+
+fn fields(master: u16, epoch: u64, flags: &str) -> Fields {
+    let text: String = format!(
+        "ip=h port={master} config-epoch={epoch} flags={flags} runid=m num-other-sentinels=2"
+    );
+    let pairs = text.split(' ').filter_map(|pair| pair.split_once('='));
+    pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+}
+
+/// A report from one of three sentinels, at ports 1 to 3.
+fn sentinel(id: &str, master: u16, epoch: u64) -> Report {
+    let report: Report = Report::of_sentinel(id, &fields(master, epoch, "master"), None).unwrap();
+    Report { peers: [1, 2, 3].map(at).into(), ..report }
+}
+
+/// Node 1 has the lock slot, node 4 is its replica, and node 5 has no slots.
+const THREE_SHARDS: &str = "\
+    n1 h:1@0 master - 0 0 1 connected 0-9 [10->-n2]\n\
+    n2 h:2@0,two master - 0 0 2 connected 10-19\n\
+    n3 h:3@0 master - 0 0 3 connected 20\n\
+    n4 h:4@0 slave n1 0 0 1 connected\n\
+    n5 h:5@0 master - 0 0 0 connected\n";
+const ONE_SHARD: &str =
+    "n1 h:1@0 master - 0 0 1 connected 0-9\nn4 h:4@0 slave n1 0 0 1 connected\n";
+
+fn promoted(nodes: &str) -> String {
+    nodes.replace(" 0-9", "").replace("slave n1 0 0 1 connected", "master - 0 0 7 connected 0-9")
+}
+
+fn cluster(nodes: &str, port: u16) -> (u16, Report) {
+    let lines = nodes.split_inclusive('\n').map(|line| {
+        let own: bool = line.contains(&format!(":{port}@"));
+        line.replacen(" master", " myself,master", own.into()).replacen(
+            " slave",
+            " myself,slave",
+            own.into(),
+        )
+    });
+    (port, Report::of_cluster(&lines.collect::<String>(), 0, &at(port), false).unwrap())
+}
+
+/// Runs a round in which only these peers reply, and returns the master's port.
+fn round(peers: &mut Peers, replies: impl IntoIterator<Item = (u16, Report)>) -> Option<u16> {
+    let round: u64 = peers.begin_round();
+    for (port, report) in replies {
+        peers.record(&at(port), round, Ok(report));
+    }
+    peers.decide(round).map(|master| master.address.port)
+}
+
+fn fail(peers: &mut Peers, port: u16) {
+    let round: u64 = peers.begin_round();
+    peers.record(&at(port), round, Err("refused".to_owned()));
+}
+
+fn sentinels() -> Peers {
+    let mut peers: Peers = Peers::new(vec![at(1)]);
+    assert_eq!(round(&mut peers, [(1, sentinel("a", 10, 0)), (2, sentinel("b", 10, 0))]), Some(10));
+    peers
+}
+
+#[test]
+fn quorum_needs_fresh_reports_of_one_epoch_from_distinct_peers() {
+    let mut peers: Peers = sentinels();
+    assert_eq!(round(&mut peers, [(1, sentinel("a", 10, 0))]), None);
+    assert!(peers.explain(2).contains("SENTINEL RESET"));
+    assert_eq!(round(&mut peers, [(1, sentinel("a", 10, 0)), (2, sentinel("a", 10, 0))]), None);
+    assert_eq!(round(&mut peers, [(1, sentinel("a", 10, 0)), (2, sentinel("b", 10, 2))]), None);
+    assert_eq!(
+        round(&mut peers, [(1, Report { quorum: 1, ..sentinel("a", 10, 0) })]),
+        None,
+        "just reset"
+    );
+}
+
+#[test]
+fn foreign_sentinels_neither_count_nor_introduce_addresses() {
+    let mut peers: Peers = sentinels();
+    let foreign = |id: &str| Report { peers: vec![at(9)], ..sentinel(id, 20, 5) };
+    assert_eq!(round(&mut peers, [(2, foreign("x")), (3, foreign("y"))]), None);
+    assert!(!peers.contains(&at(9)));
+}
+
+#[test]
+fn sentinel_joins_by_reporting_the_adopted_master_or_agreeing_with_a_member() {
+    let mut peers: Peers = sentinels();
+    assert_eq!(round(&mut peers, [(2, sentinel("d", 10, 0)), (3, sentinel("e", 10, 0))]), Some(10));
+    assert_eq!(round(&mut peers, [(2, sentinel("f", 11, 1)), (3, sentinel("e", 11, 1))]), Some(11));
+}
+
+#[test]
+fn unlisted_addresses_are_pruned_but_seeds_stay() {
+    let mut peers: Peers = sentinels();
+    fail(&mut peers, 1);
+    let moved = |id: &str| Report { peers: vec![at(4)], ..sentinel(id, 10, 0) };
+    assert_eq!(round(&mut peers, [(2, moved("b")), (4, moved("c"))]), Some(10));
+    assert_eq!([1, 2, 3, 4].map(|port| peers.contains(&at(port))), [true, true, false, true]);
+}
+
+#[test]
+fn sentinel_report_during_a_failover_needs_the_current_address() {
+    let fields: Fields = fields(10, 4, "master,o_down,failover_in_progress");
+    assert_eq!(Report::of_sentinel("a", &fields, None), None);
+    let [old, new] =
+        [10, 11].map(|port| Report::of_sentinel("a", &fields, Some(at(port))).unwrap());
+    assert_eq!((new.master.address, new.master.epoch, new.expected_id), (at(11), 4, None));
+    assert_eq!(old.expected_id.as_deref(), Some("m"), "the address may have been reused");
+}
+
+#[test]
+fn cluster_master_is_adopted_by_other_masters_and_confirmed_with_its_replicas() {
+    let mut peers: Peers = Peers::new(vec![at(1), at(5)]);
+    let from = |port: u16| cluster(THREE_SHARDS, port);
+    assert_eq!(round(&mut peers, [1, 2, 4, 5].map(from)), None, "not adopted yet");
+    assert_eq!(round(&mut peers, [2, 3].map(from)), Some(1));
+    assert_eq!(round(&mut peers, [2, 4].map(from)), Some(1));
+    assert_eq!(round(&mut peers, [1, 2].map(from)), None, "the replica is missing");
+    assert_eq!(round(&mut peers, [1, 4].map(from)), None, "no other master");
+    assert_eq!(round(&mut peers, [from(2), cluster(&promoted(THREE_SHARDS), 4)]), None);
+}
+
+#[test]
+fn foreign_cluster_nodes_do_not_count() {
+    let mut peers: Peers = Peers::new(vec![at(1)]);
+    assert_eq!(round(&mut peers, [1, 2, 3].map(|port| cluster(THREE_SHARDS, port))), Some(1));
+    let foreign: String = THREE_SHARDS.replace('n', "x");
+    assert_eq!(round(&mut peers, [2, 3].map(|port| cluster(&foreign, port))), None);
+}
+
+#[test]
+fn single_shard_follows_its_promoted_replica_and_never_returns() {
+    let mut peers: Peers = Peers::new(vec![at(1)]);
+    assert_eq!(round(&mut peers, [cluster(ONE_SHARD, 1)]), None, "the replica is awaited");
+    fail(&mut peers, 4);
+    assert_eq!(round(&mut peers, [cluster(ONE_SHARD, 1)]), Some(1));
+    assert_eq!(
+        round(&mut peers, [cluster(ONE_SHARD, 1), cluster(&promoted(ONE_SHARD), 4)]),
+        Some(4)
+    );
+    fail(&mut peers, 4);
+    assert_eq!(round(&mut peers, [cluster(ONE_SHARD, 1)]), None);
+}
+
+#[test]
+fn cluster_address_is_the_host_name_with_tls_and_the_queried_host_if_unknown() {
+    let nodes: String = THREE_SHARDS.replace("h:1@0 ", ":1@0 myself,");
+    let host = |slot: u16, uses_tls: bool| {
+        let report = Report::of_cluster(&nodes, slot, &Server::new("seed", 1), uses_tls);
+        report.map_or(String::new(), |report| report.master.address.host.to_string())
+    };
+    assert_eq!(
+        [host(0, false), host(10, false), host(10, true), host(21, true)],
+        ["seed", "h", "two", ""]
+    );
+}

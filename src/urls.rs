@@ -1,0 +1,77 @@
+//! Splits and displays URLs, including malformed ones, without revealing passwords.
+
+/// Splits a comma-separated list of URLs, ignoring whitespace and empty entries.
+///
+/// A comma only separates URLs if a scheme follows it, because passwords may contain commas.
+#[must_use]
+pub fn split_urls(list: &str) -> Vec<String> {
+    let mut urls: Vec<String> = Vec::new();
+    for part in list.split(',') {
+        match urls.last_mut() {
+            Some(url) if split_scheme(part.trim_start()).is_none() => url.extend([",", part]),
+            Some(_) | None => urls.push(part.to_owned()),
+        }
+    }
+    let urls = urls.iter().map(|url| url.trim_matches(|c: char| c == ',' || c.is_whitespace()));
+    urls.filter(|url| !url.is_empty()).map(str::to_owned).collect()
+}
+
+/// Returns the text before and after `://`.
+pub(crate) fn split_scheme(url: &str) -> Option<(&str, &str)> {
+    url.split_once("://").filter(|(scheme, _)| consists_of(scheme, "+-"))
+}
+
+/// Returns the scheme and address of a URL. Anything that could belong to a password is omitted.
+pub(crate) fn redacted(url: &str) -> String {
+    match split_scheme(url) {
+        Some((scheme, rest)) => format!("{scheme}://{}", address(rest).unwrap_or("...")),
+        // A single word may be a password in the wrong place.
+        None => address(url).filter(|address| address.contains(':')).unwrap_or("...").to_owned(),
+    }
+}
+
+fn address(rest: &str) -> Option<&str> {
+    let (credentials, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
+    // The `@` may be inside `password=...`.
+    if credentials.contains('=') {
+        return None;
+    }
+    let address: &str = rest.split(['/', '?', '#']).next()?;
+    let (host, port) = address.split_once(':').unwrap_or((address, ""));
+    // If the host is missing, `user:password` looks like `host:port`.
+    let is_host: bool = !credentials.is_empty() || host.contains('.') || host == "localhost";
+    let has_port: bool = is_host && port.parse::<u16>().is_ok();
+    consists_of(host, ".-_").then_some(if has_port { address } else { host })
+}
+
+fn consists_of(text: &str, punctuation: &str) -> bool {
+    !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || punctuation.contains(c))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn list_is_split_only_before_a_scheme() {
+        let urls: Vec<String> = split_urls(" ,redis://:a,,b@h, ,\nredis+unix:///s,");
+        assert_eq!(urls, ["redis://:a,,b@h", "redis+unix:///s"]);
+        assert!(split_urls(" , ").is_empty());
+    }
+
+    #[test]
+    fn redacted_url_keeps_only_the_scheme_and_address() {
+        for (url, expected) in [
+            ("redis://user:secret@host:6379/3?a=b", "redis://host:6379"),
+            ("redis://host?password=secret", "redis://host"),
+            ("redis://host?password=se@cret", "redis://..."),
+            ("redis://user:1234/5", "redis://user"),
+            ("redis://:secret", "redis://..."),
+            ("host.example:6380,password=secret", "..."),
+            ("10.0.0.1:6379", "10.0.0.1:6379"),
+            ("secret", "..."),
+        ] {
+            assert_eq!(redacted(url), expected);
+        }
+    }
+}

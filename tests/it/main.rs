@@ -9,6 +9,7 @@
 mod layering;
 mod send_sync;
 mod manifest;
+mod mutants;
 mod queue_model;
 mod kleppmann;
 mod docs;

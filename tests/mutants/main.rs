@@ -1,70 +1,40 @@
-//! Mutants of the safety rules: the library with one rule broken, which the tests have to notice.
-//!
-//! `cargo test --test mutants` breaks one rule after another in a copy of the sources and
-//! has the simulation look for a schedule that shows it: a few first, and many only where no other test
-//! notices. Fails if a mutant survives, if its text is not in the sources exactly once, or if it does not
-//! compile. `MUTANT=name` tries one (`name,name` several), `RUNS=` sets how many schedules are tried at last.
-//!
-//! The copy and what is built of it are in `target/mutants`.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    clippy::disallowed_methods,
-    clippy::print_stdout,
-    clippy::indexing_slicing,
-    clippy::arithmetic_side_effects,
-    clippy::similar_names,
-    reason = "a program that tests, and says what it does"
-)]
+//! Applies each mutant in `rules/` to a copy of the sources, and checks that its killer fails.
+#![allow(clippy::unwrap_used, clippy::panic, clippy::print_stdout, reason = "a test harness")]
 
-mod list;
-mod availability;
-mod etcd;
-mod bench;
+mod catalog;
+mod source;
 
-use std::process::ExitCode;
+use std::{env, fs, path::Path, process::Command};
 
-use bench::{Bench, Trial};
-use list::Mutant;
-
-fn main() -> ExitCode {
-    let chosen = chosen();
-    let bench = Bench::set_up(&chosen);
-    let mut trials = Vec::new();
-    for mutant in chosen {
-        println!("\n{}, against the rule: {}", mutant.name, mutant.rule);
-        let trial = bench.try_out(mutant);
-        println!("    {}", trial.fate);
-        trials.push((mutant, trial));
+fn main() {
+    let root: &Path = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let tree = root.join("target/mutants/tree");
+    fs::create_dir_all(&tree).unwrap();
+    let copied = ["-R", "Cargo.toml", "Cargo.lock", "src", "tests", "examples", "docs"];
+    assert!(Command::new("cp").args(copied).arg(&tree).status().unwrap().success());
+    let (sources, killers) = (source::sources(root), catalog::killers(root));
+    for mutant in catalog::mutants(root) {
+        if env::var("MUTANT").is_ok_and(|name| name != mutant.name) {
+            continue;
+        }
+        println!("{}: {}", mutant.name, mutant.rule);
+        let killer = killers.get(&mutant.name).unwrap();
+        let target: String = format!("--test={}", killer.target).replace("test=lib", "lib");
+        let passes = |argument: &str| {
+            let mut cargo: Command = Command::new("cargo");
+            cargo.args(["test", "--all-features", &target, argument]).current_dir(&tree);
+            cargo
+                .envs(killer.seed.map(|seed| ("SEED", seed.to_string())))
+                .status()
+                .unwrap()
+                .success()
+        };
+        assert!(passes(&killer.test));
+        let site = source::locate(&sources, &mutant).unwrap();
+        let mut text: String = site.source.text.clone();
+        text.replace_range(site.range, &mutant.replace);
+        fs::write(tree.join(&site.source.path), text).unwrap();
+        assert!(passes("--no-run") && !passes(&killer.test));
+        fs::write(tree.join(&site.source.path), &site.source.text).unwrap();
     }
-    println!("\n{}", table(&trials));
-    let failed: Vec<&str> =
-        trials.iter().filter(|(_, t)| t.fate.is_failure()).map(|(m, _)| m.name).collect();
-    println!("{} mutants, not killed: {failed:?}", trials.len());
-    if failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
-}
-
-fn all() -> impl Iterator<Item = &'static Mutant> {
-    [list::MUTANTS, availability::MUTANTS, etcd::MUTANTS].into_iter().flatten()
-}
-
-fn chosen() -> Vec<&'static Mutant> {
-    let Ok(names) = std::env::var("MUTANT") else { return all().collect() };
-    let named = |name| all().find(|mutant| mutant.name == name);
-    let names = names.split(',');
-    names.map(|name| named(name).unwrap_or_else(|| panic!("no mutant is called {name}"))).collect()
-}
-
-fn table(trials: &[(&Mutant, Trial)]) -> String {
-    let row = |name: &str, by: &str, seed: &str, build: &str, run: &str| {
-        format!("{name:45} {by:60} {seed:>6} {build:>7} {run:>6}\n")
-    };
-    let mut table = row("mutant", "killed by", "seed", "build s", "run s");
-    for (mutant, Trial { fate, build, run }) in trials {
-        let seed = fate.seed().map_or(String::new(), |seed| seed.to_string());
-        let [build, run] = [build, run].map(|time| format!("{:.1}", time.as_secs_f64()));
-        table += &row(mutant.name, fate.killer(), &seed, &build, &run);
-    }
-    table
 }

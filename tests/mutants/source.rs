@@ -1,0 +1,181 @@
+//! Finds patterns in `src`, ignoring whitespace, comments, trailing commas and test modules. Shared with `tests/it`.
+//!
+//! Functions and modules are delimited by indentation, so the sources must be formatted.
+#![allow(clippy::indexing_slicing, clippy::arithmetic_side_effects, reason = "offsets into a text")]
+
+use std::{
+    fs,
+    ops::Range,
+    path::{Path, PathBuf},
+};
+
+use super::catalog::Mutant;
+
+pub(crate) struct Source {
+    /// Relative to the repository.
+    pub(crate) path: PathBuf,
+    pub(crate) text: String,
+    pub(crate) is_lua: bool,
+    tokens: Vec<Range<usize>>,
+    normalized: String,
+}
+
+/// The text that a mutant replaces.
+pub(crate) struct Site<'a> {
+    pub(crate) source: &'a Source,
+    pub(crate) range: Range<usize>,
+}
+
+pub(crate) struct Function<'a> {
+    name: &'a str,
+    /// From the first line of the signature up to, but excluding, the closing `}` or `end`.
+    pub(crate) range: Range<usize>,
+}
+
+pub(crate) fn files_under(path: &Path) -> Vec<PathBuf> {
+    let Ok(entries) = fs::read_dir(path) else { return vec![path.to_owned()] };
+    let mut files: Vec<PathBuf> =
+        entries.flat_map(|entry| files_under(&entry.unwrap().path())).collect();
+    files.sort();
+    files
+}
+
+pub(crate) fn sources(root: &Path) -> Vec<Source> {
+    let mut sources: Vec<Source> = files_under(&root.join("src"))
+        .iter()
+        .filter(|path| path.extension().is_some_and(|kind| kind == "rs" || kind == "lua"))
+        .map(|path| {
+            Source::new(path.strip_prefix(root).unwrap(), fs::read_to_string(path).unwrap())
+        })
+        .collect();
+    let tests: Vec<PathBuf> = sources.iter().flat_map(Source::test_modules).collect();
+    sources.retain(|source| {
+        !tests.iter().any(|test| source.path.with_extension("").starts_with(test))
+    });
+    sources
+}
+
+/// Returns the only match of a mutant's pattern.
+pub(crate) fn locate<'a>(sources: &'a [Source], mutant: &Mutant) -> Result<Site<'a>, String> {
+    let [rust, lua] =
+        [false, true].map(|is_lua| normalize(&mutant.find, &tokenize(&mutant.find, is_lua)));
+    let mut sites: Vec<Site<'a>> = sources
+        .iter()
+        .flat_map(|source| source.matches(if source.is_lua { &lua } else { &rust }))
+        .collect();
+    if let Some(name) = &mutant.function {
+        sites.retain(|site| site.function().is_some_and(|function| function.name == name));
+    }
+    if sites.len() != 1 {
+        let paths: Vec<&PathBuf> = sites.iter().map(|site| &site.source.path).collect();
+        return Err(format!(
+            "{}: {} matches {paths:?} of `{}`",
+            mutant.name,
+            sites.len(),
+            mutant.find
+        ));
+    }
+    let mut site: Site<'a> = sites.remove(0);
+    if mutant.find.trim_end().ends_with(',') && site.source.text[site.range.end..].starts_with(',')
+    {
+        site.range.end += 1;
+    }
+    Ok(site)
+}
+
+impl Source {
+    pub(crate) fn new(path: &Path, text: String) -> Self {
+        let is_lua: bool = path.extension().is_some_and(|kind| kind == "lua");
+        let tokens: Vec<Range<usize>> = tokenize(&text, is_lua);
+        Self { path: path.to_owned(), normalized: normalize(&text, &tokens), text, is_lua, tokens }
+    }
+
+    /// The paths, without extension, of the test modules that this file declares.
+    fn test_modules(&self) -> impl Iterator<Item = PathBuf> {
+        let declarations = self.text.match_indices("#[cfg(test)]");
+        declarations
+            .filter_map(|(at, _)| test_module(&self.text[at..])?.strip_suffix(';'))
+            .map(|name| self.path.with_file_name(name))
+    }
+
+    fn matches(&self, pattern: &str) -> impl Iterator<Item = Site<'_>> {
+        // Consecutive matches would share the final space.
+        let starts = self.normalized.match_indices(pattern.trim_end()).map(|(at, _)| at);
+        starts.filter(move |at| self.normalized[*at..].starts_with(pattern)).map(move |at| {
+            let first: usize = self.normalized[..at].matches(' ').count();
+            let last: usize = first + pattern.trim().matches(' ').count();
+            Site { source: self, range: self.tokens[first].start..self.tokens[last].end }
+        })
+    }
+}
+
+impl Site<'_> {
+    /// The innermost function that contains the start of this site.
+    pub(crate) fn function(&self) -> Option<Function<'_>> {
+        let Source { text, tokens, is_lua, .. } = self.source;
+        let (keyword, closer): (&str, &str) =
+            if *is_lua { ("function", "end") } else { ("fn", "}") };
+        let pairs = tokens.windows(2).rev().skip_while(|pair| pair[0].start > self.range.start);
+        pairs
+            .filter(|pair| text[pair[0].clone()] == *keyword && text[pair[1].clone()] != *"(")
+            .filter_map(|pair| {
+                let start: usize = text[..pair[0].start].rfind('\n').map_or(0, |at| at + 1);
+                let indent: String = " ".repeat(text[start..].find(|c| c != ' ')?);
+                let length: usize = text[start..].find(&format!("\n{indent}{closer}"))?;
+                Some(Function { name: &text[pair[1].clone()], range: start..start + length })
+            })
+            .find(|function| function.range.contains(&self.range.start))
+    }
+}
+
+/// If `text` starts with a test module, returns `name;` or `name {`.
+fn test_module(text: &str) -> Option<&str> {
+    let item: &str =
+        text.strip_prefix("#[cfg(test)]\n")?.lines().find(|line| !line.starts_with('#'))?;
+    Some(item.split_once("mod ").filter(|_| !item.starts_with(' '))?.1)
+}
+
+/// Splits code into words and punctuation characters. Strings are split too, so that patterns can match inside them.
+fn tokenize(text: &str, is_lua: bool) -> Vec<Range<usize>> {
+    let (comment, quote): (&str, char) = if is_lua { ("--", '\'') } else { ("//", '"') };
+    let mut tokens: Vec<Range<usize>> = Vec::new();
+    let (mut at, mut in_string): (usize, bool) = (0, false);
+    while let Some(first) = text[at..].chars().next() {
+        let rest: &str = &text[at..];
+        if first.is_whitespace() {
+            at += first.len_utf8();
+        } else if !in_string && rest.starts_with(comment) {
+            at += rest.find('\n').unwrap_or(rest.len());
+        } else if test_module(rest).is_some_and(|module| module.ends_with('{')) {
+            at += rest.find("\n}").map_or(rest.len(), |end| end + 2);
+        } else {
+            let length: usize = if rest.starts_with("\\\\") || rest.starts_with("\\\"") {
+                2
+            } else if !in_string && rest.starts_with("'\"'") {
+                3
+            } else {
+                in_string ^= first == quote;
+                let word: Option<usize> = rest.find(|c: char| !c.is_alphanumeric() && c != '_');
+                word.unwrap_or(rest.len()).max(first.len_utf8())
+            };
+            if matches!(first, ')' | ']' | '}' | '>') {
+                pop_comma(text, &mut tokens);
+            }
+            tokens.push(at..at + length);
+            at += length;
+        }
+    }
+    pop_comma(text, &mut tokens);
+    tokens
+}
+
+fn pop_comma(text: &str, tokens: &mut Vec<Range<usize>>) {
+    if tokens.last().is_some_and(|last| text[last.clone()] == *",") {
+        tokens.pop();
+    }
+}
+
+/// Surrounds the tokens with single spaces.
+fn normalize(text: &str, tokens: &[Range<usize>]) -> String {
+    tokens.iter().flat_map(|token| [" ", &text[token.clone()]]).chain([" "]).collect()
+}

@@ -27,7 +27,7 @@ impl RedlockBuilder {
     ///
     /// It runs on the client's I/O runtime, so it must not block. It should cache tokens, because it is called for each
     /// retry while a server is down. If it fails or exceeds half of [`connect_timeout`](Self::connect_timeout), the
-    /// connection is retried. Queries to sentinels and Cluster nodes time out after 2 s, including the callback.
+    /// connection is retried. Discovery connections wait for at most 2 s. A slow call may continue for 30 s to fill its cache.
     /// The text of its error appears in the client's errors and logs.
     ///
     /// # Examples
@@ -61,7 +61,7 @@ impl RedlockBuilder {
     /// Accepts a single node whose `INFO` has no usable `run_id`, as is common for serverless services.
     ///
     /// The client cannot detect failovers on such a service, so this option **trusts the provider never to lose an
-    /// acknowledged write**. If it does, two clients can hold a lock with the same fencing token.
+    /// acknowledged write**. If one is lost, two clients can hold a lock with the same fencing token.
     ///
     /// Implies [`existing_fleet`](Self::existing_fleet), so the first lock on an empty database waits for one TTL.
     /// The client never sends `CLIENT KILL`.

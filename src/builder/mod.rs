@@ -113,7 +113,7 @@ impl RedlockBuilder {
         }
     }
 
-    /// The servers, by URL: `redis://[[user:]password@]host[:port][/database]`, or `rediss://` for TLS with the
+    /// The servers, by URL: `redis://[[user]:password@]host[:port][/database]`, or `rediss://` for TLS with the
     /// feature `rustls`. Three tolerate one failure, five two.
     ///
     /// Every client of the same locks needs the same list: two lists can have majorities without a common server.

@@ -231,7 +231,10 @@ async fn a_node_that_was_a_replica_between_two_commands_does_not_vote() {
     // Another's data: those of another node, and those of a server that knows of no fleet.
     for other in [&fleet[1], &stranger] {
         let redlock = connect(new_fleet(MAX_TTL), &fleet).await;
-        let (connections, port) = (fleet[2].total_connections(), other.port().to_string());
+        // Each connection has its own channel.
+        let channels = || fleet[2].command(&["PUBSUB", "CHANNELS"]);
+        let (before, port) = (channels(), other.port().to_string());
+        ok(&other.command(&["CONFIG", "SET", "repl-diskless-sync-delay", "0"]));
         ok(&fleet[2].command(&["REPLICAOF", "127.0.0.1", &port]));
         let is_up = || fleet[2].info("replication").get("master_link_status").cloned();
         eventually("a copy of its data", SOON, || is_up().as_deref() == Some("up"));
@@ -243,7 +246,7 @@ async fn a_node_that_was_a_replica_between_two_commands_does_not_vote() {
         });
         assert_eq!(places(&guard.nodes(), is_not_admitted), [2], "{}", guard.nodes());
         assert!(!fleet[2].exists(&key("r")));
-        assert_eq!(fleet[2].total_connections(), connections, "over the same connection");
+        assert_eq!(channels(), before, "over the same connection");
         guard.release().await.unwrap();
         eventually("its wait", SOON, || is_quarantined(&redlock, 2));
         eventually("its vote", SOON, || votes(&redlock, 2));

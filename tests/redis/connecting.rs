@@ -86,12 +86,12 @@ async fn nodes_that_make_no_quorum_are_refused() {
 async fn malformed_urls_are_refused_and_named() {
     for (url, shown) in [
         ("127.0.0.1:6379", "127.0.0.1:6379"),
-        ("redis://", "redis://"),
+        ("redis://", "redis://..."),
         // It could be a password whose host was forgotten.
         ("redis://h:port", "redis://h"),
-        ("redis://h/db", "redis://h/db"),
+        ("redis://h/db", "redis://h"),
         ("http://h", "http://h"),
-        ("h", "h"),
+        ("h", "..."),
     ] {
         let urls = ["redis://127.0.0.1:1", url, "redis://127.0.0.1:2"];
         let error = Redlock::connect(urls).await.unwrap_err();

@@ -31,7 +31,7 @@ Examples:
 #[derive(Args, Debug)]
 #[command(next_help_heading = "Servers")]
 pub(crate) struct Servers {
-    /// The servers, or the one: redis://[[user:]password@]host[:port][/database]
+    /// The servers, or the one: redis://[[user]:password@]host[:port][/database]
     ///
     /// Everybody on this machine can read the command line: a URL with a password belongs into the variable or the file.
     #[arg(long, value_name = "URL,…", global = true)]

@@ -194,6 +194,14 @@ fn parse_syntax(kind: Kind, rest: &str) -> Result<Url, String> {
     if url.query_pairs().any(|(name, _)| !known.contains(&&*name)) {
         return Err(format!("unknown query parameter; expected one of {}", known.join(", ")));
     }
+    // These parts are displayed as the node's name or address.
+    let shown =
+        url.query_pairs().filter(|(name, _)| !name.ends_with("assword")).map(|(_, value)| value);
+    if shown.chain([url.path().into()]).any(|part| part.to_lowercase().contains("password=")) {
+        return Err(
+            "the query must start with `?`, and its parameters must be separated by `&`".into()
+        );
+    }
     Ok(url)
 }
 
@@ -301,6 +309,7 @@ mod tests {
             "redis-cluster://u:hunter2@h:1",
             "redis-sentinel://u:hunter2@h:1",
             "u:hunter2@h",
+            "redis+unix:///r.sock&password=hunter2",
             "redis://u:hunter2",
             "redis://u:hun/ter2@h",
         ] {

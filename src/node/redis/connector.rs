@@ -1,6 +1,11 @@
 //! Opens every connection of a node, for data and for discovery, with the same TLS settings and credentials.
 
-use std::{fmt, net::IpAddr, panic::AssertUnwindSafe, time::Duration};
+use std::{
+    fmt,
+    net::IpAddr,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
 
 use fred::{
     error::Error,
@@ -9,8 +14,7 @@ use fred::{
         config::{Config, Server, ServerConfig},
     },
 };
-use futures::FutureExt;
-use tokio::time::timeout;
+use tokio::{sync::oneshot, task::JoinSet, time::timeout};
 
 use super::{
     config::{ConfigError, ConnectOptions, Endpoint},
@@ -22,11 +26,15 @@ use crate::{
     node::NodeFailure,
 };
 
+/// How long a credentials callback may continue, even if its connection attempt has timed out.
+const CALLBACK_LIMIT: Duration = Duration::from_secs(30);
+
 pub(super) struct Connector {
     /// The template for each connection. Cloning it preserves TLS settings that depend on the application's fred features.
     config: Config,
     sentinel_credentials: Option<Credentials>,
     callback: Option<CredentialsCallback>,
+    fetches: Mutex<JoinSet<()>>,
     pub(super) timeout: Duration,
 }
 
@@ -37,7 +45,7 @@ impl Connector {
         let config: Config = with_tls(config, requires_tls, options)?;
         debug_assert!(!requires_tls || config.uses_tls());
         let (callback, timeout) = (options.credentials.clone(), options.timeout);
-        Ok(Self { config, sentinel_credentials, callback, timeout })
+        Ok(Self { config, sentinel_credentials, callback, fetches: Mutex::default(), timeout })
     }
 
     pub(super) fn servers(&self) -> &ServerConfig {
@@ -85,8 +93,7 @@ impl Connector {
         };
         let is_path: bool = self.servers().is_unix_socket();
         let address: String = if is_path { server.host.to_string() } else { server.to_string() };
-        // A panic would otherwise stop the node's driver permanently.
-        let fetch = AssertUnwindSafe(async { callback(address).await }).catch_unwind();
+        let fetch = self.fetch(Arc::clone(callback), address);
         let limit: Duration = self.timeout.div_f64(2.0);
         let cause: String = match timeout(limit, fetch).await {
             Ok(Ok(Ok(fetched))) => {
@@ -100,6 +107,24 @@ impl Connector {
             Err(_) => format!("did not finish within {limit:?}, half of connect_timeout"),
         };
         Err(unreachable(&format!("the credentials callback {cause}")))
+    }
+
+    /// Runs the callback in a task, so that a slow call still fills its cache and a panic does not stop the driver.
+    fn fetch(
+        &self,
+        callback: CredentialsCallback,
+        address: String,
+    ) -> oneshot::Receiver<Result<Credentials, String>> {
+        let (sender, receiver) = oneshot::channel();
+        let limit: Duration = self.timeout.max(CALLBACK_LIMIT);
+        let mut fetches = self.fetches.lock().unwrap_or_else(PoisonError::into_inner);
+        while fetches.try_join_next().is_some() {}
+        fetches.spawn(async move {
+            if let Ok(result) = timeout(limit, callback(address)).await {
+                sender.send(result).ok();
+            }
+        });
+        receiver
     }
 
     async fn open_as(
@@ -118,7 +143,7 @@ impl Connector {
             username: credentials.and_then(|credentials| credentials.username.clone()),
             password: credentials.map(|credentials| credentials.password.clone()),
             database: self.config.database.filter(|_| purpose == Purpose::Data),
-            ..self.config.clone()
+            ..self.template(purpose)
         };
         for alias in self.tls_aliases(&address) {
             match self.handshake(config(alias), purpose).await {
@@ -128,6 +153,21 @@ impl Connector {
             }
         }
         self.handshake(config(address), purpose).await
+    }
+
+    /// Keeps a fred credential provider, which is meant for the data servers, away from sentinels where possible.
+    fn template(&self, purpose: Purpose) -> Config {
+        let minimal: Config = Config {
+            #[cfg(feature = "rustls")]
+            tls: self.config.tls.clone(),
+            ..Config::default()
+        };
+        let is_sentinel: bool = purpose == Purpose::Discovery && self.servers().is_sentinel();
+        if is_sentinel && minimal.uses_tls() == self.uses_tls() {
+            minimal
+        } else {
+            self.config.clone()
+        }
     }
 
     /// Pairs an announced IP address with each seed's host name, because certificates rarely list IP addresses.

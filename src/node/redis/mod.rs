@@ -80,7 +80,7 @@ pub struct RedisNode {
 }
 
 impl RedisNode {
-    /// A node from a URL: `redis://[[user:]password@]host[:port][/database]`, or `rediss://` for TLS
+    /// A node from a URL: `redis://[[user]:password@]host[:port][/database]`, or `rediss://` for TLS
     /// with the feature `rustls`. `connect_timeout` bounds each attempt to connect.
     ///
     /// # Errors

@@ -114,7 +114,10 @@ pub(super) async fn request(
     timeout: Duration,
 ) -> Result<Value, NodeFailure> {
     let args: Vec<Value> = args.iter().map(|arg| Value::from(*arg)).collect();
-    send(client, command, args, timeout).await.map_err(|error| failed_call(&error, timeout))
+    // fred's futures take several kilobytes each, and callers join many of them.
+    Box::pin(send(client, command, args, timeout))
+        .await
+        .map_err(|error| failed_call(&error, timeout))
 }
 
 /// To fred a timeout of zero means none at all.

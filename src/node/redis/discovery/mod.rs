@@ -103,7 +103,7 @@ impl Discovery {
     /// Returns the server to connect to. It may not be adopted yet, so [`verify`](Self::verify) must follow.
     pub(super) async fn locate(&self) -> Result<Master, NodeFailure> {
         let candidate = |peers: &mut Peers, round: u64| {
-            peers.decide(round).or_else(|| {
+            peers.decide(round).map(|master| peers.with_working_address(master)).or_else(|| {
                 let evidence = peers.evidence(round);
                 evidence.find(|master| evidence.confirms(master)).cloned()
             })

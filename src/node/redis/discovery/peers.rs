@@ -224,6 +224,20 @@ impl Peers {
         Some(master)
     }
 
+    /// Sets the address of a single shard's master to one at which it replies. After a move, it announces its old IP.
+    pub(super) fn with_working_address(&self, master: Master) -> Master {
+        let is_master =
+            |report: &Report| report.is_voter && master.node_id.as_ref() == Some(&report.sender);
+        let working = (self.by_address.iter())
+            .filter(|(_, peer)| peer.is_responsive() && peer.report().is_some_and(is_master))
+            // A seed may be a load balancer.
+            .min_by_key(|(address, peer)| (**address != master.address, peer.is_seed));
+        Master {
+            address: working.map_or(&master.address, |(address, _)| address).clone(),
+            ..master
+        }
+    }
+
     pub(super) fn adopt(&mut self, master: Master) {
         self.adopted = Some(master);
     }
@@ -259,11 +273,12 @@ impl Peers {
             })
             .collect();
         let evidence: Evidence<'_> = self.evidence(round);
-        let replied: BTreeSet<&String> =
+        let senders: BTreeSet<&String> =
             evidence.fresh.iter().map(|report| &report.sender).collect();
         let (quorum, replies): (usize, String) = (evidence.quorum(), replies.join("; "));
-        let advice: &str = if evidence.shards() == 0 && (1..quorum).contains(&replied.len()) {
-            "; if replaced sentinels are still listed, run SENTINEL RESET on each remaining sentinel, one at a time"
+        let advice: &str = if evidence.shards() == 0 && (1..quorum).contains(&senders.len()) {
+            "; if the unreachable sentinels are permanently gone, run SENTINEL RESET on each remaining one in turn \
+             (during a network partition, that can allow two holders)"
         } else {
             ""
         };

@@ -7,12 +7,20 @@ use fred::types::config::Server;
 use crate::{majority::quorum, node::redis::config::parse_address};
 
 /// A master during one failover epoch.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Eq)]
 pub(in super::super) struct Master {
     pub(in super::super) address: Server,
     pub(in super::super) epoch: u64,
     /// `None` behind Sentinel.
     pub(in super::super) node_id: Option<String>,
+}
+
+/// Cluster masters are compared by ID, because peers can disagree about the address of a node that has moved.
+impl PartialEq for Master {
+    fn eq(&self, other: &Self) -> bool {
+        (self.epoch, &self.node_id) == (other.epoch, &other.node_id)
+            && (self.node_id.is_some() || self.address == other.address)
+    }
 }
 
 /// One peer's view of the deployment.

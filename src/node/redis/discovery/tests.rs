@@ -165,3 +165,12 @@ fn cluster_address_is_the_host_name_with_tls_and_the_queried_host_if_unknown() {
         ["seed", "h", "two", ""]
     );
 }
+
+#[test]
+fn moved_single_shard_master_is_reached_where_it_replies() {
+    let mut peers: Peers = Peers::new(vec![at(9)]);
+    let (_, stale): (u16, Report) = cluster(ONE_SHARD, 1);
+    round(&mut peers, [(9, stale.clone()), cluster(ONE_SHARD, 4)]);
+    let master = peers.with_working_address(stale.master.clone());
+    assert_eq!((&master.address, &master), (&at(9), &stale.master));
+}

@@ -46,6 +46,14 @@ jobs:
       - run: bash tests/run --install
       - run: cargo +1.85 check --all-features
 
+  # Cargo unifies features, so the TLS features of an application change how fred and rustls behave.
+  consumers:
+    runs-on: ubuntu-latest
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v4
+      - run: tests/consumers/run
+
   deny:
     runs-on: ubuntu-latest
     timeout-minutes: 10
@@ -91,7 +99,7 @@ jobs:
       QUORUMLOCK_IMAGE: ${{ matrix.image }}
     steps:
       - uses: actions/checkout@v4
-      - run: tests/run --test redis
+      - run: tests/run --test redis --test hosted
       - run: cargo test --all-features --test chaos
 
   # What is about to break us: the next compiler, and dependencies newer than the lock file's.
@@ -112,4 +120,4 @@ jobs:
         env:
           RUSTDOCFLAGS: --cfg docsrs -D warnings
       # A test that fails once in twenty is a bug in it or in us.
-      - run: for run in {1..20}; do echo "run $run"; tests/run --test redis; done
+      - run: for run in {1..20}; do echo "run $run"; tests/run --test redis --test hosted; done

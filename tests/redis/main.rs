@@ -44,8 +44,6 @@ mod version_1;
 mod forking;
 mod deployments;
 mod kleppmann;
-#[cfg(feature = "rustls")]
-mod tls;
 #[cfg(feature = "cli")]
 mod command;
 #[cfg(feature = "metrics")]

@@ -1,0 +1,66 @@
+//! Passwords in `QUORUMLOCK_NODES`.
+//!
+//! The URLs have no user name, so a URL that is split at the wrong comma names no host.
+
+use std::{
+    fs,
+    process::{Command, Output},
+};
+
+use quorumlock::Redlock;
+use tempfile::NamedTempFile;
+
+use crate::{
+    common::assert_locks_work,
+    secrets::{assert_no_password, encode, password},
+    support::{Fleet, Server},
+};
+
+/// Runs the command and checks that it prints no password.
+fn quorumlock(nodes: &str, args: &[&str]) -> Output {
+    let config: NamedTempFile = NamedTempFile::new().unwrap();
+    fs::write(&config, "nodes = []").unwrap();
+    let output: Output = Command::new(env!("CARGO_BIN_EXE_quorumlock"))
+        .env("QUORUMLOCK_CONFIG", config.path())
+        .env("QUORUMLOCK_NODES", nodes)
+        .args(args)
+        .output()
+        .unwrap();
+    assert_no_password(&String::from_utf8_lossy(&output.stdout));
+    assert_no_password(&String::from_utf8_lossy(&output.stderr));
+    output
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn password_may_contain_a_literal_comma() {
+    let password: String = password(",", ",,");
+    let fleet: Fleet = Fleet::with_args(4, &["--requirepass", &password]);
+    let urls: Vec<String> =
+        fleet.iter().map(|server| format!("redis://:{password}@{}", server.addr())).collect();
+    assert_locks_work(Redlock::builder().new_fleet().single_node(&urls[0])).await;
+    assert_locks_work(Redlock::builder().new_fleet().nodes(&urls[1..])).await;
+    for nodes in [&urls[0], &urls[1..].join(",")] {
+        let output: Output = quorumlock(nodes, &["status"]);
+        assert!(output.status.success(), "{output:?}");
+        quorumlock(nodes, &["doctor"]);
+    }
+}
+
+#[test]
+fn wrong_passwords_and_malformed_urls_are_not_printed() {
+    let server: Server = Server::with_args(&["--requirepass", "admin"]);
+    let address: String = server.addr();
+    for separator in [",", " ", "/", "?", "#", "&", "\""] {
+        let password: String = password(separator, ",");
+        for nodes in [
+            format!("redis://:{}@{address}", encode(&password)),
+            format!("redis://:{password}@{address}"),
+            format!("redis://{address}?password={password}"),
+            format!("redis://:{password}"),
+            format!(":{password}@{address}"),
+        ] {
+            assert!(!quorumlock(&nodes, &["status"]).status.success(), "{nodes}");
+            assert!(!quorumlock(&nodes, &["doctor", "--json"]).status.success(), "{nodes}");
+        }
+    }
+}

@@ -1,0 +1,166 @@
+//! The credentials callback, for rotating passwords and IAM tokens.
+
+use std::{
+    convert::Infallible,
+    future::{pending, ready},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicUsize, Ordering::SeqCst},
+    },
+};
+
+use quorumlock::{ConnectError, Credentials, LockGuard, Redlock, RedlockBuilder};
+use tokio::time::timeout;
+
+use crate::{
+    common::{
+        LIMIT, SHORT_TIMEOUT, TTL, assert_locks_work, builder, connect_error, form_cluster,
+        kill_connections, lock_and_release, run, set_user, single,
+    },
+    provider::Provider,
+    secrets::{assert_no_password, capture_logs, password, render},
+    support::{Fleet, Server, aftermath::all_vote, eventually},
+};
+
+/// Issues the current password of the user `app`, and records the address of each request.
+#[derive(Clone, Default)]
+struct Vault {
+    password: Arc<Mutex<String>>,
+    requests: Arc<Mutex<Vec<String>>>,
+}
+
+impl Vault {
+    fn rotate(&self, server: &Server, password: &str) {
+        set_user(server, "app", password);
+        password.clone_into(&mut self.password.lock().unwrap());
+    }
+
+    fn attach(&self, builder: RedlockBuilder) -> RedlockBuilder {
+        let vault: Self = self.clone();
+        builder.credentials(move |address: String| {
+            vault.requests.lock().unwrap().push(address);
+            let password: String = vault.password.lock().unwrap().clone();
+            ready(Ok::<_, Infallible>(Credentials::new("app", password)))
+        })
+    }
+
+    fn requests_for(&self, address: &str) -> usize {
+        self.requests.lock().unwrap().iter().filter(|request| *request == address).count()
+    }
+}
+
+fn protected_server() -> Server {
+    Server::with_args(&["--requirepass", "admin"])
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn callback_receives_the_address_of_each_node() {
+    let fleet: Fleet = Fleet::with_args(3, &["--requirepass", "admin"]);
+    for server in &fleet {
+        set_user(server, "app", &server.addr());
+    }
+    let builder: RedlockBuilder = builder().nodes(fleet.urls()).credentials(|address: String| {
+        ready(Ok::<_, Infallible>(Credentials::new("app", address)))
+    });
+    let client: Redlock = assert_locks_work(builder).await;
+    eventually("all nodes to vote", LIMIT, || all_vote(&client));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn callback_runs_for_every_cluster_connection() {
+    let server: Server = Server::with_args(&["--requirepass", "admin", "--cluster-enabled", "yes"]);
+    let provider: Provider = Provider::start(&server, &[]);
+    let port: String = provider.address().port().to_string();
+    run(&server, &["CONFIG", "SET", "cluster-announce-port", &port]);
+    form_cluster(&server);
+    let address: String = provider.address().to_string();
+    let vault: Vault = Vault::default();
+    vault.rotate(&server, "first");
+    let client: Redlock =
+        assert_locks_work(vault.attach(single(format!("redis-cluster://{address}")))).await;
+
+    vault.rotate(&server, "second");
+    kill_connections(&server);
+    lock_and_release(&client).await;
+    assert!(provider.has_received("CLUSTER"));
+    eventually("a callback per connection", LIMIT, || {
+        provider.connections() <= vault.requests_for(&address)
+    });
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn held_lock_survives_rotation_and_a_reconnect() {
+    let server: Server = protected_server();
+    let vault: Vault = Vault::default();
+    vault.rotate(&server, "first");
+    let client: Redlock = vault.attach(single(server.url())).connect().await.unwrap();
+    let guard: LockGuard = client.acquire("a").await.unwrap();
+
+    vault.rotate(&server, "second");
+    kill_connections(&server);
+    timeout(TTL, guard.lost()).await.expect_err("the lock is renewed beyond its TTL");
+    assert!(vault.requests_for(&server.addr()) >= 2);
+    guard.release().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failing_callback_is_retried() {
+    let server: Server = protected_server();
+    let calls: AtomicUsize = AtomicUsize::new(0);
+    assert_locks_work(single(server.url()).credentials(move |_: String| {
+        let fails: bool = calls.fetch_add(1, SeqCst) < 2;
+        ready(if fails { Err("vault is sealed") } else { Ok(Credentials::password("admin")) })
+    }))
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn hanging_callback_is_retried() {
+    let server: Server = protected_server();
+    let hangs: Arc<AtomicUsize> = Arc::default();
+    let remaining: Arc<AtomicUsize> = Arc::clone(&hangs);
+    let builder: RedlockBuilder = single(server.url()).credentials(move |_: String| {
+        let hangs: bool = remaining.swap(0, SeqCst) > 0;
+        async move {
+            if hangs {
+                pending::<()>().await;
+            }
+            Ok::<_, Infallible>(Credentials::password("admin"))
+        }
+    });
+    let client: Redlock = assert_locks_work(builder.connect_timeout(SHORT_TIMEOUT)).await;
+    hangs.store(1, SeqCst);
+    kill_connections(&server);
+    lock_and_release(&client).await;
+    assert_eq!(hangs.load(SeqCst), 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failing_callback_is_named_in_the_error() {
+    let server: Server = protected_server();
+    let builder: RedlockBuilder = single(server.url())
+        .credentials(|_: String| ready(Err::<Credentials, _>("vault is sealed")));
+    let error: String = connect_error(builder).await.to_string();
+    assert!(error.contains("credentials") && error.contains("vault is sealed"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn hanging_callback_is_named_in_the_error() {
+    let server: Server = protected_server();
+    let builder: RedlockBuilder =
+        single(server.url()).credentials(|_: String| pending::<Result<Credentials, Infallible>>());
+    let error: String = connect_error(builder).await.to_string();
+    assert!(error.contains("credentials"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn password_from_the_callback_is_not_printed() {
+    capture_logs();
+    assert_no_password(&format!("{:?}", Credentials::new("app", password(" ", ","))));
+    let server: Server = protected_server();
+    let builder: RedlockBuilder = single(server.url()).credentials(|_: String| {
+        ready(Ok::<_, Infallible>(Credentials::password(password(" ", ","))))
+    });
+    let error: ConnectError = connect_error(builder).await;
+    assert_no_password(&render(&error));
+}

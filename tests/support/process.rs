@@ -31,11 +31,24 @@ const PORT_PROBES: u32 = 100;
 /// comes back to it, and a client that retries against a killed server there can even end up
 /// connected to itself.
 pub fn free_port() -> u16 {
-    let is_free = |port: &u16| {
-        let kept = UdpSocket::bind(("127.0.0.1", *port));
-        kept.map(mem::forget).is_ok() && TcpListener::bind(("127.0.0.1", *port)).is_ok()
-    };
-    (0..PORT_PROBES).map(random_port).find(is_free).expect("a free port")
+    (0..PORT_PROBES).map(random_port).find(|port| reserve(*port)).expect("a free port")
+}
+
+/// Like [`free_port`], but also reserves the Cluster bus port, below the ephemeral range.
+pub fn free_cluster_port() -> u16 {
+    let is_free =
+        |port: &u16| bus_port(*port) < 32_768 && reserve(*port) && reserve(bus_port(*port));
+    (0..PORT_PROBES).map(random_port).find(is_free).expect("a free pair of ports")
+}
+
+/// The default bus port of the Cluster node at `port`.
+pub fn bus_port(port: u16) -> u16 {
+    port.saturating_add(10_000)
+}
+
+fn reserve(port: u16) -> bool {
+    let kept: io::Result<UdpSocket> = UdpSocket::bind(("127.0.0.1", port));
+    kept.map(mem::forget).is_ok() && TcpListener::bind(("127.0.0.1", port)).is_ok()
 }
 
 fn random_port(probe: u32) -> u16 {

@@ -15,7 +15,7 @@ use std::{
     process::{Child, Command, Stdio},
     sync::{
         Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicU16, AtomicU64, Ordering},
     },
     thread,
     time::{Duration, Instant},
@@ -26,7 +26,7 @@ use tempfile::TempDir;
 
 use super::{
     POLL, holds_within,
-    process::{free_port, mortal_command, process_state, server_binary, spawn},
+    process::{free_cluster_port, free_port, mortal_command, process_state, server_binary, spawn},
     resp::{Conn, Reply},
     wall_clock::{WallClock, build_shim},
 };
@@ -43,7 +43,7 @@ const PORT_ATTEMPTS: usize = 10;
 /// Kills and reaps the process, also a frozen one, and removes its directory.
 #[derive(Debug)]
 pub struct Server {
-    port: u16,
+    port: AtomicU16,
     args: Vec<String>,
     dir: TempDir,
     /// The configuration file of a sentinel.
@@ -101,7 +101,7 @@ impl Server {
 
     fn new(args: &[&str]) -> Self {
         Self {
-            port: free_port(),
+            port: AtomicU16::new(port_for(args)),
             args: args.iter().copied().map(str::to_owned).collect(),
             dir: tempfile::tempdir().expect("a temporary directory"),
             sentinel: None,
@@ -125,12 +125,12 @@ impl Server {
 
     /// The port it listens on, the same after a restart.
     pub fn port(&self) -> u16 {
-        self.port
+        self.port.load(Ordering::Relaxed)
     }
 
     /// "127.0.0.1:1234"
     pub fn addr(&self) -> String {
-        format!("127.0.0.1:{}", self.port)
+        format!("127.0.0.1:{}", self.port())
     }
 
     /// <redis://127.0.0.1:1234>, without a password even if one is required.
@@ -191,9 +191,37 @@ impl Server {
         let started = Instant::now();
         // Connections of the former process may still hold the port.
         while matches!(self.launch(), Start::PortTaken) {
-            assert!(started.elapsed() < START_LIMIT, "port {} stays taken", self.port);
+            assert!(started.elapsed() < START_LIMIT, "port {} stays taken", self.port());
             thread::sleep(POLL);
         }
+    }
+
+    /// Restarts the server on a new port, like a rescheduled pod. It keeps its directory, and thus its
+    /// sentinel or Cluster node ID. The old port stays reserved for this test process.
+    #[track_caller]
+    pub fn relocate(&self) {
+        self.restart_on(port_for(&self.args));
+    }
+
+    /// Restarts the server on a port that this test process has reserved.
+    #[track_caller]
+    pub fn restart_on(&self, port: u16) {
+        self.port.store(port, Ordering::Relaxed);
+        self.restart();
+    }
+
+    /// Replaces a sentinel with one that has a new port, a new ID and this configuration.
+    #[track_caller]
+    pub fn replace_sentinel(&self, conf: &str) {
+        self.kill();
+        fs::write(self.sentinel_file(), conf).expect("a configuration file");
+        self.relocate();
+    }
+
+    /// Runs a command that must return `OK`.
+    #[track_caller]
+    pub fn ok(&self, command: &[&str]) {
+        assert_eq!(self.command(command), Reply::Text("OK".to_owned()), "{command:?}");
     }
 
     /// Starts a process and waits until it answers.
@@ -228,7 +256,7 @@ impl Server {
             clock.preload(&mut command, shim);
         }
         if let Some(conf) = &self.sentinel {
-            let file = self.dir.path().join("sentinel.conf");
+            let file = self.sentinel_file();
             // It writes into the file what it learns.
             if !file.exists() {
                 fs::write(&file, conf).expect("a configuration file");
@@ -239,7 +267,7 @@ impl Server {
         }
         command
             .args(["--bind", "127.0.0.1"])
-            .args(["--loglevel", "warning", "--port", &self.port.to_string()])
+            .args(["--loglevel", "warning", "--port", &self.port().to_string()])
             .arg("--dir")
             .arg(self.dir.path())
             .args(&self.args)
@@ -278,6 +306,10 @@ impl Server {
         fs::read_to_string(self.log_path()).unwrap_or_else(|e| format!("(no log: {e})"))
     }
 
+    fn sentinel_file(&self) -> PathBuf {
+        self.dir.path().join("sentinel.conf")
+    }
+
     fn log_path(&self) -> PathBuf {
         self.dir.path().join("server.log")
     }
@@ -292,6 +324,11 @@ impl Drop for Server {
     fn drop(&mut self) {
         self.kill();
     }
+}
+
+fn port_for(args: &[impl AsRef<str>]) -> u16 {
+    let is_cluster: bool = args.iter().any(|arg| arg.as_ref() == "--cluster-enabled");
+    if is_cluster { free_cluster_port() } else { free_port() }
 }
 
 /// Whether this reply to PING comes from a server that is done with loading.

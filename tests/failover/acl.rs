@@ -1,0 +1,78 @@
+//! The ACL lines in `docs/operations.md` grant every permission that the client uses.
+
+use quorumlock::{LockGuard, Once, Redlock};
+use tokio::{task::JoinHandle, time::timeout};
+
+use crate::{
+    client::{LIMIT, TTL, acquire, connect},
+    support::{
+        Reply, Server,
+        deployment::{Cluster, Deployment, Sentinels, wait_for},
+    },
+};
+
+fn create_documented_user(servers: &[Server], user: &str) {
+    let docs: &str = include_str!("../../docs/operations.md");
+    let prefix: String = format!("ACL SETUSER {user} ");
+    let line: &str =
+        docs.lines().find(|line| line.starts_with(&prefix)).expect("the ACL line in the docs");
+    for server in servers {
+        server.ok(&line.split_whitespace().collect::<Vec<_>>());
+    }
+}
+
+/// Runs each kind of operation, and checks that `servers` authenticated `user` and denied nothing.
+async fn assert_permitted(url: &str, master: &Server, servers: &[Server], user: &str) {
+    let client: Redlock = connect(url).await;
+    let rival: Redlock = connect(url).await;
+    let mut held: LockGuard = acquire(&client, "held").await;
+    held.extend(TTL).await.unwrap();
+    let waiter: JoinHandle<()> =
+        tokio::spawn(async move { acquire(&rival, "held").await.release().await.unwrap() });
+    wait_for("a queued waiter", || master.keys().iter().any(|key| key.ends_with("wait:held")));
+    held.release().await.unwrap();
+    waiter.await.unwrap();
+
+    timeout(LIMIT, client.acquire_fenced("fenced"))
+        .await
+        .unwrap()
+        .unwrap()
+        .release()
+        .await
+        .unwrap();
+    let once = async || client.once("job", LIMIT, async |_| Ok::<(), ()>(())).await.unwrap();
+    assert!(matches!(once().await, Once::Ran(())));
+    assert!(matches!(once().await, Once::AlreadyRan));
+
+    // Scripts are reloaded, and requests on the old connection are cancelled, with other commands.
+    master.ok(&["SCRIPT", "FLUSH"]);
+    for server in servers {
+        server.command(&["CLIENT", "KILL", "USER", user]).into_int();
+    }
+    acquire(&client, "reconnected").await.release().await.unwrap();
+
+    let is_connected = |server: &&Server| {
+        server.command(&["CLIENT", "LIST"]).into_text().unwrap().contains(&format!(" user={user} "))
+    };
+    assert!(servers.iter().filter(is_connected).count() >= 2, "discovery did not log in as {user}");
+    for server in servers {
+        assert_eq!(server.command(&["ACL", "LOG"]), Reply::Array(Vec::new()));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_documented_cluster_user_is_denied_nothing() {
+    let cluster: Cluster = Cluster::manual(3);
+    create_documented_user(cluster.servers(), "cluster-locks");
+    let url: String = cluster.url().replace("://", "://cluster-locks:s3cret@");
+    assert_permitted(&url, cluster.master_server(), cluster.servers(), "cluster-locks").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_documented_sentinel_user_is_denied_nothing() {
+    let deployment: Sentinels = Sentinels::manual();
+    create_documented_user(deployment.sentinels(), "discovery");
+    let url: String =
+        format!("{}&sentinelUsername=discovery&sentinelPassword=s3cret", deployment.url_of(0));
+    assert_permitted(&url, deployment.master_server(), deployment.sentinels(), "discovery").await;
+}

@@ -1,0 +1,105 @@
+//! The slot that holds the locks migrates to another master.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use quorumlock::{LockGuard, Redlock};
+use tokio::time::Instant;
+
+use crate::{
+    client::{PAST_TTL, TTL, acquire, assert_exclusive, assert_held, builder, connect, throughout},
+    support::deployment::{Cluster, Deployment, Migration},
+};
+
+/// Acquires the locks concurrently, so that their renewals are batched.
+async fn acquire_several(client: &Redlock) -> Vec<LockGuard> {
+    join_all(["a", "b", "c", "d", "e", "f"].map(|name| acquire(client, name))).await
+}
+
+async fn hold_while_migrating(interfere: fn(&Cluster)) {
+    let cluster: Cluster = Cluster::manual(3);
+    let client: Redlock = connect(&cluster.url()).await;
+    let held: Vec<LockGuard> = acquire_several(&client).await;
+    let migration: Migration<'_> = cluster.begin_migration();
+    let mut errors: Vec<String> = Vec::new();
+    for _ in 0..2 {
+        throughout(PAST_TTL, async || {
+            errors.extend(client.try_acquire("second").await.err().map(|error| error.to_string()));
+            held.iter().for_each(assert_held);
+        })
+        .await;
+        interfere(&cluster);
+    }
+    // Some attempts fail for another reason, such as a timeout or the killed connection.
+    let explained: usize =
+        errors.iter().filter(|error| error.to_lowercase().contains("migrat")).count();
+    assert!(2 * explained >= errors.len(), "{explained} of {}: {:?}", errors.len(), errors.last());
+
+    migration.abort();
+    drop(acquire(&client, "second").await);
+    for guard in held {
+        guard.release().await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn held_locks_survive_new_requests_while_the_slot_is_migrating() {
+    hold_while_migrating(|_| ()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn held_locks_survive_a_reconnect_while_the_slot_is_migrating() {
+    hold_while_migrating(|cluster| {
+        let kill =
+            |kind: &str| cluster.servers()[0].command(&["CLIENT", "KILL", "TYPE", kind]).into_int();
+        assert!(kill("normal") + kill("pubsub") > 0);
+    })
+    .await;
+}
+
+/// Moves the keys, and assigns the slot after `delay`. The locks' TTL is twice [`TTL`].
+async fn hold_across_migration(delay: Duration) {
+    let cluster: Cluster = Cluster::manual(3);
+    let client: Redlock = builder(&cluster.url()).ttl(2 * TTL).connect().await.unwrap();
+    let held: Vec<LockGuard> = acquire_several(&client).await;
+    let migration: Migration<'_> = cluster.begin_migration();
+    migration.move_keys();
+    throughout(delay, async || held.iter().for_each(assert_held)).await;
+    let finishing: Instant = Instant::now();
+    migration.finish();
+
+    drop(acquire(&client, "new").await);
+    assert!(finishing.elapsed() > 2 * TTL, "the new master was not quarantined");
+    for guard in held {
+        assert_held(&guard);
+        guard.release().await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn held_locks_survive_an_immediate_migration() {
+    hold_across_migration(Duration::ZERO).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn held_locks_survive_a_migration_that_takes_half_their_ttl() {
+    hold_across_migration(TTL).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_migration_that_stalls_after_moving_the_keys_loses_locks_without_overlap() {
+    let cluster: Cluster = Cluster::manual(3);
+    let holder: Redlock = connect(&cluster.url()).await;
+    let rival: Redlock = connect(&cluster.url()).await;
+    let held: LockGuard = acquire(&holder, "held").await;
+    let migration: Migration<'_> = cluster.begin_migration();
+    migration.move_keys();
+    throughout(PAST_TTL, async || assert_exclusive(&rival, &held).await).await;
+    assert!(held.is_lost(), "renewals do not follow ASK redirections");
+
+    migration.finish();
+    for client in [&rival, &holder] {
+        acquire(client, "held").await.release().await.unwrap();
+        assert!(held.remaining().is_zero());
+    }
+}

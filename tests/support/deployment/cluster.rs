@@ -1,0 +1,206 @@
+//! A Cluster, and migrations of the slot that holds the locks.
+
+use std::time::Duration;
+
+use super::{
+    super::{Conn, Reply, Server},
+    Deployment, NO_DELAY, is_in_sync, is_master, majority, wait_for,
+};
+
+const SLOTS: usize = 16_384;
+
+/// Initially the masters come first, followed by their replicas, and server 0 is the lock master.
+pub struct Cluster {
+    servers: Vec<Server>,
+    shards: usize,
+    slot: i64,
+}
+
+impl Cluster {
+    /// Three masters with one replica each, and automatic failover.
+    pub fn start() -> Self {
+        Self::form((0..6).map(|_| Self::node(&[])).collect(), 3)
+    }
+
+    /// Only the lock master has a replica, at index `shards`, which is only promoted on request.
+    /// A shard keeps serving requests while another is down.
+    pub fn manual(shards: usize) -> Self {
+        let args: [&str; 4] =
+            ["--cluster-replica-no-failover", "yes", "--cluster-require-full-coverage", "no"];
+        Self::form((0..=shards).map(|_| Self::node(&args)).collect(), shards)
+    }
+
+    /// Starts a node that has not joined a Cluster yet.
+    pub fn node(args: &[&str]) -> Server {
+        Server::with_args(
+            &[
+                &["--cluster-enabled", "yes"],
+                &["--cluster-node-timeout", "2000"],
+                &["--cluster-replica-validity-factor", "0"],
+                &NO_DELAY,
+                args,
+            ]
+            .concat(),
+        )
+    }
+
+    /// Forms a Cluster in which the first `shards` servers are masters.
+    pub fn form(servers: Vec<Server>, shards: usize) -> Self {
+        let slot: i64 = servers[0].command(&["CLUSTER", "KEYSLOT", "{quorumlock:}"]).into_int();
+        let width: usize = SLOTS.div_ceil(shards);
+        let lock_range: usize = usize::try_from(slot).expect("a slot") / width;
+        for (index, server) in servers[..shards].iter().enumerate() {
+            let first: usize = (lock_range + index) % shards * width;
+            let slots: Vec<String> =
+                (first..SLOTS).take(width).map(|slot| slot.to_string()).collect();
+            let mut command: Vec<&str> = vec!["CLUSTER", "ADDSLOTS"];
+            command.extend(slots.iter().map(String::as_str));
+            server.ok(&command);
+        }
+        for (index, server) in servers.iter().enumerate() {
+            server.ok(&["CLUSTER", "SET-CONFIG-EPOCH", &(index + 1).to_string()]);
+            for other in &servers[..index] {
+                server.ok(&["CLUSTER", "MEET", "127.0.0.1", &other.port().to_string()]);
+            }
+        }
+        for (replica, master) in servers[shards..].iter().zip(&servers) {
+            wait_for("the replica to discover its master", || {
+                replica.command(&["CLUSTER", "REPLICATE", &id(master)])
+                    == Reply::Text("OK".to_owned())
+            });
+        }
+        let this: Self = Self { servers, shards, slot };
+        this.settle();
+        this
+    }
+
+    /// A URL with one node as its only seed.
+    pub fn url_of(&self, index: usize) -> String {
+        format!("redis-cluster://{}", self.servers[index].addr())
+    }
+
+    /// Marks the lock slot as migrating to another master.
+    pub fn begin_migration(&self) -> Migration<'_> {
+        let source: &Server = self.master_server();
+        let is_target = |server: &&Server| server.port() != source.port() && is_master(server);
+        let target: &Server = self.servers.iter().find(is_target).expect("another master");
+        let slot: String = self.slot.to_string();
+        target.ok(&["CLUSTER", "SETSLOT", &slot, "IMPORTING", &id(source)]);
+        source.ok(&["CLUSTER", "SETSLOT", &slot, "MIGRATING", &id(target)]);
+        Migration { source, target, slot }
+    }
+
+    fn is_settled(&self, server: &Server) -> bool {
+        let nodes: String = text(server, "NODES");
+        text(server, "INFO").contains("cluster_state:ok")
+            && nodes.lines().count() == self.servers.len()
+            && nodes.matches("master").count() == self.shards
+            && ![",fail", "handshake", "disconnected"].iter().any(|flag| nodes.contains(flag))
+            && self.servers.iter().all(|peer| nodes.contains(&format!(":{}@", peer.port())))
+            && (is_master(server) || is_in_sync(server))
+    }
+
+    /// The port of the lock master according to `server`, if it replies.
+    fn report(&self, server: &Server) -> Option<u16> {
+        let mut conn: Conn = Conn::open(&server.addr(), Duration::from_millis(300)).ok()?;
+        let Reply::Array(ranges) = conn.command(&["CLUSTER", "SLOTS"]).ok()? else { return None };
+        ranges.iter().find_map(|range| {
+            let Reply::Array(range) = range else { return None };
+            let [Reply::Int(first), Reply::Int(last), Reply::Array(master), ..] = &**range else {
+                return None;
+            };
+            let Reply::Int(port) = master.get(1)? else { return None };
+            u16::try_from(*port).ok().filter(|_| (*first..=*last).contains(&self.slot))
+        })
+    }
+}
+
+impl Deployment for Cluster {
+    fn url(&self) -> String {
+        format!("{}?node={}", self.url_of(self.servers.len() - 1), self.servers[1].addr())
+    }
+
+    fn servers(&self) -> &[Server] {
+        &self.servers
+    }
+
+    fn master(&self) -> Option<usize> {
+        let reports: Vec<Option<u16>> =
+            self.servers.iter().map(|server| self.report(server)).collect();
+        majority(&self.servers, &reports)
+    }
+
+    fn switch_by_hand(&self) {
+        self.servers[self.replicas()[0]].ok(&["CLUSTER", "FAILOVER"]);
+    }
+
+    fn relocate(&self, index: usize) {
+        self.servers[index].relocate();
+    }
+
+    fn settle(&self) {
+        wait_for("a healthy Cluster", || {
+            let master: Option<u16> = self.report(&self.servers[0]);
+            master.is_some()
+                && self
+                    .servers
+                    .iter()
+                    .all(|server| self.is_settled(server) && self.report(server) == master)
+        });
+    }
+}
+
+/// An unfinished migration of the lock slot.
+pub struct Migration<'a> {
+    source: &'a Server,
+    target: &'a Server,
+    slot: String,
+}
+
+impl Migration<'_> {
+    pub fn move_keys(&self) {
+        let port: String = self.target.port().to_string();
+        wait_for("all keys to move", || {
+            let keys: Reply = self.source.command(&["CLUSTER", "GETKEYSINSLOT", &self.slot, "100"]);
+            let keys: Vec<String> =
+                keys.into_array().into_iter().filter_map(Reply::into_text).collect();
+            if !keys.is_empty() {
+                let mut command: Vec<&str> =
+                    vec!["MIGRATE", "127.0.0.1", &port, "", "0", "5000", "KEYS"];
+                command.extend(keys.iter().map(String::as_str));
+                let reply: Reply = self.source.command(&command);
+                assert!(matches!(reply, Reply::Text(_)), "{command:?}: {reply:?}");
+            }
+            keys.is_empty()
+        });
+    }
+
+    /// Moves the remaining keys and assigns the slot to the target.
+    pub fn finish(self) {
+        self.move_keys();
+        for server in [self.target, self.source] {
+            server.ok(&["CLUSTER", "SETSLOT", &self.slot, "NODE", &id(self.target)]);
+        }
+    }
+
+    /// Leaves the slot with the source. No key may have moved.
+    pub fn abort(self) {
+        for server in [self.source, self.target] {
+            server.ok(&["CLUSTER", "SETSLOT", &self.slot, "STABLE"]);
+        }
+    }
+}
+
+fn id(server: &Server) -> String {
+    text(server, "MYID")
+}
+
+fn text(server: &Server, subcommand: &str) -> String {
+    match server.command(&["CLUSTER", subcommand]) {
+        Reply::Error(error) if error.starts_with("LOADING") => error,
+        reply @ (Reply::Error(_) | Reply::Nil | Reply::Int(_) | Reply::Array(_)) => {
+            panic!("{reply:?}")
+        }
+        Reply::Text(text) => text,
+    }
+}

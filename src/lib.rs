@@ -66,53 +66,14 @@
 )]
 
 // Bottom-up: a module uses only modules declared above it. `tests/it/layering.rs` checks that.
-mod urls;
-mod credentials;
-mod entropy;
-#[cfg(feature = "sim")]
-mod gate;
-mod clock;
-mod alarm;
-mod awaited;
-mod io_thread;
-mod tasks;
-mod validity;
-mod backoff;
-mod options;
-mod majority;
-mod resource;
-mod owner_id;
-mod released;
-mod fencing_token;
-mod fence;
+mod runtime;
+mod types;
 pub mod fenced;
-#[doc(hidden)]
-pub mod node;
+mod backend;
 #[cfg(feature = "sim")]
 pub mod sim;
-mod report;
-mod error;
-mod metrics;
-mod admission;
-mod fleet_time;
-mod board;
-mod lane;
-mod lock;
-mod guard;
-mod fenced_guard;
-mod redlock;
-mod readiness;
-mod identity;
-mod holder;
-mod scope;
-mod jobs;
-mod leader;
-mod several;
-mod permit;
-mod connect;
-mod servers;
-mod builder;
-mod entry;
+mod client;
+mod compat;
 #[cfg(feature = "etcd")]
 #[cfg_attr(docsrs, doc(cfg(feature = "etcd")))]
 pub mod etcd;
@@ -127,34 +88,39 @@ struct Readme;
 
 pub use fred;
 
-pub use builder::RedlockBuilder;
-pub use credentials::Credentials;
-pub use error::{
-    AcquireError, ConnectError, ExtendError, FailedAttempt, NodeOutcome, NodeReport, NodeReports,
-    ReleaseError, WithLockError,
-};
-pub use fenced_guard::FencedGuard;
-pub use fencing_token::FencingToken;
-pub use guard::LockGuard;
-pub use holder::Holder;
-pub use jobs::{Once, OnceError};
-pub use lane::{NodeEvents, NodeState, NodeStatus};
-pub use leader::LeadError;
-#[cfg(feature = "rustls")]
-#[cfg_attr(docsrs, doc(cfg(feature = "rustls")))]
-pub use node::redis::TlsOptions;
-pub use node::{Answer, NodeFailure, NodeName, redis::ConfigError};
-pub use options::{LockOptions, OptionsError};
-pub use owner_id::OwnerId;
-pub use redlock::{Drained, Redlock};
+#[doc(hidden)]
+pub use crate::backend::redis::transport::endpoint::in_one_slot;
+pub use crate::backend::status::{NodeEvents, NodeState, NodeStatus};
+pub use crate::client::builder::RedlockBuilder;
+pub use crate::client::election::LeadError;
+pub use crate::client::fenced_guard::FencedGuard;
+pub use crate::client::guard::LockGuard;
+pub use crate::client::holder::Holder;
+pub use crate::client::locker::{Drained, Redlock};
+pub use crate::client::multi::AllGuard;
+pub use crate::client::once::{Once, OnceError};
+#[doc(hidden)]
+pub use crate::compat::node;
 #[allow(deprecated, reason = "it is kept for those who use it")]
 #[doc(hidden)]
-pub use released::{Seat, Seats};
+pub use crate::compat::{Seat, Seats};
+pub use crate::types::credentials::Credentials;
+pub use crate::types::fencing_token::FencingToken;
+pub use crate::types::options::{LockOptions, OptionsError};
+pub use crate::types::owner_id::OwnerId;
 #[doc(hidden)]
-pub use resource::Key;
+pub use crate::types::resource::Key;
+#[cfg(feature = "rustls")]
+#[cfg_attr(docsrs, doc(cfg(feature = "rustls")))]
+pub use crate::types::tls::TlsOptions;
 #[doc(hidden)]
-pub use servers::in_one_slot;
-pub use several::AllGuard;
-#[doc(hidden)]
-pub use urls::split_urls;
-pub use validity::ClockDrift;
+pub use crate::types::urls::split_urls;
+pub use crate::types::validity::ClockDrift;
+pub use crate::types::{
+    config_error::ConfigError,
+    node::{Answer, NodeFailure, NodeName},
+};
+pub use crate::types::{
+    error::{AcquireError, ConnectError, ExtendError, FailedAttempt, ReleaseError, WithLockError},
+    report::{NodeOutcome, NodeReport, NodeReports},
+};

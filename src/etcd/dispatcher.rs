@@ -6,7 +6,7 @@
 use futures::{StreamExt, future::BoxFuture, stream};
 use tokio::{sync::mpsc, task::unconstrained};
 
-use crate::tasks::Spawner;
+use crate::runtime::spawn::Spawner;
 
 /// The task ends once this handle is dropped and all requests have completed.
 pub(super) struct Dispatcher(mpsc::UnboundedSender<BoxFuture<'static, ()>>);

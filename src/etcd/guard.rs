@@ -6,10 +6,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::queue::Claim;
 use crate::{
-    error::ReleaseError,
-    fencing_token::FencingToken,
-    lock::loss::{self, Tenure},
-    resource::Resource,
+    backend::loss::{self, Tenure},
+    types::{error::ReleaseError, fencing_token::FencingToken, resource::Resource},
 };
 
 /// A held lock with a fencing token. Call [`release`](Self::release) when the work is done, and before `main` returns.

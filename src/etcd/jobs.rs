@@ -14,12 +14,16 @@ use super::{
     whole_seconds,
 };
 use crate::{
-    error::NodeReports,
-    jobs::{Once, OnceError, Remember},
-    leader::LeadError,
-    node::Answer,
-    options::{LockOptions, OptionsError, Terms},
-    scope::while_held,
+    client::{
+        election::LeadError,
+        once::{Once, OnceError, Remember},
+        with_lock::while_held,
+    },
+    types::{
+        node::Answer,
+        options::{LockOptions, OptionsError, Terms},
+        report::NodeReports,
+    },
 };
 
 /// Etcd removes what has ended up to a second late.

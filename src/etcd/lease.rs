@@ -19,12 +19,12 @@ use super::{
     members::Class,
 };
 use crate::{
-    clock::{Clock, Moment},
-    entropy::Entropy,
-    error::NodeReports,
-    lock::loss::{Loss, Tenure},
-    options::Terms,
-    validity::valid_until,
+    backend::loss::{Loss, Tenure},
+    runtime::{
+        clock::{Clock, Moment},
+        rng::Entropy,
+    },
+    types::{options::Terms, report::NodeReports, validity::valid_until},
 };
 
 /// How often the clock is looked at. Timers do not count the time in which the machine sleeps.
@@ -227,7 +227,7 @@ impl Shared {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::options::{Defaults, LockOptions};
+    use crate::types::options::{Defaults, LockOptions};
 
     #[test]
     fn a_lease_that_is_over_stays_over_and_none_outlives_the_longest_hold() {

@@ -19,10 +19,13 @@ use tokio_util::task::AbortOnDropHandle;
 use url::Url;
 
 use crate::{
-    error::{NodeOutcome, NodeReport},
-    node::{NodeFailure, NodeName, redis::ConfigError},
-    tasks::Spawner,
-    urls::redacted,
+    runtime::spawn::Spawner,
+    types::{
+        config_error::ConfigError,
+        node::{NodeFailure, NodeName},
+        report::{NodeOutcome, NodeReport},
+        urls::redacted,
+    },
 };
 
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);

@@ -18,10 +18,11 @@ use tracing::Instrument;
 
 use super::{dispatcher::Dispatcher, lease::LOOK, member::Member};
 use crate::{
-    clock::due_after,
-    error::{NodeOutcome, NodeReport, NodeReports},
-    node::{Answer, NodeFailure, NodeName},
-    tasks::Spawner,
+    runtime::{clock::due_after, spawn::Spawner},
+    types::{
+        node::{Answer, NodeFailure, NodeName},
+        report::{NodeOutcome, NodeReport, NodeReports},
+    },
 };
 
 /// How long one member is waited for. The shortest ttl leaves time to renew a lock with the next one.

@@ -54,16 +54,23 @@ use self::{
     renewal::Renewals,
 };
 use crate::{
-    clock::Clock,
-    error::{AcquireError, ConnectError, NodeOutcome, WithLockError},
-    identity,
-    lock::line::Lines,
-    metrics::{self, Waiting},
-    node::NodeFailure,
-    options::{Defaults, LockOptions},
-    resource::Resource,
-    scope::while_held,
-    tasks::{Placement, Spawner},
+    backend::{
+        local_queue::Lines,
+        metrics::{self, Waiting},
+    },
+    client::with_lock::while_held,
+    runtime::{
+        clock::Clock,
+        spawn::{Placement, Spawner},
+    },
+    types::{
+        error::{AcquireError, ConnectError, WithLockError},
+        identity,
+        node::NodeFailure,
+        options::{Defaults, LockOptions},
+        report::NodeOutcome,
+        resource::Resource,
+    },
 };
 
 /// Locks on an etcd cluster. Cheap to clone; clones share the connections.

@@ -25,14 +25,18 @@ use super::{
     renewal::Registration,
 };
 use crate::{
-    clock::{Moment, due_after},
-    entropy::Entropy,
-    error::{AcquireError, FailedAttempt, NodeOutcome, NodeReports, ReleaseError},
-    lock::line::Waiter,
-    lock::loss::Tenure,
-    node::{Answer, NodeFailure},
-    options::Terms,
-    resource::Key,
+    backend::{local_queue::Waiter, loss::Tenure},
+    runtime::{
+        clock::{Moment, due_after},
+        rng::Entropy,
+    },
+    types::{
+        error::{AcquireError, FailedAttempt, ReleaseError},
+        node::{Answer, NodeFailure},
+        options::Terms,
+        report::{NodeOutcome, NodeReports},
+        resource::Key,
+    },
 };
 
 type Result<T, E = AcquireError> = std::result::Result<T, E>;

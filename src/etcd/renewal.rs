@@ -17,9 +17,8 @@ use super::{
     members::{Class, Members},
 };
 use crate::{
-    clock::due_after,
-    lock::loss::{Tenure, expire_without_runtime},
-    tasks::Spawner,
+    backend::loss::{Tenure, expire_without_runtime},
+    runtime::{clock::due_after, spawn::Spawner},
 };
 
 /// A client's handle to its scheduler task.

@@ -19,7 +19,7 @@ use std::{
 };
 
 use super::StaleToken;
-use crate::fencing_token::FencingToken;
+use crate::types::fencing_token::FencingToken;
 
 /// Named values, each behind its own fence. Without a value, a name can guard something else, such as a file that only
 /// this process writes.

@@ -19,7 +19,7 @@ pub mod redis;
 #[cfg_attr(docsrs, doc(cfg(feature = "postgres")))]
 pub mod postgres;
 
-use crate::fencing_token::FencingToken;
+use crate::types::fencing_token::FencingToken;
 
 /// A fencing token that came too late. Nothing was written.
 ///

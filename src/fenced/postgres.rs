@@ -27,7 +27,7 @@ pub use tokio_postgres;
 use tokio_postgres::{Transaction, error::SqlState, types::Type};
 
 use super::StaleToken;
-use crate::fencing_token::FencingToken;
+use crate::types::fencing_token::FencingToken;
 
 /// Creates the table of the fences. Run it with the other migrations of the database.
 pub const MIGRATION: &str = "\

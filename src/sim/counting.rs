@@ -1,13 +1,18 @@
-//! How a simulated node counts fencing tokens: [`fence::counters`](crate::fence::counters) on its keys.
+//! How a simulated node counts fencing tokens: [`fencing::counters`](crate::backend::redis::protocol::fencing::counters) on its keys.
 
 use std::time::Duration;
 
-use super::master::Master;
+use super::master::{Master, wrong_type};
 use crate::{
-    fence::counters::{AtLimit, Counters},
-    fencing_token::{self, FencingToken},
-    node::{Answer, FleetKeys, NodeFailure, Operation, Outcome},
-    resource::Key,
+    backend::redis::protocol::{
+        FleetKeys, Operation,
+        fencing::counters::{AtLimit, Counters},
+    },
+    types::{
+        fencing_token::{self, FencingToken},
+        node::{Answer, NodeFailure, Outcome},
+        resource::Key,
+    },
 };
 
 /// The counter of a resource, and for how long it stays.
@@ -149,9 +154,4 @@ impl Master {
 
 fn refused(key: &Key, why: &str) -> NodeFailure {
     NodeFailure::Rejected { message: format!("ERR quorumlock: {} {why}", key.as_str()) }
-}
-
-pub(super) fn wrong_type() -> NodeFailure {
-    let message = "WRONGTYPE Operation against a key holding the wrong kind of value".to_owned();
-    NodeFailure::Rejected { message }
 }

@@ -63,12 +63,13 @@ pub use node::{SimLink, SimNode};
 pub use world::BrokenAssumption;
 
 use crate::{
-    clock::{Clock, SimClock},
-    entropy::Entropy,
-    gate::Gate,
-    node::NodeName,
-    owner_id::OwnerId,
-    tasks::{Environment, Spawner},
+    runtime::{
+        clock::{Clock, SimClock},
+        gate::Gate,
+        rng::Entropy,
+        spawn::{Environment, Spawner},
+    },
+    types::{node::NodeName, owner_id::OwnerId},
 };
 use world::World;
 
@@ -209,7 +210,7 @@ impl SimCluster {
 
     /// Sets a key from outside. Without a `value` it becomes something other than a string.
     pub fn set_key(&self, node: usize, key: &str, value: Option<&str>, ttl: Option<Duration>) {
-        let ttl_ms = ttl.map(crate::options::millis);
+        let ttl_ms = ttl.map(crate::types::options::millis);
         let whose = value.filter(|value| OwnerId::parse(value).is_some());
         let whose = whose.map(|owner| format!("{owner}@{UNNAMED}"));
         let value = whose.as_deref().or(value);

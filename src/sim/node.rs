@@ -12,11 +12,14 @@ use super::{
     world::{Opened, World},
 };
 use crate::{
-    node::{
-        Ballot, Facts, FleetKeys, HandedOver, Link, LinkId, Marker, News, Node, NodeFailure,
-        NodeName, Operation, Outcome, Wanted, sealed::Sealed,
+    backend::redis::protocol::{
+        Ballot, Facts, FleetKeys, HandedOver, Link, LinkId, Marker, News, Node, Operation, Wanted,
+        sealed::Sealed,
     },
-    resource::Key,
+    types::{
+        node::{NodeFailure, NodeName, Outcome},
+        resource::Key,
+    },
 };
 
 /// A simulated node, as one client reaches it.

@@ -3,12 +3,15 @@
 use std::time::Duration;
 
 use super::{
-    queue::Asker,
+    master::Asker,
     wire::{Reply, Request},
     world::{Server, State, connection_mut},
 };
-use crate::node::{
-    self, Ballot, Facts, FleetKeys, LinkId, Marker, NodeFailure, Operation, Outcome, marker::waited,
+use crate::{
+    backend::redis::protocol::{
+        self, Ballot, Facts, FleetKeys, LinkId, Marker, Operation, marker::waited,
+    },
+    types::node::{NodeFailure, Outcome},
 };
 
 impl Server {
@@ -24,7 +27,7 @@ impl Server {
         let waited = parsed.zip(kept).map(|(of, kept)| waited::read(&kept, &of.id, &run_id));
         Facts {
             run_id,
-            server: node::Server::Redis(7, 0),
+            server: protocol::Server::Redis(7, 0),
             is_master: true,
             is_cluster: false,
             is_loading: false,

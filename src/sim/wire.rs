@@ -8,11 +8,13 @@ use tokio::{
 };
 
 use crate::{
-    node::{
-        Ballot, Facts, FleetKeys, HandedOver, LinkId, Marker, NodeFailure, Operation, Outcome,
-        Wanted,
+    backend::redis::protocol::{
+        Ballot, Facts, FleetKeys, HandedOver, LinkId, Marker, Operation, Wanted,
     },
-    resource::Key,
+    types::{
+        node::{NodeFailure, Outcome},
+        resource::Key,
+    },
 };
 
 /// What a client sends on a connection.

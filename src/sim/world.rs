@@ -27,8 +27,9 @@ use super::{
     wire::{Answer, Asked, Connection, Delivery, Reply, Request},
 };
 use crate::{
-    alarm::Alarm,
-    node::{HandedOver, LinkId, NodeFailure},
+    backend::redis::protocol::{HandedOver, LinkId},
+    runtime::timer::Alarm,
+    types::node::NodeFailure,
 };
 
 #[derive(Debug)]

@@ -48,7 +48,7 @@ use fred::{
 };
 
 use super::StaleToken;
-use crate::fencing_token::FencingToken;
+use crate::types::fencing_token::FencingToken;
 
 /// The fence of a resource: a key in the same slot as the values that it guards.
 ///

@@ -1,0 +1,176 @@
+//! What the recorder of the crate `metrics` is told, with the feature `metrics`. Without it all this is nothing.
+//! `docs/operations.md` says what each metric is.
+
+pub(crate) use told::{Held, Waiting, describe, node};
+
+/// Why a lock was lost.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Reason {
+    /// It was not renewed in time.
+    Expired,
+    /// A majority of the nodes did not have its key any more.
+    Gone,
+    /// The `Redlock` was shut down.
+    ShutDown,
+}
+
+#[cfg(feature = "metrics")]
+mod told {
+    use std::{
+        fmt::Debug,
+        sync::atomic::{AtomicU8, Ordering},
+    };
+
+    use metrics::{
+        Unit, counter, describe_counter, describe_gauge, describe_histogram, gauge, histogram,
+    };
+    use tokio::time::Instant;
+
+    use super::Reason;
+    use crate::types::error::AcquireError;
+
+    const ACQUIRE_SECONDS: &str = "quorumlock_acquire_seconds";
+    const WAITERS: &str = "quorumlock_waiters";
+    const HELD: &str = "quorumlock_held";
+    const HELD_SECONDS: &str = "quorumlock_held_seconds";
+    const LOST: &str = "quorumlock_lost_total";
+    const NODE: &str = "quorumlock_node";
+
+    pub(crate) fn describe() {
+        describe_histogram!(ACQUIRE_SECONDS, Unit::Seconds, "How long calls took to get a lock");
+        describe_gauge!(WAITERS, "Calls for a lock that are in progress");
+        describe_gauge!(HELD, "Locks that are held");
+        describe_histogram!(HELD_SECONDS, Unit::Seconds, "How long locks were held");
+        describe_counter!(LOST, "Locks that were lost");
+        describe_gauge!(NODE, "How many clients see the node in this state");
+    }
+
+    /// The part of a lock's name before the first `:`. Whole names would be labels without end.
+    fn kind(name: &str) -> String {
+        name.split_once(':').map_or("other", |(kind, _)| kind).to_owned()
+    }
+
+    /// A node has gone from one state to another.
+    pub(crate) fn node(node: &str, from: &impl Debug, to: &impl Debug) {
+        for (state, change) in [(format!("{from:?}"), -1.0), (format!("{to:?}"), 1.0)] {
+            // The name of the variant.
+            let state = state.to_lowercase();
+            let state: String = state.chars().take_while(|c| c.is_alphabetic()).collect();
+            // The first state and the last one are nobody's business.
+            if !["connecting", "shutdown"].contains(&&*state) {
+                gauge!(NODE, "node" => node.to_owned(), "state" => state).increment(change);
+            }
+        }
+    }
+
+    /// A call that is to get a lock. Dropped before its end it was cancelled.
+    #[derive(Debug)]
+    pub(crate) struct Waiting {
+        kind: String,
+        since: Instant,
+        outcome: &'static str,
+    }
+
+    impl Waiting {
+        pub(crate) fn new(name: &str) -> Self {
+            let kind = kind(name);
+            gauge!(WAITERS, "lock" => kind.clone()).increment(1.0);
+            Self { kind, since: Instant::now(), outcome: "cancelled" }
+        }
+
+        pub(crate) fn ended<T>(mut self, result: &Result<T, AcquireError>) {
+            self.outcome = match result {
+                Ok(_) => "granted",
+                Err(AcquireError::Contended(_)) => "held",
+                Err(AcquireError::NoQuorum(_)) => "no_quorum",
+                Err(_) => "failed",
+            };
+        }
+    }
+
+    impl Drop for Waiting {
+        fn drop(&mut self) {
+            gauge!(WAITERS, "lock" => self.kind.clone()).decrement(1.0);
+            let took = self.since.elapsed().as_secs_f64();
+            histogram!(ACQUIRE_SECONDS, "lock" => self.kind.clone(), "outcome" => self.outcome)
+                .record(took);
+        }
+    }
+
+    /// A lock that is held, until it is released or lost.
+    #[derive(Debug)]
+    pub(crate) struct Held {
+        kind: String,
+        since: Instant,
+        state: AtomicU8,
+    }
+
+    const IS_HELD: u8 = 0;
+    const HAS_ENDED: u8 = 1;
+    const IS_LOST: u8 = 2;
+
+    impl Held {
+        pub(crate) fn new(name: &str) -> Self {
+            let kind = kind(name);
+            gauge!(HELD, "lock" => kind.clone()).increment(1.0);
+            Self { kind, since: Instant::now(), state: AtomicU8::new(IS_HELD) }
+        }
+
+        /// It was released.
+        pub(crate) fn end(&self) {
+            if self.state.fetch_max(HAS_ENDED, Ordering::Relaxed) == IS_HELD {
+                self.finish();
+            }
+        }
+
+        /// It was lost. That may be found only after its end.
+        pub(crate) fn lost(&self, reason: Reason) {
+            let before = self.state.fetch_max(IS_LOST, Ordering::Relaxed);
+            if before != IS_LOST {
+                let reason = format!("{reason:?}").to_lowercase();
+                counter!(LOST, "lock" => self.kind.clone(), "reason" => reason).increment(1);
+            }
+            if before == IS_HELD {
+                self.finish();
+            }
+        }
+
+        fn finish(&self) {
+            gauge!(HELD, "lock" => self.kind.clone()).decrement(1.0);
+            let held = self.since.elapsed().as_secs_f64();
+            histogram!(HELD_SECONDS, "lock" => self.kind.clone()).record(held);
+        }
+    }
+}
+
+#[cfg(not(feature = "metrics"))]
+#[expect(clippy::unused_self, reason = "it is called like the other")]
+mod told {
+    use super::Reason;
+    use crate::types::error::AcquireError;
+
+    pub(crate) fn describe() {}
+    pub(crate) fn node<T>(_: &str, _: &T, _: &T) {}
+
+    pub(crate) struct Waiting;
+
+    impl Waiting {
+        pub(crate) fn new(_: &str) -> Self {
+            Self
+        }
+
+        pub(crate) fn ended<T>(self, _: &Result<T, AcquireError>) {}
+    }
+
+    #[derive(Debug)]
+    pub(crate) struct Held;
+
+    impl Held {
+        pub(crate) fn new(_: &str) -> Self {
+            Self
+        }
+
+        pub(crate) fn end(&self) {}
+        pub(crate) fn lost(&self, _: Reason) {}
+    }
+}

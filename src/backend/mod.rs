@@ -1,0 +1,8 @@
+//! The stores that hold locks.
+
+pub(crate) mod capacity;
+pub(crate) mod status;
+pub(crate) mod metrics;
+pub(crate) mod loss;
+pub(crate) mod local_queue;
+pub(crate) mod redis;

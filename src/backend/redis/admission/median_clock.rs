@@ -1,0 +1,100 @@
+//! The time that orders waiters: the median of the nodes' clocks.
+//!
+//! A client's own clock would not do. One that is a second behind would get in before all others.
+
+use std::sync::{
+    Mutex, PoisonError,
+    atomic::{AtomicI64, AtomicU64, Ordering},
+};
+
+use crate::{runtime::clock::Moment, types::owner_id::PARTS};
+
+const NANOS: u64 = 1_000_000;
+/// Requests of one process get increasing times, also when the clock was set back by up to this much.
+const IN_ORDER: u64 = 10 * PARTS;
+
+#[derive(Debug)]
+pub(crate) struct FleetTime {
+    /// By how many nanoseconds the date of each node is ahead of our moments, as it was seen last.
+    ahead: Mutex<Vec<Option<i64>>>,
+    middle: AtomicI64,
+    /// What was said last.
+    last: AtomicU64,
+}
+
+fn nanos(moment: Moment) -> i64 {
+    i64::try_from(moment.since(Moment::default()).as_nanos()).unwrap_or(i64::MAX)
+}
+
+fn ahead(unix_ms: u64, at: Moment) -> i64 {
+    i64::try_from(unix_ms.saturating_mul(NANOS)).unwrap_or(i64::MAX).saturating_sub(nanos(at))
+}
+
+impl FleetTime {
+    /// Goes by our own date until a node was seen.
+    pub(crate) fn new(nodes: usize, unix_ms: u64, now: Moment) -> Self {
+        Self {
+            ahead: Mutex::new(vec![None; nodes]),
+            middle: AtomicI64::new(ahead(unix_ms, now)),
+            last: AtomicU64::new(0),
+        }
+    }
+
+    /// Takes in the date that a node said when it was asked at `asked_at`.
+    pub(crate) fn note(&self, place: usize, unix_ms: u64, asked_at: Moment) {
+        let mut all = self.ahead.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(slot) = all.get_mut(place) {
+            *slot = Some(ahead(unix_ms, asked_at));
+        }
+        let mut known: Vec<i64> = all.iter().flatten().copied().collect();
+        known.sort_unstable();
+        if let Some(middle) = known.get(known.len().saturating_sub(1) / 2) {
+            self.middle.store(*middle, Ordering::Relaxed);
+        }
+    }
+
+    /// The time in [`PARTS`] of a millisecond since 1970: later each time, within a process.
+    pub(crate) fn read(&self, now: Moment) -> u64 {
+        let nanos = nanos(now).saturating_add(self.middle.load(Ordering::Relaxed));
+        let parts = u128::try_from(nanos).unwrap_or(0).saturating_mul(PARTS.into());
+        let time = u64::try_from(parts.div_euclid(NANOS.into())).unwrap_or(u64::MAX);
+        let next = |last: u64| {
+            let is_late = last >= time && last.saturating_sub(time) < IN_ORDER;
+            Some(if is_late { last.saturating_add(1) } else { time })
+        };
+        let last = self.last.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next);
+        last.ok().and_then(next).unwrap_or(time)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    fn at(ms: u64) -> Moment {
+        Moment::default().plus(Duration::from_millis(ms))
+    }
+
+    #[test]
+    fn it_is_the_middle_one_of_the_nodes_clocks() {
+        let time = FleetTime::new(3, 5_000, at(1_000));
+        let read = |ms| time.read(at(ms)) / PARTS;
+        assert_eq!(read(1_001), 5_001, "its own, before any was seen");
+        time.note(0, 900_000, at(2_000));
+        assert_eq!(read(2_000), 900_000);
+        time.note(1, 7_000, at(2_000));
+        time.note(2, 7_500, at(2_000));
+        assert_eq!(read(3_000), 8_500);
+        time.note(0, 0, at(2_000));
+        assert_eq!(read(3_000), 8_000);
+    }
+
+    #[test]
+    fn who_comes_later_in_a_process_has_a_later_time() {
+        let time = FleetTime::new(1, 5_000, at(0));
+        let times: Vec<u64> = [7, 7, 7, 8, 8, 9].map(|ms| time.read(at(ms))).to_vec();
+        assert!(times.is_sorted_by(|a, b| a < b), "{times:?}");
+    }
+}

@@ -1,0 +1,81 @@
+//! What a server has to be and to have so that it can be a node.
+
+use super::{Fleet, Seen, Sight};
+use crate::{
+    backend::redis::protocol::{Server, server_info::MIN_REDIS_VERSION},
+    types::node::NodeName,
+};
+
+/// Why a server cannot be a node.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Refusal {
+    #[error("it is {0}, not Redis or Valkey: whether it forgets cannot be told")]
+    OtherServer(String),
+    #[error("{server} is too old: Redis 6.0 at least")]
+    TooOld { server: Server },
+    #[error("it is a replica: nodes are independent masters")]
+    Replica,
+    #[error("it is a node of a cluster: nodes are independent masters")]
+    Cluster,
+    #[error(
+        "this client's user may not call {commands} on {key}: docs/operations.md has all rights that \
+         a node needs"
+    )]
+    Forbidden { commands: String, key: String },
+    #[error("it is the same server as {0}")]
+    SameServer(NodeName),
+    #[error("it belongs to a fleet of other nodes: {0}")]
+    OtherMembers(String),
+    #[error("the key {0} is not a marker of this library")]
+    NoMarker(String),
+    #[error("the key {0} is not a number below 2^53")]
+    NoNumber(String),
+}
+
+impl Fleet {
+    /// Whether the server of this place can be a node.
+    pub(super) fn check(&self, place: usize, sight: &Sight, seen: &Seen) -> Result<(), Refusal> {
+        let facts = &seen.facts;
+        match &facts.server {
+            Server::Other(name) => return Err(Refusal::OtherServer(name.clone())),
+            Server::Redis(major, _) if *major < MIN_REDIS_VERSION => {
+                return Err(Refusal::TooOld { server: facts.server.clone() });
+            }
+            Server::Redis(..) | Server::Valkey(..) => {}
+        }
+        if facts.is_cluster {
+            return Err(Refusal::Cluster);
+        }
+        if !facts.is_master {
+            return Err(Refusal::Replica);
+        }
+        if !facts.forbidden.is_empty() {
+            let (commands, key) =
+                (facts.forbidden.join(", "), self.keys.marker.as_str().to_owned());
+            return Err(Refusal::Forbidden { commands, key });
+        }
+        let earlier = sight.nodes.iter().zip(&self.names).take(place);
+        for (seen, name) in earlier {
+            if seen.as_ref().is_some_and(|s| s.is_reachable && s.facts.run_id == facts.run_id) {
+                return Err(Refusal::SameServer(name.clone()));
+            }
+        }
+        if facts.max.is_none() {
+            return Err(Refusal::NoNumber(self.keys.max.as_str().to_owned()));
+        }
+        self.check_marker(place, sight, seen)
+    }
+
+    fn check_marker(&self, place: usize, sight: &Sight, seen: &Seen) -> Result<(), Refusal> {
+        let Some(marker) = &seen.marker else {
+            let is_there = seen.facts.marker.is_some();
+            let refusal = || Refusal::NoMarker(self.keys.marker.as_str().to_owned());
+            return if is_there { Err(refusal()) } else { Ok(()) };
+        };
+        // A new fleet takes nodes over. One that was here before does not take a node back: of two that want it one
+        // has it.
+        let had_own = sight.had_own.get(place) == Some(&true);
+        let is_ours = self.marker_of(seen).is_some() || self.is_new && !had_own;
+        if is_ours { Ok(()) } else { Err(Refusal::OtherMembers(marker.members.clone())) }
+    }
+}

@@ -1,0 +1,99 @@
+//! The owners that wait in the node's queues by this connection.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use super::ReplyTo;
+use crate::{
+    backend::redis::protocol::HandedOver,
+    runtime::clock::Moment,
+    types::{
+        node::{Answer, NodeFailure, Outcome},
+        owner_id::OwnerId,
+        validity::ClockDrift,
+    },
+};
+
+/// An owner that has asked, and hears when it gets the lock.
+#[derive(Debug)]
+struct Waiting {
+    number: u32,
+    /// The request could offer a vote, and is not known to have been executed.
+    is_in_doubt: bool,
+    asked: Moment,
+    reply_to: ReplyTo,
+}
+
+/// A lock that was handed over to an owner that has not been told.
+pub(super) struct ToTell {
+    reply_to: ReplyTo,
+    answer: Answer,
+    later: Duration,
+}
+
+impl ToTell {
+    /// Tells it, or why the lock does not count.
+    pub(super) fn tell(self, counts: Result<(), NodeFailure>) {
+        match counts {
+            Ok(()) => self.reply_to.send_later(Ok(self.answer), self.later),
+            Err(failure) => self.reply_to.send(Err(failure)),
+        }
+    }
+}
+
+/// The last question of each owner that waits.
+#[derive(Debug, Default)]
+pub(super) struct Queue(BTreeMap<OwnerId, Waiting>);
+
+impl Queue {
+    /// Notes a question. It replaces the owner's earlier one.
+    pub(super) fn enter(&mut self, owner: OwnerId, number: u32, asked: Moment, reply_to: &ReplyTo) {
+        let reply_to = reply_to.clone();
+        self.0.insert(owner, Waiting { number, is_in_doubt: number > 1, asked, reply_to });
+    }
+
+    /// Records the outcome of a request, unless the owner has sent a later one.
+    pub(super) fn replied(&mut self, owner: OwnerId, number: u32, outcome: &Outcome) {
+        let Some(latest) = self.0.get_mut(&owner).filter(|latest| latest.number == number) else {
+            return;
+        };
+        match outcome {
+            Ok(Answer::Queued { .. } | Answer::Taken { .. }) => latest.is_in_doubt = false,
+            Err(NodeFailure::Timeout { .. }) => {}
+            _ => self.leave(owner),
+        }
+    }
+
+    /// The owner does not wait any more.
+    pub(super) fn leave(&mut self, owner: OwnerId) {
+        self.0.remove(&owner);
+    }
+
+    /// The owner whose last question this answers is to be told that it has the lock.
+    ///
+    /// The vote counts from the question plus the time that the node says it waited, less the drift, and never from
+    /// later than now.
+    pub(super) fn handed_over(
+        &mut self,
+        lock: HandedOver,
+        now: Moment,
+        drift: ClockDrift,
+    ) -> Option<ToTell> {
+        let HandedOver { owner, number, waited, token } = lock;
+        self.0.get(&owner).filter(|waiting| waiting.number == number)?;
+        let Waiting { asked, reply_to, .. } = self.0.remove(&owner)?;
+        let later = waited.saturating_sub(drift.over(waited));
+        let answer = token.map_or(Answer::Done, Answer::Counted);
+        Some(ToTell { reply_to, answer, later: later.min(now.since(asked)) })
+    }
+
+    /// The connection has ended, so no hand-over will be delivered. Returns the owners whose request is in doubt.
+    pub(super) fn end(&mut self, failure: &NodeFailure) -> impl Iterator<Item = OwnerId> + use<> {
+        let all = std::mem::take(&mut self.0);
+        let mut owners = Vec::new();
+        for (owner, Waiting { reply_to, is_in_doubt, .. }) in all {
+            owners.extend(is_in_doubt.then_some(owner));
+            reply_to.send(Err(failure.clone()));
+        }
+        owners.into_iter()
+    }
+}

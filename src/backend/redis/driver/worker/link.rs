@@ -1,0 +1,126 @@
+//! The connection of a lane: what its loss means, and its silence.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::{PATIENCE, PROBE, RECONNECT, Worker};
+use crate::{
+    backend::redis::{
+        driver::connection::Connection,
+        protocol::{Link, Node},
+    },
+    runtime::clock::due_after,
+    types::node::NodeFailure,
+};
+
+impl<N: Node> Worker<N> {
+    pub(super) fn connected(&mut self, link: N::Link) {
+        if link.has_ended_stale() {
+            self.doubtful.clear();
+        }
+        self.candidacy.look(&link, PATIENCE);
+        self.connection = Connection::Open { link, probe_again: None };
+        self.is_away = false;
+        self.stale.clear();
+        self.back();
+    }
+
+    pub(super) fn back_from_silence(&mut self) {
+        if let Connection::Open { probe_again, .. } = &mut self.connection {
+            // With several probes on the way, the first answer is the one that counts.
+            if probe_again.take().is_some() {
+                self.candidacy.restart_timer();
+                self.back();
+            }
+        }
+    }
+
+    fn back(&mut self) {
+        self.ledger.node_is_back();
+        self.show_state();
+        self.send_releases();
+    }
+
+    pub(super) fn suspect_if_overdue(&mut self) {
+        let now = Instant::now();
+        let looks_until = self.candidacy.overdue_at(self.common.silence);
+        if self.calls.is_overdue(now) {
+            self.suspect();
+        } else if looks_until.is_some_and(|until| until <= now) {
+            // An inspection takes several round trips, so only a probe can show that the node is unresponsive.
+            self.candidacy.restart_timer();
+            self.probe_quietly();
+        }
+    }
+
+    /// The node is silent. Nothing more is sent until a probe behind it was answered.
+    pub(super) fn suspect(&mut self) {
+        if self.connection.why_not().is_none() {
+            self.probe_again();
+            self.show_state();
+        }
+    }
+
+    pub(super) fn probe_again(&mut self) {
+        if let Connection::Open { probe_again, .. } = &mut self.connection {
+            *probe_again = Some(due_after(PROBE));
+            self.send_probe();
+        }
+    }
+
+    /// One caller got no answer in its short time. A probe shows whether the node is silent.
+    pub(super) fn probe_quietly(&mut self) {
+        if self.connection.why_not().is_none() && !self.calls.is_probing() {
+            self.send_probe();
+        }
+    }
+
+    /// Replaces an unresponsive connection.
+    ///
+    /// The server may only be stalled. It then replies on the old connection many round trips before the new one is ready,
+    /// so the old one is kept until then for the renewals in flight. Sentinel and Cluster replies would need confirming.
+    pub(super) fn retire_link(&mut self) {
+        let Connection::Open { link, .. } = &self.connection else { return };
+        let late_renewals = link.confirmed().is_none().then(|| self.calls.late_renewals());
+        let old: Option<Connection<N::Link>> = self.disconnect("no answer for too long");
+        if let Some(late_renewals) = late_renewals {
+            self.retired.push(async move {
+                late_renewals.await;
+                drop(old);
+            });
+        }
+    }
+
+    pub(super) fn lose_link(&mut self, cause: &str) {
+        self.disconnect(cause);
+    }
+
+    /// Stops using the open connection, and returns it.
+    fn disconnect(&mut self, cause: &str) -> Option<Connection<N::Link>> {
+        let Connection::Open { link, .. } = &self.connection else { return None };
+        self.stale.push(link.id().clone());
+        let failure = NodeFailure::Disconnected { cause: cause.to_owned() };
+        self.doubtful.extend(self.queued.end(&failure));
+        self.take_back_all_calls(&failure);
+        Some(self.not_connected(NodeFailure::Unreachable { cause: cause.to_owned() }))
+    }
+
+    /// Starts the next connection attempt, and returns the connection or attempt that it replaces.
+    pub(super) fn not_connected(&mut self, cause: NodeFailure) -> Connection<N::Link> {
+        self.candidacy.disconnected();
+        self.failures = self.failures.saturating_add(1);
+        // The server may have closed an idle connection while a caller needs it. So the first attempt has no delay.
+        let delay = match self.failures {
+            1 => Duration::ZERO,
+            failures => RECONNECT.random_delay(failures, &self.common.entropy),
+        };
+        if self.is_away {
+            self.answer_held_back(&cause);
+        }
+        let attempt = Connection::attempt(&self.node, self.stale.clone(), delay, cause);
+        let previous: Connection<N::Link> = std::mem::replace(&mut self.connection, attempt);
+        self.show_state();
+        previous
+    }
+}

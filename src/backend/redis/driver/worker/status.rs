@@ -1,0 +1,48 @@
+//! How a lane's node is, as users see it.
+
+use super::Worker;
+use crate::backend::{
+    metrics,
+    redis::{driver::connection::Connection, protocol::Node},
+    status::NodeState,
+};
+
+impl<N: Node> Worker<N> {
+    /// Whether the node can be asked soon, as far as is known: a connection that worked is just being opened again, or
+    /// the node is looked at for the first time on a new one.
+    pub(super) fn is_opening(&self) -> bool {
+        match &self.connection {
+            Connection::Trying { .. } => !self.is_away,
+            Connection::Open { .. } => self.candidacy.is_unseen(),
+        }
+    }
+
+    pub(super) fn state(&self) -> NodeState {
+        match &self.connection {
+            Connection::Trying { cause, .. } => NodeState::Unreachable { cause: cause.clone() },
+            Connection::Open { probe_again: Some(_), .. } => NodeState::Unresponsive,
+            Connection::Open { .. } => {
+                let standing = self.candidacy.standing();
+                // Where a right is missing for both, the refusal says which.
+                let is_refused = matches!(standing, NodeState::Refused { .. });
+                if is_refused || self.ledger.caught_up() {
+                    standing.clone()
+                } else {
+                    NodeState::CatchingUp
+                }
+            }
+        }
+    }
+
+    pub(super) fn show_state(&self) {
+        let state = self.state();
+        let next = self.show.borrow().then(&state, self.candidacy.replicas(), self.is_opening());
+        let Some(next) = next else { return };
+        let before = self.show.send_replace(next);
+        if before.state != state {
+            let (from, to) = (before.state, state);
+            metrics::node(self.node.name().as_str(), &from, &to);
+            tracing::info!(node = %self.node.name(), %from, %to, "node changed state");
+        }
+    }
+}

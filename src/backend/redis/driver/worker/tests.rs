@@ -1,0 +1,118 @@
+use tokio::{runtime::Handle, sync::mpsc};
+
+use super::*;
+use crate::{
+    backend::redis::{
+        admission::{Fleet, registry::Board},
+        driver::{Inbox, Permit, Release, ReplyTo},
+        protocol::FleetKeys,
+    },
+    runtime::spawn::Environment,
+    sim::SimCluster,
+    types::{owner_id::OwnerId, resource::Key, validity::ClockDrift},
+};
+
+/// A worker of one simulated node, and what it is asked by.
+fn worker() -> (SimCluster, mpsc::UnboundedSender<Request>, Worker<impl Node>) {
+    let cluster = SimCluster::new(1);
+    let client = cluster.client();
+    let Environment { clock, entropy, .. } = client.environment(Handle::current());
+    let node = Arc::new(client.nodes(SECOND).remove(0));
+    let fleet = Fleet {
+        names: vec![node.name().clone()],
+        members: String::new(),
+        keys: FleetKeys::with_prefix(""),
+        max_ttl: None,
+        drift: ClockDrift::default(),
+        is_new: true,
+        is_existing: false,
+        trusts_durability: false,
+        allows_eviction: false,
+        makes_wait: true,
+    };
+    let board = Arc::new(Board::new(fleet, 1_000, clock, entropy.clone()));
+    let (requests, queue) = mpsc::unbounded_channel();
+    let common = Common::new(1_024, SECOND, ClockDrift::default(), &Arc::default(), &entropy);
+    let (show, owed) = (watch::channel(Shown::new()).0, Arc::default());
+    let worker = Worker::new(node, queue, common, show, owed, Candidacy::new(board, 0));
+    (cluster, requests, worker)
+}
+
+const SECOND: Duration = Duration::from_secs(1);
+
+fn acquire(owner: OwnerId) -> Operation {
+    Operation::Acquire { key: Key::new("k"), owner, ttl_ms: 1_000, idle_ms: 0, number: 0 }
+}
+
+fn release(owner: OwnerId) -> Release {
+    Release { key: Key::new("k"), owner }
+}
+
+// As when the process stood still for all of the time that a lane lives on: of what it has not read yet nothing
+// is dropped unseen.
+#[tokio::test(start_paused = true)]
+async fn what_is_in_the_queue_when_a_lane_has_to_end_is_answered_and_counted() {
+    let (_cluster, requests, mut worker) = worker();
+    let (owner, inbox) = (OwnerId::random(), Arc::new(Inbox::default()));
+    let reply_to = |place| ReplyTo { round: 0, place, to: Arc::clone(&inbox) };
+    let request = Request::Vote {
+        operation: acquire(owner),
+        timeout: SECOND,
+        deadline: due_after(SECOND),
+        reply_to: reply_to(0),
+        permit: Permit::take(&Arc::default(), crate::backend::redis::driver::Class::Acquire, 1)
+            .unwrap(),
+    };
+    requests.send(request).unwrap();
+    let release = Request::Release { release: release(owner), reply_to: Some(reply_to(1)) };
+    requests.send(release).unwrap();
+    let (undelivered, answer) = oneshot::channel();
+    requests.send(Request::ShutDown { undelivered }).unwrap();
+
+    worker.begin_ending();
+    worker.end().await;
+    let replies = inbox.take();
+    assert_eq!(replies.iter().map(|reply| reply.place).collect::<Vec<_>>(), [0, 1]);
+    assert_eq!(replies[0].outcome, Err(NodeFailure::ShutDown));
+    assert!(replies[1].outcome.is_err());
+    assert_eq!(answer.await, Ok(1), "one release is owed");
+}
+
+// Another client may have the node admitted anew between the question and its answer.
+#[tokio::test(start_paused = true)]
+async fn a_vote_that_was_refused_is_not_asked_for_again_behind_its_release() {
+    let (_cluster, _requests, mut worker) = worker();
+    while worker.candidacy.ballot().is_none() {
+        let event = worker.next_event().await;
+        if let Event::Connection(Change::Connected(Ok(link))) = event {
+            worker.connected(link);
+        } else if let Event::Candidacy(step) = event {
+            worker.proceed(step);
+        } else if let Event::Due(Due::LookAgain) = event {
+            worker.look();
+        }
+    }
+    let ballot = worker.candidacy.ballot().cloned();
+    let refused = NodeFailure::NotAdmitted { why: "another marker".to_owned() };
+    for is_released in [false, true] {
+        let (owner, inbox) = (OwnerId::random(), Arc::new(Inbox::default()));
+        let vote = Vote {
+            operation: acquire(owner),
+            ballot: ballot.clone(),
+            timeout: SECOND,
+            deadline: due_after(SECOND),
+            reply_to: ReplyTo { round: 0, place: 0, to: Arc::clone(&inbox) },
+            permit: Permit::take(&Arc::default(), crate::backend::redis::driver::Class::Acquire, 1)
+                .unwrap(),
+            overdue: None,
+            disowned: false,
+            may_have_run: false,
+        };
+        if is_released {
+            worker.requested(Request::Release { release: release(owner), reply_to: None });
+        }
+        worker.vote_answered(vote, Err(refused.clone()));
+        let answers: Vec<Outcome> = inbox.take().into_iter().map(|reply| reply.outcome).collect();
+        assert_eq!(answers, if is_released { vec![Err(refused.clone())] } else { Vec::new() });
+    }
+}

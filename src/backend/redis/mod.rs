@@ -1,0 +1,7 @@
+//! Redlock on Redis and Valkey.
+
+pub(crate) mod protocol;
+pub(crate) mod transport;
+pub(crate) mod admission;
+pub(crate) mod driver;
+pub(crate) mod quorum;

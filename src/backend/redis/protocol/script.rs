@@ -1,0 +1,278 @@
+//! The scripts: one file per operation, each one atomic step on the server.
+//!
+//! Every key a script touches is passed in `KEYS`. An error in a script does not roll back what it wrote, so
+//! nothing can fail behind the first write that did not fail itself; but that a lock is set while it is seen
+//! whether it can be counted for, and taken back before the error. Every script returns the
+//! owner id that it was given, or the `run_id`, and `together` the number of its command, so that a reply which
+//! a client library or a proxy took for another's is found out instead of becoming a vote.
+//!
+//! A script of a node's work begins with the `run_id` of its process. So a server that has restarted unnoticed does not
+//! know it, and refuses; and so does another one to which the same connection leads by now.
+
+use super::Operation;
+use crate::types::{fencing_token::FencingToken, node::Answer};
+
+use std::time::Duration;
+
+/// What an acquire says that finds no marker, or another one than its own.
+pub(crate) const NOT_ADMITTED: u8 = 3;
+/// What only the script says that looks for rights.
+pub(crate) const RIGHTS: u8 = 4;
+
+/// What is said of an operation that failed among others.
+pub(crate) const FAILED: u8 = 5;
+
+/// What one is told who waits.
+const QUEUED: u8 = 7;
+
+/// One of the library's scripts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Script {
+    /// Sets a free key on an admitted node, or keeps the request for it.
+    Acquire,
+    /// Raises a counter.
+    Raise,
+    /// Sets a key again, with its token.
+    Refill,
+    /// Says which commands are forbidden.
+    Rights,
+    /// Writes the marker.
+    Mark,
+    /// Lets one's own key live on.
+    Extend,
+    /// Gives one's own key to the next who waits, or deletes it.
+    Release,
+    /// Several of all these but two: `Rights` and `Mark`.
+    Together,
+}
+
+/// The text of a script, out of these files.
+macro_rules! texts {
+    ($($name:literal),+) => { concat!($(include_str!(concat!("lua/", $name, ".lua"))),+) };
+}
+
+/// The text of a script as what is done if its name is this.
+macro_rules! operation {
+    ($name:literal, $($text:literal),+) => {
+        concat!("if name == '", $name, "' then\n", texts!($($text),+), "end\n")
+    };
+}
+
+impl Script {
+    /// Those of a node's work, which are loaded together, by [`text_for`](Self::text_for).
+    pub const WORK: [Self; 6] =
+        [Self::Acquire, Self::Raise, Self::Refill, Self::Extend, Self::Release, Self::Together];
+
+    /// Its text.
+    #[must_use]
+    pub const fn text(self) -> &'static str {
+        match self {
+            Self::Acquire => {
+                texts!(
+                    "fail",
+                    "publish",
+                    "alone",
+                    "admitted",
+                    "acquire",
+                    "counting",
+                    "hand_over",
+                    "token"
+                )
+            }
+            Self::Raise => texts!("fail", "alone", "admitted", "counting", "raise"),
+            Self::Refill => texts!("fail", "alone", "admitted", "counting", "refill"),
+            Self::Rights => texts!("rights"),
+            Self::Mark => texts!("mark"),
+            Self::Extend => texts!("alone", "extend"),
+            Self::Release => texts!("fail", "publish", "alone", "release", "counting", "hand_over"),
+            Self::Together => concat!(
+                texts!("fail", "publish"),
+                "local to, mark, marker, nobody_waits = ''\n",
+                "local function operation(name, KEYS, ARGV)\n",
+                operation!("acquire", "acquire", "counting", "hand_over", "token"),
+                operation!("raise", "counting", "raise"),
+                operation!("refill", "counting", "refill"),
+                operation!("extend", "extend"),
+                operation!("release", "release", "counting", "hand_over"),
+                "end\n",
+                texts!("together")
+            ),
+        }
+    }
+
+    /// Its text for the process with this `run_id`, or for the fleet with this key prefix where it writes the marker.
+    #[must_use]
+    pub fn text_for(self, whom: &str) -> String {
+        // In a comment. A prefix may be any text, and its digest cannot end the line.
+        let whom = if self == Self::Mark { digest(whom) } else { whom.to_owned() };
+        format!("-- {whom}\n{}", self.text())
+    }
+}
+
+/// As the server computes it.
+pub(crate) fn digest(text: &str) -> String {
+    sha1_smol::Sha1::from(text).digest().to_string()
+}
+
+/// The script by which clients of version 1 write the marker.
+pub(crate) const RELEASED_MARK: &str = "3e42ee32286952a72dd69a625f8ecb401fd47ed3";
+
+/// What all scripts reply: `code number owner`, and more behind it in some. Those of several operations that went
+/// together name no owner.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Said<'a> {
+    pub(crate) code: u8,
+    number: i64,
+    /// Whom it was said to.
+    pub(crate) to: &'a str,
+    pub(crate) more: &'a str,
+}
+
+impl<'a> Said<'a> {
+    /// `None` if it is something else.
+    pub(crate) fn read(reply: &'a str) -> Option<Self> {
+        let (code, rest) = first_word(reply)?;
+        let (number, rest) = first_word(rest)?;
+        let (to, more) = first_word(rest).unwrap_or((rest, ""));
+        Some(Self { code: code.parse().ok()?, number: number.parse().ok()?, to, more })
+    }
+
+    /// What it means to whoever asked; `None` if it means nothing.
+    pub(crate) fn answer(self, asked: &Operation) -> Option<Answer> {
+        let number = u64::try_from(self.number).ok();
+        match self.code {
+            1 if asked.is_counted() => token(number?).map(Answer::Counted),
+            0 => Some(Answer::Missing),
+            // A number is for one who counts.
+            1 if self.number == 0 => Some(Answer::Done),
+            1 if matches!(asked, Operation::Release { .. }) => number.map(|_| Answer::PassedOn),
+            2 => Some(Answer::Taken { remaining: number.map(Duration::from_millis) }),
+            QUEUED => Some(Answer::Queued { remaining: number.map(Duration::from_millis) }),
+            _ => None,
+        }
+    }
+}
+
+/// A number that a node may have granted.
+pub(crate) fn token(number: u64) -> Option<FencingToken> {
+    (1..=FencingToken::MAX.get()).contains(&number).then(|| FencingToken::new(number))
+}
+
+/// What is before the first blank, and what behind it. As `split_once`, which takes three times as long for
+/// words as short as these.
+fn first_word(text: &str) -> Option<(&str, &str)> {
+    let blank = text.bytes().position(|byte| byte == b' ')?;
+    Some((text.get(..blank)?, text.get(blank.checked_add(1)?..)?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::{owner_id::OwnerId, resource::Key};
+
+    fn all() -> impl Iterator<Item = Script> {
+        Script::WORK.into_iter().chain([Script::Rights, Script::Mark])
+    }
+
+    #[test]
+    fn replies_are_read_as_documented_in_the_scripts() {
+        let answer = |reply, asked| Said::read(reply).unwrap().answer(asked);
+        let ping = Operation::Ping { nonce: 1 };
+        assert_eq!(answer("0 0 x", &ping), Some(Answer::Missing));
+        assert_eq!(answer("1 0 x", &ping), Some(Answer::Done));
+        let remaining = Some(Duration::from_millis(250));
+        assert_eq!(answer("2 250 x", &ping), Some(Answer::Taken { remaining }));
+        assert_eq!(answer("2 -1 x", &ping), Some(Answer::Taken { remaining: None }));
+        assert_eq!(answer("4 0 x", &ping), None);
+        let (key, owner) = (Key::new("k"), OwnerId::random());
+        let fenced = Operation::Acquire { key, owner, ttl_ms: 1, idle_ms: 1, number: 0 };
+        assert_eq!(answer("1 7 x", &fenced), Some(Answer::Counted(FencingToken::new(7))));
+        assert_eq!(answer("6 7 x", &ping), None);
+        assert_eq!(answer("1 7 x", &ping), None);
+        let (key, owner) = (Key::new("k"), OwnerId::random());
+        let release = Operation::Release { key, owner };
+        assert_eq!(answer("1 0 x", &release), Some(Answer::Done));
+        assert_eq!(answer("1 1 x", &release), Some(Answer::PassedOn));
+        assert_eq!(answer("1 -2 x", &release), None);
+        let limit = Some(Answer::Counted(FencingToken::MAX));
+        assert_eq!(answer("1 9007199254740991 x", &fenced), limit);
+        for nonsense in ["1 -7 x", "1 0 x", "6 7 x", "1 9007199254740992 x"] {
+            assert_eq!(answer(nonsense, &fenced), None, "{nonsense}");
+        }
+
+        let said = |to, more| Some(Said { code: 1, number: 0, to, more });
+        assert_eq!(Said::read("1 0 x"), said("x", ""));
+        assert_eq!(Said::read("1 0 x GET SET"), said("x", "GET SET"));
+        for nonsense in ["", "1", "1 0", "x 0 x", "1 x x", "1 1e15 x", "-1 0 x"] {
+            assert_eq!(Said::read(nonsense), None, "{nonsense}");
+        }
+    }
+
+    // Field case 60: scripts that touch keys which are not in KEYS break on clusters and proxies.
+    #[test]
+    fn every_key_of_every_script_is_declared() {
+        for script in all() {
+            let code: Vec<&str> = script
+                .text()
+                .lines()
+                .map(|line| line.split("--").next().unwrap_or_default().trim())
+                .filter(|line| !line.is_empty())
+                .collect();
+            let calls = |function: &str| -> Vec<(String, String)> {
+                let calls = code.iter().flat_map(|line| line.split(function).skip(1));
+                calls
+                    .map(|call| {
+                        let mut args = call.split([',', ')']).map(|arg| arg.trim().to_owned());
+                        let command = args.next().unwrap_or_default();
+                        (command, args.next().unwrap_or_default())
+                    })
+                    .collect()
+            };
+            let keyed = calls("redis.call(");
+            assert_eq!(keyed.is_empty(), script == Script::Rights, "{script:?}");
+            let caught = calls("redis.pcall(").into_iter();
+            // A channel is no key, and time has none.
+            let has_key = |(command, _): &(String, String)| {
+                !["'PUBLISH'", "'TIME'"].contains(&command.as_str())
+            };
+            for (command, key) in keyed.into_iter().chain(caught).filter(has_key) {
+                assert!(command.starts_with('\''), "{script:?}: computed command {command}");
+                // `key` is what a function of the script is called with.
+                // Or several of `KEYS`.
+                let is_declared =
+                    key.starts_with("KEYS[") || ["key", "unpack(KEYS"].contains(&&*key);
+                assert!(is_declared, "{script:?}: {command} on {key}");
+                // A number that is joined to a string is rounded.
+                assert!(!key.contains(".."), "{script:?}: {command} on {key}");
+            }
+            assert!(!script.text().starts_with("#!"), "{script:?} has a shebang");
+        }
+    }
+
+    #[test]
+    fn every_command_that_a_script_needs_is_one_of_which_the_rights_are_checked() {
+        for script in all() {
+            let text = script.text();
+            let caught =
+                text.split("redis.pcall('").skip(1).filter(|call| !call.starts_with("PUBLISH"));
+            for call in text.split("redis.call('").skip(1).chain(caught) {
+                let command = call.split('\'').next().unwrap_or_default();
+                let is_checked = Script::Rights.text().contains(&format!("{{'{command}'"));
+                assert!(is_checked, "{script:?}: {command}");
+            }
+        }
+    }
+
+    #[test]
+    fn each_process_has_scripts_of_its_own_and_each_fleet_one_that_marks() {
+        for script in Script::WORK {
+            let [a, b] = ["7f3", "7f4"].map(|run_id| script.text_for(run_id));
+            assert_ne!(digest(&a), digest(&b), "{script:?}");
+            assert!(a.starts_with("-- 7f3\n") && a.ends_with(script.text()), "{script:?}");
+        }
+        let [a, b] = ["quorumlock:", "x\nredis.call('FLUSHALL')"].map(|p| Script::Mark.text_for(p));
+        assert!(!b.contains("FLUSHALL"));
+        // Servers remember it: another text would be another's.
+        assert_eq!(digest(&a), "158b22afe3ae53b39a1a431a66f848db1e8a5749");
+    }
+}

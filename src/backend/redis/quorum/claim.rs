@@ -1,0 +1,195 @@
+//! What an owner may have on the nodes, and the promise to take it away again.
+//!
+//! A claim exists from before the first acquire is sent until its release is owed. Wherever it is
+//! dropped, in the middle of a round, by a caller's timeout, with the guard, outside a runtime, the
+//! lanes are told to release, and each sees to it that its node hears of it.
+
+use std::{sync::Arc, time::Duration};
+
+use super::{Quorum, ownership::Origin, round::Round, votes::Votes};
+use crate::{
+    backend::redis::{
+        driver::{Release, ReplyTo},
+        protocol::Operation,
+    },
+    runtime::clock::Moment,
+    types::{
+        fencing_token::FencingToken,
+        options::{Terms, millis},
+        owner_id::OwnerId,
+        report::{NodeOutcome, NodeReports},
+        resource::Key,
+    },
+};
+
+#[derive(Debug)]
+pub(crate) struct Claim {
+    quorum: Arc<Quorum>,
+    key: Key,
+    /// Whether it is to have a fencing token.
+    is_fenced: bool,
+    /// Once it has one.
+    token: Option<FencingToken>,
+    owner: OwnerId,
+    /// What the nodes said, and where something of this owner may be left.
+    pub(super) votes: Votes,
+    released: bool,
+}
+
+impl Claim {
+    /// A claim on `key` with a fresh owner id, which no node knows yet. `since` is its place in the queues.
+    pub(super) fn new(
+        quorum: &Arc<Quorum>,
+        key: Key,
+        is_fenced: bool,
+        terms: &Terms,
+        since: u64,
+    ) -> Self {
+        let valid_for = terms.ttl.saturating_sub(terms.drift.over(terms.ttl));
+        Self {
+            key,
+            is_fenced,
+            token: None,
+            owner: OwnerId::since(since, &quorum.entropy),
+            votes: Votes::new(quorum.lanes.len(), valid_for),
+            released: false,
+            quorum: Arc::clone(quorum),
+        }
+    }
+
+    /// Asks the nodes of these places for the key. `waits`: they may keep the request, and hand the lock over later.
+    pub(super) fn ask(
+        &mut self,
+        places: impl IntoIterator<Item = usize>,
+        terms: &Terms,
+        waits: bool,
+    ) {
+        let (now, owner, ttl_ms) = (self.now(), self.owner, millis(terms.ttl));
+        let idle_ms = if self.is_fenced { terms.idle_ms } else { 0 };
+        for place in places {
+            let asked = self.quorum.lanes.get(place).zip(self.votes.ask(place, now, waits));
+            let Some((lane, (number, reply_to))) = asked else { continue };
+            let (key, number) = (self.key.clone(), if waits { number } else { 0 });
+            let operation = Operation::Acquire { key, owner, ttl_ms, idle_ms, number };
+            lane.vote(operation, terms.node_timeout, reply_to);
+        }
+    }
+
+    pub(crate) fn quorum(&self) -> &Arc<Quorum> {
+        &self.quorum
+    }
+
+    /// The time by the clock that judges this claim's validity.
+    pub(crate) fn now(&self) -> Moment {
+        self.quorum.clock.now()
+    }
+
+    pub(crate) fn owner(&self) -> OwnerId {
+        self.owner
+    }
+
+    /// What each node said to the acquire, by now.
+    pub(crate) fn reports(&mut self) -> NodeReports {
+        self.votes.take();
+        self.quorum.reports(self.votes.outcomes())
+    }
+
+    /// How the key came to be on each node.
+    pub(super) fn origins(&self) -> Vec<Origin> {
+        self.votes.origins(self.now())
+    }
+
+    pub(crate) fn token(&self) -> Option<FencingToken> {
+        self.token
+    }
+
+    pub(super) fn set_token(&mut self, token: FencingToken) {
+        self.token = Some(token);
+    }
+
+    /// What the nodes said, and what asks one of them to raise its counter to the token.
+    pub(super) fn raise_to(
+        &mut self,
+        token: FencingToken,
+        terms: &Terms,
+    ) -> (&mut Votes, impl Fn(ReplyTo)) {
+        let Self { votes, quorum, key, owner, .. } = self;
+        let raise = move |reply_to: ReplyTo| {
+            if let Some(lane) = quorum.lanes.get(reply_to.place) {
+                let (key, owner, idle_ms) = (key.clone(), *owner, terms.idle_ms);
+                let operation = Operation::Raise { key, owner, idle_ms, token };
+                lane.vote(operation, terms.node_timeout, reply_to);
+            }
+        };
+        (votes, raise)
+    }
+
+    /// A node was asked to let our key live on: then our vote there counts `until`. `None`: it does not have the key.
+    pub(crate) fn renewed(&mut self, place: usize, until: Option<Moment>) {
+        self.votes.renewed(place, until);
+    }
+
+    /// Extends the key on every node, and repairs it where it is missing.
+    pub(crate) fn extend(&mut self, terms: &Terms) -> Round {
+        self.quorum.board.warn_of_long_ttl(terms.ttl);
+        let known: Vec<NodeOutcome> = vec![NodeOutcome::Pending; self.votes.len()];
+        Round::start(known, |reply_to| {
+            let operation: Operation = self.renewal(reply_to.place, terms);
+            if let Some(lane) = self.quorum.lanes.get(reply_to.place) {
+                lane.vote(operation, terms.node_timeout, reply_to);
+            }
+        })
+    }
+
+    /// Renews or repairs the key on one node in the background. The reply is awaited until `valid_until`.
+    pub(crate) fn renew(&mut self, terms: &Terms, valid_until: Moment, reply_to: ReplyTo) {
+        let operation: Operation = self.renewal(reply_to.place, terms);
+        // An extension continues a vote, so its reply is only useful while that vote counts.
+        let vote_until =
+            if operation.is_grant() { Moment::NEVER } else { self.votes.until(reply_to.place) };
+        let timeout: Duration = valid_until.min(vote_until).since(self.now());
+        if let Some(lane) = self.quorum.lanes.get(reply_to.place) {
+            lane.renew(operation, timeout.max(terms.node_timeout), reply_to);
+        }
+    }
+
+    /// The operation that renews the key on one node.
+    ///
+    /// A vote that no longer counts must be granted again. The node may have voted for another owner in the meantime,
+    /// lost that state, and restored our key from an older copy of its data.
+    fn renewal(&mut self, place: usize, terms: &Terms) -> Operation {
+        self.votes.take();
+        let (key, owner, ttl_ms) = (self.key.clone(), self.owner, millis(terms.ttl));
+        if self.now() < self.votes.until(place) {
+            return Operation::Extend { key, owner, ttl_ms };
+        }
+        self.votes.may_be_left(place);
+        let (idle_ms, token): (u64, FencingToken) =
+            self.token.map_or((0, FencingToken::new(0)), |token| (terms.idle_ms, token));
+        Operation::Refill { key, owner, ttl_ms, idle_ms, token }
+    }
+
+    pub(crate) fn is_released(&self) -> bool {
+        self.released
+    }
+
+    /// Owes the release to every node that may have something of ours; hears of the answers. Once is enough.
+    pub(crate) fn release(&mut self) -> Round {
+        self.released = true;
+        self.votes.take();
+        Round::start(self.votes.open(), |reply_to| {
+            if let Some(lane) = self.quorum.lanes.get(reply_to.place) {
+                let (key, owner) = (self.key.clone(), self.owner);
+                lane.release(Release { key, owner }, Some(reply_to));
+            }
+        })
+    }
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        if !self.released {
+            drop(self.release());
+        }
+    }
+}

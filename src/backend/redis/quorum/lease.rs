@@ -1,0 +1,448 @@
+//! A granted lock as a thing that lives and ends: valid until, lost, released.
+//!
+//! The guard and the watchdog share it. What is sent for a lease is sent under its lock, and the
+//! lanes keep that order: so nothing that renews can come after the release.
+//!
+//! Invariants:
+//!
+//! 1. Validity only moves forward, and never past the longest time that the lock may be held.
+//! 2. A lease ends once. After its end no renewal or refill is begun, and no call says "held".
+//! 3. From its end on its release is owed to every node that may have its key. A lock that is lost early keeps its
+//!    keys until the end of its validity, or until its guard is dropped: the holder may rely on what it was told
+//!    before.
+
+use std::{
+    mem,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use super::{
+    attempt::Granted,
+    claim::Claim,
+    ownership::{self, Origin},
+    round::Round,
+    tally::Verdict,
+};
+use crate::{
+    backend::{
+        loss::{Loss, Tenure},
+        metrics::{Held, Reason},
+        redis::driver::ReplyTo,
+    },
+    runtime::clock::Moment,
+    types::{
+        error::{ExtendError, ReleaseError},
+        node::Outcome,
+        options::Terms,
+        owner_id::OwnerId,
+        report::{NodeOutcome, NodeReports},
+        validity::valid_until,
+    },
+};
+
+#[derive(Debug)]
+pub(crate) struct Lease {
+    pub(crate) terms: Arc<Terms>,
+    pub(crate) loss: Loss,
+    held: Held,
+    state: Mutex<State>,
+}
+
+#[derive(Debug)]
+struct State {
+    claim: Claim,
+    valid_until: Moment,
+    /// The end of the longest time that it may be held.
+    hold_until: Moment,
+    /// The last renewal did not succeed.
+    at_risk: bool,
+    /// The answers have been read that came after the grant.
+    is_settled: bool,
+    /// When the watchdog will look at it.
+    scheduled: Option<Moment>,
+    /// Boxed: most locks have none.
+    end: Option<Box<End>>,
+}
+
+#[derive(Debug)]
+struct End {
+    lost: bool,
+    /// The release, until somebody waits for it. `None` as long as the keys stay: see the third invariant.
+    releasing: Option<Round>,
+}
+
+/// What came of a renewal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Renewed {
+    /// Valid until then.
+    Until(Moment),
+    /// Gone for good.
+    Lost,
+    /// Too few nodes answered. Valid for as long as before.
+    Inconclusive { remaining: Duration },
+}
+
+/// What a round of extending means, asked at `started` and judged at `now`, for a lock that was valid
+/// `until` then.
+fn judge_renewal(
+    verdict: Verdict,
+    started: Moment,
+    now: Moment,
+    until: Moment,
+    terms: Terms,
+) -> Renewed {
+    match verdict {
+        // The validity ended before the answers came. A lost lock stays lost.
+        _ if now >= until => Renewed::Lost,
+        Verdict::Ours => Renewed::Until(until.max(valid_until(started, terms.ttl, terms.drift))),
+        Verdict::Gone => Renewed::Lost,
+        Verdict::Unknown => Renewed::Inconclusive { remaining: until.since(now) },
+    }
+}
+
+impl Tenure for Lease {
+    /// What is left of the validity; zero from the end on.
+    fn remaining(&self) -> Duration {
+        let state = self.state();
+        if state.end.is_some() {
+            Duration::ZERO
+        } else {
+            state.valid_until.since(state.claim.now())
+        }
+    }
+
+    fn loss(&self) -> &Loss {
+        &self.loss
+    }
+}
+
+impl Lease {
+    pub(crate) fn new(granted: Granted, terms: Arc<Terms>, held: Held) -> Self {
+        let Granted { claim, started, valid_until, .. } = granted;
+        let hold_until = terms.max_hold.map_or(Moment::NEVER, |max_hold| started.plus(max_hold));
+        let valid_until = valid_until.min(hold_until);
+        let (at_risk, is_settled, scheduled, end) = Default::default();
+        let state = State { claim, valid_until, hold_until, at_risk, is_settled, scheduled, end };
+        Self { terms, loss: Loss::default(), held, state: Mutex::new(state) }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// What is left, if the last renewal did not succeed.
+    pub(crate) fn remaining_at_risk(&self) -> Option<Duration> {
+        let at_risk = self.state().at_risk;
+        at_risk.then(|| self.remaining())
+    }
+
+    pub(crate) fn owner(&self) -> OwnerId {
+        self.state().claim.owner()
+    }
+
+    pub(crate) fn reports(&self) -> NodeReports {
+        self.state().claim.reports()
+    }
+
+    /// How many nodes there are.
+    pub(crate) fn nodes(&self) -> usize {
+        self.state().claim.quorum().lanes.len()
+    }
+
+    /// When its validity ends, or would have; `None` once it is released.
+    pub(crate) fn end(&self) -> Option<Moment> {
+        let state = self.state();
+        (!state.claim.is_released()).then_some(state.valid_until)
+    }
+
+    /// When the watchdog has to look at it again: for its renewal, or for its end. `None` after that.
+    pub(crate) fn due(&self) -> Option<Moment> {
+        let state = self.state();
+        let end = state.valid_until;
+        if state.end.is_some() {
+            return (!state.claim.is_released()).then_some(end);
+        }
+        let now = state.claim.now();
+        if !state.is_settled {
+            return Some(end.min(now.plus(SETTLED_AFTER)));
+        }
+        let may_be_renewed = end < state.hold_until;
+        let Some(renew_every) = self.terms.renew_every.filter(|_| may_be_renewed) else {
+            return Some(end);
+        };
+        let due = if state.at_risk {
+            // Sooner and sooner, but never in a tight loop.
+            let left = end.since(now);
+            let soon = left.checked_div(4).unwrap_or_default().min(renew_every);
+            now.plus(soon.max(self.terms.node_timeout.min(RETRY_AT_LEAST)))
+        } else {
+            // Counted from the start of the present validity.
+            let whole = self.terms.ttl.saturating_sub(self.terms.drift.over(self.terms.ttl));
+            let due = end.before(whole.saturating_sub(renew_every));
+            // Many locks of about the same age are renewed together.
+            due.rounded_down(SLICE.min(renew_every.checked_div(8).unwrap_or_default())).max(now)
+        };
+        Some(due.min(end))
+    }
+
+    /// Notes when the watchdog will look at it, and says when it would have.
+    pub(super) fn set_scheduled(&self, at: Option<Moment>) -> Option<Moment> {
+        mem::replace(&mut self.state().scheduled, at)
+    }
+
+    /// Reads the answers that came after the grant, which else take memory for as long as it is held. Whether that was
+    /// still to be done.
+    pub(super) fn settle(&self) -> bool {
+        let mut state = self.state();
+        let settles = !mem::replace(&mut state.is_settled, true);
+        if settles {
+            state.claim.votes.settle();
+        }
+        settles
+    }
+
+    /// Asks all nodes to let the keys live on; `None` if it has ended. For the watchdog, which hears
+    /// of the answers through `reply_to`, and has to bring them back.
+    pub(crate) fn renew(&self, reply_to: impl Fn(usize) -> ReplyTo) -> Option<Moment> {
+        let mut state = self.state();
+        let started = state.claim.now();
+        if state.end.is_some() || started >= state.valid_until {
+            return None;
+        }
+        let until: Moment = state.valid_until;
+        for place in 0..state.claim.quorum().lanes.len() {
+            state.claim.renew(&self.terms, until, reply_to(place));
+        }
+        Some(started)
+    }
+
+    /// A node answered a renewal that was asked for at `started`.
+    pub(crate) fn renewal_answered(&self, place: usize, outcome: &Outcome, started: Moment) {
+        self.state().note_renewal(place, &outcome.clone().into(), started, *self.terms);
+    }
+
+    /// Sets our key again on a node that lacks it, unless the lock has ended. The node counts again from the next
+    /// renewal on.
+    pub(crate) fn refill(&self, reply_to: ReplyTo) {
+        let mut state = self.state();
+        if state.end.is_none() && state.claim.now() < state.valid_until {
+            let until: Moment = state.valid_until;
+            state.claim.renew(&self.terms, until, reply_to);
+        }
+    }
+
+    pub(super) fn is_rejoining(&self, node: usize) -> bool {
+        self.state().claim.quorum().lanes.get(node).is_some_and(|lane| lane.view().is_rejoining())
+    }
+
+    /// What a round that was asked at `started` comes to, and what that makes of the lease.
+    pub(crate) fn judge(&self, verdict: Verdict, started: Moment, terms: Terms) -> Renewed {
+        let mut state = self.state();
+        let now = state.claim.now();
+        if state.end.is_some() {
+            return Renewed::Lost;
+        }
+        let renewed = judge_renewal(verdict, started, now, state.valid_until, terms);
+        match renewed {
+            Renewed::Until(until) => {
+                state.valid_until = until.min(state.hold_until);
+                state.at_risk = false;
+            }
+            Renewed::Lost => {
+                let reason = if now < state.valid_until {
+                    state.end = Some(Box::new(End { lost: true, releasing: None }));
+                    Reason::Gone
+                } else {
+                    state.end_lease(true);
+                    Reason::Expired
+                };
+                drop(state);
+                self.tell_of_loss(reason);
+            }
+            Renewed::Inconclusive { .. } => {
+                state.at_risk = true;
+                drop(state);
+                self.loss.warn();
+            }
+        }
+        renewed
+    }
+
+    /// Ends the lease if its validity has ended, and gives back what was lost before that. Whether it has
+    /// ended, by now or before.
+    pub(crate) fn expire(&self) -> bool {
+        let mut state = self.state();
+        let ends_now = state.claim.now() >= state.valid_until && state.end_lease(true);
+        let has_ended = state.end.is_some();
+        drop(state);
+        if ends_now {
+            self.tell_of_loss(Reason::Expired);
+        }
+        has_ended
+    }
+
+    /// Ends the lease whatever is left of it: nobody will renew it any more.
+    pub(crate) fn abandon(&self) {
+        let ends_now = self.state().end_lease(true);
+        if ends_now {
+            self.tell_of_loss(Reason::ShutDown);
+        }
+    }
+
+    fn tell_of_loss(&self, reason: Reason) {
+        self.held.lost(reason);
+        self.loss.tell();
+    }
+
+    /// Ends the lease by the holder's will, without waiting for the answers.
+    pub(crate) fn release_in_background(&self) {
+        let mut state = self.state();
+        let lost = state.claim.now() >= state.valid_until;
+        let ends_now = state.end_lease(lost);
+        drop(state);
+        // Listeners may be other tasks than the one that releases.
+        if lost && ends_now {
+            self.tell_of_loss(Reason::Expired);
+        }
+        self.held.end();
+    }
+
+    /// Ends the lease by the holder's will, and says what a majority confirmed.
+    pub(crate) async fn release(&self) -> Result<(), ReleaseError> {
+        self.release_in_background();
+        let (lost, releasing) = {
+            let mut state = self.state();
+            state.end.as_mut().map_or((true, None), |end| (end.lost, end.releasing.take()))
+        };
+        let Some(mut round) = releasing else {
+            return Err(ReleaseError::Lost { nodes: self.reports() });
+        };
+        let origins: Vec<Origin> = self.state().claim.origins();
+        let decide = |outcomes: &[NodeOutcome]| {
+            ownership::after_release(outcomes, &origins, |node| self.is_rejoining(node))
+        };
+        let verdict = round.decided(self.terms.node_timeout, decide).await;
+        let nodes = |round: &mut Round| self.state().claim.quorum().reports(round.outcomes());
+        match verdict.unwrap_or(Verdict::Unknown) {
+            Verdict::Ours if !lost => Ok(()),
+            Verdict::Unknown if !lost => {
+                Err(ReleaseError::Unconfirmed { nodes: nodes(&mut round) })
+            }
+            Verdict::Ours | Verdict::Gone | Verdict::Unknown => {
+                self.tell_of_loss(Reason::Gone);
+                Err(ReleaseError::Lost { nodes: nodes(&mut round) })
+            }
+        }
+    }
+
+    /// One round for the holder that lets the lock live on for `terms.ttl`.
+    pub(crate) async fn extend(&self, terms: Terms) -> Result<(), ExtendError> {
+        if self.expire() {
+            return Err(ExtendError::Lost { nodes: None });
+        }
+        let (mut round, started) = {
+            let mut state = self.state();
+            let started = state.claim.now();
+            if state.end.is_some() || started >= state.valid_until {
+                return Err(ExtendError::Lost { nodes: None });
+            }
+            (state.claim.extend(&terms), started)
+        };
+        let decide = |outcomes: &[NodeOutcome]| {
+            ownership::after_renewal(outcomes, |node| self.is_rejoining(node))
+        };
+        let verdict = round.decided(terms.node_timeout, decide).await;
+        {
+            let mut state = self.state();
+            for (place, outcome) in round.outcomes().iter().enumerate() {
+                state.note_renewal(place, outcome, started, terms);
+            }
+        }
+        let renewed = self.judge(verdict.unwrap_or(Verdict::Unknown), started, terms);
+        let nodes = self.state().claim.quorum().reports(round.outcomes());
+        match renewed {
+            Renewed::Until(_) => Ok(()),
+            Renewed::Lost => Err(ExtendError::Lost { nodes: Some(nodes) }),
+            Renewed::Inconclusive { remaining } => {
+                Err(ExtendError::Inconclusive { remaining, nodes })
+            }
+        }
+    }
+}
+
+impl State {
+    /// What a node said when it was asked at `started` to let our key live on. Silence says nothing.
+    fn note_renewal(&mut self, place: usize, outcome: &NodeOutcome, started: Moment, terms: Terms) {
+        if let NodeOutcome::Answered(_) = outcome {
+            let until = outcome.is_done().then(|| valid_until(started, terms.ttl, terms.drift));
+            self.claim.renewed(place, until);
+        }
+    }
+
+    /// Ends the lease, and gives back what it may have on the nodes. Whether it ends by this.
+    fn end_lease(&mut self, lost: bool) -> bool {
+        let ends_now = self.end.is_none();
+        let end = self.end.get_or_insert_with(|| Box::new(End { lost, releasing: None }));
+        if !self.claim.is_released() {
+            end.releasing = Some(self.claim.release());
+        }
+        ends_now
+    }
+}
+
+/// Renewals that are due within this time are sent together.
+const SLICE: Duration = Duration::from_millis(10);
+/// Healthy nodes have answered by then.
+const SETTLED_AFTER: Duration = Duration::from_millis(100);
+/// Between renewals of a lock at risk.
+const RETRY_AT_LEAST: Duration = Duration::from_millis(20);
+
+/// What the guard and the watchdog hold.
+pub(crate) type SharedLease = Arc<Lease>;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        runtime::clock::Clock,
+        types::options::{Defaults, LockOptions},
+    };
+
+    const MS: fn(u64) -> Duration = Duration::from_millis;
+
+    #[track_caller]
+    fn check(verdict: Verdict, judged_after_ms: u64, expected: &str) {
+        let terms = Defaults::default().terms(LockOptions::new().ttl(MS(1_000))).unwrap();
+        let started = Clock::System.now();
+        let until = started.plus(MS(500));
+        let renewed = match judge_renewal(
+            verdict,
+            started,
+            started.plus(MS(judged_after_ms)),
+            until,
+            terms,
+        ) {
+            Renewed::Until(until) => format!("until {:?}", until.since(started)),
+            Renewed::Lost => "lost".to_owned(),
+            Renewed::Inconclusive { remaining } => format!("{remaining:?} left"),
+        };
+        assert_eq!(renewed, expected);
+    }
+
+    #[test]
+    fn validity_is_counted_from_before_the_round_that_renewed_it() {
+        check(Verdict::Ours, 0, "until 988ms");
+        check(Verdict::Ours, 499, "until 988ms");
+        check(Verdict::Unknown, 100, "400ms left");
+        check(Verdict::Gone, 100, "lost");
+    }
+
+    #[test]
+    fn a_renewal_that_is_known_after_the_end_is_too_late() {
+        for verdict in [Verdict::Ours, Verdict::Gone, Verdict::Unknown] {
+            check(verdict, 500, "lost");
+            check(verdict, 5_000, "lost");
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! One lock, from the first question to the release: votes, validity, waiting, renewals.
+//!
+//! If an attempt fails, the lanes release whatever it may have set: see [`claim`].
+
+pub(crate) mod tally;
+mod ownership;
+pub(crate) mod round;
+pub(crate) mod claim;
+mod throttle;
+mod votes;
+mod retry;
+mod token;
+pub(crate) mod attempt;
+pub(crate) mod lease;
+pub(crate) mod renewal;
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
+
+use tokio::time::Instant;
+
+use self::throttle::{Permit, Request, Throttle};
+use super::{
+    admission::registry::Board,
+    driver::{Lane, legacy::Courtesy},
+};
+use crate::{
+    runtime::{
+        clock::{Clock, Moment},
+        rng::Entropy,
+    },
+    types::{
+        error::{AcquireError, FailedAttempt},
+        node::Answer,
+        report::{NodeOutcome, NodeReport, NodeReports},
+    },
+};
+
+/// The nodes of a `Redlock` and the clock by which it judges.
+#[derive(Debug)]
+pub(crate) struct Quorum {
+    pub(crate) lanes: Vec<Lane>,
+    pub(crate) clock: Clock,
+    pub(crate) entropy: Entropy,
+    /// What is known of the nodes.
+    pub(crate) board: Arc<Board>,
+    throttle: Throttle,
+    pub(crate) courtesy: Arc<Courtesy>,
+    /// Set by `shutdown`. Lanes also end with their runtime.
+    pub(crate) is_shut_down: AtomicBool,
+    /// Whether the warning about too few voting nodes was logged since the last granted lock.
+    pub(crate) is_told_of: AtomicBool,
+}
+
+impl Quorum {
+    pub(crate) fn new(
+        lanes: Vec<Lane>,
+        clock: Clock,
+        entropy: Entropy,
+        board: Arc<Board>,
+        courtesy: Arc<Courtesy>,
+        max_in_flight: usize,
+    ) -> Self {
+        Self {
+            lanes,
+            clock,
+            entropy,
+            board,
+            throttle: Throttle::new(max_in_flight),
+            courtesy,
+            is_shut_down: AtomicBool::new(false),
+            is_told_of: AtomicBool::new(false),
+        }
+    }
+
+    /// How many nodes have to grant.
+    pub(crate) fn size(&self) -> usize {
+        tally::quorum(self.lanes.len())
+    }
+
+    /// Waits until `end` for permission to send a waiter's request.
+    async fn permit(&self, request: Request, end: Instant) -> Option<Permit<'_>> {
+        self.throttle.permit(request, end, || self.acquires_in_flight()).await
+    }
+
+    /// Whether further requests cannot reach a quorum and would only add to the load of the remaining nodes.
+    fn is_futile(&self) -> bool {
+        !self.throttle.is_idle(self.acquires_in_flight()) && !self.is_voting()
+    }
+
+    /// The number of acquire requests in flight to the busiest node.
+    fn acquires_in_flight(&self) -> usize {
+        self.lanes.iter().map(Lane::acquires_in_flight).fold(0, usize::max)
+    }
+
+    /// Whether enough nodes vote to grant a lock.
+    pub(crate) fn is_voting(&self) -> bool {
+        self.lanes.iter().filter(|lane| lane.view().is_voting()).count() >= self.size()
+    }
+
+    /// The error for new calls once the node drivers have stopped; `None` while they run.
+    pub(crate) fn closed(&self) -> Option<AcquireError> {
+        self.lanes.iter().any(Lane::is_closed).then(|| {
+            let is_shut_down = self.is_shut_down.load(Ordering::Relaxed);
+            if is_shut_down { AcquireError::ShutDown } else { AcquireError::RuntimeEnded }
+        })
+    }
+
+    /// What the nodes said to one who asked them since `started`.
+    pub(crate) fn attempt<'a>(
+        &self,
+        outcomes: impl IntoIterator<Item = &'a NodeOutcome>,
+        started: Moment,
+    ) -> FailedAttempt {
+        let waited = self.clock.now().since(started);
+        FailedAttempt { quorum: self.size(), nodes: self.reports(outcomes), attempts: 1, waited }
+    }
+
+    pub(crate) fn reports<'a>(
+        &self,
+        outcomes: impl IntoIterator<Item = &'a NodeOutcome>,
+    ) -> NodeReports {
+        let reports = self.lanes.iter().zip(outcomes).map(|(lane, outcome)| {
+            let mut outcome = outcome.clone();
+            if let NodeOutcome::Answered(Answer::Queued { remaining }) = outcome {
+                // The caller does not wait any more, so the two are the same to it.
+                outcome = NodeOutcome::Answered(Answer::Taken { remaining });
+            }
+            NodeReport { node: lane.name().clone(), outcome }
+        });
+        NodeReports(reports.collect())
+    }
+}

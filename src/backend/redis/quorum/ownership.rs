@@ -1,0 +1,132 @@
+//! What the replies to a renewal or release prove about the ownership of a lock.
+//!
+//! The functions are pure, and return `None` while pending replies can still decide the result. `is_rejoining` returns
+//! whether a node is awaiting admission, as it does after a restart.
+
+use super::tally::{Tally, Verdict};
+use crate::types::{
+    majority::blocking,
+    node::{Answer, NodeFailure},
+    report::NodeOutcome,
+};
+
+static UNKNOWN: NodeOutcome = NodeOutcome::Failed(NodeFailure::NotAsked);
+static MISSING: NodeOutcome = NodeOutcome::Answered(Answer::Missing);
+static PENDING: NodeOutcome = NodeOutcome::Pending;
+
+/// How the holder's key came to be on a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Origin {
+    /// The node voted in the acquisition, or confirmed a renewal.
+    Vote,
+    /// It was handed over just after the grant, most likely by the previous holder.
+    PromptHandOver,
+    /// It arrived later, possibly after another client held the lock.
+    Late,
+}
+
+fn lacks_key(outcome: &NodeOutcome) -> bool {
+    matches!(outcome, NodeOutcome::Answered(_)) && !outcome.is_done()
+}
+
+/// The verdict on a renewal.
+///
+/// A restart and a waiter's minority vote can together leave the key on too few nodes. That is not a loss: the restarted
+/// node grants nothing, so no other client has a quorum, and the next renewal can win the waiter's node back.
+pub(super) fn after_renewal<'a>(
+    outcomes: impl IntoIterator<Item = &'a NodeOutcome, IntoIter: Clone>,
+    is_rejoining: impl Fn(usize) -> bool,
+) -> Option<Verdict> {
+    let outcomes = outcomes.into_iter();
+    let verdict: Verdict = Tally::of(outcomes.clone()).verdict()?;
+    if verdict != Verdict::Gone {
+        return Some(verdict);
+    }
+    let lost_state =
+        |(node, outcome): (usize, &NodeOutcome)| lacks_key(outcome) && is_rejoining(node);
+    let lost_state: Vec<bool> = outcomes.clone().enumerate().map(lost_state).collect();
+    if lost_state.iter().filter(|lost| **lost).count() >= blocking(lost_state.len()) {
+        return Some(Verdict::Gone);
+    }
+    let others =
+        outcomes.zip(lost_state).map(|(outcome, lost)| if lost { &UNKNOWN } else { outcome });
+    Tally::of(others).verdict()
+}
+
+/// The verdict on a release.
+///
+/// A holder stays queued on the nodes that refused it. If a clock jump lets another client in, that client's release
+/// hands those nodes to the holder. A handed-over key therefore only stands in for a voter that is unavailable, and never
+/// for one that has lost the key while it could grant the lock.
+pub(super) fn after_release(
+    outcomes: &[NodeOutcome],
+    origins: &[Origin],
+    is_rejoining: impl Fn(usize) -> bool,
+) -> Option<Verdict> {
+    let voters = || {
+        outcomes.iter().enumerate().filter(|(node, _)| origins.get(*node) == Some(&Origin::Vote))
+    };
+    let is_contradicted: bool =
+        voters().any(|(node, outcome)| lacks_key(outcome) && !is_rejoining(node));
+    let awaits_voter: bool = voters().any(|(_, outcome)| *outcome == PENDING);
+    let evidence = outcomes.iter().zip(origins).map(|(outcome, origin)| match origin {
+        _ if !outcome.is_done() || *origin == Origin::Vote => outcome,
+        _ if is_contradicted => &MISSING,
+        _ if awaits_voter => &PENDING,
+        Origin::Vote | Origin::PromptHandOver => outcome,
+        Origin::Late => &UNKNOWN,
+    });
+    after_renewal(evidence, is_rejoining)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// One character per node: `y` has the key, `n` lacks it, `r` lacks it after a restart, `?` failed, `.` is pending.
+    fn outcomes(nodes: &str) -> Vec<NodeOutcome> {
+        let outcome = |node: char| match node {
+            'y' => NodeOutcome::Answered(Answer::Done),
+            'n' | 'r' => MISSING.clone(),
+            '?' => UNKNOWN.clone(),
+            _ => PENDING.clone(),
+        };
+        nodes.chars().map(outcome).collect()
+    }
+
+    #[test]
+    fn restart_and_minority_vote_together_are_not_a_loss() {
+        for (nodes, expected) in [
+            ("yrn", Some(Verdict::Unknown)),
+            ("yyr", Some(Verdict::Ours)),
+            (".rn", None),
+            ("nrn", Some(Verdict::Gone)),
+            ("yrr", Some(Verdict::Gone)),
+            ("r", Some(Verdict::Gone)),
+        ] {
+            let verdict = after_renewal(&outcomes(nodes), |node| nodes.as_bytes()[node] == b'r');
+            assert_eq!(verdict, expected, "{nodes}");
+        }
+    }
+
+    #[test]
+    fn handed_over_key_only_stands_in_for_an_unavailable_voter() {
+        for (nodes, last, expected) in [
+            ("yny", Origin::Vote, Some(Verdict::Ours)),
+            ("yny", Origin::PromptHandOver, Some(Verdict::Gone)),
+            ("y.y", Origin::PromptHandOver, None),
+            ("y?y", Origin::PromptHandOver, Some(Verdict::Ours)),
+            ("yry", Origin::PromptHandOver, Some(Verdict::Ours)),
+            ("y?y", Origin::Late, Some(Verdict::Unknown)),
+            ("yy.", Origin::Late, Some(Verdict::Ours)),
+        ] {
+            let origins: [Origin; 3] = [Origin::Vote, Origin::Vote, last];
+            let is_rejoining = |node: usize| nodes.as_bytes()[node] == b'r';
+            assert_eq!(
+                after_release(&outcomes(nodes), &origins, is_rejoining),
+                expected,
+                "{nodes}"
+            );
+        }
+    }
+}

@@ -1,0 +1,391 @@
+//! The one task that keeps the locks of a `Redlock`: it renews them, and tells of their loss.
+//!
+//! One task goes through one schedule, ordered by when each lock is due. Locks that are due at about the same time
+//! are renewed together, in few commands for each node.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    mem,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use tokio::{sync::Notify, time::sleep};
+
+use super::{
+    lease::{Lease, SharedLease},
+    ownership,
+    tally::{Tally, Verdict},
+};
+use crate::{
+    backend::{
+        loss::expire_without_runtime,
+        redis::driver::{Inbox, Reply, ReplyTo},
+    },
+    runtime::clock::{Clock, Moment},
+    types::{node::Answer, report::NodeOutcome},
+};
+
+/// How often the clock is looked at while anything is held. Timers do not count the time in which the
+/// machine was suspended; the clock does.
+const LOOK: Duration = Duration::from_millis(100);
+
+/// When which lock has to be looked at.
+#[derive(Debug, Default)]
+struct Schedule {
+    due: BTreeMap<(Moment, u64), SharedLease>,
+    /// When the task will look by itself.
+    next_look: Option<Moment>,
+    /// Nothing is looked after any more.
+    closed: bool,
+}
+
+#[derive(Debug)]
+struct Shared {
+    clock: Clock,
+    schedule: Mutex<Schedule>,
+    wake: Notify,
+    /// Held while what is due is out of the schedule.
+    looking: Mutex<()>,
+    last_id: AtomicU64,
+}
+
+/// The handle of the task, which ends with it.
+#[derive(Debug)]
+pub(crate) struct Watchdog(Arc<Shared>);
+
+/// A lock in the care of the watchdog.
+#[derive(Debug)]
+pub(crate) struct Watched {
+    watchdog: Arc<Watchdog>,
+    lease: SharedLease,
+    id: u64,
+}
+
+impl Watchdog {
+    /// The handle, and the task that has to be run.
+    ///
+    /// At most `most` renewals are undecided at the same time.
+    pub(crate) fn new(
+        clock: Clock,
+        most: usize,
+    ) -> (Arc<Self>, impl Future<Output = ()> + Send + 'static) {
+        let shared = Arc::new(Shared {
+            clock,
+            schedule: Mutex::new(Schedule::default()),
+            wake: Notify::new(),
+            looking: Mutex::new(()),
+            last_id: AtomicU64::new(0),
+        });
+        let task = Task {
+            shared: Arc::clone(&shared),
+            inbox: Arc::default(),
+            most,
+            waiting: BTreeMap::new(),
+            rounds: BTreeMap::new(),
+            renewing: BTreeSet::new(),
+            timeouts: BTreeSet::new(),
+            last_round: NOBODY,
+        };
+        (Arc::new(Self(shared)), task.run())
+    }
+
+    /// Takes a lock into its care.
+    pub(crate) fn watch(self: &Arc<Self>, lease: Lease) -> Watched {
+        let id = self.0.last_id.fetch_add(1, Ordering::Relaxed).wrapping_add(1);
+        let watched = Watched { watchdog: Arc::clone(self), lease: Arc::new(lease), id };
+        self.0.put(id, &watched.lease);
+        watched
+    }
+
+    /// Ends the task. What is held is lost by the return of this call: nobody renews it any more.
+    pub(crate) fn close(&self) {
+        let looking = self.0.looking.lock().unwrap_or_else(PoisonError::into_inner);
+        let held = {
+            let mut schedule = self.0.schedule();
+            schedule.closed = true;
+            mem::take(&mut schedule.due)
+        };
+        drop(looking);
+        for lease in held.into_values() {
+            lease.abandon();
+        }
+        self.0.wake.notify_one();
+    }
+}
+
+impl Drop for Watchdog {
+    fn drop(&mut self) {
+        self.close();
+    }
+}
+
+impl Watched {
+    pub(crate) fn lease(&self) -> &Lease {
+        &self.lease
+    }
+
+    pub(crate) fn shared_lease(&self) -> SharedLease {
+        Arc::clone(&self.lease)
+    }
+
+    /// The lock has another end than before.
+    pub(crate) fn reschedule(&self) {
+        self.watchdog.0.put(self.id, &self.lease);
+    }
+}
+
+impl Drop for Watched {
+    fn drop(&mut self) {
+        self.lease.release_in_background();
+        self.watchdog.0.schedule().forget(self.id, &self.lease);
+    }
+}
+
+impl Shared {
+    fn schedule(&self) -> MutexGuard<'_, Schedule> {
+        self.schedule.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Puts a lock into the schedule where it is next to be looked at.
+    fn put(&self, id: u64, lease: &SharedLease) {
+        self.put_at(id, lease, Lease::due);
+    }
+
+    /// One that has ended belongs nowhere.
+    fn put_at(&self, id: u64, lease: &SharedLease, due: impl FnOnce(&Lease) -> Option<Moment>) {
+        let mut schedule = self.schedule();
+        schedule.forget(id, lease);
+        if schedule.closed {
+            drop(schedule);
+            lease.abandon();
+            return;
+        }
+        // Looked at under the schedule's lock: a release that comes now finds the entry and removes it.
+        let Some(due) = due(lease) else { return };
+        schedule.due.insert((due, id), Arc::clone(lease));
+        lease.set_scheduled(Some(due));
+        if schedule.next_look.is_none_or(|next_look| due < next_look) {
+            self.wake.notify_one();
+        }
+    }
+}
+
+impl Schedule {
+    /// Takes the first lock that is due by now.
+    fn take_due(&mut self, now: Moment) -> Option<(u64, SharedLease)> {
+        let first = self.due.first_entry().filter(|first| first.key().0 <= now)?;
+        let ((_, id), lease) = first.remove_entry();
+        lease.set_scheduled(None);
+        Some((id, lease))
+    }
+
+    fn forget(&mut self, id: u64, lease: &Lease) {
+        if let Some(due) = lease.set_scheduled(None) {
+            self.due.remove(&(due, id));
+        }
+    }
+}
+
+/// One renewal on all nodes.
+struct Round {
+    lease: SharedLease,
+    id: u64,
+    started: Moment,
+    outcomes: Vec<NodeOutcome>,
+    /// Nodes that lack our key. They get it again if the lock is not lost.
+    missing: Vec<usize>,
+    /// Nodes that were awaiting admission when they replied. They may vote again before the round is decided.
+    rejoining: Vec<usize>,
+    judged: bool,
+}
+
+impl Round {
+    /// Restores the key on the nodes that reported it missing.
+    fn repair(&mut self, inbox: &Arc<Inbox>) {
+        for place in mem::take(&mut self.missing) {
+            self.lease.refill(ReplyTo { round: NOBODY, place, to: Arc::clone(inbox) });
+        }
+    }
+
+    fn timeout(&self) -> Moment {
+        self.started.plus(self.lease.terms.node_timeout)
+    }
+}
+
+struct Task {
+    shared: Arc<Shared>,
+    inbox: Arc<Inbox>,
+    /// How many renewals may be undecided. Those that a quorum has decided wait for slow nodes only.
+    most: usize,
+    /// The locks whose renewal waits for others to end, by when they end themselves.
+    waiting: BTreeMap<(Moment, u64), SharedLease>,
+    /// The renewals that are not answered by all nodes. Each has a number of its own: an answer to an
+    /// earlier renewal says nothing about when a later one was asked for.
+    rounds: BTreeMap<u64, Round>,
+    /// The locks whose renewal waits or is not decided.
+    renewing: BTreeSet<u64>,
+    /// The undecided rounds, by the end of their node timeout.
+    timeouts: BTreeSet<(Moment, u64)>,
+    last_round: u64,
+}
+
+impl Task {
+    async fn run(mut self) {
+        loop {
+            let next = self.look();
+            if next == Next::Over {
+                return;
+            }
+            tokio::select! {
+                biased;
+                replies = self.inbox.wait() => replies.into_iter().for_each(|reply| self.answered(reply)),
+                () = self.shared.wake.notified() => {}
+                () = rest(next) => {}
+            }
+        }
+    }
+
+    /// Does what is due, and says when there is more to do.
+    fn look(&mut self) -> Next {
+        let shared = Arc::clone(&self.shared);
+        let _looking = shared.looking.lock().unwrap_or_else(PoisonError::into_inner);
+        let now = self.shared.clock.now();
+        self.time_out_rounds(now);
+        loop {
+            let due = shared.schedule().take_due(now);
+            let Some((id, lease)) = due else { break };
+            if lease.expire() {
+                continue;
+            }
+            if lease.settle() {
+                shared.put(id, &lease);
+            } else {
+                self.renew(id, &lease);
+            }
+        }
+        self.renew_those_that_wait();
+        let mut schedule = shared.schedule();
+        if schedule.closed {
+            return Next::Over;
+        }
+        let first = schedule.due.keys().next().into_iter().chain(self.timeouts.first()).min();
+        let next = first.map(|(due, _)| due.since(now).min(LOOK));
+        schedule.next_look = next.map(|wait| now.plus(wait));
+        next.map_or(Next::WhenWoken, Next::After)
+    }
+
+    /// Marks locks as at risk, and schedules a retry, when their renewal is undecided after the node timeout. The round
+    /// stays open, so that late replies still count.
+    fn time_out_rounds(&mut self, now: Moment) {
+        while let Some(&(_, number)) = self.timeouts.first().filter(|(at, _)| *at <= now) {
+            self.timeouts.pop_first();
+            if let Some(round) = self.rounds.get_mut(&number) {
+                round.lease.judge(Verdict::Unknown, round.started, *round.lease.terms);
+                self.renewing.remove(&round.id);
+                self.shared.put(round.id, &round.lease);
+                round.repair(&self.inbox);
+            }
+        }
+    }
+
+    fn renew(&mut self, id: u64, lease: &SharedLease) {
+        if let Some(end) = lease.end().filter(|_| lease.terms.renew_every.is_some()) {
+            // While nodes are slow to answer a renewal, no second one is sent.
+            if self.renewing.insert(id) {
+                self.waiting.insert((end, id), Arc::clone(lease));
+            }
+        }
+        // Until the nodes have answered there is nothing to do but to watch for its end.
+        self.shared.put_at(id, lease, Lease::end);
+    }
+
+    /// Sends as many renewals as are allowed, beginning with the locks that end first. Beyond the lanes' bound they
+    /// would fail.
+    fn renew_those_that_wait(&mut self) {
+        while self.renewing.len().saturating_sub(self.waiting.len()) < self.most {
+            let Some(((_, id), lease)) = self.waiting.pop_first() else { return };
+            let round = self.last_round.wrapping_add(1);
+            let to = |place| ReplyTo { round, place, to: Arc::clone(&self.inbox) };
+            let Some(started) = lease.renew(to) else {
+                self.renewing.remove(&id);
+                continue;
+            };
+            let outcomes = vec![NodeOutcome::Pending; lease.nodes()];
+            let (missing, rejoining): (Vec<usize>, Vec<usize>) = Default::default();
+            let judged = false;
+            let sent = Round { lease, id, started, outcomes, missing, rejoining, judged };
+            self.timeouts.insert((sent.timeout(), round));
+            self.rounds.insert(round, sent);
+            self.last_round = round;
+        }
+    }
+
+    fn answered(&mut self, reply: Reply) {
+        let Some(round) = self.rounds.get_mut(&reply.round) else { return };
+        round.lease.renewal_answered(reply.place, &reply.outcome, round.started);
+        if reply.outcome == Ok(Answer::Missing) {
+            round.missing.push(reply.place);
+        }
+        if reply.outcome != Ok(Answer::Done) && round.lease.is_rejoining(reply.place) {
+            round.rejoining.push(reply.place);
+        }
+        if let Some(slot) = round.outcomes.get_mut(reply.place) {
+            *slot = reply.outcome.into();
+        }
+        let tally = Tally::of(&round.outcomes);
+        if !round.judged {
+            let is_rejoining = |node: usize| round.rejoining.contains(&node);
+            if let Some(verdict) = ownership::after_renewal(&round.outcomes, is_rejoining) {
+                round.judged = true;
+                let is_in_time: bool = self.timeouts.remove(&(round.timeout(), reply.round));
+                if is_in_time {
+                    self.renewing.remove(&round.id);
+                }
+                // A late failure adds nothing, and a retry may have succeeded since.
+                if is_in_time || verdict != Verdict::Unknown {
+                    round.lease.judge(verdict, round.started, *round.lease.terms);
+                    self.shared.put(round.id, &round.lease);
+                }
+            }
+        }
+        if round.judged {
+            round.repair(&self.inbox);
+        }
+        if tally.is_complete() {
+            self.rounds.remove(&reply.round);
+        }
+    }
+}
+
+impl Drop for Task {
+    fn drop(&mut self) {
+        // A simulated clock cannot be read from another thread.
+        if matches!(self.shared.clock, Clock::System) {
+            let held: Vec<SharedLease> = self.shared.schedule().due.values().cloned().collect();
+            expire_without_runtime(&held, Lease::expire);
+        }
+    }
+}
+
+/// The number of no renewal. Answers to it are ignored.
+const NOBODY: u64 = 0;
+
+/// When the task has something to do again.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Next {
+    After(Duration),
+    /// Nothing is held.
+    WhenWoken,
+    Over,
+}
+
+async fn rest(next: Next) {
+    match next {
+        Next::After(wait) => sleep(wait).await,
+        Next::WhenWoken | Next::Over => std::future::pending().await,
+    }
+}

@@ -1,0 +1,93 @@
+//! Limits how many of a client's acquisitions reach the nodes at once.
+//!
+//! New waiters, polling waiters and the non-waiting callers of any one name each get a quarter of `max_in_flight`. No
+//! burst of waiters, and no load on a single name, can therefore use up a node's capacity for acquisitions.
+
+use std::{pin::pin, time::Duration};
+
+use tokio::{
+    sync::{Semaphore, SemaphorePermit},
+    time::{Instant, timeout_at},
+};
+
+use crate::{backend::local_queue::Lines, runtime::clock::due_after};
+
+/// The bounds of the interval at which a queued waiter checks whether the nodes are idle.
+const MIN_RECHECK: Duration = Duration::from_millis(20);
+const MAX_RECHECK: Duration = Duration::from_secs(1);
+
+/// The local queues of one client.
+#[derive(Debug)]
+pub(super) struct Throttle {
+    /// The waiters that have an entry in the nodes' queues.
+    pub(super) waiters: Lines,
+    /// The attempts in flight that do not wait.
+    pub(super) tries: Lines,
+    first_requests: Semaphore,
+    polls: Semaphore,
+    share: usize,
+}
+
+/// Which request of a waiter is to be sent.
+#[derive(Clone, Copy)]
+pub(super) enum Request {
+    First,
+    /// A later request. It must not wait behind a burst of new waiters, because queue entries expire after 5 s.
+    Poll,
+}
+
+/// Permission for a waiter to have a request in flight.
+pub(super) struct Permit<'a> {
+    _slot: Option<SemaphorePermit<'a>>,
+}
+
+impl Throttle {
+    pub(super) fn new(max_in_flight: usize) -> Self {
+        let share: usize = max_in_flight.div_ceil(4).min(Semaphore::MAX_PERMITS);
+        Self {
+            waiters: Lines::of_waiters(),
+            tries: Lines::new(share),
+            first_requests: Semaphore::new(share),
+            polls: Semaphore::new(share),
+            share,
+        }
+    }
+
+    /// Whether this many requests in flight leave most of a share unused.
+    pub(super) fn is_idle(&self, in_flight: usize) -> bool {
+        in_flight < self.share.div_ceil(2)
+    }
+
+    /// Waits until `end` for permission to send a request.
+    ///
+    /// A future that is no longer polled, as in a buffered stream, keeps its slot. A waiter therefore proceeds without a
+    /// slot if `in_flight` shows that the nodes are nearly idle.
+    pub(super) async fn permit(
+        &self,
+        request: Request,
+        end: Instant,
+        in_flight: impl Fn() -> usize,
+    ) -> Option<Permit<'_>> {
+        let slots: &Semaphore = match request {
+            Request::First => &self.first_requests,
+            Request::Poll => &self.polls,
+        };
+        if let Ok(slot) = slots.try_acquire() {
+            return Some(Permit { _slot: Some(slot) });
+        }
+        let mut queued = pin!(slots.acquire());
+        let mut recheck: Duration = MIN_RECHECK;
+        loop {
+            if self.is_idle(in_flight()) {
+                return Some(Permit { _slot: None });
+            }
+            if Instant::now() >= end {
+                return None;
+            }
+            if let Ok(slot) = timeout_at(due_after(recheck).min(end), &mut queued).await {
+                return Some(Permit { _slot: slot.ok() });
+            }
+            recheck = recheck.saturating_mul(4).min(MAX_RECHECK);
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! Sends individual commands on a data connection.
+
+use std::{sync::Arc, time::Duration};
+
+use fred::{clients::Client, types::Value};
+
+use super::{forbidden::Forbidden, reply::is_transient, socket::request};
+use crate::{
+    backend::redis::protocol::script::digest,
+    types::{node::NodeFailure, resource::Key},
+};
+
+/// The commands of a look or a mark, on one connection.
+pub(super) struct Commands {
+    pub(super) client: Client,
+    pub(super) timeout: Duration,
+    pub(super) forbidden: Arc<Forbidden>,
+}
+
+impl Commands {
+    pub(super) async fn ask(
+        &self,
+        command: &'static str,
+        args: &[&str],
+    ) -> Result<Value, NodeFailure> {
+        request(&self.client, command, args, self.timeout).await
+    }
+
+    /// Sends an optional command. Returns `None` if the server refuses it, or did so recently.
+    ///
+    /// `command` includes the subcommand, if any, because each has its own ACL permission.
+    pub(super) async fn ask_if_allowed(
+        &self,
+        command: &'static str,
+        args: &[&str],
+    ) -> Result<Option<Value>, NodeFailure> {
+        if self.forbidden.has(command) {
+            return Ok(None);
+        }
+        let mut words = command.split(' ');
+        let name: &'static str = words.next().unwrap_or(command);
+        let mut all_args: Vec<&str> = words.collect();
+        all_args.extend(args);
+        match self.ask(name, &all_args).await {
+            Err(NodeFailure::Rejected { message }) if !is_transient(&message) => {
+                if self.forbidden.insert(command) {
+                    tracing::warn!(
+                        command,
+                        error = message,
+                        "optional command refused; see docs/operations.md for the effect"
+                    );
+                }
+                Ok(None)
+            }
+            answered => answered.map(Some),
+        }
+    }
+
+    pub(super) async fn get(&self, key: &Key) -> Result<Option<String>, NodeFailure> {
+        let value = self.ask("GET", &[key.as_str()]).await?;
+        Ok((!value.is_null()).then(|| value.into_string().unwrap_or_default()))
+    }
+
+    /// Runs a script, and loads it if the server has not cached it. Proxies need a key even if the script uses none.
+    pub(super) async fn eval(
+        &self,
+        text: &str,
+        key: &Key,
+        args: &[&str],
+    ) -> Result<Value, NodeFailure> {
+        let digest: String = digest(text);
+        let args: Vec<&str> = [&[digest.as_str(), "1", key.as_str()], args].concat();
+        match self.ask("EVALSHA", &args).await {
+            Err(NodeFailure::NoScript) => {
+                self.load(text).await?;
+                self.ask("EVALSHA", &args).await
+            }
+            reply => reply,
+        }
+    }
+
+    pub(super) async fn load(&self, text: &str) -> Result<(), NodeFailure> {
+        self.ask("SCRIPT", &["LOAD", text]).await.map(drop)
+    }
+}

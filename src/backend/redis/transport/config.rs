@@ -1,0 +1,323 @@
+//! Parses and validates the description of one node.
+
+use std::time::Duration;
+
+use fred::types::config::{ClusterDiscoveryPolicy, Config, Server, ServerConfig};
+use percent_encoding::percent_decode_str;
+use url::Url;
+
+use crate::types::{
+    config_error::ConfigError,
+    credentials::{Credentials, CredentialsCallback},
+    node::NodeName,
+    urls::{redacted, split_scheme},
+};
+
+/// The builder options that apply to every connection.
+#[derive(Clone, Default)]
+pub(crate) struct ConnectOptions {
+    /// The limit for each connection attempt.
+    pub(crate) timeout: Duration,
+    pub(crate) credentials: Option<CredentialsCallback>,
+    #[cfg(feature = "rustls")]
+    pub(crate) tls: Option<crate::types::tls::TlsOptions>,
+    pub(crate) is_serverless: bool,
+}
+
+/// A standalone server, or the seed addresses of a Sentinel or Cluster deployment.
+pub(crate) struct Endpoint {
+    pub(crate) config: Config,
+    /// Whether the URL's scheme requires TLS. The connector adds it to `config`.
+    pub(super) requires_tls: bool,
+    pub(super) sentinel_credentials: Option<Credentials>,
+}
+
+impl From<Config> for Endpoint {
+    fn from(config: Config) -> Self {
+        Self { config, requires_tls: false, sentinel_credentials: None }
+    }
+}
+
+impl Endpoint {
+    pub(crate) fn parse(url: &str) -> Result<Self, ConfigError> {
+        parse(url).map_err(|reason| ConfigError::Url { url: redacted(url), reason })
+    }
+
+    /// Parses the URL of one member of a quorum.
+    pub(crate) fn parse_standalone(url: &str) -> Result<Self, ConfigError> {
+        let endpoint: Self = Self::parse(url)?;
+        endpoint.standalone_name().map_err(|_| ConfigError::Url {
+            url: redacted(url),
+            reason: "a Sentinel or Cluster deployment is one node: use single_node(url)".to_owned(),
+        })?;
+        Ok(endpoint)
+    }
+
+    /// Returns `host:port` or the socket path. Markers store this name, so its format must not change.
+    pub(super) fn standalone_name(&self) -> Result<NodeName, ConfigError> {
+        let found: &'static str = match &self.config.server {
+            ServerConfig::Centralized { server } => {
+                return Ok(NodeName::new(&format!(
+                    "{}:{}",
+                    server.host.to_lowercase(),
+                    server.port
+                )));
+            }
+            #[cfg(unix)]
+            ServerConfig::Unix { path } => return Ok(NodeName::new(&path.to_string_lossy())),
+            ServerConfig::Clustered { .. } => "a cluster",
+            ServerConfig::Sentinel { .. } => "a sentinel's replica set",
+        };
+        Err(ConfigError::NotStandalone { found })
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Standalone,
+    Sentinel,
+    Cluster,
+    Unix,
+}
+
+impl Kind {
+    /// Also returns whether the scheme requires TLS.
+    fn of_scheme(scheme: &str) -> Result<(Self, bool), &'static str> {
+        let (base, kind): (&str, Self) =
+            [("-sentinel", Self::Sentinel), ("-cluster", Self::Cluster), ("+unix", Self::Unix)]
+                .into_iter()
+                .find_map(|(suffix, kind)| Some((scheme.strip_suffix(suffix)?, kind)))
+                .unwrap_or((scheme, Self::Standalone));
+        match base {
+            "redis" | "valkey" => Ok((kind, false)),
+            "rediss" | "valkeys" if kind == Self::Unix => Err("Unix sockets do not support TLS"),
+            "rediss" | "valkeys" if cfg!(feature = "rustls") => Ok((kind, true)),
+            "rediss" | "valkeys" => Err("TLS requires the `rustls` feature"),
+            _ => Err(
+                "unknown scheme; use redis, rediss, valkey or valkeys, optionally with -sentinel, -cluster or +unix",
+            ),
+        }
+    }
+
+    /// The query parameters that are accepted in addition to `username` and `password`.
+    fn parameters(self) -> &'static [&'static str] {
+        match self {
+            Self::Standalone => &[],
+            Self::Sentinel => {
+                &["node", "sentinelServiceName", "sentinelUsername", "sentinelPassword"]
+            }
+            Self::Cluster => &["node"],
+            Self::Unix => &["db"],
+        }
+    }
+}
+
+/// Errors never quote the input: in a malformed URL, any part may belong to the password.
+fn parse(text: &str) -> Result<Endpoint, String> {
+    let (scheme, rest) = split_scheme(text).ok_or("no scheme, such as redis://")?;
+    let (kind, requires_tls) = Kind::of_scheme(scheme)?;
+    let url: Url = parse_syntax(kind, rest)?;
+    let credential = |encoded: &str, name: &str| match (encoded, parameter(&url, name)) {
+        ("", value) => Ok(value),
+        (_, None) => decode(encoded).map(Some),
+        (_, Some(_)) => Err(format!("the {name} is given twice")),
+    };
+    let config: Config = Config {
+        username: credential(url.username(), "username")?,
+        password: credential(url.password().unwrap_or_default(), "password")?,
+        server: servers(kind, &url)?,
+        database: database(kind, &url)?,
+        ..Config::default()
+    };
+    let sentinel_credentials: Option<Credentials> = parameter(&url, "sentinelPassword")
+        .map(|password| Credentials { username: parameter(&url, "sentinelUsername"), password });
+    Ok(Endpoint { config, requires_tls, sentinel_credentials })
+}
+
+fn parse_syntax(kind: Kind, rest: &str) -> Result<Url, String> {
+    let (authority, tail) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
+    let host: &str = authority.rsplit('@').next().unwrap_or_default();
+    let is_socket: bool = kind == Kind::Unix && ["", "localhost"].contains(&host);
+    if tail.contains('#') || tail.contains('@') && !is_socket {
+        return Err(
+            "`/`, `?`, `#` and `@` in credentials must be percent-encoded: %2F, %3F, %23, %40"
+                .into(),
+        );
+    }
+    if kind == Kind::Unix && !(is_socket && tail.starts_with('/')) {
+        return Err("expected an absolute socket path, as in redis+unix:///run/redis.sock".into());
+    }
+    if !is_socket && (host.is_empty() || host.starts_with(':')) {
+        return Err("no host".into());
+    }
+    if host.contains([',', ';', '&', '=']) {
+        return Err("invalid host; in a list, each URL needs its own scheme".into());
+    }
+    // The `url` crate rejects credentials without a host.
+    let placeholder: &str = if host.is_empty() { "localhost" } else { "" };
+    let url: Url = Url::parse(&format!("redis://{authority}{placeholder}{tail}"))
+        .map_err(|error| error.to_string())?;
+    let known: Vec<&str> = [&["username", "password"], kind.parameters()].concat();
+    if url.query_pairs().any(|(name, _)| !known.contains(&&*name)) {
+        return Err(format!("unknown query parameter; expected one of {}", known.join(", ")));
+    }
+    // These parts are displayed as the node's name or address.
+    let shown =
+        url.query_pairs().filter(|(name, _)| !name.ends_with("assword")).map(|(_, value)| value);
+    if shown.chain([url.path().into()]).any(|part| part.to_lowercase().contains("password=")) {
+        return Err(
+            "the query must start with `?`, and its parameters must be separated by `&`".into()
+        );
+    }
+    Ok(url)
+}
+
+fn parameter(url: &Url, name: &str) -> Option<String> {
+    let (_, value) = url.query_pairs().find(|(key, value)| key == name && !value.is_empty())?;
+    Some(value.into_owned())
+}
+
+fn decode(text: &str) -> Result<String, String> {
+    let decoded = percent_decode_str(text).decode_utf8();
+    Ok(decoded.map_err(|_| "percent-encoded text must be valid UTF-8")?.into_owned())
+}
+
+fn servers(kind: Kind, url: &Url) -> Result<ServerConfig, String> {
+    let port: u16 = url.port().unwrap_or(if kind == Kind::Sentinel { 26379 } else { 6379 });
+    let server: Server = Server::new(url.host_str().unwrap_or_default(), port);
+    let mut hosts: Vec<Server> = vec![server.clone()];
+    for (_, node) in url.query_pairs().filter(|(name, _)| name == "node") {
+        let node: Option<Server> = parse_address(&node).filter(|node| !node.host.is_empty());
+        hosts.push(node.ok_or("each `node` parameter must be host:port")?);
+    }
+    Ok(match kind {
+        Kind::Standalone => ServerConfig::Centralized { server },
+        Kind::Cluster => {
+            ServerConfig::Clustered { hosts, policy: ClusterDiscoveryPolicy::default() }
+        }
+        Kind::Sentinel => ServerConfig::new_sentinel(
+            hosts.iter().map(|server| (&*server.host, server.port)).collect(),
+            parameter(url, "sentinelServiceName")
+                .ok_or("the master's name is missing: add ?sentinelServiceName=mymaster")?,
+        ),
+        #[cfg(unix)]
+        Kind::Unix => ServerConfig::new_unix_socket(decode(url.path())?),
+        #[cfg(not(unix))]
+        Kind::Unix => return Err("this platform does not support Unix sockets".into()),
+    })
+}
+
+fn database(kind: Kind, url: &Url) -> Result<Option<u8>, &'static str> {
+    let db: String = parameter(url, "db").unwrap_or_default();
+    match (kind, if kind == Kind::Unix { &*db } else { url.path().trim_matches('/') }) {
+        // The default database needs no `SELECT`, which proxies and ACLs may refuse.
+        (_, "" | "0") => Ok(None),
+        (Kind::Cluster, _) => Err("a Cluster has one database only"),
+        (_, number) => {
+            number.parse().map(Some).map_err(|_| "the database is not a number from 0 to 255")
+        }
+    }
+}
+
+/// Parses `host:port`. An IPv6 host may be written with or without brackets.
+pub(super) fn parse_address(address: &str) -> Option<Server> {
+    let (host, port) = address.rsplit_once(':')?;
+    Some(Server::new(host, port.parse().ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse_url(url: &str) -> Result<Config, ConfigError> {
+        Endpoint::parse_standalone(url).map(|endpoint| endpoint.config)
+    }
+
+    fn node_name(config: &Config) -> Result<NodeName, ConfigError> {
+        Endpoint::from(config.clone()).standalone_name()
+    }
+
+    #[test]
+    fn a_url_may_carry_user_password_and_database() {
+        let config = parse_url("redis://alice:s%40crt@db.example:6380/3").unwrap();
+        assert_eq!(config.username.as_deref(), Some("alice"));
+        assert_eq!(config.password.as_deref(), Some("s@crt"));
+        assert_eq!(config.database, Some(3));
+        assert_eq!(node_name(&config).unwrap().as_str(), "db.example:6380");
+
+        let config = parse_url("valkey://:pw@db.example").unwrap();
+        assert_eq!(config.username, None);
+        assert_eq!(config.password.as_deref(), Some("pw"));
+        assert_eq!(node_name(&config).unwrap().as_str(), "db.example:6379");
+    }
+
+    #[test]
+    fn an_ipv6_address_is_a_host() {
+        let config = parse_url("redis://[::1]:6380").unwrap();
+        assert_eq!(node_name(&config).unwrap().as_str(), "[::1]:6380");
+    }
+
+    #[test]
+    fn a_malformed_url_is_refused_and_its_password_is_not_shown() {
+        for url in [
+            "",
+            "127.0.0.1:6379",
+            "redis://",
+            "redis://:6379",
+            "redis:///1",
+            "redis://u:hunter2@",
+            "redis://u:hunter2@h:99999",
+            "redis://u:hunter2@h:port",
+            "redis://u:hunter2@h/notadb",
+            "redis://u:hunter2@h/256",
+            "redis://u:hunter2@h/-1",
+            "redis://u:hunter2@h?db=2",
+            "http://u:hunter2@h",
+            "redis-cluster://u:hunter2@h:1",
+            "redis-sentinel://u:hunter2@h:1",
+            "u:hunter2@h",
+            "redis+unix:///r.sock&password=hunter2",
+            "redis://u:hunter2",
+            "redis://u:hun/ter2@h",
+        ] {
+            let error = parse_url(url).expect_err(url);
+            assert!(matches!(error, ConfigError::Url { .. }), "{url}: {error:?}");
+            let shown = format!("{error} {error:?}");
+            assert!(!shown.contains("hunter2"), "{shown}");
+        }
+    }
+
+    // Field case 8: "no host".
+    #[test]
+    fn a_password_with_a_character_that_ends_it_is_to_be_percent_encoded() {
+        for login in [":hunter/2", "u:?hunter2", "hunter#2", "u/:hunter2", ":/#?"] {
+            let error = parse_url(&format!("redis://{login}@h:6379/3")).unwrap_err().to_string();
+            assert!(error.contains("percent-encoded") && error.contains("h:6379"), "{error}");
+            assert!(!error.contains("hunter"), "{error}");
+        }
+        let config = parse_url("redis://:hunter%2F2%3F%23@h:6379/3").unwrap();
+        assert_eq!(config.password.as_deref(), Some("hunter/2?#"));
+    }
+
+    #[cfg(not(feature = "rustls"))]
+    #[test]
+    fn tls_without_the_feature_says_which_feature() {
+        let error = parse_url("rediss://h").unwrap_err();
+        assert!(error.to_string().contains("rustls"), "{error}");
+    }
+
+    #[cfg(feature = "rustls")]
+    #[test]
+    fn tls_is_set_up_with_the_feature() {
+        assert!(parse("rediss://h").unwrap().requires_tls);
+        assert!(!parse("redis://h").unwrap().requires_tls);
+    }
+
+    #[test]
+    fn clusters_and_sentinels_are_not_nodes() {
+        let cluster = Config::from_url("redis-cluster://h:1?node=i:2").unwrap();
+        assert!(matches!(node_name(&cluster), Err(ConfigError::NotStandalone { .. })));
+        let sentinel = Config::from_url("redis-sentinel://h:1?sentinelServiceName=s").unwrap();
+        assert!(matches!(node_name(&sentinel), Err(ConfigError::NotStandalone { .. })));
+    }
+}

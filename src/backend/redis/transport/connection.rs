@@ -1,0 +1,231 @@
+//! One connection to a server as a [`Link`].
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use fred::{clients::Client, types::Message};
+use futures::{
+    FutureExt,
+    future::{BoxFuture, ready},
+};
+use tokio::sync::{
+    Notify,
+    broadcast::{self, error::RecvError},
+};
+
+use super::{
+    commands::Commands,
+    forbidden::Forbidden,
+    reply::{decode, decode_together, failed_call, handed_over, io_message},
+    request,
+    route::Route,
+    socket::{Task, UNBOUNDED, send},
+    subscription::Subscription,
+};
+use crate::{
+    backend::redis::protocol::{
+        Ballot, Facts, FleetKeys, HandedOver, Link, LinkId, Marker, News, Operation, Wanted,
+        script::Script, sealed::Sealed,
+    },
+    types::{
+        node::{NodeFailure, Outcome},
+        resource::Key,
+    },
+};
+
+/// A connection to a Redis or Valkey server.
+#[derive(Debug)]
+pub struct RedisLink {
+    pub(super) id: LinkId,
+    pub(super) has_ended_stale: bool,
+    pub(super) client: Client,
+    pub(super) task: Task,
+    /// The digests of the scripts, in the order of [`Script::WORK`].
+    pub(super) digests: [String; Script::WORK.len()],
+    /// The number of the next command for several operations. Counted from a random one: a proxy may mix up the
+    /// replies on several connections.
+    pub(super) numbers: AtomicU64,
+    /// What is published to this connection.
+    pub(super) messages: broadcast::Receiver<Message>,
+    /// The end of the name of its channel.
+    pub(super) channel: String,
+    pub(super) subscription: Arc<Subscription>,
+    pub(super) forbidden: Arc<Forbidden>,
+    pub(super) route: Arc<Route>,
+    /// Told when it is the master no more.
+    pub(super) is_deposed: Arc<Notify>,
+    pub(super) most_together: usize,
+}
+
+impl RedisLink {
+    /// Whether it is told of what is handed over.
+    pub(super) fn hears(&self) -> bool {
+        self.subscription.is_active()
+    }
+
+    pub(super) fn commands(&self, timeout: Duration) -> Commands {
+        let (client, forbidden) = (self.client.clone(), Arc::clone(&self.forbidden));
+        Commands { client, timeout, forbidden }
+    }
+
+    /// `None` for a script that is not part of a node's work.
+    pub(super) fn digest_of(&self, script: Script) -> Option<&str> {
+        let place = Script::WORK.iter().position(|work| *work == script)?;
+        self.digests.get(place).map(String::as_str)
+    }
+}
+
+impl Sealed for RedisLink {}
+
+impl Link for RedisLink {
+    fn id(&self) -> &LinkId {
+        &self.id
+    }
+
+    fn has_ended_stale(&self) -> bool {
+        self.has_ended_stale
+    }
+
+    fn call(
+        &self,
+        operation: &Operation,
+        ballot: &Ballot,
+    ) -> impl Future<Output = Outcome> + Send + 'static {
+        let Some((command, args)) = self.request(operation, ballot) else {
+            let why = "there is no script for it".to_owned();
+            return ready(Err(NodeFailure::NotAdmitted { why })).left_future();
+        };
+        let expected = operation.clone();
+        // Not an async block: it would have room for the future twice, before and while it is awaited.
+        let reply = send(&self.client, command, args, UNBOUNDED);
+        reply
+            .map(move |reply| match reply {
+                Ok(value) => decode(&value, &expected),
+                Err(error) => Err(failed_call(&error, UNBOUNDED)),
+            })
+            .right_future()
+    }
+
+    fn most_together(&self) -> usize {
+        self.most_together
+    }
+
+    fn call_together(
+        &self,
+        operations: Vec<Operation>,
+        ballot: &Ballot,
+    ) -> impl Future<Output = Result<Vec<Outcome>, NodeFailure>> + Send + 'static {
+        let number = self.numbers.fetch_add(1, Ordering::Relaxed);
+        let Some(args) = self.together(number, &operations, ballot) else {
+            let why = "they cannot go together".to_owned();
+            return ready(Err(NodeFailure::NotAdmitted { why })).left_future();
+        };
+        let reply = send(&self.client, "EVALSHA", args, UNBOUNDED);
+        reply
+            .map(move |reply| match reply {
+                Ok(value) => decode_together(value.as_str().as_deref(), number, &operations),
+                Err(error) => Err(failed_call(&error, UNBOUNDED)),
+            })
+            .right_future()
+    }
+
+    fn look(
+        &self,
+        keys: &FleetKeys,
+        wanted: Wanted,
+        timeout: Duration,
+    ) -> impl Future<Output = Result<Facts, NodeFailure>> + Send + 'static {
+        let channel: String =
+            format!("{}{}{}", keys.prefix.as_str(), request::CHANNEL, self.channel);
+        let subscription: Arc<Subscription> = Arc::clone(&self.subscription);
+        let (commands, route) = (self.commands(timeout), Arc::clone(&self.route));
+        let (run_id, keys) = (self.id.run_id.clone(), keys.clone());
+        let look = Box::pin(async move {
+            let facts: Facts = commands.info(route.master().map(|master| master.epoch)).await?;
+            if !facts.is_master && route.now_leads_to_master().await {
+                let cause: String = "the address has moved to a new master".to_owned();
+                return Err(NodeFailure::Disconnected { cause });
+            }
+            commands.look(facts, run_id, keys, wanted, subscription, channel).await
+        });
+        let confirmed = self.confirmed();
+        async move {
+            let facts = look.await?;
+            if let Some(confirmed) = confirmed {
+                confirmed.await?;
+            }
+            Ok(facts)
+        }
+    }
+
+    fn confirmed(&self) -> Option<BoxFuture<'static, Result<(), NodeFailure>>> {
+        let Route::Discovered { discovery, master } = &*self.route else { return None };
+        let (discovery, master) = (Arc::clone(discovery), master.clone());
+        let is_deposed = Arc::clone(&self.is_deposed);
+        let confirmed = async move {
+            let still = discovery.confirm(&master).await;
+            if still.is_err() {
+                is_deposed.notify_one();
+            }
+            still
+        };
+        Some(confirmed.boxed())
+    }
+
+    fn mark(
+        &self,
+        keys: &FleetKeys,
+        seen: Option<String>,
+        marker: Marker,
+        timeout: Duration,
+    ) -> impl Future<Output = Result<bool, NodeFailure>> + Send + 'static {
+        self.commands(timeout).mark(keys.clone(), seen, marker)
+    }
+
+    fn holder(
+        &self,
+        key: &Key,
+    ) -> impl Future<Output = Result<Option<(String, Duration)>, NodeFailure>> + Send + 'static
+    {
+        self.commands(UNBOUNDED).holder(key.clone())
+    }
+
+    async fn next(&mut self) -> News {
+        loop {
+            tokio::select! {
+                biased;
+                message = self.messages.recv() => match message {
+                    // Somebody else's message on our channel is nothing.
+                    Ok(message) => if let Some(handed_over) = read(&message) {
+                        return News::HandedOver(handed_over);
+                    },
+                    // Some messages were lost. Waiters that missed one ask again.
+                    Err(RecvError::Lagged(_)) => {}
+                    Err(RecvError::Closed) => return News::Closed("closed".to_owned()),
+                },
+                () = self.is_deposed.notified() => {
+                    return News::Closed("it is not known to be the master any more".to_owned());
+                }
+                ended = &mut self.task => return News::Closed(match ended {
+                    Ok(Err(error)) => io_message(error.details()),
+                    Ok(Ok(())) | Err(_) => "closed".to_owned(),
+                }),
+            }
+        }
+    }
+
+    async fn close(self) {
+        self.task.abort();
+        // The task's end is all that is waited for; that it was aborted is known.
+        drop(self.task.await);
+    }
+}
+
+fn read(message: &Message) -> Option<HandedOver> {
+    handed_over(&message.value.as_str()?)
+}

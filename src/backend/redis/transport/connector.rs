@@ -1,0 +1,246 @@
+//! Opens every connection of a node, for data and for discovery, with the same TLS settings and credentials.
+
+use std::{
+    fmt,
+    net::IpAddr,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+use fred::{
+    error::Error,
+    types::{
+        RespVersion,
+        config::{Config, Server, ServerConfig},
+    },
+};
+use tokio::{sync::oneshot, task::JoinSet, time::timeout};
+
+use super::{
+    config::{ConnectOptions, Endpoint},
+    reply::{not_connected, unreachable},
+    socket::{Purpose, Socket},
+};
+use crate::types::{
+    config_error::ConfigError,
+    credentials::{Credentials, CredentialsCallback},
+    node::NodeFailure,
+};
+
+/// How long a credentials callback may continue, even if its connection attempt has timed out.
+const CALLBACK_LIMIT: Duration = Duration::from_secs(30);
+
+pub(super) struct Connector {
+    /// The template for each connection. Cloning it preserves TLS settings that depend on the application's fred features.
+    config: Config,
+    sentinel_credentials: Option<Credentials>,
+    callback: Option<CredentialsCallback>,
+    fetches: Mutex<JoinSet<()>>,
+    pub(super) timeout: Duration,
+}
+
+impl Connector {
+    pub(super) fn new(endpoint: Endpoint, options: &ConnectOptions) -> Result<Self, ConfigError> {
+        let Endpoint { config, requires_tls, sentinel_credentials } = endpoint;
+        #[cfg(feature = "rustls")]
+        let config: Config = with_tls(config, requires_tls, options)?;
+        debug_assert!(!requires_tls || config.uses_tls());
+        let (callback, timeout) = (options.credentials.clone(), options.timeout);
+        Ok(Self { config, sentinel_credentials, callback, fetches: Mutex::default(), timeout })
+    }
+
+    pub(super) fn servers(&self) -> &ServerConfig {
+        &self.config.server
+    }
+
+    pub(super) fn uses_tls(&self) -> bool {
+        self.config.uses_tls()
+    }
+
+    /// Resolves the address, connects and authenticates. `None` stands for the configured standalone server.
+    ///
+    /// Cancel safe: dropping the future closes the connection.
+    pub(super) async fn open(
+        &self,
+        address: Option<&Server>,
+        purpose: Purpose,
+    ) -> Result<Socket, NodeFailure> {
+        let seeds: Vec<Server> = self.servers().hosts();
+        let address: &Server =
+            address.or(seeds.first()).ok_or_else(|| unreachable("no address"))?;
+        if purpose == Purpose::Discovery && self.servers().is_sentinel() {
+            let own: Option<&Credentials> = self.sentinel_credentials.as_ref();
+            match self.open_as(address, purpose, own).await {
+                // Sentinels often share the password of the data servers.
+                Err(error) if error.details().starts_with("NOAUTH") => {}
+                opened => {
+                    return opened.map_err(|error| not_connected(&error, self.uses_tls(), own));
+                }
+            }
+        }
+        let credentials: Option<Credentials> = self.credentials(address).await?;
+        let opened = self.open_as(address, purpose, credentials.as_ref()).await;
+        opened.map_err(|error| not_connected(&error, self.uses_tls(), credentials.as_ref()))
+    }
+
+    async fn credentials(&self, server: &Server) -> Result<Option<Credentials>, NodeFailure> {
+        let username: Option<String> = self.config.username.clone();
+        let Some(callback) = &self.callback else {
+            return Ok(self
+                .config
+                .password
+                .clone()
+                .map(|password| Credentials { username, password }));
+        };
+        let is_path: bool = self.servers().is_unix_socket();
+        let address: String = if is_path { server.host.to_string() } else { server.to_string() };
+        let fetch = self.fetch(Arc::clone(callback), address);
+        let limit: Duration = self.timeout.div_f64(2.0);
+        let cause: String = match timeout(limit, fetch).await {
+            Ok(Ok(Ok(fetched))) => {
+                return Ok(Some(Credentials {
+                    username: fetched.username.or(username),
+                    ..fetched
+                }));
+            }
+            Ok(Ok(Err(error))) => format!("failed: {error}"),
+            Ok(Err(_)) => "panicked".to_owned(),
+            Err(_) => format!("did not finish within {limit:?}, half of connect_timeout"),
+        };
+        Err(unreachable(&format!("the credentials callback {cause}")))
+    }
+
+    /// Runs the callback in a task, so that a slow call still fills its cache and a panic does not stop the driver.
+    fn fetch(
+        &self,
+        callback: CredentialsCallback,
+        address: String,
+    ) -> oneshot::Receiver<Result<Credentials, String>> {
+        let (sender, receiver) = oneshot::channel();
+        let limit: Duration = self.timeout.max(CALLBACK_LIMIT);
+        let mut fetches = self.fetches.lock().unwrap_or_else(PoisonError::into_inner);
+        while fetches.try_join_next().is_some() {}
+        fetches.spawn(async move {
+            if let Ok(result) = timeout(limit, callback(address)).await {
+                sender.send(result).ok();
+            }
+        });
+        receiver
+    }
+
+    async fn open_as(
+        &self,
+        address: &Server,
+        purpose: Purpose,
+        credentials: Option<&Credentials>,
+    ) -> Result<Socket, Error> {
+        let mut address: Server = address.clone();
+        address.host = unbracketed(&address.host).into();
+        let config = |server: Server| Config {
+            server: match self.servers() {
+                unix if unix.is_unix_socket() => unix.clone(),
+                _ => ServerConfig::Centralized { server },
+            },
+            username: credentials.and_then(|credentials| credentials.username.clone()),
+            password: credentials.map(|credentials| credentials.password.clone()),
+            database: self.config.database.filter(|_| purpose == Purpose::Data),
+            ..self.template(purpose)
+        };
+        for alias in self.tls_aliases(&address) {
+            match self.handshake(config(alias), purpose).await {
+                // Verification precedes authentication, so nothing has been sent.
+                Err(error) if error.details().to_lowercase().contains("certificate") => {}
+                opened => return opened,
+            }
+        }
+        self.handshake(config(address), purpose).await
+    }
+
+    /// Keeps a fred credential provider, which is meant for the data servers, away from sentinels where possible.
+    fn template(&self, purpose: Purpose) -> Config {
+        let minimal: Config = Config {
+            #[cfg(feature = "rustls")]
+            tls: self.config.tls.clone(),
+            ..Config::default()
+        };
+        let is_sentinel: bool = purpose == Purpose::Discovery && self.servers().is_sentinel();
+        if is_sentinel && minimal.uses_tls() == self.uses_tls() {
+            minimal
+        } else {
+            self.config.clone()
+        }
+    }
+
+    /// Pairs an announced IP address with each seed's host name, because certificates rarely list IP addresses.
+    fn tls_aliases(&self, address: &Server) -> Vec<Server> {
+        let seeds: Vec<Server> = self.servers().hosts();
+        if !self.uses_tls() || !is_ip(&address.host) || self.servers().is_centralized() {
+            return Vec::new();
+        }
+        let alias = |mut seed: Server| {
+            #[cfg(feature = "rustls")]
+            if is_ip(seed.tls_server_name.get_or_insert_with(|| seed.host.clone())) {
+                return None;
+            }
+            (seed.host, seed.port) = (address.host.clone(), address.port);
+            Some(seed)
+        };
+        seeds.into_iter().filter_map(alias).collect()
+    }
+
+    /// Authenticates, and switches data connections to RESP3 if the server supports it.
+    async fn handshake(&self, mut config: Config, purpose: Purpose) -> Result<Socket, Error> {
+        // fred sends `HELLO` as an unquoted inline command, so a password must go in `AUTH` instead.
+        if config.password.is_some() {
+            match Socket::open(&config, RespVersion::RESP2, purpose, self.timeout).await {
+                Ok(socket) if purpose == Purpose::Data => return socket.try_resp3().await,
+                // Lets operators roll out a password to the clients before the server requires it.
+                Err(error) if error.details().contains("without any password configured") => {
+                    config.password = None;
+                }
+                opened => return opened,
+            }
+        }
+        match Socket::open(&config, RespVersion::RESP3, purpose, self.timeout).await {
+            Err(error) if lacks_resp3(error.details()) => {
+                Socket::open(&config, RespVersion::RESP2, purpose, self.timeout).await
+            }
+            opened => opened,
+        }
+    }
+}
+
+#[cfg(feature = "rustls")]
+fn with_tls(
+    config: Config,
+    is_required: bool,
+    options: &ConnectOptions,
+) -> Result<Config, ConfigError> {
+    if !is_required && options.tls.is_none() {
+        return Ok(config);
+    }
+    if !is_required && !config.uses_tls() {
+        let requirement: &str = "a TLS scheme, such as rediss://, in every URL";
+        return Err(ConfigError::Incompatible { option: "tls()", requirement });
+    }
+    let tls = options.tls.clone().unwrap_or_default().client_config();
+    Ok(Config { tls: Some(tls.map_err(|reason| ConfigError::Tls { reason })?.into()), ..config })
+}
+
+fn unbracketed(host: &str) -> &str {
+    host.trim_matches(['[', ']'])
+}
+
+fn is_ip(host: &str) -> bool {
+    unbracketed(host).parse::<IpAddr>().is_ok()
+}
+
+fn lacks_resp3(error: &str) -> bool {
+    error.contains("NOPROTO") || error.to_uppercase().contains("HELLO") && error.starts_with("ERR")
+}
+
+impl fmt::Debug for Connector {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Connector").finish_non_exhaustive()
+    }
+}

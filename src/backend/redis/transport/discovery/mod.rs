@@ -1,0 +1,218 @@
+//! Finds and confirms the master of a Sentinel or Cluster deployment.
+//!
+//! A deposed master that was paused or partitioned may still accept writes. The client therefore queries the master's
+//! peers when it connects, and again before each vote counts. One such query of several peers is a round.
+
+mod report;
+mod resolve;
+mod peers;
+mod query;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    collections::BTreeMap,
+    fmt,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use fred::{types::config::Server, util::redis_keyslot};
+use tokio::{
+    sync::Notify,
+    task::JoinSet,
+    time::{Instant, timeout},
+};
+
+pub(super) use self::report::{Master, own_node_id};
+use self::{
+    peers::{Peers, Scope},
+    query::{PeerConnection, Querier},
+};
+use super::{connector::Connector, reply::unreachable};
+use crate::types::{node::NodeFailure, resource::Key};
+
+/// A round extends to all peers after twice the duration of the previous round, within these bounds.
+const MIN_HEDGE_DELAY: Duration = Duration::from_millis(20);
+const MAX_HEDGE_DELAY: Duration = Duration::from_millis(100);
+/// A peer counts as slow after this long, even if it needs a new connection.
+const SLOW_CONNECT: Duration = Duration::from_millis(500);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(super) struct Discovery {
+    /// The marker's key. In a Cluster, all our keys share its slot.
+    pub(super) marker: Key,
+    shared: Arc<Shared>,
+    /// Queries outlive their round, so that a distant peer is connected in time for a later one.
+    queries: Mutex<JoinSet<()>>,
+}
+
+struct Shared {
+    querier: Querier,
+    state: Mutex<State>,
+    replied: Notify,
+}
+
+struct State {
+    peers: Peers,
+    idle: BTreeMap<Server, Vec<PeerConnection>>,
+    hedge_delay: Duration,
+}
+
+impl Shared {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn query(self: Arc<Self>, address: Server, round: u64) {
+        let idle: Option<PeerConnection> = self.state().idle.get_mut(&address).and_then(Vec::pop);
+        let reply = self.querier.query(&address, idle).await;
+        let mut state: MutexGuard<'_, State> = self.state();
+        let report = reply.map(|(connection, report)| {
+            state.idle.entry(address.clone()).or_default().push(connection);
+            report
+        });
+        if report.is_err() {
+            // The address may have moved, and each stale connection would cost another timeout.
+            state.idle.remove(&address);
+        }
+        state.peers.record(&address, round, report.map_err(|failure| failure.to_string()));
+        drop(state);
+        self.replied.notify_waiters();
+    }
+}
+
+impl Discovery {
+    pub(super) fn new(connector: &Arc<Connector>, marker: Key) -> Self {
+        let querier = Querier {
+            connector: Arc::clone(connector),
+            slot: redis_keyslot(marker.as_str().as_bytes()),
+            // Shorter than the connection attempt, so that its error can list the peers' replies.
+            timeout: QUERY_TIMEOUT.min(connector.timeout.mul_f64(0.75)),
+        };
+        let peers: Peers = Peers::new(connector.servers().hosts());
+        let state = State { peers, idle: BTreeMap::new(), hedge_delay: MAX_HEDGE_DELAY };
+        let shared = Shared { querier, state: Mutex::new(state), replied: Notify::new() };
+        Self { marker, shared: Arc::new(shared), queries: Mutex::default() }
+    }
+
+    pub(super) fn is_cluster(&self) -> bool {
+        self.shared.querier.connector.servers().is_clustered()
+    }
+
+    /// Returns the server to connect to. It may not be adopted yet, so [`verify`](Self::verify) must follow.
+    pub(super) async fn locate(&self) -> Result<Master, NodeFailure> {
+        let candidate = |peers: &mut Peers, round: u64| {
+            peers.decide(round).map(|master| peers.with_working_address(master)).or_else(|| {
+                let evidence = peers.evidence(round);
+                evidence.find(|master| evidence.confirms(master)).cloned()
+            })
+        };
+        self.round(candidate).await.map_err(|cause| unreachable(&cause))
+    }
+
+    /// Adopts a master that another client is known to have adopted.
+    pub(super) fn adopt(&self, master: &Master) {
+        self.shared.state().peers.adopt(master.clone());
+    }
+
+    /// Confirms the master, and that it is the server with this ID rather than a new user of its address.
+    pub(super) async fn verify(&self, master: &Master, id: &str) -> Result<(), NodeFailure> {
+        let identified = |peers: &mut Peers, round: u64| {
+            let current: Master = peers.decide(round)?;
+            let is_ours: bool = (peers.evidence(round).supporters(master))
+                .any(|report| report.expected_id.as_ref().is_none_or(|expected| expected == id));
+            Some((current, is_ours))
+        };
+        let cause: String = match self.round(identified).await {
+            Ok((current, _)) if current != *master => moved(&current),
+            Ok((_, true)) => return Ok(()),
+            Ok(_) => {
+                format!("the server at {} is not the master that its peers know", master.address)
+            }
+            Err(cause) => cause,
+        };
+        Err(unreachable(&cause))
+    }
+
+    /// Confirms that this is still the master, using only requests sent from now on.
+    pub(super) async fn confirm(&self, master: &Master) -> Result<(), NodeFailure> {
+        let cause: String = match self.round(Peers::decide).await {
+            Ok(current) if current == *master => return Ok(()),
+            Ok(current) => moved(&current),
+            Err(cause) => cause,
+        };
+        Err(NodeFailure::Disconnected { cause })
+    }
+
+    /// Queries the peers until `decide` returns a value: first as few as possible, then all of them.
+    async fn round<T>(&self, decide: impl Fn(&mut Peers, u64) -> Option<T>) -> Result<T, String> {
+        let started: Instant = Instant::now();
+        let round: u64 = self.shared.state().peers.begin_round();
+        let stages: [(Scope, Duration); 3] = [
+            (Scope::Minimal, self.shared.state().hedge_delay),
+            (Scope::All, SLOW_CONNECT),
+            (Scope::All, self.shared.querier.timeout),
+        ];
+        for (scope, limit) in stages {
+            let decided = timeout(limit, self.collect(round, scope, &decide)).await;
+            let State { peers, idle, hedge_delay } = &mut *self.shared.state();
+            match decided {
+                Ok(Some(value)) => {
+                    // A single shard is confirmed without its slow replicas, so they get the longest delay.
+                    let is_single: bool = peers.evidence(round).shards() == 1;
+                    let min: Duration = if is_single { MAX_HEDGE_DELAY } else { MIN_HEDGE_DELAY };
+                    *hedge_delay = started.elapsed().saturating_mul(2).clamp(min, MAX_HEDGE_DELAY);
+                    idle.retain(|address, _| peers.contains(address));
+                    return Ok(value);
+                }
+                Ok(None) => {}
+                Err(_) => peers.mark_slow(round),
+            }
+        }
+        Err(self.shared.state().peers.explain(round))
+    }
+
+    /// Returns `None` if all peers in `scope` have replied without a decision.
+    async fn collect<T>(
+        &self,
+        round: u64,
+        scope: Scope,
+        decide: &impl Fn(&mut Peers, u64) -> Option<T>,
+    ) -> Option<T> {
+        loop {
+            let replied = self.shared.replied.notified();
+            let requests: Vec<(Server, u64)> = {
+                let peers: &mut Peers = &mut self.shared.state().peers;
+                if let Some(value) = decide(peers, round) {
+                    return Some(value);
+                }
+                let pending: Vec<Server> = peers.pending(round, scope);
+                if pending.is_empty() {
+                    return None;
+                }
+                peers.dispatch(round, &pending, Instant::now())
+            };
+            self.send(requests);
+            replied.await;
+        }
+    }
+
+    fn send(&self, requests: Vec<(Server, u64)>) {
+        let mut queries = self.queries.lock().unwrap_or_else(PoisonError::into_inner);
+        while queries.try_join_next().is_some() {}
+        for (address, round) in requests {
+            queries.spawn(Arc::clone(&self.shared).query(address, round));
+        }
+    }
+}
+
+fn moved(master: &Master) -> String {
+    format!("the master is now {} in epoch {}", master.address, master.epoch)
+}
+
+impl fmt::Debug for Discovery {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Discovery").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,138 @@
+//! Queries one sentinel or Cluster node.
+
+use std::{sync::Arc, time::Duration};
+
+use fred::{
+    clients::Client,
+    types::{
+        FromValue, Value,
+        config::{Server, ServerConfig},
+    },
+};
+use tokio::time::{Instant, timeout};
+
+use super::{
+    peers::REFRESH,
+    report::{Fields, Report, address_in},
+};
+use crate::{
+    backend::redis::{
+        protocol::server_info::info_field,
+        transport::{
+            connector::Connector,
+            reply::unreachable,
+            socket::{Purpose, Socket, UNBOUNDED, request, while_open},
+        },
+    },
+    types::node::NodeFailure,
+};
+
+pub(super) struct Querier {
+    pub(super) connector: Arc<Connector>,
+    /// The Cluster slot of all our keys.
+    pub(super) slot: u16,
+    /// The limit for one query, including a new connection.
+    pub(super) timeout: Duration,
+}
+
+pub(super) struct PeerConnection {
+    socket: Socket,
+    roster: Option<Roster>,
+}
+
+/// A sentinel's ID and its list of other sentinels, which change rarely.
+struct Roster {
+    run_id: String,
+    others: Vec<Server>,
+    read_at: Instant,
+}
+
+impl Querier {
+    /// Queries a peer over an `idle` connection, or over a new one if that fails.
+    pub(super) async fn query(
+        &self,
+        address: &Server,
+        idle: Option<PeerConnection>,
+    ) -> Result<(PeerConnection, Report), NodeFailure> {
+        let query = async {
+            if let Some(connection) = idle {
+                if let Ok(reply) = self.query_over(connection, address).await {
+                    return Ok(reply);
+                }
+            }
+            let socket: Socket =
+                Box::pin(self.connector.open(Some(address), Purpose::Discovery)).await?;
+            self.query_over(PeerConnection { socket, roster: None }, address).await
+        };
+        timeout(self.timeout, query)
+            .await
+            .unwrap_or(Err(NodeFailure::Timeout { after: self.timeout }))
+    }
+
+    async fn query_over(
+        &self,
+        mut connection: PeerConnection,
+        address: &Server,
+    ) -> Result<(PeerConnection, Report), NodeFailure> {
+        let PeerConnection { socket: Socket { client, task }, roster } = &mut connection;
+        let report = async {
+            if let ServerConfig::Sentinel { service_name, .. } = self.connector.servers() {
+                return query_sentinel(client, service_name, roster).await;
+            }
+            let nodes: String = read(client, "CLUSTER", &["NODES"]).await?;
+            Report::of_cluster(&nodes, self.slot, address, self.connector.uses_tls())
+                .ok_or_else(|| unreachable("CLUSTER NODES lists no master for the locks' slot"))
+        };
+        let report: Report = while_open(task, Box::pin(report)).await?;
+        Ok((connection, report))
+    }
+}
+
+async fn query_sentinel(
+    client: &Client,
+    service: &str,
+    cached: &mut Option<Roster>,
+) -> Result<Report, NodeFailure> {
+    let master: [&str; 2] = ["MASTER", service];
+    // Sentinels can move without changing their number, so the list also expires.
+    let roster = async {
+        match cached.take().filter(|roster| roster.read_at.elapsed() < REFRESH) {
+            Some(roster) => Ok(roster),
+            None => read_roster(client, service).await,
+        }
+    };
+    let (fields, mut roster): (Fields, Roster) =
+        futures::try_join!(read(client, "SENTINEL", &master), roster)?;
+    if fields.get("num-other-sentinels") != Some(&roster.others.len().to_string()) {
+        roster = read_roster(client, service).await?;
+    }
+    let mut report: Option<Report> = Report::of_sentinel(&roster.run_id, &fields, None);
+    if report.is_none() {
+        let (host, port): (String, u16) =
+            read(client, "SENTINEL", &["GET-MASTER-ADDR-BY-NAME", service]).await?;
+        let fields: Fields = read(client, "SENTINEL", &master).await?;
+        report = Report::of_sentinel(&roster.run_id, &fields, Some(Server::new(host, port)));
+    }
+    let report: Report = report.ok_or_else(|| unreachable("the sentinel reports no master"))?;
+    Ok(Report { peers: cached.insert(roster).others.clone(), ..report })
+}
+
+async fn read_roster(client: &Client, service: &str) -> Result<Roster, NodeFailure> {
+    let list: [&str; 2] = ["SENTINELS", service];
+    let (info, others): (String, Value) =
+        futures::try_join!(read(client, "INFO", &["server"]), read(client, "SENTINEL", &list))?;
+    let run_id: &str =
+        info_field(&info, "run_id").ok_or_else(|| unreachable("INFO has no run_id"))?;
+    let others =
+        others.into_array().into_iter().filter_map(|other| address_in(&other.convert().ok()?));
+    Ok(Roster { run_id: run_id.to_owned(), others: others.collect(), read_at: Instant::now() })
+}
+
+async fn read<T: FromValue>(
+    client: &Client,
+    command: &'static str,
+    args: &[&str],
+) -> Result<T, NodeFailure> {
+    let reply: Value = request(client, command, args, UNBOUNDED).await?;
+    reply.convert().map_err(|_| unreachable(&format!("unexpected reply to {command}")))
+}

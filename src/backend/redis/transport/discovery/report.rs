@@ -1,0 +1,190 @@
+//! Parses a sentinel's or Cluster node's view of the master.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use fred::types::config::Server;
+
+use crate::{backend::redis::transport::config::parse_address, types::majority::quorum};
+
+/// A master during one failover epoch.
+#[derive(Clone, Debug, Eq)]
+pub(in super::super) struct Master {
+    pub(in super::super) address: Server,
+    pub(in super::super) epoch: u64,
+    /// `None` behind Sentinel.
+    pub(in super::super) node_id: Option<String>,
+}
+
+/// Cluster masters are compared by ID, because peers can disagree about the address of a node that has moved.
+impl PartialEq for Master {
+    fn eq(&self, other: &Self) -> bool {
+        (self.epoch, &self.node_id) == (other.epoch, &other.node_id)
+            && (self.node_id.is_some() || self.address == other.address)
+    }
+}
+
+/// One peer's view of the deployment.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Report {
+    /// The sender's `run_id` or Cluster node ID.
+    pub(super) sender: String,
+    pub(super) master: Master,
+    /// The ID that the server at the master's address must have. `None` if the sender accepts any.
+    pub(super) expected_id: Option<String>,
+    /// Whether the sender counts towards `quorum`. In a Cluster, only the masters of other shards do, if there are any.
+    pub(super) is_voter: bool,
+    /// The number of voters that must agree to adopt a master.
+    pub(super) quorum: usize,
+    /// The peers that the sender lists.
+    pub(super) peers: Vec<Server>,
+    pub(super) cluster: Option<Topology>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Topology {
+    pub(super) ids: BTreeSet<String>,
+    /// The number of masters that serve slots.
+    pub(super) shards: usize,
+    /// The replicas of the lock master, by node ID.
+    pub(super) replicas: BTreeMap<String, Server>,
+}
+
+/// The reply to `SENTINEL MASTER`, or one entry of `SENTINEL SENTINELS`.
+pub(super) type Fields = BTreeMap<String, String>;
+
+pub(super) fn address_in(fields: &Fields) -> Option<Server> {
+    Some(Server::new(fields.get("ip")?.as_str(), fields.get("port")?.parse().ok()?))
+}
+
+impl Report {
+    /// Parses the reply to `SENTINEL MASTER`.
+    ///
+    /// During a failover, that reply combines the new epoch with the old address. This function then returns `None`
+    /// unless it is given `current`, the reply to `SENTINEL GET-MASTER-ADDR-BY-NAME`.
+    pub(super) fn of_sentinel(
+        sender: &str,
+        fields: &Fields,
+        current: Option<Server>,
+    ) -> Option<Self> {
+        let (flags, listed): (&str, Server) = (fields.get("flags")?, address_in(fields)?);
+        let address: Server = match current {
+            None if flags.contains("failover_in_progress") => return None,
+            current => current.unwrap_or_else(|| listed.clone()),
+        };
+        // A sentinel accepts any process that replies to its pings, but takes up to 10 s to read the new `run_id`.
+        let is_unresponsive: bool = flags.contains("_down")
+            || flags.contains("disconnected")
+            || fields.get("last-ping-sent").is_some_and(|pending_ms| pending_ms != "0");
+        let others: usize = fields.get("num-other-sentinels")?.parse().ok()?;
+        Some(Self {
+            sender: sender.to_owned(),
+            expected_id: fields
+                .get("runid")
+                .filter(|_| is_unresponsive && address == listed)
+                .cloned(),
+            master: Master {
+                address,
+                epoch: fields.get("config-epoch")?.parse().ok()?,
+                node_id: None,
+            },
+            is_voter: true,
+            // Dead sentinels stay in the count, because they cannot be distinguished from partitioned ones.
+            quorum: quorum(others.saturating_add(1)),
+            peers: Vec::new(),
+            cluster: None,
+        })
+    }
+
+    /// Parses the reply to `CLUSTER NODES` from the node at `queried`. Returns `None` if `slot` has no master.
+    pub(super) fn of_cluster(
+        reply: &str,
+        slot: u16,
+        queried: &Server,
+        uses_tls: bool,
+    ) -> Option<Self> {
+        let nodes: Vec<ClusterNode<'_>> =
+            reply.lines().map(ClusterNode::parse).collect::<Option<_>>()?;
+        let masters = || nodes.iter().filter(|node| node.serves_slots());
+        let sender: &ClusterNode<'_> = nodes.iter().find(|node| node.has_flag("myself"))?;
+        let owner: &ClusterNode<'_> = masters().find(|node| node.serves(slot))?;
+        let address = |node: &ClusterNode<'_>| node.address(queried, uses_tls);
+        let replicas: BTreeMap<String, Server> =
+            (nodes.iter().filter(|node| node.master_id == owner.id))
+                .map(|node| Some((node.id.to_owned(), address(node)?)))
+                .collect::<Option<_>>()?;
+        let peers = masters().filter_map(address).chain(replicas.values().cloned());
+        let (shards, node_id): (usize, Option<String>) =
+            (masters().count(), Some(owner.id.to_owned()));
+        Some(Self {
+            sender: sender.id.to_owned(),
+            expected_id: node_id.clone(),
+            master: Master { address: address(owner)?, epoch: owner.epoch, node_id },
+            is_voter: sender.serves_slots() && (sender.id != owner.id || shards == 1),
+            quorum: shards.div_ceil(2),
+            // Nodes with an unknown address are listed with port 0.
+            peers: peers.filter(|peer| peer.port != 0).collect(),
+            cluster: Some(Topology {
+                ids: nodes.iter().map(|node| node.id.to_owned()).collect(),
+                shards,
+                replicas,
+            }),
+        })
+    }
+}
+
+/// Returns the sender's ID from a reply to `CLUSTER NODES`. Unlike `CLUSTER MYID`, that needs no further permission.
+pub(in super::super) fn own_node_id(reply: &str) -> Option<&str> {
+    Some(reply.lines().filter_map(ClusterNode::parse).find(|node| node.has_flag("myself"))?.id)
+}
+
+/// One line of `CLUSTER NODES`.
+struct ClusterNode<'a> {
+    id: &'a str,
+    /// `ip:port@bus,hostname`
+    endpoint: &'a str,
+    flags: &'a str,
+    master_id: &'a str,
+    epoch: u64,
+    slots: Vec<&'a str>,
+}
+
+impl<'a> ClusterNode<'a> {
+    fn parse(line: &'a str) -> Option<Self> {
+        let mut words = line.split_whitespace();
+        Some(Self {
+            id: words.next()?,
+            endpoint: words.next()?,
+            flags: words.next()?,
+            master_id: words.next()?,
+            epoch: words.nth(2)?.parse().ok()?,
+            slots: words.skip(1).filter(|range| !range.starts_with('[')).collect(),
+        })
+    }
+
+    fn has_flag(&self, flag: &str) -> bool {
+        self.flags.split(',').any(|own| own == flag)
+    }
+
+    fn serves_slots(&self) -> bool {
+        self.has_flag("master") && !self.slots.is_empty()
+    }
+
+    fn serves(&self, slot: u16) -> bool {
+        self.slots.iter().any(|range| {
+            let (first, last) = range.split_once('-').unwrap_or((range, range));
+            first.parse().is_ok_and(|first: u16| first <= slot)
+                && last.parse().is_ok_and(|last: u16| slot <= last)
+        })
+    }
+
+    fn address(&self, queried: &Server, prefers_name: bool) -> Option<Server> {
+        let mut address: Server = parse_address(self.endpoint.split(['@', ',']).next()?)?;
+        match self.endpoint.split(',').nth(1) {
+            Some(name) if prefers_name && !name.is_empty() => address.host = name.into(),
+            // A node without peers does not know its own IP address.
+            _ if address.host.is_empty() => address.host = queried.host.clone(),
+            _ => {}
+        }
+        Some(address)
+    }
+}

@@ -1,0 +1,81 @@
+//! The servers of a `Redlock`, as a program names them.
+
+use fred::types::config::Config;
+
+use super::{ConnectOptions, Endpoint, RedisNode};
+use crate::types::{config_error::ConfigError, node::NodeName};
+
+pub(crate) enum Server {
+    Url(String),
+    /// A name, and the URL.
+    Named(String, String),
+    Config(Box<Config>),
+}
+
+impl Server {
+    /// Creates one member of a quorum.
+    pub(crate) fn node(&self, options: &ConnectOptions) -> Result<RedisNode, ConfigError> {
+        let of_url = |url: &str| RedisNode::standalone(Endpoint::parse_standalone(url)?, options);
+        match self {
+            Self::Url(url) => of_url(url),
+            Self::Named(name, url) => Ok(of_url(url)?.named(NodeName::new(name))),
+            Self::Config(config) => RedisNode::standalone(config.as_ref().clone().into(), options),
+        }
+    }
+
+    /// Creates a client's only node, and returns it with the effective key prefix.
+    pub(crate) fn single(
+        &self,
+        options: &ConnectOptions,
+        prefix: &str,
+    ) -> Result<(RedisNode, String), ConfigError> {
+        let endpoint: Endpoint = match self {
+            Self::Url(url) | Self::Named(_, url) => Endpoint::parse(url)?,
+            Self::Config(config) => config.as_ref().clone().into(),
+        };
+        let is_cluster: bool = endpoint.config.server.is_clustered();
+        let prefix: String = if is_cluster { in_one_slot(prefix) } else { prefix.to_owned() };
+        Ok((RedisNode::single(endpoint, options, &prefix)?, prefix))
+    }
+}
+
+/// The prefix with braces around it, unless it has some: keys with the same text in braces lie in one slot of a Cluster.
+#[must_use]
+pub fn in_one_slot(prefix: &str) -> String {
+    let tag = prefix.split_once('{').and_then(|(_, rest)| rest.split_once('}'));
+    match tag {
+        Some((tag, _)) if !tag.is_empty() => prefix.to_owned(),
+        // Braces around nothing do not count.
+        _ if prefix.is_empty() || prefix.starts_with('}') => format!("{{quorumlock}}{prefix}"),
+        _ => format!("{{{prefix}}}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use fred::{types::config::ServerConfig, util::redis_keyslot};
+
+    use super::*;
+
+    #[test]
+    fn a_deployment_without_a_server_is_none() {
+        let server = ServerConfig::new_clustered(Vec::<(String, u16)>::new());
+        let config = Config { server, ..Config::default() };
+        let error =
+            Server::Config(Box::new(config)).single(&ConnectOptions::default(), "").unwrap_err();
+        assert!(matches!(error, ConfigError::NotStandalone { .. }), "{error:?}");
+    }
+
+    #[test]
+    fn in_a_cluster_all_keys_lie_in_one_slot() {
+        assert_eq!(in_one_slot("quorumlock:"), "{quorumlock:}");
+        assert_eq!(in_one_slot("app:{locks}:"), "app:{locks}:");
+        for prefix in ["", "quorumlock:", "{}x", "a{b", "a}b", "}", "{", "{a}", "x{y}z{"] {
+            let prefix = in_one_slot(prefix);
+            let slot = |name: &str| redis_keyslot(format!("{prefix}{name}").as_bytes());
+            for name in ["marker", "lock:{a}", "lock:}", "wait:{"] {
+                assert_eq!(slot(name), slot(""), "{prefix}{name}");
+            }
+        }
+    }
+}

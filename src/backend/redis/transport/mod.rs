@@ -1,0 +1,232 @@
+//! A Redis or Valkey server as a [`Node`], through fred.
+//!
+//! One fred client is one connection and is never reconnected: after a loss a new client is made.
+//! fred's own reconnecting would replay what was queued and would let commands flow before the old
+//! connection is known to be dead.
+//!
+//! Invariants:
+//!
+//! 1. Scripts go out as custom commands, because fred ignores options on `eval` and `evalsha`.
+//! 2. Each has one attempt, and no timeout of fred's own, which would be one more timer for each: the lane, which
+//!    bounds what it waits for, has one for all. fred also takes commands after its connection has ended, and never
+//!    answers them: the lane, which hears of the end, answers what was in flight.
+//! 3. A call's future is polled to its end by the lane: fred sends what a dropped future asked for.
+
+mod config;
+mod reply;
+mod socket;
+mod connector;
+mod discovery;
+mod forbidden;
+mod commands;
+mod subscription;
+mod inspect;
+mod route;
+mod setup;
+mod request;
+mod connection;
+pub(crate) mod endpoint;
+
+pub(crate) use self::config::{ConnectOptions, Endpoint};
+pub use self::connection::RedisLink;
+
+use std::{
+    fmt,
+    sync::{Arc, Mutex, atomic::AtomicU64},
+    time::Duration,
+};
+
+use fred::{
+    interfaces::EventInterface,
+    types::config::{Config, ServerConfig},
+};
+use tokio::time::Instant;
+
+use self::{
+    commands::Commands,
+    connector::Connector,
+    discovery::Discovery,
+    forbidden::Forbidden,
+    reply::timed_out,
+    request::{MOST_TO_ONE, MOST_TOGETHER},
+    route::Route,
+    setup::cannot_serve,
+    socket::{Purpose, Socket, while_open},
+    subscription::Subscription,
+};
+use super::protocol::{
+    FleetKeys, LinkId, Node,
+    script::{Script, digest},
+    sealed::Sealed,
+};
+use crate::{
+    runtime::rng::Entropy,
+    types::{
+        config_error::ConfigError,
+        node::{NodeFailure, NodeName},
+    },
+};
+
+const NOT_SERVERLESS: ConfigError = ConfigError::Incompatible {
+    option: "serverless()",
+    requirement: "a single standalone or Cluster URL",
+};
+
+/// A standalone Redis or Valkey server, or the master of a Sentinel or Cluster deployment. `Debug` omits the credentials.
+pub struct RedisNode {
+    name: NodeName,
+    connector: Arc<Connector>,
+    discovery: Option<Arc<Discovery>>,
+    forbidden: Arc<Forbidden>,
+    most_together: usize,
+    is_serverless: bool,
+}
+
+impl RedisNode {
+    /// A node from a URL: `redis://[[user]:password@]host[:port][/database]`, or `rediss://` for TLS
+    /// with the feature `rustls`. `connect_timeout` bounds each attempt to connect.
+    ///
+    /// # Errors
+    ///
+    /// [`ConfigError`], which names the URL without its credentials.
+    pub fn from_url(url: &str, connect_timeout: Duration) -> Result<Self, ConfigError> {
+        let options = ConnectOptions { timeout: connect_timeout, ..ConnectOptions::default() };
+        Self::standalone(Endpoint::parse_standalone(url)?, &options)
+    }
+
+    /// A node from a fred configuration for one server that stands alone.
+    ///
+    /// # Errors
+    ///
+    /// [`ConfigError`] for a cluster or sentinel configuration.
+    pub fn from_config(config: Config, connect_timeout: Duration) -> Result<Self, ConfigError> {
+        let options = ConnectOptions { timeout: connect_timeout, ..ConnectOptions::default() };
+        Self::standalone(config.into(), &options)
+    }
+
+    /// Creates one member of a quorum.
+    pub(crate) fn standalone(
+        endpoint: Endpoint,
+        options: &ConnectOptions,
+    ) -> Result<Self, ConfigError> {
+        if options.is_serverless {
+            return Err(NOT_SERVERLESS);
+        }
+        Self::new(endpoint.standalone_name()?, endpoint, options)
+    }
+
+    /// Creates a client's only node, which may be a Sentinel or Cluster deployment.
+    pub(crate) fn single(
+        endpoint: Endpoint,
+        options: &ConnectOptions,
+        key_prefix: &str,
+    ) -> Result<Self, ConfigError> {
+        let standalone: Result<NodeName, ConfigError> = endpoint.standalone_name();
+        let is_deployment: bool = standalone.is_err() && !endpoint.config.server.hosts().is_empty();
+        let name: NodeName = if !is_deployment {
+            standalone?
+        } else if let ServerConfig::Sentinel { service_name, .. } = &endpoint.config.server {
+            if options.is_serverless {
+                return Err(NOT_SERVERLESS);
+            }
+            NodeName::new(service_name)
+        } else {
+            NodeName::new("cluster")
+        };
+        let node: Self = Self::new(name, endpoint, options)?;
+        let discovery: Option<Arc<Discovery>> = is_deployment.then(|| {
+            Arc::new(Discovery::new(&node.connector, FleetKeys::with_prefix(key_prefix).marker))
+        });
+        Ok(Self { discovery, most_together: MOST_TO_ONE, ..node })
+    }
+
+    fn new(
+        name: NodeName,
+        endpoint: Endpoint,
+        options: &ConnectOptions,
+    ) -> Result<Self, ConfigError> {
+        Ok(Self {
+            name,
+            connector: Arc::new(Connector::new(endpoint, options)?),
+            discovery: None,
+            forbidden: Arc::default(),
+            most_together: MOST_TOGETHER,
+            is_serverless: options.is_serverless,
+        })
+    }
+
+    /// The same node under another name.
+    #[must_use]
+    pub fn named(self, name: NodeName) -> Self {
+        Self { name, ..self }
+    }
+
+    async fn route(&self) -> Result<Route, NodeFailure> {
+        let Some(discovery) = &self.discovery else {
+            let next_check: Mutex<Instant> = Mutex::new(Instant::now());
+            return Ok(Route::Address { connector: Arc::clone(&self.connector), next_check });
+        };
+        Ok(Route::Discovered {
+            master: discovery.locate().await?,
+            discovery: Arc::clone(discovery),
+        })
+    }
+
+    async fn connect_and_set_up(&self, stale: &[LinkId]) -> Result<RedisLink, NodeFailure> {
+        let route: Route = self.route().await?;
+        let address = route.master().map(|master| &master.address);
+        let Socket { client, mut task } = self.connector.open(address, Purpose::Data).await?;
+        let commands = Commands {
+            client: client.clone(),
+            timeout: self.connector.timeout,
+            forbidden: Arc::clone(&self.forbidden),
+        };
+        let subscription: Arc<Subscription> = Arc::new(Subscription::new(&commands));
+        let set_up = async {
+            let (id, has_ended_stale) = commands.set_up(stale, self.is_serverless).await?;
+            route.verify(&commands, &id.run_id).await?;
+            Ok((id, has_ended_stale))
+        };
+        let (id, has_ended_stale) =
+            while_open(&mut task, set_up).await.map_err(|failure| cannot_serve(&failure))?;
+        let digests = Script::WORK.map(|script| digest(&script.text_for(&id.run_id)));
+        let (first, channel) = (Entropy::System.bits(), Entropy::System.bits());
+        Ok(RedisLink {
+            id,
+            has_ended_stale,
+            messages: client.message_rx(),
+            client,
+            task,
+            digests,
+            numbers: AtomicU64::new(u64::try_from(first >> 64).unwrap_or(0)),
+            channel: format!("{:016x}", channel >> 64),
+            subscription,
+            forbidden: Arc::clone(&self.forbidden),
+            route: Arc::new(route),
+            is_deposed: Arc::default(),
+            most_together: self.most_together,
+        })
+    }
+}
+
+impl fmt::Debug for RedisNode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RedisNode").field("name", &self.name).finish_non_exhaustive()
+    }
+}
+
+impl Sealed for RedisNode {}
+
+impl Node for RedisNode {
+    type Link = RedisLink;
+
+    fn name(&self) -> &NodeName {
+        &self.name
+    }
+
+    async fn connect(&self, stale: &[LinkId]) -> Result<RedisLink, NodeFailure> {
+        tokio::time::timeout(self.connector.timeout, Box::pin(self.connect_and_set_up(stale)))
+            .await
+            .unwrap_or_else(|_| Err(timed_out(self.connector.uses_tls())))
+    }
+}

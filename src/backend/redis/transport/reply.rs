@@ -1,0 +1,298 @@
+//! Replies and errors of fred as what they say about an operation.
+
+use std::time::Duration;
+
+use fred::{
+    error::{Error, ErrorKind},
+    types::Value,
+};
+
+use crate::{
+    backend::redis::protocol::{
+        HandedOver, Operation,
+        script::{self, Said},
+    },
+    types::{
+        credentials::Credentials,
+        node::{Answer, NodeFailure, Outcome, is_migration},
+        owner_id::OwnerId,
+    },
+};
+
+pub(super) const CLOSED: &str = "the connection was closed";
+
+/// Reads a reply, and makes sure that it is the one to this operation.
+///
+/// RESP has no request ids: replies are matched by their order alone. One that is out of step would be
+/// taken for another's vote, so the connection is given up at the first sign of it.
+pub(super) fn decode(value: &Value, asked: &Operation) -> Outcome {
+    let reply = value.as_str();
+    let expected = match asked {
+        Operation::Ping { nonce } => Some(nonce.to_string()),
+        Operation::Remember { .. } => Some("OK".to_owned()),
+        Operation::Acquire { .. }
+        | Operation::Raise { .. }
+        | Operation::Refill { .. }
+        | Operation::Extend { .. }
+        | Operation::Release { .. } => None,
+    };
+    if expected.is_some() {
+        return if reply.as_deref() == expected.as_deref() {
+            Ok(Answer::Done)
+        } else {
+            Err(out_of_step())
+        };
+    }
+    // Behind the owner id it says what he is called.
+    let is_ours =
+        |to: &str| asked.owner().is_some_and(|owner| to.starts_with(owner.text().as_str()));
+    decode_said(reply.as_deref(), asked, is_ours)
+}
+
+/// Reads what `hand_over.lua` publishes.
+pub(super) fn handed_over(text: &str) -> Option<HandedOver> {
+    let mut words = text.split(' ');
+    let owner = OwnerId::parse(words.next()?)?;
+    let number = words.next()?.parse().ok()?;
+    // A clock that was set back says nothing about how long it took.
+    let waited: i64 = words.next()?.parse().ok()?;
+    let waited = Duration::from_micros(u64::try_from(waited).unwrap_or(0));
+    let token = words.next()?.parse().ok()?;
+    words.next().is_none().then(|| HandedOver {
+        owner,
+        number,
+        waited,
+        token: script::token(token),
+    })
+}
+
+/// Reads what a script said, if it was said to whoever asked.
+fn decode_said(reply: Option<&str>, asked: &Operation, is_ours: impl Fn(&str) -> bool) -> Outcome {
+    let said = reply.and_then(Said::read).filter(|said| is_ours(said.to));
+    let said = said.ok_or_else(out_of_step)?;
+    match said.code {
+        script::FAILED => Err(NodeFailure::Rejected { message: of_script(said.more).to_owned() }),
+        script::NOT_ADMITTED => Err(not_admitted()),
+        _ => said.answer(asked).filter(|_| said.more.is_empty()).ok_or_else(out_of_step),
+    }
+}
+
+/// Reads the lines of a reply to the command of that number. One that is out of step makes all of them
+/// doubtful.
+pub(super) fn decode_together(
+    reply: Option<&str>,
+    number: u64,
+    asked: &[Operation],
+) -> Result<Vec<Outcome>, NodeFailure> {
+    let mut lines = reply.ok_or_else(out_of_step)?.split('\n');
+    if lines.next() != Some(&*number.to_string()) {
+        return Err(out_of_step());
+    }
+    let outcomes: Vec<Outcome> =
+        asked.iter().map(|asked| decode_said(lines.next(), asked, str::is_empty)).collect();
+    let is_complete = lines.next().is_none() && !outcomes.contains(&Err(out_of_step()));
+    if is_complete { Ok(outcomes) } else { Err(out_of_step()) }
+}
+
+/// What a failed call says about the operation. In doubt, that it may have run.
+pub(super) fn failed_call(error: &Error, timeout: Duration) -> NodeFailure {
+    let details = of_script(error.details());
+    if details.starts_with("NOSCRIPT") {
+        return NodeFailure::NoScript;
+    }
+    if details.starts_with("MOVED") {
+        // The keys are on another server of the Cluster by now.
+        return NodeFailure::Disconnected { cause: details.to_owned() };
+    }
+    #[expect(clippy::wildcard_enum_match_arm, reason = "fred has more kinds with more features")]
+    match error.kind() {
+        ErrorKind::Timeout => NodeFailure::Timeout { after: timeout },
+        ErrorKind::IO | ErrorKind::Canceled | ErrorKind::Protocol | ErrorKind::Parse => {
+            NodeFailure::Disconnected { cause: io_message(details) }
+        }
+        // Mostly an error that the server sent. The rest is fred's own, and no more certain.
+        _ => NodeFailure::Rejected { message: with_advice(details) },
+    }
+}
+
+/// Whether an error reply reports a temporary server state instead of refusing the command.
+pub(super) fn is_transient(error: &str) -> bool {
+    const PREFIXES: [&str; 8] = [
+        "BUSY",
+        "LOADING",
+        "MASTERDOWN",
+        "CLUSTERDOWN",
+        "TRYAGAIN",
+        "MISCONF",
+        "OOM",
+        "ERR max number of clients",
+    ];
+    PREFIXES.iter().any(|prefix| error.starts_with(prefix))
+}
+
+/// The error of a command in a script. Redis before 7.0 says in front of it where in the script it came up.
+fn of_script(error: &str) -> &str {
+    let is_old = error.starts_with("ERR Error running script") || error.starts_with("@user_script");
+    let behind_place = || error.split_once("user_script:")?.1.split_once(": ");
+    behind_place().filter(|_| is_old).map_or(error, |(_, error)| error)
+}
+
+/// Appends the remedy to errors that are caused by the server's configuration.
+fn with_advice(error: &str) -> String {
+    let advice: &str = if error.contains("CROSSSLOT") {
+        r#"; this server requires all keys in one slot: set key_prefix("{quorumlock}:") in every client"#
+    } else if is_migration(error) {
+        "; locks cannot be acquired or released until the slot migration finishes"
+    } else {
+        ""
+    };
+    format!("{error}{advice}")
+}
+
+/// Classifies a failed connection attempt. `sent` holds the credentials, which an error reply may echo.
+pub(super) fn not_connected(
+    error: &Error,
+    uses_tls: bool,
+    sent: Option<&Credentials>,
+) -> NodeFailure {
+    let details: &str = error.details();
+    let is_permanent: bool =
+        ["ERR AUTH", "NOPERM", "DB index"].iter().any(|part| details.contains(part));
+    let unfit = |reason: String| NodeFailure::Unfit { reason };
+    #[expect(clippy::wildcard_enum_match_arm, reason = "fred has more kinds with more features")]
+    match error.kind() {
+        ErrorKind::Timeout => timed_out(uses_tls),
+        ErrorKind::IO if !uses_tls && details.contains("ConnectionReset") => unreachable(
+            "connection reset by peer; if the server expects TLS on this port, use rediss://",
+        ),
+        ErrorKind::IO => unreachable(&io_message(details)),
+        // fred reports this when the connection closes during `AUTH`.
+        ErrorKind::Protocol if details == "Expected string." => unreachable(CLOSED),
+        ErrorKind::Protocol | ErrorKind::Parse => {
+            unfit("not a Redis or Valkey server: its reply is not valid RESP".to_owned())
+        }
+        ErrorKind::Auth | ErrorKind::Config | ErrorKind::Url => {
+            unfit(without_password(details, sent))
+        }
+        _ if is_permanent => unfit(without_password(details, sent)),
+        _ => unreachable(&without_password(details, sent)),
+    }
+}
+
+/// The failure of a connection attempt that timed out. A plaintext server does not reply to a TLS handshake.
+pub(super) fn timed_out(uses_tls: bool) -> NodeFailure {
+    let hint: &str =
+        if uses_tls { "; perhaps the server does not speak TLS on this port" } else { "" };
+    unreachable(&format!("no answer to the connection attempt{hint}"))
+}
+
+fn without_password(reply: &str, sent: Option<&Credentials>) -> String {
+    const HARMLESS: [&str; 7] = [
+        "WRONGPASS invalid username-password pair",
+        "WRONGPASS",
+        "NOAUTH",
+        "no permissions to run the 'select' command",
+        "ERR DB index is out of range",
+        "ERR max number of clients",
+        "ERR unknown command",
+    ];
+    if !sent.is_some_and(|sent| sent.appears_in(reply) || reply.contains("args beginning")) {
+        return reply.to_owned();
+    }
+    let known: Option<&str> = HARMLESS.into_iter().find(|part| reply.contains(part));
+    let shown: &str =
+        known.unwrap_or("the reply is omitted because it may contain the credentials");
+    format!("the server rejected the handshake: {shown}")
+}
+
+/// Turns fred's `Debug` dump of an I/O error into a message.
+pub(super) fn io_message(details: &str) -> String {
+    const TLS_ERRORS: [(&str, &str); 7] = [
+        ("UnknownIssuer", "the server's certificate has an unknown issuer; configure its CA"),
+        ("NotValidForName", "the server's certificate is not valid for this host name"),
+        ("InvalidCertificate(Expired", "the server's certificate has expired"),
+        ("CertificateRequired", "the server requires a client certificate"),
+        ("UnknownCA", "the server does not trust the client certificate"),
+        ("InvalidContentType", "the server does not speak TLS on this port"),
+        ("close_notify", CLOSED),
+    ];
+    if let Some((_, message)) = TLS_ERRORS.iter().find(|(name, _)| details.contains(name)) {
+        return (*message).to_owned();
+    }
+    let inner = ["message: ", "error: "].iter().find_map(|field| details.split_once(field));
+    let inner: Option<&str> = inner.and_then(|(_, inner)| inner.strip_suffix(" }"));
+    inner.map_or(details, |inner| inner.trim_matches('"')).to_owned()
+}
+
+pub(super) fn out_of_step() -> NodeFailure {
+    NodeFailure::Disconnected { cause: "a reply out of step".to_owned() }
+}
+
+fn not_admitted() -> NodeFailure {
+    NodeFailure::NotAdmitted { why: "it does not know of its admission any more".to_owned() }
+}
+
+pub(super) fn unreachable(cause: &str) -> NodeFailure {
+    NodeFailure::Unreachable { cause: cause.to_owned() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::{owner_id::OwnerId, resource::Key};
+
+    #[test]
+    fn what_is_handed_over_is_read_and_nothing_else() {
+        let owner = OwnerId::random();
+        let read = |rest: &str| handed_over(&format!("{owner}{rest}"));
+        let told = |waited, token| {
+            let waited = Duration::from_micros(waited);
+            Some(HandedOver { owner, number: 3, waited, token })
+        };
+        assert_eq!(read(" 3 1234567 0"), told(1_234_567, None));
+        assert_eq!(read(" 3 -5 404800000000001"), told(0, script::token(404_800_000_000_001)));
+        for nonsense in ["", " 3", " 3 5", " 3 5 x", " x 5 0", " -1 5 0", " 3 5 0 more"] {
+            assert_eq!(read(nonsense), None, "{nonsense}");
+        }
+    }
+
+    #[test]
+    fn an_error_in_a_script_is_read_on_servers_of_any_age() {
+        let wrong_type = "WRONGTYPE Operation against a key: x";
+        for place in
+            ["", "@user_script:12: ", "ERR Error running script (call to f_0a): @user_script:7: "]
+        {
+            assert_eq!(of_script(&format!("{place}{wrong_type}")), wrong_type);
+        }
+        let newer = "WRONGTYPE Operation script: 0a, on @user_script:7.";
+        assert_eq!(of_script(newer), newer);
+    }
+
+    #[test]
+    fn one_line_that_is_out_of_step_makes_all_doubtful() {
+        let extend = |owner| Operation::Extend { key: Key::new("k"), owner, ttl_ms: 1 };
+        let asked = [OwnerId::random(), OwnerId::random()].map(extend);
+        let decode = |reply: &str| decode_together(Some(reply), 7, &asked);
+        let said = decode("7\n1 0 \n5 0  ERR not now: 1 2");
+        let failed = NodeFailure::Rejected { message: "ERR not now: 1 2".to_owned() };
+        assert_eq!(said, Ok(vec![Ok(Answer::Done), Err(failed)]));
+        let out_of_step = Err(out_of_step());
+        let to_owner = format!("7\n1 0 \n1 0 {}", OwnerId::random());
+        for reply in [
+            "8\n1 0 \n1 0 ",
+            "1 0 \n1 0 ",
+            "7\n1 0 ",
+            "7\n1 0 \n1 0 \n1 0 ",
+            "7\n1 0  more\n1 0 ",
+            "7\n1 0 \nx",
+            "7\n\n1 0 ",
+            "07\n1 0 \n1 0 ",
+            &*to_owner,
+            "7",
+            "",
+        ] {
+            assert_eq!(decode(reply), out_of_step, "{reply}");
+        }
+        assert_eq!(decode_together(None, 7, &asked), out_of_step);
+    }
+}

@@ -1,0 +1,120 @@
+//! Checks that a data connection leads to the current master.
+
+use std::{
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+use tokio::time::{Instant, timeout};
+
+use super::{
+    commands::Commands,
+    connector::Connector,
+    discovery::{Discovery, Master, own_node_id},
+    socket::{Purpose, Socket, UNBOUNDED, request, while_open},
+};
+use crate::{
+    backend::redis::protocol::{Facts, Marker},
+    runtime::clock::due_after,
+    types::node::NodeFailure,
+};
+
+/// The minimum time between attempts to find a master behind an address that led to a replica.
+const RESOLVE_INTERVAL: Duration = Duration::from_millis(300);
+
+/// How a connection's server was found.
+#[derive(Debug)]
+pub(super) enum Route {
+    /// A configured address, which a DNS record or load balancer may move to another server.
+    Address {
+        connector: Arc<Connector>,
+        next_check: Mutex<Instant>,
+    },
+    Discovered {
+        discovery: Arc<Discovery>,
+        master: Master,
+    },
+}
+
+impl Route {
+    pub(super) fn master(&self) -> Option<&Master> {
+        match self {
+            Self::Address { .. } => None,
+            Self::Discovered { master, .. } => Some(master),
+        }
+    }
+
+    /// Checks, before anything is written, that the server at a discovered address is our master.
+    pub(super) async fn verify(
+        &self,
+        commands: &Commands,
+        run_id: &str,
+    ) -> Result<(), NodeFailure> {
+        let Self::Discovered { discovery, master } = self else { return Ok(()) };
+        if !discovery.is_cluster() {
+            return discovery.verify(master, run_id).await;
+        }
+        let (nodes, info, marker) = futures::join!(
+            commands.ask("CLUSTER", &["NODES"]),
+            commands.info(Some(master.epoch)),
+            commands.get(&discovery.marker)
+        );
+        let nodes: String = nodes?.into_string().unwrap_or_default();
+        let id: &str = own_node_id(&nodes).unwrap_or_default();
+        let marker: Option<Marker> = marker.ok().flatten().as_deref().and_then(Marker::parse);
+        if master.node_id.as_deref() == Some(id) && proves_adoption(marker.as_ref(), &info?) {
+            discovery.adopt(master);
+        }
+        discovery.verify(master, id).await
+    }
+
+    /// Whether a new connection to the configured address would reach a master.
+    ///
+    /// A second connection finds out, so that the node's state stays `Refused` until the address has moved.
+    pub(super) async fn now_leads_to_master(&self) -> bool {
+        let Self::Address { connector, next_check } = self else { return false };
+        {
+            let mut next_check = next_check.lock().unwrap_or_else(PoisonError::into_inner);
+            if Instant::now() < *next_check {
+                return false;
+            }
+            *next_check = due_after(RESOLVE_INTERVAL);
+        }
+        let is_master = async {
+            let Socket { client, mut task } = connector.open(None, Purpose::Data).await.ok()?;
+            let info =
+                while_open(&mut task, request(&client, "INFO", &[], UNBOUNDED)).await.ok()?;
+            Some(Facts::parse(&info.as_str()?, None).is_master)
+        };
+        timeout(connector.timeout, Box::pin(is_master)).await == Ok(Some(true))
+    }
+}
+
+/// Whether another client has adopted this master. Clients only write a marker after adoption, but a marker that was
+/// replicated, or that predates the latest promotion, proves nothing.
+fn proves_adoption(marker: Option<&Marker>, info: &Facts) -> bool {
+    let own: Option<&Marker> = marker.filter(|marker| marker.run_id == info.run_id);
+    let epochs = own.and_then(|marker| marker.reign.as_ref()).zip(info.reign.as_ref());
+    epochs.is_some_and(|(written, current)| written.goes_on_in(current))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_marker_of_this_process_and_epoch_proves_adoption() {
+        let marker: Option<Marker> = Marker::parse(&format!(
+            "{:032}\nstate: admitted\nrun_id: a\nnode: n\nmembers: n\nmax_ttl_ms: 5\nfloor: 0\nreplid2: r\nfailover: 3",
+            0
+        ));
+        let info = |run_id: &str, replid2: &str, epoch: u64| {
+            Facts::parse(&format!("run_id:{run_id}\nmaster_replid2:{replid2}"), Some(epoch))
+        };
+        assert!(proves_adoption(marker.as_ref(), &info("a", "r", 3)));
+        assert!(!proves_adoption(None, &info("a", "r", 3)));
+        for other in [info("b", "r", 3), info("a", "s", 3), info("a", "r", 4)] {
+            assert!(!proves_adoption(marker.as_ref(), &other), "{other:?}");
+        }
+    }
+}

@@ -1,0 +1,55 @@
+//! What is asked on a new connection first, and what is left of the old ones.
+
+use super::{commands::Commands, reply::unreachable};
+use crate::{
+    backend::redis::protocol::{
+        LinkId,
+        server_info::{identifies_process, run_id},
+    },
+    types::node::NodeFailure,
+};
+
+const NO_RUN_ID: &str = "INFO reports no usable run_id, so restarts and failovers cannot be detected; if this is a \
+    serverless service that never loses an acknowledged write, use single_node(url) with serverless()";
+
+impl Commands {
+    /// Identifies this connection and kills the `stale` ones. Also returns whether all of them are known to be closed.
+    pub(super) async fn set_up(
+        &self,
+        stale: &[LinkId],
+        is_serverless: bool,
+    ) -> Result<(LinkId, bool), NodeFailure> {
+        let info: String = self.ask("INFO", &["server"]).await?.into_string().unwrap_or_default();
+        let run_id: String = run_id(&info).to_owned();
+        if is_serverless {
+            // Client IDs are only unique within one process, so `CLIENT KILL` could hit another client.
+            return Ok((LinkId { run_id, client_id: None }, stale.is_empty()));
+        }
+        if !identifies_process(&run_id) {
+            return Err(NodeFailure::Unfit { reason: NO_RUN_ID.to_owned() });
+        }
+        let client_id = self.ask_if_allowed("CLIENT ID", &[]).await?;
+        let mut has_ended_stale = true;
+        for old in stale.iter().filter(|old| old.run_id == run_id) {
+            has_ended_stale &= self.kill(old).await?;
+        }
+        Ok((LinkId { run_id, client_id: client_id.and_then(|id| id.as_i64()) }, has_ended_stale))
+    }
+
+    /// Closes what is left of an old connection to the same process, unread. Should the server not
+    /// let us, a command in its buffers can still run later; its ttl bounds what that leaves.
+    async fn kill(&self, old: &LinkId) -> Result<bool, NodeFailure> {
+        let Some(id) = old.client_id else { return Ok(false) };
+        Ok(self.ask_if_allowed("CLIENT KILL", &["ID", &id.to_string()]).await?.is_some())
+    }
+}
+
+/// What a failure in this means for the attempt to connect.
+pub(super) fn cannot_serve(failure: &NodeFailure) -> NodeFailure {
+    if let NodeFailure::Unreachable { .. } = failure {
+        return failure.clone();
+    }
+    let reason = failure.to_string();
+    let is_for_good = matches!(failure, NodeFailure::Unfit { .. }) || reason.contains("NOPERM");
+    if is_for_good { NodeFailure::Unfit { reason } } else { unreachable(&reason) }
+}

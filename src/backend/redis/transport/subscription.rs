@@ -1,0 +1,126 @@
+//! A connection's subscription to hand-over notifications. Without one, waiters poll.
+//!
+//! fred expects no reply to `SUBSCRIBE`, so an error reply is delivered to the next command and the
+//! connection must be closed. The client therefore checks its ACL permissions first, and never
+//! retries on an established connection after a refusal that this check did not predict.
+
+use std::sync::{
+    Mutex, MutexGuard, PoisonError,
+    atomic::{AtomicU32, Ordering},
+};
+
+use fred::{
+    interfaces::{ClientLike, PubsubInterface},
+    types::{RespVersion, Value},
+};
+
+use super::{
+    commands::Commands,
+    reply::{failed_call, is_transient, out_of_step},
+};
+use crate::types::{node::NodeFailure, resource::Key};
+
+const SUBSCRIBE: &str = "SUBSCRIBE";
+/// This many consecutive failures count as a refusal: a proxy may close the connection instead of sending an error.
+const MAX_FAILURES: u32 = 3;
+
+/// Returns 0 if the client cannot subscribe to the channel `ARGV[1]`, without writing to the ACL
+/// log. Redis before 7.0 cannot check this and returns 1. A renamed command raises an error.
+const MAY_SUBSCRIBE: &str = "\
+local function allows(command, argument)
+  local exists, is_allowed = pcall(redis.acl_check_cmd, command, argument)
+  return exists and is_allowed
+end
+if not redis.acl_check_cmd then return 1 end
+return allows('SUBSCRIBE', ARGV[1]) and allows('PING', ARGV[1]) and 1 or 0";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    Untried,
+    /// An ACL permission is missing. Each inspection checks again.
+    Denied,
+    Active,
+    /// The connection uses RESP2, or was opened shortly after `SUBSCRIBE` was refused.
+    Unavailable,
+}
+
+/// The subscription state of one connection.
+#[derive(Debug)]
+pub(super) struct Subscription(Mutex<State>);
+
+impl Subscription {
+    pub(super) fn new(commands: &Commands) -> Self {
+        let is_available: bool = commands.client.protocol_version() == RespVersion::RESP3
+            && !commands.forbidden.has(SUBSCRIBE);
+        Self(Mutex::new(if is_available { State::Untried } else { State::Unavailable }))
+    }
+
+    pub(super) fn is_active(&self) -> bool {
+        *self.state() == State::Active
+    }
+
+    /// Subscribes to `channel` if that is still necessary and the server permits it.
+    pub(super) async fn ensure(
+        &self,
+        commands: &Commands,
+        marker: &Key,
+        channel: &str,
+    ) -> Result<(), NodeFailure> {
+        let state: State = *self.state();
+        if matches!(state, State::Active | State::Unavailable) {
+            return Ok(());
+        }
+        let is_allowed: Value = match commands.eval(MAY_SUBSCRIBE, marker, &[channel]).await {
+            // The inspection reports this missing permission.
+            Err(failure) if failure.is_forbidden_key() => return Ok(()),
+            reply => reply?,
+        };
+        if is_allowed.as_i64().ok_or_else(out_of_step)? == 1 {
+            // Counted in advance, because this future is dropped when the connection closes.
+            let failures: &AtomicU32 = &commands.forbidden.failed_subscriptions;
+            if failures.fetch_add(1, Ordering::Relaxed) >= MAX_FAILURES {
+                failures.store(0, Ordering::Relaxed);
+                warn_of_polling(channel, "SUBSCRIBE failed repeatedly");
+                *self.state() = State::Unavailable;
+                return Ok(());
+            }
+            subscribe(commands, channel).await?;
+            failures.store(0, Ordering::Relaxed);
+            *self.state() = State::Active;
+        } else if state == State::Untried {
+            warn_of_polling(channel, "no permission for SUBSCRIBE, PING or the channel");
+            *self.state() = State::Denied;
+        }
+        Ok(())
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Reports every failure as `Disconnected`, because replies may no longer match their requests.
+async fn subscribe(commands: &Commands, channel: &str) -> Result<(), NodeFailure> {
+    // Both are queued in one poll, so that PING, not a lock operation, receives SUBSCRIBE's error.
+    let echo: [&str; 1] = [channel];
+    let (sent, pong) =
+        futures::join!(commands.client.subscribe(channel), commands.ask("PING", &echo));
+    let failure: NodeFailure =
+        match sent.map_err(|error| failed_call(&error, commands.timeout)).and(pong) {
+            Ok(pong) if pong.as_str().as_deref() == Some(channel) => return Ok(()),
+            Ok(_) => out_of_step(),
+            Err(failure) => failure,
+        };
+    if let NodeFailure::Rejected { message } = &failure {
+        if is_transient(message) {
+            commands.forbidden.failed_subscriptions.store(0, Ordering::Relaxed);
+        } else if commands.forbidden.insert(SUBSCRIBE) {
+            warn_of_polling(channel, message);
+        }
+    }
+    Err(NodeFailure::Disconnected { cause: format!("SUBSCRIBE failed: {failure}") })
+}
+
+fn warn_of_polling(channel: &str, error: &str) {
+    tracing::warn!(channel, error, "cannot subscribe; waiters will fall back to polling");
+}

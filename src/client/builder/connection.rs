@@ -1,0 +1,72 @@
+//! Builder options for TLS, authentication and hosted services.
+
+use std::{fmt::Display, sync::Arc};
+
+use futures::{FutureExt, TryFutureExt};
+
+use super::RedlockBuilder;
+use crate::types::credentials::Credentials;
+#[cfg(feature = "rustls")]
+use crate::types::tls::TlsOptions;
+
+impl RedlockBuilder {
+    /// Sets a custom CA or client certificate for all connections, including those to sentinels and Cluster nodes.
+    ///
+    /// Every URL must have a TLS scheme, such as `rediss://`; otherwise [`connect`](Self::connect) fails.
+    #[cfg(feature = "rustls")]
+    #[cfg_attr(docsrs, doc(cfg(feature = "rustls")))]
+    pub fn tls(mut self, options: TlsOptions) -> Self {
+        self.connection.tls = Some(options);
+        self
+    }
+
+    /// Fetches credentials for every new connection, to support rotating passwords and IAM tokens.
+    ///
+    /// The callback receives the server's `host:port` or socket path, and its result replaces the URL's password. It is
+    /// also used for sentinels that require a password, unless the URL has a `sentinelPassword`.
+    ///
+    /// It runs on the client's I/O runtime, so it must not block. It should cache tokens, because it is called for each
+    /// retry while a server is down. If it fails or exceeds half of [`connect_timeout`](Self::connect_timeout), the
+    /// connection is retried. Discovery connections wait for at most 2 s. A slow call may continue for 30 s to fill its cache.
+    /// The text of its error appears in the client's errors and logs.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn current_token() -> std::io::Result<String> { Ok(String::new()) }
+    /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+    /// use quorumlock::{Credentials, Redlock};
+    ///
+    /// let redlock = Redlock::builder()
+    ///     .single_node("rediss://redis.internal")
+    ///     .credentials(|_address| async {
+    ///         current_token().await.map(|token| Credentials::new("locks", token))
+    ///     })
+    ///     .connect()
+    ///     .await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn credentials<F, E>(mut self, fetch: impl Fn(String) -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<Credentials, E>> + Send + 'static,
+        E: Display,
+    {
+        self.connection.credentials = Some(Arc::new(move |address: String| {
+            fetch(address).map_err(|error| error.to_string()).boxed()
+        }));
+        self
+    }
+
+    /// Accepts a single node whose `INFO` has no usable `run_id`, as is common for serverless services.
+    ///
+    /// The client cannot detect failovers on such a service, so this option **trusts the provider never to lose an
+    /// acknowledged write**. If one is lost, two clients can hold a lock with the same fencing token.
+    ///
+    /// Implies [`existing_fleet`](Self::existing_fleet), so the first lock on an empty database waits for one TTL.
+    /// The client never sends `CLIENT KILL`.
+    pub fn serverless(mut self) -> Self {
+        self.connection.is_serverless = true;
+        self
+    }
+}

@@ -1,0 +1,163 @@
+//! Waiting until enough nodes are connected to begin.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout_at};
+
+use super::locker::Redlock;
+use crate::{
+    backend::{
+        redis::{admission::Refusal, quorum::tally},
+        status::{NodeState, NodeStatus},
+    },
+    runtime::clock::due_after,
+    types::{
+        error::ConnectError,
+        node::{NodeFailure, NodeName},
+        report::{NodeOutcome, NodeReport, NodeReports},
+    },
+};
+
+/// Whether these are the members of a quorum.
+pub(crate) fn check_members<'a>(
+    names: &(impl Iterator<Item = &'a NodeName> + Clone),
+    single_node: bool,
+) -> Result<(), ConnectError> {
+    match names.clone().count() {
+        0 => return Err(ConnectError::NoNodes),
+        1 if !single_node => return Err(ConnectError::OneNode),
+        2 => tracing::warn!("two nodes tolerate no failure, like one; give three or five"),
+        _ => {}
+    }
+    // The names of a fleet stand in one line, with commas between them.
+    let is_ambiguous = |name: &str| name.contains(|c: char| c == ',' || c.is_control());
+    if let Some(node) = names.clone().find(|node| is_ambiguous(node.as_str())) {
+        return Err(ConnectError::Name { node: node.clone() });
+    }
+    for (place, node) in names.clone().enumerate() {
+        if names.clone().take(place).any(|earlier| earlier == node) {
+            return Err(ConnectError::Duplicate { node: node.clone() });
+        }
+    }
+    Ok(())
+}
+
+/// Once a quorum is connected, how long the other nodes are waited for.
+const GRACE: Duration = Duration::from_millis(200);
+
+/// `connect` waits for nodes that vote within this time, as those of a new fleet do.
+const SOON: Duration = Duration::from_millis(1_200);
+
+/// An attempt that runs into its limit reports the reason a moment later.
+const LAST_WORDS: Duration = Duration::from_millis(50);
+
+/// Waits until all nodes are connected, or a quorum for a while.
+pub(crate) async fn wait_for_quorum(
+    redlock: &Redlock,
+    limit: Duration,
+) -> Result<(), ConnectError> {
+    let started = Instant::now();
+    let (end, mut soon) = (due_after(limit.saturating_add(LAST_WORDS)), due_after(SOON));
+    let mut grace = None;
+    let mut most_settled: usize = 0;
+    let mut events = redlock.node_events();
+    loop {
+        let seen = redlock.nodes();
+        let mut replica: Option<ConnectError> = None;
+        for NodeStatus { node, state, .. } in &seen {
+            if let NodeState::Unreachable { cause: NodeFailure::Unfit { reason } } = state {
+                return Err(ConnectError::Unfit { node: node.clone(), reason: reason.clone() });
+            }
+            if let NodeState::Refused { why } = state {
+                let unfit = ConnectError::Unfit { node: node.clone(), reason: why.clone() };
+                // During a failover, an address can lead to the demoted master for a moment.
+                if *why != Refusal::Replica.to_string() {
+                    return Err(unfit);
+                }
+                replica = Some(unfit);
+            }
+        }
+        let settled = seen.iter().filter(|status| is_settled(&status.state)).count();
+        // A new fleet's bootstrap begins when its last node is reached, which may be long after the call.
+        if settled > most_settled {
+            (most_settled, soon) = (settled, due_after(SOON));
+        }
+        let quorum = tally::quorum(seen.len());
+        let deadline = if settled < quorum || replica.is_some() {
+            end
+        } else if seen.iter().any(|status| votes_by(&status.state, soon)) {
+            end.min(soon)
+        } else if settled == seen.len() {
+            return Ok(());
+        } else {
+            *grace.get_or_insert_with(|| due_after(GRACE))
+        };
+        let Ok(Some(_)) = timeout_at(deadline, events.next()).await else {
+            if let Some(unfit) = replica {
+                return Err(unfit);
+            }
+            let connected = seen.iter().filter(|status| is_connected(&status.state)).count();
+            if connected >= quorum {
+                return Ok(());
+            }
+            let nodes = unconnected(seen);
+            let waited = started.elapsed().min(limit);
+            return Err(ConnectError::NoQuorum { connected, quorum, waited, nodes });
+        };
+    }
+}
+
+/// Whether the wait of this node ends by then.
+fn votes_by(state: &NodeState, soon: Instant) -> bool {
+    matches!(state, NodeState::Quarantined { until: Some(until), .. } if *until <= soon)
+}
+
+/// Whether the state of the node will not change by itself within a moment.
+fn is_settled(state: &NodeState) -> bool {
+    match state {
+        NodeState::Voting
+        | NodeState::Quarantined { .. }
+        | NodeState::CatchingUp
+        | NodeState::Unresponsive => true,
+        NodeState::Connecting
+        | NodeState::Joining
+        | NodeState::Refused { .. }
+        | NodeState::Unreachable { .. }
+        | NodeState::ShutDown => false,
+    }
+}
+
+fn is_connected(state: &NodeState) -> bool {
+    is_settled(state) || *state == NodeState::Joining
+}
+
+fn unconnected(seen: Vec<NodeStatus>) -> NodeReports {
+    let unconnected = seen.into_iter().filter(|status| !is_connected(&status.state));
+    let reports = unconnected.map(|NodeStatus { node, state, .. }| {
+        let failure = if let NodeState::Unreachable { cause } = state {
+            cause
+        } else {
+            NodeFailure::Unreachable { cause: "no answer to the connection attempt".to_owned() }
+        };
+        NodeReport { node, outcome: NodeOutcome::Failed(failure) }
+    });
+    NodeReports(reports.collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_that_could_be_read_as_others_are_refused() {
+        let check = |names: &[&str]| {
+            let names: Vec<NodeName> = names.iter().map(|name| NodeName::new(name)).collect();
+            check_members(&names.iter(), false)
+        };
+        assert_eq!(check(&["a", "b", "c"]), Ok(()));
+        for name in ["a,b", "a\nb"] {
+            let expected = ConnectError::Name { node: NodeName::new(name) };
+            assert_eq!(check(&["c", name, "d"]), Err(expected));
+        }
+    }
+}

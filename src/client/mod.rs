@@ -1,0 +1,15 @@
+//! The public client, its guards, and the recipes that are built on them.
+
+pub(crate) mod guard;
+pub(crate) mod fenced_guard;
+pub(crate) mod locker;
+pub(crate) mod readiness;
+pub(crate) mod holder;
+pub(crate) mod with_lock;
+pub(crate) mod once;
+pub(crate) mod election;
+pub(crate) mod multi;
+pub(crate) mod semaphore;
+pub(crate) mod connect;
+pub(crate) mod builder;
+pub(crate) mod constructors;

@@ -1,0 +1,135 @@
+//! Whether a quorum of nodes can grant locks, and waiting until it can.
+//!
+//! Clients time a quarantine with their own monotonic clocks, so it only elapses while a client is connected. If every
+//! client gave up at once, a restarted server would never vote again.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout_at};
+
+use super::locker::Redlock;
+use crate::{
+    backend::{
+        redis::quorum::Quorum,
+        status::{NodeState, NodeStatus},
+    },
+    runtime::clock::due_after,
+    types::{error::AcquireError, majority::quorum, report::NodeOutcome},
+};
+
+/// How long a client may still lengthen a quarantine that it has just found: it can learn a longer TTL from other nodes,
+/// or fail to bootstrap a new fleet after one second.
+const MAY_GROW_FOR: Duration = Duration::from_secs(2);
+/// The time allowed for admitting a node, reconnecting to it or outlasting a short stall.
+const GRACE: Duration = Duration::from_millis(1_500);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Readiness {
+    Ready,
+    /// Connected, and being inspected or catching up.
+    Joining,
+    QuarantinedUntil(Instant),
+    Unavailable,
+}
+
+impl Readiness {
+    fn of_node(node: &NodeStatus) -> Self {
+        match node.state {
+            NodeState::Voting => Self::Ready,
+            NodeState::Connecting | NodeState::Joining | NodeState::CatchingUp => Self::Joining,
+            NodeState::Quarantined { until: Some(until), .. } => Self::QuarantinedUntil(until),
+            NodeState::Quarantined { until: None, .. }
+            | NodeState::Refused { .. }
+            | NodeState::Unresponsive
+            | NodeState::Unreachable { .. }
+            | NodeState::ShutDown => Self::Unavailable,
+        }
+    }
+
+    /// The readiness of the last node that a quorum needs.
+    fn of_quorum(nodes: &[NodeStatus]) -> Self {
+        let mut all: Vec<Self> = nodes.iter().map(Self::of_node).collect();
+        all.sort_unstable();
+        all.get(quorum(all.len()).saturating_sub(1)).copied().unwrap_or(Self::Unavailable)
+    }
+}
+
+impl Redlock {
+    /// Returns whether a quorum of nodes was voting when last observed. It sends no request.
+    #[must_use]
+    pub fn is_ready(&self) -> bool {
+        self.quorum().closed().is_none() && self.quorum().is_voting()
+    }
+
+    /// Waits until a quorum of nodes can grant locks.
+    ///
+    /// A restarted server is quarantined for the longest TTL, 10 s by default, and that time only elapses while a client
+    /// is connected. A short-lived program should therefore call this before [`try_acquire`](Self::try_acquire).
+    /// [`acquire`](Self::acquire), [`once`](Self::once) and [`once_per`](Self::once_per) wait by themselves.
+    ///
+    /// The wait is bounded by the length of the quarantine, not by the builder's `wait` option.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`AcquireError::NoQuorum`] if too few nodes become reachable within 1.5 s, or if there is still no quorum
+    /// 1.5 s after the quarantine was due to end. Returns [`AcquireError::ShutDown`] or [`AcquireError::RuntimeEnded`] if
+    /// the client has stopped.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe. The time already waited counts towards the quarantine.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let cluster = quorumlock::sim::SimCluster::new(1);
+    /// # let redlock = quorumlock::Redlock::builder().sim(&cluster).existing_fleet().connect().await?;
+    /// redlock.wait_until_ready().await?;
+    /// let guard = redlock.try_acquire("backup").await?;
+    /// guard.release().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn wait_until_ready(&self) -> Result<(), AcquireError> {
+        let quorum: &Quorum = self.quorum();
+        let (started, mut events) = (quorum.clock.now(), self.node_events());
+        let mut deadline: Instant = due_after(GRACE);
+        let mut quarantine_found: Option<Instant> = None;
+        loop {
+            if let Some(closed) = quorum.closed() {
+                return Err(closed);
+            }
+            let nodes: Vec<NodeStatus> = self.nodes();
+            match Readiness::of_quorum(&nodes) {
+                Readiness::Ready => return Ok(()),
+                // After that the deadline is fixed, because a node that keeps losing data restarts its quarantine.
+                Readiness::QuarantinedUntil(end) => {
+                    if quarantine_found.get_or_insert_with(Instant::now).elapsed() < MAY_GROW_FOR {
+                        deadline = deadline.max(end.checked_add(GRACE).unwrap_or(end));
+                    }
+                }
+                Readiness::Joining | Readiness::Unavailable => {}
+            }
+            if Instant::now() >= deadline {
+                let failures = nodes.iter().map(|node| node.state.why_no_vote());
+                let outcomes: Vec<NodeOutcome> = failures
+                    .map(|why| why.map_or(NodeOutcome::Pending, NodeOutcome::Failed))
+                    .collect();
+                return Err(AcquireError::NoQuorum(quorum.attempt(&outcomes, started)));
+            }
+            timeout_at(deadline, events.next()).await.ok();
+        }
+    }
+
+    /// Waits if admission is all that prevents a quorum. Returns whether it had to.
+    pub(crate) async fn wait_for_admission(&self) -> Result<bool, AcquireError> {
+        match Readiness::of_quorum(&self.nodes()) {
+            Readiness::Ready | Readiness::Unavailable => Ok(false),
+            Readiness::Joining | Readiness::QuarantinedUntil(_) => {
+                self.wait_until_ready().await.map(|()| true)
+            }
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! What programs of earlier releases may still name, though it has lost its purpose.
+#![allow(deprecated, reason = "it is kept for those who use it")]
+
+use std::{array, iter::Flatten};
+
+use crate::types::owner_id::OwnerId;
+
+/// A number in the first three digits of an owner id. Once it said where a process waits.
+#[deprecated(note = "nobody waits on a seat any more")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Seat(u16);
+
+impl Seat {
+    /// How many there are.
+    pub const COUNT: u16 = 1_000;
+
+    /// The seat of that number, counted round the ring.
+    #[must_use]
+    pub const fn new(number: u16) -> Self {
+        Self(number % Self::COUNT)
+    }
+
+    /// Its number.
+    #[must_use]
+    pub const fn number(self) -> u16 {
+        self.0
+    }
+
+    /// The three digits of its number.
+    #[must_use]
+    pub const fn digits(self) -> [u16; 3] {
+        [self.0 / 100, self.0 / 10 % 10, self.0 % 10]
+    }
+}
+
+/// Some seats.
+#[deprecated(note = "nobody waits on a seat any more")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Seats([Option<Seat>; Self::MOST]);
+
+impl Seats {
+    /// How many there are at most.
+    pub const MOST: usize = 6;
+    /// None at all.
+    pub const NONE: Self = Self([None; Self::MOST]);
+}
+
+impl From<Seat> for Seats {
+    fn from(only: Seat) -> Self {
+        [only].into_iter().collect()
+    }
+}
+
+impl FromIterator<Seat> for Seats {
+    fn from_iter<I: IntoIterator<Item = Seat>>(seats: I) -> Self {
+        let mut seats = seats.into_iter().fuse();
+        Self(array::from_fn(|_| seats.next()))
+    }
+}
+
+impl IntoIterator for Seats {
+    type Item = Seat;
+    type IntoIter = Flatten<array::IntoIter<Option<Seat>, { Self::MOST }>>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        self.0.into_iter().flatten()
+    }
+}
+
+/// Where the seat is in an owner id: its number is the first three digits.
+const SEAT_AT: u32 = 116;
+
+impl OwnerId {
+    /// This id, with this seat in it.
+    #[deprecated(note = "an owner id says when its owner came")]
+    #[must_use]
+    pub fn on_seat(self, seat: Seat) -> Self {
+        let [a, b, c] = seat.digits().map(u128::from);
+        Self::of_bits(self.bits() & !(0xfff << SEAT_AT) | (a << 8 | b << 4 | c) << SEAT_AT)
+    }
+
+    /// The seat in it. Digits beyond 9 begin again at 0.
+    #[deprecated(note = "an owner id says when its owner came")]
+    #[must_use]
+    pub fn seat(self) -> Seat {
+        let [high, low, ..] = self.bits().to_be_bytes().map(u16::from);
+        let digits = [high / 16, high % 16, low / 16].map(|digit| digit % 10);
+        Seat::new(
+            digits.iter().fold(0, |number, digit| number.saturating_mul(10).saturating_add(*digit)),
+        )
+    }
+}
+
+/// The Redis protocol types, under their released paths.
+pub mod node {
+    pub use crate::{
+        backend::redis::protocol::{
+            Ballot, Facts, FleetKeys, HandedOver, Link, LinkId, MarkState, Marker, News, Node,
+            Operation, Reign, Server, Wanted, script,
+        },
+        types::node::{Answer, NodeFailure, NodeName, Outcome},
+    };
+
+    /// The transport for real servers.
+    pub mod redis {
+        pub use crate::{
+            backend::redis::transport::{RedisLink, RedisNode},
+            types::config_error::ConfigError,
+        };
+    }
+}

@@ -1,0 +1,114 @@
+//! What the rest of the library gets from the machine: the one place that starts tasks, so that each
+//! has an owner and an end, with the clock and the chance that they use.
+
+use std::{future::poll_fn, io, mem, task::Poll};
+
+use tokio::{
+    runtime::{Handle, RuntimeFlavor},
+    task::JoinHandle,
+};
+use tracing::{Dispatch, instrument::WithSubscriber, subscriber::NoSubscriber};
+
+use super::{
+    clock::Clock,
+    io_thread::{self, KeepAlive},
+    rng::Entropy,
+};
+
+/// What a `Redlock` gets from the machine that it runs on.
+#[derive(Debug)]
+pub(crate) struct Environment {
+    pub(crate) spawner: Spawner,
+    pub(crate) clock: Clock,
+    pub(crate) entropy: Entropy,
+    /// What the process is called.
+    pub(crate) identity: String,
+}
+
+/// Where a client runs its connections and renewals.
+#[derive(Clone, Debug, Default)]
+pub(crate) enum Placement {
+    /// On the caller's runtime if that is a current-thread runtime, and otherwise on a dedicated thread.
+    #[default]
+    Auto,
+    DedicatedThread,
+    Runtime(Handle),
+}
+
+/// Spawns a client's tasks. A dedicated thread runs for as long as a spawner or one of its tasks exists.
+#[derive(Clone, Debug)]
+pub(crate) struct Spawner {
+    runtime: Handle,
+    thread: Option<KeepAlive>,
+    /// The caller's tracing dispatcher, for tasks that run on another runtime.
+    dispatch: Option<Dispatch>,
+    #[cfg(feature = "sim")]
+    gate: Option<crate::runtime::gate::Gate>,
+}
+
+impl Spawner {
+    /// Spawns tasks on `runtime`.
+    pub(crate) fn new(runtime: Handle) -> Self {
+        Self {
+            runtime,
+            thread: None,
+            dispatch: None,
+            #[cfg(feature = "sim")]
+            gate: None,
+        }
+    }
+
+    /// Spawns tasks according to `placement`. Fails if a dedicated thread is needed and cannot be started.
+    pub(crate) fn placed(placement: &Placement, caller: Handle) -> io::Result<Self> {
+        let (runtime, thread): (Handle, Option<KeepAlive>) = match placement {
+            Placement::Auto if caller.runtime_flavor() == RuntimeFlavor::CurrentThread => {
+                return Ok(Self::new(caller));
+            }
+            Placement::Auto | Placement::DedicatedThread => {
+                io_thread::start(&caller).map(|(runtime, thread)| (runtime, Some(thread)))?
+            }
+            Placement::Runtime(runtime) => (runtime.clone(), None),
+        };
+        // Carrying over the absence of a subscriber would hide a global one that is installed later.
+        let dispatch = Some(Dispatch::default()).filter(|current| !current.is::<NoSubscriber>());
+        Ok(Self { thread, dispatch, ..Self::new(runtime) })
+    }
+
+    /// Spawns tasks that are paused while `gate` is closed.
+    #[cfg(feature = "sim")]
+    pub(crate) fn gated(runtime: Handle, gate: crate::runtime::gate::Gate) -> Self {
+        Self { gate: Some(gate), ..Self::new(runtime) }
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "the one place that starts tasks")]
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
+        #[cfg(feature = "sim")]
+        if let Some(gate) = &self.gate {
+            let task = gate.guard(task);
+            return self.runtime.spawn(async move {
+                task.await;
+            });
+        }
+        let (task, thread, dispatch) = (Box::pin(task), self.thread.clone(), self.dispatch.clone());
+        self.runtime.spawn(async move {
+            match dispatch {
+                Some(dispatch) => task.with_subscriber(dispatch).await,
+                None => task.await,
+            }
+            drop(thread);
+        })
+    }
+}
+
+/// Reschedules the current task behind all runnable tasks. Unlike tokio's `yield_now`, it does not wait for an I/O poll.
+pub(crate) async fn let_others_run() {
+    let mut has_yielded: bool = false;
+    poll_fn(|cx| {
+        if mem::replace(&mut has_yielded, true) {
+            return Poll::Ready(());
+        }
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
+}

@@ -1,0 +1,17 @@
+//! Options, identifiers and errors that all backends share.
+
+pub(crate) mod urls;
+pub(crate) mod credentials;
+#[cfg(feature = "rustls")]
+pub(crate) mod tls;
+pub(crate) mod majority;
+pub(crate) mod validity;
+pub(crate) mod options;
+pub(crate) mod resource;
+pub(crate) mod identity;
+pub(crate) mod owner_id;
+pub(crate) mod fencing_token;
+pub(crate) mod node;
+pub(crate) mod report;
+pub(crate) mod config_error;
+pub(crate) mod error;

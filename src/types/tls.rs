@@ -1,0 +1,163 @@
+//! TLS options, and the rustls configuration that they describe.
+
+use std::{fmt, sync::Arc};
+
+use fred::rustls::{
+    ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
+    client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+    crypto::{self, CryptoProvider, WebPkiSupportedAlgorithms},
+};
+use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject};
+
+/// TLS settings for [`RedlockBuilder::tls`](crate::RedlockBuilder::tls).
+///
+/// By default, servers are verified against the system's root certificates and no client certificate is sent.
+///
+/// # Examples
+///
+/// ```no_run
+/// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+/// use quorumlock::{Redlock, TlsOptions};
+/// use std::fs;
+///
+/// let tls = TlsOptions::new()
+///     .ca_pem(fs::read("ca.pem")?)
+///     .client_certificate_pem(fs::read("client.pem")?, fs::read("client.key")?);
+/// let redlock = Redlock::builder().single_node("rediss://redis.internal").tls(tls).connect().await?;
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Default)]
+#[must_use]
+pub struct TlsOptions {
+    ca_bundles: Vec<Vec<u8>>,
+    /// The client's certificate chain and private key.
+    identity: Option<(Vec<u8>, Vec<u8>)>,
+    skips_verification: bool,
+}
+
+impl TlsOptions {
+    /// Returns the default settings.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Trusts the certificates in this PEM bundle instead of the system's. Repeated calls add further bundles.
+    pub fn ca_pem(mut self, bundle: impl Into<Vec<u8>>) -> Self {
+        self.ca_bundles.push(bundle.into());
+        self
+    }
+
+    /// Sets the certificate chain and unencrypted private key for mutual TLS, both in PEM format.
+    pub fn client_certificate_pem(
+        mut self,
+        chain: impl Into<Vec<u8>>,
+        key: impl Into<Vec<u8>>,
+    ) -> Self {
+        self.identity = Some((chain.into(), key.into()));
+        self
+    }
+
+    /// Accepts any server certificate.
+    ///
+    /// An attacker on the network can then impersonate the server, read the password and grant a lock twice.
+    /// Prefer [`ca_pem`](Self::ca_pem).
+    pub fn danger_skip_verification(mut self) -> Self {
+        self.skips_verification = true;
+        self
+    }
+
+    /// Errors omit the PEM parser's messages, which can quote the private key.
+    pub(crate) fn client_config(&self) -> Result<ClientConfig, String> {
+        // `ClientConfig::builder` panics if the application enables a second provider without installing one.
+        let provider: Arc<CryptoProvider> = CryptoProvider::get_default()
+            .map_or_else(|| Arc::new(crypto::ring::default_provider()), Arc::clone);
+        let accept_any: AcceptAny = AcceptAny(provider.signature_verification_algorithms);
+        let builder = ClientConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .map_err(|error| error.to_string())?;
+        let builder = if self.skips_verification {
+            builder.dangerous().with_custom_certificate_verifier(Arc::new(accept_any))
+        } else {
+            builder.with_root_certificates(self.roots()?)
+        };
+        let Some((chain, key)) = &self.identity else { return Ok(builder.with_no_client_auth()) };
+        let key: PrivateKeyDer<'static> = PrivateKeyDer::from_pem_slice(key)
+            .map_err(|_| "the client key is not an unencrypted private key in PEM format")?;
+        builder
+            .with_client_auth_cert(certificates(chain, "client certificate")?, key)
+            .map_err(|error| format!("cannot use the client certificate with this key: {error}"))
+    }
+
+    fn roots(&self) -> Result<RootCertStore, String> {
+        let mut roots: RootCertStore = RootCertStore::empty();
+        if self.ca_bundles.is_empty() {
+            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+        }
+        for bundle in &self.ca_bundles {
+            for certificate in certificates(bundle, "CA bundle")? {
+                roots
+                    .add(certificate)
+                    .map_err(|error| format!("cannot use the CA bundle: {error}"))?;
+            }
+        }
+        if roots.is_empty() {
+            return Err("no system root certificates found; install them or set a CA bundle".into());
+        }
+        Ok(roots)
+    }
+}
+
+fn certificates(pem: &[u8], name: &str) -> Result<Vec<CertificateDer<'static>>, String> {
+    let all: Option<Vec<CertificateDer<'static>>> =
+        CertificateDer::pem_slice_iter(pem).map(Result::ok).collect();
+    all.filter(|all| !all.is_empty())
+        .ok_or_else(|| format!("the {name} does not contain certificates in PEM format"))
+}
+
+impl fmt::Debug for TlsOptions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("TlsOptions")
+            .field("skips_verification", &self.skips_verification)
+            .finish_non_exhaustive()
+    }
+}
+
+/// Accepts every certificate, but still checks the handshake signatures.
+#[derive(Debug)]
+struct AcceptAny(WebPkiSupportedAlgorithms);
+
+impl ServerCertVerifier for AcceptAny {
+    fn verify_server_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        crypto::verify_tls12_signature(message, certificate, signature, &self.0)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        crypto::verify_tls13_signature(message, certificate, signature, &self.0)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.supported_schemes()
+    }
+}

@@ -10,11 +10,11 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use crate::types::resource::Key;
 
 /// How many waiting tasks ask the nodes at a time, for each lock.
-const MOST: usize = 100;
+const MAX_WAITERS: usize = 100;
 
 /// One semaphore for each lock that is in demand.
 #[derive(Debug)]
-pub(crate) struct Lines {
+pub(crate) struct LocalQueues {
     by_key: Mutex<BTreeMap<Key, Arc<Semaphore>>>,
     turns: usize,
 }
@@ -22,16 +22,16 @@ pub(crate) struct Lines {
 /// Somebody in a line, which is left by dropping it.
 #[derive(Debug)]
 pub(crate) struct Waiter<'a> {
-    lines: &'a Lines,
+    queues: &'a LocalQueues,
     key: &'a Key,
     /// Taken out when it is left.
-    line: Option<Arc<Semaphore>>,
+    queue: Option<Arc<Semaphore>>,
 }
 
-impl Lines {
+impl LocalQueues {
     /// Limits how many tasks wait on the servers for each lock.
     pub(crate) fn of_waiters() -> Self {
-        Self::new(MOST)
+        Self::new(MAX_WAITERS)
     }
 
     pub(super) fn new(turns: usize) -> Self {
@@ -40,31 +40,32 @@ impl Lines {
 
     /// Somebody who wants this lock, and has no turn yet.
     pub(crate) fn enter<'a>(&'a self, key: &'a Key) -> Waiter<'a> {
-        let mut lines = self.by_key.lock().unwrap_or_else(PoisonError::into_inner);
-        let line = lines.entry(key.clone()).or_insert_with(|| Arc::new(Semaphore::new(self.turns)));
-        Waiter { lines: self, key, line: Some(Arc::clone(line)) }
+        let mut queues = self.by_key.lock().unwrap_or_else(PoisonError::into_inner);
+        let queue =
+            queues.entry(key.clone()).or_insert_with(|| Arc::new(Semaphore::new(self.turns)));
+        Waiter { queues: self, key, queue: Some(Arc::clone(queue)) }
     }
 }
 
 impl Waiter<'_> {
     /// Waits until it may ask the nodes, for as long as what is returned lives. Cancel safe.
     pub(crate) async fn turn(&self) -> Option<SemaphorePermit<'_>> {
-        self.line.as_ref()?.acquire().await.ok()
+        self.queue.as_ref()?.acquire().await.ok()
     }
 
     /// Takes a turn if one is free.
     pub(super) fn try_turn(&self) -> Option<SemaphorePermit<'_>> {
-        self.line.as_ref()?.try_acquire().ok()
+        self.queue.as_ref()?.try_acquire().ok()
     }
 }
 
 impl Drop for Waiter<'_> {
     fn drop(&mut self) {
-        let mut lines = self.lines.by_key.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut queues = self.queues.by_key.lock().unwrap_or_else(PoisonError::into_inner);
         // Dropped under the lock, so that the second of two leaving tasks sees the first one gone.
-        self.line = None;
-        if lines.get(self.key).is_some_and(|line| Arc::strong_count(line) == 1) {
-            lines.remove(self.key);
+        self.queue = None;
+        if queues.get(self.key).is_some_and(|queue| Arc::strong_count(queue) == 1) {
+            queues.remove(self.key);
         }
     }
 }

@@ -10,18 +10,18 @@ use tokio::{sync::Notify, time::sleep};
 use tokio_util::sync::CancellationToken;
 
 /// How often `lost` looks at the clock. Timers do not count the time in which the machine sleeps.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A lock that is held until it is lost or released, whichever servers keep it.
-pub(crate) trait Tenure {
+pub(crate) trait Expiring {
     /// How long the lock may still be relied on. Zero once it is lost, and then for ever.
     fn remaining(&self) -> Duration;
 
-    fn loss(&self) -> &Loss;
+    fn loss(&self) -> &LossSignal;
 }
 
 /// Resolves when the lock is lost.
-pub(crate) async fn lost(lock: &impl Tenure) {
+pub(crate) async fn lost(lock: &impl Expiring) {
     let token = lock.loss().listeners().lost.clone();
     loop {
         let remaining = lock.remaining();
@@ -31,7 +31,7 @@ pub(crate) async fn lost(lock: &impl Tenure) {
         tokio::select! {
             biased;
             () = token.cancelled() => return,
-            () = sleep(remaining.min(LOOK)) => {}
+            () = sleep(remaining.min(POLL_INTERVAL)) => {}
         }
     }
 }
@@ -40,7 +40,7 @@ pub(crate) async fn lost(lock: &impl Tenure) {
 ///
 /// No task is left to cancel their tokens, so a thread polls them. `expire` signals the loss if it is due, and returns
 /// whether the lock has ended.
-pub(crate) fn expire_without_runtime<L: Tenure + Send + Sync + 'static>(
+pub(crate) fn expire_without_runtime<L: Expiring + Send + Sync + 'static>(
     locks: &[Arc<L>],
     expire: fn(&L) -> bool,
 ) {
@@ -51,14 +51,14 @@ pub(crate) fn expire_without_runtime<L: Tenure + Send + Sync + 'static>(
     let spawned = thread::Builder::new().name("quorumlock-expiry".to_owned()).spawn(move || {
         while !held.is_empty() {
             let remaining = held.iter().filter_map(Weak::upgrade).map(|lock| lock.remaining());
-            thread::park_timeout(remaining.fold(LOOK, Duration::min));
+            thread::park_timeout(remaining.fold(POLL_INTERVAL, Duration::min));
             held.retain(|lock| lock.upgrade().is_some_and(|lock| !expire(&lock)));
         }
     });
     if spawned.is_err() {
         // An early signal is safe; a missing one is not.
         for lock in locks {
-            lock.loss().tell();
+            lock.loss().notify();
         }
     }
 }
@@ -66,10 +66,10 @@ pub(crate) fn expire_without_runtime<L: Tenure + Send + Sync + 'static>(
 /// A loss is told once and stays. The listeners' part is made when somebody asks: a process may hold many locks, and
 /// mostly nobody listens.
 #[derive(Debug, Default)]
-pub(crate) struct Loss(Mutex<Told>);
+pub(crate) struct LossSignal(Mutex<State>);
 
 #[derive(Debug, Default)]
-struct Told {
+struct State {
     is_lost: bool,
     listeners: Option<Arc<Listeners>>,
 }
@@ -83,15 +83,15 @@ pub(crate) struct Listeners {
     pub(crate) at_risk: Notify,
 }
 
-impl Loss {
-    fn told(&self) -> MutexGuard<'_, Told> {
+impl LossSignal {
+    fn state(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn listeners(&self) -> Arc<Listeners> {
         let (listeners, is_lost) = {
-            let mut told = self.told();
-            (Arc::clone(told.listeners.get_or_insert_default()), told.is_lost)
+            let mut state = self.state();
+            (Arc::clone(state.listeners.get_or_insert_default()), state.is_lost)
         };
         // Not under the lock: this wakes listeners, which may ask again.
         if is_lost {
@@ -100,11 +100,11 @@ impl Loss {
         listeners
     }
 
-    pub(crate) fn tell(&self) {
+    pub(crate) fn notify(&self) {
         let listeners = {
-            let mut told = self.told();
-            told.is_lost = true;
-            told.listeners.clone()
+            let mut state = self.state();
+            state.is_lost = true;
+            state.listeners.clone()
         };
         if let Some(listeners) = listeners {
             listeners.lost.cancel();
@@ -113,7 +113,7 @@ impl Loss {
 
     /// Warns the guard's listeners that a renewal failed.
     pub(crate) fn warn(&self) {
-        let listeners = self.told().listeners.clone();
+        let listeners = self.state().listeners.clone();
         if let Some(listeners) = listeners {
             listeners.at_risk.notify_waiters();
         }
@@ -128,22 +128,22 @@ mod tests {
 
     #[test]
     fn a_loss_is_told_to_those_who_asked_before_and_after_it() {
-        let loss = Loss::default();
+        let loss = LossSignal::default();
         let before = loss.listeners();
         assert!(!before.lost.is_cancelled());
-        loss.tell();
+        loss.notify();
         assert!(before.lost.is_cancelled() && loss.listeners().lost.is_cancelled());
 
-        let loss = Loss::default();
-        loss.tell();
+        let loss = LossSignal::default();
+        loss.notify();
         assert!(loss.listeners().lost.is_cancelled());
-        loss.tell();
+        loss.notify();
         assert!(loss.listeners().lost.is_cancelled());
     }
 
     #[test]
     fn a_warning_wakes_those_who_wait_for_it() {
-        let loss = Loss::default();
+        let loss = LossSignal::default();
         loss.warn();
         let listeners = loss.listeners();
         let warned = listeners.at_risk.notified();

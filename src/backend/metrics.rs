@@ -1,7 +1,7 @@
 //! What the recorder of the crate `metrics` is told, with the feature `metrics`. Without it all this is nothing.
 //! `docs/operations.md` says what each metric is.
 
-pub(crate) use told::{Held, Waiting, describe, node};
+pub(crate) use recorder::{Held, Waiting, describe, node};
 
 /// Why a lock was lost.
 #[derive(Clone, Copy, Debug)]
@@ -15,7 +15,7 @@ pub(crate) enum Reason {
 }
 
 #[cfg(feature = "metrics")]
-mod told {
+mod recorder {
     use std::{
         fmt::Debug,
         sync::atomic::{AtomicU8, Ordering},
@@ -145,7 +145,7 @@ mod told {
 
 #[cfg(not(feature = "metrics"))]
 #[expect(clippy::unused_self, reason = "it is called like the other")]
-mod told {
+mod recorder {
     use super::Reason;
     use crate::types::error::AcquireError;
 

@@ -56,14 +56,14 @@ impl NodeState {
     /// Why a node in this state is not asked for this; `None` if it is.
     ///
     /// A grant needs a node that has been admitted; that a key is still ours every node can say.
-    pub(super) fn why_not(&self, is_grant: bool) -> Option<NodeFailure> {
+    pub(super) fn unavailable(&self, is_grant: bool) -> Option<NodeFailure> {
         let is_unadmitted: bool =
             matches!(self, Self::Joining | Self::Quarantined { .. } | Self::Refused { .. });
-        if is_unadmitted && !is_grant { None } else { self.why_no_vote() }
+        if is_unadmitted && !is_grant { None } else { self.grant_failure() }
     }
 
     /// Why a node in this state cannot grant a lock; `None` if it can.
-    pub(crate) fn why_no_vote(&self) -> Option<NodeFailure> {
+    pub(crate) fn grant_failure(&self) -> Option<NodeFailure> {
         let unreachable = |cause: &str| NodeFailure::Unreachable { cause: cause.to_owned() };
         match self {
             Self::Voting => None,
@@ -129,7 +129,7 @@ pub struct NodeStatus {
 
 /// What a lane shows of its node, at one moment.
 #[derive(Clone, Debug)]
-pub(super) struct Shown {
+pub(super) struct Snapshot {
     pub(super) state: NodeState,
     pub(super) since: Instant,
     pub(super) replicas: u32,
@@ -137,19 +137,19 @@ pub(super) struct Shown {
     is_opening: bool,
 }
 
-impl Shown {
+impl Snapshot {
     pub(super) fn new() -> Self {
         let (state, since) = (NodeState::Connecting, Instant::now());
         Self { state, since, replicas: 0, is_opening: false }
     }
 
     /// Why a node is not even to be queued for; `None` if it is.
-    pub(super) fn why_not(&self, is_grant: bool, class: Class) -> Option<NodeFailure> {
+    pub(super) fn unavailable(&self, is_grant: bool, class: Class) -> Option<NodeFailure> {
         let is_slow: bool = matches!(self.state, NodeState::Unresponsive | NodeState::CatchingUp);
         if is_slow && class == Class::Renewal {
             return None;
         }
-        self.state.why_not(is_grant).filter(|_| !self.is_opening)
+        self.state.unavailable(is_grant).filter(|_| !self.is_opening)
     }
 
     /// What comes after this; `None` if it is the same.
@@ -165,38 +165,38 @@ impl Shown {
 
 /// Where a lane can be looked at. It goes on without anybody who looks, and ends all the same.
 #[derive(Clone, Debug)]
-pub(crate) struct View {
+pub(crate) struct StatusReceiver {
     pub(super) name: NodeName,
     pub(super) in_flight: Arc<InFlight>,
     pub(super) max_in_flight: usize,
-    pub(super) owed: Arc<AtomicUsize>,
-    pub(super) shown: watch::Receiver<Shown>,
+    pub(super) pending_count: Arc<AtomicUsize>,
+    pub(super) snapshot: watch::Receiver<Snapshot>,
 }
 
-impl View {
+impl StatusReceiver {
     pub(crate) fn status(&self) -> NodeStatus {
-        let shown = self.shown.borrow().clone();
-        self.status_with(shown)
+        let snapshot = self.snapshot.borrow().clone();
+        self.status_with(snapshot)
     }
 
     pub(crate) fn is_voting(&self) -> bool {
-        self.shown.borrow().state == NodeState::Voting
+        self.snapshot.borrow().state == NodeState::Voting
     }
 
     /// Whether the node is connected but not yet admitted, as after a restart. It grants no lock in that state.
     pub(crate) fn is_rejoining(&self) -> bool {
-        let state: &NodeState = &self.shown.borrow().state;
+        let state: &NodeState = &self.snapshot.borrow().state;
         matches!(state, NodeState::Joining | NodeState::CatchingUp | NodeState::Quarantined { .. })
     }
 
     /// The status, which then counts as seen.
     fn next_status(&mut self) -> NodeStatus {
-        let shown = self.shown.borrow_and_update().clone();
-        self.status_with(shown)
+        let snapshot = self.snapshot.borrow_and_update().clone();
+        self.status_with(snapshot)
     }
 
-    fn status_with(&self, shown: Shown) -> NodeStatus {
-        let Shown { state, since, replicas, .. } = shown;
+    fn status_with(&self, snapshot: Snapshot) -> NodeStatus {
+        let Snapshot { state, since, replicas, .. } = snapshot;
         NodeStatus {
             node: self.name.clone(),
             state,
@@ -204,7 +204,7 @@ impl View {
             replicas,
             in_flight: self.in_flight.busiest(),
             max_in_flight: self.max_in_flight,
-            owed_releases: self.owed.load(Ordering::Relaxed),
+            owed_releases: self.pending_count.load(Ordering::Relaxed),
         }
     }
 }
@@ -220,14 +220,14 @@ impl View {
 pub struct NodeEvents {
     /// Those that may still change; first the one of which nothing was told for the longest time, so
     /// that one which changes all the time does not hide the others.
-    views: VecDeque<View>,
+    views: VecDeque<StatusReceiver>,
 }
 
 impl NodeEvents {
-    pub(crate) fn new<'a>(views: impl Iterator<Item = &'a View>) -> Self {
-        let mut views: VecDeque<View> = views.cloned().collect();
+    pub(crate) fn new<'a>(views: impl Iterator<Item = &'a StatusReceiver>) -> Self {
+        let mut views: VecDeque<StatusReceiver> = views.cloned().collect();
         for view in &mut views {
-            view.shown.mark_changed();
+            view.snapshot.mark_changed();
         }
         Self { views }
     }
@@ -244,10 +244,10 @@ impl NodeEvents {
     /// Cancel safe: what was not returned is told by the next call.
     pub async fn next(&mut self) -> Option<NodeStatus> {
         while !self.views.is_empty() {
-            let changes = self.views.iter_mut().map(|view| view.shown.changed().boxed());
+            let changes = self.views.iter_mut().map(|view| view.snapshot.changed().boxed());
             // In their order: of several that have changed it is the first.
-            let (change, place, _) = select_all(changes).await;
-            let mut view = self.views.remove(place)?;
+            let (change, index, _) = select_all(changes).await;
+            let mut view = self.views.remove(index)?;
             // One that has ended says so only after its last change was told.
             if change.is_ok() {
                 let status = view.next_status();

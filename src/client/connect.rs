@@ -34,8 +34,8 @@ pub(crate) fn check_members<'a>(
     if let Some(node) = names.clone().find(|node| is_ambiguous(node.as_str())) {
         return Err(ConnectError::Name { node: node.clone() });
     }
-    for (place, node) in names.clone().enumerate() {
-        if names.clone().take(place).any(|earlier| earlier == node) {
+    for (index, node) in names.clone().enumerate() {
+        if names.clone().take(index).any(|earlier| earlier == node) {
             return Err(ConnectError::Duplicate { node: node.clone() });
         }
     }
@@ -49,7 +49,7 @@ const GRACE: Duration = Duration::from_millis(200);
 const SOON: Duration = Duration::from_millis(1_200);
 
 /// An attempt that runs into its limit reports the reason a moment later.
-const LAST_WORDS: Duration = Duration::from_millis(50);
+const ERROR_GRACE: Duration = Duration::from_millis(50);
 
 /// Waits until all nodes are connected, or a quorum for a while.
 pub(crate) async fn wait_for_quorum(
@@ -57,14 +57,14 @@ pub(crate) async fn wait_for_quorum(
     limit: Duration,
 ) -> Result<(), ConnectError> {
     let started = Instant::now();
-    let (end, mut soon) = (due_after(limit.saturating_add(LAST_WORDS)), due_after(SOON));
+    let (end, mut soon) = (due_after(limit.saturating_add(ERROR_GRACE)), due_after(SOON));
     let mut grace = None;
-    let mut most_settled: usize = 0;
+    let mut max_settled: usize = 0;
     let mut events = redlock.node_events();
     loop {
-        let seen = redlock.nodes();
+        let observed = redlock.nodes();
         let mut replica: Option<ConnectError> = None;
-        for NodeStatus { node, state, .. } in &seen {
+        for NodeStatus { node, state, .. } in &observed {
             if let NodeState::Unreachable { cause: NodeFailure::Unfit { reason } } = state {
                 return Err(ConnectError::Unfit { node: node.clone(), reason: reason.clone() });
             }
@@ -77,17 +77,17 @@ pub(crate) async fn wait_for_quorum(
                 replica = Some(unfit);
             }
         }
-        let settled = seen.iter().filter(|status| is_settled(&status.state)).count();
+        let settled = observed.iter().filter(|status| is_settled(&status.state)).count();
         // A new fleet's bootstrap begins when its last node is reached, which may be long after the call.
-        if settled > most_settled {
-            (most_settled, soon) = (settled, due_after(SOON));
+        if settled > max_settled {
+            (max_settled, soon) = (settled, due_after(SOON));
         }
-        let quorum = tally::quorum(seen.len());
+        let quorum = tally::quorum(observed.len());
         let deadline = if settled < quorum || replica.is_some() {
             end
-        } else if seen.iter().any(|status| votes_by(&status.state, soon)) {
+        } else if observed.iter().any(|status| votes_by(&status.state, soon)) {
             end.min(soon)
-        } else if settled == seen.len() {
+        } else if settled == observed.len() {
             return Ok(());
         } else {
             *grace.get_or_insert_with(|| due_after(GRACE))
@@ -96,11 +96,11 @@ pub(crate) async fn wait_for_quorum(
             if let Some(unfit) = replica {
                 return Err(unfit);
             }
-            let connected = seen.iter().filter(|status| is_connected(&status.state)).count();
+            let connected = observed.iter().filter(|status| is_connected(&status.state)).count();
             if connected >= quorum {
                 return Ok(());
             }
-            let nodes = unconnected(seen);
+            let nodes = unconnected(observed);
             let waited = started.elapsed().min(limit);
             return Err(ConnectError::NoQuorum { connected, quorum, waited, nodes });
         };
@@ -131,8 +131,8 @@ fn is_connected(state: &NodeState) -> bool {
     is_settled(state) || *state == NodeState::Joining
 }
 
-fn unconnected(seen: Vec<NodeStatus>) -> NodeReports {
-    let unconnected = seen.into_iter().filter(|status| !is_connected(&status.state));
+fn unconnected(observed: Vec<NodeStatus>) -> NodeReports {
+    let unconnected = observed.into_iter().filter(|status| !is_connected(&status.state));
     let reports = unconnected.map(|NodeStatus { node, state, .. }| {
         let failure = if let NodeState::Unreachable { cause } = state {
             cause

@@ -7,7 +7,7 @@ use tracing::{Instrument, Span};
 
 use crate::{
     backend::{
-        loss::{self, Tenure},
+        loss::{self, Expiring},
         redis::quorum::{lease::SharedLease, renewal::Watched},
     },
     types::{
@@ -165,8 +165,8 @@ impl LockGuard {
     /// Cancel safe: if the future is dropped the guard keeps the validity that it had, though the
     /// keys may live longer.
     pub async fn extend(&mut self, ttl: Duration) -> Result<(), ExtendError> {
-        let terms = self.defaults.terms(LockOptions::new().without_renewal().ttl(ttl))?;
-        let extended = self.watched.lease().extend(terms).await;
+        let params = self.defaults.params(LockOptions::new().without_renewal().ttl(ttl))?;
+        let extended = self.watched.lease().extend(params).await;
         self.watched.reschedule();
         extended
     }

@@ -7,7 +7,7 @@ use tokio::time::timeout;
 
 use super::locker::Redlock;
 use crate::{
-    backend::redis::driver::Lane,
+    backend::redis::driver::NodeDriver,
     types::{
         error::AcquireError,
         majority::quorum,
@@ -39,27 +39,27 @@ impl Holder {
 }
 
 /// What one node says: whose the key is, and for how long; `None` if there is none.
-type Said = Option<(String, Duration)>;
+type Response = Option<(String, Duration)>;
 
 /// The remaining TTLs of each owner's keys. A reservation is not a key of its owner.
-fn keys_by_owner(said: &[Said]) -> BTreeMap<&str, Vec<Duration>> {
+fn keys_by_owner(response: &[Response]) -> BTreeMap<&str, Vec<Duration>> {
     let mut by_value: BTreeMap<&str, Vec<Duration>> = BTreeMap::new();
-    for (value, left) in said.iter().flatten().filter(|(value, _)| !value.starts_with('!')) {
+    for (value, left) in response.iter().flatten().filter(|(value, _)| !value.starts_with('!')) {
         by_value.entry(value).or_default().push(*left);
     }
     by_value
 }
 
 /// Whether no owner can have a quorum, whatever the nodes that have not replied hold.
-fn is_free(said: &[Said], nodes: usize) -> bool {
-    let most_keys: usize = keys_by_owner(said).values().map(Vec::len).fold(0, usize::max);
-    most_keys.saturating_add(nodes.saturating_sub(said.len())) < quorum(nodes)
+fn is_free(response: &[Response], nodes: usize) -> bool {
+    let max_keys: usize = keys_by_owner(response).values().map(Vec::len).fold(0, usize::max);
+    max_keys.saturating_add(nodes.saturating_sub(response.len())) < quorum(nodes)
 }
 
 /// Whose the lock is for a quorum of so many nodes.
-fn decide(said: &[Said], nodes: usize) -> Option<Holder> {
+fn decide(response: &[Response], nodes: usize) -> Option<Holder> {
     let (value, mut left) =
-        keys_by_owner(said).into_iter().find(|(_, left)| left.len() >= quorum(nodes))?;
+        keys_by_owner(response).into_iter().find(|(_, left)| left.len() >= quorum(nodes))?;
     // For so long a quorum has it.
     left.sort_unstable_by(|a, b| b.cmp(a));
     let remaining = left.get(quorum(nodes).saturating_sub(1)).copied()?;
@@ -91,28 +91,31 @@ impl Redlock {
     /// # }
     /// ```
     pub async fn holder(&self, name: &str) -> Result<Option<Holder>, AcquireError> {
-        let (quorum, resource, terms) = self.look_at(name)?;
-        let ask = |(place, lane): (usize, &Lane)| {
-            lane.holder(resource.lock_key().clone()).map(move |said| (place, said))
+        let (quorum, resource, params) = self.look_at(name)?;
+        let send = |(index, driver): (usize, &NodeDriver)| {
+            driver.holder(resource.lock_key().clone()).map(move |response| (index, response))
         };
-        let mut answers: FuturesUnordered<_> = quorum.lanes.iter().enumerate().map(ask).collect();
-        let silent = NodeOutcome::Failed(NodeFailure::Timeout { after: terms.node_timeout });
-        let (started, nodes) = (quorum.clock.now(), quorum.lanes.len());
-        let (mut all_said, mut outcomes) = (Vec::new(), vec![silent; nodes]);
+        let mut answers: FuturesUnordered<_> =
+            quorum.drivers.iter().enumerate().map(send).collect();
+        let unresponsive = NodeOutcome::Failed(NodeFailure::Timeout { after: params.node_timeout });
+        let (started, nodes) = (quorum.clock.now(), quorum.drivers.len());
+        let (mut responses, mut outcomes) = (Vec::new(), vec![unresponsive; nodes]);
         let decided = async {
-            while let Some((place, answer)) = answers.next().await {
-                let (Ok(said), Some(outcome)) = (answer, outcomes.get_mut(place)) else { continue };
+            while let Some((index, answer)) = answers.next().await {
+                let (Ok(response), Some(outcome)) = (answer, outcomes.get_mut(index)) else {
+                    continue;
+                };
                 let taken = |(_, left): &(_, Duration)| Answer::Taken { remaining: Some(*left) };
-                *outcome = NodeOutcome::Answered(said.as_ref().map_or(Answer::Missing, taken));
-                all_said.push(said);
-                if let Some(holder) = decide(&all_said, nodes) {
+                *outcome = NodeOutcome::Answered(response.as_ref().map_or(Answer::Missing, taken));
+                responses.push(response);
+                if let Some(holder) = decide(&responses, nodes) {
                     return Some(holder);
                 }
             }
             None
         };
-        let holder = timeout(terms.node_timeout, decided).await.unwrap_or(None);
-        if holder.is_some() || is_free(&all_said, nodes) {
+        let holder = timeout(params.node_timeout, decided).await.unwrap_or(None);
+        if holder.is_some() || is_free(&responses, nodes) {
             return Ok(holder);
         }
         Err(AcquireError::NoQuorum(quorum.attempt(&outcomes, started)))
@@ -125,12 +128,13 @@ mod tests {
 
     #[test]
     fn a_quorum_says_whose_it_is() {
-        let key = |whose: &str, left| Some((whose.to_owned(), Duration::from_secs(left)));
-        let said = [key("1@pod-7", 9), key("1@pod-7", 7), key("2@b", 9), None, key("1@pod-7", 8)];
-        let holder = decide(&said, 5).unwrap();
+        let key = |lock_value: &str, left| Some((lock_value.to_owned(), Duration::from_secs(left)));
+        let response =
+            [key("1@pod-7", 9), key("1@pod-7", 7), key("2@b", 9), None, key("1@pod-7", 8)];
+        let holder = decide(&response, 5).unwrap();
         assert_eq!((holder.identity(), holder.remaining()), ("pod-7", Duration::from_secs(7)));
-        assert_eq!(decide(&said[..4], 5), None);
-        assert_eq!(decide(&said[2..3], 1).unwrap().identity(), "b");
+        assert_eq!(decide(&response[..4], 5), None);
+        assert_eq!(decide(&response[2..3], 1).unwrap().identity(), "b");
         assert_eq!(decide(&[key("1", 1)], 1).unwrap().identity(), "", "of the first release");
         assert_eq!(decide(&[None, None], 3), None);
     }

@@ -14,7 +14,7 @@ use crate::{
     backend::{
         metrics::{self, Held, Waiting},
         redis::{
-            driver::Lane,
+            driver::NodeDriver,
             quorum::{
                 Quorum,
                 attempt::{Granted, acquire},
@@ -28,7 +28,7 @@ use crate::{
         error::AcquireError,
         fencing_token::FencingToken,
         node::NodeName,
-        options::{Defaults, LockOptions, Terms},
+        options::{Defaults, LockOptions, LockParams},
         resource::Resource,
     },
 };
@@ -63,7 +63,7 @@ struct Inner {
     quorum: Arc<Quorum>,
     defaults: Arc<Defaults>,
     /// The terms of the last lock. Locks with the same terms share them: a process may hold many.
-    usual_terms: Mutex<Option<Arc<Terms>>>,
+    last_params: Mutex<Option<Arc<LockParams>>>,
     key_prefix: Box<str>,
     watchdog: Arc<Watchdog>,
     tasks: Mutex<Vec<JoinHandle<()>>>,
@@ -88,9 +88,9 @@ impl Redlock {
     ) -> Self {
         metrics::describe();
         let (quorum, defaults) = (Arc::new(quorum), Arc::new(defaults));
-        let (usual_terms, tasks) = (Mutex::default(), Mutex::new(tasks));
+        let (last_params, tasks) = (Mutex::default(), Mutex::new(tasks));
         Self {
-            inner: Arc::new(Inner { quorum, defaults, usual_terms, key_prefix, watchdog, tasks }),
+            inner: Arc::new(Inner { quorum, defaults, last_params, key_prefix, watchdog, tasks }),
         }
     }
 
@@ -108,9 +108,9 @@ impl Redlock {
     /// Cancel safe: dropping the future releases, in the background, whatever it had set.
     pub async fn acquire(&self, resource: &str) -> Result<LockGuard, AcquireError> {
         // Not through `acquire_with`: many tasks may wait, and each would keep options as well.
-        let terms = self.inner.defaults.terms(LockOptions::new())?;
-        let (granted, resource) = self.grant(resource, &terms, false).await?;
-        Ok(self.guard(granted, terms, resource))
+        let params = self.inner.defaults.params(LockOptions::new())?;
+        let (granted, resource) = self.grant(resource, &params, false).await?;
+        Ok(self.guard(granted, params, resource))
     }
 
     /// Acquires the lock in exactly one round, or says why not.
@@ -146,9 +146,9 @@ impl Redlock {
         resource: &str,
         options: LockOptions,
     ) -> Result<LockGuard, AcquireError> {
-        let terms = self.inner.defaults.terms(options)?;
-        let (granted, resource) = self.grant(resource, &terms, false).await?;
-        Ok(self.guard(granted, terms, resource))
+        let params = self.inner.defaults.params(options)?;
+        let (granted, resource) = self.grant(resource, &params, false).await?;
+        Ok(self.guard(granted, params, resource))
     }
 
     /// Acquires the lock with a fencing token, waiting until it is free.
@@ -197,10 +197,10 @@ impl Redlock {
         resource: &str,
         options: LockOptions,
     ) -> Result<FencedGuard, AcquireError> {
-        let terms = self.inner.defaults.terms(options)?;
-        let (granted, resource) = self.grant(resource, &terms, true).await?;
+        let params = self.inner.defaults.params(options)?;
+        let (granted, resource) = self.grant(resource, &params, true).await?;
         let (token, was_raised) = (granted.claim.token(), granted.was_raised);
-        let guard = self.guard(granted, terms, resource);
+        let guard = self.guard(granted, params, resource);
         // One that counts has a token when it is granted. Resources refuse 0 once they know another.
         let token = token.unwrap_or(FencingToken::new(0));
         Ok(FencedGuard::new(guard, token, was_raised))
@@ -211,46 +211,50 @@ impl Redlock {
     }
 
     /// The nodes, and what it takes to look at a lock there.
-    pub(crate) fn look_at(&self, name: &str) -> Result<(&Quorum, Resource, Terms), AcquireError> {
+    pub(crate) fn look_at(
+        &self,
+        name: &str,
+    ) -> Result<(&Quorum, Resource, LockParams), AcquireError> {
         let resource = Resource::new(&self.inner.key_prefix, name)?;
-        let terms = self.inner.defaults.terms(LockOptions::new())?;
-        Ok((&self.inner.quorum, resource, terms))
+        let params = self.inner.defaults.params(LockOptions::new())?;
+        Ok((&self.inner.quorum, resource, params))
     }
 
     async fn grant(
         &self,
         resource: &str,
-        terms: &Terms,
+        params: &LockParams,
         is_fenced: bool,
     ) -> Result<(Granted, Resource), AcquireError> {
         let Inner { quorum, key_prefix, .. } = &*self.inner;
         let resource = Resource::new(key_prefix, resource)?;
         let waiting = Waiting::new(resource.name());
         let span = tracing::debug_span!("acquire", lock = resource.name());
-        let granted = acquire(quorum, resource.lock_key(), is_fenced, terms).instrument(span).await;
+        let granted =
+            acquire(quorum, resource.lock_key(), is_fenced, params).instrument(span).await;
         waiting.ended(&granted);
         Ok((granted?, resource))
     }
 
-    fn guard(&self, granted: Granted, terms: Terms, resource: Resource) -> LockGuard {
-        let lease = Lease::new(granted, self.shared(terms), Held::new(resource.name()));
+    fn guard(&self, granted: Granted, params: LockParams, resource: Resource) -> LockGuard {
+        let lease = Lease::new(granted, self.shared(params), Held::new(resource.name()));
         let watched = self.inner.watchdog.watch(lease);
         LockGuard::new(watched, resource, Arc::clone(&self.inner.defaults))
     }
 
     /// The terms of a lock that is held: those of the last one, if they are the same.
-    fn shared(&self, terms: Terms) -> Arc<Terms> {
+    fn shared(&self, params: LockParams) -> Arc<LockParams> {
         // It has waited.
-        let terms = Terms { wait: Duration::ZERO, ..terms };
-        let mut usual = self.inner.usual_terms.lock().unwrap_or_else(PoisonError::into_inner);
-        let known = usual.take().filter(|usual| **usual == terms);
-        Arc::clone(usual.insert(known.unwrap_or_else(|| Arc::new(terms))))
+        let params = LockParams { wait: Duration::ZERO, ..params };
+        let mut usual = self.inner.last_params.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = usual.take().filter(|usual| **usual == params);
+        Arc::clone(usual.insert(known.unwrap_or_else(|| Arc::new(params))))
     }
 
     /// What is known of each node, in the order in which they were configured.
     #[must_use]
     pub fn nodes(&self) -> Vec<NodeStatus> {
-        self.inner.quorum.lanes.iter().map(|lane| lane.view().status()).collect()
+        self.inner.quorum.drivers.iter().map(|driver| driver.view().status()).collect()
     }
 
     /// Tells how the nodes are, and then each change, to log it or to page somebody.
@@ -273,7 +277,7 @@ impl Redlock {
     /// # }
     /// ```
     pub fn node_events(&self) -> NodeEvents {
-        NodeEvents::new(self.inner.quorum.lanes.iter().map(Lane::view))
+        NodeEvents::new(self.inner.quorum.drivers.iter().map(NodeDriver::view))
     }
 
     /// Ends all connections and tasks, after the releases that are still owed to nodes.
@@ -288,13 +292,15 @@ impl Redlock {
     pub async fn shutdown(&self) -> Drained {
         self.inner.quorum.is_shut_down.store(true, Ordering::Relaxed);
         self.inner.watchdog.close();
-        let lanes = &self.inner.quorum.lanes;
-        let left = futures::future::join_all(lanes.iter().map(Lane::shut_down)).await;
+        let drivers = &self.inner.quorum.drivers;
+        let left = futures::future::join_all(drivers.iter().map(NodeDriver::shut_down)).await;
         let tasks =
             std::mem::take(&mut *self.inner.tasks.lock().unwrap_or_else(PoisonError::into_inner));
         futures::future::join_all(tasks).await;
-        let unanswered = lanes.iter().zip(left).filter(|(_, left)| *left > 0);
-        Drained { unanswered: unanswered.map(|(lane, left)| (lane.name().clone(), left)).collect() }
+        let unanswered = drivers.iter().zip(left).filter(|(_, left)| *left > 0);
+        Drained {
+            unanswered: unanswered.map(|(driver, left)| (driver.name().clone(), left)).collect(),
+        }
     }
 }
 

@@ -13,13 +13,13 @@ use crate::types::{
 };
 
 /// How many names, or places, one call may have.
-const MOST: usize = 64;
+const MAX_LOCKS: usize = 64;
 
 pub(crate) fn check_count(name: &'static str, count: usize) -> Result<(), OptionsError> {
     match count {
         0 => Err(OptionsError::Zero { name }),
-        1..=MOST => Ok(()),
-        _ => Err(OptionsError::TooMany { name, count, max: MOST }),
+        1..=MAX_LOCKS => Ok(()),
+        _ => Err(OptionsError::TooMany { name, count, max: MAX_LOCKS }),
     }
 }
 
@@ -213,8 +213,8 @@ impl Redlock {
     {
         let (began, mut all) = (Instant::now(), AllGuard { guards: Vec::new() });
         while let Some(name) = names.get(all.guards.len()) {
-            let (quorum, _, terms) = self.look_at(name)?;
-            let left = wait.unwrap_or(terms.wait).saturating_sub(began.elapsed());
+            let (quorum, _, params) = self.look_at(name)?;
+            let left = wait.unwrap_or(params.wait).saturating_sub(began.elapsed());
             let next = acquire(name, LockOptions::new().wait_timeout(left)).await;
             all.guards.push(next.map_err(|mut error| {
                 if let Some(attempt) = error.attempt_mut() {
@@ -230,7 +230,7 @@ impl Redlock {
                 let (nodes, elapsed) = (lost.nodes(), began.elapsed());
                 let attempt =
                     FailedAttempt { quorum: quorum.size(), nodes, attempts: 1, waited: elapsed };
-                let (ttl, drift) = (terms.ttl, terms.drift.over(terms.ttl));
+                let (ttl, drift) = (params.ttl, params.drift.over(params.ttl));
                 return Err(AcquireError::ValidityUsedUp { ttl, elapsed, drift, attempt });
             }
             // All again: to take only that one would break the order.

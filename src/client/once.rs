@@ -68,7 +68,7 @@ pub enum OnceError<T, E> {
 }
 
 /// The longest time for which anything is remembered. Servers refuse a ttl that goes beyond their calendar.
-const FOR_EVER: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
+const MAX_RETENTION: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
 impl Redlock {
     /// Does work once: not again for `remember` after it was done, whichever replica calls.
@@ -199,8 +199,8 @@ impl Redlock {
             return Ok(None);
         }
         // Replicas that began together have split the votes. In the queues the first of them gets all.
-        let (_, _, terms) = self.look_at(name)?;
-        let options = LockOptions::new().wait_timeout(terms.node_timeout);
+        let (_, _, params) = self.look_at(name)?;
+        let options = LockOptions::new().wait_timeout(params.node_timeout);
         match self.acquire_with(name, options).await {
             Err(error) if error.is_contended() => Ok(None),
             acquired => acquired.map(Some),
@@ -216,11 +216,11 @@ impl Redlock {
     where
         F: AsyncFnOnce(&mut LockGuard) -> Result<T, E>,
     {
-        let (quorum, resource, terms) =
+        let (quorum, resource, params) =
             self.look_at(guard.resource()).map_err(OnceError::Acquire)?;
-        let keys = quorum.board.keys();
+        let keys = quorum.registry.keys();
         let key = resource.done_key(keys.prefix.as_str());
-        let memory = Memory { quorum, key, timeout: terms.node_timeout };
+        let memory = Memory { quorum, key, timeout: params.node_timeout };
         let who = format!("{}{}", guard.owner_id(), keys.called.as_str());
         if memory.knows_it().await.map_err(OnceError::Acquire)? {
             return Ok(Once::AlreadyRan);
@@ -268,7 +268,7 @@ impl Remember {
     /// What is left of it after work that took so long, if that is anything.
     pub(crate) fn left(self, took: Duration) -> Option<Duration> {
         let took = if self.since_beginning { took } else { Duration::ZERO };
-        let left = self.span.min(FOR_EVER).saturating_sub(took);
+        let left = self.span.min(MAX_RETENTION).saturating_sub(took);
         (left >= Duration::from_millis(1)).then_some(left)
     }
 }
@@ -284,47 +284,53 @@ impl Memory<'_> {
     /// Whether any node remembers the work. If so, the nodes that have forgotten it learn it again.
     async fn knows_it(&self) -> Result<bool, AcquireError> {
         let started = self.quorum.clock.now();
-        let lanes = &self.quorum.lanes;
-        let said = self.all(lanes.iter().map(|lane| lane.holder(self.key.clone()))).await;
-        if let Some((who, left)) = said.iter().flatten().flatten().max_by_key(|(_, left)| *left) {
+        let drivers = &self.quorum.drivers;
+        let response = self.all(drivers.iter().map(|driver| driver.holder(self.key.clone()))).await;
+        if let Some((who, left)) = response.iter().flatten().flatten().max_by_key(|(_, left)| *left)
+        {
             // Sent before the lock's release. Nobody waits for it.
-            drop(self.remember(who, *left, |place| said.get(place) == Some(&Some(None))));
+            drop(self.remember(who, *left, |index| response.get(index) == Some(&Some(None))));
             return Ok(true);
         }
-        if said.iter().flatten().count() >= self.quorum.size() {
+        if response.iter().flatten().count() >= self.quorum.size() {
             return Ok(false);
         }
-        let silent = NodeOutcome::Failed(NodeFailure::Timeout { after: self.timeout });
+        let unresponsive = NodeOutcome::Failed(NodeFailure::Timeout { after: self.timeout });
         let missing = NodeOutcome::Answered(Answer::Missing);
-        let outcomes = said.iter().map(|said| if said.is_some() { &missing } else { &silent });
+        let outcomes = response
+            .iter()
+            .map(|response| if response.is_some() { &missing } else { &unresponsive });
         Err(AcquireError::NoQuorum(self.quorum.attempt(outcomes, started)))
     }
 
     /// Has all nodes remember who did the work.
     async fn write(&self, who: &str, left: Duration) -> NodeReports {
         let mut round = self.remember(who, left, |_| true);
-        let all_said = |outcomes: &[NodeOutcome]| Tally::of(outcomes).is_complete().then_some(());
-        round.decided(self.timeout, all_said).await;
+        let responses = |outcomes: &[NodeOutcome]| Tally::of(outcomes).is_complete().then_some(());
+        round.decided(self.timeout, responses).await;
         self.quorum.reports(round.outcomes())
     }
 
     /// Asks the nodes of these places.
-    fn remember(&self, who: &str, left: Duration, places: impl Fn(usize) -> bool) -> Round {
-        let ask = |place| {
-            if places(place) { NodeOutcome::Pending } else { NodeOutcome::Answered(Answer::Done) }
+    fn remember(&self, who: &str, left: Duration, indices: impl Fn(usize) -> bool) -> Round {
+        let send = |index| {
+            if indices(index) { NodeOutcome::Pending } else { NodeOutcome::Answered(Answer::Done) }
         };
-        let known = (0..self.quorum.lanes.len()).map(ask).collect();
+        let known = (0..self.quorum.drivers.len()).map(send).collect();
         Round::start(known, |reply_to| {
-            if let Some(lane) = self.quorum.lanes.get(reply_to.place) {
+            if let Some(driver) = self.quorum.drivers.get(reply_to.index) {
                 let (key, text, ttl_ms) = (self.key.clone(), who.to_owned(), millis(left));
-                lane.vote(Operation::Remember { key, text, ttl_ms }, self.timeout, reply_to);
+                driver.request(Operation::Remember { key, text, ttl_ms }, self.timeout, reply_to);
             }
         })
     }
 
     /// All answers of the nodes; `None` for one that gave none in time.
-    async fn all<A>(&self, asked: impl Iterator<Item = oneshot::Receiver<A>>) -> Vec<Option<A>> {
-        let answers = join_all(asked.map(|asked| timeout(self.timeout, asked))).await;
+    async fn all<A>(
+        &self,
+        requested: impl Iterator<Item = oneshot::Receiver<A>>,
+    ) -> Vec<Option<A>> {
+        let answers = join_all(requested.map(|requested| timeout(self.timeout, requested))).await;
         answers.into_iter().map(|answer| answer.ok().and_then(Result::ok)).collect()
     }
 }
@@ -342,6 +348,6 @@ mod tests {
         assert_eq!([once.left(hour), per.left(hour)], [Some(hour), None]);
         assert!(once.check().is_ok());
         assert!(Remember { span: Duration::from_micros(999), ..once }.check().is_err());
-        assert_eq!(Remember { span: Duration::MAX, ..once }.left(hour), Some(FOR_EVER));
+        assert_eq!(Remember { span: Duration::MAX, ..once }.left(hour), Some(MAX_RETENTION));
     }
 }

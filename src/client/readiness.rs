@@ -113,7 +113,7 @@ impl Redlock {
                 Readiness::Joining | Readiness::Unavailable => {}
             }
             if Instant::now() >= deadline {
-                let failures = nodes.iter().map(|node| node.state.why_no_vote());
+                let failures = nodes.iter().map(|node| node.state.grant_failure());
                 let outcomes: Vec<NodeOutcome> = failures
                     .map(|why| why.map_or(NodeOutcome::Pending, NodeOutcome::Failed))
                     .collect();

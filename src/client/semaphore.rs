@@ -8,8 +8,8 @@ use super::{guard::LockGuard, locker::Redlock, multi::check_count};
 use crate::types::{error::AcquireError, options::LockOptions};
 
 /// The lock that is this place, from 1 on.
-fn lock_of(name: &str, place: usize) -> String {
-    format!("{name}#{place}")
+fn lock_of(name: &str, slot: usize) -> String {
+    format!("{name}#{slot}")
 }
 
 impl Redlock {
@@ -47,16 +47,16 @@ impl Redlock {
     /// # Ok(())
     /// # }
     /// ```
-    pub async fn permit(&self, name: &str, places: usize) -> Result<LockGuard, AcquireError> {
-        let (quorum, _, terms) = self.look_at(name)?;
+    pub async fn permit(&self, name: &str, permits: usize) -> Result<LockGuard, AcquireError> {
+        let (quorum, _, params) = self.look_at(name)?;
         let called = quorum.clock.now();
-        match self.try_permit(name, places).await {
-            Err(error) if error.is_retryable() && !terms.wait.is_zero() => {}
+        match self.try_permit(name, permits).await {
+            Err(error) if error.is_retryable() && !params.wait.is_zero() => {}
             done => return done,
         }
-        let left = terms.wait.saturating_sub(quorum.clock.now().since(called));
+        let left = params.wait.saturating_sub(quorum.clock.now().since(called));
         let options = LockOptions::new().wait_timeout(left);
-        let locks: Vec<_> = (1..=places).map(|place| lock_of(name, place)).collect();
+        let locks: Vec<_> = (1..=permits).map(|slot| lock_of(name, slot)).collect();
         let waiting = locks.iter().map(|lock| Box::pin(self.acquire_with(lock, options)));
         // The others are dropped, which gives back what they may get.
         select_ok(waiting).await.map(|(guard, _others)| guard)
@@ -73,20 +73,20 @@ impl Redlock {
     /// # Cancel safety
     ///
     /// As for [`permit`](Self::permit).
-    pub async fn try_permit(&self, name: &str, places: usize) -> Result<LockGuard, AcquireError> {
-        check_count("the number of places", places)?;
+    pub async fn try_permit(&self, name: &str, permits: usize) -> Result<LockGuard, AcquireError> {
+        check_count("the number of places", permits)?;
         let (quorum, ..) = self.look_at(name)?;
         // The longest of the names. If it can be one, all can.
-        self.look_at(&lock_of(name, places))?;
+        self.look_at(&lock_of(name, permits))?;
         // Callers that come together seldom begin with the same place.
-        let chance = usize::try_from(quorum.entropy.percent()).unwrap_or_default();
-        let first = chance.checked_rem(places).unwrap_or_default().saturating_add(1);
+        let randomness = usize::try_from(quorum.random.percent()).unwrap_or_default();
+        let first = randomness.checked_rem(permits).unwrap_or_default().saturating_add(1);
         let mut refused = match self.try_acquire(&lock_of(name, first)).await {
             Err(error) if error.is_contended() => error,
             done => return done,
         };
-        let in_turn = (first..=places).chain(1..first);
-        let locks: Vec<_> = in_turn.map(|place| lock_of(name, place)).collect();
+        let in_turn = (first..=permits).chain(1..first);
+        let locks: Vec<_> = in_turn.map(|slot| lock_of(name, slot)).collect();
         let holders = join_all(locks.iter().map(|lock| self.holder(lock))).await;
         for (lock, _) in locks.iter().zip(holders).filter(|(_, holder)| *holder == Ok(None)) {
             refused = match self.try_acquire(lock).await {

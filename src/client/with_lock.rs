@@ -9,13 +9,13 @@ use std::{
 
 use super::{guard::LockGuard, locker::Redlock};
 use crate::{
-    backend::loss::{Tenure, lost},
+    backend::loss::{Expiring, lost},
     types::{error::WithLockError, options::LockOptions},
 };
 
 /// Runs `body` until its lock is lost: then `None`, and `body` goes no further.
 pub(crate) async fn while_held<T>(
-    lease: &Arc<impl Tenure>,
+    lease: &Arc<impl Expiring>,
     mut body: Pin<&mut impl Future<Output = T>>,
 ) -> Option<T> {
     // The clock is read before each step. After a pause of the process, the body may be woken before it is told.

@@ -6,7 +6,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::queue::Claim;
 use crate::{
-    backend::loss::{self, Tenure},
+    backend::loss::{self, Expiring},
     types::{error::ReleaseError, fencing_token::FencingToken, resource::Resource},
 };
 

@@ -9,7 +9,7 @@ use etcd_client::{PutOptions, TxnOp};
 use super::{
     Etcd, EtcdGuard,
     lease::Lease,
-    members::{Class, INSIST},
+    members::{Class, RETRY_TIMEOUT},
     queue::{Claim, PREFIX, found, no_answer},
     whole_seconds,
 };
@@ -21,7 +21,7 @@ use crate::{
     },
     types::{
         node::Answer,
-        options::{LockOptions, OptionsError, Terms},
+        options::{LockOptions, LockParams, OptionsError},
         report::NodeReports,
     },
 };
@@ -96,10 +96,12 @@ impl Etcd {
         };
         let result = async {
             let done = format!("{PREFIX}done/{name}");
-            let looked =
-                guard.claim.while_there(Class::Release, INSIST, TxnOp::get(&*done, None)).await;
-            let looked = looked.map_err(|nodes| OnceError::Acquire(no_answer(nodes)))?;
-            if found(&looked.value).next().is_some() {
+            let inspected = guard
+                .claim
+                .while_there(Class::Release, RETRY_TIMEOUT, TxnOp::get(&*done, None))
+                .await;
+            let inspected = inspected.map_err(|nodes| OnceError::Acquire(no_answer(nodes)))?;
+            if found(&inspected.value).next().is_some() {
                 return Ok(Once::AlreadyRan);
             }
             let (lease, clock) = (Arc::clone(&guard.claim.lease), self.shared.clock);
@@ -158,19 +160,19 @@ impl Etcd {
 impl Claim {
     /// Writes this key for so long, if the lock is still ours.
     async fn remember(&self, key: &str, ttl: Duration) -> Result<(), NodeReports> {
-        let Lease { shared, terms, .. } = &*self.lease;
+        let Lease { shared, params, .. } = &*self.lease;
         let lease = Lease::grant(
             shared,
-            Terms { ttl, renew_every: None, ..*terms },
+            LockParams { ttl, renew_every: None, ..*params },
             Class::Release,
-            INSIST,
+            RETRY_TIMEOUT,
         )
         .await?;
         let put = PutOptions::new().with_lease(lease.id);
         let put = TxnOp::put(key, &*shared.identity, Some(put));
-        let said = self.while_there(Class::Release, INSIST, put).await?;
-        if !said.value.succeeded() {
-            return Err(said.report(Answer::Missing));
+        let response = self.while_there(Class::Release, RETRY_TIMEOUT, put).await?;
+        if !response.value.succeeded() {
+            return Err(response.report(Answer::Missing));
         }
         lease.leave();
         Ok(())

@@ -19,26 +19,26 @@ use super::{
     members::Class,
 };
 use crate::{
-    backend::loss::{Loss, Tenure},
+    backend::loss::{Expiring, LossSignal},
     runtime::{
         clock::{Clock, Moment},
-        rng::Entropy,
+        rng::RandomSource,
     },
-    types::{options::Terms, report::NodeReports, validity::valid_until},
+    types::{options::LockParams, report::NodeReports, validity::valid_until},
 };
 
 /// How often the clock is looked at. Timers do not count the time in which the machine sleeps.
-pub(super) const LOOK: Duration = Duration::from_millis(100);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long it is tried to end a lease.
-const GIVE_BACK: Duration = Duration::from_secs(60);
+const REVOKE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A lease, which ends with this value: for how long it can be relied on, and its renewal.
 pub(super) struct Lease {
     pub(super) shared: Arc<Shared>,
     pub(super) id: i64,
-    pub(super) terms: Terms,
-    loss: Loss,
+    pub(super) params: LockParams,
+    loss: LossSignal,
     state: Mutex<State>,
 }
 
@@ -55,9 +55,9 @@ struct State {
 
 impl State {
     /// Etcd has confirmed what was sent at that moment. After the end that is too late.
-    fn renewed(&mut self, sent: Moment, now: Moment, terms: Terms) {
+    fn renewed(&mut self, sent: Moment, now: Moment, params: LockParams) {
         if now < self.until && sent >= self.sent {
-            let until = valid_until(sent, terms.ttl, terms.drift);
+            let until = valid_until(sent, params.ttl, params.drift);
             self.until = self.longest.map_or(until, |longest| longest.min(until));
             self.sent = sent;
         }
@@ -68,12 +68,12 @@ impl State {
 /// a lease takes as long as a lock itself.
 pub(super) struct Spare(i64, Moment, Duration);
 
-impl Tenure for Lease {
+impl Expiring for Lease {
     fn remaining(&self) -> Duration {
         self.state().until.since(self.shared.clock.now())
     }
 
-    fn loss(&self) -> &Loss {
+    fn loss(&self) -> &LossSignal {
         &self.loss
     }
 }
@@ -82,17 +82,17 @@ impl Lease {
     /// A spare lease, or a new one: that is asked for as long as `limit` says.
     pub(super) async fn grant(
         shared: &Arc<Shared>,
-        terms: Terms,
+        params: LockParams,
         class: Class,
         limit: Duration,
     ) -> Result<Self, NodeReports> {
-        let (id, sent): (i64, Moment) = match shared.spare(terms) {
+        let (id, sent): (i64, Moment) = match shared.spare(params) {
             Some(spare) => spare,
-            None => shared.grant(terms.ttl, class, limit).await?,
+            None => shared.grant(params.ttl, class, limit).await?,
         };
-        let until = valid_until(sent, terms.ttl, terms.drift);
+        let until = valid_until(sent, params.ttl, params.drift);
         let state = Mutex::new(State { sent, until, longest: None, is_left: false });
-        Ok(Self { shared: Arc::clone(shared), id, terms, loss: Loss::default(), state })
+        Ok(Self { shared: Arc::clone(shared), id, params, loss: LossSignal::default(), state })
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -107,12 +107,12 @@ impl Lease {
     /// Leaves the lease to the next lock. Nobody renews it until then.
     pub(super) fn spare(&self) {
         self.leave();
-        self.shared.spares().push(Spare(self.id, self.state().sent, self.terms.ttl));
+        self.shared.spares().push(Spare(self.id, self.state().sent, self.params.ttl));
     }
 
     /// The lock is held from now on.
     pub(super) fn hold(&self) {
-        let longest = self.shared.clock.now().plus(self.terms.max_hold.unwrap_or(Duration::MAX));
+        let longest = self.shared.clock.now().plus(self.params.max_hold.unwrap_or(Duration::MAX));
         let mut state = self.state();
         state.until = state.until.min(longest);
         state.longest = Some(longest);
@@ -123,7 +123,7 @@ impl Lease {
         let until = mem::take(&mut self.state().until);
         let was_valid = self.shared.clock.now() < until;
         if !was_valid && until != Moment::default() {
-            self.loss.tell();
+            self.loss.notify();
         }
         was_valid
     }
@@ -140,8 +140,8 @@ impl Lease {
     /// The time since a renewal became due, or `None` if none is due.
     pub(super) fn overdue(&self) -> Option<Duration> {
         let State { sent, longest, .. } = *self.state();
-        let third = self.terms.ttl.checked_div(3);
-        let every = if longest.is_some() { self.terms.renew_every } else { third };
+        let third = self.params.ttl.checked_div(3);
+        let every = if longest.is_some() { self.params.renew_every } else { third };
         self.shared.clock.now().since(sent).checked_sub(every?)
     }
 
@@ -156,10 +156,10 @@ impl Lease {
                 renewed => renewed.map(|_| Some(sent)),
             }
         };
-        let renewed = self.shared.members.ask(Class::Renew, self.remaining(), renew);
-        match renewed.await.map(|said| said.value) {
-            Ok(Some(sent)) => self.state().renewed(sent, clock.now(), self.terms),
-            Ok(None) if self.end() => self.loss.tell(),
+        let renewed = self.shared.members.call(Class::Renew, self.remaining(), renew);
+        match renewed.await.map(|response| response.value) {
+            Ok(Some(sent)) => self.state().renewed(sent, clock.now(), self.params),
+            Ok(None) if self.end() => self.loss.notify(),
             Ok(None) | Err(_) => {}
         }
     }
@@ -175,7 +175,7 @@ impl Drop for Lease {
             let revoke = move |client: Arc<Client>| async move {
                 or_if(client.lease_client().revoke(id).await.map(drop), NOT_FOUND, ())
             };
-            shared.members.ask(Class::Release, GIVE_BACK, revoke).await.ok();
+            shared.members.call(Class::Release, REVOKE_TIMEOUT, revoke).await.ok();
         });
     }
 }
@@ -190,7 +190,7 @@ impl Shared {
         limit: Duration,
     ) -> Result<(i64, Moment), NodeReports> {
         // Chosen here, so that the grant can be repeated: 63 bits.
-        let id: i64 = i64::try_from(Entropy::System.bits() >> 65).unwrap_or(i64::MAX);
+        let id: i64 = i64::try_from(RandomSource::System.bits() >> 65).unwrap_or(i64::MAX);
         let seconds: i64 = i64::try_from(ttl.as_secs()).unwrap_or(i64::MAX);
         let (clock, first): (Clock, OnceLock<Moment>) = (self.clock, OnceLock::new());
         let grant = move |client: Arc<Client>| {
@@ -203,7 +203,7 @@ impl Shared {
                 or_if(granted.map(|_| sent), EXISTS, first_sent)
             }
         };
-        self.members.ask(class, limit, grant).await.map(|reply| (id, reply.value))
+        self.members.call(class, limit, grant).await.map(|reply| (id, reply.value))
     }
 
     fn spares(&self) -> MutexGuard<'_, Vec<Spare>> {
@@ -211,15 +211,15 @@ impl Shared {
     }
 
     /// A spare lease for these terms, and when it was last confirmed.
-    fn spare(&self, terms: Terms) -> Option<(i64, Moment)> {
+    fn spare(&self, params: LockParams) -> Option<(i64, Moment)> {
         let (now, mut spares) = (self.clock.now(), self.spares());
         // An older lease might not survive a stall of half its TTL, so it is left to expire.
         spares.retain(|Spare(_, sent, ttl)| {
             now.since(*sent) < ttl.checked_div(3).unwrap_or_default()
         });
-        let fits = |spare: &Spare| spare.2 == terms.ttl && terms.renew_every.is_some();
-        let place = spares.iter().position(fits)?;
-        let Spare(id, sent, _) = spares.swap_remove(place);
+        let fits = |spare: &Spare| spare.2 == params.ttl && params.renew_every.is_some();
+        let index = spares.iter().position(fits)?;
+        let Spare(id, sent, _) = spares.swap_remove(index);
         Some((id, sent))
     }
 }
@@ -231,15 +231,15 @@ mod tests {
 
     #[test]
     fn a_lease_that_is_over_stays_over_and_none_outlives_the_longest_hold() {
-        let terms = Defaults::default().terms(LockOptions::new()).unwrap();
+        let params = Defaults::default().params(LockOptions::new()).unwrap();
         let second = |seconds: u64| Moment::default().plus(Duration::from_secs(seconds));
         let renewed = |until, longest: Option<u64>, now| {
             let (until, longest) = (second(until), longest.map(second));
             let mut state = State { sent: second(0), until, longest, is_left: false };
-            state.renewed(second(8), second(now), terms);
+            state.renewed(second(8), second(now), params);
             state.until
         };
-        assert_eq!(renewed(10, None, 9), valid_until(second(8), terms.ttl, terms.drift));
+        assert_eq!(renewed(10, None, 9), valid_until(second(8), params.ttl, params.drift));
         assert_eq!(renewed(10, Some(12), 9), second(12));
         for over in [0, 10] {
             assert_eq!(renewed(over, None, 10), second(over));

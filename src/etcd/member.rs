@@ -174,9 +174,9 @@ pub(super) const EXISTS: i32 = 9;
 const FINAL: [i32; 3] = [3, 7, 16];
 
 /// Takes an error with this code for another answer.
-pub(super) fn or_if<T>(said: Result<T, Error>, code: i32, answer: T) -> Result<T, Error> {
-    let is_it = matches!(&said, Err(Error::GRpcStatus(s)) if i32::from(s.code()) == code);
-    if is_it { Ok(answer) } else { said }
+pub(super) fn or_if<T>(response: Result<T, Error>, code: i32, answer: T) -> Result<T, Error> {
+    let is_it = matches!(&response, Err(Error::GRpcStatus(s)) if i32::from(s.code()) == code);
+    if is_it { Ok(answer) } else { response }
 }
 
 fn failure(error: &Error) -> NodeFailure {

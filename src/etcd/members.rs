@@ -16,7 +16,7 @@ use tokio::{
 };
 use tracing::Instrument;
 
-use super::{dispatcher::Dispatcher, lease::LOOK, member::Member};
+use super::{dispatcher::Dispatcher, lease::POLL_INTERVAL, member::Member};
 use crate::{
     runtime::{clock::due_after, spawn::Spawner},
     types::{
@@ -28,7 +28,7 @@ use crate::{
 /// How long one member is waited for. The shortest ttl leaves time to renew a lock with the next one.
 const CALL: Duration = Duration::from_secs(1);
 /// How long an election may take: what has to be done is tried for so long.
-pub(super) const INSIST: Duration = Duration::from_secs(5);
+pub(super) const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The purpose of a request. Each class has its own capacity, so a burst in one cannot starve another.
 #[derive(Clone, Copy, PartialEq)]
@@ -68,7 +68,7 @@ pub(super) struct Members {
 }
 
 /// What a member answered.
-pub(super) struct Said<T> {
+pub(super) struct Response<T> {
     pub(super) value: T,
     node: NodeName,
     /// The request was sent more than once. The other copies may have been executed, or may still be.
@@ -76,9 +76,9 @@ pub(super) struct Said<T> {
 }
 
 /// What came of a question: what one member answered, or why none did.
-pub(super) type Asked<T> = Result<Said<T>, NodeReports>;
+pub(super) type Outcome<T> = Result<Response<T>, NodeReports>;
 
-impl<T> Said<T> {
+impl<T> Response<T> {
     /// The answer for the caller's error.
     pub(super) fn report(&self, answer: Answer) -> NodeReports {
         let outcome = NodeOutcome::Answered(answer);
@@ -105,20 +105,20 @@ impl Members {
     ///
     /// The request runs on the client's runtime, so a caller that is blocked or no longer polled does not hold capacity.
     /// Dropping the future cancels the request.
-    pub(super) async fn ask<T, F>(
+    pub(super) async fn call<T, F>(
         self: &Arc<Self>,
         class: Class,
         limit: Duration,
         call: impl Fn(Arc<Client>) -> F + Send + Sync + 'static,
-    ) -> Asked<T>
+    ) -> Outcome<T>
     where
         T: Send + 'static,
         F: Future<Output = Result<T, Error>> + Send + 'static,
     {
         let (members, end): (Arc<Self>, Instant) = (Arc::clone(self), due_after(limit));
-        let queue_timeout: Duration = limit.max(INSIST);
-        let reply_timeout: Duration = if class == Class::Renew { limit } else { INSIST };
-        let (mut sender, receiver) = oneshot::channel::<Asked<T>>();
+        let queue_timeout: Duration = limit.max(RETRY_TIMEOUT);
+        let reply_timeout: Duration = if class == Class::Renew { limit } else { RETRY_TIMEOUT };
+        let (mut sender, receiver) = oneshot::channel::<Outcome<T>>();
         let request = async move {
             let Ok(_slot) = timeout(queue_timeout, members.slot(class)).await else {
                 return Err(
@@ -138,7 +138,7 @@ impl Members {
         // The request's own timeouts never fire on a current-thread runtime that is no longer driven.
         let round: Duration =
             CALL.saturating_mul(u32::try_from(self.all.len()).unwrap_or(u32::MAX));
-        let after: Duration = queue_timeout.saturating_add(round).saturating_add(INSIST);
+        let after: Duration = queue_timeout.saturating_add(round).saturating_add(RETRY_TIMEOUT);
         match timeout_at(due_after(after), receiver).await {
             Ok(Ok(result)) => result,
             Ok(Err(_)) => Err(self.report(&NodeFailure::ShutDown)),
@@ -171,9 +171,9 @@ impl Members {
         end: Instant,
         reply_timeout: Duration,
         call: impl Fn(Arc<Client>) -> F,
-    ) -> Asked<T> {
+    ) -> Outcome<T> {
         let mut failed: NodeReports = NodeReports(Vec::new());
-        let mut next_round: Instant = due_after(LOOK);
+        let mut next_round: Instant = due_after(POLL_INTERVAL);
         let mut pending = FuturesUnordered::new();
         let first: usize = self.preferred.load(Ordering::Relaxed);
         for (turn, (index, member)) in self.all.iter().enumerate().cycle().skip(first).enumerate() {
@@ -184,7 +184,7 @@ impl Members {
                 match timeout_at(hedge_at, pending.next()).await {
                     Ok(Some((_, index, member, Ok(Ok(value))))) => {
                         self.preferred.store(index, Ordering::Relaxed);
-                        return Ok(Said {
+                        return Ok(Response {
                             value,
                             node: member.name.clone(),
                             is_repeated: turn > 0,
@@ -215,7 +215,7 @@ impl Members {
                 }
                 failed.0.clear();
                 sleep_until(next_round).await;
-                next_round = due_after(LOOK);
+                next_round = due_after(POLL_INTERVAL);
             }
         }
         Err(failed)

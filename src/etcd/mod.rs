@@ -49,13 +49,13 @@ pub use self::guard::EtcdGuard;
 use self::{
     lease::Spare,
     member::Member,
-    members::{Class, INSIST, Members},
+    members::{Class, Members, RETRY_TIMEOUT},
     queue::PREFIX,
     renewal::Renewals,
 };
 use crate::{
     backend::{
-        local_queue::Lines,
+        local_queue::LocalQueues,
         metrics::{self, Waiting},
     },
     client::with_lock::while_held,
@@ -89,7 +89,7 @@ pub struct Etcd {
 struct Shared {
     members: Arc<Members>,
     renewals: Renewals,
-    local_queues: Lines,
+    local_queues: LocalQueues,
     spares: Mutex<Vec<Spare>>,
     clock: Clock,
     spawner: Spawner,
@@ -155,20 +155,25 @@ impl Etcd {
         let shared = Shared {
             renewals: Renewals::start(&spawner, Arc::clone(&members)),
             members,
-            local_queues: Lines::of_waiters(),
+            local_queues: LocalQueues::of_waiters(),
             spares: Mutex::default(),
             clock: Clock::System,
             spawner,
             identity: identity::of_process(),
         };
         // Connections open when they are needed, and only a question tells what the login may do.
-        let look = async |client: Arc<Client>| client.kv_client().get(PREFIX, None).await;
-        if let Err(nodes) = shared.members.ask(Class::Acquire, INSIST, look).await {
+        let read = async |client: Arc<Client>| client.kv_client().get(PREFIX, None).await;
+        if let Err(nodes) = shared.members.call(Class::Acquire, RETRY_TIMEOUT, read).await {
             let last = nodes.0.last().cloned().map(|last| (last.node, last.outcome));
             if let Some((node, NodeOutcome::Failed(NodeFailure::Unfit { reason }))) = last {
                 return Err(ConnectError::Unfit { node, reason });
             }
-            return Err(ConnectError::NoQuorum { connected: 0, quorum: 1, waited: INSIST, nodes });
+            return Err(ConnectError::NoQuorum {
+                connected: 0,
+                quorum: 1,
+                waited: RETRY_TIMEOUT,
+                nodes,
+            });
         }
         Ok(Self { shared: Arc::new(shared) })
     }
@@ -215,11 +220,11 @@ impl Etcd {
         name: &str,
         options: LockOptions,
     ) -> Result<EtcdGuard, AcquireError> {
-        let mut terms = Defaults::default().terms(options)?;
-        terms.ttl = whole_seconds(terms.ttl).max(SHORTEST_TTL);
+        let mut params = Defaults::default().params(options)?;
+        params.ttl = whole_seconds(params.ttl).max(SHORTEST_TTL);
         let resource = Resource::new("", name)?;
         let waiting = Waiting::new(name);
-        let claim = self.shared.acquire(name, terms).await;
+        let claim = self.shared.acquire(name, params).await;
         waiting.ended(&claim);
         Ok(EtcdGuard { claim: claim?, resource })
     }

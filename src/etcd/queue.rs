@@ -19,21 +19,21 @@ use tokio::{
 
 use super::{
     Shared,
-    lease::{LOOK, Lease},
+    lease::{Lease, POLL_INTERVAL},
     member::{NOT_FOUND, or_if},
-    members::{Asked, Class, INSIST, Said},
+    members::{Class, Outcome, RETRY_TIMEOUT, Response},
     renewal::Registration,
 };
 use crate::{
-    backend::{local_queue::Waiter, loss::Tenure},
+    backend::{local_queue::Waiter, loss::Expiring},
     runtime::{
         clock::{Moment, due_after},
-        rng::Entropy,
+        rng::RandomSource,
     },
     types::{
         error::{AcquireError, FailedAttempt, ReleaseError},
         node::{Answer, NodeFailure},
-        options::Terms,
+        options::LockParams,
         report::{NodeOutcome, NodeReports},
         resource::Key,
     },
@@ -61,9 +61,9 @@ pub(super) struct Claim {
 
 impl Shared {
     /// Waits until the lock is ours, for as long as the terms say.
-    pub(super) async fn acquire(self: &Arc<Self>, name: &str, terms: Terms) -> Result<Claim> {
+    pub(super) async fn acquire(self: &Arc<Self>, name: &str, params: LockParams) -> Result<Claim> {
         let called = self.clock.now();
-        self.acquire_until(name, terms, called.plus(terms.wait)).await.map_err(|mut error| {
+        self.acquire_until(name, params, called.plus(params.wait)).await.map_err(|mut error| {
             let waited = self.clock.now().since(called);
             error.attempt_mut().into_iter().for_each(|attempt| attempt.waited = waited);
             error
@@ -73,26 +73,26 @@ impl Shared {
     async fn acquire_until(
         self: &Arc<Self>,
         name: &str,
-        terms: Terms,
+        params: LockParams,
         until: Moment,
     ) -> Result<Claim> {
         let line = Key::new(name);
         let ticket: Waiter<'_> = self.local_queues.enter(&line);
-        let _turn: Option<SemaphorePermit<'_>> = if terms.wait.is_zero() {
+        let _turn: Option<SemaphorePermit<'_>> = if params.wait.is_zero() {
             None
         } else {
             let contended =
                 |_| AcquireError::Contended(failed(self.members.report(&NodeFailure::NotAsked)));
-            timeout_at(due_after(terms.wait), ticket.turn()).await.map_err(contended)?
+            timeout_at(due_after(params.wait), ticket.turn()).await.map_err(contended)?
         };
         loop {
-            if let Some(claim) = Box::pin(self.attempt(name, terms, until)).await? {
+            if let Some(claim) = Box::pin(self.attempt(name, params, until)).await? {
                 return Ok(claim);
             }
             // A revoked spare lease is retried even after the deadline, but slow replies could exhaust every new lease.
-            if self.clock.now() >= until.plus(INSIST) {
+            if self.clock.now() >= until.plus(RETRY_TIMEOUT) {
                 return Err(no_answer(
-                    self.members.report(&NodeFailure::Timeout { after: terms.ttl }),
+                    self.members.report(&NodeFailure::Timeout { after: params.ttl }),
                 ));
             }
             tracing::debug!(name, "waits anew, since its lease has ended");
@@ -103,25 +103,25 @@ impl Shared {
     async fn attempt(
         self: &Arc<Self>,
         name: &str,
-        terms: Terms,
+        params: LockParams,
         until: Moment,
     ) -> Result<Option<Claim>> {
-        let lease = Lease::grant(self, terms, Class::Grant, until.since(self.clock.now())).await;
+        let lease = Lease::grant(self, params, Class::Grant, until.since(self.clock.now())).await;
         let lease = Arc::new(lease.map_err(no_answer)?);
         let renewal: Registration = self.renewals.register(Arc::clone(&lease));
         // A name that is the beginning of another, up to a slash, must not see its keys.
         let queue = format!("{PREFIX}lock/{}/", name.replace('%', "%25").replace('/', "%2F"));
-        let key = format!("{queue}{:x}", Entropy::System.bits());
+        let key = format!("{queue}{:x}", RandomSource::System.bits());
         let mut claim =
             Claim { _renewal: renewal, lease, queue, key, revision: 0, may_come_back: true };
         let mut earlier = claim.enter(until).await?;
         // Nobody will renew it later.
-        let is_late = earlier.is_some() && terms.renew_every.is_none();
-        while let Some((before, seen)) = earlier {
+        let is_late = earlier.is_some() && params.renew_every.is_none();
+        while let Some((before, observed)) = earlier {
             // From the next revision on, so that no deletion is missed.
-            let gone = claim.gone(before.key(), seen.saturating_add(1));
+            let gone = claim.gone(before.key(), observed.saturating_add(1));
             timeout(until.since(self.clock.now()).min(PATROL), gone).await.ok();
-            earlier = claim.look(until).await?;
+            earlier = claim.read(until).await?;
         }
         if is_late {
             claim.lease.renew().await;
@@ -144,7 +144,7 @@ impl Claim {
         let Shared { members, clock, identity, .. } = &*self.lease.shared;
         let put = PutOptions::new().with_lease(self.lease.id);
         let put = TxnOp::put(&*self.key, &**identity, Some(put));
-        let (is_free, enter, other) = if self.lease.terms.wait.is_zero() {
+        let (is_free, enter, other) = if self.lease.params.wait.is_zero() {
             let is_empty = Compare::create_revision(&*self.queue, CompareOp::Equal, 0);
             let first = some_of(&self.queue, GetOptions::new().with_limit(1), SortOrder::Ascend);
             (is_empty.with_prefix(), vec![put], first)
@@ -155,17 +155,17 @@ impl Claim {
             (is_new, vec![put, last_two], TxnOp::get(&*self.key, None))
         };
         let enter = Txn::new().when([is_free]).and_then(enter).or_else([other]);
-        let said = members.ask(Class::Acquire, until.since(clock.now()), move |client| {
+        let response = members.call(Class::Acquire, until.since(clock.now()), move |client| {
             let enter: Txn = enter.clone();
             async move { or_if(client.kv_client().txn(enter).await.map(Some), NOT_FOUND, None) }
         });
-        let said = said.await.map_err(no_answer)?;
-        let Some(entered) = &said.value else {
+        let response = response.await.map_err(no_answer)?;
+        let Some(entered) = &response.value else {
             // Without the lease there is no key.
             self.lease.end();
             return Ok(None);
         };
-        self.may_come_back = said.is_repeated;
+        self.may_come_back = response.is_repeated;
         let mut found = found(entered);
         if entered.succeeded() {
             self.revision = revision(entered);
@@ -176,25 +176,25 @@ impl Claim {
             // An earlier try has made it.
             Some(own) if own.key() == self.key.as_bytes() => {
                 self.revision = own.create_revision();
-                self.look(until).await
+                self.read(until).await
             }
-            first => Err(self.held_by(first, &said).await),
+            first => Err(self.held_by(first, &response).await),
         }
     }
 
     /// Looks who is before us by now, and whether our key is still there.
-    async fn look(&self, until: Moment) -> Result<Earlier> {
+    async fn read(&self, until: Moment) -> Result<Earlier> {
         let now = self.lease.shared.clock.now();
         let earlier = GetOptions::new().with_max_create_revision(self.revision.saturating_sub(1));
-        let look = some_of(&self.queue, earlier.with_limit(1), SortOrder::Descend);
-        let said =
-            self.while_there(Class::Acquire, until.since(now), look).await.map_err(no_answer)?;
-        if !said.value.succeeded() {
+        let read = some_of(&self.queue, earlier.with_limit(1), SortOrder::Descend);
+        let response =
+            self.while_there(Class::Acquire, until.since(now), read).await.map_err(no_answer)?;
+        if !response.value.succeeded() {
             self.lease.end();
         }
-        match found(&said.value).next() {
-            Some(before) if now >= until => Err(self.held_by(Some(before), &said).await),
-            before => Ok(before.map(|before| (before, revision(&said.value)))),
+        match found(&response.value).next() {
+            Some(before) if now >= until => Err(self.held_by(Some(before), &response).await),
+            before => Ok(before.map(|before| (before, revision(&response.value)))),
         }
     }
 
@@ -202,15 +202,15 @@ impl Claim {
     async fn gone(&self, key: &[u8], from: i64) {
         let key: Vec<u8> = key.to_vec();
         let watching =
-            self.lease.shared.members.ask(Class::Acquire, Duration::ZERO, move |client| {
+            self.lease.shared.members.call(Class::Acquire, Duration::ZERO, move |client| {
                 let key: Vec<u8> = key.clone();
                 let options = WatchOptions::new().with_start_revision(from);
                 let options = options.with_filters([WatchFilterType::NoPut]);
                 async move { client.watch_client().watch(key, Some(options)).await }
             });
-        let Ok(mut watch) = watching.await else { return sleep(LOOK).await };
-        while let Ok(Some(news)) = watch.value.message().await {
-            if news.canceled() || !news.events().is_empty() {
+        let Ok(mut watch) = watching.await else { return sleep(POLL_INTERVAL).await };
+        while let Ok(Some(changes)) = watch.value.message().await {
+            if changes.canceled() || !changes.events().is_empty() {
                 return;
             }
         }
@@ -225,21 +225,22 @@ impl Claim {
             let key: String = key.clone();
             async move { client.kv_client().delete(key, None).await }
         };
-        let said = match self.lease.shared.members.ask(Class::Release, INSIST, delete).await {
-            Ok(said) => said,
-            Err(nodes) if was_valid => return Err(ReleaseError::Unconfirmed { nodes }),
-            Err(nodes) => return Err(ReleaseError::Lost { nodes }),
-        };
-        let was_there = said.value.deleted() > 0;
+        let response =
+            match self.lease.shared.members.call(Class::Release, RETRY_TIMEOUT, delete).await {
+                Ok(response) => response,
+                Err(nodes) if was_valid => return Err(ReleaseError::Unconfirmed { nodes }),
+                Err(nodes) => return Err(ReleaseError::Lost { nodes }),
+            };
+        let was_there = response.value.deleted() > 0;
         if was_there && !self.may_come_back {
             self.lease.spare();
         }
         // Where it is not there, an earlier try may have deleted it.
-        if was_valid && (was_there || said.is_repeated) {
+        if was_valid && (was_there || response.is_repeated) {
             return Ok(());
         }
         let answer = if was_there { Answer::Done } else { Answer::Missing };
-        Err(ReleaseError::Lost { nodes: said.report(answer) })
+        Err(ReleaseError::Lost { nodes: response.report(answer) })
     }
 
     /// Does that if our key is there, and not another one of the same name.
@@ -248,27 +249,27 @@ impl Claim {
         class: Class,
         limit: Duration,
         what: TxnOp,
-    ) -> Asked<TxnResponse> {
+    ) -> Outcome<TxnResponse> {
         let is_there = Compare::create_revision(&*self.key, CompareOp::Equal, self.revision);
         let txn = Txn::new().when([is_there]).and_then([what]);
         let send = move |client: Arc<Client>| {
             let txn: Txn = txn.clone();
             async move { client.kv_client().txn(txn).await }
         };
-        self.lease.shared.members.ask(class, limit, send).await
+        self.lease.shared.members.call(class, limit, send).await
     }
 
     /// The lock is another's, with this key.
-    async fn held_by<T>(&self, other: Option<KeyValue>, said: &Said<T>) -> AcquireError {
+    async fn held_by<T>(&self, other: Option<KeyValue>, response: &Response<T>) -> AcquireError {
         let lease = other.map_or(0, |other| other.lease());
         let ttl = move |client: Arc<Client>| async move {
             client.lease_client().time_to_live(lease, None).await
         };
-        let left = self.lease.shared.members.ask(Class::Acquire, Duration::ZERO, ttl).await;
-        let left = left.map_or(0, |said| u64::try_from(said.value.ttl()).unwrap_or(0));
+        let left = self.lease.shared.members.call(Class::Acquire, Duration::ZERO, ttl).await;
+        let left = left.map_or(0, |response| u64::try_from(response.value.ttl()).unwrap_or(0));
         // A key without a lease was made by hand.
         let remaining = (lease != 0).then_some(Duration::from_secs(left));
-        AcquireError::Contended(failed(said.report(Answer::Taken { remaining })))
+        AcquireError::Contended(failed(response.report(Answer::Taken { remaining })))
     }
 }
 

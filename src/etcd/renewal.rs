@@ -13,11 +13,11 @@ use tokio::{
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
-    lease::{LOOK, Lease},
+    lease::{Lease, POLL_INTERVAL},
     members::{Class, Members},
 };
 use crate::{
-    backend::loss::{Tenure, expire_without_runtime},
+    backend::loss::{Expiring, expire_without_runtime},
     runtime::{clock::due_after, spawn::Spawner},
 };
 
@@ -116,7 +116,7 @@ impl Scheduler {
     fn scan(&self) -> (Vec<(Duration, u64)>, Instant) {
         let mut due: Vec<(Duration, u64)> = Vec::new();
         let mut expired: Vec<Arc<Lease>> = Vec::new();
-        let mut next_scan: Instant = due_after(LOOK);
+        let mut next_scan: Instant = due_after(POLL_INTERVAL);
         let mut is_late: bool = false;
         self.schedule.state().entries.retain(|key, Entry { lease, renewal }| {
             let remaining: Duration = lease.remaining();
@@ -124,12 +124,12 @@ impl Scheduler {
                 expired.push(Arc::clone(lease));
                 return false;
             }
-            if remaining < LOOK {
+            if remaining < POLL_INTERVAL {
                 next_scan = next_scan.min(due_after(remaining));
             }
             renewal.take_if(|task| task.is_finished());
             if let (None, Some(overdue)) = (renewal, lease.overdue()) {
-                is_late |= overdue.saturating_mul(4) > lease.terms.ttl;
+                is_late |= overdue.saturating_mul(4) > lease.params.ttl;
                 due.push((remaining, *key));
             }
             true

@@ -237,19 +237,19 @@ mod tests {
         ) {
             let names = ["a", "b", "c"];
             let log = Resources::<Vec<u64>>::new();
-            let mut seen: [Vec<u64>; 3] = Default::default();
+            let mut observed: [Vec<u64>; 3] = Default::default();
             for (name, number) in steps {
                 let token = FencingToken::new(number);
                 let written = log.write(names[name], token, |log| log.push(number));
-                let newest = seen[name].iter().copied().max().map(FencingToken::new);
+                let newest = observed[name].iter().copied().max().map(FencingToken::new);
                 let refused = newest.filter(|newest| token < *newest);
                 prop_assert_eq!(written, refused.map_or(Ok(()), |newest| Err(stale(token, newest))));
                 if refused.is_none() {
-                    seen[name].push(number);
+                    observed[name].push(number);
                 }
             }
-            for (name, seen) in names.into_iter().zip(seen) {
-                prop_assert_eq!(log.get(name).unwrap_or_default(), seen);
+            for (name, observed) in names.into_iter().zip(observed) {
+                prop_assert_eq!(log.get(name).unwrap_or_default(), observed);
             }
         }
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::rng::Entropy;
+use super::rng::RandomSource;
 
 /// Delays that double from `first` up to `cap`, each spread by half of itself either way, so that
 /// clients that failed together do not try again together.
@@ -14,16 +14,16 @@ pub(crate) struct Backoff {
 
 impl Backoff {
     /// The delay after `failures` failures in a row (counted from 1). `chance` is 0..=100.
-    pub(crate) fn delay(self, failures: u32, chance: u32) -> Duration {
+    pub(crate) fn delay(self, failures: u32, randomness: u32) -> Duration {
         let doublings = failures.saturating_sub(1).min(16);
         let full = self.first.saturating_mul(1 << doublings).min(self.cap);
-        let percent = chance.min(100).saturating_add(50);
+        let percent = randomness.min(100).saturating_add(50);
         full.saturating_mul(percent).checked_div(100).unwrap_or(full)
     }
 
     /// The same with a random chance.
-    pub(crate) fn random_delay(self, failures: u32, entropy: &Entropy) -> Duration {
-        self.delay(failures, entropy.percent())
+    pub(crate) fn random_delay(self, failures: u32, random: &RandomSource) -> Duration {
+        self.delay(failures, random.percent())
     }
 }
 
@@ -46,8 +46,8 @@ mod tests {
     proptest! {
         // Field case 43: contenders retried in step, and storms followed.
         #[test]
-        fn a_delay_is_spread_and_bounded(failures in any::<u32>(), chance in 0_u32..=100) {
-            let delay = BACKOFF.delay(failures, chance);
+        fn a_delay_is_spread_and_bounded(failures in any::<u32>(), randomness in 0_u32..=100) {
+            let delay = BACKOFF.delay(failures, randomness);
             prop_assert!(delay >= BACKOFF.first / 2);
             prop_assert!(delay <= BACKOFF.cap * 3 / 2);
             prop_assert!(BACKOFF.delay(failures, 0) * 3 == BACKOFF.delay(failures, 100));

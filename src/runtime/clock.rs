@@ -16,18 +16,18 @@ impl Moment {
     /// The end of time, which never comes.
     pub(crate) const NEVER: Self = Self(u64::MAX);
 
-    fn after_origin(span: Duration) -> Self {
-        Self(nanos(span))
+    fn after_origin(duration: Duration) -> Self {
+        Self(nanos(duration))
     }
 
     /// This moment, moved into the future by `span`; the end of time where that would overflow.
-    pub(crate) fn plus(self, span: Duration) -> Self {
-        Self(self.0.saturating_add(nanos(span)))
+    pub(crate) fn plus(self, duration: Duration) -> Self {
+        Self(self.0.saturating_add(nanos(duration)))
     }
 
     /// This moment, moved into the past by `span`; the origin where that would be before it.
-    pub(crate) fn before(self, span: Duration) -> Self {
-        Self(self.0.saturating_sub(nanos(span)))
+    pub(crate) fn before(self, duration: Duration) -> Self {
+        Self(self.0.saturating_sub(nanos(duration)))
     }
 
     /// The last multiple of `step` that is not after this moment.
@@ -43,8 +43,8 @@ impl Moment {
 }
 
 /// The nanoseconds of a span; the most there can be where it is longer.
-fn nanos(span: Duration) -> u64 {
-    u64::try_from(span.as_nanos()).unwrap_or(u64::MAX)
+fn nanos(duration: Duration) -> u64 {
+    u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
 
 /// Where moments come from.
@@ -108,10 +108,10 @@ impl SimClock {
 }
 
 /// When a timer of `span` from now is due. Timers do not count suspend: no validity rests on one.
-pub(crate) fn due_after(span: Duration) -> tokio::time::Instant {
+pub(crate) fn due_after(duration: Duration) -> tokio::time::Instant {
     const FAR: Duration = Duration::from_secs(30 * 365 * 24 * 3600);
     let now = tokio::time::Instant::now();
-    now.checked_add(span.min(FAR)).unwrap_or(now)
+    now.checked_add(duration.min(FAR)).unwrap_or(now)
 }
 
 #[cfg(unix)]

@@ -11,15 +11,15 @@ use futures::{
 /// `FuturesUnordered` has its task run again once it has polled all its futures. On a runtime with several threads that
 /// wakes another thread, which costs more than a command. One future that never ends prevents it.
 #[derive(Debug)]
-pub(crate) struct Awaited<T>(FuturesUnordered<BoxFuture<'static, T>>);
+pub(crate) struct FutureSet<T>(FuturesUnordered<BoxFuture<'static, T>>);
 
-impl<T: Send + 'static> Default for Awaited<T> {
+impl<T: Send + 'static> Default for FutureSet<T> {
     fn default() -> Self {
         Self(FuturesUnordered::from_iter([pending().boxed()]))
     }
 }
 
-impl<T> Awaited<T> {
+impl<T> FutureSet<T> {
     pub(crate) fn push(&self, future: impl Future<Output = T> + Send + 'static) {
         self.0.push(future.boxed());
     }

@@ -7,7 +7,7 @@ use uuid::Uuid;
 
 /// A source of chance: the operating system's, or a seed's.
 #[derive(Clone, Debug, Default)]
-pub(crate) enum Entropy {
+pub(crate) enum RandomSource {
     /// The operating system, asked each time. What a process keeps of chance, its forked children would repeat.
     #[default]
     System,
@@ -16,7 +16,7 @@ pub(crate) enum Entropy {
     Seeded(Arc<Mutex<rand::rngs::StdRng>>),
 }
 
-impl Entropy {
+impl RandomSource {
     /// 128 bits, of which 122 at least are random.
     pub(crate) fn bits(&self) -> u128 {
         match self {

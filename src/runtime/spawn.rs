@@ -12,7 +12,7 @@ use tracing::{Dispatch, instrument::WithSubscriber, subscriber::NoSubscriber};
 use super::{
     clock::Clock,
     io_thread::{self, KeepAlive},
-    rng::Entropy,
+    rng::RandomSource,
 };
 
 /// What a `Redlock` gets from the machine that it runs on.
@@ -20,7 +20,7 @@ use super::{
 pub(crate) struct Environment {
     pub(crate) spawner: Spawner,
     pub(crate) clock: Clock,
-    pub(crate) entropy: Entropy,
+    pub(crate) random: RandomSource,
     /// What the process is called.
     pub(crate) identity: String,
 }

@@ -7,9 +7,9 @@ use tokio::time::{Instant, Sleep, sleep_until};
 /// A timer that is registered anew only for an earlier time. Letting it go off too early costs less than registering
 /// it.
 #[derive(Debug, Default)]
-pub(crate) struct Alarm(Option<Pin<Box<Sleep>>>);
+pub(crate) struct Timer(Option<Pin<Box<Sleep>>>);
 
-impl Alarm {
+impl Timer {
     /// Waits until what is next is due, and says what that is; for ever if it is `None`. Cancel safe.
     pub(crate) async fn until<T>(&mut self, next: Option<(Instant, T)>) -> T {
         let Some((due, what)) = next else { return std::future::pending().await };
@@ -38,16 +38,16 @@ mod tests {
     async fn it_goes_off_at_its_time_however_often_it_was_set() {
         let (start, second) = (Instant::now(), Duration::from_secs(1));
         let at = |seconds| Some((start + second * seconds, seconds));
-        let mut alarm = Alarm::default();
-        assert_eq!(alarm.until(None::<(Instant, u32)>).now_or_never(), None);
-        assert_eq!(alarm.until(at(3)).now_or_never(), None);
-        assert_eq!(alarm.until(at(1)).await, 1);
+        let mut timer = Timer::default();
+        assert_eq!(timer.until(None::<(Instant, u32)>).now_or_never(), None);
+        assert_eq!(timer.until(at(3)).now_or_never(), None);
+        assert_eq!(timer.until(at(1)).await, 1);
         assert_eq!(start.elapsed(), second);
-        assert_eq!(alarm.until(at(1)).now_or_never(), Some(1), "what is past is past");
-        assert_eq!(alarm.until(at(2)).await, 2);
+        assert_eq!(timer.until(at(1)).now_or_never(), Some(1), "what is past is past");
+        assert_eq!(timer.until(at(2)).await, 2);
         assert_eq!(start.elapsed(), second * 2);
-        assert_eq!(alarm.until(at(3)).now_or_never(), None);
-        assert_eq!(alarm.until(at(5)).await, 5, "set anew for later");
+        assert_eq!(timer.until(at(3)).now_or_never(), None);
+        assert_eq!(timer.until(at(5)).await, 5, "set anew for later");
         assert_eq!(start.elapsed(), second * 5);
     }
 }

@@ -15,10 +15,10 @@ impl State {
     pub(super) fn master<T>(
         &mut self,
         node: usize,
-        look: impl FnOnce(&mut Master, Duration) -> T,
+        inspect: impl FnOnce(&mut Master, Duration) -> T,
     ) -> Option<T> {
         let now = self.now();
-        self.servers.get_mut(node).map(|server| look(&mut server.master, now))
+        self.servers.get_mut(node).map(|server| inspect(&mut server.master, now))
     }
 
     pub(super) fn nodes(&self) -> Vec<String> {

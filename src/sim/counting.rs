@@ -82,7 +82,7 @@ impl Master {
                 if counters.lock.is_some() && self.text(key, now).is_none() {
                     return Err(wrong_type());
                 }
-                if !counters.raise(&keys.whose(*owner), *token).map_err(|AtLimit| at_limit)? {
+                if !counters.raise(&keys.lock_value(*owner), *token).map_err(|AtLimit| at_limit)? {
                     return Ok(Answer::Missing);
                 }
                 self.write_counters(&counters, fence, max, now);
@@ -92,11 +92,11 @@ impl Master {
                 let fence = &Fence::of(key, keys, *idle_ms);
                 let at_limit = self.at_limit(fence, max, now);
                 let mut counters = self.counters(Some(key), fence, (max, floor), now)?;
-                if !counters.refill(keys.whose(*owner), *token).map_err(|AtLimit| at_limit)? {
+                if !counters.repair(keys.lock_value(*owner), *token).map_err(|AtLimit| at_limit)? {
                     return Ok(self.taken(key.as_str(), now));
                 }
                 self.write_counters(&counters, fence, max, now);
-                self.lock(key, &keys.whose(*owner), *ttl_ms, now);
+                self.lock(key, &keys.lock_value(*owner), *ttl_ms, now);
                 Ok(Answer::Done)
             }
             Operation::Acquire { .. }

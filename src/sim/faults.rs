@@ -44,8 +44,8 @@ impl Default for LinkFaults {
 impl LinkFaults {
     /// No faults, and a latency of `least..=most` milliseconds each way.
     #[must_use]
-    pub fn latency(least: u64, most: u64) -> Self {
-        Self { latency_ms: (least, most), ..Self::default() }
+    pub fn latency(min: u64, max: u64) -> Self {
+        Self { latency_ms: (min, max), ..Self::default() }
     }
 
     /// Nothing passes either way.

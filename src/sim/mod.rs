@@ -66,7 +66,7 @@ use crate::{
     runtime::{
         clock::{Clock, SimClock},
         gate::Gate,
-        rng::Entropy,
+        rng::RandomSource,
         spawn::{Environment, Spawner},
     },
     types::{node::NodeName, owner_id::OwnerId},
@@ -143,7 +143,7 @@ impl SimCluster {
             world: self.world.clone(),
             origin: self.origin,
             gate: Gate::default(),
-            entropy: Entropy::Seeded(Arc::new(Mutex::new(StdRng::seed_from_u64(seed)))),
+            random: RandomSource::Seeded(Arc::new(Mutex::new(StdRng::seed_from_u64(seed)))),
         }
     }
 
@@ -211,9 +211,9 @@ impl SimCluster {
     /// Sets a key from outside. Without a `value` it becomes something other than a string.
     pub fn set_key(&self, node: usize, key: &str, value: Option<&str>, ttl: Option<Duration>) {
         let ttl_ms = ttl.map(crate::types::options::millis);
-        let whose = value.filter(|value| OwnerId::parse(value).is_some());
-        let whose = whose.map(|owner| format!("{owner}@{UNNAMED}"));
-        let value = whose.as_deref().or(value);
+        let lock_value = value.filter(|value| OwnerId::parse(value).is_some());
+        let lock_value = lock_value.map(|owner| format!("{owner}@{UNNAMED}"));
+        let value = lock_value.as_deref().or(value);
         self.world.with(|state| {
             let overwritten = state.master(node, |master, now| {
                 let existed = master.delete(key, now);
@@ -239,11 +239,11 @@ impl SimCluster {
     #[must_use]
     pub fn keys(&self, node: usize) -> BTreeMap<String, String> {
         let keys = self.world.with(|state| state.master(node, |master, now| master.keys(now)));
-        let shown = |(key, value): (String, String)| {
+        let snapshot = |(key, value): (String, String)| {
             let owner = value.strip_suffix(UNNAMED).and_then(|value| value.strip_suffix('@'));
             (key, owner.map_or(value.clone(), str::to_owned))
         };
-        keys.into_iter().flatten().map(shown).collect()
+        keys.into_iter().flatten().map(snapshot).collect()
     }
 
     /// As `PTTL` on the node: milliseconds, -1 without a ttl, -2 without the key.
@@ -274,8 +274,8 @@ impl SimCluster {
 
     /// On new connections, a client sends up to so many operations in one command, as it does to real nodes.
     /// Defaults to one.
-    pub fn send_together(&self, most: usize) {
-        self.world.with(|state| state.most_together = most.max(1));
+    pub fn send_together(&self, max_count: usize) {
+        self.world.with(|state| state.max_batch = max_count.max(1));
     }
 
     /// How many fencing tokens a node writes ahead. Defaults to 64, as on real nodes. Smaller steps show faults of the
@@ -317,7 +317,7 @@ pub struct SimClient {
     world: World,
     origin: Instant,
     gate: Gate,
-    entropy: Entropy,
+    random: RandomSource,
 }
 
 impl SimClient {
@@ -381,7 +381,7 @@ impl SimClient {
         Environment {
             spawner: Spawner::gated(runtime, self.gate.clone()),
             clock: Clock::Simulated(SimClock::new(self.origin, self.ppm)),
-            entropy: self.entropy.clone(),
+            random: self.random.clone(),
             identity: UNNAMED.to_owned(),
         }
     }

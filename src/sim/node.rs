@@ -8,7 +8,7 @@ use tokio::{
 };
 
 use super::{
-    wire::{Asked, Request},
+    wire::{PendingReply, Request},
     world::{Opened, World},
 };
 use crate::{
@@ -42,15 +42,15 @@ impl Node for SimNode {
     }
 
     async fn connect(&self, stale: &[LinkId]) -> Result<SimLink, NodeFailure> {
-        let Opened { id, answer, closed, heard } =
+        let Opened { id, answer, closed, notifications } =
             self.world.connect(self.client, self.node, stale);
         // Closes the connection, however this future ends.
         let open = OpenConnection { world: self.world.clone(), id };
         let no_answer = |cause: &str| NodeFailure::Unreachable { cause: cause.to_owned() };
         match timeout(self.connect_timeout, answer).await {
             Ok(Ok(Ok((id, has_ended_stale)))) => {
-                let most_together = self.world.with(|state| state.most_together);
-                Ok(SimLink { id, has_ended_stale, most_together, open, closed, heard })
+                let max_batch = self.world.with(|state| state.max_batch);
+                Ok(SimLink { id, has_ended_stale, max_batch, open, closed, notifications })
             }
             Ok(Ok(Err(failure))) => Err(failure),
             Ok(Err(_)) => Err(no_answer("the connection was closed")),
@@ -76,10 +76,10 @@ impl Drop for OpenConnection {
 pub struct SimLink {
     id: LinkId,
     has_ended_stale: bool,
-    most_together: usize,
+    max_batch: usize,
     open: OpenConnection,
     closed: oneshot::Receiver<String>,
-    heard: mpsc::UnboundedReceiver<HandedOver>,
+    notifications: mpsc::UnboundedReceiver<HandedOver>,
 }
 
 impl Sealed for SimLink {}
@@ -96,29 +96,29 @@ impl Link for SimLink {
     fn call(
         &self,
         operation: &Operation,
-        ballot: &Ballot,
+        epoch: &Ballot,
     ) -> impl Future<Output = Outcome> + Send + 'static {
         let (world, connection) = (self.open.world.clone(), self.open.id);
-        let (operation, ballot) = (operation.clone(), ballot.clone());
+        let (operation, epoch) = (operation.clone(), epoch.clone());
         // Real links also send at the first poll.
         async move {
-            let call = Request::Call { operation, ballot };
-            answer_to(world.ask(connection, call, Asked::Call)).await
+            let call = Request::Call { operation, epoch };
+            answer_to(world.send(connection, call, PendingReply::Call)).await
         }
     }
 
     fn most_together(&self) -> usize {
-        self.most_together
+        self.max_batch
     }
 
     fn call_together(
         &self,
         operations: Vec<Operation>,
-        ballot: &Ballot,
+        epoch: &Ballot,
     ) -> impl Future<Output = Result<Vec<Outcome>, NodeFailure>> + Send + 'static {
         let (world, connection) = (self.open.world.clone(), self.open.id);
-        let together = Request::Together { operations, ballot: ballot.clone() };
-        async move { answer_to(world.ask(connection, together, Asked::Together)).await }
+        let batched = Request::Batch { operations, epoch: epoch.clone() };
+        async move { answer_to(world.send(connection, batched, PendingReply::Batch)).await }
     }
 
     fn look(
@@ -128,20 +128,20 @@ impl Link for SimLink {
         limit: Duration,
     ) -> impl Future<Output = Result<Facts, NodeFailure>> + Send + 'static {
         let (world, connection) = (self.open.world.clone(), self.open.id);
-        let look = Request::Look { keys: keys.clone(), wanted };
-        async move { answer_in(limit, world.ask(connection, look, Asked::Look)).await }
+        let inspect = Request::Inspect { keys: keys.clone(), wanted };
+        async move { answer_in(limit, world.send(connection, inspect, PendingReply::Inspect)).await }
     }
 
     fn mark(
         &self,
         keys: &FleetKeys,
-        seen: Option<String>,
+        observed: Option<String>,
         marker: Marker,
         limit: Duration,
     ) -> impl Future<Output = Result<bool, NodeFailure>> + Send + 'static {
         let (world, connection) = (self.open.world.clone(), self.open.id);
-        let mark = Request::Mark { keys: keys.clone(), seen, marker };
-        async move { answer_in(limit, world.ask(connection, mark, Asked::Mark)).await }
+        let mark = Request::Mark { keys: keys.clone(), observed, marker };
+        async move { answer_in(limit, world.send(connection, mark, PendingReply::Mark)).await }
     }
 
     fn holder(
@@ -151,13 +151,13 @@ impl Link for SimLink {
     {
         let (world, connection) = (self.open.world.clone(), self.open.id);
         let holder = Request::Holder { key: key.clone() };
-        async move { answer_to(world.ask(connection, holder, Asked::Holder)).await }
+        async move { answer_to(world.send(connection, holder, PendingReply::Holder)).await }
     }
 
     async fn next(&mut self) -> News {
         tokio::select! {
             biased;
-            Some(lock) = self.heard.recv() => News::HandedOver(lock),
+            Some(lock) = self.notifications.recv() => News::HandedOver(lock),
             closed = &mut self.closed => {
                 News::Closed(closed.unwrap_or_else(|_| "closed".to_owned()))
             }
@@ -169,14 +169,14 @@ impl Link for SimLink {
     }
 }
 
-type Awaited<T> = oneshot::Receiver<Result<T, NodeFailure>>;
+type ReplyReceiver<T> = oneshot::Receiver<Result<T, NodeFailure>>;
 
-async fn answer_to<T>(asked: Awaited<T>) -> Result<T, NodeFailure> {
+async fn answer_to<T>(requested: ReplyReceiver<T>) -> Result<T, NodeFailure> {
     let closed = |_| Err(NodeFailure::Disconnected { cause: "closed".to_owned() });
-    asked.await.unwrap_or_else(closed)
+    requested.await.unwrap_or_else(closed)
 }
 
-async fn answer_in<T>(limit: Duration, asked: Awaited<T>) -> Result<T, NodeFailure> {
+async fn answer_in<T>(limit: Duration, requested: ReplyReceiver<T>) -> Result<T, NodeFailure> {
     let too_late = |_| Err(NodeFailure::Timeout { after: limit });
-    timeout(limit, answer_to(asked)).await.unwrap_or_else(too_late)
+    timeout(limit, answer_to(requested)).await.unwrap_or_else(too_late)
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{
-    master::Asker,
+    master::Caller,
     wire::{Reply, Request},
     world::{Server, State, connection_mut},
 };
@@ -20,7 +20,7 @@ impl Server {
     }
 
     /// The answer to a look.
-    fn facts(&self, keys: &FleetKeys, now: Duration) -> Facts {
+    fn info(&self, keys: &FleetKeys, now: Duration) -> Facts {
         let (marker, run_id) = (self.master.text(&keys.marker, now), self.run_id());
         let (parsed, kept) =
             (marker.as_deref().and_then(Marker::parse), self.master.text(&keys.waited, now));
@@ -83,31 +83,31 @@ impl State {
                 let client_id = i64::try_from(id).ok();
                 self.reply(id, number, Reply::Hello(LinkId { run_id, client_id }, has_ended_stale));
             }
-            Request::Call { operation, ballot } => {
+            Request::Call { operation, epoch } => {
                 let is_known = server.master.knows_scripts || operation.owner().is_none();
                 let outcome = if is_known {
-                    self.execute(id, node, &operation, &ballot, now)
+                    self.execute(id, node, &operation, &epoch, now)
                 } else {
                     Err(NodeFailure::NoScript)
                 };
                 self.reply_once(id, number, Reply::Answer(outcome));
             }
-            Request::Together { operations, ballot } => {
+            Request::Batch { operations, epoch } => {
                 let outcomes = if server.master.knows_scripts {
                     let all = operations.iter();
-                    Ok(all.map(|one| self.execute(id, node, one, &ballot, now)).collect())
+                    Ok(all.map(|one| self.execute(id, node, one, &epoch, now)).collect())
                 } else {
                     Err(NodeFailure::NoScript)
                 };
                 self.reply_once(id, number, Reply::Answers(outcomes));
             }
-            Request::Look { keys, wanted } => {
-                let facts = server.facts(&keys, now);
-                server.master.looked_at(&keys, wanted, facts.marker.is_some());
-                self.reply(id, number, Reply::Looked(Box::new(facts)));
+            Request::Inspect { keys, wanted } => {
+                let info = server.info(&keys, now);
+                server.master.inspected_at(&keys, wanted, info.marker.is_some());
+                self.reply(id, number, Reply::Inspected(Box::new(info)));
             }
-            Request::Mark { keys, seen, marker } => {
-                let written = server.master.mark(&keys, seen.as_deref(), &marker, now);
+            Request::Mark { keys, observed, marker } => {
+                let written = server.master.mark(&keys, observed.as_deref(), &marker, now);
                 self.reply(id, number, Reply::Marked(written));
             }
             Request::Holder { key } => {
@@ -118,7 +118,7 @@ impl State {
             }
             Request::Close => {
                 connection_mut(&mut self.connections, id, |c| c.open_at_server = false);
-                self.forget(id);
+                self.discard(id);
             }
         }
     }
@@ -129,18 +129,19 @@ impl State {
         id: u64,
         node: usize,
         operation: &Operation,
-        ballot: &Ballot,
+        epoch: &Ballot,
         now: Duration,
     ) -> Outcome {
         self.operations = self.operations.saturating_add(1);
         let Self { servers, connections, .. } = self;
         let Some(server) = servers.get_mut(node) else { return Err(NodeFailure::Unresponsive) };
-        let hears = |id: u64| {
+        let is_subscribed = |id: u64| {
             connections.get(&id).is_some_and(|one| one.node == node && one.open_at_server)
         };
-        let mut asker = Asker { connection: id, hears: &hears, told: Vec::new() };
-        let outcome = server.master.perform(operation, ballot, now, &mut asker);
-        for (id, lock) in asker.told {
+        let mut caller =
+            Caller { connection: id, is_subscribed: &is_subscribed, notification: Vec::new() };
+        let outcome = server.master.perform(operation, epoch, now, &mut caller);
+        for (id, lock) in caller.notification {
             self.reply(id, 0, Reply::HandedOver(lock));
         }
         outcome

@@ -21,10 +21,10 @@ use crate::{
 #[derive(Clone, Debug)]
 pub(super) enum Request {
     Hello { stale: Vec<LinkId> },
-    Call { operation: Operation, ballot: Ballot },
-    Together { operations: Vec<Operation>, ballot: Ballot },
-    Look { keys: FleetKeys, wanted: Wanted },
-    Mark { keys: FleetKeys, seen: Option<String>, marker: Marker },
+    Call { operation: Operation, epoch: Ballot },
+    Batch { operations: Vec<Operation>, epoch: Ballot },
+    Inspect { keys: FleetKeys, wanted: Wanted },
+    Mark { keys: FleetKeys, observed: Option<String>, marker: Marker },
     Holder { key: Key },
     Close,
 }
@@ -36,7 +36,7 @@ pub(super) enum Reply {
     Hello(LinkId, bool),
     Answer(Outcome),
     Answers(Result<Vec<Outcome>, NodeFailure>),
-    Looked(Box<Facts>),
+    Inspected(Box<Facts>),
     Marked(bool),
     Holder(Holder),
     HandedOver(HandedOver),
@@ -55,11 +55,11 @@ pub(super) enum Delivery {
 
 /// A client's question that waits for its reply.
 #[derive(Debug)]
-pub(super) enum Asked {
+pub(super) enum PendingReply {
     Hello(oneshot::Sender<Result<(LinkId, bool), NodeFailure>>),
     Call(oneshot::Sender<Outcome>),
-    Together(oneshot::Sender<Result<Vec<Outcome>, NodeFailure>>),
-    Look(oneshot::Sender<Result<Facts, NodeFailure>>),
+    Batch(oneshot::Sender<Result<Vec<Outcome>, NodeFailure>>),
+    Inspect(oneshot::Sender<Result<Facts, NodeFailure>>),
     Mark(oneshot::Sender<Result<bool, NodeFailure>>),
     Holder(oneshot::Sender<Result<Holder, NodeFailure>>),
 }
@@ -73,10 +73,10 @@ pub(super) struct Connection {
     /// Requests that wait at a frozen server.
     pub(super) unread: VecDeque<(u64, Request)>,
     /// The client's unanswered questions, in order.
-    pub(super) asked: VecDeque<(u64, Asked)>,
+    pub(super) requested: VecDeque<(u64, PendingReply)>,
     pub(super) closed: Option<oneshot::Sender<String>>,
     /// Tells the client of locks that were handed over to it.
-    pub(super) hears: mpsc::UnboundedSender<HandedOver>,
+    pub(super) is_subscribed: mpsc::UnboundedSender<HandedOver>,
     pub(super) open_at_client: bool,
     pub(super) next_number: u64,
     pub(super) last_arrival: [Instant; 2],
@@ -86,51 +86,55 @@ pub(super) struct Connection {
 #[derive(Debug)]
 pub(super) enum Answer {
     Call(Outcome),
-    Together(Result<Vec<Outcome>, NodeFailure>),
-    Look(Box<Facts>),
+    Batch(Result<Vec<Outcome>, NodeFailure>),
+    Inspect(Box<Facts>),
     Mark(bool),
     Holder(Holder),
 }
 
-impl Asked {
+impl PendingReply {
     /// Passes the answer on. A reply to another question ends the wait with a failure.
     pub(super) fn answer(self, is_in_step: bool, answer: Answer) {
         match (self, answer) {
-            (Self::Call(asked), Answer::Call(outcome)) if is_in_step => drop(asked.send(outcome)),
-            (Self::Together(asked), Answer::Together(outcomes)) if is_in_step => {
-                drop(asked.send(outcomes));
+            (Self::Call(requested), Answer::Call(outcome)) if is_in_step => {
+                drop(requested.send(outcome))
             }
-            (Self::Look(asked), Answer::Look(facts)) if is_in_step => drop(asked.send(Ok(*facts))),
-            (Self::Mark(asked), Answer::Mark(written)) if is_in_step => {
-                drop(asked.send(Ok(written)));
+            (Self::Batch(requested), Answer::Batch(outcomes)) if is_in_step => {
+                drop(requested.send(outcomes));
             }
-            (Self::Holder(asked), Answer::Holder(holder)) if is_in_step => {
-                drop(asked.send(Ok(holder)));
+            (Self::Inspect(requested), Answer::Inspect(info)) if is_in_step => {
+                drop(requested.send(Ok(*info)))
             }
-            (asked, _) => asked.fail("a reply out of step"),
+            (Self::Mark(requested), Answer::Mark(written)) if is_in_step => {
+                drop(requested.send(Ok(written)));
+            }
+            (Self::Holder(requested), Answer::Holder(holder)) if is_in_step => {
+                drop(requested.send(Ok(holder)));
+            }
+            (requested, _) => requested.fail("a reply out of step"),
         }
     }
 
     pub(super) fn fail(self, cause: &str) {
         let cause = cause.to_owned();
         match self {
-            Self::Hello(asked) => {
-                asked.send(Err(NodeFailure::Unreachable { cause })).ok();
+            Self::Hello(requested) => {
+                requested.send(Err(NodeFailure::Unreachable { cause })).ok();
             }
-            Self::Call(asked) => {
-                asked.send(Err(NodeFailure::Disconnected { cause })).ok();
+            Self::Call(requested) => {
+                requested.send(Err(NodeFailure::Disconnected { cause })).ok();
             }
-            Self::Together(asked) => {
-                asked.send(Err(NodeFailure::Disconnected { cause })).ok();
+            Self::Batch(requested) => {
+                requested.send(Err(NodeFailure::Disconnected { cause })).ok();
             }
-            Self::Look(asked) => {
-                asked.send(Err(NodeFailure::Disconnected { cause })).ok();
+            Self::Inspect(requested) => {
+                requested.send(Err(NodeFailure::Disconnected { cause })).ok();
             }
-            Self::Mark(asked) => {
-                asked.send(Err(NodeFailure::Disconnected { cause })).ok();
+            Self::Mark(requested) => {
+                requested.send(Err(NodeFailure::Disconnected { cause })).ok();
             }
-            Self::Holder(asked) => {
-                asked.send(Err(NodeFailure::Disconnected { cause })).ok();
+            Self::Holder(requested) => {
+                requested.send(Err(NodeFailure::Disconnected { cause })).ok();
             }
         }
     }

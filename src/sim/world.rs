@@ -24,11 +24,11 @@ use tokio::{
 use super::{
     faults::{Direction, LinkFaults},
     master::Master,
-    wire::{Answer, Asked, Connection, Delivery, Reply, Request},
+    wire::{Answer, Connection, Delivery, PendingReply, Reply, Request},
 };
 use crate::{
     backend::redis::protocol::{HandedOver, LinkId},
-    runtime::timer::Alarm,
+    runtime::timer::Timer,
     types::node::NodeFailure,
 };
 
@@ -70,7 +70,7 @@ pub(super) struct State {
     pub(super) broken: Vec<BrokenAssumption>,
     pub(super) operations: u64,
     /// How many operations go in one command on new connections.
-    pub(super) most_together: usize,
+    pub(super) max_batch: usize,
 }
 
 /// A client's receivers for a new connection.
@@ -78,7 +78,7 @@ pub(super) struct Opened {
     pub(super) id: u64,
     pub(super) answer: oneshot::Receiver<Result<(LinkId, bool), NodeFailure>>,
     pub(super) closed: oneshot::Receiver<String>,
-    pub(super) heard: mpsc::UnboundedReceiver<HandedOver>,
+    pub(super) notifications: mpsc::UnboundedReceiver<HandedOver>,
 }
 
 /// The state that all simulated processes share. Cheap to clone.
@@ -118,7 +118,7 @@ impl World {
             trace: None,
             broken: Vec::new(),
             operations: 0,
-            most_together: 1,
+            max_batch: 1,
         };
         Self { state: Arc::new(Mutex::new(state)), wake: Arc::new(Notify::new()) }
     }
@@ -127,7 +127,7 @@ impl World {
     pub(super) fn driver(&self) -> impl Future<Output = ()> + Send + 'static {
         let (state, wake) = (Arc::downgrade(&self.state), Arc::clone(&self.wake));
         async move {
-            let mut alarm = Alarm::default();
+            let mut timer = Timer::default();
             loop {
                 let next = {
                     let Some(state) = state.upgrade() else { return };
@@ -139,7 +139,7 @@ impl World {
                 tokio::select! {
                     biased;
                     () = wake.notified() => {}
-                    () = alarm.until(next) => {}
+                    () = timer.until(next) => {}
                 }
             }
         }
@@ -161,39 +161,39 @@ impl World {
 
     /// Opens a connection.
     pub(super) fn connect(&self, client: usize, node: usize, stale: &[LinkId]) -> Opened {
-        let (asked, answer) = oneshot::channel();
+        let (requested, answer) = oneshot::channel();
         let (closed, was_closed) = oneshot::channel();
-        let (tell, heard) = mpsc::unbounded_channel();
+        let (notify, notifications) = mpsc::unbounded_channel();
         let id = self.with(|state| {
-            let id = state.open(client, node, closed, tell);
+            let id = state.open(client, node, closed, notify);
             let hello = Request::Hello { stale: stale.to_vec() };
-            state.ask(id, hello, Some(Asked::Hello(asked)));
+            state.send(id, hello, Some(PendingReply::Hello(requested)));
             id
         });
-        Opened { id, answer, closed: was_closed, heard }
+        Opened { id, answer, closed: was_closed, notifications }
     }
 
     /// Asks a question. The answer comes through the receiver.
-    pub(super) fn ask<T>(
+    pub(super) fn send<T>(
         &self,
         connection: u64,
         request: Request,
-        asked: impl FnOnce(oneshot::Sender<T>) -> Asked,
+        requested: impl FnOnce(oneshot::Sender<T>) -> PendingReply,
     ) -> oneshot::Receiver<T> {
         let (answer_to, answer) = oneshot::channel();
-        self.with(|state| state.ask(connection, request, Some(asked(answer_to))));
+        self.with(|state| state.send(connection, request, Some(requested(answer_to))));
         answer
     }
 
     pub(super) fn close(&self, connection: u64) {
         self.with(|state| {
-            state.ask(connection, Request::Close, None);
+            state.send(connection, Request::Close, None);
             if let Some(connection) = state.connections.get_mut(&connection) {
                 connection.open_at_client = false;
-                connection.asked.clear();
+                connection.requested.clear();
                 connection.closed = None;
             }
-            state.forget(connection);
+            state.discard(connection);
         });
     }
 }
@@ -219,7 +219,7 @@ impl State {
         client: usize,
         node: usize,
         closed: oneshot::Sender<String>,
-        hears: mpsc::UnboundedSender<HandedOver>,
+        is_subscribed: mpsc::UnboundedSender<HandedOver>,
     ) -> u64 {
         self.last_connection = self.last_connection.saturating_add(1);
         let now = Instant::now();
@@ -228,9 +228,9 @@ impl State {
             node,
             open_at_server: false,
             unread: VecDeque::new(),
-            asked: VecDeque::new(),
+            requested: VecDeque::new(),
             closed: Some(closed),
-            hears,
+            is_subscribed,
             open_at_client: true,
             next_number: 0,
             last_arrival: [now, now],
@@ -239,23 +239,24 @@ impl State {
         self.last_connection
     }
 
-    fn ask(&mut self, id: u64, request: Request, asked: Option<Asked>) {
+    fn send(&mut self, id: u64, request: Request, requested: Option<PendingReply>) {
         let Some(connection) = self.connections.get_mut(&id) else { return };
         connection.next_number = connection.next_number.saturating_add(1);
         let number = connection.next_number;
-        if let Some(asked) = asked {
-            connection.asked.push_back((number, asked));
+        if let Some(requested) = requested {
+            connection.requested.push_back((number, requested));
         }
         let (client, node) = (connection.client, connection.node);
         self.note(|state| format!("c{client} → {} {number}#{id} {request:?}", state.name(node)));
         let faults = self.faults(client, node);
-        let is_call = matches!(request, Request::Call { .. } | Request::Together { .. });
-        let is_question = is_call || matches!(request, Request::Look { .. } | Request::Mark { .. });
-        if is_question && self.chance(faults.lose_request) {
+        let is_call = matches!(request, Request::Call { .. } | Request::Batch { .. });
+        let is_request =
+            is_call || matches!(request, Request::Inspect { .. } | Request::Mark { .. });
+        if is_request && self.randomness(faults.lose_request) {
             self.note(|state| format!("lost on the way to {}: {number}#{id}", state.name(node)));
             return;
         }
-        let twice = is_call && self.chance(faults.duplicate_request);
+        let twice = is_call && self.randomness(faults.duplicate_request);
         let second = twice.then(|| request.clone());
         self.transport(Delivery::ToServer { connection: id, request, number });
         if let Some(request) = second {
@@ -274,11 +275,11 @@ impl State {
             | Reply::Answers(_)
             | Reply::HandedOver(_)
             | Reply::Holder(_)
-            | Reply::Looked(_)
+            | Reply::Inspected(_)
             | Reply::Marked(_) => true,
             Reply::Hello(..) | Reply::Closed(_) => false,
         };
-        if can_be_lost && self.chance(faults.lose_reply) {
+        if can_be_lost && self.randomness(faults.lose_reply) {
             self.note(|state| format!("lost on the way from {}: {number}#{id}", state.name(node)));
             return;
         }
@@ -336,53 +337,54 @@ impl State {
         match reply {
             Reply::Closed(cause) => {
                 connection.open_at_client = false;
-                for (_, asked) in connection.asked.drain(..) {
-                    asked.fail(cause);
+                for (_, requested) in connection.requested.drain(..) {
+                    requested.fail(cause);
                 }
                 if let Some(closed) = connection.closed.take() {
                     closed.send(cause.to_owned()).ok();
                 }
             }
             Reply::HandedOver(lock) => {
-                connection.hears.send(lock).ok();
+                connection.is_subscribed.send(lock).ok();
             }
             Reply::Hello(link, has_ended_stale) => {
-                if let Some((_, Asked::Hello(asked))) = connection.asked.pop_front() {
-                    asked.send(Ok((link, has_ended_stale))).ok();
+                if let Some((_, PendingReply::Hello(requested))) = connection.requested.pop_front()
+                {
+                    requested.send(Ok((link, has_ended_stale))).ok();
                 }
             }
             Reply::Holder(holder) => {
-                if let Some((expected, asked)) = connection.asked.pop_front() {
-                    asked.answer(expected == number, Answer::Holder(holder));
+                if let Some((expected, requested)) = connection.requested.pop_front() {
+                    requested.answer(expected == number, Answer::Holder(holder));
                 }
             }
             Reply::Answer(outcome) => {
-                if let Some((expected, asked)) = connection.asked.pop_front() {
-                    asked.answer(expected == number, Answer::Call(outcome));
+                if let Some((expected, requested)) = connection.requested.pop_front() {
+                    requested.answer(expected == number, Answer::Call(outcome));
                 }
             }
             Reply::Answers(outcomes) => {
-                if let Some((expected, asked)) = connection.asked.pop_front() {
-                    asked.answer(expected == number, Answer::Together(outcomes));
+                if let Some((expected, requested)) = connection.requested.pop_front() {
+                    requested.answer(expected == number, Answer::Batch(outcomes));
                 }
             }
-            Reply::Looked(facts) => {
-                if let Some((expected, asked)) = connection.asked.pop_front() {
-                    asked.answer(expected == number, Answer::Look(facts));
+            Reply::Inspected(info) => {
+                if let Some((expected, requested)) = connection.requested.pop_front() {
+                    requested.answer(expected == number, Answer::Inspect(info));
                 }
             }
             Reply::Marked(written) => {
-                if let Some((expected, asked)) = connection.asked.pop_front() {
-                    asked.answer(expected == number, Answer::Mark(written));
+                if let Some((expected, requested)) = connection.requested.pop_front() {
+                    requested.answer(expected == number, Answer::Mark(written));
                 }
             }
         }
         // This may have been the last message of a connection that its client has closed.
-        self.forget(id);
+        self.discard(id);
     }
 
     /// Removes a connection that both sides have closed.
-    pub(super) fn forget(&mut self, id: u64) {
+    pub(super) fn discard(&mut self, id: u64) {
         if self
             .connections
             .get(&id)
@@ -406,7 +408,7 @@ impl State {
         self.links.get(&(client, node)).copied().unwrap_or_default()
     }
 
-    pub(super) fn chance(&mut self, percent: u8) -> bool {
+    pub(super) fn randomness(&mut self, percent: u8) -> bool {
         percent > 0 && self.rng.random_range(0..100) < percent
     }
 

@@ -219,7 +219,7 @@ impl Default for Defaults {
 
 /// The checked terms of one acquisition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Terms {
+pub(crate) struct LockParams {
     pub(crate) ttl: Duration,
     pub(crate) wait: Duration,
     pub(crate) node_timeout: Duration,
@@ -233,7 +233,7 @@ pub(crate) struct Terms {
 
 impl Defaults {
     /// Checks `options` against these defaults.
-    pub(crate) fn terms(&self, options: LockOptions) -> Result<Terms, OptionsError> {
+    pub(crate) fn params(&self, options: LockOptions) -> Result<LockParams, OptionsError> {
         // The wire carries milliseconds. Cutting down is safe: it shortens what we believe, too.
         let ttl = whole_millis(options.ttl.unwrap_or(self.ttl));
         let drift = self.drift;
@@ -256,21 +256,21 @@ impl Defaults {
             Renewal::Third => ttl.checked_div(3),
             Renewal::Every(renew_every) => Some(renew_every),
         };
-        if renew_every.is_some_and(|span| span.is_zero()) {
+        if renew_every.is_some_and(|duration| duration.is_zero()) {
             return Err(OptionsError::Zero { name: "renew_every" });
         }
         if let Some(renew_every) = renew_every.filter(|s| validity(ttl, *s, drift).is_none()) {
             return Err(OptionsError::RenewalTooLate { renew_every, ttl });
         }
         let max_hold = options.max_hold.or(self.max_hold);
-        if max_hold.is_some_and(|span| span.is_zero()) {
+        if max_hold.is_some_and(|duration| duration.is_zero()) {
             return Err(OptionsError::Zero { name: "max_hold" });
         }
         let idle_ms = millis(self.fence_idle_ttl);
         if idle_ms == 0 {
             return Err(OptionsError::Zero { name: "fence_idle_ttl" });
         }
-        Ok(Terms { ttl, wait, node_timeout, drift, renew_every, max_hold, idle_ms })
+        Ok(LockParams { ttl, wait, node_timeout, drift, renew_every, max_hold, idle_ms })
     }
 }
 
@@ -283,13 +283,13 @@ fn default_node_timeout(ttl: Duration) -> Duration {
     ttl.checked_div(10).unwrap_or_default().clamp(Duration::from_millis(1), LONGEST_NODE_TIMEOUT)
 }
 
-fn whole_millis(span: Duration) -> Duration {
-    Duration::from_millis(millis(span))
+fn whole_millis(duration: Duration) -> Duration {
+    Duration::from_millis(millis(duration))
 }
 
 /// A duration as the wire carries it.
-pub(crate) fn millis(span: Duration) -> u64 {
-    u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
+pub(crate) fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]
@@ -300,8 +300,8 @@ mod tests {
 
     const MS: fn(u64) -> Duration = Duration::from_millis;
 
-    fn terms(options: LockOptions) -> Result<Terms, OptionsError> {
-        Defaults::default().terms(options)
+    fn params(options: LockOptions) -> Result<LockParams, OptionsError> {
+        Defaults::default().params(options)
     }
 
     // Field case 33: a ttl of 0 or a fraction never locked or never expired.
@@ -309,49 +309,49 @@ mod tests {
     fn a_ttl_that_cannot_work_is_refused() {
         for ttl in [Duration::ZERO, Duration::from_micros(400), MS(1), MS(2)] {
             assert!(matches!(
-                terms(LockOptions::new().ttl(ttl)),
+                params(LockOptions::new().ttl(ttl)),
                 Err(OptionsError::TtlTooShort { .. })
             ));
         }
         assert!(matches!(
-            terms(LockOptions::new().ttl(MS(60_001))),
+            params(LockOptions::new().ttl(MS(60_001))),
             Err(OptionsError::TtlTooLong { .. })
         ));
         assert!(matches!(
-            terms(LockOptions::new().ttl(Duration::MAX)),
+            params(LockOptions::new().ttl(Duration::MAX)),
             Err(OptionsError::TtlTooLong { .. })
         ));
-        assert!(terms(LockOptions::new().ttl(MS(60_000))).is_ok());
+        assert!(params(LockOptions::new().ttl(MS(60_000))).is_ok());
     }
 
     #[test]
     fn fractions_of_a_millisecond_shorten_the_ttl() {
-        let terms = terms(LockOptions::new().ttl(Duration::from_micros(10_999))).unwrap();
-        assert_eq!(terms.ttl, MS(10));
+        let params = params(LockOptions::new().ttl(Duration::from_micros(10_999))).unwrap();
+        assert_eq!(params.ttl, MS(10));
     }
 
     #[test]
     fn the_node_timeout_follows_the_ttl_and_leaves_some_of_it() {
-        let timeout = |ttl| terms(LockOptions::new().ttl(ttl)).unwrap().node_timeout;
+        let timeout = |ttl| params(LockOptions::new().ttl(ttl)).unwrap().node_timeout;
         assert_eq!(timeout(MS(100)), MS(10));
         assert_eq!(timeout(MS(1_000)), MS(100));
         assert_eq!(timeout(MS(10_000)), MS(200));
 
         let defaults = Defaults { node_timeout: Some(MS(10_000)), ..Defaults::default() };
         assert!(matches!(
-            defaults.terms(LockOptions::new()),
+            defaults.params(LockOptions::new()),
             Err(OptionsError::NodeTimeoutTooLong { .. })
         ));
         let defaults = Defaults { node_timeout: Some(MS(0)), ..Defaults::default() };
-        assert!(matches!(defaults.terms(LockOptions::new()), Err(OptionsError::Zero { .. })));
+        assert!(matches!(defaults.params(LockOptions::new()), Err(OptionsError::Zero { .. })));
     }
 
     proptest! {
         #[test]
         fn terms_leave_a_positive_validity_after_a_node_timeout(ttl in any::<Duration>()) {
-            if let Ok(terms) = terms(LockOptions::new().ttl(ttl)) {
-                prop_assert!(terms.ttl <= ttl);
-                prop_assert!(validity(terms.ttl, terms.node_timeout, terms.drift).is_some());
+            if let Ok(params) = params(LockOptions::new().ttl(ttl)) {
+                prop_assert!(params.ttl <= ttl);
+                prop_assert!(validity(params.ttl, params.node_timeout, params.drift).is_some());
             }
         }
     }

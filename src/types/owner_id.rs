@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::runtime::rng::Entropy;
+use crate::runtime::rng::RandomSource;
 
 /// The identity of one attempt to acquire a lock, never used twice.
 ///
@@ -25,12 +25,12 @@ impl OwnerId {
     /// A fresh id, from a cryptographically secure generator that the OS seeded. It says no time.
     #[must_use]
     pub fn random() -> Self {
-        Self(Entropy::System.bits())
+        Self(RandomSource::System.bits())
     }
 
     /// The id of one who asks for a lock since then, in [`PARTS`] of a millisecond.
-    pub(crate) fn since(time: u64, entropy: &Entropy) -> Self {
-        let random = entropy.bits() & u128::from(u64::MAX);
+    pub(crate) fn since(time: u64, source: &RandomSource) -> Self {
+        let random = source.bits() & u128::from(u64::MAX);
         Self(u128::from(time) << 64 | random)
     }
 
@@ -101,7 +101,7 @@ mod tests {
     #[test]
     fn who_came_first_has_the_smaller_id() {
         let time = 1_797_757_200_123 * PARTS + 7;
-        let ids = [0, 0, 1, PARTS].map(|later| OwnerId::since(time + later, &Entropy::System));
+        let ids = [0, 0, 1, PARTS].map(|later| OwnerId::since(time + later, &RandomSource::System));
         assert_ne!(ids[0], ids[1]);
         assert!(ids[1] < ids[2] && ids[2] < ids[3]);
         assert!(ids[0].to_string().starts_with("01a292ade6fb0007"));

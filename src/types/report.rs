@@ -121,17 +121,17 @@ impl<'a> IntoIterator for &'a NodeReports {
 
 impl fmt::Display for NodeReports {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        Told { nodes: self, done: "granted" }.fmt(f)
+        DisplayReports { nodes: self, done: "granted" }.fmt(f)
     }
 }
 
 /// What each node said to something else than an acquire.
-pub(crate) struct Told<'a> {
+pub(crate) struct DisplayReports<'a> {
     nodes: &'a NodeReports,
     done: &'static str,
 }
 
-impl fmt::Display for Told<'_> {
+impl fmt::Display for DisplayReports<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (i, report) in self.nodes.iter().enumerate() {
             let between = if i > 0 { "; " } else { "" };
@@ -142,14 +142,14 @@ impl fmt::Display for Told<'_> {
     }
 }
 
-pub(crate) const fn extended(nodes: &NodeReports) -> Told<'_> {
-    Told { nodes, done: "extended" }
+pub(crate) const fn extended(nodes: &NodeReports) -> DisplayReports<'_> {
+    DisplayReports { nodes, done: "extended" }
 }
 
-pub(crate) const fn remembered(nodes: &NodeReports) -> Told<'_> {
-    Told { nodes, done: "remembers it" }
+pub(crate) const fn remembered(nodes: &NodeReports) -> DisplayReports<'_> {
+    DisplayReports { nodes, done: "remembers it" }
 }
 
-pub(crate) const fn released(nodes: &NodeReports) -> Told<'_> {
-    Told { nodes, done: "released" }
+pub(crate) const fn released(nodes: &NodeReports) -> DisplayReports<'_> {
+    DisplayReports { nodes, done: "released" }
 }

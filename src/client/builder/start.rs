@@ -7,8 +7,8 @@ use tokio::runtime::Handle;
 use super::RedlockBuilder;
 use crate::{
     backend::redis::{
-        admission::{Fleet, members, registry::Board},
-        driver::{Common, Lane},
+        admission::{Fleet, members, registry::NodeRegistry},
+        driver::{Common, NodeDriver},
         protocol::{FleetKeys, Node},
         quorum::{Quorum, renewal::Watchdog},
         transport::RedisNode,
@@ -19,7 +19,7 @@ use crate::{
     },
     runtime::{
         clock::Clock,
-        rng::Entropy,
+        rng::RandomSource,
         spawn::{Environment, Spawner},
     },
     types::{
@@ -73,7 +73,7 @@ impl RedlockBuilder {
             spawner: Spawner::placed(&self.placement, runtime)
                 .map_err(|error| ConnectError::IoThread { cause: error.to_string() })?,
             clock: Clock::System,
-            entropy: Entropy::System,
+            random: RandomSource::System,
             identity: identity::of_process(),
         };
         self.connect_to(nodes, node_timeout, environment).await
@@ -85,11 +85,11 @@ impl RedlockBuilder {
         node_timeout: Duration,
         environment: Environment,
     ) -> Result<Redlock, ConnectError> {
-        let Environment { spawner, clock, entropy, identity } = environment;
+        let Environment { spawner, clock, random, identity } = environment;
         let identity = self.identity.as_deref().unwrap_or(&identity);
-        let (mut lanes, mut tasks) = (Vec::new(), Vec::new());
-        let (drift, courtesy) = (self.defaults.drift, Arc::default());
-        let common = Common::new(self.max_in_flight, node_timeout, drift, &courtesy, &entropy);
+        let (mut drivers, mut tasks) = (Vec::new(), Vec::new());
+        let (drift, legacy_yield) = (self.defaults.drift, Arc::default());
+        let common = Common::new(self.max_in_flight, node_timeout, drift, &legacy_yield, &random);
         let names: Vec<NodeName> = nodes.iter().map(|node| node.name().clone()).collect();
         let fleet = Fleet {
             members: members(&names),
@@ -103,16 +103,18 @@ impl RedlockBuilder {
             allows_eviction: self.allow_eviction,
             makes_wait: self.make_wait,
         };
-        let board = Arc::new(Board::new(fleet, millis(self.defaults.ttl), clock, entropy.clone()));
-        for (place, node) in nodes.into_iter().enumerate() {
+        let registry =
+            Arc::new(NodeRegistry::new(fleet, millis(self.defaults.ttl), clock, random.clone()));
+        for (index, node) in nodes.into_iter().enumerate() {
             let node = Arc::new(node);
-            let (lane, task) = Lane::start(node, &common, &board, place, &spawner);
-            lanes.push(lane);
+            let (driver, task) = NodeDriver::start(node, &common, &registry, index, &spawner);
+            drivers.push(driver);
             tasks.push(task);
         }
         let (watchdog, watching) = Watchdog::new(clock, self.max_in_flight.div_ceil(2));
         tasks.push(spawner.spawn(watching));
-        let quorum = Quorum::new(lanes, clock, entropy, board, courtesy, self.max_in_flight);
+        let quorum =
+            Quorum::new(drivers, clock, random, registry, legacy_yield, self.max_in_flight);
         let key_prefix = self.key_prefix.into_boxed_str();
         let redlock = Redlock::new(quorum, self.defaults, key_prefix, watchdog, tasks);
         match wait_for_quorum(&redlock, self.connection.timeout).await {
@@ -126,7 +128,7 @@ impl RedlockBuilder {
 
     /// The node timeout of an attempt without options of its own.
     fn check_options(&self) -> Result<Duration, OptionsError> {
-        let terms = self.defaults.terms(LockOptions::new())?;
+        let params = self.defaults.params(LockOptions::new())?;
         if self.connection.timeout.is_zero() {
             return Err(OptionsError::Zero { name: "connect_timeout" });
         }
@@ -136,6 +138,6 @@ impl RedlockBuilder {
         if self.max_in_flight == 0 {
             return Err(OptionsError::Zero { name: "max_in_flight" });
         }
-        Ok(terms.node_timeout)
+        Ok(params.node_timeout)
     }
 }

@@ -176,7 +176,9 @@ fn any_number(grants: &[Option<FencingToken>]) -> Vec<FencingToken> {
 fn v0_no_raise() {
     let protocol = Protocol {
         to_raise: |_, _| Vec::new(),
-        is_confirmed: |vouched, _| vouched.iter().flatten().count() >= quorum(vouched.len()),
+        is_confirmed: |node_tokens, _| {
+            node_tokens.iter().flatten().count() >= quorum(node_tokens.len())
+        },
         ..PRODUCTION
     };
     breaks::<3, 2>(Variant::with("V0 no raise", protocol), 1);
@@ -186,9 +188,9 @@ fn v0_no_raise() {
 fn v1m_a_token_that_is_not_the_largest() {
     let protocol = Protocol {
         tokens: any_number,
-        to_raise: |vouched, token| {
+        to_raise: |node_tokens, token| {
             let other = |of: &Option<_>| of.is_some_and(|number| number != token);
-            (0..vouched.len()).filter(|place| other(&vouched[*place])).collect()
+            (0..node_tokens.len()).filter(|index| other(&node_tokens[*index])).collect()
         },
         ..RAISE_UNCHECKED
     };
@@ -247,8 +249,8 @@ fn x3_a_missing_counter_read_as_0_in_raise_or_refill() {
     let raise = |node: &mut _, (owner, token)| {
         missing_is_0(node, |node: &mut super::Node| node.raise(&owner, token))
     };
-    let refill = |node: &mut _, (owner, token)| {
-        missing_is_0(node, |node: &mut super::Node| node.refill(owner, token))
+    let repair = |node: &mut _, (owner, token)| {
+        missing_is_0(node, |node: &mut super::Node| node.repair(owner, token))
     };
     let vanishing = |name, protocol, refills| Variant {
         counters_vanish: true,
@@ -258,9 +260,9 @@ fn x3_a_missing_counter_read_as_0_in_raise_or_refill() {
     };
     let in_raise = Protocol { raise, ..PRODUCTION };
     breaks::<3, 2>(vanishing("X3r missing read as 0 in raise", in_raise, false), 1);
-    let in_refill = Protocol { refill, ..PRODUCTION };
+    let in_repair = Protocol { repair, ..PRODUCTION };
     if FAR {
-        breaks::<3, 3>(vanishing("X4 missing read as 0 in refill", in_refill, true), 0);
+        breaks::<3, 3>(vanishing("X4 missing read as 0 in refill", in_repair, true), 0);
     }
 }
 

@@ -52,7 +52,7 @@ type Step<Arguments, Answer> = fn(&mut Node, Arguments) -> Result<Answer, AtLimi
 struct Protocol {
     acquire: Step<Attempt, Option<FencingToken>>,
     raise: Step<(Attempt, FencingToken), bool>,
-    refill: Step<(Attempt, FencingToken), bool>,
+    repair: Step<(Attempt, FencingToken), bool>,
     admit: fn(&mut Node, u64),
     /// The token, or all that it may be; empty if it is too early.
     tokens: fn(&[Option<FencingToken>]) -> Vec<FencingToken>,
@@ -64,7 +64,7 @@ struct Protocol {
 const PRODUCTION: Protocol = Protocol {
     acquire: Counters::acquire,
     raise: |node, (owner, token)| node.raise(&owner, token),
-    refill: |node, (owner, token)| node.refill(owner, token),
+    repair: |node, (owner, token)| node.repair(owner, token),
     admit: Counters::admit,
     tokens: |grants| super::token(grants).into_iter().collect(),
     to_raise: super::to_raise,

@@ -18,7 +18,7 @@ pub(super) struct Server<const K: usize> {
     /// What a crash leaves.
     pub(super) disk: Node,
     /// It came back from a crash and does not vote yet.
-    pub(super) is_away: bool,
+    pub(super) is_down: bool,
     pub(super) with: [Exchange; K],
 }
 
@@ -34,11 +34,11 @@ pub(super) struct Exchange {
     /// A grant that is not answered yet.
     pub(super) unanswered_grant: u64,
     /// The client asks the node to raise, at any time and as often as it likes.
-    pub(super) is_asked: bool,
+    pub(super) is_requested: bool,
     /// A raise that is not answered yet.
     pub(super) unanswered_raise: bool,
     /// What the node vouches for.
-    pub(super) vouched: u64,
+    pub(super) node_tokens: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -67,7 +67,7 @@ impl<const N: usize, const K: usize> State<N, K> {
             let fence = (number > 0).then_some(number);
             let node =
                 Node { lock: None, fence, max: number.next_multiple_of(step), floor: 0, step };
-            Server { node, disk: node, is_away: false, with }
+            Server { node, disk: node, is_down: false, with }
         });
         Self { nodes, attempts: [Progress::default(); K], faults }
     }

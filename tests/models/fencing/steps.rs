@@ -78,8 +78,8 @@ impl<const N: usize, const K: usize> Model for Search<N, K> {
         let mut states: Vec<Self::State> = Vec::new();
         let choices = self.counters + 1;
         for combination in 0..choices.pow(u32::try_from(N).unwrap()) {
-            let digit = |place: usize| combination / choices.pow(u32::try_from(place).unwrap());
-            let counters: [u64; N] = std::array::from_fn(|place| digit(place) % choices);
+            let digit = |index: usize| combination / choices.pow(u32::try_from(index).unwrap());
+            let counters: [u64; N] = std::array::from_fn(|index| digit(index) % choices);
             let Variant { faults, step, .. } = self.variant;
             let state = self.alike(State::new(counters, acquires, faults, step));
             if !states.contains(&state) {
@@ -124,7 +124,7 @@ impl<const N: usize, const K: usize> Model for Search<N, K> {
             Action::Count { n, k } => self.count(&mut state, n, k)?,
             Action::Decide { k, grants, token } => self.decide(&mut state, k, &grants, token),
             Action::Raise { n, k } => self.raise(&mut state, n, k)?,
-            Action::Refill { n, k } => self.refill(&mut state, n, k)?,
+            Action::Refill { n, k } => self.repair(&mut state, n, k)?,
             Action::CounterVanishes { n } => {
                 fault(&mut state.faults, self.variant.counters_vanish)?;
                 state.nodes[n].node.counter_vanishes();
@@ -204,10 +204,10 @@ impl<const N: usize, const K: usize> Search<N, K> {
         let Some(crash) = self.variant.crash else { return };
         // Every set of the other nodes that may be read.
         let voting =
-            |set: u8| (0..N).all(|m| set >> m & 1 == 0 || (m != n && !state.nodes[m].is_away));
+            |set: u8| (0..N).all(|m| set >> m & 1 == 0 || (m != n && !state.nodes[m].is_down));
         let readable = || (0..1_u8 << N).filter(|set| voting(*set));
         let sets = |reads: bool| readable().take(if reads { usize::MAX } else { 1 });
-        if state.nodes[n].is_away {
+        if state.nodes[n].is_down {
             let reads = matches!(crash.back, Back::Reads | Back::WaitsThenReads);
             actions.extend(sets(reads).map(|read| Action::Return { n, read }));
             return;
@@ -228,7 +228,7 @@ impl<const N: usize, const K: usize> Search<N, K> {
     fn acquire(&self, state: &mut State<N, K>, n: usize, k: Attempt) -> Option<()> {
         let server = &mut state.nodes[n];
         let exchange = &mut server.with[usize::from(k)];
-        if server.is_away || exchange.acquires == 0 || exchange.is_torn {
+        if server.is_down || exchange.acquires == 0 || exchange.is_torn {
             return None;
         }
         server.node.lock_vanishes();
@@ -262,14 +262,15 @@ impl<const N: usize, const K: usize> Search<N, K> {
     fn decide(&self, state: &mut State<N, K>, k: Attempt, grants: &[u64; N], token: u64) {
         let attempt = &mut state.attempts[usize::from(k)];
         (attempt.phase, attempt.token) = (Phase::Raising, token);
-        let asked = (self.variant.protocol.to_raise)(&grants.map(some), FencingToken::new(token));
+        let requested =
+            (self.variant.protocol.to_raise)(&grants.map(some), FencingToken::new(token));
         for (n, number) in grants.iter().enumerate() {
             let exchange = state.exchange(n, k);
             // A node whose grant comes later is asked then. Whether it grants is its own affair:
             // it does not raise for whom it did not grant to.
             let comes_later = *number == 0 && !self.variant.asks_first_quorum_only;
-            exchange.is_asked = asked.contains(&n) || comes_later;
-            exchange.vouched = if exchange.is_asked { 0 } else { *number };
+            exchange.is_requested = requested.contains(&n) || comes_later;
+            exchange.node_tokens = if exchange.is_requested { 0 } else { *number };
         }
         self.settle(state, k);
     }
@@ -278,7 +279,7 @@ impl<const N: usize, const K: usize> Search<N, K> {
         let token = FencingToken::new(state.attempts[usize::from(k)].token);
         let server = &mut state.nodes[n];
         let exchange = &mut server.with[usize::from(k)];
-        if server.is_away || !exchange.is_asked {
+        if server.is_down || !exchange.is_requested {
             return None;
         }
         let raised = (self.variant.protocol.raise)(&mut server.node, (k, token)).ok()?;
@@ -287,15 +288,15 @@ impl<const N: usize, const K: usize> Search<N, K> {
         raised.then_some(())
     }
 
-    fn refill(&self, state: &mut State<N, K>, n: usize, k: Attempt) -> Option<()> {
+    fn repair(&self, state: &mut State<N, K>, n: usize, k: Attempt) -> Option<()> {
         let attempt = state.attempts[usize::from(k)];
         let server = &mut state.nodes[n];
-        if !self.variant.refills || attempt.phase != Phase::Acquired || server.is_away {
+        if !self.variant.refills || attempt.phase != Phase::Acquired || server.is_down {
             return None;
         }
         server.node.lock_vanishes();
         let token = FencingToken::new(attempt.token);
-        (self.variant.protocol.refill)(&mut server.node, (k, token)).ok()?.then_some(())
+        (self.variant.protocol.repair)(&mut server.node, (k, token)).ok()?.then_some(())
     }
 
     /// What was executed is answered: at once, unless it has to be written out first.
@@ -312,7 +313,7 @@ impl<const N: usize, const K: usize> Search<N, K> {
             let exchange = state.exchange(n, k);
             exchange.answer_grant();
             if std::mem::take(&mut exchange.unanswered_raise) {
-                exchange.vouched = token;
+                exchange.node_tokens = token;
                 self.settle(state, k);
             }
         }
@@ -320,9 +321,10 @@ impl<const N: usize, const K: usize> Search<N, K> {
 
     fn settle(&self, state: &mut State<N, K>, k: Attempt) {
         let attempt = state.attempts[usize::from(k)];
-        let vouched = state.nodes.map(|server| some(server.with[usize::from(k)].vouched));
+        let node_tokens = state.nodes.map(|server| some(server.with[usize::from(k)].node_tokens));
         let token = FencingToken::new(attempt.token);
-        if attempt.phase == Phase::Raising && (self.variant.protocol.is_confirmed)(&vouched, token)
+        if attempt.phase == Phase::Raising
+            && (self.variant.protocol.is_confirmed)(&node_tokens, token)
         {
             state.attempts[usize::from(k)].phase = Phase::Acquired;
         }
@@ -348,7 +350,7 @@ impl<const N: usize, const K: usize> Search<N, K> {
             (exchange.unanswered_grant, exchange.unanswered_raise) = (0, false);
             exchange.is_torn = false;
         }
-        server.is_away = back != Back::AtOnce;
+        server.is_down = back != Back::AtOnce;
         if back == Back::ReadsThenWaits {
             self.read_others(state, n, read)?;
         }
@@ -371,7 +373,7 @@ impl<const N: usize, const K: usize> Search<N, K> {
             self.read_others(state, n, read)?;
         }
         let server = &mut state.nodes[n];
-        server.is_away = false;
+        server.is_down = false;
         server.disk = server.node;
         Some(())
     }

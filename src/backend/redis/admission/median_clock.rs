@@ -41,10 +41,10 @@ impl FleetTime {
     }
 
     /// Takes in the date that a node said when it was asked at `asked_at`.
-    pub(crate) fn note(&self, place: usize, unix_ms: u64, asked_at: Moment) {
+    pub(crate) fn note(&self, index: usize, unix_ms: u64, requested_at: Moment) {
         let mut all = self.ahead.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(slot) = all.get_mut(place) {
-            *slot = Some(ahead(unix_ms, asked_at));
+        if let Some(slot) = all.get_mut(index) {
+            *slot = Some(ahead(unix_ms, requested_at));
         }
         let mut known: Vec<i64> = all.iter().flatten().copied().collect();
         known.sort_unstable();

@@ -1,6 +1,6 @@
 //! What a server has to be and to have so that it can be a node.
 
-use super::{Fleet, Seen, Sight};
+use super::{Fleet, FleetView, Observation};
 use crate::{
     backend::redis::protocol::{Server, server_info::MIN_REDIS_VERSION},
     types::node::NodeName,
@@ -34,48 +34,57 @@ pub(crate) enum Refusal {
 
 impl Fleet {
     /// Whether the server of this place can be a node.
-    pub(super) fn check(&self, place: usize, sight: &Sight, seen: &Seen) -> Result<(), Refusal> {
-        let facts = &seen.facts;
-        match &facts.server {
+    pub(super) fn check(
+        &self,
+        index: usize,
+        view: &FleetView,
+        observed: &Observation,
+    ) -> Result<(), Refusal> {
+        let info = &observed.info;
+        match &info.server {
             Server::Other(name) => return Err(Refusal::OtherServer(name.clone())),
             Server::Redis(major, _) if *major < MIN_REDIS_VERSION => {
-                return Err(Refusal::TooOld { server: facts.server.clone() });
+                return Err(Refusal::TooOld { server: info.server.clone() });
             }
             Server::Redis(..) | Server::Valkey(..) => {}
         }
-        if facts.is_cluster {
+        if info.is_cluster {
             return Err(Refusal::Cluster);
         }
-        if !facts.is_master {
+        if !info.is_master {
             return Err(Refusal::Replica);
         }
-        if !facts.forbidden.is_empty() {
-            let (commands, key) =
-                (facts.forbidden.join(", "), self.keys.marker.as_str().to_owned());
+        if !info.forbidden.is_empty() {
+            let (commands, key) = (info.forbidden.join(", "), self.keys.marker.as_str().to_owned());
             return Err(Refusal::Forbidden { commands, key });
         }
-        let earlier = sight.nodes.iter().zip(&self.names).take(place);
-        for (seen, name) in earlier {
-            if seen.as_ref().is_some_and(|s| s.is_reachable && s.facts.run_id == facts.run_id) {
+        let earlier = view.nodes.iter().zip(&self.names).take(index);
+        for (observed, name) in earlier {
+            if observed.as_ref().is_some_and(|s| s.is_reachable && s.info.run_id == info.run_id) {
                 return Err(Refusal::SameServer(name.clone()));
             }
         }
-        if facts.max.is_none() {
+        if info.max.is_none() {
             return Err(Refusal::NoNumber(self.keys.max.as_str().to_owned()));
         }
-        self.check_marker(place, sight, seen)
+        self.check_marker(index, view, observed)
     }
 
-    fn check_marker(&self, place: usize, sight: &Sight, seen: &Seen) -> Result<(), Refusal> {
-        let Some(marker) = &seen.marker else {
-            let is_there = seen.facts.marker.is_some();
+    fn check_marker(
+        &self,
+        index: usize,
+        view: &FleetView,
+        observed: &Observation,
+    ) -> Result<(), Refusal> {
+        let Some(marker) = &observed.marker else {
+            let is_there = observed.info.marker.is_some();
             let refusal = || Refusal::NoMarker(self.keys.marker.as_str().to_owned());
             return if is_there { Err(refusal()) } else { Ok(()) };
         };
         // A new fleet takes nodes over. One that was here before does not take a node back: of two that want it one
         // has it.
-        let had_own = sight.had_own.get(place) == Some(&true);
-        let is_ours = self.marker_of(seen).is_some() || self.is_new && !had_own;
+        let had_own = view.had_own.get(index) == Some(&true);
+        let is_ours = self.marker_of(observed).is_some() || self.is_new && !had_own;
         if is_ours { Ok(()) } else { Err(Refusal::OtherMembers(marker.members.clone())) }
     }
 }

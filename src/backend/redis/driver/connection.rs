@@ -53,7 +53,7 @@ impl<L: Link> Connection<L> {
     }
 
     /// Why nothing can be sent now; `None` if something can.
-    pub(super) fn why_not(&self) -> Option<NodeFailure> {
+    pub(super) fn unavailable(&self) -> Option<NodeFailure> {
         match self {
             Self::Trying { cause, .. } => Some(cause.clone()),
             Self::Open { probe_again: Some(_), .. } => Some(NodeFailure::Unresponsive),

@@ -17,14 +17,14 @@ const FEW: usize = 4;
 #[derive(Debug, Default)]
 pub(crate) struct Inbox {
     replies: Mutex<Vec<Reply>>,
-    came: Notify,
+    received: Notify,
 }
 
 /// The outcome of a call, with where it belongs.
 #[derive(Debug)]
 pub(crate) struct Reply {
     pub(crate) round: u64,
-    pub(crate) place: usize,
+    pub(crate) index: usize,
     pub(crate) outcome: Outcome,
     /// How much later than the question it counts: it was handed over.
     pub(crate) later: Duration,
@@ -34,7 +34,7 @@ pub(crate) struct Reply {
 #[derive(Clone, Debug)]
 pub(crate) struct ReplyTo {
     pub(crate) round: u64,
-    pub(crate) place: usize,
+    pub(crate) index: usize,
     pub(crate) to: Arc<Inbox>,
 }
 
@@ -46,8 +46,8 @@ impl ReplyTo {
 
     /// The same for a lock that was handed over `later` than the question.
     pub(crate) fn send_later(self, outcome: Outcome, later: Duration) {
-        let Self { round, place, to } = self;
-        to.put(Reply { round, place, outcome, later });
+        let Self { round, index, to } = self;
+        to.put(Reply { round, index, outcome, later });
     }
 }
 
@@ -60,7 +60,7 @@ impl Inbox {
         }
         replies.push(reply);
         drop(replies);
-        self.came.notify_one();
+        self.received.notify_one();
     }
 
     /// What has come by now, in order.
@@ -77,7 +77,7 @@ impl Inbox {
             if !replies.is_empty() {
                 return replies;
             }
-            self.came.notified().await;
+            self.received.notified().await;
         }
     }
 }
@@ -93,17 +93,17 @@ mod tests {
     async fn answers_are_read_once_and_in_order_also_by_a_reader_that_gave_up_before() {
         let inbox = Arc::new(Inbox::default());
         let send =
-            |place| ReplyTo { round: 7, place, to: Arc::clone(&inbox) }.send(Ok(Answer::Done));
-        let places = |replies: Vec<Reply>| replies.iter().map(|r| r.place).collect::<Vec<_>>();
+            |index| ReplyTo { round: 7, index, to: Arc::clone(&inbox) }.send(Ok(Answer::Done));
+        let indices = |replies: Vec<Reply>| replies.iter().map(|r| r.index).collect::<Vec<_>>();
         assert!(inbox.wait().now_or_never().is_none());
         send(2);
         send(1);
-        assert_eq!(places(inbox.wait().await), [2, 1]);
+        assert_eq!(indices(inbox.wait().await), [2, 1]);
         assert!(inbox.wait().now_or_never().is_none(), "read twice");
         let given_up = inbox.wait().now_or_never();
         assert!(given_up.is_none());
         let (read, ()) = tokio::join!(inbox.wait(), async { send(3) });
-        assert_eq!(places(read), [3]);
-        assert!(places(inbox.take()).is_empty());
+        assert_eq!(indices(read), [3]);
+        assert!(indices(inbox.take()).is_empty());
     }
 }

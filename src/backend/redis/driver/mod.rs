@@ -44,17 +44,17 @@ use tokio::{
     time::Instant,
 };
 
-use self::legacy::Courtesy;
+use self::legacy::LegacyYield;
 use super::{
-    admission::registry::Board,
+    admission::registry::NodeRegistry,
     protocol::{Node, Operation},
 };
 use crate::{
     backend::{
         capacity::{Class, Permit},
-        status::{Shown, View},
+        status::{Snapshot, StatusReceiver},
     },
-    runtime::{clock::due_after, rng::Entropy, spawn::Spawner},
+    runtime::{clock::due_after, rng::RandomSource, spawn::Spawner},
     types::{
         node::{NodeFailure, NodeName},
         options::LONGEST_NODE_TIMEOUT,
@@ -69,12 +69,12 @@ pub(crate) use self::{
 };
 
 /// The bounds of the silence after which a node seems frozen, whatever the node timeout is.
-const SILENT_AT_LEAST: Duration = Duration::from_millis(100);
-const SILENT_AT_MOST: Duration = Duration::from_secs(1);
+const MIN_UNRESPONSIVE_AFTER: Duration = Duration::from_millis(100);
+const MAX_UNRESPONSIVE_AFTER: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 enum Request {
-    Vote {
+    Lock {
         operation: Operation,
         timeout: Duration,
         deadline: Instant,
@@ -88,7 +88,7 @@ enum Request {
     /// Who has a lock, and for how long at least.
     Holder {
         key: Key,
-        told: oneshot::Sender<Option<(String, Duration)>>,
+        notification: oneshot::Sender<Option<(String, Duration)>>,
     },
     ShutDown {
         undelivered: oneshot::Sender<usize>,
@@ -101,12 +101,12 @@ pub(crate) struct Common {
     /// How many votes may be on their way to a node.
     max_in_flight: usize,
     /// A node that is silent for longer than this seems frozen.
-    silence: Duration,
+    unresponsive_after: Duration,
     /// The same for a release: the node timeout of a lock with a long ttl may be longer.
-    patience: Duration,
+    release_timeout: Duration,
     drift: ClockDrift,
-    courtesy: Arc<Courtesy>,
-    entropy: Entropy,
+    legacy_yield: Arc<LegacyYield>,
+    random: RandomSource,
 }
 
 impl Common {
@@ -116,44 +116,51 @@ impl Common {
         max_in_flight: usize,
         node_timeout: Duration,
         drift: ClockDrift,
-        courtesy: &Arc<Courtesy>,
-        entropy: &Entropy,
+        legacy_yield: &Arc<LegacyYield>,
+        random: &RandomSource,
     ) -> Self {
-        let silence = node_timeout.clamp(SILENT_AT_LEAST, SILENT_AT_MOST);
-        let patience = node_timeout.max(LONGEST_NODE_TIMEOUT);
-        let (courtesy, entropy) = (Arc::clone(courtesy), entropy.clone());
-        Self { max_in_flight, silence, patience, drift, courtesy, entropy }
+        let unresponsive_after = node_timeout.clamp(MIN_UNRESPONSIVE_AFTER, MAX_UNRESPONSIVE_AFTER);
+        let release_timeout = node_timeout.max(LONGEST_NODE_TIMEOUT);
+        let (legacy_yield, random) = (Arc::clone(legacy_yield), random.clone());
+        Self { max_in_flight, unresponsive_after, release_timeout, drift, legacy_yield, random }
     }
 }
 
 /// The handle of a node's lane. The worker ends after the last handle and what it owes.
 #[derive(Debug)]
-pub(crate) struct Lane {
+pub(crate) struct NodeDriver {
     requests: mpsc::UnboundedSender<Request>,
-    view: View,
+    view: StatusReceiver,
 }
 
-impl Lane {
-    /// Starts the lane of `node`. The task ends by itself; see [`Lane`].
+impl NodeDriver {
+    /// Starts the lane of `node`. The task ends by itself; see [`NodeDriver`].
     pub(crate) fn start<N: Node>(
         node: Arc<N>,
         common: &Common,
-        board: &Arc<Board>,
-        place: usize,
+        registry: &Arc<NodeRegistry>,
+        index: usize,
         spawner: &Spawner,
     ) -> (Self, JoinHandle<()>) {
         let (requests, queue) = mpsc::unbounded_channel();
-        let (show, shown) = watch::channel(Shown::new());
-        let owed = Arc::new(AtomicUsize::new(0));
-        let view = View {
+        let (status_sender, snapshot) = watch::channel(Snapshot::new());
+        let pending_count = Arc::new(AtomicUsize::new(0));
+        let view = StatusReceiver {
             name: node.name().clone(),
             in_flight: Arc::default(),
             max_in_flight: common.max_in_flight,
-            owed: Arc::clone(&owed),
-            shown,
+            pending_count: Arc::clone(&pending_count),
+            snapshot,
         };
-        let candidacy = admission::Candidacy::new(Arc::clone(board), place);
-        let worker = worker::Worker::new(node, queue, common.clone(), show, owed, candidacy);
+        let admission = admission::Admission::new(Arc::clone(registry), index);
+        let worker = worker::Worker::new(
+            node,
+            queue,
+            common.clone(),
+            status_sender,
+            pending_count,
+            admission,
+        );
         let task = spawner.spawn(worker.run());
         (Self { requests, view }, task)
     }
@@ -175,7 +182,7 @@ impl Lane {
     ///
     /// A node that is known not to answer is not even queued for: a round that is dropped at once then
     /// knows already that it has nothing to take back there.
-    pub(crate) fn vote(&self, operation: Operation, timeout: Duration, reply_to: ReplyTo) {
+    pub(crate) fn request(&self, operation: Operation, timeout: Duration, reply_to: ReplyTo) {
         let is_acquire: bool = matches!(operation, Operation::Acquire { .. });
         let class = if is_acquire { Class::Acquire } else { Class::Holder };
         self.submit(operation, class, timeout, reply_to);
@@ -189,14 +196,14 @@ impl Lane {
     }
 
     fn submit(&self, operation: Operation, class: Class, timeout: Duration, reply_to: ReplyTo) {
-        let View { in_flight, max_in_flight, shown, .. } = &self.view;
+        let StatusReceiver { in_flight, max_in_flight, snapshot, .. } = &self.view;
         // The lane may have ended with its runtime. Then its last state stays.
         if self.requests.is_closed() {
             reply_to.send(Err(NodeFailure::ShutDown));
             return;
         }
-        if let Some(why_not) = shown.borrow().why_not(operation.is_grant(), class) {
-            reply_to.send(Err(why_not));
+        if let Some(unavailable) = snapshot.borrow().unavailable(operation.is_grant(), class) {
+            reply_to.send(Err(unavailable));
             return;
         }
         let Some(permit) = Permit::take(in_flight, class, *max_in_flight) else {
@@ -204,7 +211,7 @@ impl Lane {
             return;
         };
         let deadline = due_after(timeout);
-        self.put(Request::Vote { operation, timeout, deadline, reply_to, permit });
+        self.put(Request::Lock { operation, timeout, deadline, reply_to, permit });
     }
 
     /// Owes a release to the node. Never waits, never fails: after a shutdown the ttl does it.
@@ -217,8 +224,8 @@ impl Lane {
 
     /// Who has the lock there, and for how long at least. An error where the node does not say.
     pub(crate) fn holder(&self, key: Key) -> oneshot::Receiver<Option<(String, Duration)>> {
-        let (told, answer) = oneshot::channel();
-        self.put(Request::Holder { key, told });
+        let (notification, answer) = oneshot::channel();
+        self.put(Request::Holder { key, notification });
         answer
     }
 
@@ -227,7 +234,7 @@ impl Lane {
     pub(crate) async fn shut_down(&self) -> usize {
         let (undelivered, answer) = oneshot::channel();
         self.put(Request::ShutDown { undelivered });
-        answer.await.unwrap_or_else(|_| self.view.owed.load(Ordering::Relaxed))
+        answer.await.unwrap_or_else(|_| self.view.pending_count.load(Ordering::Relaxed))
     }
 
     fn put(&self, request: Request) {
@@ -235,7 +242,7 @@ impl Lane {
             return;
         };
         match request {
-            Request::Vote { reply_to, .. } | Request::Release { reply_to: Some(reply_to), .. } => {
+            Request::Lock { reply_to, .. } | Request::Release { reply_to: Some(reply_to), .. } => {
                 reply_to.send(Err(NodeFailure::ShutDown));
             }
             Request::Release { reply_to: None, .. }
@@ -244,7 +251,7 @@ impl Lane {
         }
     }
 
-    pub(crate) fn view(&self) -> &View {
+    pub(crate) fn view(&self) -> &StatusReceiver {
         &self.view
     }
 }

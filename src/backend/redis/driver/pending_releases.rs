@@ -24,7 +24,7 @@ pub(crate) struct Release {
 
 /// One release that is owed.
 #[derive(Debug)]
-struct Owed {
+struct PendingRelease {
     release: Release,
     reply_to: Option<ReplyTo>,
     on_the_wire: bool,
@@ -37,14 +37,14 @@ struct Owed {
 /// An entry leaves when the node answered it and not before: not at the ttl's end, because an acquire
 /// that sat in a frozen server's buffer runs later and its ttl counts from then.
 #[derive(Debug)]
-pub(super) struct Ledger {
-    entries: BTreeMap<OwnerId, Owed>,
+pub(super) struct PendingReleases {
+    entries: BTreeMap<OwnerId, PendingRelease>,
     to_send: VecDeque<OwnerId>,
     missed: usize,
     count: Arc<AtomicUsize>,
 }
 
-impl Ledger {
+impl PendingReleases {
     pub(super) fn new(count: Arc<AtomicUsize>) -> Self {
         Self { entries: BTreeMap::new(), to_send: VecDeque::new(), missed: 0, count }
     }
@@ -59,7 +59,7 @@ impl Ledger {
     }
 
     /// A new release is owed. One per owner: a second one takes the first one's place.
-    pub(super) fn owe(&mut self, release: Release, reply_to: Option<ReplyTo>) {
+    pub(super) fn insert(&mut self, release: Release, reply_to: Option<ReplyTo>) {
         let owner = release.owner;
         if let Some(entry) = self.entries.get_mut(&owner) {
             if reply_to.is_some() {
@@ -67,8 +67,8 @@ impl Ledger {
             }
             return;
         }
-        let owed = Owed { release, reply_to, on_the_wire: false, missed: false };
-        self.entries.insert(owner, owed);
+        let pending_count = PendingRelease { release, reply_to, on_the_wire: false, missed: false };
+        self.entries.insert(owner, pending_count);
         self.to_send.push_back(owner);
         self.count.store(self.entries.len(), Ordering::Relaxed);
     }
@@ -111,7 +111,7 @@ impl Ledger {
     }
 
     /// The node did not know the script. It is sent again once it does, and whoever waits goes on to.
-    pub(super) fn put_back(&mut self, owner: OwnerId) {
+    pub(super) fn requeue(&mut self, owner: OwnerId) {
         if let Some(entry) = self.entries.get_mut(&owner) {
             entry.on_the_wire = false;
         }
@@ -137,7 +137,7 @@ impl Ledger {
     }
 
     /// The node is back: everything owed is to be sent and answered before it may vote.
-    pub(super) fn node_is_back(&mut self) {
+    pub(super) fn start_catch_up(&mut self) {
         for entry in self.entries.values_mut() {
             entry.missed = true;
         }
@@ -155,76 +155,76 @@ mod tests {
     }
     use crate::types::node::Answer;
 
-    fn ledger(owners: &[OwnerId]) -> Ledger {
-        let mut ledger = Ledger::new(Arc::default());
+    fn pending_releases(owners: &[OwnerId]) -> PendingReleases {
+        let mut pending_releases = PendingReleases::new(Arc::default());
         for owner in owners {
-            ledger.owe(release(*owner), None);
+            pending_releases.insert(release(*owner), None);
         }
-        ledger
+        pending_releases
     }
 
-    fn sent(ledger: &mut Ledger) -> Vec<OwnerId> {
-        std::iter::from_fn(|| ledger.next()).collect()
+    fn sent(pending_releases: &mut PendingReleases) -> Vec<OwnerId> {
+        std::iter::from_fn(|| pending_releases.next()).collect()
     }
 
     #[test]
     fn releases_are_sent_once_and_in_order_while_the_node_answers() {
         let owners = [OwnerId::random(), OwnerId::random(), OwnerId::random()];
-        let mut ledger = ledger(&owners);
-        assert_eq!(sent(&mut ledger), owners);
-        assert_eq!(sent(&mut ledger), []);
-        assert!(ledger.caught_up());
+        let mut pending_releases = pending_releases(&owners);
+        assert_eq!(sent(&mut pending_releases), owners);
+        assert_eq!(sent(&mut pending_releases), []);
+        assert!(pending_releases.caught_up());
     }
 
     #[test]
     fn an_entry_stays_until_the_node_answered_it() {
         let owner = OwnerId::random();
-        let mut ledger = ledger(&[owner]);
+        let mut pending_releases = pending_releases(&[owner]);
         for _ in 0..3 {
-            assert_eq!(sent(&mut ledger), [owner]);
-            ledger.unanswered(owner, NodeFailure::Unresponsive);
-            assert_eq!(ledger.len(), 1);
-            ledger.node_is_back();
-            assert!(!ledger.caught_up());
+            assert_eq!(sent(&mut pending_releases), [owner]);
+            pending_releases.unanswered(owner, NodeFailure::Unresponsive);
+            assert_eq!(pending_releases.len(), 1);
+            pending_releases.start_catch_up();
+            assert!(!pending_releases.caught_up());
         }
-        ledger.settle(owner, Ok(Answer::Missing));
-        assert_eq!(ledger.len(), 0);
-        assert!(ledger.caught_up());
+        pending_releases.settle(owner, Ok(Answer::Missing));
+        assert_eq!(pending_releases.len(), 0);
+        assert!(pending_releases.caught_up());
     }
 
     #[test]
     fn a_node_has_caught_up_when_all_that_it_missed_is_answered() {
         let owners = [OwnerId::random(), OwnerId::random()];
-        let mut ledger = ledger(&owners);
-        ledger.node_is_back();
-        ledger.owe(release(OwnerId::random()), None);
-        ledger.settle(owners[0], Ok(Answer::Done));
-        assert!(!ledger.caught_up());
-        ledger.settle(owners[1], Ok(Answer::Missing));
-        assert!(ledger.caught_up(), "what became owed later does not hold up votes");
+        let mut pending_releases = pending_releases(&owners);
+        pending_releases.start_catch_up();
+        pending_releases.insert(release(OwnerId::random()), None);
+        pending_releases.settle(owners[0], Ok(Answer::Done));
+        assert!(!pending_releases.caught_up());
+        pending_releases.settle(owners[1], Ok(Answer::Missing));
+        assert!(pending_releases.caught_up(), "what became owed later does not hold up votes");
     }
 
     #[test]
     fn a_node_that_rejects_a_release_has_not_caught_up() {
         let owner = OwnerId::random();
-        let mut ledger = ledger(&[owner]);
+        let mut pending_releases = pending_releases(&[owner]);
         let busy = NodeFailure::Rejected { message: "BUSY".into() };
         for _ in 0..2 {
-            ledger.rejected(owner, busy.clone());
-            assert!(!ledger.caught_up());
+            pending_releases.rejected(owner, busy.clone());
+            assert!(!pending_releases.caught_up());
         }
-        ledger.settle(owner, Ok(Answer::Done));
-        assert!(ledger.caught_up());
+        pending_releases.settle(owner, Ok(Answer::Done));
+        assert!(pending_releases.caught_up());
     }
 
     #[test]
     fn what_is_on_the_wire_is_not_sent_twice() {
         let owners = [OwnerId::random(), OwnerId::random()];
-        let mut ledger = ledger(&owners);
-        let first = ledger.next().unwrap();
-        ledger.send_again();
+        let mut pending_releases = pending_releases(&owners);
+        let first = pending_releases.next().unwrap();
+        pending_releases.send_again();
         assert_eq!(
-            sent(&mut ledger),
+            sent(&mut pending_releases),
             owners.iter().copied().filter(|o| *o != first).collect::<Vec<_>>()
         );
     }

@@ -34,20 +34,20 @@ impl<T> Unanswered<T> {
         number
     }
 
-    fn place(&self, number: u64) -> Option<usize> {
+    fn index(&self, number: u64) -> Option<usize> {
         usize::try_from(number.checked_sub(self.first)?).ok()
     }
 
     pub(super) fn contains(&self, number: u64) -> bool {
-        let slot = self.place(number).and_then(|place| self.waiting.get(place));
+        let slot = self.index(number).and_then(|index| self.waiting.get(index));
         slot.is_some_and(Option::is_some)
     }
 
     pub(super) fn remove(&mut self, number: u64) -> Option<T> {
-        let place = self.place(number)?;
-        let one = self.waiting.get_mut(place)?.take()?;
+        let index = self.index(number)?;
+        let one = self.waiting.get_mut(index)?.take()?;
         self.count = self.count.saturating_sub(1);
-        self.forget_front();
+        self.trim_front();
         Some(one)
     }
 
@@ -57,11 +57,11 @@ impl<T> Unanswered<T> {
         let removed: Vec<T> =
             self.waiting.iter_mut().filter_map(|slot| slot.take_if(is_wanted)).collect();
         self.count = self.count.saturating_sub(removed.len());
-        self.forget_front();
+        self.trim_front();
         removed
     }
 
-    fn forget_front(&mut self) {
+    fn trim_front(&mut self) {
         while self.waiting.front().is_some_and(Option::is_none) {
             self.waiting.pop_front();
             self.first = self.first.saturating_add(1);
@@ -70,7 +70,7 @@ impl<T> Unanswered<T> {
 
     /// Those with smaller numbers.
     pub(super) fn before(&mut self, number: u64) -> impl Iterator<Item = &mut T> {
-        let count = self.place(number).unwrap_or(0);
+        let count = self.index(number).unwrap_or(0);
         self.waiting.iter_mut().take(count).flatten()
     }
 

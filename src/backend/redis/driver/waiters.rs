@@ -19,20 +19,20 @@ struct Waiting {
     number: u32,
     /// The request could offer a vote, and is not known to have been executed.
     is_in_doubt: bool,
-    asked: Moment,
+    requested: Moment,
     reply_to: ReplyTo,
 }
 
 /// A lock that was handed over to an owner that has not been told.
-pub(super) struct ToTell {
+pub(super) struct HandOff {
     reply_to: ReplyTo,
     answer: Answer,
     later: Duration,
 }
 
-impl ToTell {
+impl HandOff {
     /// Tells it, or why the lock does not count.
-    pub(super) fn tell(self, counts: Result<(), NodeFailure>) {
+    pub(super) fn notify(self, counts: Result<(), NodeFailure>) {
         match counts {
             Ok(()) => self.reply_to.send_later(Ok(self.answer), self.later),
             Err(failure) => self.reply_to.send(Err(failure)),
@@ -46,9 +46,15 @@ pub(super) struct Queue(BTreeMap<OwnerId, Waiting>);
 
 impl Queue {
     /// Notes a question. It replaces the owner's earlier one.
-    pub(super) fn enter(&mut self, owner: OwnerId, number: u32, asked: Moment, reply_to: &ReplyTo) {
+    pub(super) fn enter(
+        &mut self,
+        owner: OwnerId,
+        number: u32,
+        requested: Moment,
+        reply_to: &ReplyTo,
+    ) {
         let reply_to = reply_to.clone();
-        self.0.insert(owner, Waiting { number, is_in_doubt: number > 1, asked, reply_to });
+        self.0.insert(owner, Waiting { number, is_in_doubt: number > 1, requested, reply_to });
     }
 
     /// Records the outcome of a request, unless the owner has sent a later one.
@@ -77,13 +83,13 @@ impl Queue {
         lock: HandedOver,
         now: Moment,
         drift: ClockDrift,
-    ) -> Option<ToTell> {
+    ) -> Option<HandOff> {
         let HandedOver { owner, number, waited, token } = lock;
         self.0.get(&owner).filter(|waiting| waiting.number == number)?;
-        let Waiting { asked, reply_to, .. } = self.0.remove(&owner)?;
+        let Waiting { requested, reply_to, .. } = self.0.remove(&owner)?;
         let later = waited.saturating_sub(drift.over(waited));
         let answer = token.map_or(Answer::Done, Answer::Counted);
-        Some(ToTell { reply_to, answer, later: later.min(now.since(asked)) })
+        Some(HandOff { reply_to, answer, later: later.min(now.since(requested)) })
     }
 
     /// The connection has ended, so no hand-over will be delivered. Returns the owners whose request is in doubt.

@@ -64,7 +64,7 @@ impl FleetKeys {
 
     /// What stands in a lock's key while it is this owner's.
     #[cfg(feature = "sim")]
-    pub(crate) fn whose(&self, owner: OwnerId) -> String {
+    pub(crate) fn lock_value(&self, owner: OwnerId) -> String {
         format!("{owner}{}", self.called.as_str())
     }
 
@@ -105,7 +105,7 @@ pub struct Reign {
 
 impl Reign {
     /// Whether the server has been the master ever since, and so has forgotten nothing by a failover.
-    pub(crate) fn goes_on_in(&self, now: &Self) -> bool {
+    pub(crate) fn continues_in(&self, now: &Self) -> bool {
         let was_no_replica =
             now.replid2 == self.replid2 || now.replid2.bytes().all(|digit| digit == b'0');
         self.failover == now.failover && was_no_replica
@@ -149,7 +149,7 @@ pub struct Marker {
 pub(crate) const ID_LEN: usize = 32;
 
 const LONGEST: &str = "longest_ttl_ms: ";
-const RELEASED: &str = "released_max_ttl_ms: ";
+const V1_MAX_TTL: &str = "released_max_ttl_ms: ";
 const EVICTED: &str = "evicted_keys: ";
 const REPLID2: &str = "replid2: ";
 const FAILOVER: &str = "failover: ";
@@ -186,7 +186,7 @@ impl Marker {
             let number = |name: &str| line.strip_prefix(name)?.parse().ok();
             if let Some(longest) = number(LONGEST) {
                 marker.longest_ttl_ms = Some(longest);
-            } else if let Some(released) = number(RELEASED) {
+            } else if let Some(released) = number(V1_MAX_TTL) {
                 marker.released_max_ttl_ms = Some(released);
             } else if let Some(evicted) = number(EVICTED) {
                 marker.evicted = Some(evicted);
@@ -214,7 +214,7 @@ impl Marker {
     }
 
     /// For how long the node has to wait if it forgets now.
-    pub(crate) fn may_forget(&self) -> u64 {
+    pub(crate) fn quarantine_ms(&self) -> u64 {
         match self.state {
             MarkState::Admitted => self.longest(),
             MarkState::Waiting => self.longest().max(self.max_ttl_ms),
@@ -231,7 +231,7 @@ impl fmt::Display for Marker {
             write!(f, "\n{LONGEST}{longest}")?;
         }
         if let Some(released) = self.released_max_ttl_ms {
-            write!(f, "\n{RELEASED}{released}")?;
+            write!(f, "\n{V1_MAX_TTL}{released}")?;
         }
         if let Some(evicted) = self.evicted {
             write!(f, "\n{EVICTED}{evicted}")?;

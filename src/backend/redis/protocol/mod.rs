@@ -104,7 +104,7 @@ pub trait Link: sealed::Sealed + Send + Sync + 'static {
     fn call(
         &self,
         operation: &Operation,
-        ballot: &Ballot,
+        epoch: &Ballot,
     ) -> impl Future<Output = Outcome> + Send + 'static;
 
     /// Who has a lock, as it stands in its key, and for how long at least.
@@ -138,7 +138,7 @@ pub trait Link: sealed::Sealed + Send + Sync + 'static {
     fn call_together(
         &self,
         operations: Vec<Operation>,
-        ballot: &Ballot,
+        epoch: &Ballot,
     ) -> impl Future<Output = Result<Vec<Outcome>, NodeFailure>> + Send + 'static;
 
     /// Looks at what decides whether the node may vote. Each answer is waited for, for at most `timeout`.
@@ -174,7 +174,7 @@ pub trait Link: sealed::Sealed + Send + Sync + 'static {
     fn mark(
         &self,
         keys: &FleetKeys,
-        seen: Option<String>,
+        observed: Option<String>,
         marker: Marker,
         timeout: Duration,
     ) -> impl Future<Output = Result<bool, NodeFailure>> + Send + 'static;

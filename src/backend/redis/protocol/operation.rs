@@ -108,7 +108,7 @@ impl Operation {
     }
 
     /// Whether a grant of it comes with a number.
-    pub(crate) const fn is_counted(&self) -> bool {
+    pub(crate) const fn is_fenced(&self) -> bool {
         matches!(self, Self::Acquire { idle_ms: 1.., .. })
     }
 

@@ -17,7 +17,7 @@ use std::time::Duration;
 /// What an acquire says that finds no marker, or another one than its own.
 pub(crate) const NOT_ADMITTED: u8 = 3;
 /// What only the script says that looks for rights.
-pub(crate) const RIGHTS: u8 = 4;
+pub(crate) const ACL_REPORT: u8 = 4;
 
 /// What is said of an operation that failed among others.
 pub(crate) const FAILED: u8 = 5;
@@ -102,10 +102,10 @@ impl Script {
 
     /// Its text for the process with this `run_id`, or for the fleet with this key prefix where it writes the marker.
     #[must_use]
-    pub fn text_for(self, whom: &str) -> String {
+    pub fn text_for(self, scope: &str) -> String {
         // In a comment. A prefix may be any text, and its digest cannot end the line.
-        let whom = if self == Self::Mark { digest(whom) } else { whom.to_owned() };
-        format!("-- {whom}\n{}", self.text())
+        let scope = if self == Self::Mark { digest(scope) } else { scope.to_owned() };
+        format!("-- {scope}\n{}", self.text())
     }
 }
 
@@ -115,12 +115,12 @@ pub(crate) fn digest(text: &str) -> String {
 }
 
 /// The script by which clients of version 1 write the marker.
-pub(crate) const RELEASED_MARK: &str = "3e42ee32286952a72dd69a625f8ecb401fd47ed3";
+pub(crate) const V1_MARK_DIGEST: &str = "3e42ee32286952a72dd69a625f8ecb401fd47ed3";
 
 /// What all scripts reply: `code number owner`, and more behind it in some. Those of several operations that went
 /// together name no owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Said<'a> {
+pub(crate) struct Response<'a> {
     pub(crate) code: u8,
     number: i64,
     /// Whom it was said to.
@@ -128,7 +128,7 @@ pub(crate) struct Said<'a> {
     pub(crate) more: &'a str,
 }
 
-impl<'a> Said<'a> {
+impl<'a> Response<'a> {
     /// `None` if it is something else.
     pub(crate) fn read(reply: &'a str) -> Option<Self> {
         let (code, rest) = first_word(reply)?;
@@ -138,14 +138,14 @@ impl<'a> Said<'a> {
     }
 
     /// What it means to whoever asked; `None` if it means nothing.
-    pub(crate) fn answer(self, asked: &Operation) -> Option<Answer> {
+    pub(crate) fn answer(self, requested: &Operation) -> Option<Answer> {
         let number = u64::try_from(self.number).ok();
         match self.code {
-            1 if asked.is_counted() => token(number?).map(Answer::Counted),
+            1 if requested.is_fenced() => token(number?).map(Answer::Counted),
             0 => Some(Answer::Missing),
             // A number is for one who counts.
             1 if self.number == 0 => Some(Answer::Done),
-            1 if matches!(asked, Operation::Release { .. }) => number.map(|_| Answer::PassedOn),
+            1 if matches!(requested, Operation::Release { .. }) => number.map(|_| Answer::PassedOn),
             2 => Some(Answer::Taken { remaining: number.map(Duration::from_millis) }),
             QUEUED => Some(Answer::Queued { remaining: number.map(Duration::from_millis) }),
             _ => None,
@@ -176,7 +176,7 @@ mod tests {
 
     #[test]
     fn replies_are_read_as_documented_in_the_scripts() {
-        let answer = |reply, asked| Said::read(reply).unwrap().answer(asked);
+        let answer = |reply, requested| Response::read(reply).unwrap().answer(requested);
         let ping = Operation::Ping { nonce: 1 };
         assert_eq!(answer("0 0 x", &ping), Some(Answer::Missing));
         assert_eq!(answer("1 0 x", &ping), Some(Answer::Done));
@@ -200,11 +200,11 @@ mod tests {
             assert_eq!(answer(nonsense, &fenced), None, "{nonsense}");
         }
 
-        let said = |to, more| Some(Said { code: 1, number: 0, to, more });
-        assert_eq!(Said::read("1 0 x"), said("x", ""));
-        assert_eq!(Said::read("1 0 x GET SET"), said("x", "GET SET"));
+        let response = |to, more| Some(Response { code: 1, number: 0, to, more });
+        assert_eq!(Response::read("1 0 x"), response("x", ""));
+        assert_eq!(Response::read("1 0 x GET SET"), response("x", "GET SET"));
         for nonsense in ["", "1", "1 0", "x 0 x", "1 x x", "1 1e15 x", "-1 0 x"] {
-            assert_eq!(Said::read(nonsense), None, "{nonsense}");
+            assert_eq!(Response::read(nonsense), None, "{nonsense}");
         }
     }
 

@@ -143,8 +143,8 @@ fn server(info: &str, field: &impl Fn(&str) -> Option<String>) -> Option<Server>
         return Some(Server::Other(name.to_owned()));
     }
     let version = |name: &str| -> Option<(u32, u32)> {
-        let told = field(name)?;
-        let mut numbers = told.split('.').map(str::parse);
+        let text = field(name)?;
+        let mut numbers = text.split('.').map(str::parse);
         Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
     };
     if let Some((major, minor)) = version("valkey_version") {
@@ -164,32 +164,37 @@ mod tests {
         # Persistence\r\nloading:0\r\naof_enabled:0\r\n# Replication\r\nrole:master\r\n\
         connected_slaves:2\r\n# Cluster\r\ncluster_enabled:0\r\n";
 
-    fn facts(change: impl Fn(&str) -> String) -> Facts {
+    fn parsed(change: impl Fn(&str) -> String) -> Facts {
         Facts::of_info(&change(REDIS)).unwrap()
     }
 
     #[test]
     fn a_server_is_read_off_its_info() {
-        let seen = facts(str::to_owned);
-        assert_eq!(seen.run_id, "0a1b");
-        assert_eq!(seen.server, Server::Redis(7, 0));
-        assert!(seen.is_master && !seen.is_cluster && !seen.is_loading && !seen.is_durable);
-        assert_eq!((seen.eviction.as_deref(), seen.replicas), (Some("noeviction"), 2));
-        assert_eq!(seen.max, None, "it was not asked for yet");
-        assert_eq!(seen.evictions(), None, "none of locks");
-        let evicting = facts(|info| info.replace("noeviction", "volatile-lru"));
+        let observed = parsed(str::to_owned);
+        assert_eq!(observed.run_id, "0a1b");
+        assert_eq!(observed.server, Server::Redis(7, 0));
+        assert!(
+            observed.is_master
+                && !observed.is_cluster
+                && !observed.is_loading
+                && !observed.is_durable
+        );
+        assert_eq!((observed.eviction.as_deref(), observed.replicas), (Some("noeviction"), 2));
+        assert_eq!(observed.max, None, "it was not asked for yet");
+        assert_eq!(observed.evictions(), None, "none of locks");
+        let evicting = parsed(|info| info.replace("noeviction", "volatile-lru"));
         assert_eq!(evicting.evictions(), Some(7));
-        assert_eq!(seen.unix_ms, Some(1_797_757_200_123));
+        assert_eq!(observed.unix_ms, Some(1_797_757_200_123));
 
-        assert!(!facts(|info| info.replace("role:master", "role:slave")).is_master);
-        assert!(facts(|info| info.replace("cluster_enabled:0", "cluster_enabled:1")).is_cluster);
-        assert!(facts(|info| info.replace("loading:0", "loading:1")).is_loading);
-        assert!(!facts(|info| info.replace("loading:0", "")).is_loading);
+        assert!(!parsed(|info| info.replace("role:master", "role:slave")).is_master);
+        assert!(parsed(|info| info.replace("cluster_enabled:0", "cluster_enabled:1")).is_cluster);
+        assert!(parsed(|info| info.replace("loading:0", "loading:1")).is_loading);
+        assert!(!parsed(|info| info.replace("loading:0", "")).is_loading);
     }
 
     #[test]
     fn foreign_servers_are_known_by_name_and_all_others_are_what_they_say() {
-        let of = |line: &str| facts(|info| info.replace("# Server\r\n", line)).server;
+        let of = |line: &str| parsed(|info| info.replace("# Server\r\n", line)).server;
         let valkey =
             of("server_name:valkey\r\nvalkey_version:8.1.1\r\nvalkey_release_stage:ga\r\n");
         assert_eq!(valkey, Server::Valkey(8, 1));

@@ -13,22 +13,22 @@ use tokio::{
 use super::{
     Quorum,
     claim::Claim,
-    retry::{Pace, is_in_doubt, next_timeout, were_cut_off},
+    retry::{RetrySchedule, is_in_doubt, next_timeout, were_cut_off},
     tally::{Decision, Tally},
     throttle::{Permit, Request},
     token::confirm,
 };
 use crate::{
-    backend::{redis::driver::Lane, status::NodeStatus},
+    backend::{redis::driver::NodeDriver, status::NodeStatus},
     runtime::{
         backoff::Backoff,
         clock::{Moment, due_after},
-        timer::Alarm,
+        timer::Timer,
     },
     types::{
         error::{AcquireError, FailedAttempt},
         node::NodeFailure,
-        options::Terms,
+        options::LockParams,
         report::NodeOutcome,
         resource::Key,
     },
@@ -50,7 +50,7 @@ const RETRY: Backoff =
     Backoff { first: Duration::from_millis(20), cap: Duration::from_millis(200) };
 
 /// After this time without a quorum of voting nodes, a warning says why.
-const TELL_AFTER: Duration = Duration::from_secs(1);
+const WARN_AFTER: Duration = Duration::from_secs(1);
 
 /// Acquires a lock, for at most the wait of its terms.
 ///
@@ -60,23 +60,23 @@ pub(crate) async fn acquire(
     quorum: &Arc<Quorum>,
     key: &Key,
     is_fenced: bool,
-    terms: &Terms,
+    params: &LockParams,
 ) -> Result<Granted, AcquireError> {
-    let (called, since) = (quorum.clock.now(), quorum.board.time());
-    quorum.board.warn_of_long_ttl(terms.ttl);
-    if terms.wait.is_zero() {
-        return Box::pin(try_acquire(quorum, key, is_fenced, terms, since)).await;
+    let (called, since) = (quorum.clock.now(), quorum.registry.time());
+    quorum.registry.warn_of_long_ttl(params.ttl);
+    if params.wait.is_zero() {
+        return Box::pin(try_acquire(quorum, key, is_fenced, params, since)).await;
     }
-    quorum.courtesy.give_way(key).await;
-    let in_line = quorum.throttle.waiters.enter(key);
-    let Ok(_turn) = timeout(terms.wait, in_line.turn()).await else {
+    quorum.legacy_yield.wait(key).await;
+    let queue_entry = quorum.throttle.waiters.enter(key);
+    let Ok(_turn) = timeout(params.wait, queue_entry.turn()).await else {
         return Err(never_had_its_turn(quorum, called));
     };
     let mut attempts: u32 = 0;
-    let mut node_timeout: Duration = terms.node_timeout;
+    let mut node_timeout: Duration = params.node_timeout;
     loop {
         attempts = attempts.saturating_add(1);
-        let left = terms.wait.saturating_sub(quorum.clock.now().since(called));
+        let left = params.wait.saturating_sub(quorum.clock.now().since(called));
         let end: Instant = due_after(left);
         // A failed attempt keeps its permit through the backoff, which limits the rate of retries during an overload.
         let mut permit: Option<Permit<'_>> = quorum.permit(Request::First, end).await;
@@ -86,11 +86,11 @@ pub(crate) async fn acquire(
             let wait: Option<Wait<'_, '_>> =
                 (Instant::now() < end).then_some(Wait { end, node_timeout, permit: &mut permit });
             // Boxed, since it is large: many tasks wait for their turn without it.
-            Box::pin(attempt(quorum, key, is_fenced, terms, since, wait)).await
+            Box::pin(attempt(quorum, key, is_fenced, params, since, wait)).await
         };
         let mut error = match result {
             Ok(granted) => {
-                quorum.is_told_of.store(false, Ordering::Relaxed);
+                quorum.has_warned.store(false, Ordering::Relaxed);
                 return Ok(granted);
             }
             Err(error) => error,
@@ -98,18 +98,18 @@ pub(crate) async fn acquire(
         let waited = quorum.clock.now().since(called);
         if let Some(attempt) = error.attempt_mut() {
             (attempt.attempts, attempt.waited) = (attempts, waited);
-            node_timeout = next_timeout(node_timeout, terms.ttl, &attempt.nodes);
+            node_timeout = next_timeout(node_timeout, params.ttl, &attempt.nodes);
         }
-        let left = terms.wait.saturating_sub(waited);
+        let left = params.wait.saturating_sub(waited);
         if left.is_zero() || !error.is_retryable() {
             return Err(error);
         }
-        let too_few_vote = matches!(error, AcquireError::NoQuorum(_)) && waited >= TELL_AFTER;
-        let is_news = || too_few_vote && !quorum.is_told_of.swap(true, Ordering::Relaxed);
-        if let Some(attempt) = error.attempt_mut().filter(|_| is_news()) {
+        let too_few_vote = matches!(error, AcquireError::NoQuorum(_)) && waited >= WARN_AFTER;
+        let has_changed = || too_few_vote && !quorum.has_warned.swap(true, Ordering::Relaxed);
+        if let Some(attempt) = error.attempt_mut().filter(|_| has_changed()) {
             tracing::warn!("no lock, since too few nodes vote: {attempt}");
         }
-        sleep(RETRY.random_delay(attempts, &quorum.entropy).min(left)).await;
+        sleep(RETRY.random_delay(attempts, &quorum.random).min(left)).await;
     }
 }
 
@@ -118,12 +118,12 @@ async fn try_acquire(
     quorum: &Arc<Quorum>,
     key: &Key,
     is_fenced: bool,
-    terms: &Terms,
+    params: &LockParams,
     since: u64,
 ) -> Result<Granted, AcquireError> {
-    let in_line = quorum.throttle.tries.enter(key);
-    let result = match in_line.try_turn() {
-        Some(_turn) => attempt(quorum, key, is_fenced, terms, since, None).await,
+    let queue_entry = quorum.throttle.tries.enter(key);
+    let result = match queue_entry.try_turn() {
+        Some(_turn) => attempt(quorum, key, is_fenced, params, since, None).await,
         None => Err(never_had_its_turn(quorum, quorum.clock.now())),
     };
     if result.is_err() {
@@ -144,17 +144,17 @@ struct Wait<'a, 'q> {
 
 /// The error of a task that never had its turn in the line of this process. No node was asked.
 fn never_had_its_turn(quorum: &Quorum, called: Moment) -> AcquireError {
-    let not_asked = vec![NodeOutcome::Failed(NodeFailure::NotAsked); quorum.lanes.len()];
+    let not_asked = vec![NodeOutcome::Failed(NodeFailure::NotAsked); quorum.drivers.len()];
     AcquireError::Contended(FailedAttempt { attempts: 0, ..quorum.attempt(&not_asked, called) })
 }
 
 /// The error of an attempt that the local queue did not let through.
 fn overloaded(quorum: &Quorum, called: Moment) -> AcquireError {
-    let outcome = |lane: &Lane| {
-        let NodeStatus { state, in_flight, .. } = lane.view().status();
-        NodeOutcome::Failed(state.why_no_vote().unwrap_or(NodeFailure::Overloaded { in_flight }))
+    let outcome = |driver: &NodeDriver| {
+        let NodeStatus { state, in_flight, .. } = driver.view().status();
+        NodeOutcome::Failed(state.grant_failure().unwrap_or(NodeFailure::Overloaded { in_flight }))
     };
-    let outcomes: Vec<NodeOutcome> = quorum.lanes.iter().map(outcome).collect();
+    let outcomes: Vec<NodeOutcome> = quorum.drivers.iter().map(outcome).collect();
     AcquireError::NoQuorum(quorum.attempt(&outcomes, called))
 }
 
@@ -163,27 +163,27 @@ async fn attempt<'q>(
     quorum: &'q Arc<Quorum>,
     key: &Key,
     is_fenced: bool,
-    terms: &Terms,
+    params: &LockParams,
     since: u64,
     wait: Option<Wait<'_, 'q>>,
 ) -> Result<Granted, AcquireError> {
     // Read before anything is sent: latency may shorten validity, never lengthen it.
     let started = quorum.clock.now();
-    let mut claim = Claim::new(quorum, key.clone(), is_fenced, terms, since);
-    let mut node_timeout: Duration = terms.node_timeout;
+    let mut claim = Claim::new(quorum, key.clone(), is_fenced, params, since);
+    let mut node_timeout: Duration = params.node_timeout;
     let mut decision = if let Some(wait) = wait {
         let (end, extended): (Instant, Duration) = (wait.end, wait.node_timeout);
-        let decision: Decision = queue(quorum, &mut claim, terms, wait).await;
+        let decision: Decision = queue(quorum, &mut claim, params, wait).await;
         node_timeout =
             end.saturating_duration_since(Instant::now()).min(extended).max(node_timeout);
         decision
     } else {
-        claim.ask(0..claim.votes.len(), terms, false);
-        decide(&mut claim, terms).await
+        claim.send(0..claim.votes.len(), params, false);
+        decide(&mut claim, params).await
     };
     let mut was_raised = false;
     if decision == Decision::Granted && is_fenced {
-        match confirm(&mut claim, &Terms { node_timeout, ..*terms }).await {
+        match confirm(&mut claim, &LockParams { node_timeout, ..*params }).await {
             Some((token, raised)) => {
                 claim.set_token(token);
                 was_raised = raised;
@@ -193,15 +193,15 @@ async fn attempt<'q>(
     }
     let (now, valid_until) = (quorum.clock.now(), claim.votes.quorum_until());
     let counted_from = valid_until.before(claim.votes.valid_for());
-    claim.votes.granted(now.plus(terms.node_timeout));
-    match judge(decision, terms, now, valid_until, counted_from) {
+    claim.votes.granted(now.plus(params.node_timeout));
+    match judge(decision, params, now, valid_until, counted_from) {
         Ok(()) => Ok(Granted { claim, started: counted_from, valid_until, was_raised }),
-        Err(refusal) => Err(error(refusal, &mut claim, terms, started)),
+        Err(refusal) => Err(error(refusal, &mut claim, params, started)),
     }
 }
 
 /// Decides on the requests in flight, without waiting for another holder.
-async fn decide(claim: &mut Claim, terms: &Terms) -> Decision {
+async fn decide(claim: &mut Claim, params: &LockParams) -> Decision {
     let quorum = Arc::clone(claim.quorum());
     let votes = &mut claim.votes;
     let decided = async {
@@ -212,12 +212,12 @@ async fn decide(claim: &mut Claim, terms: &Terms) -> Decision {
             votes.next(|| quorum.clock.now()).await;
         }
     };
-    if let Ok(decision) = timeout(terms.node_timeout, decided).await {
+    if let Ok(decision) = timeout(params.node_timeout, decided).await {
         return decision;
     }
     // The lanes answer in time by themselves. The limit is for those that cannot: too busy, or on a runtime that
     // nobody drives.
-    votes.give_up(&NodeFailure::Timeout { after: terms.node_timeout });
+    votes.give_up(&NodeFailure::Timeout { after: params.node_timeout });
     Tally::of(votes.outcomes()).decision().unwrap_or(Decision::NoQuorum)
 }
 
@@ -225,13 +225,13 @@ async fn decide(claim: &mut Claim, terms: &Terms) -> Decision {
 async fn queue<'q>(
     quorum: &'q Quorum,
     claim: &mut Claim,
-    terms: &Terms,
+    params: &LockParams,
     wait: Wait<'_, 'q>,
 ) -> Decision {
     let Wait { end, node_timeout, permit } = wait;
-    let patient: &Terms = &Terms { node_timeout, ..*terms };
-    let (mut pace, mut alarm) = (Pace::new(terms, claim.owner()), Alarm::default());
-    claim.ask(0..claim.votes.len(), patient, true);
+    let patient: &LockParams = &LockParams { node_timeout, ..*params };
+    let (mut schedule, mut timer) = (RetrySchedule::new(params, claim.owner()), Timer::default());
+    claim.send(0..claim.votes.len(), patient, true);
     loop {
         if let Some(decision) = Tally::of(claim.votes.outcomes()).decision_in_time() {
             return decision;
@@ -241,9 +241,9 @@ async fn queue<'q>(
             return Decision::Contended;
         }
         permit.take_if(|_| !claim.votes.awaits_replies());
-        let (due, again) = pace.next(&claim.votes);
+        let (due, again) = schedule.next(&claim.votes);
         let may_poll = async {
-            alarm.until(Some((due.min(end), ()))).await;
+            timer.until(Some((due.min(end), ()))).await;
             if permit.is_none() {
                 *permit = quorum.permit(Request::Poll, end).await;
             }
@@ -251,16 +251,16 @@ async fn queue<'q>(
         tokio::select! {
             biased;
             took = claim.votes.next(|| quorum.clock.now()) => {
-                pace.answered_after(took);
-                claim.ask(were_cut_off(&claim.votes), patient, true);
+                schedule.answered_after(took);
+                claim.send(were_cut_off(&claim.votes), patient, true);
             }
             () = may_poll => {
                 // A driver that ends with its runtime never replies to the requests in flight.
                 if Instant::now() >= end || quorum.closed().is_some() {
                     break;
                 }
-                pace.asks(again);
-                claim.ask(again.places(&claim.votes), patient, true);
+                schedule.record_retry(again);
+                claim.send(again.indices(&claim.votes), patient, true);
             }
         }
     }
@@ -269,10 +269,10 @@ async fn queue<'q>(
     }
     // Votes are refreshed without being offered. Elsewhere the request must replace the queue entry, or the key could be
     // handed to this owner a second time after another client has held the lock.
-    let queued: Vec<usize> = claim.votes.places(|outcome| !outcome.is_done());
-    claim.ask(claim.votes.places(NodeOutcome::is_done), terms, false);
-    claim.ask(queued, terms, true);
-    decide(claim, terms).await
+    let queued: Vec<usize> = claim.votes.indices(|outcome| !outcome.is_done());
+    claim.send(claim.votes.indices(NodeOutcome::is_done), params, false);
+    claim.send(queued, params, true);
+    decide(claim, params).await
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -285,7 +285,7 @@ enum Refusal {
 /// Whether a decision is a lock: a quorum granted, and something of the validity is left.
 fn judge(
     decision: Decision,
-    terms: &Terms,
+    params: &LockParams,
     now: Moment,
     valid_until: Moment,
     counted_from: Moment,
@@ -295,13 +295,18 @@ fn judge(
         Decision::NoQuorum => Err(Refusal::NoQuorum),
         Decision::Granted => {
             let held = now.since(counted_from);
-            let may_be_held = terms.max_hold.is_none_or(|max_hold| held < max_hold);
+            let may_be_held = params.max_hold.is_none_or(|max_hold| held < max_hold);
             if now < valid_until && may_be_held { Ok(()) } else { Err(Refusal::ValidityUsedUp) }
         }
     }
 }
 
-fn error(refusal: Refusal, claim: &mut Claim, terms: &Terms, started: Moment) -> AcquireError {
+fn error(
+    refusal: Refusal,
+    claim: &mut Claim,
+    params: &LockParams,
+    started: Moment,
+) -> AcquireError {
     if let Some(closed) = claim.quorum().closed() {
         return closed;
     }
@@ -311,9 +316,9 @@ fn error(refusal: Refusal, claim: &mut Claim, terms: &Terms, started: Moment) ->
         Refusal::Contended => AcquireError::Contended(attempt),
         Refusal::NoQuorum => AcquireError::NoQuorum(attempt),
         Refusal::ValidityUsedUp => AcquireError::ValidityUsedUp {
-            ttl: terms.ttl,
+            ttl: params.ttl,
             elapsed: attempt.waited,
-            drift: terms.drift.over(terms.ttl),
+            drift: params.drift.over(params.ttl),
             attempt,
         },
     }
@@ -327,17 +332,17 @@ mod tests {
     #[test]
     fn a_grant_that_came_too_late_is_no_lock() {
         let ttl = Duration::from_secs(1);
-        let terms = Defaults::default().terms(LockOptions::new().ttl(ttl)).unwrap();
+        let params = Defaults::default().params(LockOptions::new().ttl(ttl)).unwrap();
         let (from, ms) = (Moment::default(), Duration::from_millis);
         let until = from.plus(ms(988));
-        let judged = |after| judge(Decision::Granted, &terms, from.plus(ms(after)), until, from);
+        let judged = |after| judge(Decision::Granted, &params, from.plus(ms(after)), until, from);
         assert_eq!(judged(0), Ok(()));
         assert_eq!(judged(987), Ok(()));
         assert_eq!(judged(988), Err(Refusal::ValidityUsedUp));
         assert_eq!(judged(5_000), Err(Refusal::ValidityUsedUp));
 
-        let terms = Terms { max_hold: Some(ms(50)), ..terms };
-        let judged = |after| judge(Decision::Granted, &terms, from.plus(ms(after)), until, from);
+        let params = LockParams { max_hold: Some(ms(50)), ..params };
+        let judged = |after| judge(Decision::Granted, &params, from.plus(ms(after)), until, from);
         assert_eq!(judged(49), Ok(()));
         assert!(judged(50).is_err());
     }

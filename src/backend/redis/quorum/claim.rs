@@ -15,7 +15,7 @@ use crate::{
     runtime::clock::Moment,
     types::{
         fencing_token::FencingToken,
-        options::{Terms, millis},
+        options::{LockParams, millis},
         owner_id::OwnerId,
         report::{NodeOutcome, NodeReports},
         resource::Key,
@@ -42,36 +42,36 @@ impl Claim {
         quorum: &Arc<Quorum>,
         key: Key,
         is_fenced: bool,
-        terms: &Terms,
+        params: &LockParams,
         since: u64,
     ) -> Self {
-        let valid_for = terms.ttl.saturating_sub(terms.drift.over(terms.ttl));
+        let valid_for = params.ttl.saturating_sub(params.drift.over(params.ttl));
         Self {
             key,
             is_fenced,
             token: None,
-            owner: OwnerId::since(since, &quorum.entropy),
-            votes: Votes::new(quorum.lanes.len(), valid_for),
+            owner: OwnerId::since(since, &quorum.random),
+            votes: Votes::new(quorum.drivers.len(), valid_for),
             released: false,
             quorum: Arc::clone(quorum),
         }
     }
 
     /// Asks the nodes of these places for the key. `waits`: they may keep the request, and hand the lock over later.
-    pub(super) fn ask(
+    pub(super) fn send(
         &mut self,
-        places: impl IntoIterator<Item = usize>,
-        terms: &Terms,
+        indices: impl IntoIterator<Item = usize>,
+        params: &LockParams,
         waits: bool,
     ) {
-        let (now, owner, ttl_ms) = (self.now(), self.owner, millis(terms.ttl));
-        let idle_ms = if self.is_fenced { terms.idle_ms } else { 0 };
-        for place in places {
-            let asked = self.quorum.lanes.get(place).zip(self.votes.ask(place, now, waits));
-            let Some((lane, (number, reply_to))) = asked else { continue };
+        let (now, owner, ttl_ms) = (self.now(), self.owner, millis(params.ttl));
+        let idle_ms = if self.is_fenced { params.idle_ms } else { 0 };
+        for index in indices {
+            let requested = self.quorum.drivers.get(index).zip(self.votes.send(index, now, waits));
+            let Some((driver, (number, reply_to))) = requested else { continue };
             let (key, number) = (self.key.clone(), if waits { number } else { 0 });
             let operation = Operation::Acquire { key, owner, ttl_ms, idle_ms, number };
-            lane.vote(operation, terms.node_timeout, reply_to);
+            driver.request(operation, params.node_timeout, reply_to);
         }
     }
 
@@ -111,45 +111,45 @@ impl Claim {
     pub(super) fn raise_to(
         &mut self,
         token: FencingToken,
-        terms: &Terms,
+        params: &LockParams,
     ) -> (&mut Votes, impl Fn(ReplyTo)) {
         let Self { votes, quorum, key, owner, .. } = self;
         let raise = move |reply_to: ReplyTo| {
-            if let Some(lane) = quorum.lanes.get(reply_to.place) {
-                let (key, owner, idle_ms) = (key.clone(), *owner, terms.idle_ms);
+            if let Some(driver) = quorum.drivers.get(reply_to.index) {
+                let (key, owner, idle_ms) = (key.clone(), *owner, params.idle_ms);
                 let operation = Operation::Raise { key, owner, idle_ms, token };
-                lane.vote(operation, terms.node_timeout, reply_to);
+                driver.request(operation, params.node_timeout, reply_to);
             }
         };
         (votes, raise)
     }
 
     /// A node was asked to let our key live on: then our vote there counts `until`. `None`: it does not have the key.
-    pub(crate) fn renewed(&mut self, place: usize, until: Option<Moment>) {
-        self.votes.renewed(place, until);
+    pub(crate) fn renewed(&mut self, index: usize, until: Option<Moment>) {
+        self.votes.renewed(index, until);
     }
 
     /// Extends the key on every node, and repairs it where it is missing.
-    pub(crate) fn extend(&mut self, terms: &Terms) -> Round {
-        self.quorum.board.warn_of_long_ttl(terms.ttl);
+    pub(crate) fn extend(&mut self, params: &LockParams) -> Round {
+        self.quorum.registry.warn_of_long_ttl(params.ttl);
         let known: Vec<NodeOutcome> = vec![NodeOutcome::Pending; self.votes.len()];
         Round::start(known, |reply_to| {
-            let operation: Operation = self.renewal(reply_to.place, terms);
-            if let Some(lane) = self.quorum.lanes.get(reply_to.place) {
-                lane.vote(operation, terms.node_timeout, reply_to);
+            let operation: Operation = self.renewal(reply_to.index, params);
+            if let Some(driver) = self.quorum.drivers.get(reply_to.index) {
+                driver.request(operation, params.node_timeout, reply_to);
             }
         })
     }
 
     /// Renews or repairs the key on one node in the background. The reply is awaited until `valid_until`.
-    pub(crate) fn renew(&mut self, terms: &Terms, valid_until: Moment, reply_to: ReplyTo) {
-        let operation: Operation = self.renewal(reply_to.place, terms);
+    pub(crate) fn renew(&mut self, params: &LockParams, valid_until: Moment, reply_to: ReplyTo) {
+        let operation: Operation = self.renewal(reply_to.index, params);
         // An extension continues a vote, so its reply is only useful while that vote counts.
         let vote_until =
-            if operation.is_grant() { Moment::NEVER } else { self.votes.until(reply_to.place) };
+            if operation.is_grant() { Moment::NEVER } else { self.votes.until(reply_to.index) };
         let timeout: Duration = valid_until.min(vote_until).since(self.now());
-        if let Some(lane) = self.quorum.lanes.get(reply_to.place) {
-            lane.renew(operation, timeout.max(terms.node_timeout), reply_to);
+        if let Some(driver) = self.quorum.drivers.get(reply_to.index) {
+            driver.renew(operation, timeout.max(params.node_timeout), reply_to);
         }
     }
 
@@ -157,15 +157,15 @@ impl Claim {
     ///
     /// A vote that no longer counts must be granted again. The node may have voted for another owner in the meantime,
     /// lost that state, and restored our key from an older copy of its data.
-    fn renewal(&mut self, place: usize, terms: &Terms) -> Operation {
+    fn renewal(&mut self, index: usize, params: &LockParams) -> Operation {
         self.votes.take();
-        let (key, owner, ttl_ms) = (self.key.clone(), self.owner, millis(terms.ttl));
-        if self.now() < self.votes.until(place) {
+        let (key, owner, ttl_ms) = (self.key.clone(), self.owner, millis(params.ttl));
+        if self.now() < self.votes.until(index) {
             return Operation::Extend { key, owner, ttl_ms };
         }
-        self.votes.may_be_left(place);
+        self.votes.may_be_left(index);
         let (idle_ms, token): (u64, FencingToken) =
-            self.token.map_or((0, FencingToken::new(0)), |token| (terms.idle_ms, token));
+            self.token.map_or((0, FencingToken::new(0)), |token| (params.idle_ms, token));
         Operation::Refill { key, owner, ttl_ms, idle_ms, token }
     }
 
@@ -178,9 +178,9 @@ impl Claim {
         self.released = true;
         self.votes.take();
         Round::start(self.votes.open(), |reply_to| {
-            if let Some(lane) = self.quorum.lanes.get(reply_to.place) {
+            if let Some(driver) = self.quorum.drivers.get(reply_to.index) {
                 let (key, owner) = (self.key.clone(), self.owner);
-                lane.release(Release { key, owner }, Some(reply_to));
+                driver.release(Release { key, owner }, Some(reply_to));
             }
         })
     }

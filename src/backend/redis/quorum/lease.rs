@@ -26,7 +26,7 @@ use super::{
 };
 use crate::{
     backend::{
-        loss::{Loss, Tenure},
+        loss::{Expiring, LossSignal},
         metrics::{Held, Reason},
         redis::driver::ReplyTo,
     },
@@ -34,7 +34,7 @@ use crate::{
     types::{
         error::{ExtendError, ReleaseError},
         node::Outcome,
-        options::Terms,
+        options::LockParams,
         owner_id::OwnerId,
         report::{NodeOutcome, NodeReports},
         validity::valid_until,
@@ -43,8 +43,8 @@ use crate::{
 
 #[derive(Debug)]
 pub(crate) struct Lease {
-    pub(crate) terms: Arc<Terms>,
-    pub(crate) loss: Loss,
+    pub(crate) params: Arc<LockParams>,
+    pub(crate) loss: LossSignal,
     held: Held,
     state: Mutex<State>,
 }
@@ -90,18 +90,18 @@ fn judge_renewal(
     started: Moment,
     now: Moment,
     until: Moment,
-    terms: Terms,
+    params: LockParams,
 ) -> Renewed {
     match verdict {
         // The validity ended before the answers came. A lost lock stays lost.
         _ if now >= until => Renewed::Lost,
-        Verdict::Ours => Renewed::Until(until.max(valid_until(started, terms.ttl, terms.drift))),
+        Verdict::Ours => Renewed::Until(until.max(valid_until(started, params.ttl, params.drift))),
         Verdict::Gone => Renewed::Lost,
         Verdict::Unknown => Renewed::Inconclusive { remaining: until.since(now) },
     }
 }
 
-impl Tenure for Lease {
+impl Expiring for Lease {
     /// What is left of the validity; zero from the end on.
     fn remaining(&self) -> Duration {
         let state = self.state();
@@ -112,19 +112,19 @@ impl Tenure for Lease {
         }
     }
 
-    fn loss(&self) -> &Loss {
+    fn loss(&self) -> &LossSignal {
         &self.loss
     }
 }
 
 impl Lease {
-    pub(crate) fn new(granted: Granted, terms: Arc<Terms>, held: Held) -> Self {
+    pub(crate) fn new(granted: Granted, params: Arc<LockParams>, held: Held) -> Self {
         let Granted { claim, started, valid_until, .. } = granted;
-        let hold_until = terms.max_hold.map_or(Moment::NEVER, |max_hold| started.plus(max_hold));
+        let hold_until = params.max_hold.map_or(Moment::NEVER, |max_hold| started.plus(max_hold));
         let valid_until = valid_until.min(hold_until);
         let (at_risk, is_settled, scheduled, end) = Default::default();
         let state = State { claim, valid_until, hold_until, at_risk, is_settled, scheduled, end };
-        Self { terms, loss: Loss::default(), held, state: Mutex::new(state) }
+        Self { params, loss: LossSignal::default(), held, state: Mutex::new(state) }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -147,7 +147,7 @@ impl Lease {
 
     /// How many nodes there are.
     pub(crate) fn nodes(&self) -> usize {
-        self.state().claim.quorum().lanes.len()
+        self.state().claim.quorum().drivers.len()
     }
 
     /// When its validity ends, or would have; `None` once it is released.
@@ -168,17 +168,17 @@ impl Lease {
             return Some(end.min(now.plus(SETTLED_AFTER)));
         }
         let may_be_renewed = end < state.hold_until;
-        let Some(renew_every) = self.terms.renew_every.filter(|_| may_be_renewed) else {
+        let Some(renew_every) = self.params.renew_every.filter(|_| may_be_renewed) else {
             return Some(end);
         };
         let due = if state.at_risk {
             // Sooner and sooner, but never in a tight loop.
             let left = end.since(now);
             let soon = left.checked_div(4).unwrap_or_default().min(renew_every);
-            now.plus(soon.max(self.terms.node_timeout.min(RETRY_AT_LEAST)))
+            now.plus(soon.max(self.params.node_timeout.min(MIN_RETRY_DELAY)))
         } else {
             // Counted from the start of the present validity.
-            let whole = self.terms.ttl.saturating_sub(self.terms.drift.over(self.terms.ttl));
+            let whole = self.params.ttl.saturating_sub(self.params.drift.over(self.params.ttl));
             let due = end.before(whole.saturating_sub(renew_every));
             // Many locks of about the same age are renewed together.
             due.rounded_down(SLICE.min(renew_every.checked_div(8).unwrap_or_default())).max(now)
@@ -211,39 +211,44 @@ impl Lease {
             return None;
         }
         let until: Moment = state.valid_until;
-        for place in 0..state.claim.quorum().lanes.len() {
-            state.claim.renew(&self.terms, until, reply_to(place));
+        for index in 0..state.claim.quorum().drivers.len() {
+            state.claim.renew(&self.params, until, reply_to(index));
         }
         Some(started)
     }
 
     /// A node answered a renewal that was asked for at `started`.
-    pub(crate) fn renewal_answered(&self, place: usize, outcome: &Outcome, started: Moment) {
-        self.state().note_renewal(place, &outcome.clone().into(), started, *self.terms);
+    pub(crate) fn renewal_answered(&self, index: usize, outcome: &Outcome, started: Moment) {
+        self.state().note_renewal(index, &outcome.clone().into(), started, *self.params);
     }
 
     /// Sets our key again on a node that lacks it, unless the lock has ended. The node counts again from the next
     /// renewal on.
-    pub(crate) fn refill(&self, reply_to: ReplyTo) {
+    pub(crate) fn repair(&self, reply_to: ReplyTo) {
         let mut state = self.state();
         if state.end.is_none() && state.claim.now() < state.valid_until {
             let until: Moment = state.valid_until;
-            state.claim.renew(&self.terms, until, reply_to);
+            state.claim.renew(&self.params, until, reply_to);
         }
     }
 
     pub(super) fn is_rejoining(&self, node: usize) -> bool {
-        self.state().claim.quorum().lanes.get(node).is_some_and(|lane| lane.view().is_rejoining())
+        self.state()
+            .claim
+            .quorum()
+            .drivers
+            .get(node)
+            .is_some_and(|driver| driver.view().is_rejoining())
     }
 
     /// What a round that was asked at `started` comes to, and what that makes of the lease.
-    pub(crate) fn judge(&self, verdict: Verdict, started: Moment, terms: Terms) -> Renewed {
+    pub(crate) fn judge(&self, verdict: Verdict, started: Moment, params: LockParams) -> Renewed {
         let mut state = self.state();
         let now = state.claim.now();
         if state.end.is_some() {
             return Renewed::Lost;
         }
-        let renewed = judge_renewal(verdict, started, now, state.valid_until, terms);
+        let renewed = judge_renewal(verdict, started, now, state.valid_until, params);
         match renewed {
             Renewed::Until(until) => {
                 state.valid_until = until.min(state.hold_until);
@@ -258,7 +263,7 @@ impl Lease {
                     Reason::Expired
                 };
                 drop(state);
-                self.tell_of_loss(reason);
+                self.signal_loss(reason);
             }
             Renewed::Inconclusive { .. } => {
                 state.at_risk = true;
@@ -277,7 +282,7 @@ impl Lease {
         let has_ended = state.end.is_some();
         drop(state);
         if ends_now {
-            self.tell_of_loss(Reason::Expired);
+            self.signal_loss(Reason::Expired);
         }
         has_ended
     }
@@ -286,13 +291,13 @@ impl Lease {
     pub(crate) fn abandon(&self) {
         let ends_now = self.state().end_lease(true);
         if ends_now {
-            self.tell_of_loss(Reason::ShutDown);
+            self.signal_loss(Reason::ShutDown);
         }
     }
 
-    fn tell_of_loss(&self, reason: Reason) {
+    fn signal_loss(&self, reason: Reason) {
         self.held.lost(reason);
-        self.loss.tell();
+        self.loss.notify();
     }
 
     /// Ends the lease by the holder's will, without waiting for the answers.
@@ -303,7 +308,7 @@ impl Lease {
         drop(state);
         // Listeners may be other tasks than the one that releases.
         if lost && ends_now {
-            self.tell_of_loss(Reason::Expired);
+            self.signal_loss(Reason::Expired);
         }
         self.held.end();
     }
@@ -322,7 +327,7 @@ impl Lease {
         let decide = |outcomes: &[NodeOutcome]| {
             ownership::after_release(outcomes, &origins, |node| self.is_rejoining(node))
         };
-        let verdict = round.decided(self.terms.node_timeout, decide).await;
+        let verdict = round.decided(self.params.node_timeout, decide).await;
         let nodes = |round: &mut Round| self.state().claim.quorum().reports(round.outcomes());
         match verdict.unwrap_or(Verdict::Unknown) {
             Verdict::Ours if !lost => Ok(()),
@@ -330,14 +335,14 @@ impl Lease {
                 Err(ReleaseError::Unconfirmed { nodes: nodes(&mut round) })
             }
             Verdict::Ours | Verdict::Gone | Verdict::Unknown => {
-                self.tell_of_loss(Reason::Gone);
+                self.signal_loss(Reason::Gone);
                 Err(ReleaseError::Lost { nodes: nodes(&mut round) })
             }
         }
     }
 
     /// One round for the holder that lets the lock live on for `terms.ttl`.
-    pub(crate) async fn extend(&self, terms: Terms) -> Result<(), ExtendError> {
+    pub(crate) async fn extend(&self, params: LockParams) -> Result<(), ExtendError> {
         if self.expire() {
             return Err(ExtendError::Lost { nodes: None });
         }
@@ -347,19 +352,19 @@ impl Lease {
             if state.end.is_some() || started >= state.valid_until {
                 return Err(ExtendError::Lost { nodes: None });
             }
-            (state.claim.extend(&terms), started)
+            (state.claim.extend(&params), started)
         };
         let decide = |outcomes: &[NodeOutcome]| {
             ownership::after_renewal(outcomes, |node| self.is_rejoining(node))
         };
-        let verdict = round.decided(terms.node_timeout, decide).await;
+        let verdict = round.decided(params.node_timeout, decide).await;
         {
             let mut state = self.state();
-            for (place, outcome) in round.outcomes().iter().enumerate() {
-                state.note_renewal(place, outcome, started, terms);
+            for (index, outcome) in round.outcomes().iter().enumerate() {
+                state.note_renewal(index, outcome, started, params);
             }
         }
-        let renewed = self.judge(verdict.unwrap_or(Verdict::Unknown), started, terms);
+        let renewed = self.judge(verdict.unwrap_or(Verdict::Unknown), started, params);
         let nodes = self.state().claim.quorum().reports(round.outcomes());
         match renewed {
             Renewed::Until(_) => Ok(()),
@@ -373,10 +378,16 @@ impl Lease {
 
 impl State {
     /// What a node said when it was asked at `started` to let our key live on. Silence says nothing.
-    fn note_renewal(&mut self, place: usize, outcome: &NodeOutcome, started: Moment, terms: Terms) {
+    fn note_renewal(
+        &mut self,
+        index: usize,
+        outcome: &NodeOutcome,
+        started: Moment,
+        params: LockParams,
+    ) {
         if let NodeOutcome::Answered(_) = outcome {
-            let until = outcome.is_done().then(|| valid_until(started, terms.ttl, terms.drift));
-            self.claim.renewed(place, until);
+            let until = outcome.is_done().then(|| valid_until(started, params.ttl, params.drift));
+            self.claim.renewed(index, until);
         }
     }
 
@@ -396,7 +407,7 @@ const SLICE: Duration = Duration::from_millis(10);
 /// Healthy nodes have answered by then.
 const SETTLED_AFTER: Duration = Duration::from_millis(100);
 /// Between renewals of a lock at risk.
-const RETRY_AT_LEAST: Duration = Duration::from_millis(20);
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// What the guard and the watchdog hold.
 pub(crate) type SharedLease = Arc<Lease>;
@@ -413,20 +424,16 @@ mod tests {
 
     #[track_caller]
     fn check(verdict: Verdict, judged_after_ms: u64, expected: &str) {
-        let terms = Defaults::default().terms(LockOptions::new().ttl(MS(1_000))).unwrap();
+        let params = Defaults::default().params(LockOptions::new().ttl(MS(1_000))).unwrap();
         let started = Clock::System.now();
         let until = started.plus(MS(500));
-        let renewed = match judge_renewal(
-            verdict,
-            started,
-            started.plus(MS(judged_after_ms)),
-            until,
-            terms,
-        ) {
-            Renewed::Until(until) => format!("until {:?}", until.since(started)),
-            Renewed::Lost => "lost".to_owned(),
-            Renewed::Inconclusive { remaining } => format!("{remaining:?} left"),
-        };
+        let renewed =
+            match judge_renewal(verdict, started, started.plus(MS(judged_after_ms)), until, params)
+            {
+                Renewed::Until(until) => format!("until {:?}", until.since(started)),
+                Renewed::Lost => "lost".to_owned(),
+                Renewed::Inconclusive { remaining } => format!("{remaining:?} left"),
+            };
         assert_eq!(renewed, expected);
     }
 

@@ -23,13 +23,13 @@ use tokio::time::Instant;
 
 use self::throttle::{Permit, Request, Throttle};
 use super::{
-    admission::registry::Board,
-    driver::{Lane, legacy::Courtesy},
+    admission::registry::NodeRegistry,
+    driver::{NodeDriver, legacy::LegacyYield},
 };
 use crate::{
     runtime::{
         clock::{Clock, Moment},
-        rng::Entropy,
+        rng::RandomSource,
     },
     types::{
         error::{AcquireError, FailedAttempt},
@@ -41,43 +41,43 @@ use crate::{
 /// The nodes of a `Redlock` and the clock by which it judges.
 #[derive(Debug)]
 pub(crate) struct Quorum {
-    pub(crate) lanes: Vec<Lane>,
+    pub(crate) drivers: Vec<NodeDriver>,
     pub(crate) clock: Clock,
-    pub(crate) entropy: Entropy,
+    pub(crate) random: RandomSource,
     /// What is known of the nodes.
-    pub(crate) board: Arc<Board>,
+    pub(crate) registry: Arc<NodeRegistry>,
     throttle: Throttle,
-    pub(crate) courtesy: Arc<Courtesy>,
+    pub(crate) legacy_yield: Arc<LegacyYield>,
     /// Set by `shutdown`. Lanes also end with their runtime.
     pub(crate) is_shut_down: AtomicBool,
     /// Whether the warning about too few voting nodes was logged since the last granted lock.
-    pub(crate) is_told_of: AtomicBool,
+    pub(crate) has_warned: AtomicBool,
 }
 
 impl Quorum {
     pub(crate) fn new(
-        lanes: Vec<Lane>,
+        drivers: Vec<NodeDriver>,
         clock: Clock,
-        entropy: Entropy,
-        board: Arc<Board>,
-        courtesy: Arc<Courtesy>,
+        random: RandomSource,
+        registry: Arc<NodeRegistry>,
+        legacy_yield: Arc<LegacyYield>,
         max_in_flight: usize,
     ) -> Self {
         Self {
-            lanes,
+            drivers,
             clock,
-            entropy,
-            board,
+            random,
+            registry,
             throttle: Throttle::new(max_in_flight),
-            courtesy,
+            legacy_yield,
             is_shut_down: AtomicBool::new(false),
-            is_told_of: AtomicBool::new(false),
+            has_warned: AtomicBool::new(false),
         }
     }
 
     /// How many nodes have to grant.
     pub(crate) fn size(&self) -> usize {
-        tally::quorum(self.lanes.len())
+        tally::quorum(self.drivers.len())
     }
 
     /// Waits until `end` for permission to send a waiter's request.
@@ -92,17 +92,17 @@ impl Quorum {
 
     /// The number of acquire requests in flight to the busiest node.
     fn acquires_in_flight(&self) -> usize {
-        self.lanes.iter().map(Lane::acquires_in_flight).fold(0, usize::max)
+        self.drivers.iter().map(NodeDriver::acquires_in_flight).fold(0, usize::max)
     }
 
     /// Whether enough nodes vote to grant a lock.
     pub(crate) fn is_voting(&self) -> bool {
-        self.lanes.iter().filter(|lane| lane.view().is_voting()).count() >= self.size()
+        self.drivers.iter().filter(|driver| driver.view().is_voting()).count() >= self.size()
     }
 
     /// The error for new calls once the node drivers have stopped; `None` while they run.
     pub(crate) fn closed(&self) -> Option<AcquireError> {
-        self.lanes.iter().any(Lane::is_closed).then(|| {
+        self.drivers.iter().any(NodeDriver::is_closed).then(|| {
             let is_shut_down = self.is_shut_down.load(Ordering::Relaxed);
             if is_shut_down { AcquireError::ShutDown } else { AcquireError::RuntimeEnded }
         })
@@ -122,13 +122,13 @@ impl Quorum {
         &self,
         outcomes: impl IntoIterator<Item = &'a NodeOutcome>,
     ) -> NodeReports {
-        let reports = self.lanes.iter().zip(outcomes).map(|(lane, outcome)| {
+        let reports = self.drivers.iter().zip(outcomes).map(|(driver, outcome)| {
             let mut outcome = outcome.clone();
             if let NodeOutcome::Answered(Answer::Queued { remaining }) = outcome {
                 // The caller does not wait any more, so the two are the same to it.
                 outcome = NodeOutcome::Answered(Answer::Taken { remaining });
             }
-            NodeReport { node: lane.name().clone(), outcome }
+            NodeReport { node: driver.name().clone(), outcome }
         });
         NodeReports(reports.collect())
     }

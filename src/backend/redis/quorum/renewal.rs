@@ -31,14 +31,14 @@ use crate::{
 
 /// How often the clock is looked at while anything is held. Timers do not count the time in which the
 /// machine was suspended; the clock does.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// When which lock has to be looked at.
 #[derive(Debug, Default)]
 struct Schedule {
     due: BTreeMap<(Moment, u64), SharedLease>,
     /// When the task will look by itself.
-    next_look: Option<Moment>,
+    next_poll: Option<Moment>,
     /// Nothing is looked after any more.
     closed: bool,
 }
@@ -49,7 +49,7 @@ struct Shared {
     schedule: Mutex<Schedule>,
     wake: Notify,
     /// Held while what is due is out of the schedule.
-    looking: Mutex<()>,
+    polling: Mutex<()>,
     last_id: AtomicU64,
 }
 
@@ -71,24 +71,24 @@ impl Watchdog {
     /// At most `most` renewals are undecided at the same time.
     pub(crate) fn new(
         clock: Clock,
-        most: usize,
+        max_count: usize,
     ) -> (Arc<Self>, impl Future<Output = ()> + Send + 'static) {
         let shared = Arc::new(Shared {
             clock,
             schedule: Mutex::new(Schedule::default()),
             wake: Notify::new(),
-            looking: Mutex::new(()),
+            polling: Mutex::new(()),
             last_id: AtomicU64::new(0),
         });
         let task = Task {
             shared: Arc::clone(&shared),
             inbox: Arc::default(),
-            most,
+            max_count,
             waiting: BTreeMap::new(),
             rounds: BTreeMap::new(),
             renewing: BTreeSet::new(),
             timeouts: BTreeSet::new(),
-            last_round: NOBODY,
+            last_round: NO_ROUND,
         };
         (Arc::new(Self(shared)), task.run())
     }
@@ -103,13 +103,13 @@ impl Watchdog {
 
     /// Ends the task. What is held is lost by the return of this call: nobody renews it any more.
     pub(crate) fn close(&self) {
-        let looking = self.0.looking.lock().unwrap_or_else(PoisonError::into_inner);
+        let polling = self.0.polling.lock().unwrap_or_else(PoisonError::into_inner);
         let held = {
             let mut schedule = self.0.schedule();
             schedule.closed = true;
             mem::take(&mut schedule.due)
         };
-        drop(looking);
+        drop(polling);
         for lease in held.into_values() {
             lease.abandon();
         }
@@ -141,7 +141,7 @@ impl Watched {
 impl Drop for Watched {
     fn drop(&mut self) {
         self.lease.release_in_background();
-        self.watchdog.0.schedule().forget(self.id, &self.lease);
+        self.watchdog.0.schedule().discard(self.id, &self.lease);
     }
 }
 
@@ -158,7 +158,7 @@ impl Shared {
     /// One that has ended belongs nowhere.
     fn put_at(&self, id: u64, lease: &SharedLease, due: impl FnOnce(&Lease) -> Option<Moment>) {
         let mut schedule = self.schedule();
-        schedule.forget(id, lease);
+        schedule.discard(id, lease);
         if schedule.closed {
             drop(schedule);
             lease.abandon();
@@ -168,7 +168,7 @@ impl Shared {
         let Some(due) = due(lease) else { return };
         schedule.due.insert((due, id), Arc::clone(lease));
         lease.set_scheduled(Some(due));
-        if schedule.next_look.is_none_or(|next_look| due < next_look) {
+        if schedule.next_poll.is_none_or(|next_poll| due < next_poll) {
             self.wake.notify_one();
         }
     }
@@ -183,7 +183,7 @@ impl Schedule {
         Some((id, lease))
     }
 
-    fn forget(&mut self, id: u64, lease: &Lease) {
+    fn discard(&mut self, id: u64, lease: &Lease) {
         if let Some(due) = lease.set_scheduled(None) {
             self.due.remove(&(due, id));
         }
@@ -206,13 +206,13 @@ struct Round {
 impl Round {
     /// Restores the key on the nodes that reported it missing.
     fn repair(&mut self, inbox: &Arc<Inbox>) {
-        for place in mem::take(&mut self.missing) {
-            self.lease.refill(ReplyTo { round: NOBODY, place, to: Arc::clone(inbox) });
+        for index in mem::take(&mut self.missing) {
+            self.lease.repair(ReplyTo { round: NO_ROUND, index, to: Arc::clone(inbox) });
         }
     }
 
     fn timeout(&self) -> Moment {
-        self.started.plus(self.lease.terms.node_timeout)
+        self.started.plus(self.lease.params.node_timeout)
     }
 }
 
@@ -220,7 +220,7 @@ struct Task {
     shared: Arc<Shared>,
     inbox: Arc<Inbox>,
     /// How many renewals may be undecided. Those that a quorum has decided wait for slow nodes only.
-    most: usize,
+    max_count: usize,
     /// The locks whose renewal waits for others to end, by when they end themselves.
     waiting: BTreeMap<(Moment, u64), SharedLease>,
     /// The renewals that are not answered by all nodes. Each has a number of its own: an answer to an
@@ -236,7 +236,7 @@ struct Task {
 impl Task {
     async fn run(mut self) {
         loop {
-            let next = self.look();
+            let next = self.poll();
             if next == Next::Over {
                 return;
             }
@@ -250,9 +250,9 @@ impl Task {
     }
 
     /// Does what is due, and says when there is more to do.
-    fn look(&mut self) -> Next {
+    fn poll(&mut self) -> Next {
         let shared = Arc::clone(&self.shared);
-        let _looking = shared.looking.lock().unwrap_or_else(PoisonError::into_inner);
+        let _polling = shared.polling.lock().unwrap_or_else(PoisonError::into_inner);
         let now = self.shared.clock.now();
         self.time_out_rounds(now);
         loop {
@@ -273,8 +273,8 @@ impl Task {
             return Next::Over;
         }
         let first = schedule.due.keys().next().into_iter().chain(self.timeouts.first()).min();
-        let next = first.map(|(due, _)| due.since(now).min(LOOK));
-        schedule.next_look = next.map(|wait| now.plus(wait));
+        let next = first.map(|(due, _)| due.since(now).min(POLL_INTERVAL));
+        schedule.next_poll = next.map(|wait| now.plus(wait));
         next.map_or(Next::WhenWoken, Next::After)
     }
 
@@ -284,7 +284,7 @@ impl Task {
         while let Some(&(_, number)) = self.timeouts.first().filter(|(at, _)| *at <= now) {
             self.timeouts.pop_first();
             if let Some(round) = self.rounds.get_mut(&number) {
-                round.lease.judge(Verdict::Unknown, round.started, *round.lease.terms);
+                round.lease.judge(Verdict::Unknown, round.started, *round.lease.params);
                 self.renewing.remove(&round.id);
                 self.shared.put(round.id, &round.lease);
                 round.repair(&self.inbox);
@@ -293,7 +293,7 @@ impl Task {
     }
 
     fn renew(&mut self, id: u64, lease: &SharedLease) {
-        if let Some(end) = lease.end().filter(|_| lease.terms.renew_every.is_some()) {
+        if let Some(end) = lease.end().filter(|_| lease.params.renew_every.is_some()) {
             // While nodes are slow to answer a renewal, no second one is sent.
             if self.renewing.insert(id) {
                 self.waiting.insert((end, id), Arc::clone(lease));
@@ -306,10 +306,10 @@ impl Task {
     /// Sends as many renewals as are allowed, beginning with the locks that end first. Beyond the lanes' bound they
     /// would fail.
     fn renew_those_that_wait(&mut self) {
-        while self.renewing.len().saturating_sub(self.waiting.len()) < self.most {
+        while self.renewing.len().saturating_sub(self.waiting.len()) < self.max_count {
             let Some(((_, id), lease)) = self.waiting.pop_first() else { return };
             let round = self.last_round.wrapping_add(1);
-            let to = |place| ReplyTo { round, place, to: Arc::clone(&self.inbox) };
+            let to = |index| ReplyTo { round, index, to: Arc::clone(&self.inbox) };
             let Some(started) = lease.renew(to) else {
                 self.renewing.remove(&id);
                 continue;
@@ -326,14 +326,14 @@ impl Task {
 
     fn answered(&mut self, reply: Reply) {
         let Some(round) = self.rounds.get_mut(&reply.round) else { return };
-        round.lease.renewal_answered(reply.place, &reply.outcome, round.started);
+        round.lease.renewal_answered(reply.index, &reply.outcome, round.started);
         if reply.outcome == Ok(Answer::Missing) {
-            round.missing.push(reply.place);
+            round.missing.push(reply.index);
         }
-        if reply.outcome != Ok(Answer::Done) && round.lease.is_rejoining(reply.place) {
-            round.rejoining.push(reply.place);
+        if reply.outcome != Ok(Answer::Done) && round.lease.is_rejoining(reply.index) {
+            round.rejoining.push(reply.index);
         }
-        if let Some(slot) = round.outcomes.get_mut(reply.place) {
+        if let Some(slot) = round.outcomes.get_mut(reply.index) {
             *slot = reply.outcome.into();
         }
         let tally = Tally::of(&round.outcomes);
@@ -347,7 +347,7 @@ impl Task {
                 }
                 // A late failure adds nothing, and a retry may have succeeded since.
                 if is_in_time || verdict != Verdict::Unknown {
-                    round.lease.judge(verdict, round.started, *round.lease.terms);
+                    round.lease.judge(verdict, round.started, *round.lease.params);
                     self.shared.put(round.id, &round.lease);
                 }
             }
@@ -372,7 +372,7 @@ impl Drop for Task {
 }
 
 /// The number of no renewal. Answers to it are ignored.
-const NOBODY: u64 = 0;
+const NO_ROUND: u64 = 0;
 
 /// When the task has something to do again.
 #[derive(Clone, Copy, PartialEq, Eq)]

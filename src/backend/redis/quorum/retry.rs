@@ -10,7 +10,7 @@ use crate::{
     types::{
         majority::quorum,
         node::{Answer, NodeFailure},
-        options::Terms,
+        options::LockParams,
         owner_id::OwnerId,
         report::{NodeOutcome, NodeReports},
     },
@@ -24,9 +24,9 @@ const LONGEST: Duration = Duration::from_secs(2);
 const UNTOLD: Backoff =
     Backoff { first: Duration::from_millis(10), cap: Duration::from_millis(200) };
 /// A waiter offers votes that are no quorum after this time at most.
-const KEEP_AT_MOST: Duration = Duration::from_millis(200);
+const MAX_KEEP: Duration = Duration::from_millis(200);
 /// After how long at least.
-const KEEP_AT_LEAST: Duration = Duration::from_micros(500);
+const MIN_KEEP: Duration = Duration::from_micros(500);
 
 /// The limit for [`next_timeout`]. It is well below the time after which a connection is replaced.
 const MAX_TIMEOUT: Duration = Duration::from_secs(1);
@@ -42,8 +42,8 @@ pub(super) enum Again {
 
 impl Again {
     /// The nodes of which that is so.
-    pub(super) fn places(self, votes: &Votes) -> Vec<usize> {
-        votes.places(|outcome| match self {
+    pub(super) fn indices(self, votes: &Votes) -> Vec<usize> {
+        votes.indices(|outcome| match self {
             Self::Others => !outcome.is_done() && *outcome != NodeOutcome::Pending,
             Self::Offer => outcome.is_done(),
         })
@@ -51,11 +51,11 @@ impl Again {
 }
 
 #[derive(Debug)]
-pub(super) struct Pace {
+pub(super) struct RetrySchedule {
     longest: Duration,
     /// In percent, so that waiters who began together do not ask in step.
     spread: u32,
-    asked: Instant,
+    requested: Instant,
     /// How often it has asked nodes that will not tell.
     untold: u32,
     is_untold: bool,
@@ -64,18 +64,18 @@ pub(super) struct Pace {
     slowest: Duration,
 }
 
-impl Pace {
-    pub(super) fn new(terms: &Terms, owner: OwnerId) -> Self {
-        let chance = u32::from(owner.bits().to_le_bytes()[0]) % 21;
+impl RetrySchedule {
+    pub(super) fn new(params: &LockParams, owner: OwnerId) -> Self {
+        let randomness = u32::from(owner.bits().to_le_bytes()[0]) % 21;
         Self {
-            longest: terms.ttl.min(LONGEST),
-            spread: chance.saturating_add(80),
-            asked: Instant::now(),
+            longest: params.ttl.min(LONGEST),
+            spread: randomness.saturating_add(80),
+            requested: Instant::now(),
             untold: 0,
             is_untold: false,
             offer: None,
             offers: 0,
-            slowest: KEEP_AT_LEAST,
+            slowest: MIN_KEEP,
         }
     }
 
@@ -92,7 +92,7 @@ impl Pace {
         let is_split =
             votes.outcomes().any(NodeOutcome::is_done) && votes.outcomes().any(is_anothers);
         self.offer = is_split.then(|| {
-            let keep = self.slowest.saturating_mul(1 << self.offers.min(16)).min(KEEP_AT_MOST);
+            let keep = self.slowest.saturating_mul(1 << self.offers.min(16)).min(MAX_KEEP);
             self.offer.unwrap_or_else(|| due_after(keep))
         });
         let is_untold =
@@ -104,7 +104,7 @@ impl Pace {
         }
         let every = every.saturating_mul(self.spread).checked_div(100).unwrap_or(every);
         let every = every.min(self.free_after(votes));
-        let others = (self.asked.checked_add(every).unwrap_or(self.asked), Again::Others);
+        let others = (self.requested.checked_add(every).unwrap_or(self.requested), Again::Others);
         self.offer.filter(|offer| *offer < others.0).map_or(others, |offer| (offer, Again::Offer))
     }
 
@@ -119,18 +119,18 @@ impl Pace {
         };
         let mut all: Vec<Duration> = votes.outcomes().map(free_after).collect();
         all.sort_unstable();
-        let place = quorum(all.len()).saturating_sub(1);
-        let free_after = all.get(place).copied().unwrap_or(Duration::MAX);
+        let index = quorum(all.len()).saturating_sub(1);
+        let free_after = all.get(index).copied().unwrap_or(Duration::MAX);
         // The node's clock may be a moment behind. Waiters who began together ask within 20 ms.
         let later = 102_u32.saturating_sub(self.spread);
         free_after.saturating_add(Duration::from_millis(later.into()))
     }
 
     /// Notes that these nodes are asked now.
-    pub(super) fn asks(&mut self, again: Again) {
+    pub(super) fn record_retry(&mut self, again: Again) {
         match again {
             Again::Others => {
-                self.asked = Instant::now();
+                self.requested = Instant::now();
                 self.untold = self.untold.saturating_add(u32::from(self.is_untold));
             }
             Again::Offer => {
@@ -143,7 +143,8 @@ impl Pace {
 
 /// The nodes whose connection was lost. They cannot tell us of a lock that they hand over.
 pub(super) fn were_cut_off(votes: &Votes) -> Vec<usize> {
-    votes.places(|outcome| matches!(outcome, NodeOutcome::Failed(NodeFailure::Disconnected { .. })))
+    votes
+        .indices(|outcome| matches!(outcome, NodeOutcome::Failed(NodeFailure::Disconnected { .. })))
 }
 
 /// Whether a node refuses this owner because of a request on a lost connection.

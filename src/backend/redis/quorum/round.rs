@@ -21,20 +21,20 @@ impl Round {
     /// outcome is [`NodeOutcome::Pending`], with where it goes.
     pub(crate) fn start(known: Vec<NodeOutcome>, mut send: impl FnMut(ReplyTo)) -> Self {
         let inbox = Arc::default();
-        for (place, outcome) in known.iter().enumerate() {
+        for (index, outcome) in known.iter().enumerate() {
             if *outcome == NodeOutcome::Pending {
-                send(ReplyTo { round: 0, place, to: Arc::clone(&inbox) });
+                send(ReplyTo { round: 0, index, to: Arc::clone(&inbox) });
             }
         }
         Self { outcomes: known.into(), inbox }
     }
 
     /// One more node is asked: where its outcome goes.
-    pub(super) fn expect_from(&mut self, place: usize) -> ReplyTo {
-        if let Some(outcome) = self.outcomes.get_mut(place) {
+    pub(super) fn expect_from(&mut self, index: usize) -> ReplyTo {
+        if let Some(outcome) = self.outcomes.get_mut(index) {
             *outcome = NodeOutcome::Pending;
         }
-        ReplyTo { round: 0, place, to: Arc::clone(&self.inbox) }
+        ReplyTo { round: 0, index, to: Arc::clone(&self.inbox) }
     }
 
     /// Waits for the next answers. Cancel safe.
@@ -80,7 +80,7 @@ impl Round {
 
     fn note(&mut self, replies: Vec<Reply>) {
         for reply in replies {
-            if let Some(slot) = self.outcomes.get_mut(reply.place) {
+            if let Some(slot) = self.outcomes.get_mut(reply.index) {
                 *slot = reply.outcome.into();
             }
         }

@@ -222,11 +222,11 @@ mod tests {
         fn the_first_verdict_stands_whatever_comes_later(
             (round, order) in any_round_in_any_order(),
         ) {
-            let mut seen = vec![WAIT; round.len()];
+            let mut observed = vec![WAIT; round.len()];
             let (mut decision, mut verdict) = (None, None);
             for node in order {
-                seen[node] = round[node].clone();
-                let tally = Tally::of(&seen);
+                observed[node] = round[node].clone();
+                let tally = Tally::of(&observed);
                 match (decision, tally.decision()) {
                     // Which of the two reasons prevails may still change, the refusal may not.
                     (Some(Decision::Contended | Decision::NoQuorum), now) => {
@@ -267,17 +267,17 @@ mod tests {
 
         #[test]
         fn no_verdict_is_given_while_either_side_is_open((round, order) in any_round_in_any_order()) {
-            let mut seen = vec![WAIT; round.len()];
+            let mut observed = vec![WAIT; round.len()];
             for node in order {
-                let tally = Tally::of(&seen);
+                let tally = Tally::of(&observed);
                 let fill = |with: NodeOutcome| -> Tally {
-                    Tally::of(&seen.iter().map(|o| if *o == WAIT { with.clone() } else { o.clone() }).collect::<Vec<_>>())
+                    Tally::of(&observed.iter().map(|o| if *o == WAIT { with.clone() } else { o.clone() }).collect::<Vec<_>>())
                 };
                 // Early: decided exactly when the remaining nodes cannot change it.
                 let can_grant = fill(YES).decision() == Some(Decision::Granted);
                 let can_refuse = fill(NO).decision() != Some(Decision::Granted);
                 prop_assert_eq!(tally.decision().is_none(), can_grant && can_refuse);
-                seen[node] = round[node].clone();
+                observed[node] = round[node].clone();
             }
         }
     }

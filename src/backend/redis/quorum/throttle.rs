@@ -10,7 +10,7 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use crate::{backend::local_queue::Lines, runtime::clock::due_after};
+use crate::{backend::local_queue::LocalQueues, runtime::clock::due_after};
 
 /// The bounds of the interval at which a queued waiter checks whether the nodes are idle.
 const MIN_RECHECK: Duration = Duration::from_millis(20);
@@ -20,9 +20,9 @@ const MAX_RECHECK: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(super) struct Throttle {
     /// The waiters that have an entry in the nodes' queues.
-    pub(super) waiters: Lines,
+    pub(super) waiters: LocalQueues,
     /// The attempts in flight that do not wait.
-    pub(super) tries: Lines,
+    pub(super) tries: LocalQueues,
     first_requests: Semaphore,
     polls: Semaphore,
     share: usize,
@@ -45,8 +45,8 @@ impl Throttle {
     pub(super) fn new(max_in_flight: usize) -> Self {
         let share: usize = max_in_flight.div_ceil(4).min(Semaphore::MAX_PERMITS);
         Self {
-            waiters: Lines::of_waiters(),
-            tries: Lines::new(share),
+            waiters: LocalQueues::of_waiters(),
+            tries: LocalQueues::new(share),
             first_requests: Semaphore::new(share),
             polls: Semaphore::new(share),
             share,

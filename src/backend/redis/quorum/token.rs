@@ -11,7 +11,7 @@ use crate::{
     types::{
         fencing_token::FencingToken,
         node::{Answer, NodeFailure},
-        options::Terms,
+        options::LockParams,
         report::NodeOutcome,
     },
 };
@@ -21,14 +21,17 @@ use crate::{
 /// In the usual case they all granted the same, and nothing more is sent. `None` if too few vouch.
 /// Grants that come in meanwhile are asked to vouch as well. Cancel safe: the claim is taken back by its
 /// owner.
-pub(super) async fn confirm(claim: &mut Claim, terms: &Terms) -> Option<(FencingToken, bool)> {
+pub(super) async fn confirm(
+    claim: &mut Claim,
+    params: &LockParams,
+) -> Option<(FencingToken, bool)> {
     let granted = numbers(claim.votes.outcomes());
     let token = fencing::token(&granted)?;
     if fencing::is_confirmed(&granted, token) {
         return Some((token, false));
     }
-    let (votes, raise) = claim.raise_to(token, terms);
-    let raised = timeout(terms.node_timeout, raise_by_quorum(votes, token, raise)).await;
+    let (votes, raise) = claim.raise_to(token, params);
+    let raised = timeout(params.node_timeout, raise_by_quorum(votes, token, raise)).await;
     raised.is_ok_and(|is_confirmed| is_confirmed).then_some((token, true))
 }
 
@@ -40,16 +43,16 @@ async fn raise_by_quorum(votes: &mut Votes, token: FencingToken, raise: impl Fn(
         // Both are read once in a turn. What comes in the middle of it, as the answer to a raise can before
         // the next line runs, is there in the next.
         let raised = raising.outcomes();
-        let vouched = vouched(&numbers(votes.outcomes()), raised, token);
-        if fencing::is_confirmed(&vouched, token) {
+        let node_tokens = node_tokens(&numbers(votes.outcomes()), raised, token);
+        if fencing::is_confirmed(&node_tokens, token) {
             return true;
         }
         let more_granted = votes.outcomes().any(|outcome| *outcome == NodeOutcome::Pending);
         let mut more_raised = raised.contains(&NodeOutcome::Pending);
-        let mut below = fencing::to_raise(&vouched, token);
-        below.retain(|place| raised.get(*place) == Some(&not_asked));
-        for place in below {
-            raise(raising.expect_from(place));
+        let mut below = fencing::to_raise(&node_tokens, token);
+        below.retain(|index| raised.get(*index) == Some(&not_asked));
+        for index in below {
+            raise(raising.expect_from(index));
             more_raised = true;
         }
         if !more_granted && !more_raised {
@@ -81,7 +84,7 @@ fn numbers<'a>(outcomes: impl IntoIterator<Item = &'a NodeOutcome>) -> Vec<Optio
 }
 
 /// For which number each node vouches: for what it granted, and once it has raised it, for the token.
-fn vouched(
+fn node_tokens(
     granted: &[Option<FencingToken>],
     raised: &[NodeOutcome],
     token: FencingToken,
@@ -105,8 +108,8 @@ mod tests {
     #[track_caller]
     fn check(granted: &[u64], raised: Answer, expected: Option<bool>) {
         let mut votes = Votes::new(granted.len(), Duration::from_secs(1));
-        for (place, number) in granted.iter().enumerate() {
-            let (_, reply_to) = votes.ask(place, Moment::default(), false).unwrap();
+        for (index, number) in granted.iter().enumerate() {
+            let (_, reply_to) = votes.send(index, Moment::default(), false).unwrap();
             if *number > 0 {
                 reply_to.send(Ok(Answer::Counted(FencingToken::new(*number))));
             }
@@ -114,8 +117,8 @@ mod tests {
         votes.take();
         let token = FencingToken::new(granted.iter().copied().max().unwrap());
         let raise = |reply_to: ReplyTo| reply_to.send(Ok(raised));
-        let vouched = raise_by_quorum(&mut votes, token, raise).now_or_never();
-        assert_eq!(vouched, expected, "{granted:?}, {raised:?}");
+        let node_tokens = raise_by_quorum(&mut votes, token, raise).now_or_never();
+        assert_eq!(node_tokens, expected, "{granted:?}, {raised:?}");
     }
 
     #[test]

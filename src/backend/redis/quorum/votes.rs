@@ -66,8 +66,13 @@ impl Votes {
 
     /// A node is asked now: which question it is, and where the answer goes. What it had granted does not count any
     /// more. `waits`: the node may keep the request.
-    pub(super) fn ask(&mut self, place: usize, now: Moment, waits: bool) -> Option<(u32, ReplyTo)> {
-        let vote = self.nodes.get_mut(place)?;
+    pub(super) fn send(
+        &mut self,
+        index: usize,
+        now: Moment,
+        waits: bool,
+    ) -> Option<(u32, ReplyTo)> {
+        let vote = self.nodes.get_mut(index)?;
         vote.number = vote.number.saturating_add(1);
         vote.may_be_left |= vote.leaves();
         vote.waits = waits;
@@ -75,7 +80,7 @@ impl Votes {
         (vote.outcome, vote.counts) = (NodeOutcome::Pending, false);
         vote.until = now.plus(self.valid_for);
         let to = Arc::clone(self.inbox.get_or_insert_default());
-        let reply_to = ReplyTo { round: vote.number.into(), place, to };
+        let reply_to = ReplyTo { round: vote.number.into(), index, to };
         Some((vote.number, reply_to))
     }
 
@@ -105,18 +110,18 @@ impl Votes {
     }
 
     fn note(&mut self, reply: Reply, now: Moment) -> Duration {
-        let Some(vote) = self.nodes.get_mut(reply.place) else { return Duration::ZERO };
+        let Some(vote) = self.nodes.get_mut(reply.index) else { return Duration::ZERO };
         // The message that the lock was handed over may be read before the answer that the request is queued.
         if reply.round != u64::from(vote.number) || vote.outcome.is_done() {
             return Duration::ZERO;
         }
-        let asked = vote.until.before(self.valid_for);
+        let requested = vote.until.before(self.valid_for);
         let is_direct: bool = vote.outcome == NodeOutcome::Pending && reply.later.is_zero();
         vote.outcome = reply.outcome.into();
         if vote.outcome.is_done() {
             vote.origin.get_or_insert(origin(
                 is_direct,
-                asked.plus(reply.later),
+                requested.plus(reply.later),
                 self.prompt_until,
             ));
         }
@@ -124,7 +129,7 @@ impl Votes {
             vote.until = vote.until.plus(reply.later);
             vote.counts = vote.outcome.is_done();
         }
-        if reply.later.is_zero() { now.since(asked) } else { Duration::ZERO }
+        if reply.later.is_zero() { now.since(requested) } else { Duration::ZERO }
     }
 
     /// Records that the lock was granted. Later hand-overs are prompt until `prompt_until`.
@@ -159,9 +164,9 @@ impl Votes {
     }
 
     /// The nodes of which this is so.
-    pub(super) fn places(&self, is_so: impl Fn(&NodeOutcome) -> bool) -> Vec<usize> {
-        let places = self.outcomes().enumerate().filter(|(_, outcome)| is_so(outcome));
-        places.map(|(place, _)| place).collect()
+    pub(super) fn indices(&self, is_so: impl Fn(&NodeOutcome) -> bool) -> Vec<usize> {
+        let indices = self.outcomes().enumerate().filter(|(_, outcome)| is_so(outcome));
+        indices.map(|(index, _)| index).collect()
     }
 
     /// Marks the nodes that did not answer as failed.
@@ -179,13 +184,13 @@ impl Votes {
     }
 
     /// Until when the vote of one node counts.
-    pub(super) fn until(&self, place: usize) -> Moment {
-        self.nodes.get(place).map_or(Moment::default(), Vote::until)
+    pub(super) fn until(&self, index: usize) -> Moment {
+        self.nodes.get(index).map_or(Moment::default(), Vote::until)
     }
 
     /// A node was asked to let our key live on: then our vote there counts `until`. `None`: it does not have the key.
-    pub(super) fn renewed(&mut self, place: usize, until: Option<Moment>) {
-        if let Some(vote) = self.nodes.get_mut(place) {
+    pub(super) fn renewed(&mut self, index: usize, until: Option<Moment>) {
+        if let Some(vote) = self.nodes.get_mut(index) {
             vote.until = until.map_or(Moment::default(), |until| until.max(vote.until()));
             vote.counts = until.is_some();
             vote.origin = Some(Origin::Vote);
@@ -193,8 +198,8 @@ impl Votes {
     }
 
     /// Our key may be there from now on, or something else of ours.
-    pub(super) fn may_be_left(&mut self, place: usize) {
-        if let Some(vote) = self.nodes.get_mut(place) {
+    pub(super) fn may_be_left(&mut self, index: usize) {
+        if let Some(vote) = self.nodes.get_mut(index) {
             vote.may_be_left = true;
         }
     }
@@ -257,18 +262,18 @@ mod tests {
         Moment::default().plus(S(seconds))
     }
 
-    fn reply(round: u64, place: usize, answer: Answer, later: Duration) -> Reply {
-        Reply { round, place, outcome: Ok(answer), later }
+    fn reply(round: u64, index: usize, answer: Answer, later: Duration) -> Reply {
+        Reply { round, index, outcome: Ok(answer), later }
     }
 
     #[test]
     fn a_grant_counts_only_if_it_answers_the_last_question() {
         let mut votes = votes();
-        votes.ask(0, at(1), true).unwrap();
+        votes.send(0, at(1), true).unwrap();
         votes.note(reply(1, 0, Answer::Done, Duration::ZERO), at(1));
         assert_eq!(votes.until(0), at(11));
         // He offers what he has.
-        votes.ask(0, at(2), true).unwrap();
+        votes.send(0, at(2), true).unwrap();
         assert_eq!(votes.until(0), at(0));
         votes.note(reply(1, 0, Answer::Done, Duration::ZERO), at(2));
         assert_eq!(votes.until(0), at(0), "what he had is offered");
@@ -279,7 +284,7 @@ mod tests {
     #[test]
     fn what_was_handed_over_counts_later_and_stands_against_an_answer_that_it_will_be() {
         let mut votes = votes();
-        votes.ask(1, at(1), true).unwrap();
+        votes.send(1, at(1), true).unwrap();
         votes.note(reply(1, 1, Answer::Done, S(3)), at(5));
         votes.note(reply(1, 1, Answer::Queued { remaining: None }, Duration::ZERO), at(5));
         assert_eq!(votes.until(1), at(14));
@@ -289,11 +294,11 @@ mod tests {
     #[test]
     fn what_is_handed_over_after_a_renewal_counts_no_longer_than_that() {
         let mut votes = votes();
-        votes.ask(0, at(1), true).unwrap();
+        votes.send(0, at(1), true).unwrap();
         votes.renewed(0, Some(at(16)));
         votes.note(reply(1, 0, Answer::Done, S(4)), at(6));
         assert_eq!(votes.until(0), at(16));
-        votes.ask(1, at(1), true).unwrap();
+        votes.send(1, at(1), true).unwrap();
         votes.renewed(1, None);
         votes.note(reply(1, 1, Answer::Done, S(4)), at(6));
         assert!(votes.until(1) < at(6), "it is asked for anew");
@@ -302,9 +307,9 @@ mod tests {
     #[test]
     fn the_validity_is_that_of_the_earliest_vote_of_the_best_quorum() {
         let mut votes = votes();
-        for (place, asked) in [(0, 1), (1, 5), (2, 3)] {
-            votes.ask(place, at(asked), true).unwrap();
-            votes.note(reply(1, place, Answer::Done, Duration::ZERO), at(asked));
+        for (index, requested) in [(0, 1), (1, 5), (2, 3)] {
+            votes.send(index, at(requested), true).unwrap();
+            votes.note(reply(1, index, Answer::Done, Duration::ZERO), at(requested));
         }
         assert_eq!(votes.quorum_until(), at(13));
     }
@@ -322,19 +327,19 @@ mod tests {
             (timeout, [true, true]),
             (failed(NodeFailure::Unresponsive), [false, false]),
         ] {
-            let told = [false, true].map(|waits| {
+            let notification = [false, true].map(|waits| {
                 let mut votes = votes();
-                votes.ask(0, at(1), waits).unwrap();
+                votes.send(0, at(1), waits).unwrap();
                 votes.nodes[0].outcome = outcome.clone();
                 votes.open()[0] == NodeOutcome::Pending
             });
-            assert_eq!(told, expected, "{outcome:?}");
+            assert_eq!(notification, expected, "{outcome:?}");
         }
         // However it ended, an earlier question may have left something.
         let mut votes = votes();
-        votes.ask(0, at(1), true).unwrap();
+        votes.send(0, at(1), true).unwrap();
         votes.note(reply(1, 0, Answer::Queued { remaining: None }, Duration::ZERO), at(1));
-        votes.ask(0, at(1), false).unwrap();
+        votes.send(0, at(1), false).unwrap();
         votes.note(reply(2, 0, taken, Duration::ZERO), at(1));
         assert_eq!(votes.open()[0], NodeOutcome::Pending);
     }

@@ -18,7 +18,7 @@ pub(super) struct Commands {
 }
 
 impl Commands {
-    pub(super) async fn ask(
+    pub(super) async fn send(
         &self,
         command: &'static str,
         args: &[&str],
@@ -29,7 +29,7 @@ impl Commands {
     /// Sends an optional command. Returns `None` if the server refuses it, or did so recently.
     ///
     /// `command` includes the subcommand, if any, because each has its own ACL permission.
-    pub(super) async fn ask_if_allowed(
+    pub(super) async fn send_optional(
         &self,
         command: &'static str,
         args: &[&str],
@@ -41,7 +41,7 @@ impl Commands {
         let name: &'static str = words.next().unwrap_or(command);
         let mut all_args: Vec<&str> = words.collect();
         all_args.extend(args);
-        match self.ask(name, &all_args).await {
+        match self.send(name, &all_args).await {
             Err(NodeFailure::Rejected { message }) if !is_transient(&message) => {
                 if self.forbidden.insert(command) {
                     tracing::warn!(
@@ -57,7 +57,7 @@ impl Commands {
     }
 
     pub(super) async fn get(&self, key: &Key) -> Result<Option<String>, NodeFailure> {
-        let value = self.ask("GET", &[key.as_str()]).await?;
+        let value = self.send("GET", &[key.as_str()]).await?;
         Ok((!value.is_null()).then(|| value.into_string().unwrap_or_default()))
     }
 
@@ -70,16 +70,16 @@ impl Commands {
     ) -> Result<Value, NodeFailure> {
         let digest: String = digest(text);
         let args: Vec<&str> = [&[digest.as_str(), "1", key.as_str()], args].concat();
-        match self.ask("EVALSHA", &args).await {
+        match self.send("EVALSHA", &args).await {
             Err(NodeFailure::NoScript) => {
                 self.load(text).await?;
-                self.ask("EVALSHA", &args).await
+                self.send("EVALSHA", &args).await
             }
             reply => reply,
         }
     }
 
     pub(super) async fn load(&self, text: &str) -> Result<(), NodeFailure> {
-        self.ask("SCRIPT", &["LOAD", text]).await.map(drop)
+        self.send("SCRIPT", &["LOAD", text]).await.map(drop)
     }
 }

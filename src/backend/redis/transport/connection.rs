@@ -21,7 +21,7 @@ use tokio::sync::{
 use super::{
     commands::Commands,
     forbidden::Forbidden,
-    reply::{decode, decode_together, failed_call, handed_over, io_message},
+    reply::{decode, decode_batch, failed_call, handed_over, io_message},
     request,
     route::Route,
     socket::{Task, UNBOUNDED, send},
@@ -59,12 +59,12 @@ pub struct RedisLink {
     pub(super) route: Arc<Route>,
     /// Told when it is the master no more.
     pub(super) is_deposed: Arc<Notify>,
-    pub(super) most_together: usize,
+    pub(super) max_batch: usize,
 }
 
 impl RedisLink {
     /// Whether it is told of what is handed over.
-    pub(super) fn hears(&self) -> bool {
+    pub(super) fn is_subscribed(&self) -> bool {
         self.subscription.is_active()
     }
 
@@ -75,8 +75,8 @@ impl RedisLink {
 
     /// `None` for a script that is not part of a node's work.
     pub(super) fn digest_of(&self, script: Script) -> Option<&str> {
-        let place = Script::WORK.iter().position(|work| *work == script)?;
-        self.digests.get(place).map(String::as_str)
+        let index = Script::WORK.iter().position(|work| *work == script)?;
+        self.digests.get(index).map(String::as_str)
     }
 }
 
@@ -94,9 +94,9 @@ impl Link for RedisLink {
     fn call(
         &self,
         operation: &Operation,
-        ballot: &Ballot,
+        epoch: &Ballot,
     ) -> impl Future<Output = Outcome> + Send + 'static {
-        let Some((command, args)) = self.request(operation, ballot) else {
+        let Some((command, args)) = self.request(operation, epoch) else {
             let why = "there is no script for it".to_owned();
             return ready(Err(NodeFailure::NotAdmitted { why })).left_future();
         };
@@ -112,23 +112,23 @@ impl Link for RedisLink {
     }
 
     fn most_together(&self) -> usize {
-        self.most_together
+        self.max_batch
     }
 
     fn call_together(
         &self,
         operations: Vec<Operation>,
-        ballot: &Ballot,
+        epoch: &Ballot,
     ) -> impl Future<Output = Result<Vec<Outcome>, NodeFailure>> + Send + 'static {
         let number = self.numbers.fetch_add(1, Ordering::Relaxed);
-        let Some(args) = self.together(number, &operations, ballot) else {
+        let Some(args) = self.batched(number, &operations, epoch) else {
             let why = "they cannot go together".to_owned();
             return ready(Err(NodeFailure::NotAdmitted { why })).left_future();
         };
         let reply = send(&self.client, "EVALSHA", args, UNBOUNDED);
         reply
             .map(move |reply| match reply {
-                Ok(value) => decode_together(value.as_str().as_deref(), number, &operations),
+                Ok(value) => decode_batch(value.as_str().as_deref(), number, &operations),
                 Err(error) => Err(failed_call(&error, UNBOUNDED)),
             })
             .right_future()
@@ -145,21 +145,21 @@ impl Link for RedisLink {
         let subscription: Arc<Subscription> = Arc::clone(&self.subscription);
         let (commands, route) = (self.commands(timeout), Arc::clone(&self.route));
         let (run_id, keys) = (self.id.run_id.clone(), keys.clone());
-        let look = Box::pin(async move {
-            let facts: Facts = commands.info(route.master().map(|master| master.epoch)).await?;
-            if !facts.is_master && route.now_leads_to_master().await {
+        let inspect = Box::pin(async move {
+            let info: Facts = commands.info(route.master().map(|master| master.epoch)).await?;
+            if !info.is_master && route.now_leads_to_master().await {
                 let cause: String = "the address has moved to a new master".to_owned();
                 return Err(NodeFailure::Disconnected { cause });
             }
-            commands.look(facts, run_id, keys, wanted, subscription, channel).await
+            commands.inspect(info, run_id, keys, wanted, subscription, channel).await
         });
         let confirmed = self.confirmed();
         async move {
-            let facts = look.await?;
+            let info = inspect.await?;
             if let Some(confirmed) = confirmed {
                 confirmed.await?;
             }
-            Ok(facts)
+            Ok(info)
         }
     }
 
@@ -180,11 +180,11 @@ impl Link for RedisLink {
     fn mark(
         &self,
         keys: &FleetKeys,
-        seen: Option<String>,
+        observed: Option<String>,
         marker: Marker,
         timeout: Duration,
     ) -> impl Future<Output = Result<bool, NodeFailure>> + Send + 'static {
-        self.commands(timeout).mark(keys.clone(), seen, marker)
+        self.commands(timeout).mark(keys.clone(), observed, marker)
     }
 
     fn holder(

@@ -10,7 +10,7 @@ use crate::{
     backend::redis::protocol::{
         Facts, FleetKeys, Marker, Wanted,
         marker::waited,
-        script::{self, RELEASED_MARK, Said, Script, digest},
+        script::{self, Response, Script, V1_MARK_DIGEST, digest},
     },
     types::{fencing_token, node::NodeFailure, resource::Key},
 };
@@ -21,7 +21,7 @@ const FOR_QUEUES: [&str; 4] = ["TIME", "ZADD", "ZPOPMIN", "ZREMRANGEBYLEX"];
 impl Commands {
     /// Reads `INFO`. `epoch` is the failover epoch of a discovered master.
     pub(super) async fn info(&self, epoch: Option<u64>) -> Result<Facts, NodeFailure> {
-        let info: String = self.ask("INFO", &[]).await?.into_string().ok_or_else(out_of_step)?;
+        let info: String = self.send("INFO", &[]).await?.into_string().ok_or_else(out_of_step)?;
         // Every field is optional, so this is what distinguishes the reply to another command.
         if info.ends_with('\n') || info.contains("run_id:") {
             Ok(Facts::parse(&info, epoch))
@@ -31,26 +31,26 @@ impl Commands {
     }
 
     /// Completes the inspection that [`info`](Self::info) began. `run_id` is the process that accepted the connection.
-    pub(super) async fn look(
+    pub(super) async fn inspect(
         self,
-        mut facts: Facts,
+        mut info: Facts,
         run_id: String,
         keys: FleetKeys,
         wanted: Wanted,
         subscription: Arc<Subscription>,
         channel: String,
     ) -> Result<Facts, NodeFailure> {
-        if facts.run_id != run_id {
+        if info.run_id != run_id {
             let cause = "the connection leads to another server by now".to_owned();
             return Err(NodeFailure::Disconnected { cause });
         }
-        if facts.is_loading || facts.is_cluster {
+        if info.is_loading || info.is_cluster {
             // Nothing else is known, and nothing else decides.
-            return Ok(facts);
+            return Ok(info);
         }
-        if facts.unix_ms.is_none() {
+        if info.unix_ms.is_none() {
             // Redis before 7.0 does not say it in `INFO`.
-            facts.unix_ms = self.time().await?;
+            info.unix_ms = self.time().await?;
         }
         let texts = wanted.scripts.then(|| Script::WORK.map(|script| script.text_for(&run_id)));
         let loads = try_join_all(texts.iter().flatten().map(|text| self.load(text)));
@@ -60,14 +60,14 @@ impl Commands {
         subscribed.and(loaded)?;
         let forbidden = self.forbidden(&keys, &run_id).await?.into_iter();
         let (for_queues, needed) = forbidden.partition::<Vec<_>, _>(|c| FOR_QUEUES.contains(&&**c));
-        facts.forbidden = needed;
+        info.forbidden = needed;
         if wanted.scripts && !for_queues.is_empty() {
             let why =
                 "who waits for a lock asks again and again, and nobody knows whose turn it is";
             tracing::warn!(%run_id, forbidden = for_queues.join(", "), "{why}");
         }
-        if !facts.may_read() {
-            return Ok(facts);
+        if !info.may_read() {
+            return Ok(info);
         }
         // In this order: a marker that is there then shows that what was read before was not forgotten, or
         // else it has the floor of an admission since.
@@ -76,29 +76,29 @@ impl Commands {
             self.kept(&keys.waited),
             self.get(&keys.marker)
         )?;
-        facts.max = max.map_or(Some(0), |max| fencing_token::number(&max));
+        info.max = max.map_or(Some(0), |max| fencing_token::number(&max));
         if marker.is_none() {
-            facts.had_marker = self.had_marker(&keys).await?;
+            info.had_marker = self.had_marker(&keys).await?;
         } else if wanted.scripts {
             // Newer servers may drop what came by `EVAL`, and keep what is loaded.
             self.load(&Script::Mark.text_for(keys.prefix.as_str())).await?;
         }
         if let (Some(kept), Some(marker)) = (kept, marker.as_deref().and_then(Marker::parse)) {
-            facts.waited = waited::read(&kept, &marker.id, &run_id);
+            info.waited = waited::read(&kept, &marker.id, &run_id);
         }
-        facts.marker = marker;
+        info.marker = marker;
         // A replica that is promoted lacks the last writes, whatever is on its disk.
-        if wanted.durability && facts.reign.is_none() {
+        if wanted.durability && info.reign.is_none() {
             // Where that is forbidden, it is not relied on.
-            let policy = self.ask_if_allowed("CONFIG GET", &["append*"]).await?;
-            facts.is_durable = policy.is_some_and(is_durable);
+            let policy = self.send_optional("CONFIG GET", &["append*"]).await?;
+            info.is_durable = policy.is_some_and(is_durable);
         }
-        Ok(facts)
+        Ok(info)
     }
 
     /// The server's wall clock, in milliseconds since 1970; `None` where it does not say.
     async fn time(&self) -> Result<Option<u64>, NodeFailure> {
-        let time = self.ask_if_allowed("TIME", &[]).await?;
+        let time = self.send_optional("TIME", &[]).await?;
         let time: Option<(u64, u64)> = time.and_then(|time| time.convert().ok());
         Ok(time.map(|(s, us)| s.saturating_mul(1_000).saturating_add(us / 1_000)))
     }
@@ -118,10 +118,10 @@ impl Commands {
         let [marker, max] = [&keys.marker, &keys.max].map(Key::as_str);
         let calls: [&[&str]; 2] = [
             &[&own, "2", marker, max, "-", "", "0"],
-            &[RELEASED_MARK, "2", marker, max, "-", "", "", "0"],
+            &[V1_MARK_DIGEST, "2", marker, max, "-", "", "", "0"],
         ];
         for call in calls {
-            match self.ask("EVALSHA", call).await {
+            match self.send("EVALSHA", call).await {
                 Err(NodeFailure::NoScript) => {}
                 Err(lost @ (NodeFailure::Disconnected { .. } | NodeFailure::Timeout { .. })) => {
                     return Err(lost);
@@ -141,25 +141,25 @@ impl Commands {
             reply => reply?,
         };
         let reply = reply.into_string().ok_or_else(out_of_step)?;
-        let said =
-            Said::read(&reply).filter(|said| said.to == run_id && said.code == script::RIGHTS);
-        let forbidden = said.ok_or_else(out_of_step)?.more;
+        let response = Response::read(&reply)
+            .filter(|response| response.to == run_id && response.code == script::ACL_REPORT);
+        let forbidden = response.ok_or_else(out_of_step)?.more;
         Ok(forbidden.split_whitespace().map(str::to_owned).collect())
     }
 
     /// Who has a lock, and for how long at least.
     pub(super) async fn holder(self, key: Key) -> Result<Option<(String, Duration)>, NodeFailure> {
         // In this order: what is left is never another's.
-        let left = self.ask("PTTL", &[key.as_str()]).await?;
+        let left = self.send("PTTL", &[key.as_str()]).await?;
         let left = left.as_i64().and_then(|ms| u64::try_from(ms).ok());
-        let whose = self.get(&key).await?;
-        Ok(whose.zip(left.map(Duration::from_millis)))
+        let lock_value = self.get(&key).await?;
+        Ok(lock_value.zip(left.map(Duration::from_millis)))
     }
 
     pub(super) async fn mark(
         self,
         keys: FleetKeys,
-        seen: Option<String>,
+        observed: Option<String>,
         marker: Marker,
     ) -> Result<bool, NodeFailure> {
         let (text, floor) = (marker.to_string(), marker.floor.to_string());
@@ -169,14 +169,14 @@ impl Commands {
             "2",
             keys.marker.as_str(),
             keys.max.as_str(),
-            seen.as_deref().unwrap_or_default(),
+            observed.as_deref().unwrap_or_default(),
             &text,
             &floor,
         ];
-        let reply = self.ask("EVAL", &args).await?;
+        let reply = self.send("EVAL", &args).await?;
         let reply = reply.into_string().ok_or_else(out_of_step)?;
-        let said = Said::read(&reply).filter(|said| said.to == marker.id);
-        match said.map(|said| said.code) {
+        let response = Response::read(&reply).filter(|response| response.to == marker.id);
+        match response.map(|response| response.code) {
             Some(1) => Ok(true),
             Some(0) => Ok(false),
             _ => Err(out_of_step()),

@@ -48,7 +48,7 @@ use self::{
     discovery::Discovery,
     forbidden::Forbidden,
     reply::timed_out,
-    request::{MOST_TO_ONE, MOST_TOGETHER},
+    request::{MAX_BATCH, MAX_SINGLE_NODE_BATCH},
     route::Route,
     setup::cannot_serve,
     socket::{Purpose, Socket, while_open},
@@ -60,7 +60,7 @@ use super::protocol::{
     sealed::Sealed,
 };
 use crate::{
-    runtime::rng::Entropy,
+    runtime::rng::RandomSource,
     types::{
         config_error::ConfigError,
         node::{NodeFailure, NodeName},
@@ -78,7 +78,7 @@ pub struct RedisNode {
     connector: Arc<Connector>,
     discovery: Option<Arc<Discovery>>,
     forbidden: Arc<Forbidden>,
-    most_together: usize,
+    max_batch: usize,
     is_serverless: bool,
 }
 
@@ -137,7 +137,7 @@ impl RedisNode {
         let discovery: Option<Arc<Discovery>> = is_deployment.then(|| {
             Arc::new(Discovery::new(&node.connector, FleetKeys::with_prefix(key_prefix).marker))
         });
-        Ok(Self { discovery, most_together: MOST_TO_ONE, ..node })
+        Ok(Self { discovery, max_batch: MAX_SINGLE_NODE_BATCH, ..node })
     }
 
     fn new(
@@ -150,7 +150,7 @@ impl RedisNode {
             connector: Arc::new(Connector::new(endpoint, options)?),
             discovery: None,
             forbidden: Arc::default(),
-            most_together: MOST_TOGETHER,
+            max_batch: MAX_BATCH,
             is_serverless: options.is_serverless,
         })
     }
@@ -190,7 +190,7 @@ impl RedisNode {
         let (id, has_ended_stale) =
             while_open(&mut task, set_up).await.map_err(|failure| cannot_serve(&failure))?;
         let digests = Script::WORK.map(|script| digest(&script.text_for(&id.run_id)));
-        let (first, channel) = (Entropy::System.bits(), Entropy::System.bits());
+        let (first, channel) = (RandomSource::System.bits(), RandomSource::System.bits());
         Ok(RedisLink {
             id,
             has_ended_stale,
@@ -204,7 +204,7 @@ impl RedisNode {
             forbidden: Arc::clone(&self.forbidden),
             route: Arc::new(route),
             is_deposed: Arc::default(),
-            most_together: self.most_together,
+            max_batch: self.max_batch,
         })
     }
 }

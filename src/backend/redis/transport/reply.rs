@@ -10,7 +10,7 @@ use fred::{
 use crate::{
     backend::redis::protocol::{
         HandedOver, Operation,
-        script::{self, Said},
+        script::{self, Response},
     },
     types::{
         credentials::Credentials,
@@ -25,9 +25,9 @@ pub(super) const CLOSED: &str = "the connection was closed";
 ///
 /// RESP has no request ids: replies are matched by their order alone. One that is out of step would be
 /// taken for another's vote, so the connection is given up at the first sign of it.
-pub(super) fn decode(value: &Value, asked: &Operation) -> Outcome {
+pub(super) fn decode(value: &Value, requested: &Operation) -> Outcome {
     let reply = value.as_str();
-    let expected = match asked {
+    let expected = match requested {
         Operation::Ping { nonce } => Some(nonce.to_string()),
         Operation::Remember { .. } => Some("OK".to_owned()),
         Operation::Acquire { .. }
@@ -45,8 +45,8 @@ pub(super) fn decode(value: &Value, asked: &Operation) -> Outcome {
     }
     // Behind the owner id it says what he is called.
     let is_ours =
-        |to: &str| asked.owner().is_some_and(|owner| to.starts_with(owner.text().as_str()));
-    decode_said(reply.as_deref(), asked, is_ours)
+        |to: &str| requested.owner().is_some_and(|owner| to.starts_with(owner.text().as_str()));
+    decode_response(reply.as_deref(), requested, is_ours)
 }
 
 /// Reads what `hand_over.lua` publishes.
@@ -67,29 +67,39 @@ pub(super) fn handed_over(text: &str) -> Option<HandedOver> {
 }
 
 /// Reads what a script said, if it was said to whoever asked.
-fn decode_said(reply: Option<&str>, asked: &Operation, is_ours: impl Fn(&str) -> bool) -> Outcome {
-    let said = reply.and_then(Said::read).filter(|said| is_ours(said.to));
-    let said = said.ok_or_else(out_of_step)?;
-    match said.code {
-        script::FAILED => Err(NodeFailure::Rejected { message: of_script(said.more).to_owned() }),
+fn decode_response(
+    reply: Option<&str>,
+    requested: &Operation,
+    is_ours: impl Fn(&str) -> bool,
+) -> Outcome {
+    let response = reply.and_then(Response::read).filter(|response| is_ours(response.to));
+    let response = response.ok_or_else(out_of_step)?;
+    match response.code {
+        script::FAILED => {
+            Err(NodeFailure::Rejected { message: of_script(response.more).to_owned() })
+        }
         script::NOT_ADMITTED => Err(not_admitted()),
-        _ => said.answer(asked).filter(|_| said.more.is_empty()).ok_or_else(out_of_step),
+        _ => {
+            response.answer(requested).filter(|_| response.more.is_empty()).ok_or_else(out_of_step)
+        }
     }
 }
 
 /// Reads the lines of a reply to the command of that number. One that is out of step makes all of them
 /// doubtful.
-pub(super) fn decode_together(
+pub(super) fn decode_batch(
     reply: Option<&str>,
     number: u64,
-    asked: &[Operation],
+    requested: &[Operation],
 ) -> Result<Vec<Outcome>, NodeFailure> {
     let mut lines = reply.ok_or_else(out_of_step)?.split('\n');
     if lines.next() != Some(&*number.to_string()) {
         return Err(out_of_step());
     }
-    let outcomes: Vec<Outcome> =
-        asked.iter().map(|asked| decode_said(lines.next(), asked, str::is_empty)).collect();
+    let outcomes: Vec<Outcome> = requested
+        .iter()
+        .map(|requested| decode_response(lines.next(), requested, str::is_empty))
+        .collect();
     let is_complete = lines.next().is_none() && !outcomes.contains(&Err(out_of_step()));
     if is_complete { Ok(outcomes) } else { Err(out_of_step()) }
 }
@@ -133,8 +143,8 @@ pub(super) fn is_transient(error: &str) -> bool {
 /// The error of a command in a script. Redis before 7.0 says in front of it where in the script it came up.
 fn of_script(error: &str) -> &str {
     let is_old = error.starts_with("ERR Error running script") || error.starts_with("@user_script");
-    let behind_place = || error.split_once("user_script:")?.1.split_once(": ");
-    behind_place().filter(|_| is_old).map_or(error, |(_, error)| error)
+    let after_location = || error.split_once("user_script:")?.1.split_once(": ");
+    after_location().filter(|_| is_old).map_or(error, |(_, error)| error)
 }
 
 /// Appends the remedy to errors that are caused by the server's configuration.
@@ -245,12 +255,15 @@ mod tests {
     fn what_is_handed_over_is_read_and_nothing_else() {
         let owner = OwnerId::random();
         let read = |rest: &str| handed_over(&format!("{owner}{rest}"));
-        let told = |waited, token| {
+        let notification = |waited, token| {
             let waited = Duration::from_micros(waited);
             Some(HandedOver { owner, number: 3, waited, token })
         };
-        assert_eq!(read(" 3 1234567 0"), told(1_234_567, None));
-        assert_eq!(read(" 3 -5 404800000000001"), told(0, script::token(404_800_000_000_001)));
+        assert_eq!(read(" 3 1234567 0"), notification(1_234_567, None));
+        assert_eq!(
+            read(" 3 -5 404800000000001"),
+            notification(0, script::token(404_800_000_000_001))
+        );
         for nonsense in ["", " 3", " 3 5", " 3 5 x", " x 5 0", " -1 5 0", " 3 5 0 more"] {
             assert_eq!(read(nonsense), None, "{nonsense}");
         }
@@ -259,10 +272,10 @@ mod tests {
     #[test]
     fn an_error_in_a_script_is_read_on_servers_of_any_age() {
         let wrong_type = "WRONGTYPE Operation against a key: x";
-        for place in
+        for index in
             ["", "@user_script:12: ", "ERR Error running script (call to f_0a): @user_script:7: "]
         {
-            assert_eq!(of_script(&format!("{place}{wrong_type}")), wrong_type);
+            assert_eq!(of_script(&format!("{index}{wrong_type}")), wrong_type);
         }
         let newer = "WRONGTYPE Operation script: 0a, on @user_script:7.";
         assert_eq!(of_script(newer), newer);
@@ -271,11 +284,11 @@ mod tests {
     #[test]
     fn one_line_that_is_out_of_step_makes_all_doubtful() {
         let extend = |owner| Operation::Extend { key: Key::new("k"), owner, ttl_ms: 1 };
-        let asked = [OwnerId::random(), OwnerId::random()].map(extend);
-        let decode = |reply: &str| decode_together(Some(reply), 7, &asked);
-        let said = decode("7\n1 0 \n5 0  ERR not now: 1 2");
+        let requested = [OwnerId::random(), OwnerId::random()].map(extend);
+        let decode = |reply: &str| decode_batch(Some(reply), 7, &requested);
+        let response = decode("7\n1 0 \n5 0  ERR not now: 1 2");
         let failed = NodeFailure::Rejected { message: "ERR not now: 1 2".to_owned() };
-        assert_eq!(said, Ok(vec![Ok(Answer::Done), Err(failed)]));
+        assert_eq!(response, Ok(vec![Ok(Answer::Done), Err(failed)]));
         let out_of_step = Err(out_of_step());
         let to_owner = format!("7\n1 0 \n1 0 {}", OwnerId::random());
         for reply in [
@@ -293,6 +306,6 @@ mod tests {
         ] {
             assert_eq!(decode(reply), out_of_step, "{reply}");
         }
-        assert_eq!(decode_together(None, 7, &asked), out_of_step);
+        assert_eq!(decode_batch(None, 7, &requested), out_of_step);
     }
 }

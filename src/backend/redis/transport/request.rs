@@ -12,16 +12,16 @@ use crate::{
 pub(super) const CHANNEL: &str = "to:";
 
 /// A server needs less than a millisecond for them.
-pub(super) const MOST_TOGETHER: usize = 64;
+pub(super) const MAX_BATCH: usize = 64;
 /// The same where there is one server: it works on some while the client reads the answers to the others.
-pub(super) const MOST_TO_ONE: usize = 32;
+pub(super) const MAX_SINGLE_NODE_BATCH: usize = 32;
 
 impl RedisLink {
     /// The command for an operation.
     pub(super) fn request(
         &self,
         operation: &Operation,
-        ballot: &Ballot,
+        epoch: &Ballot,
     ) -> Option<(&'static str, Vec<Value>)> {
         let mut args = Arguments::of(1);
         if let Operation::Ping { nonce } = operation {
@@ -37,21 +37,21 @@ impl RedisLink {
         }
         let run = Run::of(operation)?;
         args.put(self.digest_of(run.script)?);
-        run.put_keys(&ballot.keys, &mut args);
-        args.put_parts([run.owner.text().as_str(), ballot.keys.called.as_str()]);
+        run.put_keys(&epoch.keys, &mut args);
+        args.put_parts([run.owner.text().as_str(), epoch.keys.called.as_str()]);
         for number in run.numbers.into_iter().flatten() {
             args.put_number(number);
         }
         if run.script == Script::Acquire {
-            self.put_channel(&ballot.keys, &mut args);
+            self.put_channel(&epoch.keys, &mut args);
         }
-        args.put(&ballot.mark);
+        args.put(&epoch.mark);
         Some(("EVALSHA", args.into_values()))
     }
 
     /// Where it hears of what is handed over.
     fn put_channel(&self, fleet: &FleetKeys, args: &mut Arguments) {
-        if self.hears() {
+        if self.is_subscribed() {
             args.put_parts([fleet.prefix.as_str(), CHANNEL, &self.channel]);
         } else {
             args.put("-");
@@ -59,25 +59,25 @@ impl RedisLink {
     }
 
     /// The arguments of the command of that number for several operations; `None` if they cannot go together.
-    pub(super) fn together(
+    pub(super) fn batched(
         &self,
         number: u64,
         operations: &[Operation],
-        ballot: &Ballot,
+        epoch: &Ballot,
     ) -> Option<Vec<Value>> {
         let mut channel = Arguments::of(1);
-        self.put_channel(&ballot.keys, &mut channel);
-        together(self.digest_of(Script::Together)?, number, operations, ballot, &channel.text)
+        self.put_channel(&epoch.keys, &mut channel);
+        batched(self.digest_of(Script::Together)?, number, operations, epoch, &channel.text)
     }
 }
 
 /// The arguments as `together.lua` has them; `None` if there is one among the operations that is no script, or if they
 /// are of too many kinds.
-fn together(
+fn batched(
     digest: &str,
     number: u64,
     operations: &[Operation],
-    ballot: &Ballot,
+    epoch: &Ballot,
     channel: &str,
 ) -> Option<Vec<Value>> {
     let runs: Vec<Run<'_>> = operations.iter().map(Run::of).collect::<Option<_>>()?;
@@ -92,7 +92,7 @@ fn together(
     }
     let mut args = Arguments::of(runs.len());
     args.put(digest);
-    let fleet = &ballot.keys;
+    let fleet = &epoch.keys;
     let more = || runs.iter().filter(|run| !run.is_for_one_key());
     let beside = more().count().saturating_mul(2).saturating_add(2);
     args.put_count(runs.len().saturating_add(beside));
@@ -109,7 +109,7 @@ fn together(
     owners.for_each(|owner| args.text.push_str(owner.as_str()));
     args.end();
     args.put(&kind_of_each);
-    args.put(&ballot.mark);
+    args.put(&epoch.mark);
     args.put(fleet.called.as_str());
     args.put(channel);
     for kind in kinds {
@@ -174,8 +174,8 @@ impl Arguments {
     fn into_values(self) -> Vec<Value> {
         let text = Bytes::from(self.text);
         let begins = std::iter::once(0).chain(self.ends.iter().copied());
-        let places = begins.zip(&self.ends);
-        places.map(|(begin, end)| Value::Bytes(text.slice(begin..*end))).collect()
+        let indices = begins.zip(&self.ends);
+        indices.map(|(begin, end)| Value::Bytes(text.slice(begin..*end))).collect()
     }
 }
 
@@ -262,7 +262,7 @@ mod tests {
     #[test]
     fn what_goes_together_says_once_what_it_has_in_common() {
         let keys = FleetKeys::with_prefix("q:").called("pod-7");
-        let ballot = Ballot { keys, mark: "m".to_owned() };
+        let epoch = Ballot { keys, mark: "m".to_owned() };
         let owners = [1, 2, 3, 4].map(|id| OwnerId::parse(&format!("{id:032x}")).unwrap());
         let acquire = |name, owner: usize, idle_ms| {
             let (key, owner) = (Key::new(name), owners[owner]);
@@ -275,22 +275,22 @@ mod tests {
             Operation::Extend { key: Key::new("q:lock:d"), owner: owners[3], ttl_ms: 6 },
             Operation::Release { key: Key::new("q:lock:d"), owner: owners[3] },
         ];
-        let said = texts(together("digest", 8, &operations, &ballot, "c").unwrap());
+        let response = texts(batched("digest", 8, &operations, &epoch, "c").unwrap());
         let keys = ["15", "q:marker", "q:max", "a", "q:lock:b", "c", "q:lock:d", "q:lock:d"];
-        assert_eq!(said[1..9], keys);
+        assert_eq!(response[1..9], keys);
         let beside = ["a", "b", "c", "d"];
-        assert_eq!(said[9..13], beside.map(|name| format!("q:fence:{name}")));
-        assert_eq!(said[13..17], beside.map(|name| format!("q:wait:{name}")));
+        assert_eq!(response[9..13], beside.map(|name| format!("q:fence:{name}")));
+        assert_eq!(response[13..17], beside.map(|name| format!("q:wait:{name}")));
         let ids: String = [1, 2, 3, 4, 4].map(|id| format!("{id:032x}")).concat();
-        assert_eq!(said[17..23], ["8", &ids, "01023", "m", "@pod-7", "c"]);
+        assert_eq!(response[17..23], ["8", &ids, "01023", "m", "@pod-7", "c"]);
         let kinds = ["acquire 5 0 0", "acquire 5 9 0", "extend 6 0 0", "release 0 0 0"];
-        assert_eq!(said[23..].join(" "), kinds.join(" "));
-        assert_eq!(together("digest", 8, &[Operation::Ping { nonce: 1 }], &ballot, "-"), None);
+        assert_eq!(response[23..].join(" "), kinds.join(" "));
+        assert_eq!(batched("digest", 8, &[Operation::Ping { nonce: 1 }], &epoch, "-"), None);
     }
 
     #[test]
     fn there_are_characters_for_as_many_kinds_as_may_go_together() {
-        assert_eq!(character_of(MOST_TOGETHER - 1), Some('o'));
+        assert_eq!(character_of(MAX_BATCH - 1), Some('o'));
         assert_eq!(character_of(usize::MAX), None);
     }
 

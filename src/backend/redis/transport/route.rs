@@ -55,7 +55,7 @@ impl Route {
             return discovery.verify(master, run_id).await;
         }
         let (nodes, info, marker) = futures::join!(
-            commands.ask("CLUSTER", &["NODES"]),
+            commands.send("CLUSTER", &["NODES"]),
             commands.info(Some(master.epoch)),
             commands.get(&discovery.marker)
         );
@@ -95,7 +95,7 @@ impl Route {
 fn proves_adoption(marker: Option<&Marker>, info: &Facts) -> bool {
     let own: Option<&Marker> = marker.filter(|marker| marker.run_id == info.run_id);
     let epochs = own.and_then(|marker| marker.reign.as_ref()).zip(info.reign.as_ref());
-    epochs.is_some_and(|(written, current)| written.goes_on_in(current))
+    epochs.is_some_and(|(written, current)| written.continues_in(current))
 }
 
 #[cfg(test)]

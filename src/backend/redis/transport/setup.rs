@@ -19,7 +19,7 @@ impl Commands {
         stale: &[LinkId],
         is_serverless: bool,
     ) -> Result<(LinkId, bool), NodeFailure> {
-        let info: String = self.ask("INFO", &["server"]).await?.into_string().unwrap_or_default();
+        let info: String = self.send("INFO", &["server"]).await?.into_string().unwrap_or_default();
         let run_id: String = run_id(&info).to_owned();
         if is_serverless {
             // Client IDs are only unique within one process, so `CLIENT KILL` could hit another client.
@@ -28,7 +28,7 @@ impl Commands {
         if !identifies_process(&run_id) {
             return Err(NodeFailure::Unfit { reason: NO_RUN_ID.to_owned() });
         }
-        let client_id = self.ask_if_allowed("CLIENT ID", &[]).await?;
+        let client_id = self.send_optional("CLIENT ID", &[]).await?;
         let mut has_ended_stale = true;
         for old in stale.iter().filter(|old| old.run_id == run_id) {
             has_ended_stale &= self.kill(old).await?;
@@ -40,7 +40,7 @@ impl Commands {
     /// let us, a command in its buffers can still run later; its ttl bounds what that leaves.
     async fn kill(&self, old: &LinkId) -> Result<bool, NodeFailure> {
         let Some(id) = old.client_id else { return Ok(false) };
-        Ok(self.ask_if_allowed("CLIENT KILL", &["ID", &id.to_string()]).await?.is_some())
+        Ok(self.send_optional("CLIENT KILL", &["ID", &id.to_string()]).await?.is_some())
     }
 }
 

@@ -104,7 +104,7 @@ async fn subscribe(commands: &Commands, channel: &str) -> Result<(), NodeFailure
     // Both are queued in one poll, so that PING, not a lock operation, receives SUBSCRIBE's error.
     let echo: [&str; 1] = [channel];
     let (sent, pong) =
-        futures::join!(commands.client.subscribe(channel), commands.ask("PING", &echo));
+        futures::join!(commands.client.subscribe(channel), commands.send("PING", &echo));
     let failure: NodeFailure =
         match sent.map_err(|error| failed_call(&error, commands.timeout)).and(pong) {
             Ok(pong) if pong.as_str().as_deref() == Some(channel) => return Ok(()),

@@ -18,15 +18,15 @@ fn who_knows_the_fleet_raises_the_wait_of_a_node() {
 fn a_fleet_that_no_node_knows_waits_for_a_second_and_is_looked_at_once_more() {
     for nodes in [1, 3, 5] {
         let mut case = Case::fresh(nodes);
-        for place in 0..nodes {
-            assert_eq!(case.write(place, MS(0)).max_ttl_ms, 0);
+        for index in 0..nodes {
+            assert_eq!(case.write(index, MS(0)).max_ttl_ms, 0);
         }
-        case.waits(0, FOUNDING);
-        let look = Verdict::LookAtOthers { after: case.start.plus(FOUNDING) };
-        assert_eq!(case.verdict(0, FOUNDING), look);
-        (0..nodes).for_each(|place| case.change(place, FOUNDING, |_| ()));
-        for place in 0..nodes {
-            let admitted = case.write(place, FOUNDING);
+        case.waits(0, BOOTSTRAP_WAIT);
+        let inspect = Verdict::InspectOthers { after: case.start.plus(BOOTSTRAP_WAIT) };
+        assert_eq!(case.verdict(0, BOOTSTRAP_WAIT), inspect);
+        (0..nodes).for_each(|index| case.change(index, BOOTSTRAP_WAIT, |_| ()));
+        for index in 0..nodes {
+            let admitted = case.write(index, BOOTSTRAP_WAIT);
             assert_eq!((admitted.state, admitted.floor), (MarkState::Admitted, TODAYS_FLOOR));
         }
     }
@@ -38,7 +38,7 @@ fn a_fleet_of_which_a_node_remembers_or_is_away_is_not_new() {
     let changes: [(&str, Change); 4] = [
         ("it is away", |case| case.away(2)),
         ("it may not be read", |case| {
-            case.change(2, MS(0), |facts| facts.forbidden = vec!["GET".to_owned()]);
+            case.change(2, MS(0), |info| info.forbidden = vec!["GET".to_owned()]);
         }),
         ("it knows of locks", |case| {
             let marker = Marker { state: MarkState::Waiting, max_ttl_ms: 5_000, ..case.marker(2) };
@@ -51,10 +51,10 @@ fn a_fleet_of_which_a_node_remembers_or_is_away_is_not_new() {
         case.write(0, MS(0));
         case.write(1, MS(0));
         change(&mut case);
-        for place in [0, 1] {
-            case.change(place, FOUNDING, |_| ());
+        for index in [0, 1] {
+            case.change(index, BOOTSTRAP_WAIT, |_| ());
         }
-        let raised = case.write(0, FOUNDING);
+        let raised = case.write(0, BOOTSTRAP_WAIT);
         assert_eq!((raised.state, raised.max_ttl_ms), (MarkState::Waiting, TTL_MS), "{what}");
         case.waits(0, WAIT);
         let late = WAIT + READS_OTHERS_FOR;
@@ -65,7 +65,7 @@ fn a_fleet_of_which_a_node_remembers_or_is_away_is_not_new() {
 #[test]
 fn a_process_that_has_had_a_marker_waits_for_the_ttl() {
     let mut case = Case::fresh(3);
-    case.change(0, MS(0), |facts| facts.had_marker = true);
+    case.change(0, MS(0), |info| info.had_marker = true);
     assert_eq!(case.written(0, MS(0)).max_ttl_ms, TTL_MS);
     case.fleet.is_existing = true;
     assert_eq!(case.written(1, MS(0)).max_ttl_ms, TTL_MS, "nor one of a fleet that exists");
@@ -77,31 +77,31 @@ fn a_process_that_has_had_a_marker_waits_for_the_ttl() {
 fn a_new_fleet_does_not_wait_whenever_all_nodes_have_forgotten() {
     let mut case = Case::voting(3);
     case.fleet.is_new = true;
-    let flushed = |facts: &mut Facts| (facts.marker, facts.had_marker) = (None, true);
+    let flushed = |info: &mut Facts| (info.marker, info.had_marker) = (None, true);
     case.change(0, MS(5), flushed);
-    let look = Verdict::LookAtOthers { after: case.start.plus(MS(5)) };
-    assert_eq!(case.verdict(0, MS(5)), look, "the others may be flushed as well");
-    for place in [1, 2] {
-        case.change(place, MS(6), flushed);
+    let inspect = Verdict::InspectOthers { after: case.start.plus(MS(5)) };
+    assert_eq!(case.verdict(0, MS(5)), inspect, "the others may be flushed as well");
+    for index in [1, 2] {
+        case.change(index, MS(6), flushed);
     }
-    for place in 0..3 {
-        assert_eq!(case.write(place, MS(6)).max_ttl_ms, 0);
+    for index in 0..3 {
+        assert_eq!(case.write(index, MS(6)).max_ttl_ms, 0);
     }
-    (0..3).for_each(|place| assert_eq!(case.write(place, MS(6)).state, MarkState::Admitted));
+    (0..3).for_each(|index| assert_eq!(case.write(index, MS(6)).state, MarkState::Admitted));
 }
 
 #[test]
 fn a_new_fleet_of_which_a_node_remembers_or_is_away_waits_as_any_other() {
     let mut case = Case::voting(3);
     case.fleet.is_new = true;
-    case.change(0, MS(0), |facts| facts.marker = None);
+    case.change(0, MS(0), |info| info.marker = None);
     assert_eq!(case.written(0, MS(0)).max_ttl_ms, TTL_MS);
     let mut case = Case::fresh(3);
     case.fleet.is_new = true;
     case.away(2);
-    for place in [0, 1] {
-        drop(case.write(place, MS(0)));
+    for index in [0, 1] {
+        drop(case.write(index, MS(0)));
     }
     assert!(matches!(case.verdict(0, MS(0)), Verdict::Wait { .. }));
-    assert_eq!(case.written(0, FOUNDING).max_ttl_ms, TTL_MS);
+    assert_eq!(case.written(0, BOOTSTRAP_WAIT).max_ttl_ms, TTL_MS);
 }

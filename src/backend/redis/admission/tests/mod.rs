@@ -22,7 +22,7 @@ const TODAYS_FLOOR: u64 = 200_000_000_000 << 11;
 /// What a client sees, and when.
 struct Case {
     fleet: Fleet,
-    sight: Sight,
+    view: FleetView,
     start: Moment,
 }
 
@@ -30,9 +30,9 @@ fn names(nodes: usize) -> Vec<NodeName> {
     (0..nodes).map(|node| NodeName::new(&format!("n{node}"))).collect()
 }
 
-fn facts(place: usize) -> Facts {
+fn info(index: usize) -> Facts {
     Facts {
-        run_id: format!("run {place}"),
+        run_id: format!("run {index}"),
         server: Server::Redis(7, 0),
         is_master: true,
         is_cluster: false,
@@ -67,23 +67,23 @@ impl Case {
             allows_eviction: false,
             makes_wait: true,
         };
-        let sight = Sight {
+        let view = FleetView {
             nodes: vec![None; nodes],
             unreachable: vec![false; nodes],
             wanted_ms: TTL_MS,
-            ..Sight::default()
+            ..FleetView::default()
         };
-        let mut case = Self { fleet, sight, start: Clock::System.now() };
-        (0..nodes).for_each(|place| case.see(place, facts(place), MS(0)));
+        let mut case = Self { fleet, view, start: Clock::System.now() };
+        (0..nodes).for_each(|index| case.see(index, info(index), MS(0)));
         case
     }
 
     /// So many nodes that vote, known for long.
     fn voting(nodes: usize) -> Self {
         let mut case = Self::fresh(nodes);
-        for place in 0..nodes {
-            let marker = case.marker(place);
-            case.see(place, Facts { marker: Some(marker.to_string()), ..facts(place) }, MS(0));
+        for index in 0..nodes {
+            let marker = case.marker(index);
+            case.see(index, Facts { marker: Some(marker.to_string()), ..info(index) }, MS(0));
         }
         case
     }
@@ -94,14 +94,14 @@ impl Case {
     }
 
     /// A marker that admits this node.
-    fn marker(&self, place: usize) -> Marker {
+    fn marker(&self, index: usize) -> Marker {
         Marker {
-            id: format!("{place:032}"),
+            id: format!("{index:032}"),
             state: MarkState::Admitted,
-            run_id: facts(place).run_id,
-            node: self.fleet.names[place].clone(),
+            run_id: info(index).run_id,
+            node: self.fleet.names[index].clone(),
             members: self.fleet.members.clone(),
-            max_ttl_ms: RELEASED_MAX_TTL_MS,
+            max_ttl_ms: V1_MAX_TTL_MS,
             floor: TODAYS_FLOOR,
             longest_ttl_ms: Some(TTL_MS),
             released_max_ttl_ms: None,
@@ -112,55 +112,55 @@ impl Case {
     }
 
     /// A look is answered after so long.
-    fn see(&mut self, place: usize, facts: Facts, after: Duration) {
+    fn see(&mut self, index: usize, info: Facts, after: Duration) {
         let now = self.start.plus(after);
-        let before = self.sight.nodes[place].take();
-        self.sight.nodes[place] = Some(Seen::new(facts, before.as_ref(), now, now));
-        self.fleet.note(&mut self.sight, now, TODAY_MS);
+        let before = self.view.nodes[index].take();
+        self.view.nodes[index] = Some(Observation::new(info, before.as_ref(), now, now));
+        self.fleet.note(&mut self.view, now, TODAY_MS);
     }
 
     /// A look finds the node as before, but for this.
-    fn change(&mut self, place: usize, after: Duration, change: impl FnOnce(&mut Facts)) {
-        let mut facts = self.sight.nodes[place].as_ref().unwrap().facts.clone();
-        change(&mut facts);
-        self.see(place, facts, after);
+    fn change(&mut self, index: usize, after: Duration, change: impl FnOnce(&mut Facts)) {
+        let mut info = self.view.nodes[index].as_ref().unwrap().info.clone();
+        change(&mut info);
+        self.see(index, info, after);
     }
 
-    fn mark(&mut self, place: usize, after: Duration, marker: &Marker) {
-        self.change(place, after, |facts| facts.marker = Some(marker.to_string()));
+    fn mark(&mut self, index: usize, after: Duration, marker: &Marker) {
+        self.change(index, after, |info| info.marker = Some(marker.to_string()));
     }
 
-    fn away(&mut self, place: usize) {
-        self.sight.unreachable[place] = true;
-        self.sight.nodes[place] = None;
+    fn away(&mut self, index: usize) {
+        self.view.unreachable[index] = true;
+        self.view.nodes[index] = None;
     }
 
-    fn verdict(&self, place: usize, after: Duration) -> Verdict {
-        self.fleet.verdict(place, &self.sight, &self.at(after))
+    fn verdict(&self, index: usize, after: Duration) -> Verdict {
+        self.fleet.verdict(index, &self.view, &self.at(after))
     }
 
     #[track_caller]
-    fn written(&self, place: usize, after: Duration) -> Marker {
-        let verdict = self.verdict(place, after);
+    fn written(&self, index: usize, after: Duration) -> Marker {
+        let verdict = self.verdict(index, after);
         let Verdict::Write(marker) = verdict else { panic!("{verdict:?}") };
         *marker
     }
 
     /// Does what the verdict says, and sees it.
     #[track_caller]
-    fn write(&mut self, place: usize, after: Duration) -> Marker {
-        let marker = Marker { id: format!("{place:031}x"), ..self.written(place, after) };
-        self.mark(place, after, &marker);
+    fn write(&mut self, index: usize, after: Duration) -> Marker {
+        let marker = Marker { id: format!("{index:031}x"), ..self.written(index, after) };
+        self.mark(index, after, &marker);
         marker
     }
 
     #[track_caller]
-    fn waits(&self, place: usize, until: Duration) {
+    fn waits(&self, index: usize, until: Duration) {
         let before = until.saturating_sub(Duration::from_nanos(1));
-        let verdict = self.verdict(place, before);
+        let verdict = self.verdict(index, before);
         let end = self.start.plus(until);
         assert!(matches!(verdict, Verdict::Wait { until, .. } if until == end), "{verdict:?}");
-        assert!(!matches!(self.verdict(place, until), Verdict::Wait { .. }), "{until:?}");
+        assert!(!matches!(self.verdict(index, until), Verdict::Wait { .. }), "{until:?}");
     }
 
     #[track_caller]
@@ -173,17 +173,17 @@ impl Case {
 fn a_node_with_the_marker_of_its_process_votes() {
     let case = Case::voting(3);
     assert_eq!(case.verdict(0, MS(0)), Verdict::Vote);
-    assert_eq!(case.fleet.covers(0, &case.sight), Some(TTL_MS));
+    assert_eq!(case.fleet.covers(0, &case.view), Some(TTL_MS));
 }
 
 #[test]
 fn a_node_that_was_not_seen_or_is_loading_is_unknown() {
     let mut case = Case::voting(3);
-    case.sight.nodes[0] = None;
+    case.view.nodes[0] = None;
     assert_eq!(case.verdict(0, MS(0)), Verdict::Unknown);
     let mut case = Case::voting(3);
     // Whatever else it says.
-    case.change(0, MS(0), |facts| (facts.is_loading, facts.is_master) = (true, false));
+    case.change(0, MS(0), |info| (info.is_loading, info.is_master) = (true, false));
     assert_eq!(case.verdict(0, MS(0)), Verdict::Unknown);
 }
 
@@ -191,32 +191,32 @@ fn a_node_that_was_not_seen_or_is_loading_is_unknown() {
 fn a_node_that_may_have_forgotten_waits_for_the_longest_ttl_and_keeps_its_id_when_it_is_admitted() {
     type Change = fn(&mut Facts);
     let changes: [(&str, Change); 3] = [
-        ("restarted with its data", |facts| facts.run_id = "another".to_owned()),
-        ("flushed", |facts| facts.marker = None),
-        ("another's data", |facts| {
-            facts.marker = facts.marker.as_ref().map(|text| text.replace("node: n0", "node: n1"));
+        ("restarted with its data", |info| info.run_id = "another".to_owned()),
+        ("flushed", |info| info.marker = None),
+        ("another's data", |info| {
+            info.marker = info.marker.as_ref().map(|text| text.replace("node: n0", "node: n1"));
         }),
     ];
     for (what, change) in changes {
         let mut case = Case::voting(3);
-        let covers = |case: &Case| case.fleet.covers(0, &case.sight);
+        let covers = |case: &Case| case.fleet.covers(0, &case.view);
         case.change(0, MS(0), change);
         assert_eq!(covers(&case), None, "{what}: nothing is extended there yet");
         assert_eq!(case.written(0, MS(0)).id, "f".repeat(32), "{what}: each wait has its own id");
         let waiting = case.write(0, MS(0));
         assert_eq!((waiting.state, waiting.max_ttl_ms), (MarkState::Waiting, TTL_MS), "{what}");
-        assert_eq!(waiting.released_max_ttl_ms, Some(RELEASED_MAX_TTL_MS));
+        assert_eq!(waiting.released_max_ttl_ms, Some(V1_MAX_TTL_MS));
         assert_eq!(covers(&case), Some(TTL_MS), "{what}: what is held there can be extended");
         case.waits(0, WAIT);
-        let look = Verdict::LookAtOthers { after: case.start.plus(WAIT) };
-        assert_eq!(case.verdict(0, WAIT), look, "they tell what they have granted");
-        for place in [1, 2] {
-            case.change(place, WAIT, |_| ());
+        let inspect = Verdict::InspectOthers { after: case.start.plus(WAIT) };
+        assert_eq!(case.verdict(0, WAIT), inspect, "they tell what they have granted");
+        for index in [1, 2] {
+            case.change(index, WAIT, |_| ());
         }
         let admitted = case.written(0, WAIT);
         assert_eq!((admitted.state, &admitted.id), (MarkState::Admitted, &waiting.id), "{what}");
         let ttls = (admitted.max_ttl_ms, admitted.longest_ttl_ms, admitted.released_max_ttl_ms);
-        assert_eq!(ttls, (RELEASED_MAX_TTL_MS, Some(TTL_MS), None), "{what}");
+        assert_eq!(ttls, (V1_MAX_TTL_MS, Some(TTL_MS), None), "{what}");
     }
 }
 
@@ -225,17 +225,17 @@ fn a_wait_is_as_long_as_any_ttl_that_is_known() {
     let wait = |change: &dyn Fn(&mut Case)| {
         let mut case = Case::voting(3);
         change(&mut case);
-        case.change(0, MS(0), |facts| facts.run_id = "another".to_owned());
+        case.change(0, MS(0), |info| info.run_id = "another".to_owned());
         case.written(0, MS(0)).max_ttl_ms
     };
     assert_eq!(wait(&|_| ()), TTL_MS);
-    assert_eq!(wait(&|case| case.sight.wanted_ms = 12_000), 12_000);
+    assert_eq!(wait(&|case| case.view.wanted_ms = 12_000), 12_000);
     assert_eq!(wait(&|case| case.fleet.max_ttl = Some(MS(13_000))), 13_000);
-    for place in [0, 2] {
+    for index in [0, 2] {
         let of_node = |longest_ttl_ms, state, max_ttl_ms| {
             move |case: &mut Case| {
-                let marker = Marker { state, max_ttl_ms, longest_ttl_ms, ..case.marker(place) };
-                case.mark(place, MS(0), &marker);
+                let marker = Marker { state, max_ttl_ms, longest_ttl_ms, ..case.marker(index) };
+                case.mark(index, MS(0), &marker);
             }
         };
         assert_eq!(wait(&of_node(Some(14_000), MarkState::Admitted, 60_000)), 14_000);
@@ -252,7 +252,7 @@ fn nobody_asks_for_a_longer_ttl_than_the_marker_says() {
         let mut case = Case::voting(3);
         let marker = Marker { state, max_ttl_ms: 70_000, ..case.marker(0) };
         case.mark(0, MS(0), &marker);
-        case.sight.wanted_ms = 80_000;
+        case.view.wanted_ms = 80_000;
         let raised = case.written(0, MS(0));
         let max_ttl_ms = if state == MarkState::Admitted { 80_000 } else { 70_000 };
         assert_eq!(raised, Marker { longest_ttl_ms: Some(80_000), max_ttl_ms, ..marker.clone() });
@@ -266,19 +266,19 @@ fn nobody_asks_for_a_longer_ttl_than_the_marker_says() {
 #[test]
 fn what_others_have_waited_counts_for_the_same_marker_of_the_same_process() {
     let mut case = Case::voting(3);
-    case.change(0, MS(0), |facts| facts.marker = None);
+    case.change(0, MS(0), |info| info.marker = None);
     let marker = case.write(0, MS(0));
-    case.change(0, MS(1_000), |facts| facts.waited = MS(4_000));
+    case.change(0, MS(1_000), |info| info.waited = MS(4_000));
     case.waits(0, WAIT.saturating_sub(MS(3_000)));
     // Less than what is known says nothing.
-    case.change(0, MS(2_000), |facts| facts.waited = MS(1_000));
+    case.change(0, MS(2_000), |info| info.waited = MS(1_000));
     case.waits(0, WAIT.saturating_sub(MS(3_000)));
     // Another line in it is no other marker.
     case.mark(0, MS(2_000), &Marker { longest_ttl_ms: Some(11_000), ..marker.clone() });
     case.waits(0, WAIT.saturating_sub(MS(3_000)));
     let other = Marker { id: "e".repeat(32), ..marker };
-    case.change(0, MS(2_000), |facts| {
-        (facts.marker, facts.waited) = (Some(other.to_string()), MS(0));
+    case.change(0, MS(2_000), |info| {
+        (info.marker, info.waited) = (Some(other.to_string()), MS(0));
     });
     case.waits(0, WAIT + MS(2_000));
 }
@@ -287,8 +287,8 @@ fn what_others_have_waited_counts_for_the_same_marker_of_the_same_process() {
 fn a_durable_node_need_not_wait_where_that_is_trusted() {
     for (is_durable, trusts_durability) in [(true, true), (true, false), (false, true)] {
         let mut case = Case::voting(3);
-        case.change(0, MS(0), |facts| {
-            (facts.run_id, facts.is_durable) = ("another".to_owned(), is_durable);
+        case.change(0, MS(0), |info| {
+            (info.run_id, info.is_durable) = ("another".to_owned(), is_durable);
         });
         case.fleet.trusts_durability = trusts_durability;
         let is_admitted = case.written(0, MS(0)).state == MarkState::Admitted;
@@ -297,7 +297,7 @@ fn a_durable_node_need_not_wait_where_that_is_trusted() {
         let other = Marker { node: NodeName::new("n1"), ..case.marker(0) };
         let waiting = Marker { state: MarkState::Waiting, ..case.marker(0) };
         for marker in [Some(other), Some(waiting), None] {
-            case.change(0, MS(0), |facts| facts.marker = marker.map(|marker| marker.to_string()));
+            case.change(0, MS(0), |info| info.marker = marker.map(|marker| marker.to_string()));
             assert_eq!(case.written(0, MS(0)).state, MarkState::Waiting);
         }
     }
@@ -307,17 +307,17 @@ fn a_durable_node_need_not_wait_where_that_is_trusted() {
 fn a_floor_is_above_all_that_was_granted_also_if_all_data_is_lost() {
     let floor = |change: &dyn Fn(&mut Case)| {
         let mut case = Case::voting(3);
-        case.change(0, MS(0), |facts| facts.marker = None);
+        case.change(0, MS(0), |info| info.marker = None);
         let waiting = case.write(0, MS(0));
         assert_eq!(waiting.floor, 0);
-        for place in [1, 2] {
-            case.change(place, WAIT, |_| ());
+        for index in [1, 2] {
+            case.change(index, WAIT, |_| ());
         }
         change(&mut case);
         case.written(0, WAIT).floor
     };
-    let max = |place, max: u64| {
-        move |case: &mut Case| case.change(place, WAIT, |facts| facts.max = Some(max))
+    let max = |index, max: u64| {
+        move |case: &mut Case| case.change(index, WAIT, |info| info.max = Some(max))
     };
     let above = TODAYS_FLOOR + 77;
     assert_eq!(floor(&|_| ()), TODAYS_FLOOR);
@@ -328,15 +328,15 @@ fn a_floor_is_above_all_that_was_granted_also_if_all_data_is_lost() {
         TODAYS_FLOOR
     );
     let earlier = floor(&|case| {
-        case.change(0, MS(0), |facts| facts.unix_ms = Some(1_700_000_000_000));
+        case.change(0, MS(0), |info| info.unix_ms = Some(1_700_000_000_000));
     });
     assert_eq!(earlier, TODAYS_FLOOR, "what others have is read");
     // Those that were not read after the wait may have granted more.
-    let unseen = |case: &mut Case| {
+    let unobserved = |case: &mut Case| {
         max(1, above)(case);
-        case.sight.nodes[2] = None;
+        case.view.nodes[2] = None;
     };
-    assert_eq!(floor(&unseen), above + UNSEEN);
+    assert_eq!(floor(&unobserved), above + UNOBSERVED_TOKENS);
 }
 
 #[test]
@@ -352,7 +352,7 @@ fn a_floor_of_version_1_is_replaced_and_nothing_else_of_its_marker() {
 #[test]
 fn another_list_of_nodes_is_another_fleet() {
     let mut case = Case::voting(3);
-    case.sight.had_own = Vec::new();
+    case.view.had_own = Vec::new();
     let other = Marker { members: "n0,n1,n3".to_owned(), ..case.marker(0) };
     case.mark(0, MS(0), &other);
     case.is_refused(Refusal::OtherMembers("n0,n1,n3".to_owned()));
@@ -376,7 +376,7 @@ fn a_node_that_stands_alone_is_ours_whatever_its_clients_call_it() {
     case.mark(0, MS(0), &other);
     assert_eq!(case.verdict(0, MS(0)), Verdict::Vote);
     // Clients of version 1 compare the names.
-    case.change(0, MS(0), |facts| facts.run_id = "another".to_owned());
+    case.change(0, MS(0), |info| info.run_id = "another".to_owned());
     let waiting = case.written(0, MS(0));
     assert_eq!((&waiting.node, &waiting.members), (&other.node, &other.members));
     case.mark(0, MS(0), &Marker { members: "a,b,c".to_owned(), ..other });
@@ -386,7 +386,7 @@ fn a_node_that_stands_alone_is_ours_whatever_its_clients_call_it() {
 #[test]
 fn what_is_no_marker_is_not_written_over() {
     let mut case = Case::voting(3);
-    case.change(0, MS(0), |facts| facts.marker = Some("x".to_owned()));
+    case.change(0, MS(0), |info| info.marker = Some("x".to_owned()));
     case.is_refused(Refusal::NoMarker("q:marker".to_owned()));
 }
 
@@ -394,7 +394,7 @@ fn what_is_no_marker_is_not_written_over() {
 fn what_cannot_be_a_node_is_refused() {
     let refused = |change: &dyn Fn(&mut Facts), expected: Refusal| {
         let mut case = Case::voting(3);
-        case.change(0, MS(0), |facts| change(facts));
+        case.change(0, MS(0), |info| change(info));
         case.is_refused(expected);
     };
     refused(&|f| f.is_master = false, Refusal::Replica);
@@ -414,8 +414,8 @@ fn a_node_that_evicted_keys_may_have_forgotten() {
     for state in [MarkState::Admitted, MarkState::Waiting] {
         let mut case = Case::voting(3);
         let evicts = |case: &mut Case, evicted| {
-            case.change(0, MS(0), |facts| {
-                (facts.eviction, facts.evicted) = (Some("volatile-lru".to_owned()), Some(evicted));
+            case.change(0, MS(0), |info| {
+                (info.eviction, info.evicted) = (Some("volatile-lru".to_owned()), Some(evicted));
             });
         };
         let before = Marker { state, max_ttl_ms: TTL_MS, ..case.marker(0) };
@@ -440,10 +440,10 @@ fn a_node_that_evicted_keys_may_have_forgotten() {
 #[test]
 fn one_server_under_two_names_is_one_node() {
     let mut case = Case::voting(3);
-    case.change(2, MS(0), |facts| facts.run_id = "run 0".to_owned());
+    case.change(2, MS(0), |info| info.run_id = "run 0".to_owned());
     let same = Verdict::Refused(Refusal::SameServer(NodeName::new("n0")));
     assert_eq!(case.verdict(2, MS(0)), same);
     // One that has gone may be at another address now.
-    case.sight.nodes[0].as_mut().unwrap().is_reachable = false;
+    case.view.nodes[0].as_mut().unwrap().is_reachable = false;
     assert_eq!(case.written(2, MS(0)).state, MarkState::Waiting);
 }

@@ -42,7 +42,7 @@ struct Server {
 struct Client {
     /// The marker at its last look on this connection; `None` if there was no look.
     #[expect(clippy::option_option, reason = "there may have been no look, or no marker")]
-    seen: Option<Option<Text>>,
+    observed: Option<Option<Text>>,
     is_own: bool,
     /// For how long the node has waited at least.
     known: u8,
@@ -127,17 +127,17 @@ fn in_order((mut server, mut clients): World, founds: Founds) -> World {
     let mut ids: Vec<u8> = Vec::new();
     let mut number = |text: &mut Option<Text>| {
         let Some(text) = text else { return };
-        let place = ids.iter().position(|id| *id == text.id).unwrap_or_else(|| {
+        let index = ids.iter().position(|id| *id == text.id).unwrap_or_else(|| {
             ids.push(text.id);
             ids.len() - 1
         });
-        text.id = u8::try_from(place).unwrap();
+        text.id = u8::try_from(index).unwrap();
     };
     number(&mut server.text);
     if let Some((text, _)) = &mut server.disk {
         number(text);
     }
-    clients.iter_mut().filter_map(|client| client.seen.as_mut()).for_each(number);
+    clients.iter_mut().filter_map(|client| client.observed.as_mut()).for_each(number);
     server.knows &= founds != Founds::Never;
     (server, clients)
 }
@@ -148,7 +148,7 @@ impl Rules {
         server.lock = older(server.lock);
         server.disk = server.disk.map(|(text, lock)| (text, older(lock)));
         for client in &mut clients {
-            let waits = match client.seen {
+            let waits = match client.observed {
                 Some(Some(text)) => client.is_own && !text.is_admitted,
                 Some(None) => !self.admission_replaces_a_waiting_marker,
                 None => false,
@@ -179,7 +179,7 @@ impl Rules {
         };
         if self.looks_on_each_connection {
             for client in &mut clients {
-                *client = Client { seen: None, is_own: false, known: 0, ..*client };
+                *client = Client { observed: None, is_own: false, known: 0, ..*client };
             }
         }
         Some((server, clients))
@@ -215,15 +215,15 @@ impl Rules {
         let mut all = Vec::new();
         let (name, ttl) = (u8::try_from(number).unwrap(), self.ttls[number]);
         let is_mine = server.lock.is_some_and(|(owner, _)| owner == name);
-        if me.seen != Some(server.text) || me.is_own != server.is_own {
+        if me.observed != Some(server.text) || me.is_own != server.is_own {
             let is_own =
                 server.is_own || !self.marker_counts_for_its_process && server.text.is_some();
             let mut known = server.text.map_or(0, |text| text.waited);
-            let is_same = matches!((me.seen, server.text), (Some(Some(seen)), Some(text)) if seen.id == text.id);
+            let is_same = matches!((me.observed, server.text), (Some(Some(observed)), Some(text)) if observed.id == text.id);
             if is_same && me.is_own && is_own || !self.wait_counts_for_one_marker {
                 known = known.max(me.known);
             }
-            all.push((server, Client { seen: Some(server.text), is_own, known, ..me }));
+            all.push((server, Client { observed: Some(server.text), is_own, known, ..me }));
         }
         if is_mine || me.vote > 0 {
             let lock = server.lock.filter(|_| !is_mine);
@@ -234,33 +234,33 @@ impl Rules {
         if puts_back && server.lock.is_none() && server.text.is_some_and(|text| !text.is_admitted) {
             all.push((Server { lock: Some((name, ttl)), ..server }, me));
         }
-        let Some(seen) = me.seen else { return all };
+        let Some(observed) = me.observed else { return all };
         let granted = (Server { lock: Some((name, ttl)), ..server }, Client { vote: ttl, ..me });
         let may_extend = me.vote > 0 || puts_back || !self.only_a_vote_that_counts_is_extended;
         let is_covered = |text: Text| text.line >= ttl || !self.line_is_raised_first;
         let is_of_process = me.is_own || !self.line_counts_for_its_process;
-        if is_mine && may_extend && is_of_process && seen.is_some_and(is_covered) {
+        if is_mine && may_extend && is_of_process && observed.is_some_and(is_covered) {
             all.push(granted);
         }
         let write = |text: Text| {
             let is_as_seen = if self.writer_compares_the_whole_text {
-                server.text == seen
+                server.text == observed
             } else {
-                server.text.map(|text| text.id) == seen.map(|text| text.id)
+                server.text.map(|text| text.id) == observed.map(|text| text.id)
             };
             let written = Server { text: Some(text), is_own: true, knows: true, ..server };
             (if is_as_seen { written } else { Server { knows: true, ..server } }, me)
         };
-        let Some(text) = seen.filter(|_| me.is_own) else {
-            let old = seen.map_or(0, |text| text.line.max(text.wait));
+        let Some(text) = observed.filter(|_| me.is_own) else {
+            let old = observed.map_or(0, |text| text.line.max(text.wait));
             let mut wait = ttl.max(self.max_ttl).max(old);
             let founds =
                 self.founds == Founds::Always || self.founds == Founds::New && !server.knows;
-            if seen.is_none() && me.vote == 0 && founds {
+            if observed.is_none() && me.vote == 0 && founds {
                 wait = 0;
             }
             all.push(write(Text { id: NEW, is_admitted: false, line: ttl, wait, waited: 0 }));
-            if !self.admission_replaces_a_waiting_marker && seen.is_none() && me.known >= wait {
+            if !self.admission_replaces_a_waiting_marker && observed.is_none() && me.known >= wait {
                 all.push(write(Text { id: NEW, is_admitted: true, line: ttl, wait: 0, waited: 0 }));
             }
             return all;
@@ -288,7 +288,7 @@ impl Rules {
     /// Whether two clients never count a vote of the node at once, in all states that there are.
     fn is_safe(self) -> bool {
         let server = Server { text: None, is_own: false, lock: None, disk: None, knows: false };
-        let client = Client { seen: None, is_own: false, known: 0, vote: 0 };
+        let client = Client { observed: None, is_own: false, known: 0, vote: 0 };
         let start = (server, [client; 2]);
         let (mut found, mut next) = (HashSet::from([start]), VecDeque::from([start]));
         while let Some(world) = next.pop_front() {

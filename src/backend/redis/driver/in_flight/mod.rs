@@ -11,12 +11,12 @@ use tokio::time::Instant;
 
 use super::{
     Permit, ReplyTo,
-    batch::{Outbox, Parcel, Queued},
+    batch::{Command, Outbox, Queued},
     unanswered::Unanswered,
 };
 use crate::{
     backend::redis::protocol::{Ballot, Link, Operation},
-    runtime::{clock::due_after, future_set::Awaited},
+    runtime::{clock::due_after, future_set::FutureSet},
     types::{
         node::{Answer, NodeFailure, Outcome},
         owner_id::OwnerId,
@@ -32,7 +32,7 @@ const UNBATCHED_FOR: Duration = Duration::from_secs(5);
 
 /// Something sent to the node and not answered.
 pub(super) enum Call {
-    Vote(Vote),
+    LockRequest(LockRequest),
     Release { owner: OwnerId, limits: Limits },
     Probe { limits: Limits },
 }
@@ -41,15 +41,15 @@ pub(super) enum Call {
 #[derive(Clone, Copy)]
 pub(super) struct Limits {
     /// Then it is still waited for, but the node is suspected.
-    pub(super) strange_from: Instant,
+    pub(super) overdue_from: Instant,
     /// Then its answer is not waited for any more.
     pub(super) until: Instant,
 }
 
-pub(super) struct Vote {
+pub(super) struct LockRequest {
     pub(super) operation: Operation,
     /// What it was asked with, if it is a grant.
-    pub(super) ballot: Option<Arc<Ballot>>,
+    pub(super) epoch: Option<Arc<Ballot>>,
     pub(super) timeout: Duration,
     pub(super) deadline: Instant,
     /// When the node counts as unresponsive, if that is before the deadline.
@@ -62,7 +62,7 @@ pub(super) struct Vote {
     pub(super) may_have_run: bool,
 }
 
-impl Vote {
+impl LockRequest {
     /// The owner and the number of the question, if the owner waits for the lock.
     pub(super) fn waits(&self) -> Option<(OwnerId, u32)> {
         let Operation::Acquire { owner, number: number @ 1.., .. } = self.operation else {
@@ -88,41 +88,41 @@ impl Call {
         matches!(self, Self::Release { .. })
     }
 
-    fn ballot(&self) -> Option<Arc<Ballot>> {
+    fn epoch(&self) -> Option<Arc<Ballot>> {
         match self {
-            Self::Vote(vote) => vote.ballot.clone(),
+            Self::LockRequest(request) => request.epoch.clone(),
             Self::Release { .. } | Self::Probe { .. } => None,
         }
     }
 
     fn until(&self) -> Instant {
         match self {
-            Self::Vote(vote) => vote.deadline,
+            Self::LockRequest(request) => request.deadline,
             Self::Release { limits, .. } | Self::Probe { limits } => limits.until,
         }
     }
 
-    fn strange_from(&self) -> Option<Instant> {
+    fn overdue_from(&self) -> Option<Instant> {
         match self {
-            Self::Vote(vote) => vote.overdue,
-            Self::Release { limits, .. } | Self::Probe { limits } => Some(limits.strange_from),
+            Self::LockRequest(request) => request.overdue,
+            Self::Release { limits, .. } | Self::Probe { limits } => Some(limits.overdue_from),
         }
     }
 }
 
 /// What came of one command.
-enum Came {
+enum Received {
     /// The task has reported by itself.
-    Told,
-    Alone(u64, Outcome),
-    Together(Vec<u64>, Result<Vec<Outcome>, NodeFailure>),
+    Detached,
+    Single(u64, Outcome),
+    Batch(Vec<u64>, Result<Vec<Outcome>, NodeFailure>),
 }
 
 /// What came of one call.
 pub(super) enum CallEnd {
     Outcome(Outcome),
     /// The node refused a whole command, maybe because of another operation in it. Ask again.
-    RefusedTogether,
+    BatchRefused,
 }
 
 /// All calls of one lane. Those of a lost connection have to be taken out before the next is used.
@@ -130,9 +130,9 @@ pub(super) enum CallEnd {
 pub(super) struct Calls {
     unanswered: Unanswered<Call>,
     outbox: Outbox,
-    answers: Awaited<Came>,
+    answers: FutureSet<Received>,
     /// What came and has not been read.
-    came: VecDeque<(u64, CallEnd)>,
+    received: VecDeque<(u64, CallEnd)>,
     /// No call is overdue before this time. Most calls are answered by then, so looking through the rest costs less
     /// than keeping all sorted.
     overdue: Option<Instant>,
@@ -143,7 +143,7 @@ pub(super) struct Calls {
     /// How many of the unanswered calls are releases.
     releases: usize,
     /// When something was last sent, it went alone, and hardly anything else was unanswered.
-    has_few_askers: bool,
+    has_few_callers: bool,
 }
 
 impl Calls {
@@ -157,18 +157,18 @@ impl Calls {
 
     /// Puts a call where [`flush`](Self::flush) finds it.
     pub(super) fn send(&mut self, call: Call, operation: Operation) {
-        let ballot = call.ballot();
-        self.overdue = earliest([self.overdue, call.strange_from()]);
+        let epoch = call.epoch();
+        self.overdue = earliest([self.overdue, call.overdue_from()]);
         self.ends = earliest([self.ends, Some(call.until())]);
         self.releases = self.releases.saturating_add(call.is_release().into());
         let id = self.unanswered.put(call);
-        self.outbox.put(Queued { id, operation, ballot });
+        self.outbox.put(Queued { id, operation, epoch });
     }
 
     /// Whether other tasks should get a turn before this is sent: they may ask for something, too.
-    pub(super) fn has_company(&self) -> bool {
+    pub(super) fn should_yield(&self) -> bool {
         let sent = self.unanswered.len().saturating_sub(self.outbox.len());
-        self.outbox.len() > 0 && (sent >= MANY || !self.has_few_askers)
+        self.outbox.len() > 0 && (sent >= MANY || !self.has_few_callers)
     }
 
     /// Sends what was put here.
@@ -177,30 +177,30 @@ impl Calls {
     /// its first poll: so the calls of one link run in the order in which they were sent.
     ///
     /// `none` is what is sent with all but votes while the node may not vote.
-    pub(super) fn flush<L: Link>(&mut self, link: &L, ballot: Option<&Arc<Ballot>>, none: &Ballot) {
+    pub(super) fn flush<L: Link>(&mut self, link: &L, epoch: Option<&Arc<Ballot>>, none: &Ballot) {
         self.unbatched_until.take_if(|until| *until <= Instant::now());
-        let most = if self.unbatched_until.is_some() { 1 } else { link.most_together() };
-        while let Some(parcel) = self.outbox.take(most, ballot) {
-            self.has_few_askers =
-                matches!(parcel, Parcel::Alone(_)) && self.unanswered.len() <= FEW;
-            match parcel {
-                Parcel::Together(parcel, ballot) => self.send_together(link, parcel, ballot),
-                Parcel::Alone(Queued { id, operation, ballot: own }) => {
-                    let with = own.as_ref().or(ballot).map_or(none, |ballot| ballot);
+        let max_count = if self.unbatched_until.is_some() { 1 } else { link.most_together() };
+        while let Some(batch) = self.outbox.take(max_count, epoch) {
+            self.has_few_callers =
+                matches!(batch, Command::Single(_)) && self.unanswered.len() <= FEW;
+            match batch {
+                Command::Batch(batch, epoch) => self.send_batch(link, batch, epoch),
+                Command::Single(Queued { id, operation, epoch: own }) => {
+                    let with = own.as_ref().or(epoch).map_or(none, |epoch| epoch);
                     let answer = link.call(&operation, with);
                     // Not an async block: it would have room for the future twice, before and while it is
                     // awaited.
-                    self.answers.push(answer.map(move |outcome| Came::Alone(id, outcome)));
+                    self.answers.push(answer.map(move |outcome| Received::Single(id, outcome)));
                 }
             }
         }
     }
 
-    fn send_together<L: Link>(&mut self, link: &L, parcel: Vec<Queued>, ballot: &Arc<Ballot>) {
+    fn send_batch<L: Link>(&mut self, link: &L, batch: Vec<Queued>, epoch: &Arc<Ballot>) {
         let (ids, operations) =
-            parcel.into_iter().map(|queued| (queued.id, queued.operation)).unzip();
-        let answers = link.call_together(operations, ballot);
-        self.answers.push(answers.map(move |outcomes| Came::Together(ids, outcomes)));
+            batch.into_iter().map(|queued| (queued.id, queued.operation)).unzip();
+        let answers = link.call_together(operations, epoch);
+        self.answers.push(answers.map(move |outcomes| Received::Batch(ids, outcomes)));
     }
 
     /// A number that no call of this lane has had before: what a probe sends to get it back.
@@ -211,7 +211,7 @@ impl Calls {
     /// Waits for the next answer; for ever while there is nothing to wait for. Cancel safe.
     pub(super) async fn answered(&mut self) -> (Call, CallEnd) {
         loop {
-            while let Some((id, end)) = self.came.pop_front() {
+            while let Some((id, end)) = self.received.pop_front() {
                 if let Some(call) = self.unanswered.remove(id) {
                     self.releases = self.releases.saturating_sub(call.is_release().into());
                     self.disown_before(id, &call);
@@ -219,47 +219,46 @@ impl Calls {
                 }
                 // The call has timed out, but its reply shows that the connection is broken for the others too.
                 if matches!(end, CallEnd::Outcome(Err(NodeFailure::Disconnected { .. }))) {
-                    self.came
+                    self.received
                         .extend(self.unanswered.numbered().next().map(|(oldest, _)| (oldest, end)));
                 }
             }
             match self.answers.next().await {
-                Came::Alone(id, outcome) => {
-                    self.came.push_back((id, CallEnd::Outcome(outcome)));
+                Received::Single(id, outcome) => {
+                    self.received.push_back((id, CallEnd::Outcome(outcome)));
                 }
-                Came::Together(ids, Ok(outcomes)) => {
-                    self.came
+                Received::Batch(ids, Ok(outcomes)) => {
+                    self.received
                         .extend(ids.into_iter().zip(outcomes.into_iter().map(CallEnd::Outcome)));
                 }
-                Came::Together(ids, Err(failure)) => {
+                Received::Batch(ids, Err(failure)) => {
                     // Before it did anything, the server looked at the keys of all.
                     let is_for_a_key = failure.is_refused_for_keys();
                     if is_for_a_key {
                         self.unbatched_until = Some(due_after(UNBATCHED_FOR));
                     }
-                    let said = || {
+                    let response = || {
                         if is_for_a_key {
-                            CallEnd::RefusedTogether
+                            CallEnd::BatchRefused
                         } else {
                             CallEnd::Outcome(Err(failure.clone()))
                         }
                     };
-                    self.came.extend(ids.into_iter().map(|id| (id, said())));
+                    self.received.extend(ids.into_iter().map(|id| (id, response())));
                 }
-                Came::Told => {}
+                Received::Detached => {}
             }
         }
     }
 
     /// Runs something beside the calls, which tells of its end by itself.
-    pub(super) fn run(&mut self, asked: impl Future<Output = ()> + Send + 'static) {
-        self.answers.push(asked.map(|()| Came::Told));
+    pub(super) fn run(&mut self, requested: impl Future<Output = ()> + Send + 'static) {
+        self.answers.push(requested.map(|()| Received::Detached));
     }
 
     /// Whether a vote for this owner is unanswered.
-    pub(super) fn asks(&self, owner: OwnerId) -> bool {
-        let is_of =
-            |call: &Call| matches!(call, Call::Vote(vote) if vote.operation.owner() == Some(owner));
+    pub(super) fn has_request(&self, owner: OwnerId) -> bool {
+        let is_of = |call: &Call| matches!(call, Call::LockRequest(request) if request.operation.owner() == Some(owner));
         self.unanswered.iter().any(is_of)
     }
 
@@ -268,20 +267,20 @@ impl Calls {
     fn disown_before(&mut self, id: u64, call: &Call) {
         let (owner, is_release) = match call {
             Call::Release { owner, .. } => (Some(*owner), true),
-            Call::Vote(vote) => (vote.operation.owner(), false),
+            Call::LockRequest(request) => (request.operation.owner(), false),
             Call::Probe { .. } => return,
         };
         for earlier in self.unanswered.before(id) {
-            if let Call::Vote(vote) = earlier {
-                let is_asked_again = is_release || vote.waits().is_some();
-                vote.disowned |= is_asked_again && vote.operation.owner() == owner;
+            if let Call::LockRequest(request) = earlier {
+                let is_superseded = is_release || request.waits().is_some();
+                request.disowned |= is_superseded && request.operation.owner() == owner;
             }
         }
     }
 
     /// Whether there are answers to read before anything is sent. Answers to calls that have ended do not count.
     pub(super) fn has_answers(&self) -> bool {
-        self.came.iter().any(|(id, _)| self.unanswered.contains(*id))
+        self.received.iter().any(|(id, _)| self.unanswered.contains(*id))
     }
 
     /// When to see whether a call is overdue.
@@ -291,7 +290,7 @@ impl Calls {
 
     /// Whether a call has been unanswered for strangely long by now.
     pub(super) fn is_overdue(&mut self, now: Instant) -> bool {
-        self.overdue = earliest(self.unanswered.iter().map(Call::strange_from));
+        self.overdue = earliest(self.unanswered.iter().map(Call::overdue_from));
         self.overdue.is_some_and(|overdue| overdue <= now)
     }
 
@@ -316,21 +315,21 @@ impl Calls {
     /// still succeeds, in addition to the outcome of its call. It ends when replies no longer match their requests.
     pub(super) fn late_renewals(&mut self) -> impl Future<Output = ()> + Send + use<> {
         let extension = |(id, call): (u64, &Call)| {
-            let Call::Vote(vote) = call else { return None };
-            let is_extension: bool = vote.permit.is_renewal() && !vote.operation.is_grant();
-            is_extension.then(|| (id, (vote.deadline, vote.reply_to.clone())))
+            let Call::LockRequest(request) = call else { return None };
+            let is_extension: bool = request.permit.is_renewal() && !request.operation.is_grant();
+            is_extension.then(|| (id, (request.deadline, request.reply_to.clone())))
         };
         let mut open: BTreeMap<u64, (Instant, ReplyTo)> =
             self.unanswered.numbered().filter_map(extension).collect();
-        let mut answers: Awaited<Came> = std::mem::take(&mut self.answers);
+        let mut answers: FutureSet<Received> = std::mem::take(&mut self.answers);
         async move {
             while !open.is_empty() {
                 let replies: Vec<(u64, Outcome)> = match answers.next().await {
-                    Came::Alone(_, Err(NodeFailure::Disconnected { .. }))
-                    | Came::Together(_, Err(_)) => return,
-                    Came::Alone(id, outcome) => vec![(id, outcome)],
-                    Came::Together(ids, Ok(outcomes)) => ids.into_iter().zip(outcomes).collect(),
-                    Came::Told => continue,
+                    Received::Single(_, Err(NodeFailure::Disconnected { .. }))
+                    | Received::Batch(_, Err(_)) => return,
+                    Received::Single(id, outcome) => vec![(id, outcome)],
+                    Received::Batch(ids, Ok(outcomes)) => ids.into_iter().zip(outcomes).collect(),
+                    Received::Detached => continue,
                 };
                 for (id, outcome) in replies {
                     let Some((deadline, reply_to)) = open.remove(&id) else { continue };
@@ -345,8 +344,8 @@ impl Calls {
     /// Takes out all calls: their connection is gone, and no answer will come.
     pub(super) fn take(&mut self) -> impl Iterator<Item = Call> + use<> {
         self.outbox.clear();
-        self.came.clear();
-        self.answers = Awaited::default();
+        self.received.clear();
+        self.answers = FutureSet::default();
         (self.overdue, self.ends) = (None, None);
         (self.unbatched_until, self.releases) = (None, 0);
         self.unanswered.take()

@@ -11,19 +11,19 @@ use crate::{
 
 /// Takes down what is sent, and answers as it is told to.
 #[derive(Debug)]
-struct Told {
+struct ScriptedLink {
     id: LinkId,
     /// How many operations each command had.
     sent: Mutex<Vec<usize>>,
     /// What is said of those that go together; silence if there is nothing.
-    together: Option<Result<Vec<Outcome>, NodeFailure>>,
+    batched: Option<Result<Vec<Outcome>, NodeFailure>>,
     /// What is said of those that go alone; silence if there is nothing.
     alone: Option<Outcome>,
 }
 
-impl Sealed for Told {}
+impl Sealed for ScriptedLink {}
 
-impl Link for Told {
+impl Link for ScriptedLink {
     fn most_together(&self) -> usize {
         4
     }
@@ -46,7 +46,7 @@ impl Link for Told {
         _: &Ballot,
     ) -> impl Future<Output = Result<Vec<Outcome>, NodeFailure>> + Send + 'static {
         self.sent.lock().unwrap().push(operations.len());
-        match self.together.clone() {
+        match self.batched.clone() {
             Some(outcomes) => ready(outcomes).left_future(),
             None => pending().right_future(),
         }
@@ -90,12 +90,12 @@ impl Link for Told {
     async fn close(self) {}
 }
 
-fn link(together: Option<Result<Vec<Outcome>, NodeFailure>>) -> Told {
+fn link(batched: Option<Result<Vec<Outcome>, NodeFailure>>) -> ScriptedLink {
     let id = LinkId { run_id: String::new(), client_id: None };
-    Told { id, sent: Mutex::default(), together, alone: Some(Ok(Answer::Done)) }
+    ScriptedLink { id, sent: Mutex::default(), batched, alone: Some(Ok(Answer::Done)) }
 }
 
-fn ballot() -> Arc<Ballot> {
+fn epoch() -> Arc<Ballot> {
     Arc::new(Ballot { keys: FleetKeys::with_prefix(""), mark: "m".to_owned() })
 }
 
@@ -104,23 +104,26 @@ async fn disowned(votes: Vec<Operation>, call: Call, operation: Operation) -> Ve
     let link = link(None);
     let mut calls = Calls::default();
     for operation in votes {
-        calls.send(vote(&operation), operation);
+        calls.send(request(&operation), operation);
     }
-    calls.flush(&link, Some(&ballot()), &ballot());
+    calls.flush(&link, Some(&epoch()), &epoch());
     calls.send(call, operation);
-    calls.flush(&link, Some(&ballot()), &ballot());
+    calls.flush(&link, Some(&epoch()), &epoch());
     assert_eq!(*link.sent.lock().unwrap(), [2, 1]);
     calls.answered().await;
-    calls.take().map(|call| matches!(call, Call::Vote(vote) if vote.disowned)).collect()
+    calls
+        .take()
+        .map(|call| matches!(call, Call::LockRequest(request) if request.disowned))
+        .collect()
 }
 
-fn vote(operation: &Operation) -> Call {
-    Call::Vote(Vote {
+fn request(operation: &Operation) -> Call {
+    Call::LockRequest(LockRequest {
         operation: operation.clone(),
-        ballot: None,
+        epoch: None,
         timeout: Duration::MAX,
         deadline: Instant::now(),
-        reply_to: ReplyTo { round: 0, place: 0, to: Arc::default() },
+        reply_to: ReplyTo { round: 0, index: 0, to: Arc::default() },
         permit: Permit::take(&Arc::default(), crate::backend::redis::driver::Class::Acquire, 1)
             .unwrap(),
         overdue: None,
@@ -143,7 +146,7 @@ async fn a_vote_is_disowned_by_its_release_that_is_answered_first() {
 async fn a_question_is_disowned_by_a_later_vote_that_is_answered_first() {
     let [own, others] = [OwnerId::random(), OwnerId::random()];
     let (later, votes) = (acquire(own, 0), vec![acquire(own, 2), acquire(others, 2)]);
-    assert_eq!(disowned(votes, vote(&later), later).await, [true, false]);
+    assert_eq!(disowned(votes, request(&later), later).await, [true, false]);
 }
 
 fn acquire(owner: OwnerId, number: u32) -> Operation {
@@ -151,12 +154,12 @@ fn acquire(owner: OwnerId, number: u32) -> Operation {
 }
 
 fn release(owner: OwnerId, until: Instant) -> Call {
-    let limits = Limits { strange_from: until, until };
+    let limits = Limits { overdue_from: until, until };
     Call::Release { owner, limits }
 }
 
 /// Sends releases that end after so many milliseconds, and says of whom.
-fn send(calls: &mut Calls, link: &Told, ends_after: &[u64]) -> Vec<OwnerId> {
+fn send(calls: &mut Calls, link: &ScriptedLink, ends_after: &[u64]) -> Vec<OwnerId> {
     let send_one = |ms: &u64| {
         let (key, owner) = (Key::new("k"), OwnerId::random());
         let operation = Operation::Release { key, owner };
@@ -165,7 +168,7 @@ fn send(calls: &mut Calls, link: &Told, ends_after: &[u64]) -> Vec<OwnerId> {
         owner
     };
     let owners = ends_after.iter().map(send_one).collect();
-    calls.flush(link, Some(&ballot()), &ballot());
+    calls.flush(link, Some(&epoch()), &epoch());
     owners
 }
 
@@ -181,9 +184,9 @@ async fn each_call_gets_its_own_answer_out_of_those_that_come_together() {
     let mut calls = Calls::default();
     let owners = send(&mut calls, &link, &[1_000; 3]);
     for (expected, answer) in owners.into_iter().zip(answers) {
-        let (call, said) = calls.answered().await;
+        let (call, response) = calls.answered().await;
         assert_eq!(owner(&call), expected);
-        assert!(matches!(said, CallEnd::Outcome(outcome) if outcome == Ok(answer)));
+        assert!(matches!(response, CallEnd::Outcome(outcome) if outcome == Ok(answer)));
     }
     assert!(calls.is_empty() && calls.answered().now_or_never().is_none());
     assert_eq!(*link.sent.lock().unwrap(), [3]);
@@ -195,9 +198,9 @@ async fn what_is_refused_together_is_asked_again_and_from_then_on_each_goes_alon
     let link = link(Some(Err(NodeFailure::Rejected { message })));
     let mut calls = Calls::default();
     for expected in send(&mut calls, &link, &[1_000; 3]) {
-        let (call, said) = calls.answered().await;
+        let (call, response) = calls.answered().await;
         assert_eq!(owner(&call), expected);
-        assert!(matches!(said, CallEnd::RefusedTogether));
+        assert!(matches!(response, CallEnd::BatchRefused));
     }
     send(&mut calls, &link, &[1_000; 3]);
     assert_eq!(*link.sent.lock().unwrap(), [3, 1, 1, 1]);
@@ -225,8 +228,8 @@ async fn any_other_failure_is_that_of_all_that_went_together() {
     let link = link(Some(Err(lost.clone())));
     let mut calls = Calls::default();
     for _ in send(&mut calls, &link, &[1_000; 2]) {
-        let (_, said) = calls.answered().await;
-        assert!(matches!(said, CallEnd::Outcome(outcome) if outcome == Err(lost.clone())));
+        let (_, response) = calls.answered().await;
+        assert!(matches!(response, CallEnd::Outcome(outcome) if outcome == Err(lost.clone())));
     }
     send(&mut calls, &link, &[1_000; 2]);
     assert_eq!(*link.sent.lock().unwrap(), [2, 2]);
@@ -239,12 +242,12 @@ async fn a_call_ends_in_its_own_time_among_others_that_have_more() {
     let owners = send(&mut calls, &link, &[2_000, 50, 80]);
     let start = Instant::now();
     assert!(calls.end(start).is_empty());
-    for (place, ms) in [(1, 50), (2, 80), (0, 2_000)] {
+    for (index, ms) in [(1, 50), (2, 80), (0, 2_000)] {
         let end = start + Duration::from_millis(ms);
         assert_eq!(calls.ends_at(), Some(end));
         assert!(calls.end(end - Duration::from_millis(1)).is_empty());
         let ended: Vec<OwnerId> = calls.end(end).iter().map(owner).collect();
-        assert_eq!(ended, [owners[place]]);
+        assert_eq!(ended, [owners[index]]);
     }
     assert!(calls.is_empty() && calls.ends_at().is_none());
 }
@@ -253,14 +256,14 @@ async fn a_call_ends_in_its_own_time_among_others_that_have_more() {
 async fn of_what_was_answered_nothing_ends_and_nothing_is_overdue() {
     let (mut calls, start) = (Calls::default(), Instant::now());
     let at = |ms| start + Duration::from_millis(ms);
-    for (ends, strange) in [(50, 10), (80, 20)] {
+    for (ends, overdue) in [(50, 10), (80, 20)] {
         let operation = Operation::Ping { nonce: calls.nonce() };
-        let limits = Limits { strange_from: at(strange), until: at(ends) };
+        let limits = Limits { overdue_from: at(overdue), until: at(ends) };
         calls.send(Call::Probe { limits }, operation);
     }
-    let mut silent = link(None);
-    silent.alone = None;
-    calls.flush(&silent, None, &ballot());
+    let mut unresponsive = link(None);
+    unresponsive.alone = None;
+    calls.flush(&unresponsive, None, &epoch());
     assert!(!calls.is_overdue(at(9)));
     assert!(calls.is_overdue(at(10)), "not answered");
     assert!(calls.unanswered.remove(1).is_some());
@@ -296,6 +299,6 @@ async fn what_was_not_sent_on_a_connection_that_is_lost_is_not_sent_on_the_next(
     let owner = OwnerId::random();
     calls.send(release(owner, Instant::now()), acquire(owner, 0));
     assert_eq!(calls.take().count(), 1);
-    calls.flush(&link, Some(&ballot()), &ballot());
+    calls.flush(&link, Some(&epoch()), &epoch());
     assert!(link.sent.lock().unwrap().is_empty());
 }

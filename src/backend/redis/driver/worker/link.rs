@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{PATIENCE, PROBE, RECONNECT, Worker};
+use super::{PROBE, RECONNECT, REPLY_TIMEOUT, Worker};
 use crate::{
     backend::redis::{
         driver::connection::Connection,
@@ -17,48 +17,48 @@ use crate::{
 impl<N: Node> Worker<N> {
     pub(super) fn connected(&mut self, link: N::Link) {
         if link.has_ended_stale() {
-            self.doubtful.clear();
+            self.in_doubt.clear();
         }
-        self.candidacy.look(&link, PATIENCE);
+        self.admission.inspect(&link, REPLY_TIMEOUT);
         self.connection = Connection::Open { link, probe_again: None };
-        self.is_away = false;
+        self.is_down = false;
         self.stale.clear();
-        self.back();
+        self.resume();
     }
 
-    pub(super) fn back_from_silence(&mut self) {
+    pub(super) fn mark_responsive(&mut self) {
         if let Connection::Open { probe_again, .. } = &mut self.connection {
             // With several probes on the way, the first answer is the one that counts.
             if probe_again.take().is_some() {
-                self.candidacy.restart_timer();
-                self.back();
+                self.admission.restart_timer();
+                self.resume();
             }
         }
     }
 
-    fn back(&mut self) {
-        self.ledger.node_is_back();
-        self.show_state();
+    fn resume(&mut self) {
+        self.pending_releases.start_catch_up();
+        self.publish_state();
         self.send_releases();
     }
 
     pub(super) fn suspect_if_overdue(&mut self) {
         let now = Instant::now();
-        let looks_until = self.candidacy.overdue_at(self.common.silence);
+        let inspection_deadline = self.admission.overdue_at(self.common.unresponsive_after);
         if self.calls.is_overdue(now) {
             self.suspect();
-        } else if looks_until.is_some_and(|until| until <= now) {
+        } else if inspection_deadline.is_some_and(|until| until <= now) {
             // An inspection takes several round trips, so only a probe can show that the node is unresponsive.
-            self.candidacy.restart_timer();
+            self.admission.restart_timer();
             self.probe_quietly();
         }
     }
 
     /// The node is silent. Nothing more is sent until a probe behind it was answered.
     pub(super) fn suspect(&mut self) {
-        if self.connection.why_not().is_none() {
+        if self.connection.unavailable().is_none() {
             self.probe_again();
-            self.show_state();
+            self.publish_state();
         }
     }
 
@@ -71,7 +71,7 @@ impl<N: Node> Worker<N> {
 
     /// One caller got no answer in its short time. A probe shows whether the node is silent.
     pub(super) fn probe_quietly(&mut self) {
-        if self.connection.why_not().is_none() && !self.calls.is_probing() {
+        if self.connection.unavailable().is_none() && !self.calls.is_probing() {
             self.send_probe();
         }
     }
@@ -101,26 +101,26 @@ impl<N: Node> Worker<N> {
         let Connection::Open { link, .. } = &self.connection else { return None };
         self.stale.push(link.id().clone());
         let failure = NodeFailure::Disconnected { cause: cause.to_owned() };
-        self.doubtful.extend(self.queued.end(&failure));
-        self.take_back_all_calls(&failure);
+        self.in_doubt.extend(self.queued.end(&failure));
+        self.abort_calls(&failure);
         Some(self.not_connected(NodeFailure::Unreachable { cause: cause.to_owned() }))
     }
 
     /// Starts the next connection attempt, and returns the connection or attempt that it replaces.
     pub(super) fn not_connected(&mut self, cause: NodeFailure) -> Connection<N::Link> {
-        self.candidacy.disconnected();
+        self.admission.disconnected();
         self.failures = self.failures.saturating_add(1);
         // The server may have closed an idle connection while a caller needs it. So the first attempt has no delay.
         let delay = match self.failures {
             1 => Duration::ZERO,
-            failures => RECONNECT.random_delay(failures, &self.common.entropy),
+            failures => RECONNECT.random_delay(failures, &self.common.random),
         };
-        if self.is_away {
-            self.answer_held_back(&cause);
+        if self.is_down {
+            self.fail_deferred(&cause);
         }
         let attempt = Connection::attempt(&self.node, self.stale.clone(), delay, cause);
         let previous: Connection<N::Link> = std::mem::replace(&mut self.connection, attempt);
-        self.show_state();
+        self.publish_state();
         previous
     }
 }

@@ -17,24 +17,24 @@ use tokio::{
     time::Instant,
 };
 
-use self::requests::Yes;
+use self::requests::Unconfirmed;
 use super::{
     Common, Request,
-    admission::{Candidacy, Step},
+    admission::{Admission, Step},
     connection::{Change, Connection},
-    in_flight::{Call, CallEnd, Calls, Limits, Vote},
-    pending_releases::Ledger,
+    in_flight::{Call, CallEnd, Calls, Limits, LockRequest},
+    pending_releases::PendingReleases,
     waiters::Queue,
 };
 use crate::{
     backend::{
         metrics,
         redis::protocol::{Link, LinkId, News, Node, Operation},
-        status::{NodeState, Shown},
+        status::{NodeState, Snapshot},
     },
     runtime::{
-        backoff::Backoff, clock::due_after, future_set::Awaited, spawn::let_others_run,
-        timer::Alarm,
+        backoff::Backoff, clock::due_after, future_set::FutureSet, spawn::let_others_run,
+        timer::Timer,
     },
     types::{
         node::{NodeFailure, Outcome},
@@ -43,7 +43,7 @@ use crate::{
 };
 
 /// How long a silent connection is kept before it is given up for a new one.
-const PATIENCE: Duration = Duration::from_secs(2);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a silent connection is asked for a sign of life. More than once, because a reply that got
 /// lost on the way shows only when the next one comes.
 const PROBE: Duration = Duration::from_millis(250);
@@ -59,7 +59,7 @@ enum Event<L> {
     Answered(Call, CallEnd),
     Connection(Change<L>),
     Requested(Option<Request>),
-    Candidacy(Step),
+    Admission(Step),
     /// A vote was answered.
     Confirmed,
     Due(Due),
@@ -72,8 +72,8 @@ enum Due {
     ProbeAgain,
     Overdue,
     CallEnds,
-    LookAgain,
-    HeldBackTooLong,
+    Reinspect,
+    DeferredExpired,
     End,
 }
 
@@ -90,30 +90,30 @@ pub(super) struct Worker<N: Node> {
     queue: mpsc::UnboundedReceiver<Request>,
     queue_open: bool,
     common: Common,
-    show: watch::Sender<Shown>,
-    ledger: Ledger,
+    status_sender: watch::Sender<Snapshot>,
+    pending_releases: PendingReleases,
     connection: Connection<N::Link>,
     /// Links that were lost: the next one has what is left of them closed unread.
     stale: Vec<LinkId>,
     /// Connections that failed or were lost since the node last answered.
     failures: u32,
     /// The last attempt to connect has failed.
-    is_away: bool,
+    is_down: bool,
     calls: Calls,
-    candidacy: Candidacy,
+    admission: Admission,
     /// Votes that wait for the end of a look.
-    held_back: Vec<Vote>,
+    deferred: Vec<LockRequest>,
     queued: Queue,
     /// What waits for the next question whether the node is still the master.
-    unconfirmed: Option<(Confirmation, Vec<Yes>)>,
-    confirming: Awaited<()>,
+    unconfirmed: Option<(Confirmation, Vec<Unconfirmed>)>,
+    confirming: FutureSet<()>,
     /// Receives late renewal replies on a connection that is being replaced.
-    retired: Awaited<()>,
+    retired: FutureSet<()>,
     /// Owners whose question may still sit in the buffer of a lost connection. The node could read it late, and hand
     /// on a lock that the owner has by then.
-    doubtful: BTreeSet<OwnerId>,
+    in_doubt: BTreeSet<OwnerId>,
     retry_releases: Option<Instant>,
-    alarm: Alarm,
+    timer: Timer,
     warned_of_replicas: bool,
     ending: Option<Ending>,
 }
@@ -123,9 +123,9 @@ impl<N: Node> Worker<N> {
         node: Arc<N>,
         queue: mpsc::UnboundedReceiver<Request>,
         common: Common,
-        show: watch::Sender<Shown>,
-        owed: Arc<AtomicUsize>,
-        candidacy: Candidacy,
+        status_sender: watch::Sender<Snapshot>,
+        pending_count: Arc<AtomicUsize>,
+        admission: Admission,
     ) -> Self {
         let cause = NodeFailure::Unreachable { cause: "not connected yet".to_owned() };
         Self {
@@ -134,21 +134,21 @@ impl<N: Node> Worker<N> {
             queue,
             queue_open: true,
             common,
-            show,
-            ledger: Ledger::new(owed),
+            status_sender,
+            pending_releases: PendingReleases::new(pending_count),
             stale: Vec::new(),
             failures: 0,
-            is_away: true,
+            is_down: true,
             calls: Calls::default(),
-            candidacy,
-            held_back: Vec::new(),
+            admission,
+            deferred: Vec::new(),
             queued: Queue::default(),
             unconfirmed: None,
-            confirming: Awaited::default(),
-            retired: Awaited::default(),
-            doubtful: BTreeSet::new(),
+            confirming: FutureSet::default(),
+            retired: FutureSet::default(),
+            in_doubt: BTreeSet::new(),
             retry_releases: None,
-            alarm: Alarm::default(),
+            timer: Timer::default(),
             warned_of_replicas: false,
             ending: None,
         }
@@ -158,10 +158,10 @@ impl<N: Node> Worker<N> {
         while !self.finished() {
             match self.next_event().await {
                 Event::Answered(call, CallEnd::Outcome(outcome)) => self.answered(call, outcome),
-                Event::Answered(call, CallEnd::RefusedTogether) => self.ask_again(call),
+                Event::Answered(call, CallEnd::BatchRefused) => self.resend(call),
                 Event::Connection(Change::Connected(Ok(link))) => self.connected(link),
                 Event::Connection(Change::Connected(Err(failure))) => {
-                    self.is_away = true;
+                    self.is_down = true;
                     self.not_connected(failure);
                 }
                 Event::Connection(Change::News(News::Closed(cause))) => self.lose_link(&cause),
@@ -175,17 +175,17 @@ impl<N: Node> Worker<N> {
                     self.queue_open = false;
                     self.begin_ending();
                 }
-                Event::Candidacy(step) => self.proceed(step),
+                Event::Admission(step) => self.proceed(step),
                 Event::Due(Due::RetryReleases) => {
                     self.retry_releases = None;
-                    self.ledger.send_again();
+                    self.pending_releases.send_again();
                     self.send_releases();
                 }
                 Event::Due(Due::ProbeAgain) => self.probe_again(),
                 Event::Due(Due::Overdue) => self.suspect_if_overdue(),
                 Event::Due(Due::CallEnds) => self.end_calls(),
-                Event::Due(Due::LookAgain) => self.look(),
-                Event::Due(Due::HeldBackTooLong) => self.end_held_back(),
+                Event::Due(Due::Reinspect) => self.inspect(),
+                Event::Due(Due::DeferredExpired) => self.expire_deferred(),
                 Event::Due(Due::End) => break,
             }
         }
@@ -203,9 +203,9 @@ impl<N: Node> Worker<N> {
             change = self.connection.changed() => Event::Connection(change),
             () = self.confirming.next() => Event::Confirmed,
             () = self.retired.next(), if !self.retired.is_empty() => Event::Confirmed,
-            due = self.alarm.until(next) => Event::Due(due),
+            due = self.timer.until(next) => Event::Due(due),
             request = self.queue.recv(), if self.queue_open => Event::Requested(request),
-            step = self.candidacy.next() => Event::Candidacy(step),
+            step = self.admission.next() => Event::Admission(step),
         }
     }
 
@@ -215,13 +215,13 @@ impl<N: Node> Worker<N> {
             return;
         }
         self.confirm();
-        if self.most_together() > 1 && self.calls.has_company() {
+        if self.max_batch() > 1 && self.calls.should_yield() {
             // Many tasks are at work. Those that can run now may ask for something first.
             let_others_run().await;
             self.requested_by_now();
         }
         if let Connection::Open { link, .. } = &self.connection {
-            self.calls.flush(link, self.candidacy.ballot(), self.candidacy.none());
+            self.calls.flush(link, self.admission.epoch(), self.admission.none());
         }
     }
 
@@ -230,17 +230,17 @@ impl<N: Node> Worker<N> {
         let probe_again = self.connection.probe_again_at();
         // A node that is known to be silent is not suspected again.
         let overdue = self.calls.overdue_at().filter(|_| probe_again.is_none());
-        let look_overdue = self.candidacy.overdue_at(self.common.silence);
-        let look_overdue = look_overdue.filter(|_| probe_again.is_none());
+        let inspection_overdue = self.admission.overdue_at(self.common.unresponsive_after);
+        let inspection_overdue = inspection_overdue.filter(|_| probe_again.is_none());
         let is_open = matches!(self.connection, Connection::Open { .. });
         let all = [
             (self.retry_releases, Due::RetryReleases),
             (probe_again, Due::ProbeAgain),
             (overdue, Due::Overdue),
-            (look_overdue, Due::Overdue),
+            (inspection_overdue, Due::Overdue),
             (self.calls.ends_at(), Due::CallEnds),
-            (self.candidacy.look_again_at().filter(|_| is_open), Due::LookAgain),
-            (self.held_back_until(), Due::HeldBackTooLong),
+            (self.admission.next_inspection().filter(|_| is_open), Due::Reinspect),
+            (self.deferred_deadline(), Due::DeferredExpired),
             (self.ending.as_ref().map(|ending| ending.deadline), Due::End),
         ];
         // This runs at each turn, and iterator adapters take twice as long.
@@ -255,8 +255,8 @@ impl<N: Node> Worker<N> {
 
     fn finished(&self) -> bool {
         let confirmed = self.unconfirmed.is_none() && self.confirming.is_empty();
-        let answered = self.calls.is_empty() && self.held_back.is_empty() && confirmed;
-        let idle = answered && self.ledger.len() == 0;
+        let answered = self.calls.is_empty() && self.deferred.is_empty() && confirmed;
+        let idle = answered && self.pending_releases.len() == 0;
         self.ending.is_some() && !self.queue_open && idle
     }
 
@@ -273,13 +273,13 @@ impl<N: Node> Worker<N> {
         while let Ok(request) = self.queue.try_recv() {
             self.requested(request);
         }
-        let undelivered = self.ledger.len();
+        let undelivered = self.pending_releases.len();
         if undelivered > 0 {
             tracing::warn!(node = %self.node.name(), undelivered, "ended before the node answered");
         }
         let ended = NodeFailure::Disconnected { cause: "shut down".to_owned() };
-        self.take_back_all_calls(&ended);
-        self.answer_held_back(&ended);
+        self.abort_calls(&ended);
+        self.fail_deferred(&ended);
         while !self.confirming.is_empty() || self.unconfirmed.is_some() {
             self.confirm();
             self.confirming.next().await;
@@ -287,9 +287,17 @@ impl<N: Node> Worker<N> {
         if let Connection::Open { link, .. } = self.connection {
             link.close().await;
         }
-        metrics::node(self.node.name().as_str(), &self.show.borrow().state, &NodeState::ShutDown);
-        let shown = self.show.borrow().then(&NodeState::ShutDown, self.candidacy.replicas(), false);
-        shown.map(|shown| self.show.send_replace(shown));
+        metrics::node(
+            self.node.name().as_str(),
+            &self.status_sender.borrow().state,
+            &NodeState::ShutDown,
+        );
+        let snapshot = self.status_sender.borrow().then(
+            &NodeState::ShutDown,
+            self.admission.replicas(),
+            false,
+        );
+        snapshot.map(|snapshot| self.status_sender.send_replace(snapshot));
         for waiting in self.ending.into_iter().flat_map(|ending| ending.undelivered) {
             // Whoever asked may be gone.
             waiting.send(undelivered).ok();
@@ -298,7 +306,7 @@ impl<N: Node> Worker<N> {
 
     // Requests.
 
-    fn most_together(&self) -> usize {
+    fn max_batch(&self) -> usize {
         match &self.connection {
             Connection::Open { link, .. } => link.most_together(),
             Connection::Trying { .. } => 1,
@@ -307,7 +315,7 @@ impl<N: Node> Worker<N> {
 
     /// What has come by now, as far as it may go together.
     fn requested_by_now(&mut self) {
-        for _ in 1..self.most_together() {
+        for _ in 1..self.max_batch() {
             let Ok(request) = self.queue.try_recv() else { return };
             self.requested(request);
         }
@@ -315,10 +323,10 @@ impl<N: Node> Worker<N> {
 
     fn requested(&mut self, request: Request) {
         match request {
-            Request::Vote { operation, timeout, deadline, reply_to, permit } => {
-                self.vote(Vote {
+            Request::Lock { operation, timeout, deadline, reply_to, permit } => {
+                self.request(LockRequest {
                     operation,
-                    ballot: None,
+                    epoch: None,
                     timeout,
                     deadline,
                     overdue: None,
@@ -330,23 +338,23 @@ impl<N: Node> Worker<N> {
             }
             Request::Release { release, reply_to } => {
                 let owner = release.owner;
-                self.forget_held_back(owner);
+                self.cancel_deferred(owner);
                 self.queued.leave(owner);
-                self.doubtful.remove(&owner);
-                self.ledger.owe(release, reply_to);
+                self.in_doubt.remove(&owner);
+                self.pending_releases.insert(release, reply_to);
                 self.send_releases();
-                if let Some(why_not) = self.connection.why_not() {
-                    self.ledger.unanswered(owner, why_not);
+                if let Some(unavailable) = self.connection.unavailable() {
+                    self.pending_releases.unanswered(owner, unavailable);
                 }
             }
-            Request::Holder { key, told } => {
+            Request::Holder { key, notification } => {
                 // One that is silent now would only be waited for.
                 if let Connection::Open { link, probe_again: None } = &self.connection {
-                    let asked = link.holder(&key);
+                    let requested = link.holder(&key);
                     self.calls.run(async move {
                         // The asker may be gone. A node that fails to answer does not count.
-                        if let Ok(holder) = asked.await {
-                            told.send(holder).ok();
+                        if let Ok(holder) = requested.await {
+                            notification.send(holder).ok();
                         }
                     });
                 }
@@ -357,19 +365,21 @@ impl<N: Node> Worker<N> {
         }
     }
 
-    fn send_vote(&mut self, mut vote: Vote) {
-        vote.overdue = vote.permit.is_renewal().then(|| due_after(self.common.patience));
-        if let Some((owner, number)) = vote.waits() {
-            self.queued.enter(owner, number, self.candidacy.now(), &vote.reply_to);
+    fn send_request(&mut self, mut request: LockRequest) {
+        request.overdue =
+            request.permit.is_renewal().then(|| due_after(self.common.release_timeout));
+        if let Some((owner, number)) = request.waits() {
+            self.queued.enter(owner, number, self.admission.now(), &request.reply_to);
         }
-        let operation = vote.operation.clone();
-        self.send(Call::Vote(vote), operation);
+        let operation = request.operation.clone();
+        self.send(Call::LockRequest(request), operation);
     }
 
     fn send_probe(&mut self) {
         // Otherwise the probes still in flight when a slow node replies would mark it unresponsive again, indefinitely.
         let is_suspected: bool = self.connection.probe_again_at().is_some();
-        let limits = limits(if is_suspected { PATIENCE } else { self.common.silence });
+        let limits =
+            limits(if is_suspected { REPLY_TIMEOUT } else { self.common.unresponsive_after });
         let operation = Operation::Ping { nonce: self.calls.nonce() };
         self.send(Call::Probe { limits }, operation);
     }
@@ -394,7 +404,7 @@ impl<N: Node> Worker<N> {
         }
         let timed_out = matches!(outcome, Err(NodeFailure::Timeout { .. }));
         match call {
-            Call::Vote(vote) => self.vote_answered(vote, outcome),
+            Call::LockRequest(request) => self.request_completed(request, outcome),
             Call::Release { owner, .. } => {
                 self.release_answered(owner, outcome);
                 if timed_out {
@@ -403,17 +413,19 @@ impl<N: Node> Worker<N> {
             }
             Call::Probe { .. } if timed_out => self.retire_link(),
             // An answer in step: all that was sent before has been executed.
-            Call::Probe { .. } => self.back_from_silence(),
+            Call::Probe { .. } => self.mark_responsive(),
         }
         self.send_releases();
     }
 
     /// Asks again for an operation that was certainly not executed.
-    fn ask_again(&mut self, call: Call) {
+    fn resend(&mut self, call: Call) {
         match call {
             // It would run after its release.
-            Call::Vote(vote) if self.is_over(&vote) => vote.answer(Err(NodeFailure::NoScript)),
-            Call::Vote(vote) => self.vote(vote),
+            Call::LockRequest(request) if self.is_over(&request) => {
+                request.answer(Err(NodeFailure::NoScript))
+            }
+            Call::LockRequest(request) => self.request(request),
             Call::Release { owner, .. } => self.send_release(owner),
             Call::Probe { .. } => self.send_probe(),
         }
@@ -422,21 +434,27 @@ impl<N: Node> Worker<N> {
     /// Ends the calls that have had their time. What still comes of them is not heard.
     fn end_calls(&mut self) {
         for call in self.calls.end(Instant::now()) {
-            self.answered(call, Err(NodeFailure::Timeout { after: PATIENCE }));
+            self.answered(call, Err(NodeFailure::Timeout { after: REPLY_TIMEOUT }));
         }
     }
 
     /// The connection has ended: nobody will answer what is in flight. The votes are held back, but for those whose
     /// owners have given them back.
-    fn take_back_all_calls(&mut self, failure: &NodeFailure) {
+    fn abort_calls(&mut self, failure: &NodeFailure) {
         for call in self.calls.take() {
             match call {
                 // A waiter asks again by itself.
-                Call::Vote(vote) if self.is_over(&vote) || vote.waits().is_some() => {
-                    vote.answer(Err(failure.clone()));
+                Call::LockRequest(request)
+                    if self.is_over(&request) || request.waits().is_some() =>
+                {
+                    request.answer(Err(failure.clone()));
                 }
-                Call::Vote(vote) => self.held_back.push(Vote { may_have_run: true, ..vote }),
-                Call::Release { owner, .. } => self.ledger.unanswered(owner, failure.clone()),
+                Call::LockRequest(request) => {
+                    self.deferred.push(LockRequest { may_have_run: true, ..request })
+                }
+                Call::Release { owner, .. } => {
+                    self.pending_releases.unanswered(owner, failure.clone())
+                }
                 Call::Probe { .. } => {}
             }
         }
@@ -444,8 +462,8 @@ impl<N: Node> Worker<N> {
 }
 
 /// The limits of a call that waits for as long as the connection is trusted.
-fn limits(strange_after: Duration) -> Limits {
-    Limits { strange_from: due_after(strange_after), until: due_after(PATIENCE) }
+fn limits(overdue_after: Duration) -> Limits {
+    Limits { overdue_from: due_after(overdue_after), until: due_after(REPLY_TIMEOUT) }
 }
 
 #[cfg(test)]

@@ -4,16 +4,16 @@ use std::{cmp::Reverse, sync::Arc, time::Duration};
 
 use tokio::time::{Instant, timeout_at};
 
-use super::{PATIENCE, Worker};
+use super::{REPLY_TIMEOUT, Worker};
 use crate::{
     backend::{
         redis::{
-            driver::{admission::Step, connection::Connection, in_flight::Vote},
+            driver::{admission::Step, connection::Connection, in_flight::LockRequest},
             protocol::{HandedOver, Link, Node},
         },
         status::NodeState,
     },
-    runtime::{clock::due_after, future_set::Awaited},
+    runtime::{clock::due_after, future_set::FutureSet},
     types::{
         node::{Answer, NodeFailure, Outcome},
         owner_id::OwnerId,
@@ -22,172 +22,177 @@ use crate::{
 
 /// How many questions may be open whether the node is still the master. With one, a vote that came just after it would
 /// wait for two answers.
-const MOST_QUESTIONS: usize = 2;
+const MAX_CONFIRMATIONS: usize = 2;
 
 /// A yes that waits to be confirmed.
-pub(super) struct Yes {
+pub(super) struct Unconfirmed {
     /// Then it is told that there was no answer `after` its time.
     deadline: Instant,
     after: Duration,
-    tell: Box<dyn FnOnce(Result<(), NodeFailure>) + Send>,
+    notify: Box<dyn FnOnce(Result<(), NodeFailure>) + Send>,
 }
 
 impl<N: Node> Worker<N> {
-    pub(super) fn vote(&mut self, mut vote: Vote) {
-        let is_renewal: bool = vote.permit.is_renewal();
+    pub(super) fn request(&mut self, mut request: LockRequest) {
+        let is_renewal: bool = request.permit.is_renewal();
         let state: NodeState = match self.connection {
             _ if self.ending.is_some() => NodeState::ShutDown,
-            Connection::Open { .. } if is_renewal => self.candidacy.standing().clone(),
+            Connection::Open { .. } if is_renewal => self.admission.node_state().clone(),
             Connection::Open { .. } | Connection::Trying { .. } => self.state(),
         };
-        let catches_up = || NodeState::CatchingUp.why_not(vote.operation.is_grant());
-        let catches_up = || (!is_renewal && !self.ledger.caught_up()).then(catches_up).flatten();
-        let why_not = state.why_not(vote.operation.is_grant()).or_else(catches_up);
+        let catches_up = || NodeState::CatchingUp.unavailable(request.operation.is_grant());
+        let catches_up =
+            || (!is_renewal && !self.pending_releases.caught_up()).then(catches_up).flatten();
+        let unavailable = state.unavailable(request.operation.is_grant()).or_else(catches_up);
         let is_opening = self.ending.is_none() && self.is_opening();
-        if let Some(why_not) = why_not.clone().filter(|_| !is_opening) {
-            return vote.answer(Err(why_not));
+        if let Some(unavailable) = unavailable.clone().filter(|_| !is_opening) {
+            return request.answer(Err(unavailable));
         }
-        if Instant::now() >= vote.deadline {
+        if Instant::now() >= request.deadline {
             // The asker has given up, maybe long ago: the process may have stood still.
-            let after = vote.timeout;
-            return vote.answer(Err(NodeFailure::Timeout { after }));
+            let after = request.timeout;
+            return request.answer(Err(NodeFailure::Timeout { after }));
         }
         let Connection::Open { link, .. } = &self.connection else {
-            return self.held_back.push(vote);
+            return self.deferred.push(request);
         };
-        let is_doubtful = |owner| self.doubtful.contains(&owner);
-        if vote.operation.is_grant() && vote.operation.owner().is_some_and(is_doubtful) {
+        let is_in_doubt = |owner| self.in_doubt.contains(&owner);
+        if request.operation.is_grant() && request.operation.owner().is_some_and(is_in_doubt) {
             let cause = NodeFailure::IN_DOUBT.to_owned();
-            return vote.answer(Err(NodeFailure::Unreachable { cause }));
+            return request.answer(Err(NodeFailure::Unreachable { cause }));
         }
-        if why_not.is_none() && self.candidacy.allows(&vote.operation, link, PATIENCE) {
-            let ballot = self.candidacy.ballot().filter(|_| vote.operation.is_grant());
-            vote.ballot = ballot.map(Arc::clone);
-            self.send_vote(vote);
-        } else if self.candidacy.is_changing() {
-            self.held_back.push(vote);
+        if unavailable.is_none() && self.admission.allows(&request.operation, link, REPLY_TIMEOUT) {
+            let epoch = self.admission.epoch().filter(|_| request.operation.is_grant());
+            request.epoch = epoch.map(Arc::clone);
+            self.send_request(request);
+        } else if self.admission.is_changing() {
+            self.deferred.push(request);
         } else {
-            vote.answer(Err(NodeFailure::NotAdmitted { why: state.to_string() }));
+            request.answer(Err(NodeFailure::NotAdmitted { why: state.to_string() }));
         }
     }
 
-    pub(super) fn vote_answered(&mut self, vote: Vote, mut outcome: Outcome) {
+    pub(super) fn request_completed(&mut self, request: LockRequest, mut outcome: Outcome) {
         if let Connection::Open { link, .. } = &self.connection {
-            let forgot_scripts = outcome == Err(NodeFailure::NoScript);
-            if forgot_scripts {
-                self.candidacy.forgot_scripts(link, PATIENCE);
+            let scripts_missing = outcome == Err(NodeFailure::NoScript);
+            if scripts_missing {
+                self.admission.scripts_missing(link, REPLY_TIMEOUT);
             }
-            if let Some(ballot) = &vote.ballot {
+            if let Some(epoch) = &request.epoch {
                 if matches!(outcome, Err(NodeFailure::NotAdmitted { .. })) {
-                    self.candidacy.not_admitted(link, PATIENCE, ballot);
+                    self.admission.not_admitted(link, REPLY_TIMEOUT, epoch);
                     // The node executed nothing. Another client may have admitted it again, so ask once more.
-                    if !self.is_over(&vote) {
-                        return self.vote(vote);
+                    if !self.is_over(&request) {
+                        return self.request(request);
                     }
                 } else if matches!(outcome, Err(NodeFailure::Rejected { .. })) {
-                    self.candidacy.look(link, PATIENCE);
+                    self.admission.inspect(link, REPLY_TIMEOUT);
                 }
             }
-            if forgot_scripts && !self.is_over(&vote) {
-                return self.vote(vote);
+            if scripts_missing && !self.is_over(&request) {
+                return self.request(request);
             }
         }
         let is_lost = matches!(outcome, Err(NodeFailure::Disconnected { .. }));
         if is_lost
-            && vote.waits().is_none()
+            && request.waits().is_none()
             && self.ending.is_none()
             && self.is_opening()
-            && !self.is_over(&vote)
+            && !self.is_over(&request)
         {
-            return self.vote(Vote { may_have_run: true, ..vote });
+            return self.request(LockRequest { may_have_run: true, ..request });
         }
         if let Err(NodeFailure::Timeout { after }) = &mut outcome {
             // The timeout that the caller set, and not what was left of it at the last sending.
-            *after = vote.timeout;
-            if vote.timeout >= self.common.silence {
+            *after = request.timeout;
+            if request.timeout >= self.common.unresponsive_after {
                 self.suspect();
             } else {
                 self.probe_quietly();
             }
         }
-        if let Some((owner, number)) = vote.waits() {
+        if let Some((owner, number)) = request.waits() {
             self.queued.replied(owner, number, &outcome);
         }
-        self.count(vote, outcome);
-        self.show_state();
+        self.count(request, outcome);
+        self.publish_state();
     }
 
-    fn count(&mut self, vote: Vote, outcome: Outcome) {
+    fn count(&mut self, request: LockRequest, outcome: Outcome) {
         if matches!(outcome, Ok(Answer::Done | Answer::Counted(_))) {
-            let (deadline, after) = (vote.deadline, vote.timeout);
-            self.tell_once_confirmed(deadline, after, |counts| vote.answer(counts.and(outcome)));
+            let (deadline, after) = (request.deadline, request.timeout);
+            self.notify_once_confirmed(deadline, after, |counts| {
+                request.answer(counts.and(outcome))
+            });
         } else {
-            vote.answer(outcome);
+            request.answer(outcome);
         }
     }
 
     /// Tells an owner that the node has handed a lock over to it.
     pub(super) fn handed_over(&mut self, lock: HandedOver) {
-        let to_tell = self.queued.handed_over(lock, self.candidacy.now(), self.common.drift);
-        if let Some(to_tell) = to_tell {
-            self.tell_once_confirmed(due_after(PATIENCE), PATIENCE, |counts| to_tell.tell(counts));
+        let hand_off = self.queued.handed_over(lock, self.admission.now(), self.common.drift);
+        if let Some(hand_off) = hand_off {
+            self.notify_once_confirmed(due_after(REPLY_TIMEOUT), REPLY_TIMEOUT, |counts| {
+                hand_off.notify(counts)
+            });
         }
     }
 
     /// Tells somebody of a yes. Where another server can become the master, it counts only once this one is known to be
     /// the master still.
-    fn tell_once_confirmed(
+    fn notify_once_confirmed(
         &mut self,
         deadline: Instant,
         after: Duration,
-        tell: impl FnOnce(Result<(), NodeFailure>) + Send + 'static,
+        notify: impl FnOnce(Result<(), NodeFailure>) + Send + 'static,
     ) {
         if self.unconfirmed.is_none() {
-            let Connection::Open { link, .. } = &self.connection else { return tell(Ok(())) };
-            let Some(confirmed) = link.confirmed() else { return tell(Ok(())) };
+            let Connection::Open { link, .. } = &self.connection else { return notify(Ok(())) };
+            let Some(confirmed) = link.confirmed() else { return notify(Ok(())) };
             self.unconfirmed = Some((confirmed, Vec::new()));
         }
         if let Some((_, all)) = &mut self.unconfirmed {
-            all.push(Yes { deadline, after, tell: Box::new(tell) });
+            all.push(Unconfirmed { deadline, after, notify: Box::new(notify) });
         }
     }
 
     /// Asks whether the node is still the master, for all that came together. Each is told at its deadline at the latest.
     pub(super) fn confirm(&mut self) {
-        if self.confirming.len() >= MOST_QUESTIONS {
+        if self.confirming.len() >= MAX_CONFIRMATIONS {
             return;
         }
         let Some((mut confirmed, mut all)) = self.unconfirmed.take() else { return };
         all.sort_by_key(|yes| Reverse(yes.deadline));
         self.confirming.push(async move {
-            while let Some(Yes { deadline, after, tell }) = all.pop() {
+            while let Some(Unconfirmed { deadline, after, notify }) = all.pop() {
                 let Ok(confirmed) = timeout_at(deadline, &mut confirmed).await else {
-                    tell(Err(NodeFailure::Timeout { after }));
+                    notify(Err(NodeFailure::Timeout { after }));
                     continue;
                 };
-                tell(confirmed.clone());
-                all.drain(..).for_each(|yes| (yes.tell)(confirmed.clone()));
+                notify(confirmed.clone());
+                all.drain(..).for_each(|yes| (yes.notify)(confirmed.clone()));
             }
         });
     }
 
     /// Whether its owner has released since, or has asked again for the lock that it waits for. If the vote was sent
     /// again, it would run after that: it would take the lock again, or offer it to the next waiter.
-    pub(super) fn is_over(&self, vote: &Vote) -> bool {
-        let is_owed = |owner| self.ledger.get(owner).is_some();
-        let asks_again = |(owner, _)| {
-            let is_of = |held_back: &Vote| held_back.operation.owner() == Some(owner);
-            self.calls.asks(owner) || self.held_back.iter().any(is_of)
+    pub(super) fn is_over(&self, request: &LockRequest) -> bool {
+        let has_pending_release = |owner| self.pending_releases.get(owner).is_some();
+        let has_newer_request = |(owner, _)| {
+            let is_of = |deferred: &LockRequest| deferred.operation.owner() == Some(owner);
+            self.calls.has_request(owner) || self.deferred.iter().any(is_of)
         };
-        vote.disowned
-            || vote.operation.owner().is_some_and(is_owed)
-            || vote.waits().is_some_and(asks_again)
+        request.disowned
+            || request.operation.owner().is_some_and(has_pending_release)
+            || request.waits().is_some_and(has_newer_request)
     }
 
     /// Looks at the node, if it is there.
-    pub(super) fn look(&mut self) {
+    pub(super) fn inspect(&mut self) {
         if let Connection::Open { link, .. } = &self.connection {
-            self.candidacy.look(link, PATIENCE);
+            self.admission.inspect(link, REPLY_TIMEOUT);
         }
     }
 
@@ -195,103 +200,103 @@ impl<N: Node> Worker<N> {
     pub(super) fn proceed(&mut self, step: Step) {
         let Connection::Open { link, .. } = &self.connection else { return };
         match step {
-            Step::Looked(Err(NodeFailure::Timeout { .. }))
+            Step::Inspected(Err(NodeFailure::Timeout { .. }))
             | Step::Marked(Err(NodeFailure::Timeout { .. })) => {
                 return self.retire_link();
             }
-            Step::Looked(Err(NodeFailure::Disconnected { cause }))
+            Step::Inspected(Err(NodeFailure::Disconnected { cause }))
             | Step::Marked(Err(NodeFailure::Disconnected { cause })) => {
                 return self.lose_link(&cause);
             }
-            Step::Looked(Err(failure)) => self.candidacy.rejected("looked at", &failure),
-            Step::Marked(Err(failure)) => self.candidacy.rejected("written to", &failure),
-            Step::Looked(Ok(facts)) => {
+            Step::Inspected(Err(failure)) => self.admission.rejected("looked at", &failure),
+            Step::Marked(Err(failure)) => self.admission.rejected("written to", &failure),
+            Step::Inspected(Ok(info)) => {
                 self.failures = 0;
-                self.retired = Awaited::default();
-                let loaded_scripts = self.candidacy.looked(facts);
-                self.candidacy.proceed(link, PATIENCE);
+                self.retired = FutureSet::default();
+                let loaded_scripts = self.admission.inspected(info);
+                self.admission.proceed(link, REPLY_TIMEOUT);
                 if loaded_scripts {
-                    self.ledger.send_again();
+                    self.pending_releases.send_again();
                     self.send_releases();
                 }
             }
             // A look that was due meanwhile has not been begun.
-            Step::Kept if self.candidacy.look_again_at().is_some() => {}
-            Step::News => self.candidacy.heard_news(link, PATIENCE),
+            Step::Kept if self.admission.next_inspection().is_some() => {}
+            Step::News => self.admission.fleet_changed(link, REPLY_TIMEOUT),
             Step::Marked(Ok(true)) => {
-                self.candidacy.marked();
-                self.candidacy.proceed(link, PATIENCE);
+                self.admission.marked();
+                self.admission.proceed(link, REPLY_TIMEOUT);
             }
             // If it was not written, somebody else was faster.
-            Step::Kept | Step::Marked(Ok(false)) => self.candidacy.look(link, PATIENCE),
+            Step::Kept | Step::Marked(Ok(false)) => self.admission.inspect(link, REPLY_TIMEOUT),
         }
         self.warn_of_replicas();
-        self.show_state();
+        self.publish_state();
         let is_settled =
-            self.candidacy.ballot().is_some() || *self.candidacy.standing() != NodeState::Voting;
+            self.admission.epoch().is_some() || *self.admission.node_state() != NodeState::Voting;
         if is_settled {
-            for vote in std::mem::take(&mut self.held_back) {
-                self.vote(vote);
+            for request in std::mem::take(&mut self.deferred) {
+                self.request(request);
             }
         }
     }
 
     /// Says once that a node has replicas. They do no harm until somebody promotes one.
     fn warn_of_replicas(&mut self) {
-        if self.candidacy.may_be_replaced() && !self.warned_of_replicas {
+        if self.admission.may_be_replaced() && !self.warned_of_replicas {
             self.warned_of_replicas = true;
             tracing::warn!(
                 node = %self.node.name(),
-                replicas = self.candidacy.replicas(),
+                replicas = self.admission.replicas(),
                 "has replicas: one that is promoted lacks the last locks"
             );
         }
     }
 
     /// When the first vote that is held back has to be answered, or the first yes that waits for its question.
-    pub(super) fn held_back_until(&self) -> Option<Instant> {
+    pub(super) fn deferred_deadline(&self) -> Option<Instant> {
         let unconfirmed = self.unconfirmed.iter().flat_map(|(_, all)| all).map(|yes| yes.deadline);
-        self.held_back.iter().map(|vote| vote.deadline).chain(unconfirmed).min()
+        self.deferred.iter().map(|request| request.deadline).chain(unconfirmed).min()
     }
 
     /// Answers the votes that have been held back for as long as they may be.
-    pub(super) fn end_held_back(&mut self) {
+    pub(super) fn expire_deferred(&mut self) {
         let now = Instant::now();
         if let Some((_, all)) = &mut self.unconfirmed {
             let (over, rest) =
                 std::mem::take(all).into_iter().partition::<Vec<_>, _>(|yes| yes.deadline <= now);
             *all = rest;
-            for Yes { after, tell, .. } in over {
-                tell(Err(NodeFailure::Timeout { after }));
+            for Unconfirmed { after, notify, .. } in over {
+                notify(Err(NodeFailure::Timeout { after }));
             }
         }
-        let held_back = std::mem::take(&mut self.held_back).into_iter();
-        let (over, rest) = held_back.partition::<Vec<_>, _>(|vote| vote.deadline <= now);
-        self.held_back = rest;
+        let deferred = std::mem::take(&mut self.deferred).into_iter();
+        let (over, rest) = deferred.partition::<Vec<_>, _>(|request| request.deadline <= now);
+        self.deferred = rest;
         // The vote waited for a look at the node or for its marker, which is a silence like any other.
-        if over.iter().any(|vote| vote.timeout >= self.common.silence) {
+        if over.iter().any(|request| request.timeout >= self.common.unresponsive_after) {
             self.suspect();
         }
-        for vote in over {
-            let after = vote.timeout;
-            vote.answer(Err(NodeFailure::Timeout { after }));
+        for request in over {
+            let after = request.timeout;
+            request.answer(Err(NodeFailure::Timeout { after }));
         }
     }
 
-    pub(super) fn answer_held_back(&mut self, failure: &NodeFailure) {
-        for vote in std::mem::take(&mut self.held_back) {
-            vote.answer(Err(failure.clone()));
+    pub(super) fn fail_deferred(&mut self, failure: &NodeFailure) {
+        for request in std::mem::take(&mut self.deferred) {
+            request.answer(Err(failure.clone()));
         }
     }
 
     /// Answers the votes that are held back of an owner that has released.
-    pub(super) fn forget_held_back(&mut self, owner: OwnerId) {
-        let held_back = std::mem::take(&mut self.held_back).into_iter();
-        let is_of = |vote: &Vote| vote.operation.owner() == Some(owner);
-        let (of_owner, rest) = held_back.partition::<Vec<_>, _>(is_of);
-        self.held_back = rest;
-        for vote in of_owner {
-            vote.answer(Err(NodeFailure::NoScript));
+    pub(super) fn cancel_deferred(&mut self, owner: OwnerId) {
+        let deferred = std::mem::take(&mut self.deferred).into_iter();
+        let is_of = |request: &LockRequest| request.operation.owner() == Some(owner);
+        let (of_owner, rest) = deferred.partition::<Vec<_>, _>(is_of);
+        self.deferred = rest;
+        for request in of_owner {
+            request.answer(Err(NodeFailure::NoScript));
         }
     }
 }

@@ -12,8 +12,8 @@ impl<N: Node> Worker<N> {
     /// the node is looked at for the first time on a new one.
     pub(super) fn is_opening(&self) -> bool {
         match &self.connection {
-            Connection::Trying { .. } => !self.is_away,
-            Connection::Open { .. } => self.candidacy.is_unseen(),
+            Connection::Trying { .. } => !self.is_down,
+            Connection::Open { .. } => self.admission.awaits_inspection(),
         }
     }
 
@@ -22,11 +22,11 @@ impl<N: Node> Worker<N> {
             Connection::Trying { cause, .. } => NodeState::Unreachable { cause: cause.clone() },
             Connection::Open { probe_again: Some(_), .. } => NodeState::Unresponsive,
             Connection::Open { .. } => {
-                let standing = self.candidacy.standing();
+                let node_state = self.admission.node_state();
                 // Where a right is missing for both, the refusal says which.
-                let is_refused = matches!(standing, NodeState::Refused { .. });
-                if is_refused || self.ledger.caught_up() {
-                    standing.clone()
+                let is_refused = matches!(node_state, NodeState::Refused { .. });
+                if is_refused || self.pending_releases.caught_up() {
+                    node_state.clone()
                 } else {
                     NodeState::CatchingUp
                 }
@@ -34,11 +34,12 @@ impl<N: Node> Worker<N> {
         }
     }
 
-    pub(super) fn show_state(&self) {
+    pub(super) fn publish_state(&self) {
         let state = self.state();
-        let next = self.show.borrow().then(&state, self.candidacy.replicas(), self.is_opening());
+        let next =
+            self.status_sender.borrow().then(&state, self.admission.replicas(), self.is_opening());
         let Some(next) = next else { return };
-        let before = self.show.send_replace(next);
+        let before = self.status_sender.send_replace(next);
         if before.state != state {
             let (from, to) = (before.state, state);
             metrics::node(self.node.name().as_str(), &from, &to);

@@ -3,7 +3,7 @@ use tokio::{runtime::Handle, sync::mpsc};
 use super::*;
 use crate::{
     backend::redis::{
-        admission::{Fleet, registry::Board},
+        admission::{Fleet, registry::NodeRegistry},
         driver::{Inbox, Permit, Release, ReplyTo},
         protocol::FleetKeys,
     },
@@ -16,7 +16,7 @@ use crate::{
 fn worker() -> (SimCluster, mpsc::UnboundedSender<Request>, Worker<impl Node>) {
     let cluster = SimCluster::new(1);
     let client = cluster.client();
-    let Environment { clock, entropy, .. } = client.environment(Handle::current());
+    let Environment { clock, random, .. } = client.environment(Handle::current());
     let node = Arc::new(client.nodes(SECOND).remove(0));
     let fleet = Fleet {
         names: vec![node.name().clone()],
@@ -30,11 +30,12 @@ fn worker() -> (SimCluster, mpsc::UnboundedSender<Request>, Worker<impl Node>) {
         allows_eviction: false,
         makes_wait: true,
     };
-    let board = Arc::new(Board::new(fleet, 1_000, clock, entropy.clone()));
+    let registry = Arc::new(NodeRegistry::new(fleet, 1_000, clock, random.clone()));
     let (requests, queue) = mpsc::unbounded_channel();
-    let common = Common::new(1_024, SECOND, ClockDrift::default(), &Arc::default(), &entropy);
-    let (show, owed) = (watch::channel(Shown::new()).0, Arc::default());
-    let worker = Worker::new(node, queue, common, show, owed, Candidacy::new(board, 0));
+    let common = Common::new(1_024, SECOND, ClockDrift::default(), &Arc::default(), &random);
+    let (status_sender, pending_count) = (watch::channel(Snapshot::new()).0, Arc::default());
+    let worker =
+        Worker::new(node, queue, common, status_sender, pending_count, Admission::new(registry, 0));
     (cluster, requests, worker)
 }
 
@@ -54,8 +55,8 @@ fn release(owner: OwnerId) -> Release {
 async fn what_is_in_the_queue_when_a_lane_has_to_end_is_answered_and_counted() {
     let (_cluster, requests, mut worker) = worker();
     let (owner, inbox) = (OwnerId::random(), Arc::new(Inbox::default()));
-    let reply_to = |place| ReplyTo { round: 0, place, to: Arc::clone(&inbox) };
-    let request = Request::Vote {
+    let reply_to = |index| ReplyTo { round: 0, index, to: Arc::clone(&inbox) };
+    let request = Request::Lock {
         operation: acquire(owner),
         timeout: SECOND,
         deadline: due_after(SECOND),
@@ -72,7 +73,7 @@ async fn what_is_in_the_queue_when_a_lane_has_to_end_is_answered_and_counted() {
     worker.begin_ending();
     worker.end().await;
     let replies = inbox.take();
-    assert_eq!(replies.iter().map(|reply| reply.place).collect::<Vec<_>>(), [0, 1]);
+    assert_eq!(replies.iter().map(|reply| reply.index).collect::<Vec<_>>(), [0, 1]);
     assert_eq!(replies[0].outcome, Err(NodeFailure::ShutDown));
     assert!(replies[1].outcome.is_err());
     assert_eq!(answer.await, Ok(1), "one release is owed");
@@ -82,26 +83,26 @@ async fn what_is_in_the_queue_when_a_lane_has_to_end_is_answered_and_counted() {
 #[tokio::test(start_paused = true)]
 async fn a_vote_that_was_refused_is_not_asked_for_again_behind_its_release() {
     let (_cluster, _requests, mut worker) = worker();
-    while worker.candidacy.ballot().is_none() {
+    while worker.admission.epoch().is_none() {
         let event = worker.next_event().await;
         if let Event::Connection(Change::Connected(Ok(link))) = event {
             worker.connected(link);
-        } else if let Event::Candidacy(step) = event {
+        } else if let Event::Admission(step) = event {
             worker.proceed(step);
-        } else if let Event::Due(Due::LookAgain) = event {
-            worker.look();
+        } else if let Event::Due(Due::Reinspect) = event {
+            worker.inspect();
         }
     }
-    let ballot = worker.candidacy.ballot().cloned();
+    let epoch = worker.admission.epoch().cloned();
     let refused = NodeFailure::NotAdmitted { why: "another marker".to_owned() };
     for is_released in [false, true] {
         let (owner, inbox) = (OwnerId::random(), Arc::new(Inbox::default()));
-        let vote = Vote {
+        let request = LockRequest {
             operation: acquire(owner),
-            ballot: ballot.clone(),
+            epoch: epoch.clone(),
             timeout: SECOND,
             deadline: due_after(SECOND),
-            reply_to: ReplyTo { round: 0, place: 0, to: Arc::clone(&inbox) },
+            reply_to: ReplyTo { round: 0, index: 0, to: Arc::clone(&inbox) },
             permit: Permit::take(&Arc::default(), crate::backend::redis::driver::Class::Acquire, 1)
                 .unwrap(),
             overdue: None,
@@ -111,7 +112,7 @@ async fn a_vote_that_was_refused_is_not_asked_for_again_behind_its_release() {
         if is_released {
             worker.requested(Request::Release { release: release(owner), reply_to: None });
         }
-        worker.vote_answered(vote, Err(refused.clone()));
+        worker.request_completed(request, Err(refused.clone()));
         let answers: Vec<Outcome> = inbox.take().into_iter().map(|reply| reply.outcome).collect();
         assert_eq!(answers, if is_released { vec![Err(refused.clone())] } else { Vec::new() });
     }

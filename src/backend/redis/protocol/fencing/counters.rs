@@ -90,7 +90,7 @@ impl<Owner: PartialEq> Counters<Owner> {
     }
 
     /// Sets a held lock again on a node that lost it or does not count, with its token. Whether it is not another's.
-    pub(crate) fn refill(&mut self, owner: Owner, token: FencingToken) -> Result<bool, AtLimit> {
+    pub(crate) fn repair(&mut self, owner: Owner, token: FencingToken) -> Result<bool, AtLimit> {
         self.check(token)?;
         if self.lock.as_ref().is_some_and(|holder| *holder != owner) {
             return Ok(false);
@@ -178,7 +178,7 @@ mod tests {
         assert_eq!(after.raise(&'a', T(8)), Ok(false));
         assert_eq!(after.raise(&'a', T(9)), Ok(true));
         let mut after = missing;
-        assert_eq!(after.refill('a', T(4)), Ok(true));
+        assert_eq!(after.repair('a', T(4)), Ok(true));
         assert_eq!(after.fence, Some(9));
     }
 
@@ -187,14 +187,14 @@ mod tests {
         let before = node(Some('a'), Some(3), 3, 0);
         let mut after = before;
         assert_eq!(after.acquire('b'), Ok(None));
-        assert_eq!(after.refill('b', T(9)), Ok(false));
+        assert_eq!(after.repair('b', T(9)), Ok(false));
         assert_eq!(after.raise(&'b', T(9)), Ok(false));
         assert!(!after.release(&'b'));
         assert_eq!(after, before);
         // Its owner asks again when an answer got lost.
         let mut again = before;
         assert_eq!(again.acquire('a'), Ok(Some(T(4))));
-        assert_eq!(again.refill('a', T(9)), Ok(true));
+        assert_eq!(again.repair('a', T(9)), Ok(true));
         assert_eq!((again.lock, again.fence), (Some('a'), Some(9)));
         assert!(after.release(&'a'));
         assert_eq!(after, Node { lock: None, ..before });
@@ -209,7 +209,7 @@ mod tests {
         assert_eq!((node.fence, node.max), (Some(5), 5));
         node.lock_vanishes();
         assert_eq!(node.raise(&'a', T(6)), Ok(false));
-        assert_eq!(node.refill('a', T(8)), Ok(true));
+        assert_eq!(node.repair('a', T(8)), Ok(true));
         assert_eq!((node.fence, node.max), (Some(8), 8));
     }
 
@@ -226,15 +226,15 @@ mod tests {
     #[test]
     fn the_max_is_written_ahead_to_the_end_of_the_step() {
         let mut node = Node { step: 4, ..node(None, None, 0, 0) };
-        let mut seen = Vec::new();
+        let mut observed = Vec::new();
         for _ in 0..9 {
             node.acquire('a').unwrap();
             node.lock_vanishes();
-            seen.push((node.counter(), node.max));
+            observed.push((node.counter(), node.max));
         }
         let first = [1, 2, 3, 4].map(|number| (number, 4));
         let second = [5, 6, 7, 8].map(|number| (number, 8));
-        assert_eq!(seen, [&first[..], &second, &[(9, 12)]].concat());
+        assert_eq!(observed, [&first[..], &second, &[(9, 12)]].concat());
         // A resource that is new on several nodes begins with the same number on all whose max is in
         // the same step, and where it is raised the steps become the same.
         let mut other = Node { fence: None, ..node };
@@ -252,7 +252,7 @@ mod tests {
         assert_eq!(raised.raise(&'a', T(6)), Ok(true));
         assert_eq!(raised.max, 8);
         let mut refilled = Node { lock: None, ..within };
-        assert_eq!(refilled.refill('b', T(6)), Ok(true));
+        assert_eq!(refilled.repair('b', T(6)), Ok(true));
         assert_eq!(refilled.max, 8);
         let mut admitted = Node { lock: None, ..within };
         admitted.admit(0);
@@ -299,8 +299,8 @@ mod tests {
         assert_eq!(held, Node { lock: Some('a'), ..below });
         assert_eq!(held.raise(&'a', T(LIMIT)), Ok(true));
         held.lock_vanishes();
-        assert_eq!(held.refill('b', T(LIMIT + 1)), Err(AtLimit));
-        assert_eq!(held.refill('b', T(LIMIT)), Ok(true));
+        assert_eq!(held.repair('b', T(LIMIT + 1)), Err(AtLimit));
+        assert_eq!(held.repair('b', T(LIMIT)), Ok(true));
         assert_eq!(ahead(LIMIT - 2, STEP), LIMIT);
         assert_eq!(ahead(LIMIT, STEP), LIMIT);
     }

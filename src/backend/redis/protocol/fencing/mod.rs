@@ -42,18 +42,19 @@ pub(crate) fn token(grants: &[Option<FencingToken>]) -> Option<FencingToken> {
 ///
 /// A node that has not granted is not asked: its lock is not known to be ours. One that granted a
 /// larger number, because its grant came after the token was taken, cannot vouch for the token.
-pub(crate) fn to_raise(vouched: &[Option<FencingToken>], token: FencingToken) -> Vec<usize> {
-    let below = |vouched: &Option<FencingToken>| vouched.is_some_and(|number| number < token);
-    vouched.iter().enumerate().filter(|(_, of)| below(of)).map(|(place, _)| place).collect()
+pub(crate) fn to_raise(node_tokens: &[Option<FencingToken>], token: FencingToken) -> Vec<usize> {
+    let below =
+        |node_tokens: &Option<FencingToken>| node_tokens.is_some_and(|number| number < token);
+    node_tokens.iter().enumerate().filter(|(_, of)| below(of)).map(|(index, _)| index).collect()
 }
 
 /// Whether a quorum vouches for the token.
 ///
 /// `vouched` has an entry for each configured node: what it granted, or the token once it said that
 /// it raised its counter to it.
-pub(crate) fn is_confirmed(vouched: &[Option<FencingToken>], token: FencingToken) -> bool {
-    let confirmed = vouched.iter().filter(|number| **number == Some(token)).count();
-    confirmed >= quorum(vouched.len())
+pub(crate) fn is_confirmed(node_tokens: &[Option<FencingToken>], token: FencingToken) -> bool {
+    let confirmed = node_tokens.iter().filter(|number| **number == Some(token)).count();
+    confirmed >= quorum(node_tokens.len())
 }
 
 /// The floor of a node that is admitted again and may have forgotten: it grants only above it.
@@ -103,16 +104,18 @@ mod tests {
 
     #[test]
     fn nodes_that_granted_less_are_asked_to_raise_and_no_others() {
-        let asked = |vouched: &[u64], token| to_raise(&numbers(vouched), FencingToken::new(token));
-        assert_eq!(asked(&[7, 7, 7], 7), [0_usize; 0]);
-        assert_eq!(asked(&[7, 0, 6], 7), [2]);
-        assert_eq!(asked(&[1, 8, 6], 7), [0, 2]);
+        let requested =
+            |node_tokens: &[u64], token| to_raise(&numbers(node_tokens), FencingToken::new(token));
+        assert_eq!(requested(&[7, 7, 7], 7), [0_usize; 0]);
+        assert_eq!(requested(&[7, 0, 6], 7), [2]);
+        assert_eq!(requested(&[1, 8, 6], 7), [0, 2]);
     }
 
     #[test]
     fn a_token_is_confirmed_by_a_quorum_that_vouches_for_exactly_it() {
-        let confirmed =
-            |vouched: &[u64], token| is_confirmed(&numbers(vouched), FencingToken::new(token));
+        let confirmed = |node_tokens: &[u64], token| {
+            is_confirmed(&numbers(node_tokens), FencingToken::new(token))
+        };
         assert!(confirmed(&[7, 7, 0], 7));
         assert!(!confirmed(&[7, 6, 0], 7));
         assert!(!confirmed(&[7, 8, 8], 7));
@@ -140,8 +143,8 @@ mod tests {
 
     fn any_quorum_and_set() -> impl Strategy<Value = (Vec<usize>, Vec<bool>)> {
         (1_usize..=9).prop_flat_map(|nodes| {
-            let places: Vec<usize> = (0..nodes).collect();
-            let had = proptest::sample::subsequence(places, quorum(nodes));
+            let indices: Vec<usize> = (0..nodes).collect();
+            let had = proptest::sample::subsequence(indices, quorum(nodes));
             (had, proptest::collection::vec(any::<bool>(), nodes))
         })
     }
@@ -152,14 +155,14 @@ mod tests {
         // What follows from the three functions, and what the rest rests on.
         #[test]
         fn whoever_raises_as_asked_makes_a_token_that_every_quorum_meets(grants in any_nodes()) {
-            let mut vouched = numbers(&grants);
-            if let Some(token) = token(&vouched) {
-                for place in to_raise(&vouched, token) {
-                    prop_assert!(vouched[place].is_some());
-                    vouched[place] = Some(token);
+            let mut node_tokens = numbers(&grants);
+            if let Some(token) = token(&node_tokens) {
+                for index in to_raise(&node_tokens, token) {
+                    prop_assert!(node_tokens[index].is_some());
+                    node_tokens[index] = Some(token);
                 }
-                prop_assert!(is_confirmed(&vouched, token));
-                prop_assert_eq!(to_raise(&vouched, token), Vec::<usize>::new());
+                prop_assert!(is_confirmed(&node_tokens, token));
+                prop_assert_eq!(to_raise(&node_tokens, token), Vec::<usize>::new());
             }
         }
 

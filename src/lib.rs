@@ -3,38 +3,38 @@
 //! ```
 //! # #[tokio::main(flavor = "current_thread", start_paused = true)]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! use quorumlock::{LockOptions, Redlock};
+//! use quorumlock::{LockOptions, Locker};
 //!
-//! // Or `Redlock::single_node(url)`.
+//! // Or `Locker::single_node(url)`.
 //! let urls = ["redis://10.0.0.1", "redis://10.0.0.2", "redis://10.0.0.3"];
 //! # let (_, cluster) = (urls, quorumlock::sim::SimCluster::new(3));
 //! # /*
-//! let redlock = Redlock::connect(urls).await?;
+//! let locker = Locker::connect(urls).await?;
 //! # */
-//! # let redlock = Redlock::builder().sim(&cluster).new_fleet().connect().await?;
+//! # let locker = Locker::builder().sim(&cluster).new_fleet().connect().await?;
 //!
-//! let guard = redlock.acquire("orders:42").await?; // waits until it is free, then renews it
+//! let guard = locker.acquire("orders:42").await?; // waits until it is free, then renews it
 //! guard.release().await?;
 //!
 //! // The same in one call. The work is dropped if the lock is lost.
-//! redlock.with_lock("orders:42", LockOptions::new(), async |_guard| { /* … */ }).await?;
+//! locker.with_lock("orders:42", LockOptions::new(), async |_guard| { /* … */ }).await?;
 //! # Ok(())
 //! # }
 //! ```
 //!
 //! | you want to | use |
 //! |---|---|
-//! | connect | [`Redlock::connect`], [`Redlock::single_node`], or [`RedlockBuilder`] with options |
-//! | lock | [`Redlock::acquire`], [`Redlock::try_acquire`], [`Redlock::with_lock`] |
+//! | connect | [`Locker::connect`], [`Locker::single_node`], or [`LockerBuilder`] with options |
+//! | lock | [`Locker::acquire`], [`Locker::try_acquire`], [`Locker::with_lock`] |
 //! | know whether it is still yours | [`LockGuard::remaining`], [`LockGuard::lost`] |
-//! | keep late writers out of your data | [`Redlock::acquire_fenced`], and a resource in [`fenced`] |
-//! | do work once, or once in each period | [`Redlock::once`], [`Redlock::once_per`] |
-//! | have one replica in charge | [`Redlock::lead`] |
-//! | have several locks at once | [`Redlock::acquire_all`] |
-//! | let a number of holders in, instead of one | [`Redlock::permit`] |
-//! | see who has a lock | [`Redlock::holder`] |
-//! | wait for a restarted server | [`Redlock::wait_until_ready`], [`Redlock::is_ready`] |
-//! | see how the servers are | [`Redlock::nodes`], [`Redlock::node_events`] |
+//! | keep late writers out of your data | [`Locker::acquire_fenced`], and a resource in [`fenced`] |
+//! | do work once, or once in each period | [`Locker::once`], [`Locker::once_per`] |
+//! | have one replica in charge | [`Locker::lead`] |
+//! | have several locks at once | [`Locker::acquire_all`] |
+//! | let a number of holders in, instead of one | [`Locker::permit`] |
+//! | see who has a lock | [`Locker::holder`] |
+//! | wait for a restarted server | [`Locker::wait_until_ready`], [`Locker::is_ready`] |
+//! | see how the servers are | [`Locker::nodes`], [`Locker::node_events`] |
 //! | test your own code without servers | `sim`, with the feature of that name |
 //!
 //! # What it does not do
@@ -88,39 +88,45 @@ struct Readme;
 
 pub use fred;
 
-#[doc(hidden)]
-pub use crate::backend::redis::transport::endpoint::in_one_slot;
-pub use crate::backend::status::{NodeEvents, NodeState, NodeStatus};
-pub use crate::client::builder::RedlockBuilder;
-pub use crate::client::election::LeadError;
-pub use crate::client::fenced_guard::FencedGuard;
-pub use crate::client::guard::LockGuard;
-pub use crate::client::holder::Holder;
-pub use crate::client::locker::{Drained, Redlock};
-pub use crate::client::multi::AllGuard;
-pub use crate::client::once::{Once, OnceError};
-#[doc(hidden)]
-pub use crate::compat::node;
-#[allow(deprecated, reason = "it is kept for those who use it")]
-#[doc(hidden)]
-pub use crate::compat::{Seat, Seats};
-pub use crate::types::credentials::Credentials;
-pub use crate::types::fencing_token::FencingToken;
-pub use crate::types::options::{LockOptions, OptionsError};
-pub use crate::types::owner_id::OwnerId;
-#[doc(hidden)]
-pub use crate::types::resource::Key;
 #[cfg(feature = "rustls")]
 #[cfg_attr(docsrs, doc(cfg(feature = "rustls")))]
 pub use crate::types::tls::TlsOptions;
+#[allow(deprecated, reason = "released programs may use them")]
 #[doc(hidden)]
-pub use crate::types::urls::split_urls;
-pub use crate::types::validity::ClockDrift;
-pub use crate::types::{
-    config_error::ConfigError,
-    node::{Answer, NodeFailure, NodeName},
+pub use crate::{
+    backend::redis::transport::endpoint::in_one_slot,
+    compat::{Seat, Seats, node},
+    types::resource::Key,
 };
-pub use crate::types::{
-    error::{AcquireError, ConnectError, ExtendError, FailedAttempt, ReleaseError, WithLockError},
-    report::{NodeOutcome, NodeReport, NodeReports},
+pub use crate::{
+    backend::status::{NodeEvents, NodeState, NodeStatus},
+    client::{
+        builder::LockerBuilder,
+        election::LeadError,
+        fenced_guard::FencedGuard,
+        guard::LockGuard,
+        locker::Locker,
+        multi::AllGuard,
+        once::{Once, OnceError},
+    },
+    types::{
+        config_error::ConfigError,
+        credentials::Credentials,
+        diagnosis::Diagnosis,
+        error::{
+            AcquireError, ConnectError, ExtendError, FailedAttempt, ReleaseError, WithLockError,
+        },
+        fencing_token::FencingToken,
+        holder::Holder,
+        node::{Answer, NodeFailure, NodeName},
+        options::{LockOptions, OptionsError},
+        owner_id::OwnerId,
+        report::{Drained, NodeOutcome, NodeReport, NodeReports},
+        validity::ClockDrift,
+    },
 };
+
+/// Another name for [`Locker`].
+pub type Redlock = Locker;
+/// Another name for [`LockerBuilder`].
+pub type RedlockBuilder = LockerBuilder;

@@ -9,6 +9,8 @@ use std::{
 use tokio::{sync::Notify, time::sleep};
 use tokio_util::sync::CancellationToken;
 
+use super::metrics::{Held, Reason};
+
 /// How often `lost` looks at the clock. Timers do not count the time in which the machine sleeps.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -21,7 +23,7 @@ pub(crate) trait Expiring {
 }
 
 /// Resolves when the lock is lost.
-pub(crate) async fn lost(lock: &impl Expiring) {
+pub(crate) async fn lost(lock: &(impl Expiring + ?Sized)) {
     let token = lock.loss().listeners().lost.clone();
     loop {
         let remaining = lock.remaining();
@@ -58,7 +60,7 @@ pub(crate) fn expire_without_runtime<L: Expiring + Send + Sync + 'static>(
     if spawned.is_err() {
         // An early signal is safe; a missing one is not.
         for lock in locks {
-            lock.loss().notify();
+            lock.loss().notify(Reason::Expired);
         }
     }
 }
@@ -70,7 +72,11 @@ pub(crate) struct LossSignal(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    is_lost: bool,
+    lost: Option<Reason>,
+    /// Whether the latest renewal failed.
+    is_at_risk: bool,
+    /// `None` until the lock has a guard.
+    held: Option<Held>,
     listeners: Option<Arc<Listeners>>,
 }
 
@@ -91,7 +97,7 @@ impl LossSignal {
     pub(crate) fn listeners(&self) -> Arc<Listeners> {
         let (listeners, is_lost) = {
             let mut state = self.state();
-            (Arc::clone(state.listeners.get_or_insert_default()), state.is_lost)
+            (Arc::clone(state.listeners.get_or_insert_default()), state.lost.is_some())
         };
         // Not under the lock: this wakes listeners, which may ask again.
         if is_lost {
@@ -100,10 +106,13 @@ impl LossSignal {
         listeners
     }
 
-    pub(crate) fn notify(&self) {
+    pub(crate) fn notify(&self, reason: Reason) {
         let listeners = {
             let mut state = self.state();
-            state.is_lost = true;
+            state.lost.get_or_insert(reason);
+            if let Some(held) = &state.held {
+                held.lost(reason);
+            }
             state.listeners.clone()
         };
         if let Some(listeners) = listeners {
@@ -111,9 +120,37 @@ impl LossSignal {
         }
     }
 
+    /// Starts counting the lock as held in the metrics.
+    pub(crate) fn granted(&self, name: &str) {
+        let (held, mut state) = (Held::new(name), self.state());
+        if let Some(reason) = state.lost {
+            held.lost(reason);
+        }
+        state.held = Some(held);
+    }
+
+    /// Stops counting the lock as held. The release may still reveal a loss.
+    pub(crate) fn released(&self) {
+        if let Some(held) = &self.state().held {
+            held.end();
+        }
+    }
+
+    pub(crate) fn is_at_risk(&self) -> bool {
+        self.state().is_at_risk
+    }
+
+    pub(crate) fn renewed(&self) {
+        self.state().is_at_risk = false;
+    }
+
     /// Warns the guard's listeners that a renewal failed.
     pub(crate) fn warn(&self) {
-        let listeners = self.state().listeners.clone();
+        let listeners: Option<Arc<Listeners>> = {
+            let mut state = self.state();
+            state.is_at_risk = true;
+            state.listeners.clone()
+        };
         if let Some(listeners) = listeners {
             listeners.at_risk.notify_waiters();
         }
@@ -131,13 +168,13 @@ mod tests {
         let loss = LossSignal::default();
         let before = loss.listeners();
         assert!(!before.lost.is_cancelled());
-        loss.notify();
+        loss.notify(Reason::Expired);
         assert!(before.lost.is_cancelled() && loss.listeners().lost.is_cancelled());
 
         let loss = LossSignal::default();
-        loss.notify();
+        loss.notify(Reason::Expired);
         assert!(loss.listeners().lost.is_cancelled());
-        loss.notify();
+        loss.notify(Reason::Expired);
         assert!(loss.listeners().lost.is_cancelled());
     }
 

@@ -10,16 +10,13 @@ pub(crate) enum Reason {
     Expired,
     /// A majority of the nodes did not have its key any more.
     Gone,
-    /// The `Redlock` was shut down.
+    /// The `Locker` was shut down.
     ShutDown,
 }
 
 #[cfg(feature = "metrics")]
 mod recorder {
-    use std::{
-        fmt::Debug,
-        sync::atomic::{AtomicU8, Ordering},
-    };
+    use std::sync::atomic::{AtomicU8, Ordering};
 
     use metrics::{
         Unit, counter, describe_counter, describe_gauge, describe_histogram, gauge, histogram,
@@ -27,7 +24,7 @@ mod recorder {
     use tokio::time::Instant;
 
     use super::Reason;
-    use crate::types::error::AcquireError;
+    use crate::{backend::status::NodeState, types::error::AcquireError};
 
     const ACQUIRE_SECONDS: &str = "quorumlock_acquire_seconds";
     const WAITERS: &str = "quorumlock_waiters";
@@ -50,16 +47,20 @@ mod recorder {
         name.split_once(':').map_or("other", |(kind, _)| kind).to_owned()
     }
 
-    /// A node has gone from one state to another.
-    pub(crate) fn node(node: &str, from: &impl Debug, to: &impl Debug) {
-        for (state, change) in [(format!("{from:?}"), -1.0), (format!("{to:?}"), 1.0)] {
-            // The name of the variant.
-            let state = state.to_lowercase();
-            let state: String = state.chars().take_while(|c| c.is_alphabetic()).collect();
-            // The first state and the last one are nobody's business.
-            if !["connecting", "shutdown"].contains(&&*state) {
-                gauge!(NODE, "node" => node.to_owned(), "state" => state).increment(change);
-            }
+    /// Records a node's change of state.
+    pub(crate) fn node(node: &str, from: &NodeState, to: &NodeState) {
+        for (state, change) in [(from, -1.0), (to, 1.0)] {
+            let label: &'static str = match state {
+                NodeState::Connecting | NodeState::ShutDown => continue,
+                NodeState::Joining => "joining",
+                NodeState::Voting => "voting",
+                NodeState::CatchingUp => "catchingup",
+                NodeState::Quarantined { .. } => "quarantined",
+                NodeState::Refused { .. } => "refused",
+                NodeState::Unresponsive => "unresponsive",
+                NodeState::Unreachable { .. } => "unreachable",
+            };
+            gauge!(NODE, "node" => node.to_owned(), "state" => label).increment(change);
         }
     }
 
@@ -127,7 +128,11 @@ mod recorder {
         pub(crate) fn lost(&self, reason: Reason) {
             let before = self.state.fetch_max(IS_LOST, Ordering::Relaxed);
             if before != IS_LOST {
-                let reason = format!("{reason:?}").to_lowercase();
+                let reason = match reason {
+                    Reason::Expired => "expired",
+                    Reason::Gone => "gone",
+                    Reason::ShutDown => "shutdown",
+                };
                 counter!(LOST, "lock" => self.kind.clone(), "reason" => reason).increment(1);
             }
             if before == IS_HELD {

@@ -5,4 +5,5 @@ pub(crate) mod status;
 pub(crate) mod metrics;
 pub(crate) mod loss;
 pub(crate) mod local_queue;
+pub(crate) mod interface;
 pub(crate) mod redis;

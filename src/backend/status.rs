@@ -48,7 +48,7 @@ pub enum NodeState {
         /// What the last attempt or the last connection ended with.
         cause: NodeFailure,
     },
-    /// The `Redlock` was shut down.
+    /// The `Locker` was shut down.
     ShutDown,
 }
 
@@ -210,11 +210,11 @@ impl StatusReceiver {
 }
 
 /// The states of the nodes, one after the other as they change. By
-/// [`Redlock::node_events`](crate::Redlock::node_events).
+/// [`Locker::node_events`](crate::Locker::node_events).
 ///
 /// It keeps no history, only what it has last told of each node: so it takes no memory while nobody
 /// reads, and whoever reads slowly misses what came in between and never what came last.
-/// It does not keep a [`Redlock`](crate::Redlock) connected.
+/// It does not keep a [`Locker`](crate::Locker) connected.
 #[derive(Debug)]
 #[must_use = "it tells only who asks for the next"]
 pub struct NodeEvents {
@@ -235,7 +235,7 @@ impl NodeEvents {
     /// The next node of which something has changed, as it is now: its state, the reason or the cause
     /// of it, or how many replicas are attached. In the beginning each node once, as it is.
     ///
-    /// `None` after the end of the `Redlock`: it was [shut down](crate::Redlock::shutdown), or it and all
+    /// `None` after the end of the `Locker`: it was [shut down](crate::Locker::shutdown), or it and all
     /// its guards are gone. The last that is told of each node is then
     /// [`ShutDown`](NodeState::ShutDown), unless its tokio runtime ended before.
     ///

@@ -1,21 +1,21 @@
 //! One replica in charge.
 
-use std::{ops::ControlFlow, pin::pin, time::Duration};
+use std::{borrow::Borrow, ops::ControlFlow, pin::pin, time::Duration};
 
-use super::{fenced_guard::FencedGuard, locker::Redlock, with_lock::while_held};
+use super::{fenced_guard::FencedGuard, guard::Guard, locker::Locker, with_lock::while_held};
 use crate::types::{error::AcquireError, options::LockOptions};
 
 /// Why a replica does not stand for election any more.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum LeadError {
-    /// The call cannot work as made, the [`Redlock`] was shut down, or its runtime has ended. While another leads, or
+    /// The call cannot work as made, the [`Locker`] was shut down, or its runtime has ended. While another leads, or
     /// too few nodes answer, `lead` goes on waiting.
     #[error("not elected any more: {0}")]
     Acquire(#[from] AcquireError),
 }
 
-impl Redlock {
+impl Locker {
     /// Waits until this replica is the leader, and runs `term` for as long as it is. Then it stands for election again.
     ///
     /// The future of `term` is dropped when the term is lost, at the next point where it waits. The next leader is elected
@@ -41,11 +41,11 @@ impl Redlock {
     /// ```no_run
     /// # async fn next_job() -> Option<u32> { None }
     /// # async fn start(_job: u32, _token: quorumlock::FencingToken) {}
-    /// # async fn example(redlock: quorumlock::Redlock) -> Result<(), Box<dyn std::error::Error>> {
+    /// # async fn example(locker: quorumlock::Locker) -> Result<(), Box<dyn std::error::Error>> {
     /// use quorumlock::FencedGuard;
     /// use std::ops::ControlFlow;
     ///
-    /// redlock
+    /// locker
     ///     .lead("scheduler", async |term: &mut FencedGuard| {
     ///         while let Some(job) = next_job().await {
     ///             start(job, term.token()).await; // what it writes to refuses earlier leaders
@@ -56,18 +56,27 @@ impl Redlock {
     /// # Ok(())
     /// # }
     /// ```
-    pub async fn lead<T, F>(&self, name: &str, mut term: F) -> Result<T, LeadError>
+    pub async fn lead<T, F>(&self, name: &str, term: F) -> Result<T, LeadError>
     where
         F: AsyncFnMut(&mut FencedGuard) -> ControlFlow<T>,
     {
+        self.lead_as(name, term).await
+    }
+
+    pub(super) async fn lead_as<G: Guard + Borrow<FencedGuard>, T>(
+        &self,
+        name: &str,
+        mut term: impl AsyncFnMut(&mut G) -> ControlFlow<T>,
+    ) -> Result<T, LeadError> {
         let options = LockOptions::new().wait_timeout(Duration::MAX);
         loop {
-            let mut guard = self.acquire_fenced_with(name, options).await?;
-            tracing::info!(name, token = %guard.token(), "leads");
-            let lease = guard.lease();
+            let mut guard: G = self.acquire_as(name, &options).await?;
+            let fenced: &FencedGuard = guard.borrow();
+            tracing::info!(name, token = %fenced.token(), "leads");
+            let lease = fenced.lease();
             let ended = while_held(&lease, pin!(term(&mut guard))).await;
             // By now the term's future is dropped.
-            let released = guard.release().await;
+            let released = guard.into().release().await;
             if ended.is_none() || released.is_err_and(|error| error.is_lost()) {
                 tracing::warn!(name, "has lost the lead");
             } else {

@@ -4,10 +4,14 @@ use std::{
     borrow::Borrow,
     fmt,
     ops::{Deref, DerefMut},
+    sync::Arc,
 };
 
-use super::guard::LockGuard;
-use crate::types::{error::ReleaseError, fencing_token::FencingToken};
+use super::guard::{Guard, LockGuard};
+use crate::{
+    backend::interface::Grant,
+    types::{error::ReleaseError, fencing_token::FencingToken, options::Defaults},
+};
 
 /// A held lock with a fencing token: a [`LockGuard`], and a number that is larger than that of every holder before.
 ///
@@ -23,13 +27,13 @@ use crate::types::{error::ReleaseError, fencing_token::FencingToken};
 /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # let cluster = quorumlock::sim::SimCluster::new(3);
-/// # let redlock = quorumlock::Redlock::builder().sim(&cluster).new_fleet().connect().await?;
+/// # let locker = quorumlock::Locker::builder().sim(&cluster).new_fleet().connect().await?;
 /// use quorumlock::fenced::memory::Resources;
 ///
 /// let balances = Resources::<i64>::new();
-/// let late = redlock.acquire_fenced("account:7").await?.token(); // its guard is dropped here
+/// let late = locker.acquire_fenced("account:7").await?.token(); // its guard is dropped here
 ///
-/// let guard = redlock.acquire_fenced("account:7").await?;
+/// let guard = locker.acquire_fenced("account:7").await?;
 /// balances.write("account:7", guard.token(), |balance| *balance += 100)?;
 /// assert!(balances.write("account:7", late, |balance| *balance = 0).is_err());
 /// guard.release().await?;
@@ -48,11 +52,19 @@ pub struct FencedGuard {
     was_raised: bool,
 }
 
-impl FencedGuard {
-    pub(crate) fn new(guard: LockGuard, token: FencingToken, was_raised: bool) -> Self {
-        Self { guard, token, was_raised }
-    }
+impl Guard for FencedGuard {
+    const IS_FENCED: bool = true;
 
+    fn new(grant: Grant, defaults: Arc<Defaults>) -> Self {
+        Self {
+            token: grant.token,
+            was_raised: grant.was_raised,
+            guard: LockGuard::new(grant, defaults),
+        }
+    }
+}
+
+impl FencedGuard {
     /// The number of this holder, to be given to whatever is written to.
     #[must_use]
     pub fn token(&self) -> FencingToken {

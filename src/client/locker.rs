@@ -2,41 +2,36 @@
 
 use std::{
     fmt,
-    sync::{Arc, Mutex, PoisonError, atomic::Ordering},
+    panic::{RefUnwindSafe, UnwindSafe},
+    sync::Arc,
     time::Duration,
 };
 
-use tokio::task::JoinHandle;
 use tracing::Instrument;
 
-use super::{fenced_guard::FencedGuard, guard::LockGuard};
+use super::{
+    fenced_guard::FencedGuard,
+    guard::{Guard, LockGuard},
+};
 use crate::{
     backend::{
-        metrics::{self, Held, Waiting},
-        redis::{
-            driver::NodeDriver,
-            quorum::{
-                Quorum,
-                attempt::{Granted, acquire},
-                lease::Lease,
-                renewal::Watchdog,
-            },
-        },
-        status::{NodeEvents, NodeStatus},
+        interface::Backend,
+        metrics::{self, Waiting},
+        status::{NodeEvents, NodeStatus, StatusReceiver},
     },
+    runtime::{clock::Clock, rng::RandomSource, spawn::Environment},
     types::{
         error::AcquireError,
-        fencing_token::FencingToken,
-        node::NodeName,
-        options::{Defaults, LockOptions, LockParams},
-        resource::Resource,
+        options::{Defaults, LockOptions, LockParams, OptionsError},
+        report::Drained,
+        resource::check_name,
     },
 };
 
 /// Locks on a fixed set of servers. Cheap to clone; clones share the connections.
 ///
 /// On a multi-threaded runtime, connections and renewal run on a
-/// [dedicated thread](crate::RedlockBuilder::dedicated_thread). They stop when the last clone and guard are dropped, on
+/// [dedicated thread](crate::LockerBuilder::dedicated_thread). They stop when the last clone and guard are dropped, on
 /// [`shutdown`](Self::shutdown), or when the runtime that called `connect` shuts down.
 ///
 /// # Examples
@@ -45,58 +40,41 @@ use crate::{
 /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # let cluster = quorumlock::sim::SimCluster::new(3);
-/// # let redlock = quorumlock::Redlock::builder().sim(&cluster).new_fleet().connect().await?;
-/// // `redlock` is from `Redlock::connect(urls)` or `Redlock::single_node(url)`.
-/// let guard = redlock.acquire("orders:42").await?;
+/// # let locker = quorumlock::Locker::builder().sim(&cluster).new_fleet().connect().await?;
+/// // `locker` is from `Locker::connect(urls)` or `Locker::single_node(url)`.
+/// let guard = locker.acquire("orders:42").await?;
 /// println!("ours for {:?}", guard.remaining());
-/// assert!(redlock.try_acquire("orders:42").await.is_err(), "it is held");
+/// assert!(locker.try_acquire("orders:42").await.is_err(), "it is held");
 /// guard.release().await?;
 /// # Ok(())
 /// # }
 /// ```
 #[derive(Clone)]
-pub struct Redlock {
-    inner: Arc<Inner>,
-}
-
-struct Inner {
-    quorum: Arc<Quorum>,
+pub struct Locker {
+    pub(super) backend: Arc<dyn Backend>,
     defaults: Arc<Defaults>,
-    /// The terms of the last lock. Locks with the same terms share them: a process may hold many.
-    last_params: Mutex<Option<Arc<LockParams>>>,
-    key_prefix: Box<str>,
-    watchdog: Arc<Watchdog>,
-    tasks: Mutex<Vec<JoinHandle<()>>>,
+    pub(super) clock: Clock,
+    pub(super) random: RandomSource,
 }
 
-/// What a [`Redlock::shutdown`] left undone.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Drained {
-    /// Nodes that had not answered all releases by the end, and how many releases: what they may
-    /// still hold goes with its ttl, counted from when the node executed the acquire.
-    pub unanswered: Vec<(NodeName, usize)>,
-}
+// A panic in the caller cannot leave the backend half-updated.
+impl UnwindSafe for Locker {}
+impl RefUnwindSafe for Locker {}
 
-impl Redlock {
-    pub(crate) fn new(
-        quorum: Quorum,
+impl Locker {
+    pub(super) fn new(
+        backend: Arc<dyn Backend>,
         defaults: Defaults,
-        key_prefix: Box<str>,
-        watchdog: Arc<Watchdog>,
-        tasks: Vec<JoinHandle<()>>,
+        environment: Environment,
     ) -> Self {
         metrics::describe();
-        let (quorum, defaults) = (Arc::new(quorum), Arc::new(defaults));
-        let (last_params, tasks) = (Mutex::default(), Mutex::new(tasks));
-        Self {
-            inner: Arc::new(Inner { quorum, defaults, last_params, key_prefix, watchdog, tasks }),
-        }
+        let Environment { clock, random, .. } = environment;
+        Self { backend, defaults: Arc::new(defaults), clock, random }
     }
 
     /// Acquires the lock, waiting until it is free.
     ///
-    /// Gives up after the builder's [`wait`](crate::RedlockBuilder::wait), 30 s by default. Waiters of all processes
+    /// Gives up after the builder's [`wait`](crate::LockerBuilder::wait), 30 s by default. Waiters of all processes
     /// get the lock first come, first served.
     ///
     /// # Errors
@@ -107,10 +85,7 @@ impl Redlock {
     ///
     /// Cancel safe: dropping the future releases, in the background, whatever it had set.
     pub async fn acquire(&self, resource: &str) -> Result<LockGuard, AcquireError> {
-        // Not through `acquire_with`: many tasks may wait, and each would keep options as well.
-        let params = self.inner.defaults.params(LockOptions::new())?;
-        let (granted, resource) = self.grant(resource, &params, false).await?;
-        Ok(self.guard(granted, params, resource))
+        self.acquire_as(resource, &const { LockOptions::new() }).await
     }
 
     /// Acquires the lock in exactly one round, or says why not.
@@ -146,9 +121,7 @@ impl Redlock {
         resource: &str,
         options: LockOptions,
     ) -> Result<LockGuard, AcquireError> {
-        let params = self.inner.defaults.params(options)?;
-        let (granted, resource) = self.grant(resource, &params, false).await?;
-        Ok(self.guard(granted, params, resource))
+        self.acquire_as(resource, &options).await
     }
 
     /// Acquires the lock with a fencing token, waiting until it is free.
@@ -197,78 +170,45 @@ impl Redlock {
         resource: &str,
         options: LockOptions,
     ) -> Result<FencedGuard, AcquireError> {
-        let params = self.inner.defaults.params(options)?;
-        let (granted, resource) = self.grant(resource, &params, true).await?;
-        let (token, was_raised) = (granted.claim.token(), granted.was_raised);
-        let guard = self.guard(granted, params, resource);
-        // One that counts has a token when it is granted. Resources refuse 0 once they know another.
-        let token = token.unwrap_or(FencingToken::new(0));
-        Ok(FencedGuard::new(guard, token, was_raised))
+        self.acquire_as(resource, &options).await
     }
 
-    pub(crate) fn quorum(&self) -> &Quorum {
-        &self.inner.quorum
-    }
-
-    /// The nodes, and what it takes to look at a lock there.
-    pub(crate) fn look_at(
+    pub(super) async fn acquire_as<G: Guard>(
         &self,
         name: &str,
-    ) -> Result<(&Quorum, Resource, LockParams), AcquireError> {
-        let resource = Resource::new(&self.inner.key_prefix, name)?;
-        let params = self.inner.defaults.params(LockOptions::new())?;
-        Ok((&self.inner.quorum, resource, params))
+        options: &LockOptions,
+    ) -> Result<G, AcquireError> {
+        let params: LockParams = self.defaults.params(*options)?;
+        check_name(name)?;
+        let waiting: Waiting = Waiting::new(name);
+        let span = tracing::debug_span!("acquire", lock = name);
+        let grant = self.backend.acquire(name, &params, G::IS_FENCED).instrument(span).await;
+        waiting.ended(&grant);
+        Ok(G::new(grant?, Arc::clone(&self.defaults)))
     }
 
-    async fn grant(
-        &self,
-        resource: &str,
-        params: &LockParams,
-        is_fenced: bool,
-    ) -> Result<(Granted, Resource), AcquireError> {
-        let Inner { quorum, key_prefix, .. } = &*self.inner;
-        let resource = Resource::new(key_prefix, resource)?;
-        let waiting = Waiting::new(resource.name());
-        let span = tracing::debug_span!("acquire", lock = resource.name());
-        let granted =
-            acquire(quorum, resource.lock_key(), is_fenced, params).instrument(span).await;
-        waiting.ended(&granted);
-        Ok((granted?, resource))
-    }
-
-    fn guard(&self, granted: Granted, params: LockParams, resource: Resource) -> LockGuard {
-        let lease = Lease::new(granted, self.shared(params), Held::new(resource.name()));
-        let watched = self.inner.watchdog.watch(lease);
-        LockGuard::new(watched, resource, Arc::clone(&self.inner.defaults))
-    }
-
-    /// The terms of a lock that is held: those of the last one, if they are the same.
-    fn shared(&self, params: LockParams) -> Arc<LockParams> {
-        // It has waited.
-        let params = LockParams { wait: Duration::ZERO, ..params };
-        let mut usual = self.inner.last_params.lock().unwrap_or_else(PoisonError::into_inner);
-        let known = usual.take().filter(|usual| **usual == params);
-        Arc::clone(usual.insert(known.unwrap_or_else(|| Arc::new(params))))
+    pub(super) fn default_params(&self) -> Result<LockParams, OptionsError> {
+        self.defaults.params(LockOptions::new())
     }
 
     /// What is known of each node, in the order in which they were configured.
     #[must_use]
     pub fn nodes(&self) -> Vec<NodeStatus> {
-        self.inner.quorum.drivers.iter().map(|driver| driver.view().status()).collect()
+        self.backend.nodes().into_iter().map(StatusReceiver::status).collect()
     }
 
     /// Tells how the nodes are, and then each change, to log it or to page somebody.
     ///
     /// It begins with each node as it is. A slow reader misses states in between, and never the last one. It ends with
-    /// this `Redlock`, and does not keep it connected.
+    /// this `Locker`, and does not keep it connected.
     ///
     /// # Examples
     ///
     /// ```no_run
-    /// # async fn example(redlock: quorumlock::Redlock) {
+    /// # async fn example(locker: quorumlock::Locker) {
     /// use quorumlock::NodeState;
     ///
-    /// let mut events = redlock.node_events();
+    /// let mut events = locker.node_events();
     /// while let Some(status) = events.next().await {
     ///     if status.state != NodeState::Voting {
     ///         println!("{} for {:?}: {}", status.node, status.since.elapsed(), status.state);
@@ -277,7 +217,7 @@ impl Redlock {
     /// # }
     /// ```
     pub fn node_events(&self) -> NodeEvents {
-        NodeEvents::new(self.inner.quorum.drivers.iter().map(NodeDriver::view))
+        NodeEvents::new(self.backend.nodes().into_iter())
     }
 
     /// Ends all connections and tasks, after the releases that are still owed to nodes.
@@ -290,22 +230,12 @@ impl Redlock {
     ///
     /// Cancel safe: the shutdown goes on in the background.
     pub async fn shutdown(&self) -> Drained {
-        self.inner.quorum.is_shut_down.store(true, Ordering::Relaxed);
-        self.inner.watchdog.close();
-        let drivers = &self.inner.quorum.drivers;
-        let left = futures::future::join_all(drivers.iter().map(NodeDriver::shut_down)).await;
-        let tasks =
-            std::mem::take(&mut *self.inner.tasks.lock().unwrap_or_else(PoisonError::into_inner));
-        futures::future::join_all(tasks).await;
-        let unanswered = drivers.iter().zip(left).filter(|(_, left)| *left > 0);
-        Drained {
-            unanswered: unanswered.map(|(driver, left)| (driver.name().clone(), left)).collect(),
-        }
+        self.backend.shutdown().await
     }
 }
 
-impl fmt::Debug for Redlock {
+impl fmt::Debug for Locker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Redlock").field("nodes", &self.nodes()).finish_non_exhaustive()
+        f.debug_struct("Locker").field("nodes", &self.nodes()).finish_non_exhaustive()
     }
 }

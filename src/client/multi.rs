@@ -5,11 +5,12 @@ use std::{borrow::Borrow, time::Duration};
 use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
 use tokio::time::Instant;
 
-use super::{fenced_guard::FencedGuard, guard::LockGuard, locker::Redlock};
+use super::{fenced_guard::FencedGuard, guard::LockGuard, locker::Locker};
 use crate::types::{
     error::{AcquireError, FailedAttempt, ReleaseError},
     fencing_token::FencingToken,
     options::{LockOptions, OptionsError},
+    resource::check_name,
 };
 
 /// How many names, or places, one call may have.
@@ -25,7 +26,7 @@ pub(crate) fn check_count(name: &'static str, count: usize) -> Result<(), Option
 
 /// Several held locks, which are lost as soon as one of them is.
 ///
-/// From [`Redlock::acquire_all`]. With fencing tokens it is an `AllGuard<FencedGuard>`.
+/// From [`Locker::acquire_all`]. With fencing tokens it is an `AllGuard<FencedGuard>`.
 ///
 /// # Drop
 ///
@@ -91,12 +92,12 @@ impl AllGuard<FencedGuard> {
     }
 }
 
-impl Redlock {
+impl Locker {
     /// Acquires several locks, waiting until it has them all.
     ///
     /// It takes one after another in the order of their names. So callers that want some of the same locks never wait
     /// for each other in a circle, as long as they hold no other locks. A name that is given twice counts once. There may
-    /// be 64. Gives up after the builder's [`wait`](crate::RedlockBuilder::wait), 30 s by default for all together.
+    /// be 64. Gives up after the builder's [`wait`](crate::LockerBuilder::wait), 30 s by default for all together.
     ///
     /// It takes one round trip per name, even if all locks are free.
     ///
@@ -114,9 +115,9 @@ impl Redlock {
     /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let cluster = quorumlock::sim::SimCluster::new(3);
-    /// # let redlock = quorumlock::Redlock::builder().sim(&cluster).new_fleet().connect().await?;
+    /// # let locker = quorumlock::Locker::builder().sim(&cluster).new_fleet().connect().await?;
     /// # async fn transfer() {}
-    /// let both = redlock.acquire_all(["account:9", "account:7"]).await?;
+    /// let both = locker.acquire_all(["account:9", "account:7"]).await?;
     /// tokio::select! {
     ///     () = transfer() => both.release().await?,
     ///     () = both.lost() => println!("stopped: another may have one of the accounts by now"),
@@ -128,7 +129,7 @@ impl Redlock {
         &self,
         names: impl IntoIterator<Item = N>,
     ) -> Result<AllGuard, AcquireError> {
-        let names = self.in_order(names)?;
+        let names = Self::in_order(names)?;
         self.take_all(&names, None, |name, options| self.acquire_with(name, options)).await
     }
 
@@ -145,7 +146,7 @@ impl Redlock {
         &self,
         names: impl IntoIterator<Item = N>,
     ) -> Result<AllGuard, AcquireError> {
-        let (names, at_once) = (self.in_order(names)?, Some(Duration::ZERO));
+        let (names, at_once) = (Self::in_order(names)?, Some(Duration::ZERO));
         self.take_all(&names, at_once, |name, options| self.acquire_with(name, options)).await
     }
 
@@ -167,11 +168,11 @@ impl Redlock {
     /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let cluster = quorumlock::sim::SimCluster::new(3);
-    /// # let redlock = quorumlock::Redlock::builder().sim(&cluster).new_fleet().connect().await?;
+    /// # let locker = quorumlock::Locker::builder().sim(&cluster).new_fleet().connect().await?;
     /// use quorumlock::fenced::memory::Resources;
     ///
     /// let balances = Resources::<i64>::new();
-    /// let both = redlock.acquire_all_fenced(["account:7", "account:9"]).await?;
+    /// let both = locker.acquire_all_fenced(["account:7", "account:9"]).await?;
     /// for (guard, change) in both.guards().iter().zip([-100, 100]) {
     ///     balances.write(guard.resource(), guard.token(), |balance| *balance += change)?;
     /// }
@@ -183,20 +184,19 @@ impl Redlock {
         &self,
         names: impl IntoIterator<Item = N>,
     ) -> Result<AllGuard<FencedGuard>, AcquireError> {
-        let names = self.in_order(names)?;
+        let names = Self::in_order(names)?;
         self.take_all(&names, None, |name, options| self.acquire_fenced_with(name, options)).await
     }
 
     /// The checked names, in the order in which every caller takes them.
     fn in_order<N: AsRef<str>>(
-        &self,
         names: impl IntoIterator<Item = N>,
     ) -> Result<Vec<String>, AcquireError> {
         let mut names: Vec<_> = names.into_iter().map(|name| name.as_ref().to_owned()).collect();
         names.sort_unstable();
         names.dedup();
         check_count("the number of names", names.len())?;
-        names.iter().try_for_each(|name| self.look_at(name).map(drop))?;
+        names.iter().try_for_each(|name| check_name(name))?;
         Ok(names)
     }
 
@@ -213,7 +213,7 @@ impl Redlock {
     {
         let (began, mut all) = (Instant::now(), AllGuard { guards: Vec::new() });
         while let Some(name) = names.get(all.guards.len()) {
-            let (quorum, _, params) = self.look_at(name)?;
+            let params = self.default_params()?;
             let left = wait.unwrap_or(params.wait).saturating_sub(began.elapsed());
             let next = acquire(name, LockOptions::new().wait_timeout(left)).await;
             all.guards.push(next.map_err(|mut error| {
@@ -228,8 +228,12 @@ impl Redlock {
             };
             if left.is_zero() {
                 let (nodes, elapsed) = (lost.nodes(), began.elapsed());
-                let attempt =
-                    FailedAttempt { quorum: quorum.size(), nodes, attempts: 1, waited: elapsed };
+                let attempt = FailedAttempt {
+                    quorum: self.backend.quorum_size(),
+                    nodes,
+                    attempts: 1,
+                    waited: elapsed,
+                };
                 let (ttl, drift) = (params.ttl, params.drift.over(params.ttl));
                 return Err(AcquireError::ValidityUsedUp { ttl, elapsed, drift, attempt });
             }

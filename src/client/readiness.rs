@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
 
-use super::locker::Redlock;
+use super::locker::Locker;
 use crate::{
-    backend::{
-        redis::quorum::Quorum,
-        status::{NodeState, NodeStatus},
-    },
+    backend::status::{NodeState, NodeStatus},
     runtime::clock::due_after,
-    types::{error::AcquireError, majority::quorum, report::NodeOutcome},
+    types::{
+        error::{AcquireError, FailedAttempt},
+        report::{NodeOutcome, NodeReport, NodeReports},
+    },
 };
 
 /// How long a client may still lengthen a quarantine that it has just found: it can learn a longer TTL from other nodes,
@@ -47,18 +47,18 @@ impl Readiness {
     }
 
     /// The readiness of the last node that a quorum needs.
-    fn of_quorum(nodes: &[NodeStatus]) -> Self {
+    fn of_quorum(nodes: &[NodeStatus], quorum: usize) -> Self {
         let mut all: Vec<Self> = nodes.iter().map(Self::of_node).collect();
         all.sort_unstable();
-        all.get(quorum(all.len()).saturating_sub(1)).copied().unwrap_or(Self::Unavailable)
+        all.get(quorum.saturating_sub(1)).copied().unwrap_or(Self::Unavailable)
     }
 }
 
-impl Redlock {
+impl Locker {
     /// Returns whether a quorum of nodes was voting when last observed. It sends no request.
     #[must_use]
     pub fn is_ready(&self) -> bool {
-        self.quorum().closed().is_none() && self.quorum().is_voting()
+        self.backend.closed().is_none() && self.readiness() == Readiness::Ready
     }
 
     /// Waits until a quorum of nodes can grant locks.
@@ -85,24 +85,24 @@ impl Redlock {
     /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let cluster = quorumlock::sim::SimCluster::new(1);
-    /// # let redlock = quorumlock::Redlock::builder().sim(&cluster).existing_fleet().connect().await?;
-    /// redlock.wait_until_ready().await?;
-    /// let guard = redlock.try_acquire("backup").await?;
+    /// # let locker = quorumlock::Locker::builder().sim(&cluster).existing_fleet().connect().await?;
+    /// locker.wait_until_ready().await?;
+    /// let guard = locker.try_acquire("backup").await?;
     /// guard.release().await?;
     /// # Ok(())
     /// # }
     /// ```
     pub async fn wait_until_ready(&self) -> Result<(), AcquireError> {
-        let quorum: &Quorum = self.quorum();
-        let (started, mut events) = (quorum.clock.now(), self.node_events());
+        let quorum: usize = self.backend.quorum_size();
+        let (started, mut events) = (self.clock.now(), self.node_events());
         let mut deadline: Instant = due_after(GRACE);
         let mut quarantine_found: Option<Instant> = None;
         loop {
-            if let Some(closed) = quorum.closed() {
+            if let Some(closed) = self.backend.closed() {
                 return Err(closed);
             }
             let nodes: Vec<NodeStatus> = self.nodes();
-            match Readiness::of_quorum(&nodes) {
+            match Readiness::of_quorum(&nodes, quorum) {
                 Readiness::Ready => return Ok(()),
                 // After that the deadline is fixed, because a node that keeps losing data restarts its quarantine.
                 Readiness::QuarantinedUntil(end) => {
@@ -113,19 +113,32 @@ impl Redlock {
                 Readiness::Joining | Readiness::Unavailable => {}
             }
             if Instant::now() >= deadline {
-                let failures = nodes.iter().map(|node| node.state.grant_failure());
-                let outcomes: Vec<NodeOutcome> = failures
-                    .map(|why| why.map_or(NodeOutcome::Pending, NodeOutcome::Failed))
-                    .collect();
-                return Err(AcquireError::NoQuorum(quorum.attempt(&outcomes, started)));
+                let report = |NodeStatus { node, state, .. }| NodeReport {
+                    node,
+                    outcome: state
+                        .grant_failure()
+                        .map_or(NodeOutcome::Pending, NodeOutcome::Failed),
+                };
+                let nodes: NodeReports = NodeReports(nodes.into_iter().map(report).collect());
+                let waited: Duration = self.clock.now().since(started);
+                return Err(AcquireError::NoQuorum(FailedAttempt {
+                    quorum,
+                    nodes,
+                    attempts: 1,
+                    waited,
+                }));
             }
             timeout_at(deadline, events.next()).await.ok();
         }
     }
 
+    fn readiness(&self) -> Readiness {
+        Readiness::of_quorum(&self.nodes(), self.backend.quorum_size())
+    }
+
     /// Waits if admission is all that prevents a quorum. Returns whether it had to.
     pub(crate) async fn wait_for_admission(&self) -> Result<bool, AcquireError> {
-        match Readiness::of_quorum(&self.nodes()) {
+        match self.readiness() {
             Readiness::Ready | Readiness::Unavailable => Ok(false),
             Readiness::Joining | Readiness::QuarantinedUntil(_) => {
                 self.wait_until_ready().await.map(|()| true)

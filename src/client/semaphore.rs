@@ -4,20 +4,20 @@
 
 use futures::future::{join_all, select_ok};
 
-use super::{guard::LockGuard, locker::Redlock, multi::check_count};
-use crate::types::{error::AcquireError, options::LockOptions};
+use super::{guard::LockGuard, locker::Locker, multi::check_count};
+use crate::types::{error::AcquireError, options::LockOptions, resource::check_name};
 
 /// The lock that is this place, from 1 on.
 fn lock_of(name: &str, slot: usize) -> String {
     format!("{name}#{slot}")
 }
 
-impl Redlock {
+impl Locker {
     /// Acquires one of `places`, waiting until one is free: so many processes or tasks are in at a time.
     ///
     /// A waiter stands in the queue of each place, and takes the first that becomes free. Waiters of all processes get in
     /// first come, first served. There may be 64 places. Gives up after the builder's
-    /// [`wait`](crate::RedlockBuilder::wait), 30 s by default.
+    /// [`wait`](crate::LockerBuilder::wait), 30 s by default.
     ///
     /// The places are the locks `<name>#1`, `<name>#2` and so on. [`LockGuard::resource`] says which one it is, and
     /// [`holder`](Self::holder) who has it.
@@ -39,22 +39,22 @@ impl Redlock {
     /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let cluster = quorumlock::sim::SimCluster::new(3);
-    /// # let redlock = quorumlock::Redlock::builder().sim(&cluster).new_fleet().connect().await?;
+    /// # let locker = quorumlock::Locker::builder().sim(&cluster).new_fleet().connect().await?;
     /// # async fn send_mail() {}
-    /// let permit = redlock.permit("send mail", 5).await?; // one of five, among all processes
+    /// let permit = locker.permit("send mail", 5).await?; // one of five, among all processes
     /// send_mail().await;
     /// permit.release().await?;
     /// # Ok(())
     /// # }
     /// ```
     pub async fn permit(&self, name: &str, permits: usize) -> Result<LockGuard, AcquireError> {
-        let (quorum, _, params) = self.look_at(name)?;
-        let called = quorum.clock.now();
+        let params = self.default_params()?;
+        let called = self.clock.now();
         match self.try_permit(name, permits).await {
             Err(error) if error.is_retryable() && !params.wait.is_zero() => {}
             done => return done,
         }
-        let left = params.wait.saturating_sub(quorum.clock.now().since(called));
+        let left = params.wait.saturating_sub(self.clock.now().since(called));
         let options = LockOptions::new().wait_timeout(left);
         let locks: Vec<_> = (1..=permits).map(|slot| lock_of(name, slot)).collect();
         let waiting = locks.iter().map(|lock| Box::pin(self.acquire_with(lock, options)));
@@ -75,11 +75,11 @@ impl Redlock {
     /// As for [`permit`](Self::permit).
     pub async fn try_permit(&self, name: &str, permits: usize) -> Result<LockGuard, AcquireError> {
         check_count("the number of places", permits)?;
-        let (quorum, ..) = self.look_at(name)?;
+        check_name(name)?;
         // The longest of the names. If it can be one, all can.
-        self.look_at(&lock_of(name, permits))?;
+        check_name(&lock_of(name, permits))?;
         // Callers that come together seldom begin with the same place.
-        let randomness = usize::try_from(quorum.random.percent()).unwrap_or_default();
+        let randomness = usize::try_from(self.random.percent()).unwrap_or_default();
         let first = randomness.checked_rem(permits).unwrap_or_default().saturating_add(1);
         let mut refused = match self.try_acquire(&lock_of(name, first)).await {
             Err(error) if error.is_contended() => error,

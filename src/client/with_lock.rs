@@ -7,7 +7,10 @@ use std::{
     task::Poll,
 };
 
-use super::{guard::LockGuard, locker::Redlock};
+use super::{
+    guard::{Guard, LockGuard},
+    locker::Locker,
+};
 use crate::{
     backend::loss::{Expiring, lost},
     types::{error::WithLockError, options::LockOptions},
@@ -15,7 +18,7 @@ use crate::{
 
 /// Runs `body` until its lock is lost: then `None`, and `body` goes no further.
 pub(crate) async fn while_held<T>(
-    lease: &Arc<impl Expiring>,
+    lease: &Arc<impl Expiring + ?Sized>,
     mut body: Pin<&mut impl Future<Output = T>>,
 ) -> Option<T> {
     // The clock is read before each step. After a pause of the process, the body may be woken before it is told.
@@ -33,7 +36,7 @@ pub(crate) async fn while_held<T>(
     }
 }
 
-impl Redlock {
+impl Locker {
     /// Acquires the lock, runs `body` under it, and releases it.
     ///
     /// `body` is lent the guard. When the lock is lost its future is dropped at the next point where it
@@ -54,10 +57,10 @@ impl Redlock {
     /// # Examples
     ///
     /// ```no_run
-    /// # async fn example(redlock: quorumlock::Redlock) -> Result<(), Box<dyn std::error::Error>> {
+    /// # async fn example(locker: quorumlock::Locker) -> Result<(), Box<dyn std::error::Error>> {
     /// use quorumlock::LockOptions;
     ///
-    /// let report = redlock
+    /// let report = locker
     ///     .with_lock("nightly-report", LockOptions::new(), async |guard| {
     ///         format!("written with {:?} left", guard.remaining())
     ///     })
@@ -74,11 +77,19 @@ impl Redlock {
     where
         F: AsyncFnOnce(&mut LockGuard) -> T,
     {
-        let mut guard =
-            self.acquire_with(resource, options).await.map_err(WithLockError::Acquire)?;
-        let lease = guard.lease();
+        self.with_lock_as(resource, options, body).await
+    }
+
+    pub(super) async fn with_lock_as<G: Guard, T>(
+        &self,
+        name: &str,
+        options: LockOptions,
+        body: impl AsyncFnOnce(&mut G) -> T,
+    ) -> Result<T, WithLockError<T>> {
+        let mut guard: G = self.acquire_as(name, &options).await.map_err(WithLockError::Acquire)?;
+        let lease = guard.borrow().lease();
         let value = while_held(&lease, pin!(body(&mut guard))).await;
-        let released = guard.release().await;
+        let released = guard.into().release().await;
         match (value, released) {
             (Some(value), Ok(())) => Ok(value),
             (Some(value), Err(error)) => Err(WithLockError::Release { value, error }),

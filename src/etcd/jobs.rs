@@ -16,13 +16,14 @@ use super::{
 use crate::{
     client::{
         election::LeadError,
-        once::{Once, OnceError, Remember},
+        once::{Once, OnceError},
         with_lock::while_held,
     },
     types::{
         node::Answer,
         options::{LockOptions, LockParams, OptionsError},
         report::NodeReports,
+        retention::Retention,
     },
 };
 
@@ -31,7 +32,7 @@ const SHORTEST_PERIOD: Duration = Duration::from_secs(5);
 
 impl Etcd {
     /// Does work once: not again for `remember` after it was done, whichever replica calls. As
-    /// [`Redlock::once`](crate::Redlock::once).
+    /// [`Locker::once`](crate::Locker::once).
     ///
     /// Etcd counts whole seconds, and remembers for at least two.
     ///
@@ -51,11 +52,11 @@ impl Etcd {
     where
         F: AsyncFnOnce(&mut EtcdGuard) -> Result<T, E>,
     {
-        self.run_once(name, Remember::after(whole_seconds(remember)), body).await
+        self.run_once(name, Retention::After(whole_seconds(remember)), body).await
     }
 
     /// Does work once in each `period`, when all replicas call this from a timer of that period. As
-    /// [`Redlock::once_per`](crate::Redlock::once_per).
+    /// [`Locker::once_per`](crate::Locker::once_per).
     ///
     /// # Errors
     ///
@@ -77,13 +78,13 @@ impl Etcd {
             let error = OptionsError::TooShort { name: "period", least: SHORTEST_PERIOD };
             return Err(OnceError::Acquire(error.into()));
         }
-        self.run_once(name, Remember::in_each(period), body).await
+        self.run_once(name, Retention::Period(period), body).await
     }
 
     async fn run_once<T, E, F>(
         &self,
         name: &str,
-        remember: Remember,
+        remember: Retention,
         body: F,
     ) -> Result<Once<T>, OnceError<T, E>>
     where
@@ -109,8 +110,9 @@ impl Etcd {
             let ended = while_held(&lease, pin!(body(&mut guard))).await;
             let value = ended.ok_or(OnceError::Lost)?.map_err(OnceError::Body)?;
             // The next period must not find it, and etcd remembers for two seconds at least.
-            let is_countable = |left: &Duration| !remember.since_beginning || left.as_secs() >= 2;
-            match remember.left(clock.now().since(began)).filter(is_countable) {
+            let is_countable =
+                |left: &Duration| matches!(remember, Retention::After(_)) || left.as_secs() >= 2;
+            match remember.ttl(clock.now().since(began)).filter(is_countable) {
                 None => Ok(Once::Ran(value)),
                 Some(left) => match guard.claim.remember(&done, left).await {
                     Ok(()) => Ok(Once::Ran(value)),
@@ -127,7 +129,7 @@ impl Etcd {
     }
 
     /// Waits until this replica is the leader, and runs `term` for as long as it is. Then it stands for election again. As
-    /// [`Redlock::lead`](crate::Redlock::lead).
+    /// [`Locker::lead`](crate::Locker::lead).
     ///
     /// # Errors
     ///

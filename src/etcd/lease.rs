@@ -19,7 +19,10 @@ use super::{
     members::Class,
 };
 use crate::{
-    backend::loss::{Expiring, LossSignal},
+    backend::{
+        loss::{Expiring, LossSignal},
+        metrics::Reason,
+    },
     runtime::{
         clock::{Clock, Moment},
         rng::RandomSource,
@@ -123,7 +126,7 @@ impl Lease {
         let until = mem::take(&mut self.state().until);
         let was_valid = self.shared.clock.now() < until;
         if !was_valid && until != Moment::default() {
-            self.loss.notify();
+            self.loss.notify(Reason::Expired);
         }
         was_valid
     }
@@ -159,7 +162,7 @@ impl Lease {
         let renewed = self.shared.members.call(Class::Renew, self.remaining(), renew);
         match renewed.await.map(|response| response.value) {
             Ok(Some(sent)) => self.state().renewed(sent, clock.now(), self.params),
-            Ok(None) if self.end() => self.loss.notify(),
+            Ok(None) if self.end() => self.loss.notify(Reason::Gone),
             Ok(None) | Err(_) => {}
         }
     }

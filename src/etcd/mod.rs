@@ -16,7 +16,7 @@
 //! # }
 //! ```
 //!
-//! Options, errors and what they mean are those of [`Redlock`](crate::Redlock). In errors a node is a member of the
+//! Options, errors and what they mean are those of [`Locker`](crate::Locker). In errors a node is a member of the
 //! cluster, and the answer of one is enough.
 //!
 //! The keys of a lock are `quorumlock/lock/<name>/<number>`. A role needs to read and write below `quorumlock/`.
@@ -229,7 +229,7 @@ impl Etcd {
         Ok(EtcdGuard { claim: claim?, resource })
     }
 
-    /// Acquires the lock, runs `body` under it, and releases it: as [`Redlock::with_lock`](crate::Redlock::with_lock).
+    /// Acquires the lock, runs `body` under it, and releases it: as [`Locker::with_lock`](crate::Locker::with_lock).
     ///
     /// # Errors
     ///

@@ -15,7 +15,7 @@ use super::{
     rng::RandomSource,
 };
 
-/// What a `Redlock` gets from the machine that it runs on.
+/// What a `Locker` gets from the machine that it runs on.
 #[derive(Debug)]
 pub(crate) struct Environment {
     pub(crate) spawner: Spawner,

@@ -5,18 +5,18 @@
 //! follows from its seed.
 //!
 //! ```
-//! use quorumlock::{LockOptions, Redlock, sim::SimCluster};
+//! use quorumlock::{LockOptions, Locker, sim::SimCluster};
 //! use std::time::Duration;
 //!
 //! # tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build()?.block_on(async {
 //! let cluster = SimCluster::new(5);
 //! let process = cluster.client();
-//! let redlock = Redlock::builder().sim_client(&process).new_fleet().connect().await?;
-//! let guard = redlock.acquire("nightly-report").await?;
+//! let locker = Locker::builder().sim_client(&process).new_fleet().connect().await?;
+//! let guard = locker.acquire("nightly-report").await?;
 //!
 //! // The holder's process stands still for longer than the ttl, and another client gets the lock.
 //! process.pause();
-//! let other = Redlock::builder().sim(&cluster).new_fleet().connect().await?;
+//! let other = Locker::builder().sim(&cluster).new_fleet().connect().await?;
 //! let options = LockOptions::new().wait_timeout(Duration::from_secs(15));
 //! let _second = other.acquire_with("nightly-report", options).await?;
 //! process.resume();
@@ -42,6 +42,7 @@ mod master;
 mod counting;
 mod queue;
 mod node;
+mod admin;
 mod wire;
 mod world;
 mod server;
@@ -309,7 +310,7 @@ impl SimCluster {
     }
 }
 
-/// A simulated client process. It runs the tasks of its [`Redlock`](crate::Redlock)s.
+/// A simulated client process. It runs the tasks of its [`Locker`](crate::Locker)s.
 #[derive(Clone, Debug)]
 pub struct SimClient {
     id: usize,
@@ -321,7 +322,7 @@ pub struct SimClient {
 }
 
 impl SimClient {
-    /// The process stops while time goes on, as with `SIGSTOP`. That stops the tasks of its `Redlock`s and all that
+    /// The process stops while time goes on, as with `SIGSTOP`. That stops the tasks of its `Locker`s and all that
     /// [`run`](Self::run) started.
     pub fn pause(&self) {
         self.world.with(|state| state.note(|_| format!("c{} pauses", self.id)));

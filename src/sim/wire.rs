@@ -97,13 +97,13 @@ impl PendingReply {
     pub(super) fn answer(self, is_in_step: bool, answer: Answer) {
         match (self, answer) {
             (Self::Call(requested), Answer::Call(outcome)) if is_in_step => {
-                drop(requested.send(outcome))
+                drop(requested.send(outcome));
             }
             (Self::Batch(requested), Answer::Batch(outcomes)) if is_in_step => {
                 drop(requested.send(outcomes));
             }
             (Self::Inspect(requested), Answer::Inspect(info)) if is_in_step => {
-                drop(requested.send(Ok(*info)))
+                drop(requested.send(Ok(*info)));
             }
             (Self::Mark(requested), Answer::Mark(written)) if is_in_step => {
                 drop(requested.send(Ok(written)));

@@ -6,7 +6,7 @@ use futures::future::BoxFuture;
 
 /// A password or token, and optionally a user name.
 ///
-/// Returned by the [`credentials`](crate::RedlockBuilder::credentials) callback. `Debug` omits the password.
+/// Returned by the [`credentials`](crate::LockerBuilder::credentials) callback. `Debug` omits the password.
 #[derive(Clone)]
 pub struct Credentials {
     pub(crate) username: Option<String>,

@@ -68,9 +68,9 @@ impl fmt::Display for FailedAttempt {
 /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # let cluster = quorumlock::sim::SimCluster::new(3);
-/// # let redlock = quorumlock::Redlock::builder().sim(&cluster).new_fleet().connect().await?;
-/// let held = redlock.acquire("nightly-report").await?;
-/// match redlock.try_acquire("nightly-report").await {
+/// # let locker = quorumlock::Locker::builder().sim(&cluster).new_fleet().connect().await?;
+/// let held = locker.acquire("nightly-report").await?;
+/// match locker.try_acquire("nightly-report").await {
 ///     Ok(guard) => guard.release().await?,
 ///     Err(error) if error.is_contended() => println!("another replica does it"),
 ///     Err(error) => return Err(error.into()), // its text says what each node answered
@@ -106,11 +106,11 @@ pub enum AcquireError {
     /// The call cannot work as made. Nothing was sent; retrying is pointless.
     #[error("invalid options: {0}")]
     Options(#[from] OptionsError),
-    /// The [`Redlock`](crate::Redlock) was shut down. Should that have happened in the middle of the
+    /// The [`Locker`](crate::Locker) was shut down. Should that have happened in the middle of the
     /// round, what it set goes with its ttl.
-    #[error("the Redlock was shut down")]
+    #[error("the Locker was shut down")]
     ShutDown,
-    /// The tokio runtime in which the [`Redlock`](crate::Redlock) was connected has ended, and its connections with it.
+    /// The tokio runtime in which the [`Locker`](crate::Locker) was connected has ended, and its connections with it.
     /// Connect in a runtime that lives for as long as locks are used.
     #[error("the client's tokio runtime has ended; connect on a runtime that outlives the client")]
     RuntimeEnded,
@@ -173,8 +173,8 @@ impl AcquireError {
 /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # let cluster = quorumlock::sim::SimCluster::new(3);
-/// # let redlock = quorumlock::Redlock::builder().sim(&cluster).new_fleet().connect().await?;
-/// # let mut guard = redlock.acquire("orders:42").await?;
+/// # let locker = quorumlock::Locker::builder().sim(&cluster).new_fleet().connect().await?;
+/// # let mut guard = locker.acquire("orders:42").await?;
 /// use std::time::Duration;
 ///
 /// match guard.extend(Duration::from_secs(20)).await {
@@ -242,8 +242,8 @@ impl fmt::Display for DisplayNodes<'_> {
 /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # let cluster = quorumlock::sim::SimCluster::new(3);
-/// # let redlock = quorumlock::Redlock::builder().sim(&cluster).new_fleet().connect().await?;
-/// let guard = redlock.acquire("orders:42").await?;
+/// # let locker = quorumlock::Locker::builder().sim(&cluster).new_fleet().connect().await?;
+/// let guard = locker.acquire("orders:42").await?;
 /// if let Err(error) = guard.release().await {
 ///     if error.is_lost() {
 ///         println!("another may have worked at the same time: {error}");
@@ -295,10 +295,10 @@ impl ReleaseError {
 /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # let cluster = quorumlock::sim::SimCluster::new(3);
-/// # let redlock = quorumlock::Redlock::builder().sim(&cluster).new_fleet().connect().await?;
+/// # let locker = quorumlock::Locker::builder().sim(&cluster).new_fleet().connect().await?;
 /// use quorumlock::{LockOptions, WithLockError};
 ///
-/// let done = redlock.with_lock("report", LockOptions::new(), async |_guard| "written").await;
+/// let done = locker.with_lock("report", LockOptions::new(), async |_guard| "written").await;
 /// match done {
 ///     Ok(text) => assert_eq!(text, "written"),
 ///     Err(WithLockError::Acquire(error)) => println!("not begun: {error}"),
@@ -340,17 +340,17 @@ impl<T> WithLockError<T> {
     }
 }
 
-/// Why no [`Redlock`](crate::Redlock) was made. No connection and no task is left behind.
+/// Why no [`Locker`](crate::Locker) was made. No connection and no task is left behind.
 ///
 /// # Examples
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() {
-/// use quorumlock::{ConnectError, Redlock};
+/// use quorumlock::{ConnectError, Locker};
 ///
-/// let error = Redlock::connect(["redis://10.0.0.1"]).await.unwrap_err();
-/// assert_eq!(error, ConnectError::OneNode); // `Redlock::single_node` is for that
+/// let error = Locker::connect(["redis://10.0.0.1"]).await.unwrap_err();
+/// assert_eq!(error, ConnectError::OneNode); // `Locker::single_node` is for that
 /// # }
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -361,7 +361,7 @@ pub enum ConnectError {
     NoNodes,
     /// One node is no quorum over independent nodes; say so if it is what you want.
     #[error(
-        "one node tolerates no failure: use Redlock::single_node for that, or give three or five"
+        "one node tolerates no failure: use Locker::single_node for that, or give three or five"
     )]
     OneNode,
     /// The same server is listed twice: it has one vote, or with two databases it would have two.

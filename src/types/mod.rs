@@ -15,3 +15,6 @@ pub(crate) mod node;
 pub(crate) mod report;
 pub(crate) mod config_error;
 pub(crate) mod error;
+pub(crate) mod retention;
+pub(crate) mod holder;
+pub(crate) mod diagnosis;

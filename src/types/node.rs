@@ -75,7 +75,7 @@ pub enum NodeFailure {
         /// Why not, and for how long.
         why: String,
     },
-    /// Not sent: the `Redlock` was shut down, or its tokio runtime has ended.
+    /// Not sent: the `Locker` was shut down, or its tokio runtime has ended.
     #[error("shut down, or its runtime has ended")]
     ShutDown,
     /// The node does not know the script, so it certainly executed nothing.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::validity::{ClockDrift, validity};
 
-/// Options of one acquisition. What is not set comes from the [`Redlock`](crate::Redlock).
+/// Options of one acquisition. What is not set comes from the [`Locker`](crate::Locker).
 ///
 /// | option | default |
 /// |---|---|
@@ -19,7 +19,7 @@ use super::validity::{ClockDrift, validity};
 /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # let cluster = quorumlock::sim::SimCluster::new(3);
-/// # let redlock = quorumlock::Redlock::builder().sim(&cluster).new_fleet().connect().await?;
+/// # let locker = quorumlock::Locker::builder().sim(&cluster).new_fleet().connect().await?;
 /// use std::time::Duration;
 ///
 /// use quorumlock::LockOptions;
@@ -28,7 +28,7 @@ use super::validity::{ClockDrift, validity};
 /// let options = LockOptions::new()
 ///     .wait_timeout(Duration::from_secs(5))
 ///     .max_hold(Duration::from_secs(600));
-/// let guard = redlock.acquire_with("orders:42", options).await?;
+/// let guard = locker.acquire_with("orders:42", options).await?;
 /// # guard.release().await?;
 /// # Ok(())
 /// # }
@@ -179,6 +179,14 @@ pub enum OptionsError {
         /// The shortest allowed.
         least: Duration,
     },
+    /// The backend does not support an option or operation.
+    #[error("{name} is not supported on {backend}")]
+    Unsupported {
+        /// The option or operation.
+        name: &'static str,
+        /// The backend.
+        backend: &'static str,
+    },
     /// A duration or a bound that has to be positive is zero.
     #[error("{name} must not be zero")]
     Zero {
@@ -189,7 +197,7 @@ pub enum OptionsError {
 
 pub(crate) const DEFAULT_TTL: Duration = Duration::from_secs(10);
 
-/// The choices of a `Redlock` that apply to each of its locks.
+/// The choices of a `Locker` that apply to each of its locks.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Defaults {
     pub(crate) ttl: Duration,

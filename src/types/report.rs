@@ -153,3 +153,12 @@ pub(crate) const fn remembered(nodes: &NodeReports) -> DisplayReports<'_> {
 pub(crate) const fn released(nodes: &NodeReports) -> DisplayReports<'_> {
     DisplayReports { nodes, done: "released" }
 }
+
+/// What a [`Locker::shutdown`](crate::Locker::shutdown) left undone.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Drained {
+    /// Nodes that had not answered all releases by the end, and how many releases: what they may
+    /// still hold goes with its ttl, counted from when the node executed the acquire.
+    pub unanswered: Vec<(NodeName, usize)>,
+}

@@ -7,6 +7,15 @@ use super::options::OptionsError;
 /// The longest legal name, in bytes.
 pub(crate) const MAX_LEN: usize = 1024;
 
+/// Validates a lock name or the key of a completion record.
+pub(crate) fn check_name(name: &str) -> Result<(), OptionsError> {
+    match name.len() {
+        0 => Err(OptionsError::ResourceEmpty),
+        1..=MAX_LEN => Ok(()),
+        len => Err(OptionsError::ResourceTooLong { len, max: MAX_LEN }),
+    }
+}
+
 /// What is locked: a name that was checked (not empty, at most 1024 bytes), and its keys.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Resource {
@@ -17,12 +26,7 @@ pub(crate) struct Resource {
 
 impl Resource {
     pub(crate) fn new(prefix: &str, name: &str) -> Result<Self, OptionsError> {
-        if name.is_empty() {
-            return Err(OptionsError::ResourceEmpty);
-        }
-        if name.len() > MAX_LEN {
-            return Err(OptionsError::ResourceTooLong { len: name.len(), max: MAX_LEN });
-        }
+        check_name(name)?;
         let lock_key = Key(Arc::from(format!("{prefix}lock:{name}")));
         let name_at = lock_key.0.len().saturating_sub(name.len());
         Ok(Self { lock_key, name_at })
@@ -30,11 +34,6 @@ impl Resource {
 
     pub(crate) fn name(&self) -> &str {
         self.lock_key.0.get(self.name_at..).unwrap_or_default()
-    }
-
-    /// The key that says on each node that the resource's work was done.
-    pub(crate) fn done_key(&self, prefix: &str) -> Key {
-        Key(Arc::from(format!("{prefix}done:{}", self.name())))
     }
 
     /// The key that is set on each node while the resource is locked.

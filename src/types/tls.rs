@@ -9,7 +9,7 @@ use fred::rustls::{
 };
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject};
 
-/// TLS settings for [`RedlockBuilder::tls`](crate::RedlockBuilder::tls).
+/// TLS settings for [`LockerBuilder::tls`](crate::LockerBuilder::tls).
 ///
 /// By default, servers are verified against the system's root certificates and no client certificate is sent.
 ///
@@ -17,13 +17,13 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem:
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
-/// use quorumlock::{Redlock, TlsOptions};
+/// use quorumlock::{Locker, TlsOptions};
 /// use std::fs;
 ///
 /// let tls = TlsOptions::new()
 ///     .ca_pem(fs::read("ca.pem")?)
 ///     .client_certificate_pem(fs::read("client.pem")?, fs::read("client.key")?);
-/// let redlock = Redlock::builder().single_node("rediss://redis.internal").tls(tls).connect().await?;
+/// let locker = Locker::builder().single_node("rediss://redis.internal").tls(tls).connect().await?;
 /// # Ok(())
 /// # }
 /// ```

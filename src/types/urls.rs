@@ -3,8 +3,7 @@
 /// Splits a comma-separated list of URLs, ignoring whitespace and empty entries.
 ///
 /// A comma only separates URLs if a scheme follows it, because passwords may contain commas.
-#[must_use]
-pub fn split_urls(list: &str) -> Vec<String> {
+pub(crate) fn split_urls(list: &str) -> Vec<String> {
     let mut urls: Vec<String> = Vec::new();
     for part in list.split(',') {
         match urls.last_mut() {

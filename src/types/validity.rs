@@ -2,7 +2,7 @@
 //!
 //! `validity = ttl - elapsed - drift`, where `elapsed` runs from *before* the first request was sent
 //! to *after* the deciding reply was read, and `drift` allows for the clocks of the nodes running
-//! faster than ours. Source: [Distributed Locks with Redis][text], the Redlock algorithm's step 3 and the
+//! faster than ours. Source: [Distributed Locks with Redis][text], the Locker algorithm's step 3 and the
 //! section on whether the algorithm is asynchronous.
 //!
 //! [text]: https://redis.io/docs/latest/develop/clients/patterns/distributed-locks/
@@ -16,7 +16,7 @@ use crate::runtime::clock::Moment;
 /// The allowance over a ttl is `ttl × ppm / 1,000,000 + margin`, rounded up. It covers nodes whose
 /// clocks run *faster* than the client's by up to that much. It does not cover clocks that jump.
 ///
-/// Defaults to 10,000 ppm (1 %) plus 2 ms, the figures of the Redlock text's own implementations:
+/// Defaults to 10,000 ppm (1 %) plus 2 ms, the figures of the Locker text's own implementations:
 /// far more than the 500 ppm that NTP corrects for, and 2 ms for the resolution of Redis' expiry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClockDrift {

@@ -5,3 +5,5 @@ pub(crate) mod transport;
 pub(crate) mod admission;
 pub(crate) mod driver;
 pub(crate) mod quorum;
+pub(crate) mod connect;
+pub(crate) mod store;

@@ -6,7 +6,7 @@ use std::{
 };
 
 use quorumlock::{
-    AcquireError, FencingToken, LockGuard, LockOptions, Once, OnceError, Redlock, RedlockBuilder,
+    AcquireError, FencingToken, LockGuard, LockOptions, Locker, LockerBuilder, Once, OnceError,
 };
 use tokio::{
     sync::{Mutex, oneshot},
@@ -60,7 +60,7 @@ pub(crate) async fn lead(fleet: &Fleet, task: &Task) -> Result<End, Failure> {
 const ASK_AGAIN: Duration = Duration::from_secs(1);
 
 struct Session<'a> {
-    redlock: Redlock,
+    locker: Locker,
     signals: Signals,
     task: &'a Task,
     /// The exit status if somebody else has the lock.
@@ -72,56 +72,56 @@ impl<'a> Session<'a> {
         fleet: &Fleet,
         task: &'a Task,
         held: u8,
-        options: impl Fn(RedlockBuilder) -> RedlockBuilder,
+        options: impl Fn(LockerBuilder) -> LockerBuilder,
     ) -> Result<Self, Failure> {
         let mut signals = Signals::listen().map_err(|error| Failure::new(End::Usage, &error))?;
         // A new process on a busy machine is slow. The command gets SIGTERM with a quarter of the TTL left, so renewal
         // starts early enough to retry after a stall of a third.
-        let set = |builder: RedlockBuilder| {
+        let set = |builder: LockerBuilder| {
             builder.ttl(task.ttl).node_timeout(part(task.ttl, 10)).renew_every(part(task.ttl, 4))
         };
         let connect = async {
-            let redlock: Redlock = fleet.connect_with(|builder| options(set(builder))).await?;
-            finish_handshake(&redlock).await;
-            Ok::<Redlock, Failure>(redlock)
+            let locker: Locker = fleet.connect_with(|builder| options(set(builder))).await?;
+            finish_handshake(&locker).await;
+            Ok::<Locker, Failure>(locker)
         };
-        let redlock = tokio::select! {
-            redlock = connect => redlock?,
+        let locker = tokio::select! {
+            locker = connect => locker?,
             signal = signals.next() => return Err(Failure::silent(End::by(signal))),
         };
         if task.ttl > DEFAULT_TTL && fleet.max_ttl.is_none() {
             tell_people(LONG_TTL);
         }
-        Ok(Self { redlock, signals, task, held })
+        Ok(Self { locker, signals, task, held })
     }
 
     async fn end(self) {
-        timeout(LAST_RELEASES, self.redlock.shutdown()).await.ok();
+        timeout(LAST_RELEASES, self.locker.shutdown()).await.ok();
     }
 
     /// Runs the command under the lock, or in one of so many places.
     async fn locked(&mut self, wait: Wait, places: Option<usize>) -> Result<End, Failure> {
-        let Self { redlock, signals, task, .. } = self;
+        let Self { locker, signals, task, .. } = self;
         let acquire = async || -> Result<(LockGuard, Option<FencingToken>), AcquireError> {
             if let Some(places) = places {
                 // The client's own wait does not account for the time spent connecting.
                 let left: Duration = wait.for_lock();
                 if !left.is_zero() {
-                    if let Ok(permit) = timeout(left, redlock.permit(&task.name, places)).await {
+                    if let Ok(permit) = timeout(left, locker.permit(&task.name, places)).await {
                         return Ok((permit?, None));
                     }
                 }
-                return Ok((redlock.try_permit(&task.name, places).await?, None));
+                return Ok((locker.try_permit(&task.name, places).await?, None));
             }
             let options = LockOptions::new().wait_timeout(wait.for_lock());
-            let lock = redlock.acquire_fenced_with(&task.name, options).await?;
+            let lock = locker.acquire_fenced_with(&task.name, options).await?;
             let token = lock.token();
             Ok((LockGuard::from(lock), Some(token)))
         };
         let acquired = async {
             match acquire().await {
                 Err(error) if error.is_no_quorum() && !wait.for_quarantine().is_zero() => {
-                    redlock.wait_until_ready().await?;
+                    locker.wait_until_ready().await?;
                     acquire().await
                 }
                 result => result,
@@ -130,7 +130,7 @@ impl<'a> Session<'a> {
         let lock = tokio::select! {
             lock = acquired => lock,
             signal = signals.next() => return Err(Failure::silent(End::by(signal))),
-            never = tell_of_waiting(redlock, &task.name) => never,
+            never = tell_of_waiting(locker, &task.name) => never,
         };
         let (lock, token) = match lock {
             Ok(lock) => lock,
@@ -173,7 +173,7 @@ impl<'a> Session<'a> {
     }
 
     async fn once_now(&mut self, period: Duration, wait: Wait) -> Result<End, Failure> {
-        let Self { redlock, signals, task, .. } = self;
+        let Self { locker, signals, task, .. } = self;
         let mut begun = None;
         // Signals interrupt the wait until the body starts, and are then forwarded to the command.
         let (started, has_started) = oneshot::channel::<()>();
@@ -184,7 +184,7 @@ impl<'a> Session<'a> {
                 biased;
                 signal = signals.next() => Some(Failure::silent(End::by(signal))),
                 _ = has_started => None,
-                () = wait.expired_without_quorum(redlock) => Some(no_quorum(redlock, &task.name, &node_states(redlock))),
+                () = wait.expired_without_quorum(locker) => Some(no_quorum(locker, &task.name, &node_states(locker))),
             }
         };
         let body = async |lock: &mut LockGuard| {
@@ -196,7 +196,7 @@ impl<'a> Session<'a> {
         };
         let result = tokio::select! {
             biased;
-            result = redlock.once_per(&task.name, period, body) => result,
+            result = locker.once_per(&task.name, period, body) => result,
             Some(failure) = interrupted => return Err(failure),
         };
         let end = match result {
@@ -229,7 +229,7 @@ impl<'a> Session<'a> {
             return self.held().await;
         }
         if let AcquireError::NoQuorum(attempt) = error {
-            return no_quorum(&self.redlock, &self.task.name, &attempt.nodes.to_string());
+            return no_quorum(&self.locker, &self.task.name, &attempt.nodes.to_string());
         }
         let is_usage = matches!(error, AcquireError::Options(_));
         Failure::new(if is_usage { End::Usage } else { End::NoQuorum }, error)
@@ -240,25 +240,25 @@ impl<'a> Session<'a> {
         if self.held == 0 {
             return Failure::silent(End::Held(0));
         }
-        let holder = whose(&self.redlock, &self.task.name).await;
+        let holder = whose(&self.locker, &self.task.name).await;
         Failure::new(End::Held(self.held), &format!("did not get {}{holder}", self.task.name))
     }
 }
 
 /// Says whom a person waits for. Never returns.
-async fn tell_of_waiting<T>(redlock: &Redlock, name: &str) -> T {
+async fn tell_of_waiting<T>(locker: &Locker, name: &str) -> T {
     sleep(Duration::from_secs(1)).await;
-    if redlock.is_ready() {
-        tell_people(&format!("waits for {name}{}", whose(redlock, name).await));
+    if locker.is_ready() {
+        tell_people(&format!("waits for {name}{}", whose(locker, name).await));
     } else {
-        tell_people(&format!("waiting for a quorum [{}]", node_states(redlock)));
+        tell_people(&format!("waiting for a quorum [{}]", node_states(locker)));
     }
     std::future::pending().await
 }
 
 /// `, which … has`, if that is known.
-async fn whose(redlock: &Redlock, name: &str) -> String {
-    let holder = redlock.holder(name).await.ok().flatten();
+async fn whose(locker: &Locker, name: &str) -> String {
+    let holder = locker.holder(name).await.ok().flatten();
     holder.map_or(String::new(), |holder| format!(", which {} has", printable(holder.identity())))
 }
 

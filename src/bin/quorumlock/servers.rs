@@ -6,13 +6,11 @@ use std::{
     time::Duration,
 };
 
-use quorumlock::{
-    ConnectError, NodeState, NodeStatus, Redlock, RedlockBuilder, in_one_slot, split_urls,
-};
+use quorumlock::{ConnectError, Diagnosis, Locker, LockerBuilder, NodeState, NodeStatus};
 use serde::Deserialize;
 use tokio::time::{Instant, timeout};
 
-use crate::{args, limits::End, say::Failure, span};
+use crate::{args, limits::End, say::Failure, span, tls::Tls};
 
 /// What the file says.
 #[derive(Debug, Default, Deserialize)]
@@ -25,6 +23,7 @@ pub(crate) struct Fleet {
     pub(crate) is_existing: bool,
     #[serde(default)]
     serverless: bool,
+    tls: Option<Tls>,
 }
 
 impl Fleet {
@@ -36,7 +35,7 @@ impl Fleet {
         let file = given.config.or_else(|| usual.into_iter().find(|file| file.exists()));
         let mut fleet = file.as_deref().map(read).transpose()?.unwrap_or_default();
         if !given.nodes.is_empty() {
-            fleet.nodes = given.nodes.iter().flat_map(|list| split_urls(list)).collect();
+            fleet.nodes = given.nodes;
         }
         if fleet.nodes.is_empty() {
             return Err(Failure::new(End::Usage, NO_NODES));
@@ -44,11 +43,8 @@ impl Fleet {
         Ok(fleet)
     }
 
-    fn builder(&self) -> Result<RedlockBuilder, Failure> {
-        let mut builder = match &*self.nodes {
-            [url] => Redlock::builder().single_node(url),
-            urls => Redlock::builder().nodes(urls),
-        };
+    fn builder(&self) -> Result<LockerBuilder, Failure> {
+        let mut builder: LockerBuilder = Locker::builder().urls(&self.nodes.join(","));
         if let Some(prefix) = &self.key_prefix {
             builder = builder.key_prefix(prefix);
         }
@@ -56,43 +52,45 @@ impl Fleet {
             let wrong = |why| Failure::new(End::Usage, &format!("max_ttl: {why}"));
             builder = builder.max_ttl(span::parse(max_ttl).map_err(wrong)?);
         }
+        if let Some(tls) = &self.tls {
+            builder = tls.apply(builder)?;
+        }
         if self.serverless {
             builder = builder.serverless();
         }
         Ok(if self.is_existing { builder.existing_fleet() } else { builder })
     }
 
-    /// The key that a lock has on each server.
-    pub(crate) fn lock_key(&self, name: &str) -> String {
-        let prefix = self.key_prefix.as_deref().unwrap_or("quorumlock:");
-        let schemes = self.nodes.iter().filter_map(|url| url.split_once("://"));
-        let is_cluster = schemes.into_iter().any(|(scheme, _)| scheme.ends_with("-cluster"));
-        let prefix = if is_cluster { in_one_slot(prefix) } else { prefix.to_owned() };
-        format!("{prefix}lock:{name}")
+    /// Checks each server. Returns nothing if the configuration is invalid; connecting reports that.
+    pub(crate) async fn diagnose(&self) -> Vec<Diagnosis> {
+        match self.builder().map(LockerBuilder::connect_lazy) {
+            Ok(Ok(locker)) => locker.diagnose().await,
+            Ok(Err(_)) | Err(_) => Vec::new(),
+        }
     }
 
     /// Connects to look at locks, which is in no hurry.
-    pub(crate) async fn connect(&self) -> Result<Redlock, Failure> {
+    pub(crate) async fn connect(&self) -> Result<Locker, Failure> {
         self.connect_with(|builder| builder.node_timeout(PATIENCE)).await
     }
 
     /// Connects, and tells how the servers are once none of them is just about to vote.
     pub(crate) async fn statuses(&self) -> Result<Vec<NodeStatus>, Failure> {
-        let redlock = self.connect().await?;
-        let mut events = redlock.node_events();
+        let locker = self.connect().await?;
+        let mut events = locker.node_events();
         let settled = async {
-            while redlock.nodes().iter().any(|node| votes_soon(&node.state)) {
+            while locker.nodes().iter().any(|node| votes_soon(&node.state)) {
                 events.next().await;
             }
         };
         timeout(SOON, settled).await.ok();
-        Ok(redlock.nodes())
+        Ok(locker.nodes())
     }
 
     pub(crate) async fn connect_with(
         &self,
-        options: impl FnOnce(RedlockBuilder) -> RedlockBuilder,
-    ) -> Result<Redlock, Failure> {
+        options: impl FnOnce(LockerBuilder) -> LockerBuilder,
+    ) -> Result<Locker, Failure> {
         options(self.builder()?).connect().await.map_err(|error| {
             let is_usage =
                 !matches!(error, ConnectError::NoQuorum { .. } | ConnectError::Unfit { .. });
@@ -123,5 +121,5 @@ fn read(file: &Path) -> Result<Fleet, Failure> {
     toml::from_str(&text).map_err(|_| wrong(FIELDS))
 }
 
-const FIELDS: &str = "it may have nodes = [\"redis://…\", …], key_prefix = \"…\", max_ttl = \"60s\", serverless = true and \
-    existing_fleet = true, and nothing else";
+const FIELDS: &str = "it may have nodes = [\"redis://…\", …], key_prefix = \"…\", max_ttl = \"60s\", serverless = true, \
+    existing_fleet = true and a [tls] table with ca_file, cert_file, key_file and danger_skip_verification, and nothing else";

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorumlock::{NodeState, Redlock};
+use quorumlock::{Locker, NodeState};
 use tokio::time::{sleep, timeout};
 
 use crate::{clock, limits::End, say::Failure};
@@ -43,18 +43,18 @@ impl Wait {
     }
 
     /// Resolves once the deadline has passed and too few nodes vote. An attempt on healthy nodes may finish.
-    pub(crate) async fn expired_without_quorum(self, redlock: &Redlock) {
+    pub(crate) async fn expired_without_quorum(self, locker: &Locker) {
         sleep(self.for_quarantine()).await;
-        let mut events = redlock.node_events();
-        while redlock.is_ready() {
+        let mut events = locker.node_events();
+        while locker.is_ready() {
             events.next().await;
         }
     }
 }
 
 /// Reports a missing quorum. The library's own message recommends methods that the command line does not have.
-pub(crate) fn no_quorum(redlock: &Redlock, name: &str, nodes: &str) -> Failure {
-    let is_quarantined: bool = redlock
+pub(crate) fn no_quorum(locker: &Locker, name: &str, nodes: &str) -> Failure {
+    let is_quarantined: bool = locker
         .nodes()
         .iter()
         .any(|node| matches!(node.state, NodeState::Quarantined { until: Some(_), .. }));
@@ -70,11 +70,11 @@ pub(crate) fn no_quorum(redlock: &Redlock, name: &str, nodes: &str) -> Failure {
 }
 
 /// Lets distant servers that are already replying finish their handshake after a short connect timeout.
-pub(crate) async fn finish_handshake(redlock: &Redlock) {
-    let mut events = redlock.node_events();
-    let is_joining = || redlock.nodes().iter().any(|node| node.state == NodeState::Joining);
+pub(crate) async fn finish_handshake(locker: &Locker) {
+    let mut events = locker.node_events();
+    let is_joining = || locker.nodes().iter().any(|node| node.state == NodeState::Joining);
     let finished = async {
-        while !redlock.is_ready() && is_joining() {
+        while !locker.is_ready() && is_joining() {
             events.next().await;
         }
     };
@@ -82,8 +82,8 @@ pub(crate) async fn finish_handshake(redlock: &Redlock) {
 }
 
 /// The state of each node, for a message.
-pub(crate) fn node_states(redlock: &Redlock) -> String {
+pub(crate) fn node_states(locker: &Locker) -> String {
     let states: Vec<String> =
-        redlock.nodes().iter().map(|status| format!("{}: {}", status.node, status.state)).collect();
+        locker.nodes().iter().map(|status| format!("{}: {}", status.node, status.state)).collect();
     states.join("; ")
 }

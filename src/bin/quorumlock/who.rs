@@ -1,43 +1,30 @@
 //! `quorumlock who` and `quorumlock free`: who has which lock, and taking it away.
 
-use std::{
-    collections::BTreeSet,
-    io::{self, IsTerminal, Write},
-};
+use std::io::{self, IsTerminal, Write};
 
-use futures::{StreamExt, TryStreamExt, future::join_all, stream};
-use quorumlock::AcquireError;
+use quorumlock::{AcquireError, Holder, Locker, NodeOutcome, NodeReports};
 use serde_json::{Value, json};
 
 use crate::{
     args::{Free, Who},
     limits::End,
-    node::Node,
     say::{Failure, note},
     servers::Fleet,
     show::{printable, show, write},
 };
 
-/// Of how many locks the holders are asked for at the same time.
-const AT_ONCE: usize = 64;
-
 /// Shows who has a lock, or who has which. Fails like `grep` if there is none.
 pub(crate) async fn who(fleet: &Fleet, who: Who) -> Result<End, Failure> {
-    let names = match who.name {
-        Some(name) => BTreeSet::from([name]),
-        None => names(fleet).await?,
+    let locker: Locker = fleet.connect().await?;
+    let held: Vec<(String, Holder)> = match who.name {
+        Some(name) => Vec::from_iter(holder(&locker, &name).await?.map(|holder| (name, holder))),
+        None => locker.holders().await.map_err(|error| failure("list the locks", &error))?,
     };
-    let redlock = fleet.connect().await?;
-    let holders = stream::iter(names).map(async |name| {
-        let holder = redlock.holder(&name).await;
-        let row = holder.map_err(|error| unknown_holder(&name, &error))?.map(|holder| {
-            let left_ms = u64::try_from(holder.remaining().as_millis()).unwrap_or(u64::MAX);
-            json!({ "lock": name, "holder": holder.identity(), "remaining_ms": left_ms })
-        });
-        Ok(row)
-    });
-    let held: Vec<Option<Value>> = holders.buffered(AT_ONCE).try_collect().await?;
-    let held: Vec<Value> = held.into_iter().flatten().collect();
+    let row = |(name, holder): &(String, Holder)| {
+        let remaining_ms: u64 = u64::try_from(holder.remaining().as_millis()).unwrap_or(u64::MAX);
+        json!({ "lock": name, "holder": holder.identity(), "remaining_ms": remaining_ms })
+    };
+    let held: Vec<Value> = held.iter().map(row).collect();
     let nobody = held.is_empty();
     if nobody && !who.json {
         note("nobody has it");
@@ -47,58 +34,24 @@ pub(crate) async fn who(fleet: &Fleet, who: Who) -> Result<End, Failure> {
     Ok(End::Exited(u8::from(nobody)))
 }
 
-fn unknown_holder(name: &str, error: &AcquireError) -> Failure {
+async fn holder(locker: &Locker, name: &str) -> Result<Option<Holder>, Failure> {
+    locker
+        .holder(name)
+        .await
+        .map_err(|error| failure(&format!("determine the holder of {name:?}"), &error))
+}
+
+fn failure(action: &str, error: &AcquireError) -> Failure {
     let cause: String = error
         .nodes()
         .map_or_else(|| error.to_string(), |nodes| format!("too few nodes replied [{nodes}]"));
-    Failure::new(End::NoQuorum, &format!("cannot determine the holder of {name:?}: {cause}"))
+    Failure::new(End::NoQuorum, &format!("cannot {action}: {cause}"))
 }
-
-/// What is locked on any node.
-async fn names(fleet: &Fleet) -> Result<BTreeSet<String>, Failure> {
-    let start = fleet.lock_key("");
-    let nodes = Node::all(fleet).await;
-    if nodes.iter().any(|node| node.is_cluster) {
-        return Err(Failure::new(End::Usage, "a cluster cannot list its locks: give a name"));
-    }
-    let named =
-        async |node| keys(node, &start).await.map_err(|why| format!("{}: {why}", node.name));
-    let answers = join_all(nodes.iter().map(named)).await;
-    // What a quorum has is also on one node of any quorum.
-    if answers.iter().flatten().count() <= nodes.len() / 2 {
-        let why = answers.into_iter().filter_map(Result::err).collect::<Vec<_>>().join("; ");
-        return Err(Failure::new(End::NoQuorum, &why));
-    }
-    let keys = answers.iter().flatten().flatten();
-    Ok(keys.filter_map(|key| key.strip_prefix(&start).map(str::to_owned)).collect())
-}
-
-/// The keys of a node that begin so.
-async fn keys(node: &Node, start: &str) -> Result<Vec<String>, String> {
-    // What only looks alike is left out by the caller.
-    let pattern = start.replace(['*', '[', ']', '\\'], "?") + "*";
-    let (mut all, mut cursor) = (Vec::new(), "0".to_owned());
-    loop {
-        let page = node.ask("SCAN", 0, &[&cursor, "MATCH", &pattern, "COUNT", "1000"]).await?;
-        let (next, keys): (String, Vec<String>) =
-            page.convert().map_err(|error| error.details().to_owned())?;
-        all.extend(keys);
-        if next == "0" {
-            return Ok(all);
-        }
-        cursor = next;
-    }
-}
-
-/// Deletes a lock's key if this holder has it.
-const DELETE: &str = "
-    local value = redis.call('GET', KEYS[1])
-    return value and (value:match('@(.*)') or '') == ARGV[1] and redis.call('DEL', KEYS[1]) or 0";
 
 pub(crate) async fn free(fleet: &Fleet, free: Free) -> Result<End, Failure> {
-    let holder = fleet.connect().await?.holder(&free.name).await;
+    let locker: Locker = fleet.connect().await?;
     let name = printable(&free.name);
-    let Some(holder) = holder.map_err(|error| unknown_holder(&free.name, &error))? else {
+    let Some(holder) = holder(&locker, &free.name).await? else {
         note(&format!("nobody has {name}"));
         return Ok(End::Exited(1));
     };
@@ -106,19 +59,17 @@ pub(crate) async fn free(fleet: &Fleet, free: Free) -> Result<End, Failure> {
     if !free.yes && !confirm(&name, &whose)? {
         return Ok(End::Exited(1));
     }
-    let (key, nodes) = (fleet.lock_key(&free.name), Node::all(fleet).await);
-    let delete = async |node: &Node| {
-        let deleted = node.ask("EVAL", 2, &[DELETE, "1", &key, holder.identity()]).await;
-        deleted
-            .inspect_err(|why| note(&format!("{}: {why}", node.name)))
-            .is_ok_and(|deleted| deleted.as_u64() == Some(1))
-    };
-    let deleted = join_all(nodes.iter().map(delete)).await;
-    let freed = deleted.iter().filter(|is_deleted| **is_deleted).count();
+    let released = locker.force_release(&free.name, &holder).await;
+    let nodes: NodeReports =
+        released.map_err(|error| failure(&format!("release {name}"), &error))?;
+    for failed in nodes.iter().filter(|node| matches!(node.outcome, NodeOutcome::Failed(_))) {
+        note(&failed.to_string());
+    }
+    let freed: usize = nodes.done();
     if freed == 0 {
         return Err(Failure::new(End::NoQuorum, &format!("{name} is not {whose}'s any more")));
     }
-    write(format!("took {name} from {whose} on {freed} of {} nodes\n", nodes.len()));
+    write(format!("took {name} from {whose} on {freed} of {} nodes\n", nodes.iter().len()));
     Ok(End::Exited(0))
 }
 

@@ -4,12 +4,12 @@ use std::{fmt::Display, sync::Arc};
 
 use futures::{FutureExt, TryFutureExt};
 
-use super::RedlockBuilder;
+use super::LockerBuilder;
 use crate::types::credentials::Credentials;
 #[cfg(feature = "rustls")]
 use crate::types::tls::TlsOptions;
 
-impl RedlockBuilder {
+impl LockerBuilder {
     /// Sets a custom CA or client certificate for all connections, including those to sentinels and Cluster nodes.
     ///
     /// Every URL must have a TLS scheme, such as `rediss://`; otherwise [`connect`](Self::connect) fails.
@@ -35,9 +35,9 @@ impl RedlockBuilder {
     /// ```no_run
     /// # async fn current_token() -> std::io::Result<String> { Ok(String::new()) }
     /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
-    /// use quorumlock::{Credentials, Redlock};
+    /// use quorumlock::{Credentials, Locker};
     ///
-    /// let redlock = Redlock::builder()
+    /// let locker = Locker::builder()
     ///     .single_node("rediss://redis.internal")
     ///     .credentials(|_address| async {
     ///         current_token().await.map(|token| Credentials::new("locks", token))

@@ -1,15 +1,20 @@
-//! The options of a `Redlock`.
+//! The options of a `Locker`.
 
 mod connection;
 mod start;
+mod constructors;
 
-use std::{fmt, time::Duration};
+use std::{
+    fmt,
+    panic::{RefUnwindSafe, UnwindSafe},
+    time::Duration,
+};
 
 use fred::types::config::Config;
 use tokio::runtime::Handle;
 
 #[cfg(doc)]
-use super::locker::Redlock;
+use super::locker::Locker;
 #[cfg(feature = "sim")]
 use crate::sim::{SimClient, SimCluster};
 use crate::{
@@ -17,6 +22,7 @@ use crate::{
     runtime::spawn::Placement,
     types::{
         options::{Defaults, Renewal},
+        urls::split_urls,
         validity::ClockDrift,
     },
 };
@@ -24,7 +30,7 @@ use crate::{
 /// No counter is kept for longer without use: servers refuse times that are too long.
 const LONGEST_IDLE: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
-/// Sets up a [`Redlock`].
+/// Sets up a [`Locker`].
 ///
 /// | option | default |
 /// |---|---|
@@ -56,9 +62,9 @@ const LONGEST_IDLE: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 /// # let cluster = quorumlock::sim::SimCluster::new(3);
 /// use std::time::Duration;
 ///
-/// use quorumlock::Redlock;
+/// use quorumlock::Locker;
 ///
-/// let redlock = Redlock::builder()
+/// let locker = Locker::builder()
 ///     .nodes(["redis://10.0.0.1", "redis://10.0.0.2", "redis://10.0.0.3"])
 /// #   .sim(&cluster)
 ///     .ttl(Duration::from_secs(5))
@@ -70,7 +76,7 @@ const LONGEST_IDLE: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 /// ```
 #[must_use = "a builder does nothing until it is connected"]
 #[expect(clippy::struct_excessive_bools, reason = "each is a choice of its own")]
-pub struct RedlockBuilder {
+pub struct LockerBuilder {
     servers: Vec<Server>,
     single_node: bool,
     defaults: Defaults,
@@ -89,7 +95,11 @@ pub struct RedlockBuilder {
     sim: Option<SimClient>,
 }
 
-impl RedlockBuilder {
+// The credentials callback and the runtime handle are only used after the builder is consumed.
+impl UnwindSafe for LockerBuilder {}
+impl RefUnwindSafe for LockerBuilder {}
+
+impl LockerBuilder {
     pub(crate) fn new() -> Self {
         Self {
             servers: Vec::new(),
@@ -112,6 +122,22 @@ impl RedlockBuilder {
             #[cfg(feature = "sim")]
             sim: None,
         }
+    }
+
+    /// Sets the servers from one URL or a comma-separated list. Whitespace and empty entries are ignored.
+    ///
+    /// | URLs | Backend |
+    /// |---|---|
+    /// | one `redis://`, `valkey://` or `redis+unix://` | a [single node](Locker::single_node) |
+    /// | several of these | Redlock over [independent masters](Self::nodes) |
+    /// | one `redis-sentinel://` or `redis-cluster://` | a single node whose master can change |
+    /// | one or more `etcd://` | an etcd cluster; requires the `etcd` feature |
+    ///
+    /// For TLS, use `rediss`, `valkeys` or `etcds` and enable the `rustls` feature.
+    pub fn urls(mut self, list: &str) -> Self {
+        self = self.nodes(split_urls(list));
+        self.single_node = self.servers.len() == 1;
+        self
     }
 
     /// The servers, by URL: `redis://[[user]:password@]host[:port][/database]`, or `rediss://` for TLS with the
@@ -139,7 +165,7 @@ impl RedlockBuilder {
         self
     }
 
-    /// One server alone; see [`Redlock::single_node`].
+    /// One server alone; see [`Locker::single_node`].
     pub fn single_node(mut self, url: impl AsRef<str>) -> Self {
         self = self.nodes([url]);
         self.single_node = true;
@@ -172,7 +198,7 @@ impl RedlockBuilder {
         self
     }
 
-    /// One server alone, by a fred configuration; see [`Redlock::single_node`].
+    /// One server alone, by a fred configuration; see [`Locker::single_node`].
     pub fn single_fred_config(mut self, config: Config) -> Self {
         self = self.fred_configs([config]);
         self.single_node = true;
@@ -196,7 +222,7 @@ impl RedlockBuilder {
         self
     }
 
-    /// How long [`Redlock::acquire`] goes on trying, measured from the call. Defaults to 30 s.
+    /// How long [`Locker::acquire`] goes on trying, measured from the call. Defaults to 30 s.
     pub fn wait(mut self, wait: Duration) -> Self {
         self.defaults.wait = wait;
         self
@@ -310,7 +336,7 @@ impl RedlockBuilder {
         self
     }
 
-    /// What this client is called in the keys of its locks, for [`holder`](Redlock::holder): one word, as `pod-7`.
+    /// What this client is called in the keys of its locks, for [`holder`](Locker::holder): one word, as `pod-7`.
     pub fn identity(mut self, identity: impl Into<String>) -> Self {
         self.identity = Some(identity.into());
         self
@@ -319,7 +345,7 @@ impl RedlockBuilder {
     /// Runs connections and renewal on a thread owned by the client, so that blocking application code cannot make it
     /// lose a lock. This is the default when [`connect`](Self::connect) is called on a multi-threaded runtime.
     ///
-    /// The thread stops when the last clone and guard of the client are dropped, on [`Redlock::shutdown`], or when the
+    /// The thread stops when the last clone and guard of the client are dropped, on [`Locker::shutdown`], or when the
     /// runtime that called `connect` shuts down. A hung process keeps its locks unless [`max_hold`](Self::max_hold) is
     /// set. Simulated clients ignore this option.
     pub fn dedicated_thread(mut self) -> Self {
@@ -346,9 +372,9 @@ impl RedlockBuilder {
     }
 }
 
-impl fmt::Debug for RedlockBuilder {
+impl fmt::Debug for LockerBuilder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("RedlockBuilder")
+        f.debug_struct("LockerBuilder")
             .field("nodes", &self.servers.len())
             .field("defaults", &self.defaults)
             .finish_non_exhaustive()

@@ -4,19 +4,16 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::runtime::Handle;
 
-use super::RedlockBuilder;
+use super::LockerBuilder;
 use crate::{
     backend::redis::{
-        admission::{Fleet, members, registry::NodeRegistry},
-        driver::{Common, NodeDriver},
-        protocol::{FleetKeys, Node},
-        quorum::{Quorum, renewal::Watchdog},
+        admission::{Fleet, members},
+        connect::check_members,
+        protocol::{FleetKeys, Node, admin::Admin},
+        store::RedisBackend,
         transport::RedisNode,
     },
-    client::{
-        connect::{check_members, wait_for_quorum},
-        locker::Redlock,
-    },
+    client::locker::Locker,
     runtime::{
         clock::Clock,
         rng::RandomSource,
@@ -26,16 +23,16 @@ use crate::{
         error::ConnectError,
         identity,
         node::NodeName,
-        options::{LockOptions, OptionsError, millis},
+        options::{LockOptions, LockParams, OptionsError},
     },
 };
 
-impl RedlockBuilder {
+impl LockerBuilder {
     /// Connects to all nodes at once.
     ///
     /// Returns when all are connected, or 200 ms after a quorum is: a minority that is down is picked
     /// up when it comes. The first time that a fleet is used it takes a second longer.
-    /// It does not wait for the quarantine of restarted servers; see [`Redlock::wait_until_ready`].
+    /// It does not wait for the quarantine of restarted servers; see [`Locker::wait_until_ready`].
     ///
     /// # Errors
     ///
@@ -48,14 +45,31 @@ impl RedlockBuilder {
     /// # Cancel safety
     ///
     /// Cancel safe: dropping the future closes what was opened.
-    pub async fn connect(mut self) -> Result<Redlock, ConnectError> {
+    pub async fn connect(self) -> Result<Locker, ConnectError> {
+        let limit: Duration = self.connection.timeout;
+        let locker: Locker = self.connect_lazy()?;
+        if let Err(error) = locker.backend.connected(limit).await {
+            locker.shutdown().await;
+            return Err(error);
+        }
+        Ok(locker)
+    }
+
+    /// Validates the configuration and returns at once. The client connects in the background.
+    ///
+    /// Connection failures appear in [`Locker::nodes`] and in the errors of later calls.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if a URL or option is invalid, or if called outside a tokio runtime.
+    pub fn connect_lazy(mut self) -> Result<Locker, ConnectError> {
         let runtime = Handle::try_current().map_err(|_| ConnectError::NoRuntime)?;
-        let node_timeout = self.check_options()?;
+        let params: LockParams = self.check_options()?;
         #[cfg(feature = "sim")]
         if let Some(client) = self.sim.take() {
             let nodes = client.nodes(self.connection.timeout);
             check_members(&nodes.iter().map(Node::name), nodes.len() == 1)?;
-            return self.connect_to(nodes, node_timeout, client.environment(runtime)).await;
+            return Ok(self.start_redis(nodes, params, client.environment(runtime)));
         }
         let nodes: Vec<RedisNode> = match &*self.servers {
             [server] if self.single_node => {
@@ -76,20 +90,16 @@ impl RedlockBuilder {
             random: RandomSource::System,
             identity: identity::of_process(),
         };
-        self.connect_to(nodes, node_timeout, environment).await
+        Ok(self.start_redis(nodes, params, environment))
     }
 
-    async fn connect_to<N: Node>(
+    fn start_redis<N: Node + Admin>(
         self,
         nodes: Vec<N>,
-        node_timeout: Duration,
+        params: LockParams,
         environment: Environment,
-    ) -> Result<Redlock, ConnectError> {
-        let Environment { spawner, clock, random, identity } = environment;
-        let identity = self.identity.as_deref().unwrap_or(&identity);
-        let (mut drivers, mut tasks) = (Vec::new(), Vec::new());
-        let (drift, legacy_yield) = (self.defaults.drift, Arc::default());
-        let common = Common::new(self.max_in_flight, node_timeout, drift, &legacy_yield, &random);
+    ) -> Locker {
+        let identity: &str = self.identity.as_deref().unwrap_or(&environment.identity);
         let names: Vec<NodeName> = nodes.iter().map(|node| node.name().clone()).collect();
         let fleet = Fleet {
             members: members(&names),
@@ -103,31 +113,12 @@ impl RedlockBuilder {
             allows_eviction: self.allow_eviction,
             makes_wait: self.make_wait,
         };
-        let registry =
-            Arc::new(NodeRegistry::new(fleet, millis(self.defaults.ttl), clock, random.clone()));
-        for (index, node) in nodes.into_iter().enumerate() {
-            let node = Arc::new(node);
-            let (driver, task) = NodeDriver::start(node, &common, &registry, index, &spawner);
-            drivers.push(driver);
-            tasks.push(task);
-        }
-        let (watchdog, watching) = Watchdog::new(clock, self.max_in_flight.div_ceil(2));
-        tasks.push(spawner.spawn(watching));
-        let quorum =
-            Quorum::new(drivers, clock, random, registry, legacy_yield, self.max_in_flight);
-        let key_prefix = self.key_prefix.into_boxed_str();
-        let redlock = Redlock::new(quorum, self.defaults, key_prefix, watchdog, tasks);
-        match wait_for_quorum(&redlock, self.connection.timeout).await {
-            Ok(()) => Ok(redlock),
-            Err(error) => {
-                redlock.shutdown().await;
-                Err(error)
-            }
-        }
+        let backend = RedisBackend::start(nodes, fleet, params, self.max_in_flight, &environment);
+        Locker::new(Arc::new(backend), self.defaults, environment)
     }
 
-    /// The node timeout of an attempt without options of its own.
-    fn check_options(&self) -> Result<Duration, OptionsError> {
+    /// Returns the parameters of a lock with default options.
+    fn check_options(&self) -> Result<LockParams, OptionsError> {
         let params = self.defaults.params(LockOptions::new())?;
         if self.connection.timeout.is_zero() {
             return Err(OptionsError::Zero { name: "connect_timeout" });
@@ -138,6 +129,6 @@ impl RedlockBuilder {
         if self.max_in_flight == 0 {
             return Err(OptionsError::Zero { name: "max_in_flight" });
         }
-        Ok(params.node_timeout)
+        Ok(params)
     }
 }

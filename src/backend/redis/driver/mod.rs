@@ -95,7 +95,7 @@ enum Request {
     },
 }
 
-/// What the lanes of one `Redlock` have in common.
+/// What the lanes of one `Locker` have in common.
 #[derive(Clone, Debug)]
 pub(crate) struct Common {
     /// How many votes may be on their way to a node.
@@ -110,7 +110,7 @@ pub(crate) struct Common {
 }
 
 impl Common {
-    /// The silence that is allowed follows the `Redlock`'s node timeout, and not that of one caller. So a caller in
+    /// The silence that is allowed follows the `Locker`'s node timeout, and not that of one caller. So a caller in
     /// a hurry does not take a healthy node that is far away from the others.
     pub(crate) fn new(
         max_in_flight: usize,

@@ -5,9 +5,8 @@
 
 use std::fmt;
 
-#[cfg(feature = "sim")]
-use crate::types::owner_id::OwnerId;
 use crate::types::{fencing_token, node::NodeName, options::millis, resource::Key};
+use crate::{backend::interface::RecordKind, types::owner_id::OwnerId};
 
 /// What a node is asked for votes with: its marker has to begin like this.
 #[derive(Clone, PartialEq, Eq)]
@@ -63,9 +62,17 @@ impl FleetKeys {
     }
 
     /// What stands in a lock's key while it is this owner's.
-    #[cfg(feature = "sim")]
     pub(crate) fn lock_value(&self, owner: OwnerId) -> String {
         format!("{owner}{}", self.called.as_str())
+    }
+
+    /// The key of a lock or completion record.
+    pub(crate) fn key(&self, kind: RecordKind, name: &str) -> Key {
+        let kind: &str = match kind {
+            RecordKind::Lock => "lock",
+            RecordKind::Completion => "done",
+        };
+        Key::new(&format!("{}{kind}:{name}", self.prefix.as_str()))
     }
 
     /// What of a lock's key is the name of the resource.

@@ -9,6 +9,7 @@ pub(crate) mod marker;
 pub(crate) mod server_info;
 mod operation;
 pub mod script;
+pub(crate) mod admin;
 
 use std::{future::Future, time::Duration};
 

@@ -18,6 +18,7 @@ use std::{
 };
 
 use super::{
+    Quorum,
     attempt::Granted,
     claim::Claim,
     ownership::{self, Origin},
@@ -27,7 +28,7 @@ use super::{
 use crate::{
     backend::{
         loss::{Expiring, LossSignal},
-        metrics::{Held, Reason},
+        metrics::Reason,
         redis::driver::ReplyTo,
     },
     runtime::clock::Moment,
@@ -45,7 +46,6 @@ use crate::{
 pub(crate) struct Lease {
     pub(crate) params: Arc<LockParams>,
     pub(crate) loss: LossSignal,
-    held: Held,
     state: Mutex<State>,
 }
 
@@ -55,8 +55,6 @@ struct State {
     valid_until: Moment,
     /// The end of the longest time that it may be held.
     hold_until: Moment,
-    /// The last renewal did not succeed.
-    at_risk: bool,
     /// The answers have been read that came after the grant.
     is_settled: bool,
     /// When the watchdog will look at it.
@@ -118,23 +116,17 @@ impl Expiring for Lease {
 }
 
 impl Lease {
-    pub(crate) fn new(granted: Granted, params: Arc<LockParams>, held: Held) -> Self {
+    pub(crate) fn new(granted: Granted, params: Arc<LockParams>) -> Self {
         let Granted { claim, started, valid_until, .. } = granted;
         let hold_until = params.max_hold.map_or(Moment::NEVER, |max_hold| started.plus(max_hold));
         let valid_until = valid_until.min(hold_until);
-        let (at_risk, is_settled, scheduled, end) = Default::default();
-        let state = State { claim, valid_until, hold_until, at_risk, is_settled, scheduled, end };
-        Self { params, loss: LossSignal::default(), held, state: Mutex::new(state) }
+        let (is_settled, scheduled, end) = Default::default();
+        let state = State { claim, valid_until, hold_until, is_settled, scheduled, end };
+        Self { params, loss: LossSignal::default(), state: Mutex::new(state) }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// What is left, if the last renewal did not succeed.
-    pub(crate) fn remaining_at_risk(&self) -> Option<Duration> {
-        let at_risk = self.state().at_risk;
-        at_risk.then(|| self.remaining())
     }
 
     pub(crate) fn owner(&self) -> OwnerId {
@@ -143,6 +135,10 @@ impl Lease {
 
     pub(crate) fn reports(&self) -> NodeReports {
         self.state().claim.reports()
+    }
+
+    pub(super) fn quorum(&self) -> Arc<Quorum> {
+        Arc::clone(self.state().claim.quorum())
     }
 
     /// How many nodes there are.
@@ -171,7 +167,7 @@ impl Lease {
         let Some(renew_every) = self.params.renew_every.filter(|_| may_be_renewed) else {
             return Some(end);
         };
-        let due = if state.at_risk {
+        let due = if self.loss.is_at_risk() {
             // Sooner and sooner, but never in a tight loop.
             let left = end.since(now);
             let soon = left.checked_div(4).unwrap_or_default().min(renew_every);
@@ -252,7 +248,7 @@ impl Lease {
         match renewed {
             Renewed::Until(until) => {
                 state.valid_until = until.min(state.hold_until);
-                state.at_risk = false;
+                self.loss.renewed();
             }
             Renewed::Lost => {
                 let reason = if now < state.valid_until {
@@ -263,10 +259,9 @@ impl Lease {
                     Reason::Expired
                 };
                 drop(state);
-                self.signal_loss(reason);
+                self.loss.notify(reason);
             }
             Renewed::Inconclusive { .. } => {
-                state.at_risk = true;
                 drop(state);
                 self.loss.warn();
             }
@@ -282,7 +277,7 @@ impl Lease {
         let has_ended = state.end.is_some();
         drop(state);
         if ends_now {
-            self.signal_loss(Reason::Expired);
+            self.loss.notify(Reason::Expired);
         }
         has_ended
     }
@@ -291,13 +286,8 @@ impl Lease {
     pub(crate) fn abandon(&self) {
         let ends_now = self.state().end_lease(true);
         if ends_now {
-            self.signal_loss(Reason::ShutDown);
+            self.loss.notify(Reason::ShutDown);
         }
-    }
-
-    fn signal_loss(&self, reason: Reason) {
-        self.held.lost(reason);
-        self.loss.notify();
     }
 
     /// Ends the lease by the holder's will, without waiting for the answers.
@@ -308,9 +298,8 @@ impl Lease {
         drop(state);
         // Listeners may be other tasks than the one that releases.
         if lost && ends_now {
-            self.signal_loss(Reason::Expired);
+            self.loss.notify(Reason::Expired);
         }
-        self.held.end();
     }
 
     /// Ends the lease by the holder's will, and says what a majority confirmed.
@@ -335,7 +324,7 @@ impl Lease {
                 Err(ReleaseError::Unconfirmed { nodes: nodes(&mut round) })
             }
             Verdict::Ours | Verdict::Gone | Verdict::Unknown => {
-                self.signal_loss(Reason::Gone);
+                self.loss.notify(Reason::Gone);
                 Err(ReleaseError::Lost { nodes: nodes(&mut round) })
             }
         }

@@ -13,6 +13,9 @@ mod token;
 pub(crate) mod attempt;
 pub(crate) mod lease;
 pub(crate) mod renewal;
+pub(crate) mod holder;
+mod completion;
+pub(crate) mod held;
 
 use std::sync::{
     Arc,
@@ -38,7 +41,7 @@ use crate::{
     },
 };
 
-/// The nodes of a `Redlock` and the clock by which it judges.
+/// The nodes of a `Locker` and the clock by which it judges.
 #[derive(Debug)]
 pub(crate) struct Quorum {
     pub(crate) drivers: Vec<NodeDriver>,

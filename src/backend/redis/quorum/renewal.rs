@@ -1,4 +1,4 @@
-//! The one task that keeps the locks of a `Redlock`: it renews them, and tells of their loss.
+//! The one task that keeps the locks of a `Locker`: it renews them, and tells of their loss.
 //!
 //! One task goes through one schedule, ordered by when each lock is due. Locks that are due at about the same time
 //! are renewed together, in few commands for each node.
@@ -126,10 +126,6 @@ impl Drop for Watchdog {
 impl Watched {
     pub(crate) fn lease(&self) -> &Lease {
         &self.lease
-    }
-
-    pub(crate) fn shared_lease(&self) -> SharedLease {
-        Arc::clone(&self.lease)
     }
 
     /// The lock has another end than before.

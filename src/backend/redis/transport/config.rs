@@ -185,11 +185,12 @@ fn decode(text: &str) -> Result<String, String> {
 fn servers(kind: Kind, url: &Url) -> Result<ServerConfig, String> {
     let port: u16 = url.port().unwrap_or(if kind == Kind::Sentinel { 26379 } else { 6379 });
     let server: Server = Server::new(url.host_str().unwrap_or_default(), port);
-    let mut hosts: Vec<Server> = vec![server.clone()];
+    let mut hosts: Vec<Server> = Vec::new();
     for (_, node) in url.query_pairs().filter(|(name, _)| name == "node") {
         let node: Option<Server> = parse_address(&node).filter(|node| !node.host.is_empty());
         hosts.push(node.ok_or("each `node` parameter must be host:port")?);
     }
+    hosts.push(server.clone());
     Ok(match kind {
         Kind::Standalone => ServerConfig::Centralized { server },
         Kind::Cluster => {

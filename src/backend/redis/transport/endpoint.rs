@@ -1,4 +1,4 @@
-//! The servers of a `Redlock`, as a program names them.
+//! The servers of a `Locker`, as a program names them.
 
 use fred::types::config::Config;
 

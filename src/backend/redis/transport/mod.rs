@@ -25,6 +25,7 @@ mod route;
 mod setup;
 mod request;
 mod connection;
+mod admin;
 pub(crate) mod endpoint;
 
 pub(crate) use self::config::{ConnectOptions, Endpoint};

@@ -2,6 +2,7 @@
 
 mod link;
 mod releases;
+mod replies;
 mod status;
 mod requests;
 
@@ -36,10 +37,7 @@ use crate::{
         backoff::Backoff, clock::due_after, future_set::FutureSet, spawn::let_others_run,
         timer::Timer,
     },
-    types::{
-        node::{NodeFailure, Outcome},
-        owner_id::OwnerId,
-    },
+    types::{node::NodeFailure, owner_id::OwnerId},
 };
 
 /// How long a silent connection is kept before it is given up for a new one.
@@ -304,8 +302,6 @@ impl<N: Node> Worker<N> {
         }
     }
 
-    // Requests.
-
     fn max_batch(&self) -> usize {
         match &self.connection {
             Connection::Open { link, .. } => link.most_together(),
@@ -387,76 +383,6 @@ impl<N: Node> Worker<N> {
     fn send(&mut self, call: Call, operation: Operation) {
         if matches!(self.connection, Connection::Open { .. }) {
             self.calls.send(call, operation);
-        }
-    }
-
-    // Answers.
-
-    fn answered(&mut self, call: Call, outcome: Outcome) {
-        match &outcome {
-            Ok(_) => self.failures = 0,
-            Err(NodeFailure::Disconnected { cause }) => self.lose_link(&cause.clone()),
-            // The address of a deployment may lead to another master by now.
-            Err(NodeFailure::Rejected { message }) if message.starts_with("READONLY") => {
-                self.lose_link(&message.clone());
-            }
-            Err(_) => {}
-        }
-        let timed_out = matches!(outcome, Err(NodeFailure::Timeout { .. }));
-        match call {
-            Call::LockRequest(request) => self.request_completed(request, outcome),
-            Call::Release { owner, .. } => {
-                self.release_answered(owner, outcome);
-                if timed_out {
-                    self.retire_link();
-                }
-            }
-            Call::Probe { .. } if timed_out => self.retire_link(),
-            // An answer in step: all that was sent before has been executed.
-            Call::Probe { .. } => self.mark_responsive(),
-        }
-        self.send_releases();
-    }
-
-    /// Asks again for an operation that was certainly not executed.
-    fn resend(&mut self, call: Call) {
-        match call {
-            // It would run after its release.
-            Call::LockRequest(request) if self.is_over(&request) => {
-                request.answer(Err(NodeFailure::NoScript))
-            }
-            Call::LockRequest(request) => self.request(request),
-            Call::Release { owner, .. } => self.send_release(owner),
-            Call::Probe { .. } => self.send_probe(),
-        }
-    }
-
-    /// Ends the calls that have had their time. What still comes of them is not heard.
-    fn end_calls(&mut self) {
-        for call in self.calls.end(Instant::now()) {
-            self.answered(call, Err(NodeFailure::Timeout { after: REPLY_TIMEOUT }));
-        }
-    }
-
-    /// The connection has ended: nobody will answer what is in flight. The votes are held back, but for those whose
-    /// owners have given them back.
-    fn abort_calls(&mut self, failure: &NodeFailure) {
-        for call in self.calls.take() {
-            match call {
-                // A waiter asks again by itself.
-                Call::LockRequest(request)
-                    if self.is_over(&request) || request.waits().is_some() =>
-                {
-                    request.answer(Err(failure.clone()));
-                }
-                Call::LockRequest(request) => {
-                    self.deferred.push(LockRequest { may_have_run: true, ..request })
-                }
-                Call::Release { owner, .. } => {
-                    self.pending_releases.unanswered(owner, failure.clone())
-                }
-                Call::Probe { .. } => {}
-            }
         }
     }
 }

@@ -44,7 +44,7 @@ impl<N: Node> Worker<N> {
                 self.pending_releases.rejected(owner, failure);
             }
             Err(failure) if !failure.is_about_the_key() => {
-                self.pending_releases.unanswered(owner, failure)
+                self.pending_releases.unanswered(owner, failure);
             }
             outcome => {
                 if let (Ok(Answer::PassedOn), Some(release)) =

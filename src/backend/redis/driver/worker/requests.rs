@@ -122,7 +122,7 @@ impl<N: Node> Worker<N> {
         if matches!(outcome, Ok(Answer::Done | Answer::Counted(_))) {
             let (deadline, after) = (request.deadline, request.timeout);
             self.notify_once_confirmed(deadline, after, |counts| {
-                request.answer(counts.and(outcome))
+                request.answer(counts.and(outcome));
             });
         } else {
             request.answer(outcome);
@@ -134,7 +134,7 @@ impl<N: Node> Worker<N> {
         let hand_off = self.queued.handed_over(lock, self.admission.now(), self.common.drift);
         if let Some(hand_off) = hand_off {
             self.notify_once_confirmed(due_after(REPLY_TIMEOUT), REPLY_TIMEOUT, |counts| {
-                hand_off.notify(counts)
+                hand_off.notify(counts);
             });
         }
     }

@@ -111,6 +111,12 @@ impl Discovery {
         self.round(candidate).await.map_err(|cause| unreachable(&cause))
     }
 
+    /// Cancels all queries and closes all connections.
+    pub(super) fn disconnect(&self) {
+        self.queries.lock().unwrap_or_else(PoisonError::into_inner).abort_all();
+        self.shared.state().idle.clear();
+    }
+
     /// Adopts a master that another client is known to have adopted.
     pub(super) fn adopt(&self, master: &Master) {
         self.shared.state().peers.adopt(master.clone());

@@ -1,12 +1,36 @@
-//! How a program comes to a `Redlock`: by URLs, or by a builder.
+//! How a program comes to a `Locker`: by URLs, or by a builder.
 
-use super::{builder::RedlockBuilder, locker::Redlock};
-use crate::types::error::ConnectError;
+use super::LockerBuilder;
+use crate::{client::locker::Locker, types::error::ConnectError};
 
-impl Redlock {
+impl Locker {
+    /// Connects to one URL or a comma-separated list, with default options. The scheme selects the backend.
+    ///
+    /// See [`LockerBuilder::urls`] for the supported URLs.
+    ///
+    /// # Errors
+    ///
+    /// See [`LockerBuilder::connect`].
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: dropping the future closes its connections.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example() -> Result<(), quorumlock::ConnectError> {
+    /// let locker = quorumlock::Locker::open("redis://10.0.0.1,redis://10.0.0.2,redis://10.0.0.3").await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn open(urls: &str) -> Result<Self, ConnectError> {
+        Self::builder().urls(urls).connect().await
+    }
+
     /// Connects to independent masters, given by their URLs, with default options.
     ///
-    /// See [`RedlockBuilder::connect`] for how long it waits and for what.
+    /// See [`LockerBuilder::connect`] for how long it waits and for what.
     ///
     /// # Errors
     ///
@@ -45,7 +69,7 @@ impl Redlock {
     }
 
     /// For everything that is not the default.
-    pub fn builder() -> RedlockBuilder {
-        RedlockBuilder::new()
+    pub fn builder() -> LockerBuilder {
+        LockerBuilder::new()
     }
 }

@@ -4,15 +4,13 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
 
-use super::locker::Redlock;
+use super::admission::Refusal;
 use crate::{
-    backend::{
-        redis::{admission::Refusal, quorum::tally},
-        status::{NodeState, NodeStatus},
-    },
+    backend::status::{NodeEvents, NodeState, NodeStatus, StatusReceiver},
     runtime::clock::due_after,
     types::{
         error::ConnectError,
+        majority,
         node::{NodeFailure, NodeName},
         report::{NodeOutcome, NodeReport, NodeReports},
     },
@@ -53,16 +51,16 @@ const ERROR_GRACE: Duration = Duration::from_millis(50);
 
 /// Waits until all nodes are connected, or a quorum for a while.
 pub(crate) async fn wait_for_quorum(
-    redlock: &Redlock,
+    nodes: Vec<&StatusReceiver>,
     limit: Duration,
 ) -> Result<(), ConnectError> {
     let started = Instant::now();
     let (end, mut soon) = (due_after(limit.saturating_add(ERROR_GRACE)), due_after(SOON));
     let mut grace = None;
     let mut max_settled: usize = 0;
-    let mut events = redlock.node_events();
+    let mut events = NodeEvents::new(nodes.iter().copied());
     loop {
-        let observed = redlock.nodes();
+        let observed: Vec<NodeStatus> = nodes.iter().map(|node| node.status()).collect();
         let mut replica: Option<ConnectError> = None;
         for NodeStatus { node, state, .. } in &observed {
             if let NodeState::Unreachable { cause: NodeFailure::Unfit { reason } } = state {
@@ -82,7 +80,7 @@ pub(crate) async fn wait_for_quorum(
         if settled > max_settled {
             (max_settled, soon) = (settled, due_after(SOON));
         }
-        let quorum = tally::quorum(observed.len());
+        let quorum = majority::quorum(observed.len());
         let deadline = if settled < quorum || replica.is_some() {
             end
         } else if observed.iter().any(|status| votes_by(&status.state, soon)) {

@@ -1,0 +1,113 @@
+//! The interface between the client and a lock store.
+//!
+//! `tests/conformance` checks this contract on every backend:
+//!
+//! 1. A failed or cancelled acquisition cleans up in the background.
+//! 2. A lease's remaining time counts from before the request was sent. Once it is zero, it stays zero.
+//! 3. The backend queues waiters and renews leases.
+//! 4. A completion record is visible to every later holder of the lock until the record expires.
+//!
+//! The client validates names and keys before it passes them to a backend.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use futures::future::BoxFuture;
+
+use super::{loss::Expiring, status::StatusReceiver};
+use crate::types::{
+    diagnosis::Diagnosis,
+    error::{AcquireError, ConnectError, ExtendError, ReleaseError},
+    fencing_token::FencingToken,
+    holder::Holder,
+    options::{LockParams, OptionsError},
+    owner_id::OwnerId,
+    report::{Drained, NodeReports},
+    retention::Retention,
+};
+
+pub(crate) type Pending<'a, T, E = AcquireError> = BoxFuture<'a, Result<T, E>>;
+
+/// An acquired lock. Dropping it releases the lock.
+pub(crate) struct Grant {
+    pub(crate) lease: Arc<dyn Lease>,
+    /// Meaningless unless a token was requested.
+    pub(crate) token: FencingToken,
+    /// Whether agreeing on the token took a second round.
+    pub(crate) was_raised: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum RecordKind {
+    Lock,
+    Completion,
+}
+
+pub(crate) trait Backend: Send + Sync {
+    /// Waits until enough nodes are connected, or until one turns out to be unusable.
+    fn connected(&self, limit: Duration) -> Pending<'_, (), ConnectError>;
+
+    fn acquire<'a>(
+        &'a self,
+        name: &'a str,
+        params: &'a LockParams,
+        is_fenced: bool,
+    ) -> Pending<'a, Grant>;
+
+    fn holder<'a>(&'a self, name: &'a str) -> Pending<'a, Option<Holder>>;
+
+    /// Rejects a retention that the store cannot represent.
+    fn check_retention(&self, retention: Retention) -> Result<(), OptionsError> {
+        retention.check()
+    }
+
+    fn nodes(&self) -> Vec<&StatusReceiver>;
+
+    /// The number of voting nodes that the client needs.
+    fn quorum_size(&self) -> usize;
+
+    /// Returns the error for new calls once the backend has stopped.
+    fn closed(&self) -> Option<AcquireError>;
+
+    /// Signals the loss of all held locks, releases them and stops all tasks.
+    fn shutdown(&self) -> BoxFuture<'_, Drained>;
+
+    /// Lists lock names or completion keys. Locks that no client holds may be included.
+    fn list(&self, kind: RecordKind) -> Pending<'_, BTreeSet<String>>;
+
+    /// Deletes the lock where it still belongs to this acquisition.
+    fn force_release<'a>(&'a self, name: &'a str, holder: &'a Holder)
+    -> BoxFuture<'a, NodeReports>;
+
+    /// Returns whether the record existed.
+    fn delete_completion<'a>(&'a self, key: &'a str) -> Pending<'a, bool>;
+
+    /// Checks each node, in the order of [`nodes`](Self::nodes). Must work without a quorum.
+    fn diagnose(&self) -> BoxFuture<'_, Vec<Diagnosis>>;
+}
+
+pub(crate) trait Lease: Expiring + Send + Sync {
+    fn name(&self) -> &str;
+
+    fn owner(&self) -> OwnerId;
+
+    /// Each node's reply to the acquisition.
+    fn reports(&self) -> NodeReports;
+
+    fn extend(&self, params: LockParams) -> Pending<'_, (), ExtendError>;
+
+    fn release(&self) -> Pending<'_, (), ReleaseError>;
+
+    /// Is idempotent, never blocks, and works outside a runtime.
+    fn release_in_background(&self);
+
+    /// Reads a completion record. All clients must use the same lock for one `key`.
+    fn is_completed<'a>(&'a self, key: &'a str) -> Pending<'a, bool>;
+
+    /// Writes the completion record of a job that ran for `elapsed`.
+    fn mark_completed<'a>(
+        &'a self,
+        key: &'a str,
+        retention: Retention,
+        elapsed: Duration,
+    ) -> Pending<'a, (), NodeReports>;
+}

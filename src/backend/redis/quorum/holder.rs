@@ -1,0 +1,110 @@
+//! Who has a lock.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
+use tokio::time::timeout;
+
+use super::Quorum;
+use crate::{
+    backend::redis::driver::NodeDriver,
+    types::{
+        error::AcquireError,
+        holder::Holder,
+        majority::quorum,
+        node::{Answer, NodeFailure},
+        report::NodeOutcome,
+        resource::Key,
+    },
+};
+
+/// What one node says: whose the key is, and for how long; `None` if there is none.
+type Response = Option<(String, Duration)>;
+
+/// The remaining TTLs of each owner's keys. A reservation is not a key of its owner.
+fn keys_by_owner(response: &[Response]) -> BTreeMap<&str, Vec<Duration>> {
+    let mut by_value: BTreeMap<&str, Vec<Duration>> = BTreeMap::new();
+    for (value, left) in response.iter().flatten().filter(|(value, _)| !value.starts_with('!')) {
+        by_value.entry(value).or_default().push(*left);
+    }
+    by_value
+}
+
+/// Whether no owner can have a quorum, whatever the nodes that have not replied hold.
+fn is_free(response: &[Response], nodes: usize) -> bool {
+    let max_keys: usize = keys_by_owner(response).values().map(Vec::len).fold(0, usize::max);
+    max_keys.saturating_add(nodes.saturating_sub(response.len())) < quorum(nodes)
+}
+
+/// Whose the lock is for a quorum of so many nodes.
+fn decide(response: &[Response], nodes: usize) -> Option<Holder> {
+    let (value, mut left) =
+        keys_by_owner(response).into_iter().find(|(_, left)| left.len() >= quorum(nodes))?;
+    // For so long a quorum has it.
+    left.sort_unstable_by(|a, b| b.cmp(a));
+    let remaining = left.get(quorum(nodes).saturating_sub(1)).copied()?;
+    let identity = value.split_once('@').map_or("", |(_, identity)| identity);
+    Some(Holder { owner: value.to_owned(), identity: identity.to_owned(), remaining })
+}
+
+/// Reads the lock's key on all nodes, and waits up to `limit` for enough replies.
+pub(crate) async fn holder(
+    quorum: &Quorum,
+    key: &Key,
+    limit: Duration,
+) -> Result<Option<Holder>, AcquireError> {
+    let send = |(index, driver): (usize, &NodeDriver)| {
+        driver.holder(key.clone()).map(move |response| (index, response))
+    };
+    let mut answers: FuturesUnordered<_> = quorum.drivers.iter().enumerate().map(send).collect();
+    let unresponsive = NodeOutcome::Failed(NodeFailure::Timeout { after: limit });
+    let (started, nodes) = (quorum.clock.now(), quorum.drivers.len());
+    let (mut responses, mut outcomes) = (Vec::new(), vec![unresponsive; nodes]);
+    let decided = async {
+        while let Some((index, answer)) = answers.next().await {
+            let (Ok(response), Some(outcome)) = (answer, outcomes.get_mut(index)) else {
+                continue;
+            };
+            let taken = |(_, left): &(_, Duration)| Answer::Taken { remaining: Some(*left) };
+            *outcome = NodeOutcome::Answered(response.as_ref().map_or(Answer::Missing, taken));
+            responses.push(response);
+            if let Some(holder) = decide(&responses, nodes) {
+                return Some(holder);
+            }
+        }
+        None
+    };
+    let holder = timeout(limit, decided).await.unwrap_or(None);
+    if holder.is_some() || is_free(&responses, nodes) {
+        return Ok(holder);
+    }
+    Err(AcquireError::NoQuorum(quorum.attempt(&outcomes, started)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_quorum_says_whose_it_is() {
+        let key = |lock_value: &str, left| Some((lock_value.to_owned(), Duration::from_secs(left)));
+        let response =
+            [key("1@pod-7", 9), key("1@pod-7", 7), key("2@b", 9), None, key("1@pod-7", 8)];
+        let holder = decide(&response, 5).unwrap();
+        assert_eq!((holder.identity(), holder.remaining()), ("pod-7", Duration::from_secs(7)));
+        assert_eq!(decide(&response[..4], 5), None);
+        assert_eq!(decide(&response[2..3], 1).unwrap().identity(), "b");
+        assert_eq!(decide(&[key("1", 1)], 1).unwrap().identity(), "", "of the first release");
+        assert_eq!(decide(&[None, None], 3), None);
+    }
+
+    #[test]
+    fn lock_is_free_only_if_missing_replies_cannot_complete_a_majority() {
+        let key = |value: &str| Some((value.to_owned(), Duration::from_secs(1)));
+        assert!(is_free(&[None, None], 3));
+        assert!(!is_free(&[key("1@a"), None], 3));
+        assert!(is_free(&[key("1@a"), key("2@b"), None, None], 5));
+        assert!(!is_free(&[key("1@a"), None, None], 5));
+        assert!(is_free(&[key("!1@a"), key("!1@a")], 3), "reservations are not votes");
+    }
+}

@@ -1,0 +1,220 @@
+//! Assembles the node drivers and the renewal task into a [`Backend`].
+
+use std::{
+    collections::BTreeSet,
+    mem,
+    sync::{Arc, Mutex, PoisonError, atomic::Ordering},
+    time::Duration,
+};
+
+use futures::future::{BoxFuture, join_all};
+use tokio::task::JoinHandle;
+
+use super::{
+    admission::{Fleet, registry::NodeRegistry},
+    connect::wait_for_quorum,
+    driver::{Common, NodeDriver},
+    protocol::{Node, admin::Admin},
+    quorum::{
+        Quorum,
+        attempt::{Granted, acquire},
+        held::HeldLock,
+        holder::holder,
+        lease::Lease,
+        renewal::Watchdog,
+    },
+};
+use crate::{
+    backend::{
+        interface::{Backend, Grant, Pending, RecordKind},
+        status::StatusReceiver,
+    },
+    runtime::spawn::Environment,
+    types::{
+        diagnosis::Diagnosis,
+        error::{AcquireError, ConnectError, FailedAttempt},
+        fencing_token::FencingToken,
+        holder::Holder,
+        node::Answer,
+        options::{LockParams, millis},
+        report::{Drained, NodeOutcome, NodeReports},
+        resource::{Key, Resource},
+    },
+};
+
+const NOT_PERSISTENT: &str = "loses all locks if it crashes: CONFIG SET appendonly yes, or set existing_fleet in all programs";
+
+pub(crate) struct RedisBackend {
+    quorum: Arc<Quorum>,
+    admins: Vec<Arc<dyn Admin>>,
+    watchdog: Arc<Watchdog>,
+    tasks: Mutex<Vec<JoinHandle<()>>>,
+    /// Consecutive locks with equal parameters share them, to save memory.
+    last_params: Mutex<Arc<LockParams>>,
+    node_timeout: Duration,
+    /// Whether an empty server would be mistaken for a new fleet.
+    needs_persistence: bool,
+}
+
+impl RedisBackend {
+    /// Starts connecting in the background.
+    pub(crate) fn start<N: Node + Admin>(
+        nodes: Vec<N>,
+        fleet: Fleet,
+        defaults: LockParams,
+        max_in_flight: usize,
+        environment: &Environment,
+    ) -> Self {
+        let Environment { spawner, clock, random, .. } = environment;
+        let LockParams { ttl, node_timeout, drift, .. } = defaults;
+        let needs_persistence: bool = nodes.len() == 1 && !fleet.is_existing;
+        let legacy_yield = Arc::default();
+        let common: Common = Common::new(max_in_flight, node_timeout, drift, &legacy_yield, random);
+        let registry = Arc::new(NodeRegistry::new(fleet, millis(ttl), *clock, random.clone()));
+        let nodes: Vec<Arc<N>> = nodes.into_iter().map(Arc::new).collect();
+        let (drivers, mut tasks): (Vec<NodeDriver>, Vec<JoinHandle<()>>) =
+            (nodes.iter().enumerate())
+                .map(|(index, node)| {
+                    NodeDriver::start(Arc::clone(node), &common, &registry, index, spawner)
+                })
+                .unzip();
+        let (watchdog, renewals) = Watchdog::new(*clock, max_in_flight.div_ceil(2));
+        tasks.push(spawner.spawn(renewals));
+        let quorum =
+            Quorum::new(drivers, *clock, random.clone(), registry, legacy_yield, max_in_flight);
+        Self {
+            quorum: Arc::new(quorum),
+            admins: nodes.into_iter().map(|node| -> Arc<dyn Admin> { node }).collect(),
+            watchdog,
+            tasks: Mutex::new(tasks),
+            last_params: Mutex::new(Arc::new(defaults)),
+            node_timeout,
+            needs_persistence,
+        }
+    }
+
+    fn hold(&self, granted: Granted, params: &LockParams, resource: Resource) -> Grant {
+        let token: FencingToken = granted.claim.token().unwrap_or(FencingToken::new(0));
+        let was_raised: bool = granted.was_raised;
+        let watched = self.watchdog.watch(Lease::new(granted, self.shared(params)));
+        Grant { lease: Arc::new(HeldLock { watched, resource }), token, was_raised }
+    }
+
+    fn shared(&self, params: &LockParams) -> Arc<LockParams> {
+        let params = LockParams { wait: Duration::ZERO, ..*params };
+        let mut last = self.last_params.lock().unwrap_or_else(PoisonError::into_inner);
+        if **last != params {
+            *last = Arc::new(params);
+        }
+        Arc::clone(&last)
+    }
+
+    fn key(&self, kind: RecordKind, name: &str) -> Key {
+        self.quorum.registry.keys().key(kind, name)
+    }
+
+    async fn delete(&self, key: Key, expected: Option<&str>) -> NodeReports {
+        let replies = join_all(self.admins.iter().map(|node| node.delete(&key, expected))).await;
+        let answer = |is_deleted: bool| if is_deleted { Answer::Done } else { Answer::Missing };
+        let outcomes: Vec<NodeOutcome> =
+            replies.into_iter().map(|reply| reply.map(answer).into()).collect();
+        self.quorum.reports(&outcomes)
+    }
+}
+
+impl Backend for RedisBackend {
+    fn connected(&self, limit: Duration) -> Pending<'_, (), ConnectError> {
+        Box::pin(wait_for_quorum(self.nodes(), limit))
+    }
+
+    fn acquire<'a>(
+        &'a self,
+        name: &'a str,
+        params: &'a LockParams,
+        is_fenced: bool,
+    ) -> Pending<'a, Grant> {
+        Box::pin(async move {
+            let resource: Resource =
+                Resource::new(self.quorum.registry.keys().prefix.as_str(), name)?;
+            let granted: Granted =
+                acquire(&self.quorum, resource.lock_key(), is_fenced, params).await?;
+            Ok(self.hold(granted, params, resource))
+        })
+    }
+
+    fn holder<'a>(&'a self, name: &'a str) -> Pending<'a, Option<Holder>> {
+        let key: Key = self.key(RecordKind::Lock, name);
+        Box::pin(async move { holder(&self.quorum, &key, self.node_timeout).await })
+    }
+
+    fn nodes(&self) -> Vec<&StatusReceiver> {
+        self.quorum.drivers.iter().map(NodeDriver::view).collect()
+    }
+
+    fn quorum_size(&self) -> usize {
+        self.quorum.size()
+    }
+
+    fn closed(&self) -> Option<AcquireError> {
+        self.quorum.closed()
+    }
+
+    fn shutdown(&self) -> BoxFuture<'_, Drained> {
+        Box::pin(async move {
+            self.quorum.is_shut_down.store(true, Ordering::Relaxed);
+            self.watchdog.close();
+            let drivers: &[NodeDriver] = &self.quorum.drivers;
+            let pending: Vec<usize> = join_all(drivers.iter().map(NodeDriver::shut_down)).await;
+            let tasks = mem::take(&mut *self.tasks.lock().unwrap_or_else(PoisonError::into_inner));
+            join_all(tasks).await;
+            self.admins.iter().for_each(|node| node.disconnect());
+            let names = drivers.iter().map(|driver| driver.name().clone());
+            Drained { unanswered: names.zip(pending).filter(|(_, pending)| *pending > 0).collect() }
+        })
+    }
+
+    fn list(&self, kind: RecordKind) -> Pending<'_, BTreeSet<String>> {
+        Box::pin(async move {
+            let (started, prefix) = (self.quorum.clock.now(), self.key(kind, ""));
+            let scans = join_all(self.admins.iter().map(|node| node.scan(&prefix))).await;
+            // A key that is on one quorum is on at least one node of every quorum.
+            if scans.iter().flatten().count() >= self.quorum.size() {
+                return Ok(scans.into_iter().flatten().flatten().collect());
+            }
+            let outcomes: Vec<NodeOutcome> =
+                scans.into_iter().map(|scan| scan.map(|_| Answer::Done).into()).collect();
+            Err(AcquireError::NoQuorum(self.quorum.attempt(&outcomes, started)))
+        })
+    }
+
+    fn force_release<'a>(
+        &'a self,
+        name: &'a str,
+        holder: &'a Holder,
+    ) -> BoxFuture<'a, NodeReports> {
+        Box::pin(self.delete(self.key(RecordKind::Lock, name), Some(&holder.owner)))
+    }
+
+    fn delete_completion<'a>(&'a self, key: &'a str) -> Pending<'a, bool> {
+        Box::pin(async move {
+            let started = self.quorum.clock.now();
+            let nodes: NodeReports = self.delete(self.key(RecordKind::Completion, key), None).await;
+            // Readers repair the record from any remaining copy.
+            if nodes.failed() == 0 {
+                return Ok(nodes.done() > 0);
+            }
+            let (quorum, waited) = (self.admins.len(), self.quorum.clock.now().since(started));
+            Err(AcquireError::NoQuorum(FailedAttempt { quorum, nodes, attempts: 1, waited }))
+        })
+    }
+
+    fn diagnose(&self) -> BoxFuture<'_, Vec<Diagnosis>> {
+        Box::pin(join_all(self.admins.iter().map(async |node| {
+            let mut diagnosis: Diagnosis = node.diagnose(self.quorum.registry.keys()).await;
+            if self.needs_persistence && diagnosis.append_only == Some(false) {
+                diagnosis.problems.push(NOT_PERSISTENT.to_owned());
+            }
+            diagnosis
+        })))
+    }
+}

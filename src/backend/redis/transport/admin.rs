@@ -1,0 +1,157 @@
+//! Administrative operations on a real server. Each uses its own connection, so a long scan cannot delay a renewal.
+
+use std::time::Duration;
+
+use fred::types::Value;
+use futures::future::BoxFuture;
+use tokio::time::timeout;
+
+use super::{
+    RedisNode,
+    commands::Commands,
+    connection::RedisLink,
+    reply::{out_of_step, timed_out},
+};
+use crate::{
+    backend::{
+        interface::Pending,
+        redis::protocol::{Facts, FleetKeys, Node, admin::Admin, server_info::info_field},
+    },
+    runtime::clock::Clock,
+    types::{diagnosis::Diagnosis, node::NodeFailure, resource::Key},
+};
+
+/// Limits each command, and the connection attempt. It outlasts a discovery query, whose errors are more specific.
+const TIMEOUT: Duration = Duration::from_secs(3);
+/// Larger offsets make logs hard to correlate.
+const MAX_CLOCK_OFFSET: Duration = Duration::from_secs(1);
+
+impl RedisNode {
+    /// The connection closes when the link is dropped.
+    async fn admin_connection(&self) -> Result<(Commands, RedisLink), NodeFailure> {
+        let connected = timeout(TIMEOUT, self.connect(&[])).await;
+        let link: RedisLink = connected.map_err(|_| timed_out(self.connector.uses_tls()))??;
+        Ok((link.commands(TIMEOUT), link))
+    }
+
+    async fn check(&self, keys: &FleetKeys) -> Result<Diagnosis, NodeFailure> {
+        let (commands, _link) = self.admin_connection().await?;
+        let info: String = commands.send("INFO", &[]).await?.into_string().unwrap_or_default();
+        let unix_ms: u64 = Clock::System.unix_ms();
+        let script: [&str; 3] = [include_str!("lua/permissions.lua"), "1", keys.marker.as_str()];
+        let missing: String = match commands.send("EVAL", &script).await {
+            Err(failure) if failure.is_forbidden_key() => format!("~{}*", keys.prefix.as_str()),
+            Err(NodeFailure::Rejected { message }) if message.starts_with("NOPERM") => {
+                "+eval".to_owned()
+            }
+            reply => reply?.into_string().unwrap_or_default(),
+        };
+        Ok(diagnosis(&info, &missing, unix_ms))
+    }
+}
+
+impl Admin for RedisNode {
+    fn disconnect(&self) {
+        if let Some(discovery) = &self.discovery {
+            discovery.disconnect();
+        }
+    }
+
+    fn scan<'a>(&'a self, prefix: &'a Key) -> Pending<'a, Vec<String>, NodeFailure> {
+        Box::pin(async move {
+            let (commands, _link) = self.admin_connection().await?;
+            // This matches a superset, which is filtered below.
+            let pattern: String = prefix.as_str().replace(['*', '[', ']', '\\'], "?") + "*";
+            let (mut names, mut cursor): (Vec<String>, String) = (Vec::new(), "0".to_owned());
+            loop {
+                let page: Value =
+                    commands.send("SCAN", &[&cursor, "MATCH", &pattern, "COUNT", "1000"]).await?;
+                let (next, keys): (String, Vec<Value>) =
+                    page.convert().map_err(|_| out_of_step())?;
+                let name =
+                    |key: &Value| Some(key.as_str()?.strip_prefix(prefix.as_str())?.to_owned());
+                names.extend(keys.iter().filter_map(name));
+                if next == "0" {
+                    return Ok(names);
+                }
+                cursor = next;
+            }
+        })
+    }
+
+    fn delete<'a>(
+        &'a self,
+        key: &'a Key,
+        expected: Option<&'a str>,
+    ) -> Pending<'a, bool, NodeFailure> {
+        Box::pin(async move {
+            let (commands, _link) = self.admin_connection().await?;
+            let deleted: Value = match expected {
+                Some(value) => commands.eval(include_str!("lua/delete.lua"), key, &[value]).await?,
+                None => commands.send("DEL", &[key.as_str()]).await?,
+            };
+            Ok(deleted.as_i64() == Some(1))
+        })
+    }
+
+    fn diagnose<'a>(&'a self, keys: &'a FleetKeys) -> BoxFuture<'a, Diagnosis> {
+        Box::pin(async move {
+            let seeds: Vec<String> =
+                self.connector.servers().hosts().iter().map(ToString::to_string).collect();
+            let address: String =
+                if self.discovery.is_some() { seeds.join(" ") } else { self.name.to_string() };
+            match self.check(keys).await {
+                Ok(diagnosis) => Diagnosis { address, ..diagnosis },
+                Err(NodeFailure::Unreachable { cause }) => Diagnosis::unreachable(address, &cause),
+                Err(failure) => Diagnosis {
+                    address,
+                    problems: vec![failure.to_string()],
+                    ..Diagnosis::default()
+                },
+            }
+        })
+    }
+}
+
+fn diagnosis(info: &str, missing: &str, unix_ms: u64) -> Diagnosis {
+    let server: Facts = Facts::parse(info, None);
+    let clock_offset: Option<Duration> =
+        server.unix_ms.map(|ms| Duration::from_millis(ms.abs_diff(unix_ms)));
+    let may_evict: bool = server.eviction.as_ref().is_some_and(|policy| policy != "noeviction");
+    let problems: [Option<String>; 4] = [
+        (!server.is_master).then(|| "is a replica: use the address of its master".to_owned()),
+        may_evict.then(|| "may evict locks: CONFIG SET maxmemory-policy noeviction".to_owned()),
+        (!missing.is_empty())
+            .then(|| format!("the user lacks permissions: ACL SETUSER … {missing}")),
+        (clock_offset.filter(|offset| *offset > MAX_CLOCK_OFFSET)).map(|offset| {
+            format!("its clock differs from this host's by {offset:.1?}: run NTP on both")
+        }),
+    ];
+    let version = info_field(info, "valkey_version").or_else(|| info_field(info, "redis_version"));
+    Diagnosis {
+        address: String::new(),
+        version: version.map(str::to_owned),
+        eviction_policy: server.eviction,
+        append_only: info_field(info, "aof_enabled").map(|enabled| enabled == "1"),
+        missing_permissions: missing.split_whitespace().map(str::to_owned).collect(),
+        clock_offset,
+        problems: problems.into_iter().flatten().collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_problem_names_its_fix() {
+        let healthy: &str = "role:master\r\nmaxmemory_policy:noeviction\r\nserver_time_usec:0\r\n";
+        assert!(diagnosis(healthy, "", 0).problems.is_empty());
+        let broken: String =
+            healthy.replace("master", "slave").replace("noeviction", "allkeys-lru");
+        let problems: String = diagnosis(&broken, "+zadd", 3_000).problems.join("\n");
+        for fix in ["its master", "maxmemory-policy", "+zadd", "3.0s"] {
+            assert!(problems.contains(fix), "{problems}");
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! Inspecting and repairing locks, completion records and servers.
+
+use futures::{StreamExt, TryStreamExt, stream};
+
+use super::locker::Locker;
+use crate::{
+    backend::interface::RecordKind,
+    types::{
+        diagnosis::Diagnosis, error::AcquireError, holder::Holder, report::NodeReports,
+        resource::check_name,
+    },
+};
+
+/// How many holders [`Locker::holders`] reads concurrently.
+const CONCURRENT_READS: usize = 64;
+
+impl Locker {
+    /// Who has the lock now; `None` if nobody has it on a quorum of the nodes, as also in the moment in which it changes
+    /// hands. By the time that it is known it may be another's.
+    ///
+    /// # Errors
+    ///
+    /// [`AcquireError::Options`] for an invalid name. [`AcquireError::NoQuorum`] if the nodes that did not reply could
+    /// complete a majority for some owner.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example(locker: quorumlock::Locker) -> Result<(), Box<dyn std::error::Error>> {
+    /// if let Some(holder) = locker.holder("nightly-report").await? {
+    ///     println!("{} has it for {:?}", holder.identity(), holder.remaining());
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn holder(&self, name: &str) -> Result<Option<Holder>, AcquireError> {
+        check_name(name)?;
+        self.backend.holder(name).await
+    }
+
+    /// Returns the name and holder of every held lock, sorted by name.
+    ///
+    /// The result is not an atomic snapshot. On Redis, this scans the whole database and needs the `+scan` permission.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`AcquireError::NoQuorum`] if too few nodes reply, or [`AcquireError::ShutDown`] after a shutdown.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe.
+    pub async fn holders(&self) -> Result<Vec<(String, Holder)>, AcquireError> {
+        self.check_open()?;
+        let names = self.backend.list(RecordKind::Lock).await?;
+        let reads = stream::iter(names).map(|name: String| async move {
+            self.backend.holder(&name).await.map(|holder| holder.map(|holder| (name, holder)))
+        });
+        let held: Vec<Option<(String, Holder)>> =
+            reads.buffered(CONCURRENT_READS).try_collect().await?;
+        Ok(held.into_iter().flatten().collect())
+    }
+
+    /// Deletes a lock if it still belongs to the acquisition that `holder` describes.
+    ///
+    /// **A running holder only notices at its next renewal**, so two clients can hold the lock until then.
+    /// [`NodeReports::done`] is the number of nodes on which the lock was deleted. A holder that keeps a quorum of nodes
+    /// keeps the lock.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`AcquireError::Options`] for an invalid name, or [`AcquireError::ShutDown`] after a shutdown. Failures of
+    /// individual nodes are in the reports.
+    ///
+    /// # Cancel safety
+    ///
+    /// If cancelled, the lock may have been deleted on only some nodes.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let cluster = quorumlock::sim::SimCluster::new(3);
+    /// # let locker = quorumlock::Locker::builder().sim(&cluster).identity("pod-7").connect().await?;
+    /// # let _guard = locker.acquire("backup").await?;
+    /// for (name, holder) in locker.holders().await? {
+    ///     if holder.identity() == "pod-7" {
+    ///         locker.force_release(&name, &holder).await?;
+    ///     }
+    /// }
+    /// # assert_eq!(locker.holder("backup").await?, None);
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn force_release(
+        &self,
+        name: &str,
+        holder: &Holder,
+    ) -> Result<NodeReports, AcquireError> {
+        check_name(name)?;
+        self.check_open()?;
+        Ok(self.backend.force_release(name, holder).await)
+    }
+
+    /// Returns the sorted keys of all completion records. For [`once`](Self::once) and [`once_per`](Self::once_per), the
+    /// key is the job's name.
+    ///
+    /// # Errors
+    ///
+    /// See [`holders`](Self::holders).
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe.
+    pub async fn completions(&self) -> Result<Vec<String>, AcquireError> {
+        self.check_open()?;
+        Ok(self.backend.list(RecordKind::Completion).await?.into_iter().collect())
+    }
+
+    /// Deletes a completion record, so that its job can run again. Returns whether the record existed.
+    ///
+    /// Hold the job's lock during this call; otherwise a concurrent [`once`](Self::once) can restore the record.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`AcquireError::Options`] for an invalid key, or [`AcquireError::NoQuorum`] if the deletion is not
+    /// confirmed. On Redis, every node must confirm it, because one remaining copy restores the others.
+    ///
+    /// # Cancel safety
+    ///
+    /// If cancelled, the record may still exist. The call can be repeated.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let cluster = quorumlock::sim::SimCluster::new(3);
+    /// # let locker = quorumlock::Locker::builder().sim(&cluster).new_fleet().connect().await?;
+    /// let guard = locker.acquire("report").await?;
+    /// locker.delete_completion("report").await?;
+    /// guard.release().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn delete_completion(&self, key: &str) -> Result<bool, AcquireError> {
+        check_name(key)?;
+        self.check_open()?;
+        self.backend.delete_completion(key).await
+    }
+
+    /// Checks the configuration of each node, in the order of [`nodes`](Self::nodes).
+    ///
+    /// This needs no quorum. To diagnose servers on which `connect` fails, create the client with
+    /// [`connect_lazy`](crate::LockerBuilder::connect_lazy).
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe.
+    pub async fn diagnose(&self) -> Vec<Diagnosis> {
+        self.backend.diagnose().await
+    }
+
+    fn check_open(&self) -> Result<(), AcquireError> {
+        self.backend.closed().map_or(Ok(()), Err)
+    }
+}

@@ -1,0 +1,59 @@
+//! Administrative operations on a simulated server. They take effect immediately, without the simulated network.
+
+use std::time::Duration;
+
+use futures::future::{BoxFuture, ready};
+
+use super::{master::Master, node::SimNode};
+use crate::{
+    backend::{
+        interface::Pending,
+        redis::protocol::{FleetKeys, admin::Admin},
+    },
+    types::{diagnosis::Diagnosis, node::NodeFailure, resource::Key},
+};
+
+impl SimNode {
+    fn on_server<T>(
+        &self,
+        operation: impl FnOnce(&mut Master, Duration) -> T,
+    ) -> Result<T, NodeFailure> {
+        let result: Option<T> = self.world.with(|state| {
+            let is_running: bool = state.is_up(self.node) && !state.is_frozen(self.node);
+            if is_running { state.master(self.node, operation) } else { None }
+        });
+        result.ok_or_else(|| NodeFailure::Unreachable {
+            cause: "the server is down or paused".to_owned(),
+        })
+    }
+}
+
+impl Admin for SimNode {
+    fn scan<'a>(&'a self, prefix: &'a Key) -> Pending<'a, Vec<String>, NodeFailure> {
+        let name = |key: &String| key.strip_prefix(prefix.as_str()).map(str::to_owned);
+        Box::pin(ready(
+            self.on_server(|master, now| master.keys(now).keys().filter_map(name).collect()),
+        ))
+    }
+
+    fn delete<'a>(
+        &'a self,
+        key: &'a Key,
+        expected: Option<&'a str>,
+    ) -> Pending<'a, bool, NodeFailure> {
+        Box::pin(ready(self.on_server(|master, now| {
+            (expected.is_none() || master.text(key, now).as_deref() == expected)
+                && master.delete(key.as_str(), now)
+        })))
+    }
+
+    fn diagnose<'a>(&'a self, _: &'a FleetKeys) -> BoxFuture<'a, Diagnosis> {
+        let address: String = self.name.to_string();
+        Box::pin(ready(match self.on_server(|master, _| master.is_durable()) {
+            Ok(is_durable) => {
+                Diagnosis { address, append_only: Some(is_durable), ..Diagnosis::default() }
+            }
+            Err(failure) => Diagnosis::unreachable(address, &failure),
+        }))
+    }
+}

@@ -1,0 +1,35 @@
+//! The current holder of a lock.
+
+use std::{fmt, time::Duration};
+
+/// The holder of a lock, as returned by [`Locker::holder`](crate::Locker::holder).
+#[derive(Clone, PartialEq, Eq)]
+pub struct Holder {
+    /// Identifies this acquisition, in a format that depends on the backend.
+    pub(crate) owner: String,
+    pub(crate) identity: String,
+    pub(crate) remaining: Duration,
+}
+
+impl Holder {
+    /// Returns the holder's [`identity`](crate::LockerBuilder::identity). It is empty for protocol v1 clients.
+    #[must_use]
+    pub fn identity(&self) -> &str {
+        &self.identity
+    }
+
+    /// Returns how long the servers will keep the lock, unless it is renewed or released.
+    #[must_use]
+    pub fn remaining(&self) -> Duration {
+        self.remaining
+    }
+}
+
+impl fmt::Debug for Holder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Holder")
+            .field("identity", &self.identity)
+            .field("remaining", &self.remaining)
+            .finish_non_exhaustive()
+    }
+}

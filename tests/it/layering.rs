@@ -1,70 +1,179 @@
-//! `lib.rs` declares the modules bottom-up, and a module uses only modules declared above it.
+//! Enforces the direction of dependencies in `src`. Unit tests and comments are exempt.
 
-use std::path::Path;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+};
 
 use crate::{files_under, read};
 
+/// The source text of each module of one crate, by module path.
+type Crate = BTreeMap<String, String>;
+
+/// The children of these modules may only import children that are declared above them.
+const LAYERED: [&str; 3] = ["crate", "crate::backend", "crate::backend::redis"];
+const BACKENDS: [&str; 2] = ["crate::backend::redis", "crate::backend::etcd"];
+/// The only other modules that may name a backend.
+const MAY_NAME_BACKENDS: [&str; 4] =
+    ["crate::client::builder", "crate::client::etcd", "crate::sim", "crate::compat"];
+
 #[test]
-fn modules_use_only_modules_declared_above_them() {
-    let lib = read("src/lib.rs");
-    let sources = files_under("src").into_iter();
-    // A binary is a crate of its own.
-    let sources = sources
-        .filter(|path| path.extension() == Some("rs".as_ref()) && !path.starts_with("src/bin"));
-    let wrong: Vec<String> =
-        sources.flat_map(|path| violations(&lib, &path, &read(&path))).collect();
-    assert!(wrong.is_empty(), "not declared above in lib.rs:\n{}", wrong.join("\n"));
+fn src_has_at_most_ten_entries() {
+    let files = files_under("src");
+    let entries: BTreeSet<_> = files.iter().filter_map(|path| path.iter().nth(1)).collect();
+    assert!(entries.len() <= 10, "{entries:?}");
 }
 
-/// What a file uses that is not declared above its own module. What `lib` exports comes from below.
-fn violations(lib: &str, path: &Path, text: &str) -> Vec<String> {
-    let declared = lib.lines().filter_map(|line| {
-        let (visibility, name) = line.strip_suffix(';')?.split_once("mod ")?;
-        (visibility.is_empty() || visibility.starts_with("pub")).then_some(name)
-    });
-    let declared: Vec<&str> = declared.collect();
-    let place = |module: &str| declared.iter().position(|known| *known == module);
-    let own = path.iter().nth(1).and_then(|name| Path::new(name).file_stem()?.to_str());
-    let own = own.expect("a file below src");
-    let code: Vec<&str> = text.lines().filter_map(|line| line.split("//").next()).collect();
-    let code = code.join("\n");
-    let is_wrong = |used: &String| own != "lib" && place(used).is_none_or(|p| Some(p) > place(own));
-    let wrong = code.split("crate::").skip(1).flat_map(first_names).filter(is_wrong);
-    wrong.map(|used| format!("{}: crate::{used}", path.display())).collect()
+#[test]
+fn dependencies_point_in_one_direction() {
+    let mut all: BTreeSet<String> = violations(&load("src"), &LAYERED);
+    all.extend(violations(&load("src/bin/quorumlock"), &[]));
+    assert!(all.is_empty(), "{all:#?}");
 }
 
-/// The first name of a path, or of each path in a group.
-fn first_names(path: &str) -> Vec<String> {
-    let mut depth = 0_usize;
-    let mut paths = vec![String::new()];
-    for c in path.chars() {
-        match c {
-            '{' => depth = depth.saturating_add(1),
-            '}' => depth = depth.saturating_sub(1),
-            ',' if depth == 1 => paths.push(String::new()),
-            c => paths.last_mut().expect("never empty").push(c),
+fn load(root: &str) -> Crate {
+    let module = |path: &Path| {
+        let relative = path.strip_prefix(root).ok()?.with_extension("");
+        let mut names: Vec<&str> = relative.iter().filter_map(|name| name.to_str()).collect();
+        if path.extension()? != "rs" || names.iter().any(|name| ["bin", "tests"].contains(name)) {
+            return None;
         }
-        if depth == 0 && !c.is_alphanumeric() && c != '_' {
-            break;
+        names.retain(|name| !["lib", "main", "mod"].contains(name));
+        names.insert(0, "crate");
+        Some((names.join("::"), read(path)))
+    };
+    files_under(root).iter().filter_map(|path| module(path)).collect()
+}
+
+fn is_within(path: &str, module: &str) -> bool {
+    format!("{path}::").starts_with(&format!("{module}::"))
+}
+
+fn parent(module: &str) -> &str {
+    module.rsplit_once("::").map_or("", |(parent, _)| parent)
+}
+
+fn violations(modules: &Crate, layered: &[&str]) -> BTreeSet<String> {
+    let imports: BTreeMap<&str, Vec<String>> =
+        modules.iter().map(|(module, text)| (&**module, imports(module, text))).collect();
+    let mut found: BTreeSet<String> = BTreeSet::new();
+    let mut edges: BTreeSet<(&str, &str)> = BTreeSet::new();
+    for (module, paths) in imports.iter().filter(|(module, _)| **module != "crate") {
+        for path in paths {
+            // Follows a re-export.
+            let name: &str = &path[parent(path).len()..];
+            let mut reexports = imports.get(parent(path)).into_iter().flatten();
+            let path: &str = reexports.find(|origin| origin.ends_with(name)).unwrap_or(path);
+            let is_foreign =
+                |backend: &&str| is_within(path, backend) && !is_within(module, backend);
+            if BACKENDS.iter().any(is_foreign)
+                && !MAY_NAME_BACKENDS.iter().any(|allowed| is_within(module, allowed))
+            {
+                found.insert(format!("{module} names a backend"));
+            }
+            // The two siblings at which the paths diverge.
+            let outermost = |of: &str, other: &str| {
+                imports
+                    .keys()
+                    .copied()
+                    .find(|outer| is_within(of, outer) && !is_within(other, outer))
+            };
+            edges.extend(outermost(module, path).zip(outermost(path, module)));
         }
     }
-    let name = |path: &String| -> String {
-        path.trim_start().chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect()
+    let position = |module: &str| {
+        let (parent, name) = module.rsplit_once("::")?;
+        modules.get(parent)?.find(&format!("mod {name};"))
     };
-    paths.iter().map(name).filter(|name| !name.is_empty()).collect()
+    for &(from, to) in &edges {
+        if layered.contains(&parent(from)) && position(to) > position(from) {
+            found.insert(format!("{from} imports {to} from a higher layer"));
+        } else if reaches(&edges, to, from) {
+            found.insert(format!("{from} imports {to} in a cycle"));
+        }
+    }
+    found
+}
+
+fn reaches(edges: &BTreeSet<(&str, &str)>, start: &str, goal: &str) -> bool {
+    let mut reached: BTreeSet<&str> = BTreeSet::from([start]);
+    while let Some((_, to)) =
+        edges.iter().find(|(from, to)| reached.contains(from) && !reached.contains(to))
+    {
+        reached.insert(to);
+    }
+    reached.contains(goal)
+}
+
+/// Returns the absolute form of every path that starts with `crate`, `super` or `self`.
+fn imports(module: &str, text: &str) -> Vec<String> {
+    let lines = text.lines().take_while(|line| *line != "mod tests {");
+    let code: String = lines.filter_map(|line| line.split("//").next()).collect();
+    let mut paths: Vec<String> = Vec::new();
+    for (keyword, base) in [("crate::", "crate"), ("super::", parent(module)), ("self::", module)] {
+        for (start, _) in
+            code.match_indices(keyword).filter(|(start, _)| !code[..*start].ends_with("::"))
+        {
+            for path in expand(&code[start..][keyword.len()..]) {
+                let base: &str = path.matches("super::").fold(base, |base, _| parent(base));
+                paths
+                    .push(format!("{base}::{}", path.replace("super::", "").replace("::self", "")));
+            }
+        }
+    }
+    paths
+}
+
+/// Expands the path or `use` tree at the start of `text`.
+fn expand(text: &str) -> Vec<String> {
+    let (mut paths, mut prefixes): (Vec<String>, Vec<String>) = (Vec::new(), Vec::new());
+    let mut path: String = String::new();
+    for c in text.chars() {
+        if c.is_alphanumeric() || "_:".contains(c) {
+            path.push(c);
+        } else if c == '{' && (path.is_empty() || path.ends_with("::")) {
+            prefixes.push(std::mem::take(&mut path));
+        } else if !c.is_whitespace() || prefixes.is_empty() {
+            if !path.is_empty() {
+                paths.push(prefixes.concat() + &std::mem::take(&mut path));
+            }
+            if c == '}' {
+                prefixes.pop();
+            }
+            if prefixes.is_empty() {
+                break;
+            }
+        }
+    }
+    paths
 }
 
 #[test]
-fn a_use_of_what_is_declared_below_is_found() {
-    let lib = "mod clock;\npub mod node;\nmod lane;\n\npub use lane::Lane;\n";
-    for (text, used) in [
-        ("use crate::{clock::{Clock, lane}, node::Node};", None),
-        ("// use crate::lane;\nuse crate::clock;", None),
-        ("fn f() { crate::lane::f() }", Some("lane")),
-        ("use crate::{\n    clock::{Clock, Moment},\n    lane::Own,\n};", Some("lane")),
-        ("use crate::Lane;", Some("Lane")),
+fn each_kind_of_violation_is_detected() {
+    for (module, text, expected) in [
+        ("crate::backend::redis", "// use crate::client::a;", None),
+        ("crate::backend::redis", "fn f() { crate::client::f() }", Some("higher layer")),
+        ("crate::backend::etcd", "use super::redis::X;", Some("names a backend")),
+        (
+            "crate::client::a",
+            "use crate::{\n backend::{X, redis::{self}},\n};",
+            Some("names a backend"),
+        ),
+        ("crate::client::a", "use super::{b::B};", Some("cycle")),
+        ("crate::client::a", "use super::B;", Some("cycle")),
     ] {
-        let used = used.map(|used| format!("src/node/mod.rs: crate::{used}"));
-        assert_eq!(violations(lib, Path::new("src/node/mod.rs"), text), Vec::from_iter(used));
+        let modules: Crate = [
+            ("crate", "mod backend;\nmod client;"),
+            ("crate::backend", "mod redis;\nmod etcd;"),
+            ("crate::backend::redis", ""),
+            ("crate::client", "mod a;\nmod b;\nuse self::b::B;"),
+            ("crate::client::b", "use super::a::A;"),
+            (module, text),
+        ]
+        .map(|(module, text)| (module.to_owned(), text.to_owned()))
+        .into();
+        let found: BTreeSet<String> = violations(&modules, &LAYERED);
+        assert_eq!(found.is_empty(), expected.is_none(), "{text}: {found:?}");
+        assert!(found.iter().all(|message| message.contains(expected.unwrap())), "{found:?}");
     }
 }

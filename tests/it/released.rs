@@ -313,3 +313,17 @@ async fn a_program_of_then_does_what_it_did() {
     // Only the keys that were deleted above.
     assert_eq!(broken.len(), 3, "{broken:?}");
 }
+
+/// `cargo-semver-checks` skips hidden items, so their paths are pinned here.
+#[expect(unused_imports, reason = "the imports must compile")]
+mod hidden {
+    use quorumlock::{
+        Key, in_one_slot,
+        node::{
+            Ballot, Facts, FleetKeys, HandedOver, Link, LinkId, MarkState, Marker, News, Node,
+            Operation, Outcome, Reign, Server, Wanted,
+            redis::{RedisLink, RedisNode},
+            script::Script,
+        },
+    };
+}

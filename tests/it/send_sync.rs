@@ -37,6 +37,12 @@ fn all_types_can_be_shared_between_threads() {
 }
 
 #[test]
+fn client_and_guards_are_unwind_safe() {
+    fn check<T: std::panic::UnwindSafe + std::panic::RefUnwindSafe>() {}
+    check::<(Redlock, RedlockBuilder, LockGuard, FencedGuard, AllGuard)>();
+}
+
+#[test]
 fn all_errors_can_be_boxed_and_sent() {
     is_error::<AcquireError>();
     is_error::<ExtendError>();

@@ -63,20 +63,14 @@ pub struct RedisLink {
 }
 
 impl RedisLink {
-    /// Whether it is told of what is handed over.
-    pub(super) fn is_subscribed(&self) -> bool {
-        self.subscription.is_active()
+    fn encoder(&self) -> request::Encoder<'_> {
+        let channel: Option<&str> = self.subscription.is_active().then_some(&self.channel);
+        request::Encoder { digests: &self.digests, channel }
     }
 
     pub(super) fn commands(&self, timeout: Duration) -> Commands {
         let (client, forbidden) = (self.client.clone(), Arc::clone(&self.forbidden));
         Commands { client, timeout, forbidden }
-    }
-
-    /// `None` for a script that is not part of a node's work.
-    pub(super) fn digest_of(&self, script: Script) -> Option<&str> {
-        let index = Script::WORK.iter().position(|work| *work == script)?;
-        self.digests.get(index).map(String::as_str)
     }
 }
 
@@ -96,7 +90,7 @@ impl Link for RedisLink {
         operation: &Operation,
         epoch: &Ballot,
     ) -> impl Future<Output = Outcome> + Send + 'static {
-        let Some((command, args)) = self.request(operation, epoch) else {
+        let Some((command, args)) = self.encoder().request(operation, epoch) else {
             let why = "there is no script for it".to_owned();
             return ready(Err(NodeFailure::NotAdmitted { why })).left_future();
         };
@@ -121,7 +115,7 @@ impl Link for RedisLink {
         epoch: &Ballot,
     ) -> impl Future<Output = Result<Vec<Outcome>, NodeFailure>> + Send + 'static {
         let number = self.numbers.fetch_add(1, Ordering::Relaxed);
-        let Some(args) = self.batched(number, &operations, epoch) else {
+        let Some(args) = self.encoder().batched(number, &operations, epoch) else {
             let why = "they cannot go together".to_owned();
             return ready(Err(NodeFailure::NotAdmitted { why })).left_future();
         };

@@ -2,7 +2,6 @@
 
 use fred::{bytes::Bytes, types::Value};
 
-use super::RedisLink;
 use crate::{
     backend::redis::protocol::{Ballot, FleetKeys, Operation, script::Script},
     types::{owner_id::OwnerId, resource::Key},
@@ -16,7 +15,21 @@ pub(super) const MAX_BATCH: usize = 64;
 /// The same where there is one server: it works on some while the client reads the answers to the others.
 pub(super) const MAX_SINGLE_NODE_BATCH: usize = 32;
 
-impl RedisLink {
+/// Encodes the requests of one connection.
+pub(super) struct Encoder<'a> {
+    /// In the order of [`Script::WORK`].
+    pub(super) digests: &'a [String],
+    /// The suffix of the connection's channel, if it is subscribed.
+    pub(super) channel: Option<&'a str>,
+}
+
+impl Encoder<'_> {
+    /// `None` for a script that is not part of a node's work.
+    fn digest_of(&self, script: Script) -> Option<&str> {
+        let index = Script::WORK.iter().position(|work| *work == script)?;
+        self.digests.get(index).map(String::as_str)
+    }
+
     /// The command for an operation.
     pub(super) fn request(
         &self,
@@ -51,8 +64,8 @@ impl RedisLink {
 
     /// Where it hears of what is handed over.
     fn put_channel(&self, fleet: &FleetKeys, args: &mut Arguments) {
-        if self.is_subscribed() {
-            args.put_parts([fleet.prefix.as_str(), CHANNEL, &self.channel]);
+        if let Some(channel) = self.channel {
+            args.put_parts([fleet.prefix.as_str(), CHANNEL, channel]);
         } else {
             args.put("-");
         }

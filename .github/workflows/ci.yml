@@ -68,10 +68,8 @@ jobs:
     timeout-minutes: 20
     steps:
       - uses: actions/checkout@v4
-      - run: rustup toolchain install nightly --profile minimal
       - run: bash tests/run --install
-      - run: cargo +nightly update -Z direct-minimal-versions
-      - run: cargo check --all-features
+      - run: .ci/minimal-versions
 
   # The tests without a server run everywhere; clocks and timers differ between systems.
   os:
@@ -99,8 +97,16 @@ jobs:
       QUORUMLOCK_IMAGE: ${{ matrix.image }}
     steps:
       - uses: actions/checkout@v4
-      - run: tests/run --test redis --test hosted
+      - run: tests/run --test redis --test hosted --test failover --test conformance
       - run: cargo test --all-features --test chaos
+
+  full:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-latest
+    timeout-minutes: 240
+    steps:
+      - uses: actions/checkout@v4
+      - run: .ci/run --full
 
   # What is about to break us: the next compiler, and dependencies newer than the lock file's.
   nightly:

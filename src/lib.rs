@@ -76,6 +76,7 @@ mod client;
 mod compat;
 #[cfg(feature = "etcd")]
 #[cfg_attr(docsrs, doc(cfg(feature = "etcd")))]
+#[path = "backend/etcd/mod.rs"]
 pub mod etcd;
 #[cfg(feature = "sim")]
 #[cfg_attr(docsrs, doc(cfg(feature = "sim")))]

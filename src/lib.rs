@@ -74,10 +74,6 @@ mod backend;
 pub mod sim;
 mod client;
 mod compat;
-#[cfg(feature = "etcd")]
-#[cfg_attr(docsrs, doc(cfg(feature = "etcd")))]
-#[path = "backend/etcd/mod.rs"]
-pub mod etcd;
 #[cfg(feature = "sim")]
 #[cfg_attr(docsrs, doc(cfg(feature = "sim")))]
 pub mod kleppmann;
@@ -89,6 +85,9 @@ struct Readme;
 
 pub use fred;
 
+#[cfg(feature = "etcd")]
+#[cfg_attr(docsrs, doc(cfg(feature = "etcd")))]
+pub use crate::client::etcd;
 #[cfg(feature = "rustls")]
 #[cfg_attr(docsrs, doc(cfg(feature = "rustls")))]
 pub use crate::types::tls::TlsOptions;

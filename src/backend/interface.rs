@@ -53,6 +53,11 @@ pub(crate) trait Backend: Send + Sync {
         is_fenced: bool,
     ) -> Pending<'a, Grant>;
 
+    /// Whether concurrent attempts on a free lock can all fail.
+    fn can_split_votes(&self) -> bool {
+        true
+    }
+
     fn holder<'a>(&'a self, name: &'a str) -> Pending<'a, Option<Holder>>;
 
     /// Rejects a retention that the store cannot represent.

@@ -7,3 +7,5 @@ pub(crate) mod loss;
 pub(crate) mod local_queue;
 pub(crate) mod interface;
 pub(crate) mod redis;
+#[cfg(feature = "etcd")]
+pub(crate) mod etcd;

@@ -11,3 +11,5 @@ pub(crate) mod election;
 pub(crate) mod multi;
 pub(crate) mod semaphore;
 pub(crate) mod builder;
+#[cfg(feature = "etcd")]
+pub mod etcd;

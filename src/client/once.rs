@@ -180,7 +180,8 @@ impl Locker {
             tried = self.acquire_as(name, &no_wait).await;
         }
         match tried {
-            Err(error) if error.is_retryable() => {}
+            Err(error) if error.is_retryable() && self.backend.can_split_votes() => {}
+            Err(error) if error.is_contended() => return Ok(None),
             acquired => return acquired.map(Some),
         }
         if self.backend.holder(name).await.is_ok_and(|holder| holder.is_some()) {

@@ -89,6 +89,32 @@ impl TlsOptions {
             .map_err(|error| format!("cannot use the client certificate with this key: {error}"))
     }
 
+    /// Validates the settings and converts them for the etcd client.
+    #[cfg(feature = "etcd")]
+    pub(crate) fn for_etcd(&self) -> Result<etcd_client::TlsOptions, super::error::ConnectError> {
+        use etcd_client::{Certificate, Identity};
+
+        use super::{config_error::ConfigError, options::OptionsError};
+
+        if self.skips_verification {
+            return Err(OptionsError::Unsupported {
+                name: "danger_skip_verification",
+                backend: "etcd",
+            }
+            .into());
+        }
+        self.client_config().map_err(|reason| ConfigError::Tls { reason })?;
+        let mut tls: etcd_client::TlsOptions = etcd_client::TlsOptions::new()
+            .ca_certificates(self.ca_bundles.iter().map(Certificate::from_pem));
+        if self.ca_bundles.is_empty() {
+            tls = tls.with_enabled_roots();
+        }
+        if let Some((chain, key)) = &self.identity {
+            tls = tls.identity(Identity::from_pem(chain, key));
+        }
+        Ok(tls)
+    }
+
     fn roots(&self) -> Result<RootCertStore, String> {
         let mut roots: RootCertStore = RootCertStore::empty();
         if self.ca_bundles.is_empty() {

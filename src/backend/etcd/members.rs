@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use etcd_client::{Client, Error};
+use etcd_client::{Client, Error, Txn, TxnResponse};
 use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::{
     sync::{Semaphore, SemaphorePermit, oneshot, watch},
@@ -16,18 +16,22 @@ use tokio::{
 };
 use tracing::Instrument;
 
-use super::{dispatcher::Dispatcher, lease::POLL_INTERVAL, member::Member};
+use super::{dispatcher::Dispatcher, member::Member};
 use crate::{
+    backend::capacity::{self, Permit},
     runtime::{clock::due_after, spawn::Spawner},
     types::{
+        error::{AcquireError, FailedAttempt},
         node::{Answer, NodeFailure, NodeName},
         report::{NodeOutcome, NodeReport, NodeReports},
     },
 };
 
-/// How long one member is waited for. The shortest ttl leaves time to renew a lock with the next one.
-const CALL: Duration = Duration::from_secs(1);
-/// How long an election may take: what has to be done is tried for so long.
+/// The interval between retries, and between reads of the clock. Timers do not advance while the machine is suspended.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long to wait for one member before also trying the next.
+pub(super) const HEDGE_DELAY: Duration = Duration::from_secs(1);
+/// How long essential requests are retried. Covers a leader election.
 pub(super) const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The purpose of a request. Each class has its own capacity, so a burst in one cannot starve another.
@@ -43,6 +47,15 @@ pub(super) enum Class {
 }
 
 impl Class {
+    /// The class under which node status counts the request.
+    const fn reported_as(self) -> capacity::Class {
+        match self {
+            Self::Grant | Self::Acquire => capacity::Class::Acquire,
+            Self::Release => capacity::Class::Holder,
+            Self::Renew => capacity::Class::Renewal,
+        }
+    }
+
     /// The maximum number of concurrent requests.
     pub(super) const fn capacity(self) -> usize {
         match self {
@@ -55,11 +68,10 @@ impl Class {
 }
 
 pub(super) struct Members {
-    all: Vec<Member>,
-    /// The place of the one that answered last. It is asked first.
+    pub(super) all: Vec<Arc<Member>>,
+    /// The index of the member that replied last, which is tried first.
     preferred: AtomicUsize,
     pub(super) dispatcher: Dispatcher,
-    spawner: Spawner,
     are_grants_paused: watch::Sender<bool>,
     grants: Semaphore,
     acquires: Semaphore,
@@ -67,7 +79,7 @@ pub(super) struct Members {
     renewals: Semaphore,
 }
 
-/// What a member answered.
+/// A member's reply.
 pub(super) struct Response<T> {
     pub(super) value: T,
     node: NodeName,
@@ -75,11 +87,11 @@ pub(super) struct Response<T> {
     pub(super) is_repeated: bool,
 }
 
-/// What came of a question: what one member answered, or why none did.
+/// One member's reply, or each member's failure.
 pub(super) type Outcome<T> = Result<Response<T>, NodeReports>;
 
 impl<T> Response<T> {
-    /// The answer for the caller's error.
+    /// Attributes `answer` to the member that replied.
     pub(super) fn report(&self, answer: Answer) -> NodeReports {
         let outcome = NodeOutcome::Answered(answer);
         NodeReports(vec![NodeReport { node: self.node.clone(), outcome }])
@@ -87,12 +99,11 @@ impl<T> Response<T> {
 }
 
 impl Members {
-    pub(super) fn new(all: Vec<Member>, spawner: Spawner) -> Self {
+    pub(super) fn new(all: Vec<Arc<Member>>, spawner: &Spawner) -> Self {
         Self {
             all,
             preferred: AtomicUsize::new(0),
-            dispatcher: Dispatcher::start(&spawner),
-            spawner,
+            dispatcher: Dispatcher::start(spawner),
             are_grants_paused: watch::Sender::new(false),
             grants: Semaphore::new(Class::Grant.capacity()),
             acquires: Semaphore::new(Class::Acquire.capacity()),
@@ -125,7 +136,7 @@ impl Members {
                     members.report(&NodeFailure::Overloaded { in_flight: class.capacity() })
                 );
             };
-            members.send(end, reply_timeout, call).await
+            members.send(class, end, reply_timeout, call).await
         };
         let request = request.in_current_span();
         self.dispatcher.submit(async move {
@@ -137,13 +148,26 @@ impl Members {
         });
         // The request's own timeouts never fire on a current-thread runtime that is no longer driven.
         let round: Duration =
-            CALL.saturating_mul(u32::try_from(self.all.len()).unwrap_or(u32::MAX));
+            HEDGE_DELAY.saturating_mul(u32::try_from(self.all.len()).unwrap_or(u32::MAX));
         let after: Duration = queue_timeout.saturating_add(round).saturating_add(RETRY_TIMEOUT);
         match timeout_at(due_after(after), receiver).await {
             Ok(Ok(result)) => result,
             Ok(Err(_)) => Err(self.report(&NodeFailure::ShutDown)),
             Err(_) => Err(self.report(&NodeFailure::Timeout { after })),
         }
+    }
+
+    pub(super) async fn txn(
+        self: &Arc<Self>,
+        class: Class,
+        limit: Duration,
+        txn: Txn,
+    ) -> Outcome<TxnResponse> {
+        let send = move |client: Arc<Client>| {
+            let txn: Txn = txn.clone();
+            async move { client.kv_client().txn(txn).await }
+        };
+        self.call(class, limit, send).await
     }
 
     async fn slot(&self, class: Class) -> Option<SemaphorePermit<'_>> {
@@ -160,14 +184,19 @@ impl Members {
         slot
     }
 
+    pub(super) fn prefer(&self, index: usize) {
+        self.preferred.store(index, Ordering::Relaxed);
+    }
+
     /// Pauses or resumes requests of [`Class::Grant`].
     pub(super) fn pause_grants(&self, is_paused: bool) {
         self.are_grants_paused.send_replace(is_paused);
     }
 
-    /// Sends a hedged request: after [`CALL`] the next member is tried, but an earlier reply is still accepted.
+    /// Sends a hedged request: after [`HEDGE_DELAY`] the next member is tried, but an earlier reply is still accepted.
     async fn send<T, F: Future<Output = Result<T, Error>>>(
         &self,
+        class: Class,
         end: Instant,
         reply_timeout: Duration,
         call: impl Fn(Arc<Client>) -> F,
@@ -177,13 +206,18 @@ impl Members {
         let mut pending = FuturesUnordered::new();
         let first: usize = self.preferred.load(Ordering::Relaxed);
         for (turn, (index, member)) in self.all.iter().enumerate().cycle().skip(first).enumerate() {
-            let (sent, hedge_at): (Instant, Instant) = (Instant::now(), due_after(CALL));
-            let reply = timeout(reply_timeout, member.call(&self.spawner, &call));
-            pending.push(async move { (turn, index, member, reply.await) });
+            let (sent, hedge_at): (Instant, Instant) = (Instant::now(), due_after(HEDGE_DELAY));
+            let reply = timeout(reply_timeout, member.call(&call));
+            let permit: Option<Permit> =
+                Permit::take(&member.in_flight, class.reported_as(), usize::MAX);
+            pending.push(async move {
+                let _permit: Option<Permit> = permit;
+                (turn, index, member, reply.await)
+            });
             let (member, failure): (&Member, NodeFailure) = loop {
                 match timeout_at(hedge_at, pending.next()).await {
                     Ok(Some((_, index, member, Ok(Ok(value))))) => {
-                        self.preferred.store(index, Ordering::Relaxed);
+                        self.prefer(index);
                         return Ok(Response {
                             value,
                             node: member.name.clone(),
@@ -197,21 +231,24 @@ impl Members {
                     }
                     // Already reported as a timeout.
                     Ok(Some(_)) => {}
-                    Ok(None) | Err(_) => break (member, NodeFailure::Timeout { after: CALL }),
+                    Ok(None) | Err(_) => {
+                        break (member, NodeFailure::Timeout { after: HEDGE_DELAY });
+                    }
                 }
             };
             let is_final: bool = is_final(&failure);
             if !is_final {
-                member.reconnect_if_unresponsive(&self.spawner, sent);
+                member.suspected.notify_one();
+                member.reconnect_if_unresponsive(sent);
             }
             failed.0.push(member.report(failure));
-            let is_round = failed.0.len() == self.all.len();
-            if is_final || is_round && Instant::now() >= end {
+            let has_tried_all: bool = failed.0.len() == self.all.len();
+            if is_final || has_tried_all && Instant::now() >= end {
                 break;
             }
-            if is_round {
+            if has_tried_all {
                 if turn < self.all.len() {
-                    tracing::warn!("no member of etcd answers: {failed}");
+                    tracing::warn!("no etcd member replied: {failed}");
                 }
                 failed.0.clear();
                 sleep_until(next_round).await;
@@ -225,6 +262,17 @@ impl Members {
     pub(super) fn report(&self, failure: &NodeFailure) -> NodeReports {
         NodeReports(self.all.iter().map(|member| member.report(failure.clone())).collect())
     }
+}
+
+pub(super) fn failed_attempt(nodes: NodeReports) -> FailedAttempt {
+    FailedAttempt { quorum: 1, nodes, attempts: 1, waited: Duration::ZERO }
+}
+
+pub(super) fn unavailable(nodes: NodeReports) -> AcquireError {
+    if nodes.iter().any(|node| node.outcome == NodeOutcome::Failed(NodeFailure::ShutDown)) {
+        return AcquireError::RuntimeEnded;
+    }
+    AcquireError::NoQuorum(failed_attempt(nodes))
 }
 
 fn is_final(failure: &NodeFailure) -> bool {

@@ -3,14 +3,13 @@
 //! The first key is the holder's, and its create revision is the fencing token. Each waiter watches the key before
 //! its own, so that a release wakes one of them.
 //!
-//! A key is never made again for another lock, so a release that comes late deletes nobody else's.
-//! Every call may be executed twice, and does the same then.
+//! Keys are never reused, so a delayed release cannot delete a later acquisition. Every request is idempotent.
 
 use std::{sync::Arc, time::Duration};
 
 use etcd_client::{
-    Client, Compare, CompareOp, GetOptions, KeyValue, PutOptions, SortOrder, SortTarget, Txn,
-    TxnOp, TxnOpResponse, TxnResponse, WatchFilterType, WatchOptions,
+    Client, Compare, CompareOp, DeleteOptions, GetOptions, KeyValue, PutOptions, SortOrder,
+    SortTarget, Txn, TxnOp, TxnOpResponse, TxnResponse, WatchFilterType, WatchOptions,
 };
 use tokio::{
     sync::SemaphorePermit,
@@ -18,49 +17,51 @@ use tokio::{
 };
 
 use super::{
-    Shared,
-    lease::{Lease, POLL_INTERVAL},
+    lease::Lease,
     member::{NOT_FOUND, or_if},
-    members::{Class, Outcome, RETRY_TIMEOUT, Response},
+    members::{
+        Class, Outcome, POLL_INTERVAL, RETRY_TIMEOUT, Response, failed_attempt, unavailable,
+    },
     renewal::Registration,
+    session::Session,
 };
 use crate::{
-    backend::{local_queue::Waiter, loss::Expiring},
-    runtime::{
-        clock::{Moment, due_after},
-        rng::RandomSource,
-    },
+    backend::{local_queue::Waiter, loss::Expiring, metrics::Reason},
+    runtime::clock::{Moment, due_after},
     types::{
-        error::{AcquireError, FailedAttempt, ReleaseError},
+        error::{AcquireError, ReleaseError},
         node::{Answer, NodeFailure},
         options::LockParams,
-        report::{NodeOutcome, NodeReports},
+        owner_id::OwnerId,
+        report::NodeReports,
         resource::Key,
     },
 };
 
 type Result<T, E = AcquireError> = std::result::Result<T, E>;
 
-/// What all our keys begin with.
-pub(super) const PREFIX: &str = "quorumlock/";
-/// How long a waiter trusts a silent watch: its member may be cut off from the others.
-const PATROL: Duration = Duration::from_secs(3);
+/// How often a waiter rereads the queue, because the member that it watches may be partitioned.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(3);
 
-/// A key in the queue, and the lease that keeps it. Both are given back when it is dropped.
+/// A key in the queue, and its lease. Dropping the claim releases both.
 pub(super) struct Claim {
     _renewal: Registration,
     pub(super) lease: Arc<Lease>,
-    /// What the keys of the queue begin with.
+    pub(super) session: Arc<Session>,
+    pub(super) owner: OwnerId,
+    /// The member that created the key.
+    pub(super) reports: NodeReports,
+    /// The prefix of all keys in the queue.
     queue: String,
-    key: String,
+    pub(super) key: String,
     /// The create revision of the key.
     pub(super) revision: i64,
-    /// An earlier try to make the key may still be on its way.
-    may_come_back: bool,
+    /// Whether a delayed copy of the request could create the key again.
+    may_reappear: bool,
 }
 
-impl Shared {
-    /// Waits until the lock is ours, for as long as the terms say.
+impl Session {
+    /// Acquires the lock, waiting for at most `params.wait`.
     pub(super) async fn acquire(self: &Arc<Self>, name: &str, params: LockParams) -> Result<Claim> {
         let called = self.clock.now();
         self.acquire_until(name, params, called.plus(params.wait)).await.map_err(|mut error| {
@@ -76,14 +77,15 @@ impl Shared {
         params: LockParams,
         until: Moment,
     ) -> Result<Claim> {
-        let line = Key::new(name);
-        let ticket: Waiter<'_> = self.local_queues.enter(&line);
+        let key: Key = Key::new(name);
+        let waiter: Waiter<'_> = self.local_queues.enter(&key);
         let _turn: Option<SemaphorePermit<'_>> = if params.wait.is_zero() {
             None
         } else {
-            let contended =
-                |_| AcquireError::Contended(failed(self.members.report(&NodeFailure::NotAsked)));
-            timeout_at(due_after(params.wait), ticket.turn()).await.map_err(contended)?
+            let contended = |_| {
+                AcquireError::Contended(failed_attempt(self.members.report(&NodeFailure::NotAsked)))
+            };
+            timeout_at(due_after(params.wait), waiter.turn()).await.map_err(contended)?
         };
         loop {
             if let Some(claim) = Box::pin(self.attempt(name, params, until)).await? {
@@ -91,66 +93,74 @@ impl Shared {
             }
             // A revoked spare lease is retried even after the deadline, but slow replies could exhaust every new lease.
             if self.clock.now() >= until.plus(RETRY_TIMEOUT) {
-                return Err(no_answer(
+                return Err(unavailable(
                     self.members.report(&NodeFailure::Timeout { after: params.ttl }),
                 ));
             }
-            tracing::debug!(name, "waits anew, since its lease has ended");
+            tracing::debug!(name, "lease ended while waiting; rejoining the queue");
         }
     }
 
-    /// The lock; `None` if the lease ended before that.
+    /// Returns `None` if the lease ended before the lock was acquired.
     async fn attempt(
         self: &Arc<Self>,
         name: &str,
         params: LockParams,
         until: Moment,
     ) -> Result<Option<Claim>> {
-        let lease = Lease::grant(self, params, Class::Grant, until.since(self.clock.now())).await;
-        let lease = Arc::new(lease.map_err(no_answer)?);
+        let lease =
+            Lease::grant(&self.leases, params, Class::Grant, until.since(self.clock.now())).await;
+        let lease = Arc::new(lease.map_err(unavailable)?);
         let renewal: Registration = self.renewals.register(Arc::clone(&lease));
-        // A name that is the beginning of another, up to a slash, must not see its keys.
-        let queue = format!("{PREFIX}lock/{}/", name.replace('%', "%25").replace('/', "%2F"));
-        let key = format!("{queue}{:x}", RandomSource::System.bits());
-        let mut claim =
-            Claim { _renewal: renewal, lease, queue, key, revision: 0, may_come_back: true };
+        // A shutdown only revokes the leases that existed when it began.
+        self.check_open()?;
+        let (queue, owner): (String, OwnerId) = (self.keys.queue(name), OwnerId::random());
+        let key: String = format!("{queue}{:x}", owner.bits());
+        let mut claim: Claim = Claim {
+            _renewal: renewal,
+            lease,
+            session: Arc::clone(self),
+            owner,
+            reports: NodeReports(Vec::new()),
+            queue,
+            key,
+            revision: 0,
+            may_reappear: true,
+        };
         let mut earlier = claim.enter(until).await?;
-        // Nobody will renew it later.
-        let is_late = earlier.is_some() && params.renew_every.is_none();
+        // A lock without renewal must start with a full TTL, however long it waited.
+        let needs_refresh: bool = earlier.is_some() && params.renew_every.is_none();
         while let Some((before, observed)) = earlier {
             // From the next revision on, so that no deletion is missed.
-            let gone = claim.gone(before.key(), observed.saturating_add(1));
-            timeout(until.since(self.clock.now()).min(PATROL), gone).await.ok();
+            let gone = claim.wait_for_deletion(before.key(), observed.saturating_add(1));
+            timeout(until.since(self.clock.now()).min(RECHECK_INTERVAL), gone).await.ok();
             earlier = claim.read(until).await?;
         }
-        if is_late {
+        if needs_refresh {
             claim.lease.renew().await;
-        }
-        if self.renewals.is_stopped() {
-            return Err(AcquireError::RuntimeEnded);
         }
         claim.lease.hold();
         Ok((!claim.lease.remaining().is_zero()).then_some(claim))
     }
 }
 
-/// The key before one's own, and the revision at which it was there. `None` if there is nothing to wait for: one's own
-/// is the first, or its lease has ended.
-type Earlier = Option<(KeyValue, i64)>;
+/// The preceding key and the revision at which it was read. `None` if the claim is first, or if its lease has ended.
+type Predecessor = Option<(KeyValue, i64)>;
 
 impl Claim {
-    /// Enters the queue; only an empty one if the terms leave no time to wait.
-    async fn enter(&mut self, until: Moment) -> Result<Earlier> {
-        let Shared { members, clock, identity, .. } = &*self.lease.shared;
+    /// Joins the queue. An acquisition that cannot wait only joins an empty queue.
+    async fn enter(&mut self, until: Moment) -> Result<Predecessor> {
+        let Session { members, clock, identity, .. } = &*self.session;
         let put = PutOptions::new().with_lease(self.lease.id);
         let put = TxnOp::put(&*self.key, &**identity, Some(put));
         let (is_free, enter, other) = if self.lease.params.wait.is_zero() {
             let is_empty = Compare::create_revision(&*self.queue, CompareOp::Equal, 0);
-            let first = some_of(&self.queue, GetOptions::new().with_limit(1), SortOrder::Ascend);
+            let first =
+                sorted_range(&self.queue, GetOptions::new().with_limit(1), SortOrder::Ascend);
             (is_empty.with_prefix(), vec![put], first)
         } else {
             let last_two = GetOptions::new().with_limit(2);
-            let last_two = some_of(&self.queue, last_two, SortOrder::Descend);
+            let last_two = sorted_range(&self.queue, last_two, SortOrder::Descend);
             let is_new = Compare::create_revision(&*self.key, CompareOp::Equal, 0);
             (is_new, vec![put, last_two], TxnOp::get(&*self.key, None))
         };
@@ -159,13 +169,14 @@ impl Claim {
             let enter: Txn = enter.clone();
             async move { or_if(client.kv_client().txn(enter).await.map(Some), NOT_FOUND, None) }
         });
-        let response = response.await.map_err(no_answer)?;
+        let response = response.await.map_err(unavailable)?;
         let Some(entered) = &response.value else {
             // Without the lease there is no key.
             self.lease.end();
             return Ok(None);
         };
-        self.may_come_back = response.is_repeated;
+        self.may_reappear = response.is_repeated;
+        self.reports = response.report(Answer::Done);
         let mut found = found(entered);
         if entered.succeeded() {
             self.revision = revision(entered);
@@ -173,7 +184,7 @@ impl Claim {
             return Ok(before.map(|before| (before, self.revision)));
         }
         match found.next() {
-            // An earlier try has made it.
+            // An earlier copy of the request created the key.
             Some(own) if own.key() == self.key.as_bytes() => {
                 self.revision = own.create_revision();
                 self.read(until).await
@@ -182,13 +193,13 @@ impl Claim {
         }
     }
 
-    /// Looks who is before us by now, and whether our key is still there.
-    async fn read(&self, until: Moment) -> Result<Earlier> {
-        let now = self.lease.shared.clock.now();
+    /// Reads the current predecessor, and checks that the claim's own key still exists.
+    async fn read(&self, until: Moment) -> Result<Predecessor> {
+        let now = self.session.clock.now();
         let earlier = GetOptions::new().with_max_create_revision(self.revision.saturating_sub(1));
-        let read = some_of(&self.queue, earlier.with_limit(1), SortOrder::Descend);
+        let read = sorted_range(&self.queue, earlier.with_limit(1), SortOrder::Descend);
         let response =
-            self.while_there(Class::Acquire, until.since(now), read).await.map_err(no_answer)?;
+            self.if_present(Class::Acquire, until.since(now), read).await.map_err(unavailable)?;
         if !response.value.succeeded() {
             self.lease.end();
         }
@@ -198,16 +209,15 @@ impl Claim {
         }
     }
 
-    /// Returns when this key was deleted at that revision or later, or when that cannot be told any more.
-    async fn gone(&self, key: &[u8], from: i64) {
+    /// Waits until `key` is deleted at revision `from` or later, or until the watch fails.
+    async fn wait_for_deletion(&self, key: &[u8], from: i64) {
         let key: Vec<u8> = key.to_vec();
-        let watching =
-            self.lease.shared.members.call(Class::Acquire, Duration::ZERO, move |client| {
-                let key: Vec<u8> = key.clone();
-                let options = WatchOptions::new().with_start_revision(from);
-                let options = options.with_filters([WatchFilterType::NoPut]);
-                async move { client.watch_client().watch(key, Some(options)).await }
-            });
+        let watching = self.session.members.call(Class::Acquire, Duration::ZERO, move |client| {
+            let key: Vec<u8> = key.clone();
+            let options = WatchOptions::new().with_start_revision(from);
+            let options = options.with_filters([WatchFilterType::NoPut]);
+            async move { client.watch_client().watch(key, Some(options)).await }
+        });
         let Ok(mut watch) = watching.await else { return sleep(POLL_INTERVAL).await };
         while let Ok(Some(changes)) = watch.value.message().await {
             if changes.canceled() || !changes.events().is_empty() {
@@ -216,69 +226,67 @@ impl Claim {
         }
     }
 
-    /// Deletes the key, and says whether the lock was ours until then.
-    pub(super) async fn release(self) -> Result<(), ReleaseError> {
+    /// Deletes the key, and reports whether the lock was held until then.
+    pub(super) async fn release(&self) -> Result<(), ReleaseError> {
         let was_valid = self.lease.end();
         let key: String = self.key.clone();
-        // With a comparison, a lock and its release take etcd a fifth longer.
+        // The key is unique, so the deletion needs no transaction.
         let delete = move |client: Arc<Client>| {
             let key: String = key.clone();
-            async move { client.kv_client().delete(key, None).await }
+            let options: DeleteOptions = DeleteOptions::new().with_prev_key();
+            async move { client.kv_client().delete(key, Some(options)).await }
         };
-        let response =
-            match self.lease.shared.members.call(Class::Release, RETRY_TIMEOUT, delete).await {
-                Ok(response) => response,
-                Err(nodes) if was_valid => return Err(ReleaseError::Unconfirmed { nodes }),
-                Err(nodes) => return Err(ReleaseError::Lost { nodes }),
-            };
-        let was_there = response.value.deleted() > 0;
-        if was_there && !self.may_come_back {
+        let response = match self.session.members.call(Class::Release, RETRY_TIMEOUT, delete).await
+        {
+            Ok(response) => response,
+            Err(nodes) if was_valid => return Err(ReleaseError::Unconfirmed { nodes }),
+            Err(nodes) => return Err(ReleaseError::Lost { nodes }),
+        };
+        let existed = response.value.deleted() > 0;
+        // A forced release rewrites the key before it revokes the lease.
+        let is_marked: bool = response.value.prev_kvs().iter().any(|key| key.version() > 1);
+        if existed && !self.may_reappear && !is_marked {
             self.lease.spare();
         }
-        // Where it is not there, an earlier try may have deleted it.
-        if was_valid && (was_there || response.is_repeated) {
+        // An earlier copy of the request may have deleted the key.
+        if was_valid && (existed || response.is_repeated) {
             return Ok(());
         }
-        let answer = if was_there { Answer::Done } else { Answer::Missing };
+        self.lease.loss().notify(Reason::Gone);
+        let answer: Answer = if existed { Answer::Done } else { Answer::Missing };
         Err(ReleaseError::Lost { nodes: response.report(answer) })
     }
 
-    /// Does that if our key is there, and not another one of the same name.
-    pub(super) async fn while_there(
+    /// Executes `operation` only if the claim's key still exists with its original create revision.
+    pub(super) async fn if_present(
         &self,
         class: Class,
         limit: Duration,
-        what: TxnOp,
+        operation: TxnOp,
     ) -> Outcome<TxnResponse> {
-        let is_there = Compare::create_revision(&*self.key, CompareOp::Equal, self.revision);
-        let txn = Txn::new().when([is_there]).and_then([what]);
-        let send = move |client: Arc<Client>| {
-            let txn: Txn = txn.clone();
-            async move { client.kv_client().txn(txn).await }
-        };
-        self.lease.shared.members.call(class, limit, send).await
+        let exists = Compare::create_revision(&*self.key, CompareOp::Equal, self.revision);
+        self.session
+            .members
+            .txn(class, limit, Txn::new().when([exists]).and_then([operation]))
+            .await
     }
 
-    /// The lock is another's, with this key.
+    /// Builds the error for a lock that is blocked by the key `other`.
     async fn held_by<T>(&self, other: Option<KeyValue>, response: &Response<T>) -> AcquireError {
         let lease = other.map_or(0, |other| other.lease());
-        let ttl = move |client: Arc<Client>| async move {
-            client.lease_client().time_to_live(lease, None).await
-        };
-        let left = self.lease.shared.members.call(Class::Acquire, Duration::ZERO, ttl).await;
-        let left = left.map_or(0, |response| u64::try_from(response.value.ttl()).unwrap_or(0));
-        // A key without a lease was made by hand.
-        let remaining = (lease != 0).then_some(Duration::from_secs(left));
-        AcquireError::Contended(failed(response.report(Answer::Taken { remaining })))
+        let ttl = self.session.leases.time_to_live(lease, Duration::ZERO).await;
+        // A key without a lease was created manually.
+        let remaining = (lease != 0).then_some(ttl.ok().flatten().unwrap_or_default());
+        AcquireError::Contended(failed_attempt(response.report(Answer::Taken { remaining })))
     }
 }
 
-/// The first or the last that were created of the keys that begin with this.
-fn some_of(beginning: &str, options: GetOptions, order: SortOrder) -> TxnOp {
-    TxnOp::get(beginning, Some(options.with_prefix().with_sort(SortTarget::Create, order)))
+/// Reads the keys under `prefix`, sorted by create revision.
+pub(super) fn sorted_range(prefix: &str, options: GetOptions, order: SortOrder) -> TxnOp {
+    TxnOp::get(prefix, Some(options.with_prefix().with_sort(SortTarget::Create, order)))
 }
 
-/// What the ranges of a transaction found.
+/// The keys that a transaction read.
 pub(super) fn found(response: &TxnResponse) -> impl Iterator<Item = KeyValue> + use<> {
     response.op_responses().into_iter().flat_map(|response| match response {
         TxnOpResponse::Get(mut found) => found.take_kvs(),
@@ -289,15 +297,4 @@ pub(super) fn found(response: &TxnResponse) -> impl Iterator<Item = KeyValue> + 
 /// The revision of etcd after a transaction.
 fn revision(response: &TxnResponse) -> i64 {
     response.header().map_or(0, etcd_client::ResponseHeader::revision)
-}
-
-fn failed(nodes: NodeReports) -> FailedAttempt {
-    FailedAttempt { quorum: 1, nodes, attempts: 1, waited: Duration::ZERO }
-}
-
-pub(super) fn no_answer(nodes: NodeReports) -> AcquireError {
-    if nodes.0.iter().any(|node| node.outcome == NodeOutcome::Failed(NodeFailure::ShutDown)) {
-        return AcquireError::RuntimeEnded;
-    }
-    AcquireError::NoQuorum(failed(nodes))
 }

@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    mem,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
@@ -13,18 +14,21 @@ use tokio::{
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
-    lease::{Lease, POLL_INTERVAL},
-    members::{Class, Members},
+    lease::Lease,
+    members::{Class, Members, POLL_INTERVAL},
 };
 use crate::{
-    backend::loss::{Expiring, expire_without_runtime},
+    backend::{
+        loss::{Expiring, expire_without_runtime},
+        metrics::Reason,
+    },
     runtime::{clock::due_after, spawn::Spawner},
 };
 
 /// A client's handle to its scheduler task.
 pub(super) struct Renewals {
     schedule: Arc<Schedule>,
-    _task: AbortOnDropHandle<()>,
+    task: AbortOnDropHandle<()>,
 }
 
 #[derive(Default)]
@@ -56,8 +60,9 @@ impl Renewals {
     pub(super) fn start(spawner: &Spawner, members: Arc<Members>) -> Self {
         let schedule: Arc<Schedule> = Arc::default();
         let slots: Arc<Semaphore> = Arc::new(Semaphore::new(Class::Renew.capacity()));
-        let scheduler: Scheduler = Scheduler { schedule: Arc::clone(&schedule), members, slots };
-        Self { schedule, _task: AbortOnDropHandle::new(spawner.spawn(scheduler.run())) }
+        let scheduler: Scheduler =
+            Scheduler { schedule: Arc::clone(&schedule), members, slots, spawner: spawner.clone() };
+        Self { schedule, task: AbortOnDropHandle::new(spawner.spawn(scheduler.run())) }
     }
 
     pub(super) fn register(&self, lease: Arc<Lease>) -> Registration {
@@ -69,7 +74,16 @@ impl Renewals {
         Registration { schedule: Arc::clone(&self.schedule), key }
     }
 
-    /// Whether the client's runtime has shut down.
+    /// Signals the loss of every lease and stops the scheduler.
+    pub(super) fn shut_down(&self) {
+        let entries: BTreeMap<u64, Entry> = mem::take(&mut self.schedule.state().entries);
+        for entry in entries.values() {
+            entry.lease.lose(Reason::ShutDown);
+        }
+        self.task.abort();
+    }
+
+    /// Whether the client or its runtime has shut down.
     pub(super) fn is_stopped(&self) -> bool {
         self.schedule.state().is_stopped
     }
@@ -92,6 +106,7 @@ struct Scheduler {
     schedule: Arc<Schedule>,
     members: Arc<Members>,
     slots: Arc<Semaphore>,
+    spawner: Spawner,
 }
 
 impl Scheduler {
@@ -147,7 +162,7 @@ impl Scheduler {
     fn renew(&self, key: u64, slot: OwnedSemaphorePermit) {
         if let Some(entry) = self.schedule.state().entries.get_mut(&key) {
             let lease: Arc<Lease> = Arc::clone(&entry.lease);
-            let task = entry.lease.shared.spawner.spawn(async move {
+            let task = self.spawner.spawn(async move {
                 lease.renew().await;
                 drop(slot);
             });

@@ -1,6 +1,9 @@
 //! The options of a `Locker`.
 
 mod connection;
+mod scheme;
+#[cfg(feature = "etcd")]
+mod etcd;
 mod start;
 mod constructors;
 
@@ -30,6 +33,8 @@ use crate::{
 /// No counter is kept for longer without use: servers refuse times that are too long.
 const LONGEST_IDLE: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
+const DEFAULT_MAX_IN_FLIGHT: usize = 1024;
+
 /// Sets up a [`Locker`].
 ///
 /// | option | default |
@@ -43,7 +48,7 @@ const LONGEST_IDLE: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 /// | `fence_idle_ttl` | 24 h |
 /// | `clock_drift` | 1 % of the ttl + 2 ms |
 /// | `connect_timeout` | 5 s |
-/// | `key_prefix` | `quorumlock:` |
+/// | `key_prefix` | `quorumlock:`, or `quorumlock/` on etcd |
 /// | `max_in_flight` | 1024 |
 /// | `new_fleet` | no: nodes that know of no fleet wait for a second |
 /// | `existing_fleet` | no |
@@ -51,6 +56,10 @@ const LONGEST_IDLE: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 /// | `allow_eviction` | no |
 /// | `identity` | the host's name and the process id |
 /// | `dedicated_thread`, `runtime` | a dedicated thread, except on a current-thread runtime |
+///
+/// On etcd, `node_timeout`, `fence_idle_ttl` and `new_fleet` have no effect. `existing_fleet`, `trust_durability`,
+/// `allow_eviction`, `serverless`, `credentials`, `named_nodes` and `max_in_flight` fail with
+/// [`OptionsError::Unsupported`](crate::OptionsError::Unsupported).
 ///
 /// `Debug` does not show the nodes, whose URLs may contain passwords.
 ///
@@ -81,7 +90,7 @@ pub struct LockerBuilder {
     single_node: bool,
     defaults: Defaults,
     connection: ConnectOptions,
-    key_prefix: String,
+    key_prefix: Option<String>,
     max_in_flight: usize,
     max_ttl: Option<Duration>,
     new_fleet: bool,
@@ -109,8 +118,8 @@ impl LockerBuilder {
                 timeout: Duration::from_secs(5),
                 ..ConnectOptions::default()
             },
-            key_prefix: "quorumlock:".to_owned(),
-            max_in_flight: 1024,
+            key_prefix: None,
+            max_in_flight: DEFAULT_MAX_IN_FLIGHT,
             max_ttl: None,
             new_fleet: false,
             existing_fleet: false,
@@ -131,7 +140,7 @@ impl LockerBuilder {
     /// | one `redis://`, `valkey://` or `redis+unix://` | a [single node](Locker::single_node) |
     /// | several of these | Redlock over [independent masters](Self::nodes) |
     /// | one `redis-sentinel://` or `redis-cluster://` | a single node whose master can change |
-    /// | one or more `etcd://` | an etcd cluster; requires the `etcd` feature |
+    /// | one or more `etcd://[user:password@]host[:2379]` | an etcd cluster; requires the `etcd` feature |
     ///
     /// For TLS, use `rediss`, `valkeys` or `etcds` and enable the `rustls` feature.
     pub fn urls(mut self, list: &str) -> Self {
@@ -283,9 +292,9 @@ impl LockerBuilder {
     }
 
     /// What the names of all keys begin with. Fleets of locks with different prefixes do not see each
-    /// other. Defaults to `quorumlock:`.
+    /// other. Defaults to `quorumlock:`, or `quorumlock/` on etcd.
     pub fn key_prefix(mut self, key_prefix: impl Into<String>) -> Self {
-        self.key_prefix = key_prefix.into();
+        self.key_prefix = Some(key_prefix.into());
         self
     }
 

@@ -4,7 +4,10 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::runtime::Handle;
 
-use super::LockerBuilder;
+use super::{
+    LockerBuilder,
+    scheme::{BackendKind, select_backend},
+};
 use crate::{
     backend::redis::{
         admission::{Fleet, members},
@@ -47,12 +50,19 @@ impl LockerBuilder {
     /// Cancel safe: dropping the future closes what was opened.
     pub async fn connect(self) -> Result<Locker, ConnectError> {
         let limit: Duration = self.connection.timeout;
-        let locker: Locker = self.connect_lazy()?;
-        if let Err(error) = locker.backend.connected(limit).await {
-            locker.shutdown().await;
-            return Err(error);
-        }
-        Ok(locker)
+        wait_until_connected(self.connect_lazy()?, limit).await
+    }
+
+    /// Connects to etcd, also accepting HTTP URLs and bare addresses.
+    #[cfg(feature = "etcd")]
+    pub(in crate::client) async fn connect_etcd(
+        self,
+        options: Option<&etcd_client::ConnectOptions>,
+    ) -> Result<Locker, ConnectError> {
+        let endpoints = self.etcd_endpoints(options)?;
+        let runtime: Handle = Handle::try_current().map_err(|_| ConnectError::NoRuntime)?;
+        let locker: Locker = self.start_etcd(endpoints, self.environment(runtime)?);
+        wait_until_connected(locker, self.connection.timeout).await
     }
 
     /// Validates the configuration and returns at once. The client connects in the background.
@@ -71,10 +81,29 @@ impl LockerBuilder {
             check_members(&nodes.iter().map(Node::name), nodes.len() == 1)?;
             return Ok(self.start_redis(nodes, params, client.environment(runtime)));
         }
+        match select_backend(&self.servers)? {
+            BackendKind::Redis => {
+                let nodes: Vec<RedisNode> = self.redis_nodes()?;
+                let environment: Environment = self.environment(runtime)?;
+                Ok(self.start_redis(nodes, params, environment))
+            }
+            #[cfg(feature = "etcd")]
+            BackendKind::Etcd => {
+                Ok(self.start_etcd(self.etcd_endpoints(None)?, self.environment(runtime)?))
+            }
+        }
+    }
+
+    fn redis_prefix(&self) -> &str {
+        self.key_prefix.as_deref().unwrap_or("quorumlock:")
+    }
+
+    /// Creates the nodes, and adapts the key prefix to a Cluster.
+    fn redis_nodes(&mut self) -> Result<Vec<RedisNode>, ConnectError> {
         let nodes: Vec<RedisNode> = match &*self.servers {
             [server] if self.single_node => {
-                let (node, prefix) = server.single(&self.connection, &self.key_prefix)?;
-                self.key_prefix = prefix;
+                let (node, prefix) = server.single(&self.connection, self.redis_prefix())?;
+                self.key_prefix = Some(prefix);
                 vec![node]
             }
             servers => {
@@ -83,14 +112,17 @@ impl LockerBuilder {
             }
         };
         check_members(&nodes.iter().map(Node::name), self.single_node)?;
-        let environment = Environment {
+        Ok(nodes)
+    }
+
+    fn environment(&self, runtime: Handle) -> Result<Environment, ConnectError> {
+        Ok(Environment {
             spawner: Spawner::placed(&self.placement, runtime)
                 .map_err(|error| ConnectError::IoThread { cause: error.to_string() })?,
             clock: Clock::System,
             random: RandomSource::System,
-            identity: identity::of_process(),
-        };
-        Ok(self.start_redis(nodes, params, environment))
+            identity: self.identity.clone().unwrap_or_else(identity::of_process),
+        })
     }
 
     fn start_redis<N: Node + Admin>(
@@ -104,7 +136,7 @@ impl LockerBuilder {
         let fleet = Fleet {
             members: members(&names),
             names,
-            keys: FleetKeys::with_prefix(&self.key_prefix).called(identity),
+            keys: FleetKeys::with_prefix(self.redis_prefix()).called(identity),
             max_ttl: self.max_ttl,
             drift: self.defaults.drift,
             is_new: self.new_fleet && !self.connection.is_serverless,
@@ -131,4 +163,12 @@ impl LockerBuilder {
         }
         Ok(params)
     }
+}
+
+async fn wait_until_connected(locker: Locker, limit: Duration) -> Result<Locker, ConnectError> {
+    if let Err(error) = locker.backend.connected(limit).await {
+        locker.shutdown().await;
+        return Err(error);
+    }
+    Ok(locker)
 }

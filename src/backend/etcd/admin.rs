@@ -1,0 +1,163 @@
+//! Inspects and repairs locks, completion records and members.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use etcd_client::{
+    Client, Compare, CompareOp, GetOptions, KeyValue, PutOptions, SortOrder, StatusResponse, Txn,
+    TxnOp, TxnResponse,
+};
+use tokio::{sync::oneshot, time::timeout};
+
+use super::{
+    member::Member,
+    members::{Class, HEDGE_DELAY, Outcome, RETRY_TIMEOUT, Response},
+    queue::{found, sorted_range},
+    session::Session,
+};
+use crate::{
+    backend::interface::RecordKind,
+    types::{
+        diagnosis::Diagnosis,
+        holder::Holder,
+        node::{Answer, NodeFailure},
+        report::NodeReports,
+    },
+};
+
+/// Keeps a page of the longest keys below gRPC's message limit of 4 MiB.
+const PAGE_SIZE: u16 = 1_000;
+/// How long an administrative request is retried.
+const ADMIN_TIMEOUT: Duration = HEDGE_DELAY.saturating_mul(2);
+
+impl Session {
+    async fn execute(&self, txn: Txn) -> Outcome<TxnResponse> {
+        self.members.txn(Class::Acquire, ADMIN_TIMEOUT, txn).await
+    }
+
+    async fn read_keys(&self, range: TxnOp) -> Result<Vec<KeyValue>, NodeReports> {
+        Ok(found(&self.execute(Txn::new().and_then([range])).await?.value).collect())
+    }
+
+    pub(super) async fn holder(&self, name: &str) -> Result<Option<Holder>, NodeReports> {
+        let first: TxnOp = sorted_range(
+            &self.keys.queue(name),
+            GetOptions::new().with_limit(1),
+            SortOrder::Ascend,
+        );
+        let Some(key) = self.read_keys(first).await?.pop() else { return Ok(None) };
+        let remaining: Option<Duration> = match key.lease() {
+            0 => Some(Duration::MAX),
+            id => self.leases.time_to_live(id, ADMIN_TIMEOUT).await?,
+        };
+        Ok(remaining.map(|remaining| Holder {
+            owner: String::from_utf8_lossy(key.key()).into_owned(),
+            identity: String::from_utf8_lossy(key.value()).into_owned(),
+            remaining,
+        }))
+    }
+
+    pub(super) async fn list(&self, kind: RecordKind) -> Result<BTreeSet<String>, NodeReports> {
+        let directory: String = self.keys.directory(kind);
+        // UTF-8 never contains 0xff.
+        let end: Vec<u8> = [directory.as_bytes(), &[0xff]].concat();
+        let options: GetOptions =
+            GetOptions::new().with_range(end).with_keys_only().with_limit(PAGE_SIZE.into());
+        let (mut from, mut names): (Vec<u8>, BTreeSet<String>) =
+            (directory.into(), BTreeSet::new());
+        loop {
+            let page: Vec<KeyValue> =
+                self.read_keys(TxnOp::get(from, Some(options.clone()))).await?;
+            names.extend(page.iter().filter_map(|key| self.keys.name(kind, key.key_str().ok()?)));
+            match page.last() {
+                Some(last) if page.len() == usize::from(PAGE_SIZE) => {
+                    from = [last.key(), &[0]].concat();
+                }
+                Some(_) | None => return Ok(names),
+            }
+        }
+    }
+
+    /// Revokes the holder's lease, because renewals would not detect the deletion of its key.
+    ///
+    /// The key is rewritten first. A holder that releases in between sees the new version, and does not reuse the lease
+    /// for another lock.
+    pub(super) async fn force_release(
+        &self,
+        name: &str,
+        holder: &Holder,
+    ) -> Result<NodeReports, NodeReports> {
+        // Rebuilt from `name`, so that the holder of a different lock matches nothing.
+        let owner: &str = holder.owner.rsplit('/').next().unwrap_or_default();
+        let key: &str = &format!("{}{owner}", self.keys.queue(name));
+        let unchanged: PutOptions = PutOptions::new().with_ignore_value().with_ignore_lease();
+        let mark: Txn = Txn::new()
+            .when([Compare::version(key, CompareOp::Greater, 0)])
+            .and_then([TxnOp::put(key, "", Some(unchanged)), TxnOp::get(key, None)]);
+        let marked: Response<TxnResponse> = self.execute(mark).await?;
+        Ok(match found(&marked.value).next() {
+            None => marked.report(Answer::Missing),
+            Some(key) if key.lease() == 0 => self.delete(&key).await?.report(Answer::Done),
+            Some(key) => self.leases.revoke(key.lease(), RETRY_TIMEOUT).await?.report(Answer::Done),
+        })
+    }
+
+    pub(super) async fn delete_completion(&self, key: &str) -> Result<bool, NodeReports> {
+        let read: TxnOp = TxnOp::get(self.keys.completion(key), None);
+        let Some(record) = self.read_keys(read).await?.pop() else { return Ok(false) };
+        self.delete(&record).await.map(|_| true)
+    }
+
+    /// Deletes only this revision of the key, so that a delayed copy of the request cannot delete a later one.
+    async fn delete(&self, key: &KeyValue) -> Outcome<TxnResponse> {
+        let is_same: Compare =
+            Compare::mod_revision(key.key(), CompareOp::Equal, key.mod_revision());
+        self.execute(Txn::new().when([is_same]).and_then([TxnOp::delete(key.key(), None)])).await
+    }
+
+    pub(super) async fn diagnose(&self, member: Arc<Member>) -> Diagnosis {
+        let (address, after): (String, Duration) =
+            (member.name.to_string(), member.connect_timeout);
+        // Names are never empty, so deleting these keys only tests the permission to write.
+        let writes: [TxnOp; 2] = [RecordKind::Lock, RecordKind::Completion]
+            .map(|kind| TxnOp::delete(self.keys.directory(kind), None));
+        let (txn, prefix): (Txn, String) = (Txn::new().and_then(writes), self.keys.prefix.clone());
+        let (sender, receiver) = oneshot::channel();
+        self.members.dispatcher.submit(async move {
+            sender.send(timeout(after, Box::pin(inspect(&member, &txn, &prefix))).await).ok();
+        });
+        let failure: NodeFailure = match timeout(after, receiver).await {
+            Ok(Ok(Ok(Ok(diagnosis)))) => return diagnosis,
+            Ok(Ok(Ok(Err(failure)))) => failure,
+            Ok(Err(_)) => NodeFailure::ShutDown,
+            Ok(Ok(Err(_))) | Err(_) => NodeFailure::Timeout { after },
+        };
+        Diagnosis::unreachable(address, &failure)
+    }
+}
+
+async fn inspect(member: &Member, write: &Txn, prefix: &str) -> Result<Diagnosis, NodeFailure> {
+    let status = |client: Arc<Client>| async move { client.maintenance_client().status().await };
+    let status: Option<StatusResponse> = match member.call(&status).await {
+        // Some versions restrict this request to administrators.
+        Err(NodeFailure::Unfit { .. }) => None,
+        status => Some(status?),
+    };
+    let errors = status.iter().flat_map(StatusResponse::errors);
+    let mut problems: Vec<String> =
+        errors.map(|error| format!("reports {error:?}: check `etcdctl endpoint health`")).collect();
+    // Without a leader, the write would only time out.
+    if problems.is_empty() {
+        let write =
+            |client: Arc<Client>| async move { client.kv_client().txn(write.clone()).await };
+        if let Err(failure) = member.call(&write).await {
+            problems.push(format!("cannot write ({failure}): check the credentials, and grant readwrite on the prefix {prefix:?}"));
+        }
+    }
+    Ok(Diagnosis {
+        address: member.name.to_string(),
+        version: status.map(|status| status.version().to_owned()),
+        append_only: Some(true),
+        problems,
+        ..Diagnosis::default()
+    })
+}

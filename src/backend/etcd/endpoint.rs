@@ -1,0 +1,70 @@
+//! Parses the URL of a member.
+
+use etcd_client::ConnectOptions;
+use percent_encoding::percent_decode_str;
+use url::Url;
+
+use crate::types::{config_error::ConfigError, node::NodeName, urls::redacted};
+
+const DEFAULT_PORT: u16 = 2379;
+
+pub(crate) struct Endpoint {
+    pub(super) name: NodeName,
+    /// An HTTP or HTTPS URL. The credentials are in `options`.
+    pub(super) url: String,
+    pub(super) options: ConnectOptions,
+}
+
+impl Endpoint {
+    /// Parses `[scheme://][user:password@]host[:port]`.
+    pub(crate) fn parse(text: &str, mut options: ConnectOptions) -> Result<Self, ConfigError> {
+        let invalid =
+            |reason: &str| ConfigError::Url { url: redacted(text), reason: reason.to_owned() };
+        let implied: &str = if text.contains("://") { "" } else { "http://" };
+        let url: Url =
+            Url::parse(&format!("{implied}{text}")).map_err(|error| invalid(&error.to_string()))?;
+        let scheme: &str = match url.scheme() {
+            "http" | "etcd" => "http",
+            "https" | "etcds" if cfg!(feature = "rustls") => "https",
+            "https" | "etcds" => return Err(invalid("TLS requires the `rustls` feature")),
+            _ => return Err(invalid("the scheme is not http, https, etcd or etcds")),
+        };
+        if !matches!(url.path(), "" | "/") || url.query().or(url.fragment()).is_some() {
+            return Err(invalid("an etcd URL cannot have a path, query or fragment"));
+        }
+        let host: &str = url.host_str().ok_or_else(|| invalid("empty host"))?;
+        if host.contains(',') {
+            return Err(invalid("each member needs its own URL, including the scheme"));
+        }
+        let decoded = |text| percent_decode_str(text).decode_utf8_lossy();
+        let (user, password): (&str, &str) = (url.username(), url.password().unwrap_or_default());
+        if !(user.is_empty() && password.is_empty()) {
+            options = options.with_user(decoded(user), decoded(password));
+        }
+        let name: String =
+            format!("{host}:{}", url.port_or_known_default().unwrap_or(DEFAULT_PORT));
+        // The built-in refresh runs inside a request, so it would start over whenever that request is cancelled.
+        let options: ConnectOptions = options.with_auto_token_refresh(false);
+        Ok(Self { name: NodeName::new(&name), url: format!("{scheme}://{name}"), options })
+    }
+
+    /// Applies the builder's TLS settings. Without any, a TLS endpoint trusts the system's root certificates.
+    #[cfg(feature = "rustls")]
+    pub(crate) fn with_tls(
+        self,
+        tls: Option<etcd_client::TlsOptions>,
+    ) -> Result<Self, ConfigError> {
+        let tls: etcd_client::TlsOptions = match (self.url.starts_with("https:"), tls) {
+            (true, Some(tls)) => tls,
+            (true, None) => etcd_client::TlsOptions::new().with_enabled_roots(),
+            (false, Some(_)) => {
+                return Err(ConfigError::Incompatible {
+                    option: "tls",
+                    requirement: "etcds:// URLs",
+                });
+            }
+            (false, None) => return Ok(self),
+        };
+        Ok(Self { options: self.options.with_tls(tls), ..self })
+    }
+}

@@ -1,0 +1,36 @@
+//! The layout of keys: `<prefix>lock/<escaped name>/<owner ID>` and `<prefix>done/<key>`.
+
+use crate::backend::interface::RecordKind;
+
+pub(super) struct Keys {
+    pub(super) prefix: String,
+}
+
+impl Keys {
+    /// The common prefix of all keys of this kind.
+    pub(super) fn directory(&self, kind: RecordKind) -> String {
+        match kind {
+            RecordKind::Lock => format!("{}lock/", self.prefix),
+            RecordKind::Completion => format!("{}done/", self.prefix),
+        }
+    }
+
+    /// The prefix of a lock's queue. Slashes are escaped so that the queue of `a` does not contain that of `a/b`.
+    pub(super) fn queue(&self, name: &str) -> String {
+        let escaped: String = name.replace('%', "%25").replace('/', "%2F");
+        format!("{}{escaped}/", self.directory(RecordKind::Lock))
+    }
+
+    pub(super) fn completion(&self, key: &str) -> String {
+        format!("{}{key}", self.directory(RecordKind::Completion))
+    }
+
+    /// Extracts the lock name or completion key from a stored key.
+    pub(super) fn name(&self, kind: RecordKind, key: &str) -> Option<String> {
+        let rest: &str = key.strip_prefix(&self.directory(kind))?;
+        Some(match kind {
+            RecordKind::Lock => rest.split_once('/')?.0.replace("%2F", "/").replace("%25", "%"),
+            RecordKind::Completion => rest.to_owned(),
+        })
+    }
+}

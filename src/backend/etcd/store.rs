@@ -1,0 +1,119 @@
+//! Implements [`Backend`] for an etcd cluster.
+
+use std::{collections::BTreeSet, convert::identity, sync::Arc, time::Duration};
+
+use futures::{
+    TryFutureExt,
+    future::{BoxFuture, join_all},
+};
+
+use super::{
+    endpoint::Endpoint, held::HeldLock, keys::Keys, member::Member, members::unavailable,
+    monitor::wait_for_member, queue::Claim, rounding, session::Session,
+};
+use crate::{
+    backend::{
+        interface::{Backend, Grant, Pending, RecordKind},
+        status::StatusReceiver,
+    },
+    runtime::spawn::Environment,
+    types::{
+        diagnosis::Diagnosis,
+        error::{AcquireError, ConnectError},
+        fencing_token::FencingToken,
+        holder::Holder,
+        options::{LockParams, OptionsError},
+        report::{Drained, NodeReports},
+        retention::Retention,
+    },
+};
+
+pub(crate) struct EtcdBackend(Arc<Session>);
+
+impl EtcdBackend {
+    /// Starts connecting in the background.
+    pub(crate) fn start(
+        endpoints: Vec<Endpoint>,
+        prefix: String,
+        connect_timeout: Duration,
+        environment: &Environment,
+    ) -> Self {
+        let members =
+            endpoints.into_iter().map(|endpoint| Arc::new(Member::new(endpoint, connect_timeout)));
+        Self(Arc::new(Session::start(members.collect(), Keys { prefix }, environment)))
+    }
+}
+
+impl Backend for EtcdBackend {
+    fn connected(&self, limit: Duration) -> Pending<'_, (), ConnectError> {
+        Box::pin(wait_for_member(&self.0.nodes, limit).map_ok(|index| self.0.members.prefer(index)))
+    }
+
+    fn acquire<'a>(
+        &'a self,
+        name: &'a str,
+        params: &'a LockParams,
+        _is_fenced: bool,
+    ) -> Pending<'a, Grant> {
+        Box::pin(self.0.while_open(async move {
+            let params: LockParams = LockParams { ttl: rounding::lock_ttl(params.ttl), ..*params };
+            let claim: Claim = self.0.acquire(name, params).await?;
+            let token: FencingToken = FencingToken::new(claim.revision.unsigned_abs());
+            Ok(Grant {
+                lease: Arc::new(HeldLock { claim, name: name.to_owned() }),
+                token,
+                was_raised: false,
+            })
+        }))
+    }
+
+    fn can_split_votes(&self) -> bool {
+        false
+    }
+
+    fn holder<'a>(&'a self, name: &'a str) -> Pending<'a, Option<Holder>> {
+        Box::pin(self.0.while_open(self.0.holder(name).map_err(unavailable)))
+    }
+
+    fn check_retention(&self, retention: Retention) -> Result<(), OptionsError> {
+        rounding::check_retention(retention)
+    }
+
+    fn nodes(&self) -> Vec<&StatusReceiver> {
+        self.0.nodes.iter().collect()
+    }
+
+    fn quorum_size(&self) -> usize {
+        1
+    }
+
+    fn closed(&self) -> Option<AcquireError> {
+        self.0.check_open().err()
+    }
+
+    fn shutdown(&self) -> BoxFuture<'_, Drained> {
+        Box::pin(self.0.shut_down())
+    }
+
+    fn list(&self, kind: RecordKind) -> Pending<'_, BTreeSet<String>> {
+        Box::pin(self.0.while_open(self.0.list(kind).map_err(unavailable)))
+    }
+
+    fn force_release<'a>(
+        &'a self,
+        name: &'a str,
+        holder: &'a Holder,
+    ) -> BoxFuture<'a, NodeReports> {
+        Box::pin(self.0.force_release(name, holder).unwrap_or_else(identity))
+    }
+
+    fn delete_completion<'a>(&'a self, key: &'a str) -> Pending<'a, bool> {
+        Box::pin(self.0.while_open(self.0.delete_completion(key).map_err(unavailable)))
+    }
+
+    fn diagnose(&self) -> BoxFuture<'_, Vec<Diagnosis>> {
+        Box::pin(join_all(
+            self.0.members.all.iter().map(|member| self.0.diagnose(Arc::clone(member))),
+        ))
+    }
+}

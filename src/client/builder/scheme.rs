@@ -1,0 +1,50 @@
+//! Selects the backend from the schemes of the URLs.
+
+use crate::{
+    backend::redis::transport::endpoint::Server,
+    types::{
+        config_error::ConfigError,
+        urls::{redacted, split_scheme},
+    },
+};
+
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum BackendKind {
+    Redis,
+    #[cfg(feature = "etcd")]
+    Etcd,
+}
+
+pub(super) fn urls(servers: &[Server]) -> impl Iterator<Item = &str> {
+    servers.iter().filter_map(|server| match server {
+        Server::Url(url) | Server::Named(_, url) => Some(url.trim()),
+        Server::Config(_) => None,
+    })
+}
+
+pub(super) fn select_backend(servers: &[Server]) -> Result<BackendKind, ConfigError> {
+    let mut selected: Option<BackendKind> = None;
+    for url in urls(servers) {
+        let invalid =
+            |reason: &str| ConfigError::Url { url: redacted(url), reason: reason.to_owned() };
+        let kind: BackendKind = backend_of(url).map_err(invalid)?;
+        if *selected.get_or_insert(kind) != kind {
+            return Err(invalid("etcd URLs cannot be mixed with other URLs"));
+        }
+    }
+    Ok(selected.unwrap_or(BackendKind::Redis))
+}
+
+fn backend_of(url: &str) -> Result<BackendKind, &'static str> {
+    match split_scheme(url).unwrap_or_default().0.to_ascii_lowercase().as_str() {
+        #[cfg(feature = "etcd")]
+        "etcd" | "etcds" => Ok(BackendKind::Etcd),
+        #[cfg(not(feature = "etcd"))]
+        "etcd" => Err("this scheme requires the `etcd` feature"),
+        #[cfg(not(feature = "etcd"))]
+        "etcds" => Err("this scheme requires the `etcd` and `rustls` features"),
+        "postgres" | "postgresql" => Err("PostgreSQL is not a lock backend; use Redis or etcd"),
+        // The Redis parser reports unknown schemes.
+        _ => Ok(BackendKind::Redis),
+    }
+}

@@ -1,6 +1,6 @@
 //! `quorumlock status` and `quorumlock doctor`: whether the servers vote, and what to do if not.
 
-use quorumlock::NodeState;
+use quorumlock::{Locker, NodeState, NodeStatus};
 use serde_json::{Value, json};
 
 use crate::{
@@ -13,9 +13,8 @@ use crate::{
 
 /// Fails if too few servers vote.
 pub(crate) async fn status(fleet: &Fleet, format: Format) -> Result<End, Failure> {
-    let nodes = fleet.statuses().await?;
-    let voting = nodes.iter().filter(|node| node.state == NodeState::Voting).count();
-    let can_lock = voting > nodes.len() / 2;
+    let locker: Locker = fleet.connect_settled().await?;
+    let (nodes, can_lock): (Vec<NodeStatus>, bool) = (locker.nodes(), locker.is_ready());
     let nodes = nodes.iter().map(|node| {
         let votes = node.state == NodeState::Voting;
         json!({ "node": node.node.as_str(), "votes": votes, "state": node.state.to_string() })
@@ -26,7 +25,8 @@ pub(crate) async fn status(fleet: &Fleet, format: Format) -> Result<End, Failure
 }
 
 pub(crate) async fn doctor(fleet: &Fleet, format: Format) -> Result<End, Failure> {
-    let (diagnoses, states) = tokio::join!(fleet.diagnose(), fleet.statuses());
+    let (diagnoses, locker) = tokio::join!(fleet.diagnose(), fleet.connect_settled());
+    let states: Result<Vec<NodeStatus>, Failure> = locker.map(|locker| locker.nodes());
     let (mut rows, mut advice, mut is_well) = (Vec::new(), String::new(), states.is_ok());
     for (index, node) in diagnoses.into_iter().enumerate() {
         advice.extend(

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use quorumlock::{ConnectError, Diagnosis, Locker, LockerBuilder, NodeState, NodeStatus};
+use quorumlock::{ConnectError, Diagnosis, Locker, LockerBuilder, NodeState};
 use serde::Deserialize;
 use tokio::time::{Instant, timeout};
 
@@ -74,8 +74,8 @@ impl Fleet {
         self.connect_with(|builder| builder.node_timeout(PATIENCE)).await
     }
 
-    /// Connects, and tells how the servers are once none of them is just about to vote.
-    pub(crate) async fn statuses(&self) -> Result<Vec<NodeStatus>, Failure> {
+    /// Connects, and waits briefly for nodes that are about to vote.
+    pub(crate) async fn connect_settled(&self) -> Result<Locker, Failure> {
         let locker = self.connect().await?;
         let mut events = locker.node_events();
         let settled = async {
@@ -84,7 +84,7 @@ impl Fleet {
             }
         };
         timeout(SOON, settled).await.ok();
-        Ok(locker.nodes())
+        Ok(locker)
     }
 
     pub(crate) async fn connect_with(

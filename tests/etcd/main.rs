@@ -22,6 +22,10 @@ mod inputs;
 mod availability;
 mod load;
 mod runtimes;
+mod builder;
+mod operations;
+#[cfg(feature = "cli")]
+mod cli;
 
 use std::time::Duration;
 
@@ -48,6 +52,11 @@ async fn connect(etcds: &Etcds) -> Etcd {
             connected => return connected.unwrap(),
         }
     }
+}
+
+/// The members as a list of `etcd://` or `etcds://` URLs.
+fn url_list(etcds: &Etcds) -> String {
+    etcds.urls().join(",").replace("http", "etcd")
 }
 
 /// A client that looks at etcd from outside.

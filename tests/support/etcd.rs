@@ -64,6 +64,24 @@ impl Etcds {
         Self::launch(1, "https", &["--cert-file", certificate, "--key-file", key])
     }
 
+    /// Like [`with_tls`](Self::with_tls), but clients must present the same certificate.
+    #[track_caller]
+    pub fn with_mutual_tls([certificate, key]: &[String; 2]) -> Self {
+        Self::launch(
+            1,
+            "https",
+            &[
+                "--cert-file",
+                certificate,
+                "--key-file",
+                key,
+                "--client-cert-auth",
+                "--trusted-ca-file",
+                certificate,
+            ],
+        )
+    }
+
     #[track_caller]
     fn launch(count: usize, scheme: &'static str, more: &[&str]) -> Self {
         let data = tempfile::tempdir().expect("a temporary directory");

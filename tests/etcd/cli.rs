@@ -1,0 +1,39 @@
+//! The `quorumlock` command with `etcd://` URLs.
+
+use std::process::{Command, Output};
+
+use super::*;
+
+#[track_caller]
+fn output(urls: &str, args: &[&str]) -> String {
+    let output: Output = Command::new(env!("CARGO_BIN_EXE_quorumlock"))
+        .env("QUORUMLOCK_NODES", urls)
+        .args(args)
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{args:?}: {output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_subcommand_works_on_etcd() {
+    let etcds: Etcds = Etcds::start(1);
+    let (etcd, urls): (Etcd, String) = (connect(&etcds).await, url_list(&etcds));
+    for subcommand in ["run", "lead"] {
+        assert_eq!(
+            output(&urls, &[subcommand, "job", "--", "printenv", "QUORUMLOCK_NAME"]),
+            "job\n"
+        );
+    }
+    assert!(output(&urls, &["doctor"]).contains("voting"));
+
+    let guard: EtcdGuard = etcd.acquire("backup").await.unwrap();
+    assert!(output(&urls, &["who"]).contains("backup"));
+    output(&urls, &["free", "--yes", "backup"]);
+    assert!(guard.release().await.unwrap_err().is_lost());
+
+    // One reachable member is enough.
+    let stalled: Proxy = Proxy::start(etcds.port(0));
+    stalled.hold();
+    assert!(output(&format!("etcd://{},{urls}", stalled.addr()), &["status"]).contains("voting"));
+}

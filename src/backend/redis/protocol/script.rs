@@ -71,7 +71,7 @@ impl Script {
                 texts!(
                     "fail",
                     "publish",
-                    "alone",
+                    "single",
                     "admitted",
                     "acquire",
                     "counting",
@@ -79,12 +79,12 @@ impl Script {
                     "token"
                 )
             }
-            Self::Raise => texts!("fail", "alone", "admitted", "counting", "raise"),
-            Self::Refill => texts!("fail", "alone", "admitted", "counting", "refill"),
-            Self::Rights => texts!("rights"),
+            Self::Raise => texts!("fail", "single", "admitted", "counting", "raise"),
+            Self::Refill => texts!("fail", "single", "admitted", "counting", "refill"),
+            Self::Rights => texts!("acl"),
             Self::Mark => texts!("mark"),
-            Self::Extend => texts!("alone", "extend"),
-            Self::Release => texts!("fail", "publish", "alone", "release", "counting", "hand_over"),
+            Self::Extend => texts!("single", "extend"),
+            Self::Release => texts!("fail", "publish", "single", "release", "counting", "hand_over"),
             Self::Together => concat!(
                 texts!("fail", "publish"),
                 "local to, mark, marker, nobody_waits = ''\n",
@@ -95,7 +95,7 @@ impl Script {
                 operation!("extend", "extend"),
                 operation!("release", "release", "counting", "hand_over"),
                 "end\n",
-                texts!("together")
+                texts!("batch")
             ),
         }
     }

@@ -1,4 +1,4 @@
--- The beginning of a vote that goes alone: the node must still be admitted. Follows alone.lua.
+-- The beginning of a vote that goes alone: the node must still be admitted. Follows single.lua.
 -- KEYS[2]: the marker.
 -- Returns '3 0 owner' if the node is not admitted. All scripts return one string, which is faster than a list.
 marker = redis.call('GET', KEYS[2]) or ''

@@ -1,4 +1,4 @@
-//! The scripts. They share their beginning, which compares the token and writes nothing.
+//! The fenced scripts. Each is `compare.lua`, which defines the read-only token check, followed by an entry file.
 //!
 //! # Invariants
 //!
@@ -102,7 +102,8 @@ mod tests {
             for call in code.split("call(").skip(1) {
                 let mut args = call.split([',', ')']).map(str::trim);
                 assert!(args.next().unwrap().starts_with('\''), "a computed command: {call}");
-                assert!(args.next().unwrap().starts_with("KEYS["), "on no declared key: {call}");
+                let key: &str = args.next().unwrap();
+                assert!(["KEYS[1]", "fence_key", "key"].contains(&key), "undeclared key: {call}");
             }
         }
     }
@@ -117,7 +118,9 @@ mod tests {
                 let (command, rest) = call.split_once('\'').unwrap();
                 let is_read = ["TYPE", "GET"].contains(&command);
                 if !is_read && !wrote {
-                    assert!(rest.starts_with(", KEYS[1], ARGV[1])"), "not the fence: {call}");
+                    let is_fence: bool = rest.starts_with(", fence_key, token)")
+                        || rest.starts_with(", KEYS[1], ARGV[1])");
+                    assert!(is_fence, "not the fence: {call}");
                 }
                 assert!(!(is_read && wrote), "{command} comes after a write");
                 wrote = wrote || !is_read;

@@ -1,5 +1,8 @@
--- Raises the fence, and runs the caller's script, whose KEYS and ARGV lack the fence and the token.
--- Returns {1, result}, the script's error, or what `compare.lua` returns.
+-- Runs the custom script without the fence and token in KEYS and ARGV. Returns {1, result}, its error, or a refusal.
+local refused = refusal(KEYS[1], ARGV[1])
+if refused then
+  return refused
+end
 redis.call('SET', KEYS[1], ARGV[1])
 table.remove(KEYS, 1)
 table.remove(ARGV, 1)

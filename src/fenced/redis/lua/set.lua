@@ -1,9 +1,12 @@
--- Sets a string. KEYS[2]: its key. ARGV[2]: its value.
--- Returns {1}: set; {-2, type}: the key holds a value of another type; or what `compare.lua` returns.
-local present = redis.call('TYPE', KEYS[2])['ok']
-if present ~= 'none' and present ~= 'string' then
-  return {-2, present}
+-- Raises the fence and sets a string. Returns {1}, or {-2, type} if the key holds another type.
+local function set(fence_key, token, key, value)
+  local present = redis.call('TYPE', key)['ok']
+  if present ~= 'none' and present ~= 'string' then
+    return {-2, present}
+  end
+  redis.call('SET', fence_key, token)
+  redis.call('SET', key, value)
+  return {1}
 end
-redis.call('SET', KEYS[1], ARGV[1])
-redis.call('SET', KEYS[2], ARGV[2])
-return {1}
+
+return refusal(KEYS[1], ARGV[1]) or set(KEYS[1], ARGV[1], KEYS[2], ARGV[2])

@@ -24,15 +24,7 @@ const SUBSCRIBE: &str = "SUBSCRIBE";
 /// This many consecutive failures count as a refusal: a proxy may close the connection instead of sending an error.
 const MAX_FAILURES: u32 = 3;
 
-/// Returns 0 if the client cannot subscribe to the channel `ARGV[1]`, without writing to the ACL
-/// log. Redis before 7.0 cannot check this and returns 1. A renamed command raises an error.
-const MAY_SUBSCRIBE: &str = "\
-local function allows(command, argument)
-  local exists, is_allowed = pcall(redis.acl_check_cmd, command, argument)
-  return exists and is_allowed
-end
-if not redis.acl_check_cmd then return 1 end
-return allows('SUBSCRIBE', ARGV[1]) and allows('PING', ARGV[1]) and 1 or 0";
+const MAY_SUBSCRIBE: &str = include_str!("lua/may_subscribe.lua");
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {

@@ -1,13 +1,17 @@
-//! The scripts: one file per operation, each one atomic step on the server.
+//! Assembles the Lua scripts and parses their replies. Each script is one atomic step on the server.
 //!
-//! Every key a script touches is passed in `KEYS`. An error in a script does not roll back what it wrote, so
-//! nothing can fail behind the first write that did not fail itself; but that a lock is set while it is seen
-//! whether it can be counted for, and taken back before the error. Every script returns the
-//! owner id that it was given, or the `run_id`, and `together` the number of its command, so that a reply which
-//! a client library or a proxy took for another's is found out instead of becoming a vote.
+//! `lock.lua` defines the operations as functions. An entry file, `single.lua` or `batch.lua`, decodes the arguments
+//! and calls them. `acl.lua` and `mark.lua` are complete scripts, and the text of `mark.lua` must never change.
 //!
-//! A script of a node's work begins with the `run_id` of its process. So a server that has restarted unnoticed does not
-//! know it, and refuses; and so does another one to which the same connection leads by now.
+//! # Invariants
+//!
+//! 1. Every key that a script accesses is passed in `KEYS`.
+//! 2. Redis does not roll back after an error, so scripts validate before they write. The exception is a fenced
+//!    acquisition, which sets the lock first and deletes it if no token can be issued.
+//! 3. Every reply echoes the owner ID, `run_id` or batch number. A reply that a client library or proxy matches to the
+//!    wrong request is therefore detected instead of counted as a vote.
+//! 4. Every lock script begins with the server's `run_id`. A server that restarted undetected, or a different server
+//!    behind the same connection, does not have the script and rejects the call.
 
 use super::Operation;
 use crate::types::{fencing_token::FencingToken, node::Answer};
@@ -46,15 +50,16 @@ pub enum Script {
     Together,
 }
 
-/// The text of a script, out of these files.
-macro_rules! texts {
-    ($($name:literal),+) => { concat!($(include_str!(concat!("lua/", $name, ".lua"))),+) };
-}
-
-/// The text of a script as what is done if its name is this.
-macro_rules! operation {
-    ($name:literal, $($text:literal),+) => {
-        concat!("if name == '", $name, "' then\n", texts!($($text),+), "end\n")
+/// Assembles the script that calls one function of `lock.lua`. `.ci/luacheck` mirrors this layout.
+macro_rules! single {
+    ($operation:literal) => {
+        concat!(
+            include_str!("lua/lock.lua"),
+            "local operation = '",
+            $operation,
+            "'\n",
+            include_str!("lua/single.lua")
+        )
     };
 }
 
@@ -67,36 +72,14 @@ impl Script {
     #[must_use]
     pub const fn text(self) -> &'static str {
         match self {
-            Self::Acquire => {
-                texts!(
-                    "fail",
-                    "publish",
-                    "single",
-                    "admitted",
-                    "acquire",
-                    "counting",
-                    "hand_over",
-                    "token"
-                )
-            }
-            Self::Raise => texts!("fail", "single", "admitted", "counting", "raise"),
-            Self::Refill => texts!("fail", "single", "admitted", "counting", "refill"),
-            Self::Rights => texts!("acl"),
-            Self::Mark => texts!("mark"),
-            Self::Extend => texts!("single", "extend"),
-            Self::Release => texts!("fail", "publish", "single", "release", "counting", "hand_over"),
-            Self::Together => concat!(
-                texts!("fail", "publish"),
-                "local to, mark, marker, nobody_waits = ''\n",
-                "local function operation(name, KEYS, ARGV)\n",
-                operation!("acquire", "acquire", "counting", "hand_over", "token"),
-                operation!("raise", "counting", "raise"),
-                operation!("refill", "counting", "refill"),
-                operation!("extend", "extend"),
-                operation!("release", "release", "counting", "hand_over"),
-                "end\n",
-                texts!("batch")
-            ),
+            Self::Acquire => single!("acquire"),
+            Self::Raise => single!("raise"),
+            Self::Refill => single!("refill"),
+            Self::Extend => single!("extend"),
+            Self::Release => single!("release"),
+            Self::Together => concat!(include_str!("lua/lock.lua"), include_str!("lua/batch.lua")),
+            Self::Rights => include_str!("lua/acl.lua"),
+            Self::Mark => include_str!("lua/mark.lua"),
         }
     }
 
@@ -237,10 +220,11 @@ mod tests {
             };
             for (command, key) in keyed.into_iter().chain(caught).filter(has_key) {
                 assert!(command.starts_with('\''), "{script:?}: computed command {command}");
-                // `key` is what a function of the script is called with.
-                // Or several of `KEYS`.
-                let is_declared =
-                    key.starts_with("KEYS[") || ["key", "unpack(KEYS"].contains(&&*key);
+                // The names that `lock.lua` gives to elements of `KEYS`.
+                let names: [&str; 6] =
+                    ["key", "lock", "marker_key", "counter_key", "max_key", "queue"];
+                let is_declared: bool = names.contains(&key.as_str())
+                    || ["KEYS[", "keys[", "unpack(KEYS"].iter().any(|start| key.starts_with(start));
                 assert!(is_declared, "{script:?}: {command} on {key}");
                 // A number that is joined to a string is rounded.
                 assert!(!key.contains(".."), "{script:?}: {command} on {key}");

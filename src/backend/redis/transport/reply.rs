@@ -49,7 +49,7 @@ pub(super) fn decode(value: &Value, requested: &Operation) -> Outcome {
     decode_response(reply.as_deref(), requested, is_ours)
 }
 
-/// Reads what `hand_over.lua` publishes.
+/// Parses the grant that `hand_off` in `lock.lua` publishes.
 pub(super) fn handed_over(text: &str) -> Option<HandedOver> {
     let mut words = text.split(' ');
     let owner = OwnerId::parse(words.next()?)?;

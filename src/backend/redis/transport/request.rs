@@ -84,7 +84,7 @@ impl Encoder<'_> {
     }
 }
 
-/// The arguments as `together.lua` has them; `None` if there is one among the operations that is no script, or if they
+/// The arguments as `batch.lua` has them; `None` if there is one among the operations that is no script, or if they
 /// are of too many kinds.
 fn batched(
     digest: &str,

@@ -19,8 +19,9 @@ impl SimNode {
         operation: impl FnOnce(&mut Master, Duration) -> T,
     ) -> Result<T, NodeFailure> {
         let result: Option<T> = self.world.with(|state| {
-            let is_running: bool = state.is_up(self.node) && !state.is_frozen(self.node);
-            if is_running { state.master(self.node, operation) } else { None }
+            let node: usize = state.current_master().map_or(self.node, |master| master.node);
+            let is_running: bool = state.is_up(node) && !state.is_frozen(node);
+            if is_running { state.master(node, operation) } else { None }
         });
         result.ok_or_else(|| NodeFailure::Unreachable {
             cause: "the server is down or paused".to_owned(),

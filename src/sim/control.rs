@@ -5,13 +5,33 @@ use std::{fmt::Write as _, time::Duration};
 use rand::RngExt;
 
 use super::{
+    deployment::MasterReport,
     faults::{Direction, LinkFaults},
-    master::Master,
+    master::{Keys, Master},
     wire::Reply,
     world::{BrokenAssumption, State, connection_mut},
 };
 
 impl State {
+    pub(super) fn current_master(&self) -> Option<MasterReport> {
+        self.deployment.as_ref().map(|deployment| deployment.master)
+    }
+
+    pub(super) fn replicate_to(&mut self, node: usize) {
+        let source = self.current_master().and_then(|master| self.servers.get(master.node));
+        let Some(source) = source else { return };
+        let keys: Keys = source.master.keys.clone();
+        self.note(|state| format!("{} replicates", state.name(node)));
+        self.master(node, |replica, _| replica.keys = keys);
+    }
+
+    pub(super) fn fail_over(&mut self, node: usize) {
+        if let Some(deployment) = &mut self.deployment {
+            deployment.promote(node);
+            self.note(|state| format!("{} is promoted", state.name(node)));
+        }
+    }
+
     pub(super) fn master<T>(
         &mut self,
         node: usize,

@@ -38,6 +38,7 @@
 //! Memory limits, TLS, authentication and the Redis protocol are not simulated.
 
 mod faults;
+mod deployment;
 mod master;
 mod counting;
 mod queue;
@@ -72,6 +73,7 @@ use crate::{
     },
     types::{node::NodeName, owner_id::OwnerId},
 };
+use deployment::Deployment;
 use world::World;
 
 /// The identity of clients without a name. Tests see and set the owner id alone.
@@ -108,6 +110,27 @@ impl SimCluster {
         // The driver ends with the last handle to the cluster.
         drop(Spawner::new(Handle::current()).spawn(world.driver()));
         Self { world, origin }
+    }
+
+    /// A Sentinel or Cluster deployment, which clients use as a single node. Server 0 is the first master.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn deployment(servers: usize, seed: u64) -> Self {
+        let cluster: Self = Self::with_seed(servers, seed);
+        cluster.world.with(|state| state.deployment = Some(Deployment::default()));
+        cluster
+    }
+
+    /// Replaces a server's keys with those of the deployment's master. There is no other replication.
+    #[doc(hidden)]
+    pub fn replicate_to(&self, node: usize) {
+        self.world.with(|state| state.replicate_to(node));
+    }
+
+    /// Promotes a server of the deployment. The deposed master keeps its connections and still accepts writes.
+    #[doc(hidden)]
+    pub fn fail_over(&self, node: usize) {
+        self.world.with(|state| state.fail_over(node));
     }
 
     /// How many nodes there are.
@@ -351,6 +374,12 @@ impl SimClient {
         self.world.with(|state| state.set_faults(self.id, node, faults));
     }
 
+    /// Sets the one-way latency to the peers that confirm a deployment's master. Defaults to 1 ms.
+    #[doc(hidden)]
+    pub fn set_peer_latency(&self, latency: Duration) {
+        self.world.with(|state| state.deployment.as_mut()?.latencies.insert(self.id, latency));
+    }
+
     /// Breaks the connections to one node. The node still gets what was sent before.
     pub fn reset_link(&self, node: usize) {
         self.world.with(|state| state.reset_link(self.id, node));
@@ -367,7 +396,9 @@ impl SimClient {
     /// The nodes, as this client reaches them.
     #[must_use]
     pub fn nodes(&self, connect_timeout: Duration) -> Vec<SimNode> {
-        let names = self.world.with(|state| state.nodes());
+        let names: Vec<String> = self.world.with(|state| {
+            if state.deployment.is_some() { vec!["deployment".to_owned()] } else { state.nodes() }
+        });
         let nodes = names.iter().enumerate().map(|(node, name)| SimNode {
             name: NodeName::new(name),
             world: self.world.clone(),

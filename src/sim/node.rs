@@ -2,19 +2,21 @@
 
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use tokio::{
     sync::{mpsc, oneshot},
-    time::timeout,
+    time::{sleep, timeout},
 };
 
 use super::{
-    wire::{PendingReply, Request},
+    deployment::MasterReport,
+    wire::{PendingReply, Reply, Request},
     world::{Opened, World},
 };
 use crate::{
     backend::redis::protocol::{
-        Ballot, Facts, FleetKeys, HandedOver, Link, LinkId, Marker, News, Node, Operation, Wanted,
-        sealed::Sealed,
+        Ballot, Facts, FleetKeys, HandedOver, Link, LinkId, Marker, News, Node, Operation, Reign,
+        Wanted, sealed::Sealed,
     },
     types::{
         node::{NodeFailure, NodeName, Outcome},
@@ -42,15 +44,28 @@ impl Node for SimNode {
     }
 
     async fn connect(&self, stale: &[LinkId]) -> Result<SimLink, NodeFailure> {
+        let no_answer = |cause: &str| NodeFailure::Unreachable { cause: cause.to_owned() };
+        let located = timeout(self.connect_timeout, query_peers(&self.world, self.client)).await;
+        let master: Option<MasterReport> =
+            located.map_err(|_| no_answer("the peers did not reply"))?;
+        let node: usize = master.map_or(self.node, |master| master.node);
         let Opened { id, answer, closed, notifications } =
-            self.world.connect(self.client, self.node, stale);
+            self.world.connect(self.client, node, stale);
         // Closes the connection, however this future ends.
         let open = OpenConnection { world: self.world.clone(), id };
-        let no_answer = |cause: &str| NodeFailure::Unreachable { cause: cause.to_owned() };
         match timeout(self.connect_timeout, answer).await {
             Ok(Ok(Ok((id, has_ended_stale)))) => {
                 let max_batch = self.world.with(|state| state.max_batch);
-                Ok(SimLink { id, has_ended_stale, max_batch, open, closed, notifications })
+                Ok(SimLink {
+                    id,
+                    client: self.client,
+                    master,
+                    has_ended_stale,
+                    max_batch,
+                    open,
+                    closed,
+                    notifications,
+                })
             }
             Ok(Ok(Err(failure))) => Err(failure),
             Ok(Err(_)) => Err(no_answer("the connection was closed")),
@@ -75,6 +90,9 @@ impl Drop for OpenConnection {
 #[derive(Debug)]
 pub struct SimLink {
     id: LinkId,
+    client: usize,
+    /// In a deployment, the report that led to this server.
+    master: Option<MasterReport>,
     has_ended_stale: bool,
     max_batch: usize,
     open: OpenConnection,
@@ -129,7 +147,30 @@ impl Link for SimLink {
     ) -> impl Future<Output = Result<Facts, NodeFailure>> + Send + 'static {
         let (world, connection) = (self.open.world.clone(), self.open.id);
         let inspect = Request::Inspect { keys: keys.clone(), wanted };
-        async move { answer_in(limit, world.send(connection, inspect, PendingReply::Inspect)).await }
+        let reign: Option<Reign> =
+            self.master.map(|master| Reign { failover: master.epoch, replid2: "0".repeat(40) });
+        let confirmed = self.confirmed();
+        async move {
+            let info: Facts =
+                answer_in(limit, world.send(connection, inspect, PendingReply::Inspect)).await?;
+            if let Some(confirmed) = confirmed {
+                confirmed.await?;
+            }
+            Ok(Facts { reign, ..info })
+        }
+    }
+
+    fn confirmed(&self) -> Option<BoxFuture<'static, Result<(), NodeFailure>>> {
+        let master: MasterReport = self.master?;
+        let (world, connection, client) = (self.open.world.clone(), self.open.id, self.client);
+        Some(Box::pin(async move {
+            if query_peers(&world, client).await == Some(master) {
+                return Ok(());
+            }
+            let cause: &str = "the master was deposed";
+            world.with(|state| state.arrive_at_client(connection, 0, Reply::Closed(cause)));
+            Err(NodeFailure::Disconnected { cause: cause.to_owned() })
+        }))
     }
 
     fn mark(
@@ -167,6 +208,15 @@ impl Link for SimLink {
     async fn close(self) {
         drop(self);
     }
+}
+
+/// The report can be outdated by the time it arrives. Outside a deployment, returns `None` immediately.
+async fn query_peers(world: &World, client: usize) -> Option<MasterReport> {
+    let latency: Duration = world.with(|state| Some(state.deployment.as_ref()?.latency(client)))?;
+    sleep(latency).await;
+    let report: Option<MasterReport> = world.with(|state| state.current_master());
+    sleep(latency).await;
+    report
 }
 
 type ReplyReceiver<T> = oneshot::Receiver<Result<T, NodeFailure>>;

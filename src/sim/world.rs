@@ -22,6 +22,7 @@ use tokio::{
 };
 
 use super::{
+    deployment::Deployment,
     faults::{Direction, LinkFaults},
     master::Master,
     wire::{Answer, Connection, Delivery, PendingReply, Reply, Request},
@@ -71,6 +72,8 @@ pub(super) struct State {
     pub(super) operations: u64,
     /// How many operations go in one command on new connections.
     pub(super) max_batch: usize,
+    /// `None` if the servers are independent nodes.
+    pub(super) deployment: Option<Deployment>,
 }
 
 /// A client's receivers for a new connection.
@@ -119,6 +122,7 @@ impl World {
             broken: Vec::new(),
             operations: 0,
             max_batch: 1,
+            deployment: None,
         };
         Self { state: Arc::new(Mutex::new(state)), wake: Arc::new(Notify::new()) }
     }

@@ -38,6 +38,8 @@ mod assumptions;
 mod waiting;
 mod far;
 mod availability;
+mod late_renewals;
+mod confirmation;
 mod quarantine;
 mod jobs;
 mod leading;

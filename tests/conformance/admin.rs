@@ -1,0 +1,112 @@
+//! Inspection, administration and shutdown.
+
+use std::pin::pin;
+
+use quorumlock::{AcquireError, Diagnosis, Holder, LockGuard, Locker, NodeState, Once};
+
+use crate::{
+    context::{Context, HOUR, TTL, assert_acquirable, assert_contended, assert_waits, connect},
+    runner::{Case, cases},
+};
+
+pub(crate) const CASES: &[Case] = cases![
+    holders_are_reported_without_waiters,
+    force_release_frees_the_lock,
+    force_release_spares_a_later_holder_with_the_same_identity,
+    completions_can_be_listed_and_deleted,
+    healthy_nodes_are_ready_and_have_no_problems,
+    shutdown_releases_locks_and_fails_waiters,
+];
+
+async fn holders_are_reported_without_waiters(cx: &Context) {
+    let a: Locker = connect(cx.builder().identity("pod-a")).await;
+    let b: Locker = connect(cx.builder().identity("pod-b")).await;
+    assert_eq!(b.holder("x").await, Ok(None));
+    let y: LockGuard = b.acquire("y").await.unwrap();
+    let _x: LockGuard = a.acquire("x").await.unwrap();
+    let mut waiter = pin!(b.acquire("x"));
+    assert_waits(&mut waiter).await;
+
+    let holder: Holder = b.holder("x").await.unwrap().unwrap();
+    assert_eq!(holder.identity(), "pod-a");
+    assert!(!holder.remaining().is_zero() && holder.remaining() <= TTL, "{holder:?}");
+    let all: Vec<(String, Holder)> = a.holders().await.unwrap();
+    let all: Vec<(&str, &str)> =
+        all.iter().map(|(name, holder)| (&**name, holder.identity())).collect();
+    assert_eq!(all, [("x", "pod-a"), ("y", "pod-b")]);
+    y.release().await.unwrap();
+    assert_eq!(a.holder("y").await, Ok(None));
+}
+
+async fn force_release_frees_the_lock(cx: &Context) {
+    let (a, b) = cx.long_ttl_pair().await;
+    let guard: LockGuard = a.acquire("lock").await.unwrap();
+    let holder: Holder = b.holder("lock").await.unwrap().unwrap();
+    assert!(b.force_release("lock", &holder).await.unwrap().done() > 0);
+    let next: LockGuard = b.acquire("lock").await.unwrap();
+    assert!(guard.release().await.unwrap_err().is_lost());
+    next.release().await.unwrap();
+}
+
+async fn force_release_spares_a_later_holder_with_the_same_identity(cx: &Context) {
+    let (a, b) = cx.pair().await;
+    let first: LockGuard = a.acquire("lock").await.unwrap();
+    let stale: Holder = b.holder("lock").await.unwrap().unwrap();
+    first.release().await.unwrap();
+    let second: LockGuard = a.acquire("lock").await.unwrap();
+    // A slow minority may not have executed the first release yet.
+    assert!(b.force_release("lock", &stale).await.unwrap().done() <= cx.store.nodes() / 2);
+    assert_eq!(b.holder("lock").await.unwrap().unwrap().identity(), stale.identity());
+    assert_contended(&b, "lock").await;
+    second.release().await.unwrap();
+}
+
+async fn completions_can_be_listed_and_deleted(cx: &Context) {
+    let (a, b) = cx.pair().await;
+    let run = async |key: &str| a.once(key, HOUR, async |_| Ok::<(), ()>(())).await.unwrap();
+    for key in ["job/*", "job"] {
+        assert_eq!(run(key).await, Once::Ran(()));
+    }
+    assert_eq!(b.completions().await.unwrap(), ["job", "job/*"]);
+    assert_eq!(b.holders().await, Ok(vec![]));
+    assert_eq!(b.delete_completion("job").await, Ok(true));
+    assert_eq!(b.delete_completion("job").await, Ok(false));
+    assert_eq!(b.completions().await.unwrap(), ["job/*"]);
+    assert_eq!(run("job").await, Once::Ran(()));
+    assert_eq!(run("job/*").await, Once::AlreadyRan);
+}
+
+async fn healthy_nodes_are_ready_and_have_no_problems(cx: &Context) {
+    let locker: Locker = cx.client().await;
+    locker.wait_until_ready().await.unwrap();
+    assert!(locker.is_ready());
+    assert_eq!(locker.nodes().len(), cx.store.nodes());
+    let diagnoses: Vec<Diagnosis> = locker.diagnose().await;
+    assert_eq!(diagnoses.len(), cx.store.nodes());
+    for diagnosis in diagnoses {
+        assert!(!diagnosis.address.is_empty() && diagnosis.problems.is_empty(), "{diagnosis:?}");
+    }
+}
+
+async fn shutdown_releases_locks_and_fails_waiters(cx: &Context) {
+    let (a, b) = cx.long_ttl_pair().await;
+    let ours: LockGuard = a.acquire("ours").await.unwrap();
+    let theirs: LockGuard = b.acquire("theirs").await.unwrap();
+    let mut waiter = pin!(a.acquire("theirs"));
+    assert_waits(&mut waiter).await;
+
+    let (drained, waited) = tokio::join!(a.shutdown(), waiter);
+    assert_eq!(drained.unanswered, []);
+    assert_eq!(waited.unwrap_err(), AcquireError::ShutDown);
+    assert!(ours.is_lost() && ours.lost_token().is_cancelled());
+    assert_eq!(a.acquire("new").await.unwrap_err(), AcquireError::ShutDown);
+    assert_eq!(a.holder("ours").await, Err(AcquireError::ShutDown));
+    assert_eq!(a.holders().await, Err(AcquireError::ShutDown));
+    assert!(!a.is_ready());
+    assert!(a.nodes().iter().all(|node| node.state == NodeState::ShutDown), "{a:?}");
+    a.shutdown().await;
+
+    theirs.release().await.unwrap();
+    assert_acquirable(&b, "ours").await;
+    assert_acquirable(&b, "theirs").await;
+}

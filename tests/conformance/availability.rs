@@ -1,0 +1,121 @@
+//! Healthy holders keep their locks through routine events, and clients recover from outages.
+
+use std::{thread, time::Duration};
+
+use quorumlock::{AcquireError, Diagnosis, FencedGuard, LockGuard, Locker};
+use tokio::{task::JoinSet, time::sleep};
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    context::{
+        Context, HOUR, POLL, SECOND, TTL, all_voting, assert_acquirable, assert_contended,
+        assert_waits, connect, eventually, renewed,
+    },
+    runner::{Case, cases},
+    stores::Action,
+};
+
+pub(crate) const CASES: &[Case] = cases![
+    lock_survives_a_one_second_stall,
+    lock_survives_a_burst_on_other_names,
+    lock_survives_a_blocked_worker,
+    clients_recover_after_an_outage,
+    holder_and_waiters_survive_maintenance,
+];
+
+async fn lock_survives_a_one_second_stall(cx: &Context) {
+    // The stall outlasts the node timeout, and covers the first renewal.
+    let locker: Locker = connect(cx.builder().node_timeout(SECOND / 2)).await;
+    let guard: LockGuard = locker.acquire("stall").await.unwrap();
+    sleep(TTL * 3 / 10).await;
+    cx.apply_to_all(Action::Freeze);
+    sleep(SECOND).await;
+    cx.apply_to_all(Action::Thaw);
+    renewed(&guard).await;
+    assert_contended(&cx.client().await, "stall").await;
+}
+
+async fn lock_survives_a_burst_on_other_names(cx: &Context) {
+    let locker: Locker = cx.client().await;
+    let guard: LockGuard = locker.acquire("burst").await.unwrap();
+    let stop: CancellationToken = CancellationToken::new();
+    // Virtual time does not advance with CPU load, so the simulated tasks need a pause.
+    let pause: Duration = if cx.store.has_virtual_time() { TTL / 3 } else { Duration::ZERO };
+    let mut tasks: JoinSet<()> = JoinSet::new();
+    // More tasks than the default `max_in_flight`.
+    for task in 0..1_500 {
+        let (locker, stop) = (locker.clone(), stop.clone());
+        tasks.spawn(async move {
+            while !stop.is_cancelled() {
+                drop(locker.acquire(&format!("burst-{task}")).await.unwrap());
+                sleep(pause).await;
+            }
+        });
+    }
+    renewed(&guard).await;
+    stop.cancel();
+    tasks.join_all().await;
+    renewed(&guard).await;
+    guard.release().await.unwrap();
+}
+
+async fn lock_survives_a_blocked_worker(cx: &Context) {
+    if cx.store.has_virtual_time() {
+        // Blocking the thread would stop the clock as well.
+        return;
+    }
+    let (a, b) = cx.pair().await;
+    let guard: LockGuard = a.acquire("blocked").await.unwrap();
+    tokio::spawn(async { thread::sleep(TTL + POLL) }).await.unwrap();
+    assert!(!guard.is_lost());
+    assert_contended(&b, "blocked").await;
+    guard.release().await.unwrap();
+}
+
+async fn clients_recover_after_an_outage(cx: &Context) {
+    let locker: Locker = cx.client().await;
+    let old: FencedGuard = locker.acquire_fenced("outage").await.unwrap();
+    cx.apply_to_all(Action::Kill);
+    let error: AcquireError = locker.try_acquire("free").await.unwrap_err();
+    assert!(error.is_no_quorum(), "{error}");
+    assert!(locker.holder("outage").await.unwrap_err().is_no_quorum());
+    eventually("node status to show the outage", async || !locker.is_ready()).await;
+    let diagnoses: Vec<Diagnosis> = locker.diagnose().await;
+    assert_eq!(diagnoses.len(), cx.store.nodes());
+    assert!(diagnoses.iter().all(|node| !node.problems.is_empty()), "{diagnoses:?}");
+    old.lost().await;
+
+    cx.apply_to_all(Action::Start);
+    let new: FencedGuard = locker.acquire_fenced("outage").await.unwrap();
+    assert!(old.is_lost(), "two holders");
+    assert!(new.token() > old.token());
+    all_voting(&locker).await;
+    assert_acquirable(&cx.client().await, "free").await;
+}
+
+async fn holder_and_waiters_survive_maintenance(cx: &Context) {
+    let builder = || cx.builder().ttl(cx.store.maintenance_ttl()).wait(HOUR);
+    let locker: Locker = connect(builder()).await;
+    let guard: FencedGuard = locker.acquire_fenced("leader").await.unwrap();
+    let mut waiters: JoinSet<()> = JoinSet::new();
+    for _ in 0..2 {
+        let (standby, token) = (connect(builder()).await, guard.token());
+        waiters.spawn(async move {
+            assert!(standby.acquire_fenced("leader").await.unwrap().token() > token);
+        });
+    }
+    assert_waits(waiters.join_next()).await;
+    for node in 0..cx.store.nodes() {
+        cx.store.maintain(node);
+        renewed(&guard).await;
+        all_voting(&locker).await;
+        if node + 1 < cx.store.nodes() {
+            // Three renewal intervals, in which a Redis holder restores its key on the restarted node.
+            sleep(TTL).await;
+        }
+    }
+    renewed(&guard).await;
+    assert!(waiters.try_join_next().is_none(), "a waiter stopped waiting");
+    guard.release().await.unwrap();
+    waiters.join_all().await;
+}

@@ -1,0 +1,182 @@
+//! The recipes that the client builds on top of locks.
+
+use std::{cell::Cell, future::pending, ops::ControlFlow, pin::pin, time::Duration};
+
+use futures::future::join_all;
+use quorumlock::{
+    FencedGuard, FencingToken, Holder, LockGuard, LockOptions, Locker, Once, OnceError,
+    WithLockError,
+};
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    context::{
+        Context, HOUR, POLL, SECOND, TTL, assert_acquirable, assert_contended, assert_waits,
+        connect, eventually,
+    },
+    runner::{Case, cases},
+};
+
+pub(crate) const CASES: &[Case] = cases![
+    with_lock_holds_the_lock_during_the_body,
+    with_lock_drops_the_body_on_loss,
+    once_runs_until_the_first_success,
+    once_records_nothing_after_a_loss,
+    once_runs_again_after_its_record_expires,
+    once_per_runs_again_in_the_next_period,
+    leaders_take_turns,
+    deposed_leader_campaigns_again,
+    permits_are_limited,
+    acquire_all_in_opposite_orders_does_not_deadlock,
+    failed_acquire_all_keeps_no_lock,
+    calls_work_inside_a_spawned_task,
+];
+
+async fn job(_: &mut LockGuard) -> Result<u32, ()> {
+    Ok(7)
+}
+
+async fn with_lock_holds_the_lock_during_the_body(cx: &Context) {
+    let (a, b) = cx.long_ttl_pair().await;
+    let body = async |_: &mut LockGuard| {
+        assert_contended(&b, "lock").await;
+        7
+    };
+    assert_eq!(a.with_lock("lock", LockOptions::new(), body).await, Ok(7));
+    assert_acquirable(&b, "lock").await;
+}
+
+async fn with_lock_drops_the_body_on_loss(cx: &Context) {
+    let locker: Locker = cx.client().await;
+    let options: LockOptions = LockOptions::new().without_renewal();
+    let result = locker.with_lock("lock", options, async |_| pending::<()>().await).await;
+    assert_eq!(result, Err(WithLockError::Lost));
+}
+
+async fn once_runs_until_the_first_success(cx: &Context) {
+    let (a, b) = cx.pair().await;
+    let failing = async |_: &mut LockGuard| {
+        assert_eq!(b.once("job", HOUR, job).await, Ok(Once::Running));
+        Err::<(), &str>("failed")
+    };
+    assert_eq!(a.once("job", HOUR, failing).await, Err(OnceError::Body("failed")));
+    assert_eq!(b.once("job", HOUR, job).await, Ok(Once::Ran(7)));
+    assert_eq!(a.once("job", HOUR, job).await, Ok(Once::AlreadyRan));
+}
+
+async fn once_records_nothing_after_a_loss(cx: &Context) {
+    let locker: Locker = connect(cx.builder().without_renewal()).await;
+    let result = locker.once("job", HOUR, async |_| pending::<Result<(), ()>>().await).await;
+    assert_eq!(result, Err(OnceError::Lost));
+    assert_eq!(locker.completions().await, Ok(vec![]));
+}
+
+async fn once_runs_again_after_its_record_expires(cx: &Context) {
+    let (a, b) = cx.pair().await;
+    let started: Instant = Instant::now();
+    assert_eq!(a.once("job", TTL, job).await, Ok(Once::Ran(7)));
+    eventually("a second run", async || b.once("job", TTL, job).await.unwrap() == Once::Ran(7))
+        .await;
+    assert!(started.elapsed() + POLL >= TTL);
+}
+
+async fn once_per_runs_again_in_the_next_period(cx: &Context) {
+    let (a, b) = cx.pair().await;
+    assert_eq!(a.once_per("hourly", HOUR, job).await, Ok(Once::Ran(7)));
+    assert_eq!(b.once_per("hourly", HOUR, job).await, Ok(Once::AlreadyRan));
+    let period: Duration = 5 * SECOND;
+    let started: Instant = Instant::now();
+    assert_eq!(a.once_per("job", period, job).await, Ok(Once::Ran(7)));
+    eventually("a second run", async || {
+        b.once_per("job", period, job).await.unwrap() == Once::Ran(7)
+    })
+    .await;
+    assert!(started.elapsed() > period / 2);
+}
+
+async fn leaders_take_turns(cx: &Context) {
+    let (a, b) = cx.long_ttl_pair().await;
+    let last: Cell<Option<FencingToken>> = Cell::default();
+    let term = async |guard: &mut FencedGuard| {
+        let token: Option<FencingToken> = Some(guard.token());
+        assert!(last.replace(token) < token);
+        sleep(5 * POLL).await;
+        assert_eq!(last.get(), token, "two leaders");
+        ControlFlow::Break(())
+    };
+    join_all([&a, &b, &a].map(async |locker| locker.lead("leader", term).await.unwrap())).await;
+}
+
+async fn deposed_leader_campaigns_again(cx: &Context) {
+    let (a, b) = cx.pair().await;
+    let mut first: Option<FencingToken> = None;
+    let term = async |guard: &mut FencedGuard| {
+        if let Some(first) = first.replace(guard.token()) {
+            return ControlFlow::Break(guard.token() > first);
+        }
+        let holder: Holder = b.holder("leader").await.unwrap().unwrap();
+        b.force_release("leader", &holder).await.unwrap();
+        pending().await
+    };
+    assert_eq!(a.lead("leader", term).await, Ok(true));
+}
+
+async fn permits_are_limited(cx: &Context) {
+    let (a, b) = cx.long_ttl_pair().await;
+    let first: LockGuard = a.permit("pool", 2).await.unwrap();
+    let second: LockGuard = b.permit("pool", 2).await.unwrap();
+    assert!(a.try_permit("pool", 2).await.unwrap_err().is_contended());
+    let mut waiter = pin!(b.permit("pool", 2));
+    assert_waits(&mut waiter).await;
+    first.release().await.unwrap();
+    let _third: LockGuard = waiter.await.unwrap();
+    second.release().await.unwrap();
+    a.permit("pool", 2).await.unwrap().release().await.unwrap();
+}
+
+async fn acquire_all_in_opposite_orders_does_not_deadlock(cx: &Context) {
+    let (a, b) = cx.long_ttl_pair().await;
+    let is_held: Cell<bool> = Cell::new(false);
+    join_all([(&a, ["x", "y"]), (&b, ["y", "x"])].map(async |(locker, names)| {
+        for _ in 0..5 {
+            let both = locker.acquire_all(names).await.unwrap();
+            assert!(!is_held.replace(true), "two holders");
+            sleep(POLL).await;
+            is_held.set(false);
+            both.release().await.unwrap();
+        }
+    }))
+    .await;
+}
+
+async fn failed_acquire_all_keeps_no_lock(cx: &Context) {
+    let (a, b) = cx.long_ttl_pair().await;
+    let _guard: LockGuard = a.acquire("y").await.unwrap();
+    assert!(b.try_acquire_all(["x", "y", "z"]).await.unwrap_err().is_contended());
+    a.acquire_all(["x", "z"]).await.unwrap().release().await.unwrap();
+}
+
+async fn calls_work_inside_a_spawned_task(cx: &Context) {
+    let locker: Locker = cx.client().await;
+    let task = tokio::spawn(async move {
+        locker
+            .with_lock("a", LockOptions::new(), async |guard| guard.extend(TTL).await)
+            .await
+            .unwrap()
+            .unwrap();
+        locker.once("b", HOUR, async |_| Ok::<(), ()>(())).await.unwrap();
+        locker.once_per("c", HOUR, async |_| Ok::<(), ()>(())).await.unwrap();
+        locker.lead("d", async |_| ControlFlow::Break(())).await.unwrap();
+        locker.acquire_all(["e", "f"]).await.unwrap().release().await.unwrap();
+        let _permit: LockGuard = locker.permit("g", 2).await.unwrap();
+        for (name, holder) in locker.holders().await.unwrap() {
+            locker.force_release(&name, &holder).await.unwrap();
+        }
+        for key in locker.completions().await.unwrap() {
+            locker.delete_completion(&key).await.unwrap();
+        }
+        locker.diagnose().await;
+        locker.shutdown().await;
+    });
+    task.await.unwrap();
+}

@@ -1,0 +1,182 @@
+//! The servers behind each backend, and the faults that cases can inject.
+
+use std::time::Duration;
+
+use quorumlock::{Locker, LockerBuilder, sim::SimCluster};
+
+use crate::support::{
+    Fleet, Server,
+    deployment::{Deployment, wait_for},
+    etcd::Etcds,
+};
+
+#[derive(Clone, Copy)]
+pub(crate) enum Action {
+    Freeze,
+    Thaw,
+    Kill,
+    Start,
+}
+
+/// Methods may block: cases run on the test's own thread, not on a runtime worker.
+pub(crate) trait Store {
+    fn builder(&self) -> LockerBuilder;
+
+    /// The number of nodes that a client reports.
+    fn nodes(&self) -> usize;
+
+    fn apply(&self, node: usize, action: Action);
+
+    /// Performs the routine maintenance of one node, which held locks must survive.
+    fn maintain(&self, node: usize) {
+        self.apply(node, Action::Kill);
+        self.apply(node, Action::Start);
+    }
+
+    /// A TTL that outlasts the interruption caused by [`maintain`](Self::maintain).
+    fn maintenance_ttl(&self) -> Duration {
+        Duration::from_secs(4)
+    }
+
+    fn can_extend_beyond_ttl(&self) -> bool {
+        true
+    }
+
+    fn has_virtual_time(&self) -> bool {
+        false
+    }
+}
+
+impl Store for SimCluster {
+    fn builder(&self) -> LockerBuilder {
+        Locker::builder().sim(self)
+    }
+
+    fn nodes(&self) -> usize {
+        self.len()
+    }
+
+    fn apply(&self, node: usize, action: Action) {
+        match action {
+            Action::Freeze => self.freeze(node),
+            Action::Thaw => self.thaw(node),
+            Action::Kill => self.crash(node),
+            Action::Start => self.restart(node),
+        }
+    }
+
+    fn has_virtual_time(&self) -> bool {
+        true
+    }
+}
+
+fn redis(urls: &str) -> LockerBuilder {
+    Locker::builder().urls(urls).node_timeout(Duration::from_secs(2))
+}
+
+fn apply_to_redis(server: &Server, action: Action) {
+    match action {
+        Action::Freeze => server.freeze(),
+        Action::Thaw => server.thaw(),
+        Action::Kill => server.kill(),
+        Action::Start => server.restart(),
+    }
+}
+
+/// A single Redis server, configured to keep its locks through a restart.
+pub(crate) struct DurableNode(Server);
+
+impl DurableNode {
+    pub(crate) fn start() -> Self {
+        Self(Server::with_args(&["--appendonly", "yes", "--appendfsync", "always"]))
+    }
+}
+
+impl Store for DurableNode {
+    fn builder(&self) -> LockerBuilder {
+        redis(&self.0.url()).trust_durability()
+    }
+
+    fn nodes(&self) -> usize {
+        1
+    }
+
+    fn apply(&self, _: usize, action: Action) {
+        apply_to_redis(&self.0, action);
+    }
+}
+
+impl Store for Fleet {
+    fn builder(&self) -> LockerBuilder {
+        redis(&self.urls().join(","))
+    }
+
+    fn nodes(&self) -> usize {
+        self.len()
+    }
+
+    fn apply(&self, node: usize, action: Action) {
+        apply_to_redis(&self[node], action);
+    }
+}
+
+/// Sentinel or Cluster, without automatic failover.
+pub(crate) struct Replicated<D>(pub(crate) D);
+
+impl<D: Deployment> Store for Replicated<D> {
+    fn builder(&self) -> LockerBuilder {
+        redis(&self.0.url())
+    }
+
+    fn nodes(&self) -> usize {
+        1
+    }
+
+    fn apply(&self, _: usize, action: Action) {
+        apply_to_redis(self.0.master_server(), action);
+    }
+
+    fn maintain(&self, _: usize) {
+        self.0.settle();
+        let old: usize = self.0.master().unwrap();
+        self.0.switch_by_hand();
+        wait_for("a new master", || self.0.master().is_some_and(|master| master != old));
+    }
+
+    fn maintenance_ttl(&self) -> Duration {
+        Duration::from_secs(6)
+    }
+}
+
+impl Store for Etcds {
+    fn builder(&self) -> LockerBuilder {
+        Locker::builder().urls(&self.urls().join(",").replace("http://", "etcd://"))
+    }
+
+    fn nodes(&self) -> usize {
+        self.urls().len()
+    }
+
+    fn apply(&self, node: usize, action: Action) {
+        match action {
+            Action::Freeze => self.freeze(node),
+            Action::Thaw => self.thaw(node),
+            Action::Kill => self.kill(node),
+            Action::Start => self.restart(node),
+        }
+    }
+
+    fn maintain(&self, node: usize) {
+        self.kill(node);
+        self.restart(node);
+        self.wait_until_healthy();
+    }
+
+    fn maintenance_ttl(&self) -> Duration {
+        Duration::from_secs(9)
+    }
+
+    fn can_extend_beyond_ttl(&self) -> bool {
+        false
+    }
+}

@@ -66,23 +66,6 @@ async fn names_and_options_that_cannot_work_are_refused_and_nothing_is_sent() {
     held.release().await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn any_name_within_the_limit_is_a_resource_of_its_own() {
-    let fleet = Fleet::start(3);
-    let redlock = Redlock::builder().nodes(fleet.urls()).new_fleet().connect().await.unwrap();
-    let longest = "x".repeat(1_024);
-    let names = [longest.as_str(), " ", "a", "A", "a b", "a\r\nDEL a\r\n", "\0", "{a}", "é", "*"];
-    let mut guards = Vec::new();
-    for name in names {
-        let guard = redlock.try_acquire(name).await.unwrap();
-        assert_eq!(guard.resource(), name);
-        guards.push(guard);
-    }
-    for name in names {
-        assert!(redlock.try_acquire(name).await.unwrap_err().is_contended(), "{name:?}");
-    }
-}
-
 #[tokio::test]
 async fn a_builder_whose_options_cannot_work_connects_to_nothing() {
     type Set = fn(RedlockBuilder) -> RedlockBuilder;

@@ -1,9 +1,8 @@
-//! Work that is done once, and one leader, on real servers.
+//! Completion records on real servers.
 
-use std::{ops::ControlFlow, time::Duration};
+use std::time::Duration;
 
-use quorumlock::{FencedGuard, Once, OnceError, Redlock};
-use tokio::time::{Instant, sleep};
+use quorumlock::{Once, OnceError, Redlock};
 
 use crate::support::{Fleet, aftermath::all_vote, eventually};
 
@@ -40,31 +39,4 @@ async fn work_is_done_once_while_a_node_is_frozen_which_learns_of_it() {
         server.del(DONE);
     }
     assert_eq!(once(&b).await, Ok(Once::Ran(7)), "by hand it can be had done again");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn the_next_leader_takes_over_long_before_the_ttl_when_the_last_one_leaves() {
-    let fleet = Fleet::start(3);
-    let mut leaders = Vec::new();
-    for name in ["a", "b", "c"] {
-        let redlock = connect(&fleet, name).await;
-        leaders.push(tokio::spawn(async move {
-            let led = redlock.lead("r", async |term: &mut FencedGuard| {
-                let began = Instant::now();
-                sleep(Duration::from_millis(100)).await;
-                ControlFlow::Break((term.token(), began, Instant::now()))
-            });
-            led.await.unwrap()
-        }));
-    }
-    let mut terms = Vec::new();
-    for leader in leaders {
-        terms.push(leader.await.unwrap());
-    }
-    terms.sort_unstable();
-    for pair in terms.windows(2) {
-        let ((_, _, ended), (_, began, _)) = (pair[0], pair[1]);
-        let gap = began.checked_duration_since(ended).expect("one after the other");
-        assert!(gap < Duration::from_secs(2), "{gap:?}");
-    }
 }

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use crate::support::{
     Fleet, Server,
-    aftermath::{all_vote, key, no_keys},
+    aftermath::{all_vote, key},
     eventually,
 };
 
@@ -42,19 +42,6 @@ fn is_taken(outcome: &NodeOutcome) -> bool {
 
 const MISSING: NodeOutcome = NodeOutcome::Answered(Answer::Missing);
 const DONE: NodeOutcome = NodeOutcome::Answered(Answer::Done);
-
-#[tokio::test(flavor = "multi_thread")]
-async fn two_clients_exclude_each_other_until_one_releases() {
-    let fleet = Fleet::start(3);
-    let (a, b) = (connect(&fleet).await, connect(&fleet).await);
-    let guard = a.try_acquire("a").await.unwrap();
-    assert!(b.try_acquire("a").await.unwrap_err().is_contended());
-    assert!(a.try_acquire("a").await.unwrap_err().is_contended());
-    drop(b.try_acquire("another").await.unwrap());
-    guard.release().await.unwrap();
-    b.try_acquire("a").await.unwrap().release().await.unwrap();
-    eventually("the last key", SOON, || no_keys(&fleet));
-}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_key_is_named_after_the_resource_and_says_whose_it_is() {

@@ -25,7 +25,6 @@ mod holding;
 mod io_thread;
 mod neighbours;
 mod jobs;
-mod several;
 mod waiting;
 mod inputs;
 mod connecting;

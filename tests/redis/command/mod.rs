@@ -3,6 +3,7 @@
 mod run;
 mod look;
 mod availability;
+mod deployments;
 
 use std::{
     env, fs,

@@ -1,4 +1,4 @@
-//! Waiting until enough nodes are connected to begin.
+//! Validates the node list and waits for a quorum to connect.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::{
     },
 };
 
-/// Whether these are the members of a quorum.
+/// Validates the number and names of the nodes.
 pub(crate) fn check_members<'a>(
     names: &(impl Iterator<Item = &'a NodeName> + Clone),
     single_node: bool,
@@ -27,7 +27,7 @@ pub(crate) fn check_members<'a>(
         2 => tracing::warn!("two nodes tolerate no failure, like one; give three or five"),
         _ => {}
     }
-    // The names of a fleet stand in one line, with commas between them.
+    // The marker stores all names on one comma-separated line.
     let is_ambiguous = |name: &str| name.contains(|c: char| c == ',' || c.is_control());
     if let Some(node) = names.clone().find(|node| is_ambiguous(node.as_str())) {
         return Err(ConnectError::Name { node: node.clone() });
@@ -40,16 +40,16 @@ pub(crate) fn check_members<'a>(
     Ok(())
 }
 
-/// Once a quorum is connected, how long the other nodes are waited for.
+/// How long to wait for the remaining nodes once a quorum is connected.
 const GRACE: Duration = Duration::from_millis(200);
 
-/// `connect` waits for nodes that vote within this time, as those of a new fleet do.
+/// `connect` waits for quarantines that end within this time, such as a new fleet's.
 const SOON: Duration = Duration::from_millis(1_200);
 
-/// An attempt that runs into its limit reports the reason a moment later.
+/// Extra time for a connection attempt that timed out to report its error.
 const ERROR_GRACE: Duration = Duration::from_millis(50);
 
-/// Waits until all nodes are connected, or a quorum for a while.
+/// Waits until all nodes are connected, or a quorum has been connected for [`GRACE`].
 pub(crate) async fn wait_for_quorum(
     nodes: Vec<&StatusReceiver>,
     limit: Duration,
@@ -76,7 +76,8 @@ pub(crate) async fn wait_for_quorum(
             }
         }
         let settled = observed.iter().filter(|status| is_settled(&status.state)).count();
-        // A new fleet's bootstrap begins when its last node is reached, which may be long after the call.
+        // A new fleet's bootstrap begins when its last node is reached, which may be long after the
+        // call.
         if settled > max_settled {
             (max_settled, soon) = (settled, due_after(SOON));
         }
@@ -105,12 +106,12 @@ pub(crate) async fn wait_for_quorum(
     }
 }
 
-/// Whether the wait of this node ends by then.
+/// Whether the node's quarantine ends by `soon`.
 fn votes_by(state: &NodeState, soon: Instant) -> bool {
     matches!(state, NodeState::Quarantined { until: Some(until), .. } if *until <= soon)
 }
 
-/// Whether the state of the node will not change by itself within a moment.
+/// Whether the node is connected and past joining, without being refused.
 fn is_settled(state: &NodeState) -> bool {
     match state {
         NodeState::Voting
@@ -147,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_that_could_be_read_as_others_are_refused() {
+    fn ambiguous_node_names_are_rejected() {
         let check = |names: &[&str]| {
             let names: Vec<NodeName> = names.iter().map(|name| NodeName::new(name)).collect();
             check_members(&names.iter(), false)

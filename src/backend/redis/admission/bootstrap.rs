@@ -1,4 +1,4 @@
-//! A fleet that no node remembers: when its nodes may vote, and which of them are admitted together.
+//! Bootstraps a new fleet: decides when its nodes may vote and which are admitted together.
 
 use super::{BOOTSTRAP_WAIT, Bootstrapped, Fleet, FleetView, Known, Observation, by_clock};
 use crate::{
@@ -7,7 +7,7 @@ use crate::{
 };
 
 impl Fleet {
-    /// Notes what the last look has shown of the fleet.
+    /// Updates the fleet-wide state in `view` from the latest observations.
     pub(crate) fn note(&self, view: &mut FleetView, now: Moment, unix_ms: u64) {
         let FleetView { nodes, had_own, known, .. } = view;
         had_own.resize(self.names.len(), false);
@@ -35,12 +35,12 @@ impl Fleet {
                 let floor = by_clock(unix_ms, view.nodes.iter().flatten()).max(view.largest());
                 view.bootstrapped = Bootstrapped { ids, floor };
             }
-            // Nobody waits for a look any more.
+            // No verdict is waiting for an inspection any more.
             view.inspect_after = None;
         }
     }
 
-    /// A waiting node that is not known to have forgotten any lock.
+    /// Returns the node's observation and marker if it is quarantined with no known loss of locks.
     pub(super) fn bootstrapping<'a>(
         &self,
         index: usize,
@@ -53,7 +53,7 @@ impl Fleet {
         is_bootstrapping.then_some((observed, marker))
     }
 
-    /// When the wait of one second ends on all nodes. `None` if a node waits for longer.
+    /// Returns when the bootstrap wait ends on all nodes, or `None` if any is not bootstrapping.
     pub(super) fn bootstrap_deadline(&self, view: &FleetView) -> Option<Moment> {
         let ends = (0..self.names.len()).map(|index| {
             self.bootstrapping(index, view)
@@ -62,8 +62,10 @@ impl Fleet {
         ends.collect::<Option<Vec<Moment>>>()?.into_iter().max()
     }
 
-    /// Whether all nodes can be read, and none has been admitted to this fleet. `None` if that is not known yet: a node
-    /// was not reached, or was last looked at before `after`.
+    /// Returns whether all nodes are readable and none has been admitted to this fleet.
+    ///
+    /// Returns `None` if a node is still connecting, or an admitted node has not been inspected
+    /// since `after`.
     pub(super) fn may_be_new(&self, view: &FleetView, after: Moment, now: Moment) -> Option<bool> {
         let mut is_known = true;
         for (observed, is_unreachable) in view.nodes.iter().zip(&view.unreachable) {

@@ -1,6 +1,6 @@
 //! The time that orders waiters: the median of the nodes' clocks.
 //!
-//! A client's own clock would not do. One that is a second behind would get in before all others.
+//! With local clocks, a client whose clock is a second behind would overtake all other waiters.
 
 use std::sync::{
     Mutex, PoisonError,
@@ -10,15 +10,15 @@ use std::sync::{
 use crate::{runtime::clock::Moment, types::owner_id::PARTS};
 
 const NANOS: u64 = 1_000_000;
-/// Requests of one process get increasing times, also when the clock was set back by up to this much.
+/// A client's timestamps keep increasing if the clock steps back by less than this.
 const IN_ORDER: u64 = 10 * PARTS;
 
 #[derive(Debug)]
 pub(crate) struct FleetTime {
-    /// By how many nanoseconds the date of each node is ahead of our moments, as it was seen last.
+    /// The latest offset of each node's wall clock from our monotonic clock, in nanoseconds.
     ahead: Mutex<Vec<Option<i64>>>,
     middle: AtomicI64,
-    /// What was said last.
+    /// The last timestamp returned.
     last: AtomicU64,
 }
 
@@ -31,7 +31,7 @@ fn ahead(unix_ms: u64, at: Moment) -> i64 {
 }
 
 impl FleetTime {
-    /// Goes by our own date until a node was seen.
+    /// Creates a clock that follows the local wall clock until a node has been inspected.
     pub(crate) fn new(nodes: usize, unix_ms: u64, now: Moment) -> Self {
         Self {
             ahead: Mutex::new(vec![None; nodes]),
@@ -40,7 +40,7 @@ impl FleetTime {
         }
     }
 
-    /// Takes in the date that a node said when it was asked at `asked_at`.
+    /// Records the time that a node returned for a request sent at `requested_at`.
     pub(crate) fn note(&self, index: usize, unix_ms: u64, requested_at: Moment) {
         let mut all = self.ahead.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(slot) = all.get_mut(index) {
@@ -53,7 +53,7 @@ impl FleetTime {
         }
     }
 
-    /// The time in [`PARTS`] of a millisecond since 1970: later each time, within a process.
+    /// Returns the Unix time in [`PARTS`] of a millisecond. See [`IN_ORDER`] for monotonicity.
     pub(crate) fn read(&self, now: Moment) -> u64 {
         let nanos = nanos(now).saturating_add(self.middle.load(Ordering::Relaxed));
         let parts = u128::try_from(nanos).unwrap_or(0).saturating_mul(PARTS.into());
@@ -78,10 +78,10 @@ mod tests {
     }
 
     #[test]
-    fn it_is_the_middle_one_of_the_nodes_clocks() {
+    fn time_is_the_median_of_node_clocks() {
         let time = FleetTime::new(3, 5_000, at(1_000));
         let read = |ms| time.read(at(ms)) / PARTS;
-        assert_eq!(read(1_001), 5_001, "its own, before any was seen");
+        assert_eq!(read(1_001), 5_001, "local clock before the first inspection");
         time.note(0, 900_000, at(2_000));
         assert_eq!(read(2_000), 900_000);
         time.note(1, 7_000, at(2_000));
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn who_comes_later_in_a_process_has_a_later_time() {
+    fn timestamps_strictly_increase() {
         let time = FleetTime::new(1, 5_000, at(0));
         let times: Vec<u64> = [7, 7, 7, 8, 8, 9].map(|ms| time.read(at(ms))).to_vec();
         assert!(times.is_sorted_by(|a, b| a < b), "{times:?}");

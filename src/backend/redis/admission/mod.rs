@@ -1,15 +1,17 @@
-//! Which nodes may vote: only those that remember what they granted. Pure: facts in, a verdict out.
+//! Decides which nodes may vote, as a pure function of the client's observations.
 //!
-//! A master that crashed and came back empty would grant a lock that is still held. So a node that may have
-//! forgotten locks does not vote before they have ended, and the clients see to that by themselves.
+//! A master that restarts empty would grant a lock that is still held. Clients therefore quarantine
+//! a node that may have lost locks until those locks have expired.
 //!
 //! Invariants:
 //!
-//! 1. A node votes for one process and one set of data: it grants only while the marker of its admission is there.
-//! 2. A node that may have forgotten waits for the longest ttl and the drift. Clients count that by their own
-//!    clocks, from when they saw the waiting marker. An admission replaces that marker, and never an empty place.
-//! 3. No client asks for a longer ttl than the marker says.
-//! 4. All clients that vote on a node have the same list of nodes.
+//! 1. An admission covers one server process and one data set. The node grants locks only while
+//!    that admission's marker is present.
+//! 2. A node that may have lost data is quarantined for the longest TTL plus drift. Clients measure
+//!    this on their own clocks, from when they observed the waiting marker. Admission replaces that
+//!    marker, and fails if it is missing.
+//! 3. No client requests a longer TTL than the marker records.
+//! 4. All clients of a node are configured with the same set of nodes.
 
 mod view;
 mod refusal;
@@ -32,80 +34,81 @@ use crate::{
     types::{fencing_token::FencingToken, node::NodeName, options::millis, validity::ClockDrift},
 };
 
-/// How long the nodes of a new fleet wait.
+/// How long the nodes of a new fleet are quarantined.
 const BOOTSTRAP_WAIT: Duration = Duration::from_secs(1);
-/// A client that has known the fleet for less than this may be watching another client admit its nodes one by one.
+/// How long a client must have known the fleet before it extends a quarantine. Until then, another
+/// client may still be bootstrapping the nodes one by one.
 const MAY_EXTEND_AFTER: Duration = Duration::from_millis(300);
-/// What clients of version 1 take for the largest ttl of the fleet: their default.
+/// The default maximum TTL of protocol v1 clients.
 const V1_MAX_TTL_MS: u64 = 60_000;
-/// A smaller floor is one of version 1, which did not follow the clock.
+/// Smaller floors were written by protocol v1, which did not derive them from the clock.
 const MIN_FLOOR: u64 = 100_000_000_000_000;
-/// Floors count from September 2020 on, and by so many numbers in a millisecond.
+/// Clock-based floors count from September 2020, at `FLOORS_PER_MS` tokens per millisecond.
 const FLOORS_SINCE_MS: u64 = 1_600_000_000_000;
 const FLOORS_PER_MS: u64 = 1 << 11;
-/// After its wait a node is held back for this long, until all others were looked at.
+/// The longest delay of an admission after quarantine, while the other nodes are inspected.
 const READS_OTHERS_FOR: Duration = Duration::from_millis(200);
-/// More than a fleet grants while a client does not look.
+/// The assumed upper bound on the tokens that a fleet issues between inspections.
 const UNOBSERVED_TOKENS: u64 = 1 << 24;
 
-/// The nodes of one client, and what its program says of them.
+/// A client's nodes and admission options.
 #[derive(Clone, Debug)]
-#[expect(clippy::struct_excessive_bools, reason = "each is a choice of its own")]
+#[expect(clippy::struct_excessive_bools, reason = "the options are independent")]
 pub(crate) struct Fleet {
     pub(crate) names: Vec<NodeName>,
-    /// What [`members`] makes of the names.
+    /// The node names as formatted by [`members`].
     pub(crate) members: String,
     pub(crate) keys: FleetKeys,
-    /// The largest ttl of all clients, if the program says it.
+    /// The longest TTL of any client, if configured.
     pub(crate) max_ttl: Option<Duration>,
     pub(crate) drift: ClockDrift,
-    /// Nothing can be held on nodes without a marker.
+    /// Whether to skip the quarantine if no node has been admitted.
     pub(crate) is_new: bool,
-    /// There may always be locks that no node remembers.
+    /// Whether to assume that locks may be held even if all nodes are empty.
     pub(crate) is_existing: bool,
-    /// What is on the disk of a durable node is all that it ever granted.
+    /// Whether to trust that a durable node keeps every grant across a restart.
     pub(crate) trusts_durability: bool,
-    /// Nodes vote on after they evicted keys.
+    /// Whether nodes keep voting after they have evicted keys.
     pub(crate) allows_eviction: bool,
-    /// Nodes that may have forgotten have to wait. Only a test shows what happens otherwise.
+    /// Whether quarantine is enforced. Only tests disable it.
     pub(crate) makes_wait: bool,
 }
 
-/// When a verdict is asked for.
+/// The time and randomness that a verdict depends on.
 #[derive(Clone, Debug)]
 pub(crate) struct At {
     pub(crate) now: Moment,
-    /// By the client's wall clock.
+    /// The client's wall clock.
     pub(crate) unix_ms: u64,
-    /// For a marker that is written, if it is to have a new one.
+    /// The ID to use if the verdict creates a marker.
     pub(crate) new_id: String,
 }
 
-/// What a node is to do, or to wait for.
+/// The next admission step for a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// Nothing can be said yet.
+    /// The node has not been inspected, or is loading its data.
     Unknown,
-    /// It cannot be a node, until somebody changes something.
+    /// The server is unusable until an operator intervenes.
     Refused(Refusal),
-    /// It votes.
+    /// The node is admitted.
     Vote,
-    /// This marker has to be written in place of the one that was seen.
+    /// This marker must replace the observed one.
     Write(Box<Marker>),
-    /// It waits.
+    /// The node is quarantined.
     Wait { until: Moment, why: QuarantineReason },
-    /// All nodes have to be looked at once more, after this moment.
+    /// All nodes must be inspected again after this time.
     InspectOthers { after: Moment },
 }
 
-/// Why a node has to wait.
+/// Why a node is quarantined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum QuarantineReason {
-    /// It has no marker, or one from before.
+    /// Its marker is missing or stale.
     PossibleDataLoss,
     /// The fleet seems to be new.
     NewFleet,
-    /// It evicts keys, maybe those of locks.
+    /// It evicts keys, which may include lock keys.
     Evicts,
 }
 
@@ -124,14 +127,14 @@ impl fmt::Display for QuarantineReason {
     }
 }
 
-/// The names of all nodes in alphabetical order, as a marker has them.
+/// Returns the sorted, comma-separated node names, as stored in a marker.
 pub(crate) fn members(names: &[NodeName]) -> String {
     let mut names: Vec<&str> = names.iter().map(NodeName::as_str).collect();
     names.sort_unstable();
     names.join(",")
 }
 
-/// One node, as a verdict sees it.
+/// The inputs to the verdict on one node.
 #[derive(Clone, Copy)]
 struct Node<'a> {
     fleet: &'a Fleet,
@@ -142,7 +145,7 @@ struct Node<'a> {
 }
 
 impl Fleet {
-    /// What the node of this place is to do.
+    /// Returns the next admission step for the node at `index`.
     pub(crate) fn verdict(&self, index: usize, view: &FleetView, at: &At) -> Verdict {
         let observed = view.nodes.get(index).and_then(Option::as_ref);
         let Some(observed) = observed.filter(|observed| !observed.info.is_loading) else {
@@ -154,15 +157,15 @@ impl Fleet {
         }
     }
 
-    /// The longest ttl in milliseconds that may be asked for on this node, or extended by; `None` if it has no marker
-    /// of this process.
+    /// Returns the longest TTL in milliseconds that may be requested from this node, or `None` if
+    /// it is unreachable or has no marker for its current process.
     pub(crate) fn covers(&self, index: usize, view: &FleetView) -> Option<u64> {
         let observed =
             view.reachable(index).filter(|observed| self.is_of_process(index, observed))?;
         self.marker_of(observed).map(Marker::longest)
     }
 
-    /// The node's marker, if it is of this fleet. A single node is ours whatever its clients call it.
+    /// Returns the node's marker if it belongs to this fleet. A single node matches under any name.
     fn marker_of<'a>(&self, observed: &'a Observation) -> Option<&'a Marker> {
         let is_single = |members: &str| self.names.len() == 1 && !members.contains(',');
         let is_ours = |members: &str| members == self.members || is_single(members);
@@ -177,8 +180,7 @@ impl Fleet {
         self.names.len() == 1 || self.names.get(index) == Some(&marker.node)
     }
 
-    /// Whether the marker is of this fleet, this node and the process that runs now, and that process was no replica
-    /// since.
+    /// Whether the marker matches this fleet, node and server process, with no failover since.
     fn is_of_process(&self, index: usize, observed: &Observation) -> bool {
         self.marker_of(observed).is_some_and(|marker| {
             let epochs = marker.reign.as_ref().zip(observed.info.reign.as_ref());
@@ -188,14 +190,14 @@ impl Fleet {
         })
     }
 
-    /// The longest ttl that this client knows of.
+    /// Returns the longest TTL known to this client.
     fn longest(&self, view: &FleetView) -> u64 {
         let known = view.known.map_or(0, |known| known.longest_ttl_ms);
         let response = self.max_ttl.map_or(0, millis);
         known.max(response).max(view.wanted_ms).max(millis(BOOTSTRAP_WAIT))
     }
 
-    /// What clients of version 1 take for the largest ttl of the fleet: it never falls.
+    /// Returns the fleet's maximum TTL for protocol v1 clients. It never decreases.
     fn v1_max_ttl(&self, view: &FleetView) -> u64 {
         let of_marker = |marker: &Marker| marker.released_max_ttl_ms.unwrap_or(marker.max_ttl_ms);
         let own = self.max_ttl.map_or(0, millis).max(view.wanted_ms);
@@ -245,7 +247,7 @@ impl Node<'_> {
         }
     }
 
-    /// Writes a waiting marker in place of `old`, which is of this fleet.
+    /// Replaces `old`, which must belong to this fleet, with a waiting marker.
     fn begin_quarantine(self, old: Option<&Marker>) -> Verdict {
         let Self { fleet, view, at, index, observed } = self;
         // A replica that was promoted may lack the marker.
@@ -262,7 +264,7 @@ impl Node<'_> {
             }
         }
         let lost_ttl = fleet.markers(view).map(Marker::quarantine_ms).max().unwrap_or(0);
-        // Clients of version 1 compare name and members.
+        // Protocol v1 clients compare the name and members, so preserve them.
         let of_single = old.filter(|_| fleet.names.len() == 1);
         let own_name = || fleet.names.get(index).cloned().unwrap_or_else(|| NodeName::new(""));
         write(Marker {
@@ -281,7 +283,6 @@ impl Node<'_> {
         })
     }
 
-    /// Why the node waits that has this marker.
     fn why(self, marker: &Marker) -> QuarantineReason {
         let has_evicted: bool = self.observed.info.evictions().is_some_and(|evicted| evicted > 0);
         if has_evicted && !self.fleet.allows_eviction {
@@ -293,7 +294,7 @@ impl Node<'_> {
         }
     }
 
-    /// Whether this client has known the fleet for long enough to say that a lock may live for longer than this.
+    /// Whether this client knows of a longer TTL, and has known the fleet long enough to act on it.
     fn knows_longer_ttl(self, max_ttl_ms: u64) -> bool {
         let known = self.view.known;
         max_ttl_ms < self.fleet.longest(self.view)
@@ -320,14 +321,14 @@ impl Node<'_> {
         }
     }
 
-    /// Whether all other nodes that can be reached were looked at since.
+    /// Whether all other reachable nodes have been inspected at or after `since`.
     fn has_read_others(self, since: Moment) -> bool {
         let others = (0..self.fleet.names.len()).filter(|other| *other != self.index);
         let mut reachable = others.filter_map(|other| self.view.reachable(other));
         reachable.all(|observed| observed.requested_at >= since)
     }
 
-    /// The node is not known to have forgotten any lock.
+    /// Returns the verdict on a quarantined node with no known loss of locks.
     fn bootstrap_verdict(self, marker: &Marker) -> Verdict {
         let Self { fleet, view, at, observed, .. } = self;
         if view.bootstrapped.ids.contains(&marker.id) {
@@ -339,7 +340,7 @@ impl Node<'_> {
             && at.now < until
             && fleet.may_be_new(view, observed.since, at.now) != Some(false)
         {
-            // The others are about to get their markers.
+            // The other nodes' markers are about to be written.
             return Verdict::InspectOthers { after: observed.since };
         }
         if fleet.is_existing || self.knows_longer_ttl(0) {
@@ -356,7 +357,7 @@ impl Node<'_> {
         }
     }
 
-    /// The marker that admits the node in place of this one, after a wait that ended at `until`.
+    /// Returns the marker that admits the node after a quarantine that ended at `until`.
     fn admitted(self, marker: &Marker, until: Moment) -> Marker {
         let longest = marker.longest().max(self.view.wanted_ms);
         Marker {
@@ -370,7 +371,7 @@ impl Node<'_> {
         }
     }
 
-    /// Above all that the fleet has granted: what the clock says, unless it is behind.
+    /// Returns a floor that covers every issued token. It follows the clock unless that is behind.
     fn floor(self, until: Moment) -> u64 {
         let Self { fleet, view, index, .. } = self;
         let read_since = |other: usize| {
@@ -389,15 +390,15 @@ impl Node<'_> {
     }
 }
 
-/// A floor that follows the date. No fleet counts as fast, so tokens go on growing after all nodes have lost their
-/// data. The earliest of all clocks counts.
+/// Derives a floor from the earliest wall clock. It grows faster than any fleet issues tokens, so
+/// tokens keep increasing even after all nodes lose their data.
 fn by_clock<'a>(unix_ms: u64, nodes: impl IntoIterator<Item = &'a Observation>) -> u64 {
     let of_nodes = nodes.into_iter().filter_map(|observed| observed.info.unix_ms);
     let earliest = of_nodes.fold(unix_ms, u64::min);
     earliest.saturating_sub(FLOORS_SINCE_MS).saturating_mul(FLOORS_PER_MS)
 }
 
-/// The marker with a longer ttl. One of version 1 has no line for it.
+/// Raises the marker's longest TTL. Protocol v1 markers store it in `max_ttl_ms`.
 fn with_longest(marker: &Marker, longest: u64) -> Marker {
     let is_released = marker.longest_ttl_ms.is_none();
     let max_ttl_ms = match marker.state {

@@ -1,4 +1,4 @@
-//! What a server has to be and to have so that it can be a node.
+//! The requirements that a server must meet to be used as a node.
 
 use super::{Fleet, FleetView, Observation};
 use crate::{
@@ -33,7 +33,7 @@ pub(crate) enum Refusal {
 }
 
 impl Fleet {
-    /// Whether the server of this place can be a node.
+    /// Checks that the server at `index` can be used as a node.
     pub(super) fn check(
         &self,
         index: usize,
@@ -81,8 +81,8 @@ impl Fleet {
             let refusal = || Refusal::NoMarker(self.keys.marker.as_str().to_owned());
             return if is_there { Err(refusal()) } else { Ok(()) };
         };
-        // A new fleet takes nodes over. One that was here before does not take a node back: of two that want it one
-        // has it.
+        // A new fleet may take over another fleet's node, but never takes one back. Otherwise two
+        // fleets would keep overwriting each other's markers.
         let had_own = view.had_own.get(index) == Some(&true);
         let is_ours = self.marker_of(observed).is_some() || self.is_new && !had_own;
         if is_ours { Ok(()) } else { Err(Refusal::OtherMembers(marker.members.clone())) }

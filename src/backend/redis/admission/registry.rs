@@ -1,5 +1,4 @@
-//! What one client knows of all its nodes. Each lane writes what it sees of its node, and reads what that node is to
-//! do.
+//! A client's shared view of its nodes. Each driver records observations and reads its verdict.
 
 use std::{
     sync::{
@@ -22,8 +21,8 @@ use crate::{
     types::options::DEFAULT_TTL,
 };
 
-/// Wakes one lane when any node has changed. A lane asks at each turn, and a `Notify` would take a lock twice for
-/// that.
+/// Wakes one driver when any node changes. Drivers poll this on every iteration, where a `Notify`
+/// would lock a mutex twice.
 #[derive(Debug, Default)]
 pub(crate) struct Notifier {
     rang: AtomicBool,
@@ -36,9 +35,9 @@ impl Notifier {
         self.driver.wake();
     }
 
-    /// Whether it rang since the last call. If not, the caller is woken when it rings.
+    /// Consumes a pending notification, or registers the task to be woken by the next one.
     pub(crate) fn poll_rang(&self, context: &Context<'_>) -> Poll<()> {
-        // First, so that a ring before the next line is not missed.
+        // Register before checking, so that a concurrent notification is not missed.
         self.driver.register(context.waker());
         if self.rang.swap(false, Ordering::Acquire) { Poll::Ready(()) } else { Poll::Pending }
     }
@@ -51,13 +50,13 @@ pub(crate) struct NodeRegistry {
     random: RandomSource,
     view: Mutex<FleetView>,
     time: FleetTime,
-    /// One for each lane.
+    /// One notifier per driver.
     changes: Vec<Arc<Notifier>>,
     warned_of_long_ttl: AtomicBool,
 }
 
 impl NodeRegistry {
-    /// `ttl_ms` is the ttl of the client's locks, unless a caller sets another.
+    /// Creates a registry for a client whose default TTL is `ttl_ms`.
     pub(crate) fn new(fleet: Fleet, ttl_ms: u64, clock: Clock, random: RandomSource) -> Self {
         let nodes = fleet.names.len();
         let view = FleetView {
@@ -83,12 +82,11 @@ impl NodeRegistry {
         self.view.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The keys of the fleet on each node.
     pub(crate) fn keys(&self) -> &FleetKeys {
         &self.fleet.keys
     }
 
-    /// Whether the verdict on another node needs a new look at this one.
+    /// Whether a pending verdict requires a new inspection of this node.
     pub(crate) fn needs_inspection(&self, index: usize) -> bool {
         let view = self.view();
         let observed = view.nodes.get(index).and_then(Option::as_ref);
@@ -97,12 +95,12 @@ impl NodeRegistry {
         })
     }
 
-    /// Whether it has to be asked how durable a node is.
+    /// Whether inspections must read the persistence settings.
     pub(crate) fn wants_durability(&self) -> bool {
         self.fleet.trusts_durability
     }
 
-    /// Notes that a caller wants locks with this ttl.
+    /// Records a requested TTL, so that the markers are raised to cover it.
     pub(crate) fn wants_ttl(&self, ttl_ms: u64) {
         let mut view = self.view();
         view.wanted_ms = view.wanted_ms.max(ttl_ms);
@@ -129,12 +127,12 @@ impl NodeRegistry {
         self.clock.unix_ms()
     }
 
-    /// The time by the nodes' clocks, in parts of a millisecond.
+    /// Returns the median of the nodes' clocks; see [`FleetTime::read`].
     pub(crate) fn time(&self) -> u64 {
         self.time.read(self.now())
     }
 
-    /// The bell of the lane at this place.
+    /// Returns the notifier of the driver at `index`.
     pub(crate) fn changes(&self, index: usize) -> Arc<Notifier> {
         self.changes.get(index).map(Arc::clone).unwrap_or_default()
     }
@@ -143,7 +141,7 @@ impl NodeRegistry {
         self.changes.iter().for_each(|changes| changes.ring());
     }
 
-    /// Takes in a look that was asked for at `asked_at` and has just ended.
+    /// Records an inspection that started at `requested_at` and has just completed.
     pub(crate) fn note(&self, index: usize, mut info: Facts, requested_at: Moment) {
         if let Some(unix_ms) = info.unix_ms {
             self.time.note(index, unix_ms, requested_at);
@@ -151,12 +149,12 @@ impl NodeRegistry {
         let now = self.now();
         let mut view = self.view();
         let before = view.nodes.get_mut(index).and_then(Option::take);
-        // A right that is gone says nothing about what the node remembers.
+        // A revoked ACL permission does not imply data loss.
         if let Some(before) = before.as_ref().filter(|_| !info.may_read()) {
             info.marker.clone_from(&before.info.marker);
         }
         let observed = Observation::new(info, before.as_ref(), requested_at, now);
-        // Times and waits change all the time, and wake nobody.
+        // These fields change constantly, and must not wake the drivers.
         let of_note = |observed: &Observation| {
             let waited = Duration::ZERO;
             (
@@ -183,11 +181,11 @@ impl NodeRegistry {
         }
     }
 
-    /// Takes in a marker that was written on a node.
+    /// Records a marker that was written to a node.
     pub(crate) fn note_marker(&self, index: usize, marker: &Marker) {
         let observed = self.view().nodes.get(index).cloned().flatten();
         if let Some(Observation { info, marker: before, requested_at, .. }) = observed {
-            // What the node has waited counts for one marker.
+            // Elapsed quarantine time only applies to the same marker ID.
             let is_same = before.is_some_and(|before| before.id == marker.id);
             let waited = if is_same { info.waited } else { Duration::ZERO };
             let info = Facts { marker: Some(marker.to_string()), had_marker: true, waited, ..info };
@@ -195,7 +193,7 @@ impl NodeRegistry {
         }
     }
 
-    /// Notes that an attempt to connect to a node has failed.
+    /// Marks a node as unreachable.
     pub(crate) fn cannot_reach(&self, index: usize) {
         let mut view = self.view();
         if let Some(Some(observed)) = view.nodes.get_mut(index) {
@@ -212,7 +210,7 @@ impl NodeRegistry {
         }
     }
 
-    /// What the node of this place is to do now.
+    /// Returns the next admission step for the node at `index`.
     pub(crate) fn verdict(&self, index: usize) -> Verdict {
         let new_id = format!("{:032x}", self.random.bits());
         let at = At { now: self.now(), unix_ms: self.unix_ms(), new_id };
@@ -230,24 +228,24 @@ impl NodeRegistry {
         verdict
     }
 
-    /// The longest ttl in milliseconds that may be asked for on this node, or extended by.
+    /// Returns the longest TTL in milliseconds that may be requested from this node.
     pub(crate) fn covers(&self, index: usize) -> Option<u64> {
         self.fleet.covers(index, &self.view())
     }
 
-    /// What is asked of this node with the marker that was seen there.
+    /// Returns the admission epoch of the node's last observed marker.
     pub(crate) fn epoch(&self, index: usize) -> Option<Ballot> {
         let view = self.view();
         let marker = view.nodes.get(index)?.as_ref()?.marker.as_ref()?;
         Some(marker.ballot(&self.fleet.keys))
     }
 
-    /// The text of the marker that was seen on this node.
+    /// Returns the text of the node's last observed marker.
     pub(crate) fn marker_text(&self, index: usize) -> Option<String> {
         self.view().nodes.get(index)?.as_ref()?.info.marker.clone()
     }
 
-    /// The text that records how long the node has waited, if its present record is far behind.
+    /// Returns a new record of the elapsed quarantine time, if the stored one is out of date.
     pub(crate) fn waited(&self, index: usize) -> Option<String> {
         let now = self.now();
         let view = self.view();
@@ -258,6 +256,6 @@ impl NodeRegistry {
     }
 }
 
-/// How far a node's record of its wait may be behind. Programs that live for a second add up their waits, and each
-/// loses this much at most.
+/// How far the stored quarantine time may lag before it is rewritten. The record lets short-lived
+/// clients complete a quarantine between them.
 const MUCH_MORE: Duration = Duration::from_millis(100);

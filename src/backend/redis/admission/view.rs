@@ -1,4 +1,4 @@
-//! What a client has seen of its nodes.
+//! A client's observations of its nodes.
 
 use std::time::Duration;
 
@@ -7,26 +7,25 @@ use crate::{
     runtime::clock::Moment,
 };
 
-/// What a client has seen of one node.
+/// The latest observed state of one node.
 #[derive(Clone, Debug)]
 pub(crate) struct Observation {
     pub(crate) info: Facts,
-    /// The marker among the facts; `None` also if what is there is none.
+    /// The parsed marker; `None` if it is missing or malformed.
     pub(crate) marker: Option<Marker>,
-    /// A moment at which the node had waited for `waited`, at least, under this marker.
+    /// A time at which the node had been quarantined for at least `waited` under this marker.
     pub(crate) since: Moment,
     pub(crate) waited: Duration,
-    /// When the look was asked for that these facts come from.
+    /// When the inspection started.
     pub(crate) requested_at: Moment,
-    /// Whether it can be asked now.
     pub(crate) is_reachable: bool,
 }
 
 impl Observation {
-    /// The facts of a look that was asked for at `asked_at` and answered `now`.
+    /// Creates an observation from an inspection that ran from `requested_at` to `now`.
     ///
-    /// The wait goes on while the marker is the same. It is counted by our clock: a server's `uptime_in_seconds`
-    /// follows its wall clock, and a step of an hour would end the wait.
+    /// The quarantine continues while the marker ID is unchanged. It is measured on our clock,
+    /// because `uptime_in_seconds` follows the server's wall clock, which can jump forward.
     pub(crate) fn new(
         info: Facts,
         before: Option<&Self>,
@@ -45,65 +44,65 @@ impl Observation {
         Self { info, marker, since, waited, requested_at, is_reachable: true }
     }
 
-    /// For how long the node has waited at least.
+    /// Returns a lower bound on the elapsed quarantine time.
     pub(crate) fn waited(&self, now: Moment) -> Duration {
         self.waited.saturating_add(now.since(self.since))
     }
 
-    /// When it will have waited for so long.
+    /// Returns when the node will have been quarantined for `wait`.
     pub(super) fn has_waited_at(&self, wait: Duration) -> Moment {
         self.since.plus(wait.saturating_sub(self.waited))
     }
 
-    /// At least the largest number that the node has granted or learned.
+    /// Returns an upper bound on the tokens that the node has issued or learned of.
     ///
-    /// A look reads the max before the marker. A node that forgot, and was admitted in between, had
-    /// nothing yet when the one was read, and the other says what it learned.
+    /// An inspection reads `max` before the marker. If the node is readmitted between the two
+    /// reads, only the marker reflects its new floor.
     pub(super) fn largest(&self) -> Option<u64> {
         let floor = self.marker.as_ref().map_or(0, |marker| marker.floor);
         self.info.max.map(|max| max.max(floor))
     }
 }
 
-/// What is known of the fleet by a client that has seen one of its nodes admitted.
+/// What a client knows about the fleet once it has observed an admitted node.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Known {
     pub(crate) since: Moment,
     pub(crate) longest_ttl_ms: u64,
 }
 
-/// The markers of nodes that are admitted together. They get one floor, so that the first token of a resource takes
-/// one round.
+/// The marker IDs of nodes that are admitted together. They share a floor, so that a resource's
+/// first token needs only one round.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Bootstrapped {
     pub(super) ids: Vec<String>,
     pub(super) floor: u64,
 }
 
-/// What is known of all nodes, by place.
+/// The observed state of all nodes, by node index.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FleetView {
     pub(crate) nodes: Vec<Option<Observation>>,
     /// Nodes to which an attempt to connect has failed.
     pub(crate) unreachable: Vec<bool>,
-    /// The longest ttl that this client asks for.
+    /// The longest TTL that this client requests.
     pub(crate) wanted_ms: u64,
     pub(crate) known: Option<Known>,
-    /// With what the nodes of a new fleet begin, once that is settled.
+    /// The result of the bootstrap, once it is decided.
     pub(crate) bootstrapped: Bootstrapped,
-    /// Where a marker of this fleet has been seen.
+    /// Whether each node has ever been observed with this fleet's marker.
     pub(crate) had_own: Vec<bool>,
-    /// Nodes that were not looked at since have to be looked at.
+    /// Nodes last inspected before this time must be inspected again.
     pub(crate) inspect_after: Option<Moment>,
 }
 
 impl FleetView {
-    /// What is known of a node that can be asked.
+    /// Returns the node's observation if the node is reachable.
     pub(super) fn reachable(&self, index: usize) -> Option<&Observation> {
         self.nodes.get(index)?.as_ref().filter(|observed| observed.is_reachable)
     }
 
-    /// At least the largest number that any node has granted or learned.
+    /// Returns the largest token bound observed on any node.
     pub(super) fn largest(&self) -> u64 {
         self.nodes.iter().flatten().filter_map(Observation::largest).max().unwrap_or(0)
     }

@@ -1,4 +1,4 @@
-//! A connected node on its way to its vote: looked at, made to wait, admitted.
+//! Per-node admission state machine: inspect, quarantine, admit.
 
 use std::{
     future::poll_fn,
@@ -25,75 +25,75 @@ use crate::{
     types::{node::NodeFailure, options::millis},
 };
 
-/// How often a node without a vote is looked at. Each look can record its wait, also for programs that live for two
-/// seconds.
+/// How often a non-voting node is inspected. Each inspection can store the elapsed quarantine time,
+/// so even short-lived clients contribute to it.
 const INSPECT_INTERVAL: Duration = Duration::from_millis(200);
-/// How soon a node is looked at again when its wait begins: another client may just be admitting it. The pauses grow
-/// with the wait.
+/// The inspection interval at the start of a quarantine, when another client may be about to admit
+/// the node. The interval then grows.
 const MIN_INSPECT_INTERVAL: Duration = Duration::from_millis(20);
-/// For how long a node keeps what it has waited: jobs may run a day apart.
+/// The TTL of the stored quarantine time. Scheduled jobs may run a day apart.
 const KEEP_WAITED: Duration = Duration::from_secs(24 * 3600);
-/// How often a voting node is looked at. Each vote checks the marker by itself. This look lets the wait of an idle
-/// node begin when it forgets, and not at the next vote.
+/// How often a voting node is inspected. Every vote checks the marker anyway; this starts an idle
+/// node's quarantine soon after a data loss instead of at the next vote.
 const VOTING_INSPECT_INTERVAL: Duration = Duration::from_secs(5);
-/// Clocks that differ by more are worth a warning: fencing tokens begin above what the earlier one says.
+/// A larger clock offset logs a warning, because the token floor derives from the earlier clock.
 const CLOCKS_DIFFER: Duration = Duration::from_secs(60);
 
-/// What has happened to a candidate.
+/// An event in the admission state machine.
 #[derive(Debug)]
 pub(super) enum Step {
     Inspected(Result<Facts, NodeFailure>),
     Marked(Result<bool, NodeFailure>),
-    /// The record of its wait was written, or not.
+    /// The attempt to store the elapsed quarantine time has finished.
     Kept,
-    /// Something has changed for the others.
+    /// The fleet view has changed.
     News,
 }
 
-/// Whether the node knows the scripts.
+/// Whether the node has cached the scripts.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Scripts {
     Known,
-    /// Perhaps not, and the next look is to load them: so begins each connection.
+    /// The next inspection must load them. Every connection starts in this state.
     Unknown,
-    /// The look that is on its way loads them.
+    /// The inspection in flight is loading them.
     Loading,
 }
 
-/// A node's wait, as it was first seen.
+/// A quarantine, as first observed.
 #[derive(Clone, Copy)]
 struct Wait {
     until: Moment,
-    /// When a timer shows that.
+    /// `until` on the timer's clock.
     due: Instant,
     observed: Instant,
 }
 
-#[expect(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(super) struct Admission {
     registry: Arc<NodeRegistry>,
     index: usize,
     changes: Arc<Notifier>,
     scripts: Scripts,
-    /// The marker that is on its way.
+    /// The marker being written.
     writing: Option<Marker>,
     step: Option<BoxFuture<'static, Step>>,
-    /// When that step was begun, or the last one.
+    /// When the latest step started.
     began: Instant,
-    /// When the last look was asked for.
+    /// When the latest inspection started.
     requested_at: Moment,
     again: Option<Instant>,
     epoch: Option<Arc<Ballot>>,
-    /// What is sent with all but votes while it may not vote.
+    /// The placeholder epoch for requests other than votes while the node is not admitted.
     none: Ballot,
-    /// The longest ttl in milliseconds that may be asked for, or extended by.
+    /// The longest TTL in milliseconds that may be requested.
     covers: Option<u64>,
-    /// `Joining` until it has been looked at, and while what was seen is not settled.
+    /// `Joining` until an inspection has led to a verdict.
     node_state: NodeState,
     waits: Option<Wait>,
-    /// How many replicas were attached at the last look.
+    /// The number of replicas at the last inspection.
     replicas: u32,
-    /// Whether it is known when one of them is promoted.
+    /// Whether Sentinel or Cluster discovery would detect a failover.
     is_deployment: bool,
     warned_of_clocks: bool,
     warned_of_eviction: bool,
@@ -126,7 +126,7 @@ impl Admission {
         }
     }
 
-    /// What votes are asked with; `None` while it may not vote.
+    /// Returns the admission epoch, or `None` while the node may not vote.
     pub(super) fn epoch(&self) -> Option<&Arc<Ballot>> {
         self.epoch.as_ref()
     }
@@ -135,13 +135,13 @@ impl Admission {
         &self.none
     }
 
-    /// The time by the clock that judges validity.
+    /// Reads the clock that measures validity.
     pub(super) fn now(&self) -> Moment {
         self.registry.now()
     }
 
-    /// Whether the node may be asked for this. If the ttl is longer than its marker says, the marker is raised
-    /// first.
+    /// Returns whether the operation may be sent now. If the marker does not cover its TTL, starts
+    /// raising the marker.
     pub(super) fn allows<L: Link>(
         &mut self,
         operation: &Operation,
@@ -159,22 +159,21 @@ impl Admission {
         is_covered && (!operation.is_grant() || self.epoch.is_some())
     }
 
-    /// Whether an operation that is not allowed now may be allowed in a moment.
+    /// Whether an operation that is not allowed now may be allowed shortly.
     pub(super) fn is_changing(&self) -> bool {
         self.step.is_some() || matches!(self.node_state, NodeState::Joining | NodeState::Voting)
     }
 
-    /// Whether no look on this connection has ended yet.
+    /// Whether the first inspection on this connection is still pending.
     pub(super) fn awaits_inspection(&self) -> bool {
         self.awaits_inspection
     }
 
-    /// Where it stands as far as its connection is not concerned.
+    /// Returns the admission state, regardless of the connection's health.
     pub(super) fn node_state(&self) -> &NodeState {
         &self.node_state
     }
 
-    /// When it is to be looked at again.
     pub(super) fn next_inspection(&self) -> Option<Instant> {
         self.again
     }
@@ -183,12 +182,12 @@ impl Admission {
         self.replicas
     }
 
-    /// Whether one of them could be promoted unnoticed.
+    /// Whether a replica could be promoted without the client detecting it.
     pub(super) fn may_be_replaced(&self) -> bool {
         self.replicas > 0 && !self.is_deployment
     }
 
-    /// Waits for the next step; for ever while there is none to come. Cancel safe.
+    /// Waits for the current step to finish or, if idle, for a fleet change. Cancel safe.
     pub(super) async fn next(&mut self) -> Step {
         poll_fn(|context| match &mut self.step {
             Some(step) => {
@@ -206,7 +205,7 @@ impl Admission {
         self.began = Instant::now();
     }
 
-    /// When its answer has taken strangely long, after such a silence.
+    /// Returns when the step in flight becomes overdue.
     pub(super) fn overdue_at(&self, unresponsive_after: Duration) -> Option<Instant> {
         self.step.as_ref().and_then(|_| self.began.checked_add(unresponsive_after))
     }
@@ -216,7 +215,7 @@ impl Admission {
         self.began = Instant::now();
     }
 
-    /// There is no connection any more.
+    /// Resets the state after the connection is lost.
     pub(super) fn disconnected(&mut self) {
         self.step = None;
         self.again = None;
@@ -227,7 +226,7 @@ impl Admission {
         self.registry.cannot_reach(self.index);
     }
 
-    /// Looks at the node, unless it is being looked at or written to.
+    /// Starts an inspection, unless a step is in flight.
     pub(super) fn inspect<L: Link>(&mut self, link: &L, limit: Duration) {
         self.again = None;
         if self.step.is_none() {
@@ -242,9 +241,9 @@ impl Admission {
         }
     }
 
-    /// The node said that it is not admitted as it was. Votes wait until it has been looked at.
+    /// Handles a vote that was rejected for its epoch, by deferring votes until an inspection.
     ///
-    /// `voted_with`: what the vote was asked with, maybe another admission's than the latest.
+    /// Does nothing if `voted_with` is no longer the current epoch.
     pub(super) fn not_admitted<L: Link>(
         &mut self,
         link: &L,
@@ -257,7 +256,7 @@ impl Admission {
         }
     }
 
-    /// The node said that it does not know a script. Everything waits until a look has loaded them.
+    /// Handles `NOSCRIPT` by deferring lock requests until an inspection has reloaded the scripts.
     pub(super) fn scripts_missing<L: Link>(&mut self, link: &L, limit: Duration) {
         if self.scripts != Scripts::Loading {
             self.scripts = Scripts::Unknown;
@@ -266,7 +265,7 @@ impl Admission {
         }
     }
 
-    /// Whether the scripts were loaded.
+    /// Records an inspection, and returns whether it loaded the scripts.
     pub(super) fn inspected(&mut self, info: Facts) -> bool {
         self.awaits_inspection = false;
         (self.replicas, self.is_deployment) = (info.replicas, info.reign.is_some());
@@ -305,14 +304,14 @@ impl Admission {
         }
     }
 
-    /// The marker has been written, and nothing else has changed since the look.
+    /// Records a successful marker write, without another inspection.
     pub(super) fn marked(&mut self) {
         if let Some(marker) = self.writing.take() {
             self.registry.note_marker(self.index, &marker);
         }
     }
 
-    /// The node answered with an error when it was `what`: a right is missing, it is busy, or full.
+    /// Handles an error reply, such as `NOPERM`, `BUSY` or `OOM`, to the step described by `what`.
     pub(super) fn rejected(&mut self, what: &str, failure: &NodeFailure) {
         self.awaits_inspection = false;
         if self.scripts == Scripts::Loading {
@@ -320,7 +319,8 @@ impl Admission {
         }
         self.epoch = None;
         let why = format!("it cannot be {what}: {failure}");
-        // A missing right, or a key that is not ours, has to be mended by a person. A busy or full node recovers.
+        // A missing ACL permission or a foreign key needs an operator. A busy or full node
+        // recovers.
         let is_for_good = matches!(failure, NodeFailure::Rejected { message }
             if ["NOPERM", "WRONGTYPE", "CROSSSLOT", "ERR"].iter().any(|code| message.starts_with(code)));
         self.node_state = if is_for_good {
@@ -331,7 +331,7 @@ impl Admission {
         self.again = Some(due_after(INSPECT_INTERVAL));
     }
 
-    /// Another node has changed, or its verdict needs a look at this one.
+    /// Handles a change in the fleet view, which may require an inspection of this node.
     pub(super) fn fleet_changed<L: Link>(&mut self, link: &L, limit: Duration) {
         if self.registry.needs_inspection(self.index) {
             self.inspect(link, limit);
@@ -340,7 +340,7 @@ impl Admission {
         }
     }
 
-    /// Does what is to be done next, by what is known of all nodes.
+    /// Computes the node's verdict and starts the next step.
     pub(super) fn proceed<L: Link>(&mut self, link: &L, limit: Duration) {
         if self.step.is_some() {
             return;
@@ -373,7 +373,7 @@ impl Admission {
                     let (key, ttl_ms) = (self.registry.keys().waited.clone(), millis(KEEP_WAITED));
                     let kept = link.call(&Operation::Remember { key, text, ttl_ms }, &self.none);
                     self.begin(async move {
-                        // If this fails, the next program waits for longer.
+                        // A failure only makes the next client wait longer.
                         kept.await.ok();
                         Step::Kept
                     });
@@ -390,13 +390,13 @@ impl Admission {
 
     fn wait(&mut self, until: Moment, why: QuarantineReason) {
         let left = until.since(self.registry.now());
-        // Another client may admit it at any time.
+        // Keep inspecting, because another client may admit the node at any time.
         let known = self.waits.filter(|wait| wait.until == until);
         let begins = || Wait { until, due: due_after(left), observed: Instant::now() };
         let Wait { due, observed, .. } = *self.waits.insert(known.unwrap_or_else(begins));
         let again = observed.elapsed().div_f64(4.0).clamp(MIN_INSPECT_INTERVAL, INSPECT_INTERVAL);
         let at = due_after(again.min(left));
-        // News of other nodes does not put off the next look at this one.
+        // Events from other nodes must not postpone the next inspection.
         self.again = Some(self.again.map_or(at, |before| before.min(at)));
         self.node_state = NodeState::Quarantined { until: Some(due), why: why.to_string() };
     }

@@ -1,39 +1,38 @@
-//! What is to be sent next, and what of it goes together.
+//! Queues outgoing operations and groups them into batches.
 //!
-//! A command of its own for each operation costs the client more than the operation costs the server. So
-//! what is asked of a node at the same time goes as one. Nothing waits for that: what is alone when the lane
-//! has nothing else to do goes alone.
+//! A separate command costs the client more than the operation costs the server, so concurrent
+//! operations are sent as one command. The driver never waits for a batch to fill.
 
 use std::{collections::VecDeque, sync::Arc};
 
 use crate::backend::redis::protocol::{Ballot, Operation};
 
-/// One operation that is to be sent.
+/// An operation waiting to be sent.
 #[derive(Debug)]
 pub(super) struct Queued {
     pub(super) id: u64,
     pub(super) operation: Operation,
-    /// What it is asked with, if it is a vote.
+    /// The admission epoch, if the operation is a vote.
     pub(super) epoch: Option<Arc<Ballot>>,
 }
 
 impl Queued {
-    /// Whether it may go with others, under the admission by which the node votes now.
+    /// Whether the operation can join a batch that is sent in `epoch`.
     fn may_join(&self, epoch: &Arc<Ballot>) -> bool {
         self.operation.owner().is_some()
             && self.epoch.as_ref().is_none_or(|own| Arc::ptr_eq(own, epoch))
     }
 }
 
-/// What goes as one command.
+/// The operations of one Redis command.
 #[derive(Debug)]
 pub(super) enum Command<'a> {
     Single(Queued),
-    /// Several, under this admission.
+    /// Several operations and their admission epoch.
     Batch(Vec<Queued>, &'a Arc<Ballot>),
 }
 
-/// What is to be sent, in order.
+/// A FIFO queue of unsent operations.
 #[derive(Debug, Default)]
 pub(super) struct Outbox(VecDeque<Queued>);
 
@@ -50,7 +49,7 @@ impl Outbox {
         self.0.clear();
     }
 
-    /// Takes what is to be sent next: one, or at most so many that go together.
+    /// Removes the next command: a single operation, or a batch of at most `max_count`.
     pub(super) fn take<'a>(
         &mut self,
         max_count: usize,
@@ -111,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_asked_at_the_same_time_goes_together_in_order() {
+    fn concurrent_operations_are_batched_in_order() {
         let epoch = epoch();
         let all = || vec![acquire(&epoch), release(), acquire(&epoch)];
         assert_eq!(take_all(all(), 8, Some(&epoch)), [vec![0, 1, 2]]);
@@ -120,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn without_the_admission_by_which_it_was_asked_each_goes_alone() {
+    fn batching_requires_the_current_epoch() {
         let (epoch, other) = (epoch(), epoch());
         let all = || vec![release(), acquire(&other), release()];
         assert_eq!(take_all(all(), 8, Some(&epoch)), [[0], [1], [2]]);
@@ -128,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_operation_on_an_owners_key_goes_alone() {
+    fn ownerless_operations_are_not_batched() {
         let epoch = epoch();
         let ping = (Operation::Ping { nonce: 7 }, None);
         let all = vec![acquire(&epoch), release(), ping, release(), release()];

@@ -1,4 +1,4 @@
-//! The connection of a lane, or the attempt to have one.
+//! A driver's connection or connection attempt.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,7 +18,7 @@ pub(super) enum Connection<L> {
     },
     Open {
         link: L,
-        /// Since the node is silent: when to ask it for a sign of life again.
+        /// When to send the next probe. Set only while the node is unresponsive.
         probe_again: Option<Instant>,
     },
 }
@@ -44,7 +44,7 @@ impl<L: Link> Connection<L> {
         Self::Trying { attempt, cause }
     }
 
-    /// Waits until the attempt has ended, or something has happened on the connection. Cancel safe.
+    /// Waits for the attempt to finish, or for an event on the open connection. Cancel safe.
     pub(super) async fn changed(&mut self) -> Change<L> {
         match self {
             Self::Trying { attempt, .. } => Change::Connected(attempt.await),
@@ -52,7 +52,7 @@ impl<L: Link> Connection<L> {
         }
     }
 
-    /// Why nothing can be sent now; `None` if something can.
+    /// Returns why requests cannot be sent, or `None` if they can.
     pub(super) fn unavailable(&self) -> Option<NodeFailure> {
         match self {
             Self::Trying { cause, .. } => Some(cause.clone()),

@@ -1,4 +1,4 @@
-//! Where the answers of the lanes come together until they are read.
+//! Collects the drivers' replies for one reader.
 
 use std::{
     sync::{Arc, Mutex, PoisonError},
@@ -9,28 +9,28 @@ use tokio::sync::Notify;
 
 use crate::types::node::Outcome;
 
-/// Up to this many replies, the list grows one by one.
+/// Up to this length, the buffer grows by one element at a time.
 const FEW: usize = 4;
 
-/// Takes in the answers to one reader. It takes no room while it is empty, where a channel would keep
-/// some for dozens of answers: every held lock has one.
+/// A single-consumer reply queue. Every held lock has one, so it allocates no buffer while empty,
+/// whereas a channel would reserve dozens of slots.
 #[derive(Debug, Default)]
 pub(crate) struct Inbox {
     replies: Mutex<Vec<Reply>>,
     received: Notify,
 }
 
-/// The outcome of a call, with where it belongs.
+/// The outcome of a call, with its round and node index.
 #[derive(Debug)]
 pub(crate) struct Reply {
     pub(crate) round: u64,
     pub(crate) index: usize,
     pub(crate) outcome: Outcome,
-    /// How much later than the question it counts: it was handed over.
+    /// For a hand-off, the time from the request to the start of the vote. Otherwise zero.
     pub(crate) later: Duration,
 }
 
-/// Where the outcome of a call goes: to the place of this node in a round.
+/// The destination of a call's outcome.
 #[derive(Clone, Debug)]
 pub(crate) struct ReplyTo {
     pub(crate) round: u64,
@@ -39,12 +39,12 @@ pub(crate) struct ReplyTo {
 }
 
 impl ReplyTo {
-    /// The round may be over; then nobody wants to know.
+    /// Delivers the outcome. It is ignored if the round is over.
     pub(crate) fn send(self, outcome: Outcome) {
         self.send_later(outcome, Duration::ZERO);
     }
 
-    /// The same for a lock that was handed over `later` than the question.
+    /// Delivers a hand-off that occurred `later` than the request.
     pub(crate) fn send_later(self, outcome: Outcome, later: Duration) {
         let Self { round, index, to } = self;
         to.put(Reply { round, index, outcome, later });
@@ -54,7 +54,7 @@ impl ReplyTo {
 impl Inbox {
     fn put(&self, reply: Reply) {
         let mut replies = self.replies.lock().unwrap_or_else(PoisonError::into_inner);
-        // What comes after the decision of a round may lie here for as long as its lock is held.
+        // Replies that arrive after the decision may stay here for as long as the lock is held.
         if replies.len() < FEW {
             replies.reserve_exact(1);
         }
@@ -63,14 +63,14 @@ impl Inbox {
         self.received.notify_one();
     }
 
-    /// What has come by now, in order.
+    /// Removes and returns the replies received so far, in order.
     pub(crate) fn take(&self) -> Vec<Reply> {
         std::mem::take(&mut *self.replies.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Waits until something has come. Cancel safe.
+    /// Waits for at least one reply. Cancel safe.
     pub(crate) async fn wait(&self) -> Vec<Reply> {
-        // A reader that always finds something has to let other tasks run.
+        // A reader that always finds replies must not starve other tasks.
         tokio::task::consume_budget().await;
         loop {
             let replies = self.take();
@@ -90,7 +90,7 @@ mod tests {
     use crate::types::node::Answer;
 
     #[tokio::test]
-    async fn answers_are_read_once_and_in_order_also_by_a_reader_that_gave_up_before() {
+    async fn cancelled_wait_loses_no_replies() {
         let inbox = Arc::new(Inbox::default());
         let send =
             |index| ReplyTo { round: 7, index, to: Arc::clone(&inbox) }.send(Ok(Answer::Done));

@@ -12,11 +12,10 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::{runtime::clock::due_after, types::resource::Key};
 
-/// How long this client leaves a lock to clients of the first release after it called them. Nodes do not hand locks
-/// over to them.
+/// How long to yield a lock after notifying protocol v1 waiters, which cannot receive hand-offs.
 const YIELD_FOR: Duration = Duration::from_millis(20);
 
-/// The last lock that was left to clients of the first release.
+/// The lock most recently yielded to protocol v1 waiters.
 #[derive(Debug, Default)]
 pub(crate) struct LegacyYield {
     is_due: AtomicBool,
@@ -24,14 +23,14 @@ pub(crate) struct LegacyYield {
 }
 
 impl LegacyYield {
-    /// Clients of the first release were called for this lock.
+    /// Records that protocol v1 waiters were notified of this lock's release.
     pub(crate) fn note(&self, key: &Key) {
         let left = (key.clone(), due_after(YIELD_FOR));
         *self.left.lock().unwrap_or_else(PoisonError::into_inner) = Some(left);
         self.is_due.store(true, Ordering::Release);
     }
 
-    /// Waits until these clients had time to try, if this lock was left to them.
+    /// If this lock was just yielded, waits until those waiters have had time to acquire it.
     pub(crate) async fn wait(&self, key: &Key) {
         if self.is_due.load(Ordering::Acquire) {
             let left = self.left.lock().unwrap_or_else(PoisonError::into_inner).clone();

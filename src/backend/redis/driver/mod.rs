@@ -1,23 +1,24 @@
-//! One task per node, which alone talks to it.
+//! The node driver: one task per node that sends all of the node's lock requests.
 //!
-//! Rounds come and go, and futures are dropped at any point; what is owed to a node outlives them.
-//! So each node has a lane: a queue with one worker that keeps the connection, the calls in flight
-//! and the releases that the node has not answered. A round only puts requests into the queue, which
-//! never waits, works outside a runtime, and cannot be half done.
+//! A caller's future can be dropped at any point, but its releases must still reach the nodes. Each
+//! node therefore has a queue and a worker that owns the connection, the calls in flight and the
+//! pending releases. Callers only enqueue requests, which is atomic, never blocks and works outside
+//! a runtime.
 //!
 //! Invariants:
 //!
-//! 1. A release goes out after every acquire of the same owner that was put into the queue before.
-//! 2. A release stays owed until the node has answered it, over any number of connections.
-//! 3. No vote is sent on a connection before the node has answered every release that was owed when
-//!    the connection was made or came back to life, or that it rejected. This bounds what can pile up
-//!    on a node that flaps. Background renewals are exempt, because they add no release.
-//! 4. A vote is answered exactly once and in time, also when its connection is lost, and at once by a
-//!    node that is known not to answer. Only a renewal can also receive a late reply from a replaced connection.
+//! 1. A release is sent after every previously queued acquire of the same owner.
+//! 2. A release stays pending, across reconnections, until the node has replied to it.
+//! 3. No vote is requested until the node has confirmed every release that it rejected, or that was
+//!    pending when the connection opened or recovered. This bounds the backlog of a flapping node.
+//!    Background renewals are exempt, because they add no release.
+//! 4. A lock request completes exactly once and by its deadline, even if the connection is lost. It
+//!    fails immediately if the node is known to be unavailable. Only a renewal can also receive a
+//!    late reply from a replaced connection.
 //! 5. At most `max_in_flight` requests of each class are queued or in flight ([`Class`]).
 //!
-//! What is asked for at the same time goes to the node as one command. That changes neither the order nor
-//! what each operation does, and a call ends in its own time ([`batch`], [`in_flight`]).
+//! Concurrent requests are batched into one command. Batching preserves their order, effects and
+//! individual timeouts ([`batch`], [`in_flight`]).
 
 pub(crate) mod legacy;
 mod inbox;
@@ -68,7 +69,7 @@ pub(crate) use self::{
     pending_releases::Release,
 };
 
-/// The bounds of the silence after which a node seems frozen, whatever the node timeout is.
+/// Bounds on the time without a reply after which a node is marked unresponsive.
 const MIN_UNRESPONSIVE_AFTER: Duration = Duration::from_millis(100);
 const MAX_UNRESPONSIVE_AFTER: Duration = Duration::from_secs(1);
 
@@ -85,7 +86,7 @@ enum Request {
         release: Release,
         reply_to: Option<ReplyTo>,
     },
-    /// Who has a lock, and for how long at least.
+    /// Reads a key's value and remaining TTL.
     Holder {
         key: Key,
         notification: oneshot::Sender<Option<(String, Duration)>>,
@@ -95,14 +96,15 @@ enum Request {
     },
 }
 
-/// What the lanes of one `Locker` have in common.
+/// Settings and state shared by the drivers of one `Locker`.
 #[derive(Clone, Debug)]
 pub(crate) struct Common {
-    /// How many votes may be on their way to a node.
+    /// The limit on requests in flight, per node and class.
     max_in_flight: usize,
-    /// A node that is silent for longer than this seems frozen.
+    /// The time without a reply after which a node is marked unresponsive.
     unresponsive_after: Duration,
-    /// The same for a release: the node timeout of a lock with a long ttl may be longer.
+    /// The same limit for releases and renewals. Locks with long TTLs may have longer node
+    /// timeouts.
     release_timeout: Duration,
     drift: ClockDrift,
     legacy_yield: Arc<LegacyYield>,
@@ -110,8 +112,8 @@ pub(crate) struct Common {
 }
 
 impl Common {
-    /// The silence that is allowed follows the `Locker`'s node timeout, and not that of one caller. So a caller in
-    /// a hurry does not take a healthy node that is far away from the others.
+    /// Derives the limits from the `Locker`'s node timeout, so that one caller's short timeout
+    /// cannot make a healthy but distant node unavailable to other callers.
     pub(crate) fn new(
         max_in_flight: usize,
         node_timeout: Duration,
@@ -126,7 +128,7 @@ impl Common {
     }
 }
 
-/// The handle of a node's lane. The worker ends after the last handle and what it owes.
+/// A handle to a node's driver. Once it is dropped, the worker drains its releases and exits.
 #[derive(Debug)]
 pub(crate) struct NodeDriver {
     requests: mpsc::UnboundedSender<Request>,
@@ -134,7 +136,7 @@ pub(crate) struct NodeDriver {
 }
 
 impl NodeDriver {
-    /// Starts the lane of `node`. The task ends by itself; see [`NodeDriver`].
+    /// Spawns the worker for `node`.
     pub(crate) fn start<N: Node>(
         node: Arc<N>,
         common: &Common,
@@ -178,10 +180,10 @@ impl NodeDriver {
         self.requests.is_closed()
     }
 
-    /// Puts a vote into the queue. It is answered in any case, at once if it cannot be sent.
+    /// Queues a lock request. If it cannot be sent, the failure is delivered immediately.
     ///
-    /// A node that is known not to answer is not even queued for: a round that is dropped at once then
-    /// knows already that it has nothing to take back there.
+    /// Requests for an unavailable node are never queued, so an attempt that is cancelled right
+    /// away already knows that the node needs no release.
     pub(crate) fn request(&self, operation: Operation, timeout: Duration, reply_to: ReplyTo) {
         let is_acquire: bool = matches!(operation, Operation::Acquire { .. });
         let class = if is_acquire { Class::Acquire } else { Class::Holder };
@@ -190,14 +192,15 @@ impl NodeDriver {
 
     /// Queues a background renewal, whose reply is awaited for `timeout`.
     ///
-    /// Unlike a vote, it is also sent to an unresponsive node: the node may only be slow, and no caller is waiting.
+    /// Unlike a vote, it is also sent to an unresponsive node: the node may only be slow, and no
+    /// caller is waiting.
     pub(crate) fn renew(&self, operation: Operation, timeout: Duration, reply_to: ReplyTo) {
         self.submit(operation, Class::Renewal, timeout, reply_to);
     }
 
     fn submit(&self, operation: Operation, class: Class, timeout: Duration, reply_to: ReplyTo) {
         let StatusReceiver { in_flight, max_in_flight, snapshot, .. } = &self.view;
-        // The lane may have ended with its runtime. Then its last state stays.
+        // If the driver stopped with its runtime, its published state is stale.
         if self.requests.is_closed() {
             reply_to.send(Err(NodeFailure::ShutDown));
             return;
@@ -214,23 +217,23 @@ impl NodeDriver {
         self.put(Request::Lock { operation, timeout, deadline, reply_to, permit });
     }
 
-    /// Owes a release to the node. Never waits, never fails: after a shutdown the ttl does it.
+    /// Queues a release. Never blocks or fails; after a shutdown, the key is left to expire.
     ///
-    /// A node that cannot be asked now is reported at once. Otherwise the answer is reported when it comes, so the
-    /// round has to bound its wait.
+    /// An unavailable node is reported immediately. Otherwise the reply is delivered whenever it
+    /// arrives, so the caller must apply its own timeout.
     pub(crate) fn release(&self, release: Release, reply_to: Option<ReplyTo>) {
         self.put(Request::Release { release, reply_to });
     }
 
-    /// Who has the lock there, and for how long at least. An error where the node does not say.
+    /// Reads a key's value and remaining TTL. The receiver returns an error if the read fails.
     pub(crate) fn holder(&self, key: Key) -> oneshot::Receiver<Option<(String, Duration)>> {
         let (notification, answer) = oneshot::channel();
         self.put(Request::Holder { key, notification });
         answer
     }
 
-    /// Ends the lane after what it owes, or after a bound. The number of releases that the node has
-    /// not answered by then.
+    /// Drains the pending releases for a limited time and stops the driver. Returns the number of
+    /// releases left unconfirmed.
     pub(crate) async fn shut_down(&self) -> usize {
         let (undelivered, answer) = oneshot::channel();
         self.put(Request::ShutDown { undelivered });

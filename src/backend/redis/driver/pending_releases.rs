@@ -1,4 +1,4 @@
-//! The releases that a node has not answered. Pure book-keeping; the worker does what it says.
+//! Tracks the releases that a node has not confirmed. The worker performs the I/O.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -15,27 +15,26 @@ use crate::types::{
     resource::Key,
 };
 
-/// One release, as it is asked for.
+/// A request to release one owner's key.
 #[derive(Clone, Debug)]
 pub(crate) struct Release {
     pub(crate) key: Key,
     pub(crate) owner: OwnerId,
 }
 
-/// One release that is owed.
 #[derive(Debug)]
 struct PendingRelease {
     release: Release,
     reply_to: Option<ReplyTo>,
     on_the_wire: bool,
-    /// Owed since before the node came back: votes wait for it.
+    /// Whether this release blocks votes, because it was rejected or predates the node's recovery.
     missed: bool,
 }
 
-/// Every release that is owed to one node.
+/// The pending releases of one node.
 ///
-/// An entry leaves when the node answered it and not before: not at the ttl's end, because an acquire
-/// that sat in a frozen server's buffer runs later and its ttl counts from then.
+/// An entry is removed only when the node replies. It cannot expire with the TTL: an acquire in a
+/// paused server's buffer executes later, and its TTL starts then.
 #[derive(Debug)]
 pub(super) struct PendingReleases {
     entries: BTreeMap<OwnerId, PendingRelease>,
@@ -53,12 +52,12 @@ impl PendingReleases {
         self.entries.len()
     }
 
-    /// Whether the node answered everything that it had missed.
+    /// Whether the node has confirmed every release that blocks votes.
     pub(super) fn caught_up(&self) -> bool {
         self.missed == 0
     }
 
-    /// A new release is owed. One per owner: a second one takes the first one's place.
+    /// Adds a release. A second release for the same owner only replaces `reply_to`, if given.
     pub(super) fn insert(&mut self, release: Release, reply_to: Option<ReplyTo>) {
         let owner = release.owner;
         if let Some(entry) = self.entries.get_mut(&owner) {
@@ -73,7 +72,7 @@ impl PendingReleases {
         self.count.store(self.entries.len(), Ordering::Relaxed);
     }
 
-    /// The next release to send, which then is on the wire.
+    /// Returns the owner of the next release to send, and marks it as in flight.
     pub(super) fn next(&mut self) -> Option<OwnerId> {
         while let Some(owner) = self.to_send.pop_front() {
             if let Some(entry) = self.entries.get_mut(&owner) {
@@ -84,12 +83,11 @@ impl PendingReleases {
         None
     }
 
-    /// What is owed for an owner.
     pub(super) fn get(&self, owner: OwnerId) -> Option<&Release> {
         self.entries.get(&owner).map(|entry| &entry.release)
     }
 
-    /// The node answered: nothing is owed to it any more for this owner.
+    /// Removes a completed release and delivers its outcome.
     pub(super) fn settle(&mut self, owner: OwnerId, outcome: Outcome) {
         if let Some(entry) = self.entries.remove(&owner) {
             self.missed = self.missed.saturating_sub(usize::from(entry.missed));
@@ -100,7 +98,7 @@ impl PendingReleases {
         }
     }
 
-    /// The node did not answer, or cannot be asked now. Whoever waits is told; it stays owed.
+    /// Reports a failure to the caller. The release stays pending.
     pub(super) fn unanswered(&mut self, owner: OwnerId, failure: NodeFailure) {
         if let Some(entry) = self.entries.get_mut(&owner) {
             entry.on_the_wire = false;
@@ -110,14 +108,14 @@ impl PendingReleases {
         }
     }
 
-    /// The node did not know the script. It is sent again once it does, and whoever waits goes on to.
+    /// Marks a release for resending after `NOSCRIPT`. The caller keeps waiting.
     pub(super) fn requeue(&mut self, owner: OwnerId) {
         if let Some(entry) = self.entries.get_mut(&owner) {
             entry.on_the_wire = false;
         }
     }
 
-    /// The node answered, but will not now: votes wait until it does.
+    /// Reports an error reply, and blocks votes until the release succeeds.
     pub(super) fn rejected(&mut self, owner: OwnerId, failure: NodeFailure) {
         self.unanswered(owner, failure);
         if let Some(entry) = self.entries.get_mut(&owner) {
@@ -126,7 +124,7 @@ impl PendingReleases {
         }
     }
 
-    /// Everything that is not on the wire is to be sent.
+    /// Queues every release that is not in flight.
     pub(super) fn send_again(&mut self) {
         self.to_send = self
             .entries
@@ -136,7 +134,7 @@ impl PendingReleases {
             .collect();
     }
 
-    /// The node is back: everything owed is to be sent and answered before it may vote.
+    /// Resends the pending releases after the node recovers, and blocks votes until they complete.
     pub(super) fn start_catch_up(&mut self) {
         for entry in self.entries.values_mut() {
             entry.missed = true;
@@ -177,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_stays_until_the_node_answered_it() {
+    fn release_stays_pending_until_confirmed() {
         let owner = OwnerId::random();
         let mut pending_releases = pending_releases(&[owner]);
         for _ in 0..3 {
@@ -193,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_has_caught_up_when_all_that_it_missed_is_answered() {
+    fn catch_up_ends_when_missed_releases_complete() {
         let owners = [OwnerId::random(), OwnerId::random()];
         let mut pending_releases = pending_releases(&owners);
         pending_releases.start_catch_up();
@@ -201,7 +199,7 @@ mod tests {
         pending_releases.settle(owners[0], Ok(Answer::Done));
         assert!(!pending_releases.caught_up());
         pending_releases.settle(owners[1], Ok(Answer::Missing));
-        assert!(pending_releases.caught_up(), "what became owed later does not hold up votes");
+        assert!(pending_releases.caught_up(), "later releases do not block votes");
     }
 
     #[test]
@@ -218,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_on_the_wire_is_not_sent_twice() {
+    fn release_in_flight_is_not_resent() {
         let owners = [OwnerId::random(), OwnerId::random()];
         let mut pending_releases = pending_releases(&owners);
         let first = pending_releases.next().unwrap();

@@ -1,11 +1,11 @@
-//! What waits for an answer, by numbers that count up.
+//! A map of calls in flight, keyed by sequential IDs.
 
 use std::collections::VecDeque;
 
-/// Answers come in about the order in which they were asked for, so what is answered is mostly in front.
+/// Backed by a deque: replies arrive roughly in request order, so most removals are at the front.
 #[derive(Debug)]
 pub(super) struct Unanswered<T> {
-    /// The number of the first.
+    /// The ID of the front slot.
     first: u64,
     waiting: VecDeque<Option<T>>,
     count: usize,
@@ -22,7 +22,7 @@ impl<T> Unanswered<T> {
         self.count
     }
 
-    /// The number that the next one gets.
+    /// Returns the ID that the next entry will get.
     pub(super) fn next_number(&self) -> u64 {
         self.first.saturating_add(u64::try_from(self.waiting.len()).unwrap_or(u64::MAX))
     }
@@ -51,7 +51,7 @@ impl<T> Unanswered<T> {
         Some(one)
     }
 
-    /// Takes out those of which this is true, in order.
+    /// Removes and returns the matching entries, in order.
     pub(super) fn remove_if(&mut self, is_wanted: impl Fn(&T) -> bool) -> Vec<T> {
         let is_wanted = |one: &mut T| is_wanted(one);
         let removed: Vec<T> =
@@ -68,7 +68,7 @@ impl<T> Unanswered<T> {
         }
     }
 
-    /// Those with smaller numbers.
+    /// Iterates over the entries with smaller IDs.
     pub(super) fn before(&mut self, number: u64) -> impl Iterator<Item = &mut T> {
         let count = self.index(number).unwrap_or(0);
         self.waiting.iter_mut().take(count).flatten()
@@ -84,7 +84,7 @@ impl<T> Unanswered<T> {
             .filter_map(|(number, slot)| Some((number, slot.as_ref()?)))
     }
 
-    /// Takes out all. The numbers go on.
+    /// Removes and returns all entries. Their IDs are not reused.
     pub(super) fn take(&mut self) -> impl Iterator<Item = T> + use<T> {
         self.first = self.next_number();
         self.count = 0;
@@ -102,7 +102,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_is_a_map_of_which_no_number_is_used_twice(steps in prop::collection::vec(0..100_u64, 1..200)) {
+        fn behaves_like_a_map_with_unique_ids(steps in prop::collection::vec(0..100_u64, 1..200)) {
             let (mut unanswered, mut expected) = (Unanswered::default(), BTreeMap::new());
             for step in steps {
                 match step {
@@ -111,7 +111,7 @@ mod tests {
                         prop_assert!(expected.last_key_value().is_none_or(|(last, _)| *last < number));
                         prop_assert_eq!(expected.insert(number, step), None);
                     }
-                    // About as many numbers as there are.
+                    // Pick a recent ID, which may or may not be present.
                     50..97 => {
                         let number = unanswered.next_number().saturating_sub(step % 20);
                         let before = expected.range(..number).map(|(_, one)| *one);

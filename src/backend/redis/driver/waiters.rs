@@ -1,4 +1,4 @@
-//! The owners that wait in the node's queues by this connection.
+//! Tracks the owners that are queued on the node through this connection.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -13,7 +13,7 @@ use crate::{
     },
 };
 
-/// An owner that has asked, and hears when it gets the lock.
+/// An owner that is waiting for a hand-off.
 #[derive(Debug)]
 struct Waiting {
     number: u32,
@@ -23,7 +23,7 @@ struct Waiting {
     reply_to: ReplyTo,
 }
 
-/// A lock that was handed over to an owner that has not been told.
+/// A hand-off that has not been delivered to its owner yet.
 pub(super) struct HandOff {
     reply_to: ReplyTo,
     answer: Answer,
@@ -31,7 +31,7 @@ pub(super) struct HandOff {
 }
 
 impl HandOff {
-    /// Tells it, or why the lock does not count.
+    /// Delivers the grant, or the reason why it does not count.
     pub(super) fn notify(self, counts: Result<(), NodeFailure>) {
         match counts {
             Ok(()) => self.reply_to.send_later(Ok(self.answer), self.later),
@@ -40,12 +40,12 @@ impl HandOff {
     }
 }
 
-/// The last question of each owner that waits.
+/// The latest request of each waiter.
 #[derive(Debug, Default)]
 pub(super) struct Queue(BTreeMap<OwnerId, Waiting>);
 
 impl Queue {
-    /// Notes a question. It replaces the owner's earlier one.
+    /// Records a request, replacing the owner's previous one.
     pub(super) fn enter(
         &mut self,
         owner: OwnerId,
@@ -69,15 +69,14 @@ impl Queue {
         }
     }
 
-    /// The owner does not wait any more.
     pub(super) fn leave(&mut self, owner: OwnerId) {
         self.0.remove(&owner);
     }
 
-    /// The owner whose last question this answers is to be told that it has the lock.
+    /// Matches a hand-off to its owner's latest request. Returns `None` if it is stale.
     ///
-    /// The vote counts from the question plus the time that the node says it waited, less the drift, and never from
-    /// later than now.
+    /// The vote starts at the request time plus the wait that the node reports, minus drift, and no
+    /// later than `now`.
     pub(super) fn handed_over(
         &mut self,
         lock: HandedOver,
@@ -92,7 +91,8 @@ impl Queue {
         Some(HandOff { reply_to, answer, later: later.min(now.since(requested)) })
     }
 
-    /// The connection has ended, so no hand-over will be delivered. Returns the owners whose request is in doubt.
+    /// The connection has ended, so no hand-off will be delivered. Returns the owners whose request
+    /// is in doubt.
     pub(super) fn end(&mut self, failure: &NodeFailure) -> impl Iterator<Item = OwnerId> + use<> {
         let all = std::mem::take(&mut self.0);
         let mut owners = Vec::new();

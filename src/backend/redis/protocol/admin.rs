@@ -1,4 +1,5 @@
-//! Administrative operations on one node. They bypass the driver, so they work without admission or a quorum.
+//! Administrative operations on one node. They bypass the driver, so they work without admission or
+//! a quorum.
 
 use futures::future::BoxFuture;
 

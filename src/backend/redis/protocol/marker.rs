@@ -1,19 +1,19 @@
-//! The marker: what a node remembers of its admission, for as long as it remembers anything.
+//! The marker: a human-readable string key that records a node's admission.
 //!
-//! It is one string on the node, read by people as well. A node whose marker is missing, or speaks of
-//! another process, may have forgotten locks: it has to prove nothing, only to wait.
+//! A node whose marker is missing, or names another server process, may have lost locks and must be
+//! quarantined.
 
 use std::fmt;
 
 use crate::types::{fencing_token, node::NodeName, options::millis, resource::Key};
 use crate::{backend::interface::RecordKind, types::owner_id::OwnerId};
 
-/// What a node is asked for votes with: its marker has to begin like this.
+/// An admission epoch. A node grants a request only if its marker starts with this epoch's mark.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Ballot {
     /// The keys of the fleet.
     pub keys: FleetKeys,
-    /// The first 48 characters of the marker: its id, and that the node is admitted.
+    /// The first 48 characters of the marker: its ID and the `admitted` state.
     pub mark: String,
 }
 
@@ -24,30 +24,30 @@ impl fmt::Debug for Ballot {
 }
 
 impl Ballot {
-    /// What is asked for with it that is no vote, of a node that may not vote.
+    /// Returns an epoch that matches no marker, for operations that do not require admission.
     #[must_use]
     pub fn none(keys: &FleetKeys) -> Self {
         Self { keys: keys.clone(), mark: "-".to_owned() }
     }
 }
 
-/// The keys that a fleet has on each node beside those of its locks.
+/// The metadata keys that a fleet stores on each node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FleetKeys {
-    /// Where the marker is.
+    /// The key of the marker.
     pub marker: Key,
-    /// At least the largest number that the node granted to any resource.
+    /// The key of the upper bound on all tokens that the node has issued.
     pub max: Key,
-    /// For how long the node has waited at least.
+    /// The key of the elapsed quarantine time.
     pub waited: Key,
-    /// What the names of all keys begin with.
+    /// The prefix of all keys.
     pub(crate) prefix: Key,
-    /// What stands behind the owner id in the keys of this client's locks.
+    /// The `@identity` suffix of this client's lock values, if any.
     pub(crate) called: Key,
 }
 
 impl FleetKeys {
-    /// The keys with this prefix.
+    /// Creates the keys with this prefix.
     #[must_use]
     pub fn with_prefix(prefix: &str) -> Self {
         let key = |name: &str| Key::new(&format!("{prefix}{name}"));
@@ -55,13 +55,13 @@ impl FleetKeys {
         Self { marker, max, waited, prefix: key(""), called: Key::new("") }
     }
 
-    /// The same keys, for a client that is called like this: one word.
+    /// Sets the client identity that is stored in lock values. It must not contain whitespace.
     #[must_use]
     pub fn called(self, identity: &str) -> Self {
         Self { called: Key::new(&format!("@{identity}")), ..self }
     }
 
-    /// What stands in a lock's key while it is this owner's.
+    /// Returns the value of a lock key that `owner` holds.
     pub(crate) fn lock_value(&self, owner: OwnerId) -> String {
         format!("{owner}{}", self.called.as_str())
     }
@@ -75,7 +75,7 @@ impl FleetKeys {
         Key::new(&format!("{}{kind}:{name}", self.prefix.as_str()))
     }
 
-    /// What of a lock's key is the name of the resource.
+    /// Extracts the resource name from a lock key.
     pub(crate) fn name_of<'k>(&self, lock: &'k Key) -> &'k str {
         let name = lock.as_str().strip_prefix(self.prefix.as_str());
         name.and_then(|name| name.strip_prefix("lock:")).unwrap_or(lock.as_str())
@@ -87,8 +87,8 @@ impl FleetKeys {
 pub enum MarkState {
     /// The node may vote.
     Admitted,
-    /// It was seen without a marker that counts. That this one is still there shows that nothing was
-    /// forgotten since.
+    /// The node is quarantined. While this marker is present, no further data loss has been
+    /// detected.
     Waiting,
 }
 
@@ -101,17 +101,17 @@ impl MarkState {
     }
 }
 
-/// Since when a server is the master of a Sentinel or Cluster deployment.
+/// Identifies a server's term as the master of a Sentinel or Cluster deployment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reign {
-    /// The number of the failover that made it the master.
+    /// The failover epoch in which the server became the master.
     pub failover: u64,
-    /// The server's `master_replid2`: another one after each time that it was a replica, or zeros.
+    /// The server's `master_replid2`. It changes with each promotion, and is all zeros if unset.
     pub replid2: String,
 }
 
 impl Reign {
-    /// Whether the server has been the master ever since, and so has forgotten nothing by a failover.
+    /// Whether the server has remained the master, and so has lost no data in a failover.
     pub(crate) fn continues_in(&self, now: &Self) -> bool {
         let was_no_replica =
             now.replid2 == self.replid2 || now.replid2.bytes().all(|digit| digit == b'0');
@@ -119,40 +119,40 @@ impl Reign {
     }
 }
 
-/// A marker.
+/// The record of a node's admission or quarantine, stored on that node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Marker {
-    /// 32 random hexadecimal digits: no two markers have the same.
+    /// A unique ID of 32 random hexadecimal digits.
     pub id: String,
     /// Whether the node may vote.
     pub state: MarkState,
-    /// The process that it was written for.
+    /// The server process for which the marker was written.
     pub run_id: String,
-    /// The node that it was written for, as its clients call it.
+    /// The node's name, as configured in its clients.
     pub node: NodeName,
     /// All nodes of the fleet in alphabetical order, separated by commas.
     pub members: String,
-    /// Waiting: the longest ttl in milliseconds that the node may have forgotten, 0 if nobody knows of any.
-    /// Admitted: what clients of version 1 take for the largest ttl of the fleet; it never falls.
+    /// During quarantine, the longest TTL in milliseconds of any lock that the node may have lost,
+    /// or 0 if none is known. After admission, the fleet's maximum TTL for protocol v1 clients,
+    /// which never decreases.
     pub max_ttl_ms: u64,
-    /// The node grants only numbers above it.
+    /// The node only issues tokens above this value.
     pub floor: u64,
-    /// The longest ttl in milliseconds that was asked for since the wait began. `None`: a client of version 1
-    /// wrote the marker.
+    /// The longest TTL in milliseconds requested since the quarantine began. `None` in protocol v1
+    /// markers.
     pub longest_ttl_ms: Option<u64>,
-    /// While the node waits: what `max_ttl_ms` is to be again after the admission.
+    /// During quarantine, the value to restore to `max_ttl_ms` on admission.
     pub released_max_ttl_ms: Option<u64>,
-    /// How many keys the server had evicted when the wait began. `None`: its policy evicts nothing, or another client
-    /// wrote the marker.
+    /// The server's eviction count when the quarantine began. `None` if eviction is disabled or the
+    /// writer did not record it.
     pub evicted: Option<u64>,
-    /// Since when the server was the master when the wait began. `None`: a server alone, or another client wrote the
-    /// marker.
+    /// The failover epoch when the quarantine began. `None` if the server is standalone or the
+    /// writer did not record it.
     pub reign: Option<Reign>,
-    /// Lines of later versions, kept as they are.
+    /// Unrecognized lines, preserved for forward compatibility.
     pub others: Vec<String>,
 }
 
-/// How many characters of a marker are its id.
 pub(crate) const ID_LEN: usize = 32;
 
 const LONGEST: &str = "longest_ttl_ms: ";
@@ -162,7 +162,7 @@ const REPLID2: &str = "replid2: ";
 const FAILOVER: &str = "failover: ";
 
 impl Marker {
-    /// Reads what `Display` writes; `None` if it is something else.
+    /// Parses the `Display` format. Returns `None` if `text` is not a marker.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let mut lines = text.lines();
@@ -208,19 +208,19 @@ impl Marker {
         Some(marker)
     }
 
-    /// What votes of the node are asked with while this marker is there.
+    /// Returns the admission epoch that corresponds to this marker.
     #[must_use]
     pub fn ballot(&self, keys: &FleetKeys) -> Ballot {
         let mark = format!("{}\nstate: {}", self.id, MarkState::Admitted.word());
         Ballot { keys: keys.clone(), mark }
     }
 
-    /// The longest ttl that can have been asked for since the wait began.
+    /// Returns the longest TTL that can have been requested since the quarantine began.
     pub(crate) fn longest(&self) -> u64 {
         self.longest_ttl_ms.unwrap_or(self.max_ttl_ms)
     }
 
-    /// For how long the node has to wait if it forgets now.
+    /// Returns the quarantine, excluding drift, that the node needs if it loses its data now.
     pub(crate) fn quarantine_ms(&self) -> u64 {
         match self.state {
             MarkState::Admitted => self.longest(),
@@ -250,18 +250,18 @@ impl fmt::Display for Marker {
     }
 }
 
-/// For how long a node has waited at least, under one marker of one process.
+/// The stored lower bound on the elapsed quarantine time, valid for one marker and server process.
 pub(crate) mod waited {
     use std::time::Duration;
 
     use super::millis;
 
-    /// What is kept on the node.
+    /// Formats the record.
     pub(crate) fn text(id: &str, run_id: &str, waited: Duration) -> String {
         format!("{id} {run_id} {}", millis(waited))
     }
 
-    /// What is kept there for this marker; zero if it is another's.
+    /// Parses the record. Returns zero if it is malformed or for another marker or process.
     pub(crate) fn read(text: &str, id: &str, run_id: &str) -> Duration {
         let mut words = text.split(' ');
         let is_of_marker = words.next() == Some(id) && words.next() == Some(run_id);
@@ -280,7 +280,7 @@ mod tests {
     const ID: &str = "0123456789abcdef0123456789abcdef";
 
     #[test]
-    fn a_marker_is_read_as_it_was_written() {
+    fn marker_round_trips() {
         let released = format!(
             "{ID}\nstate: admitted\nrun_id: 7f3\nnode: 10.0.0.1:6379\n\
              members: 10.0.0.1:6379,10.0.0.2:6379\nmax_ttl_ms: 60000\nfloor: 7"
@@ -304,20 +304,20 @@ mod tests {
     }
 
     #[test]
-    fn votes_are_asked_with_the_id_and_the_state_of_the_marker() {
+    fn epoch_matches_only_an_admitted_marker() {
         let text = |state| {
             format!("{ID}\nstate: {state}\nrun_id: r\nnode: n\nmembers: n\nmax_ttl_ms: 5\nfloor: 0")
         };
         let keys = FleetKeys::with_prefix("q:");
         for state in ["admitted", "waiting"] {
             let mark = Marker::parse(&text(state)).unwrap().ballot(&keys).mark;
-            assert_eq!(mark.len(), 48, "as the scripts compare");
+            assert_eq!(mark.len(), 48, "the scripts compare 48 characters");
             assert_eq!(text(state).starts_with(&mark), state == "admitted");
         }
     }
 
     #[test]
-    fn what_is_no_marker_is_not_read_as_one() {
+    fn malformed_markers_do_not_parse() {
         let head = format!("{ID}\nstate: admitted\nrun_id: r\nnode: n\nmembers: n\nmax_ttl_ms: ");
         let [no_floor, no_number] = ["5", "5\nfloor: x"].map(|end| format!("{head}{end}"));
         let no_ttl = format!("{head}x\nfloor: 0");
@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_node_has_waited_counts_for_one_marker_of_one_process() {
+    fn quarantine_record_is_bound_to_marker_and_process() {
         let ms = Duration::from_millis;
         let kept = waited::text(ID, "7f3", ms(9_999) + Duration::from_micros(999));
         assert_eq!(waited::read(&kept, ID, "7f3"), ms(9_999));

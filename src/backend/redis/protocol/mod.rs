@@ -1,8 +1,7 @@
-//! What one master can do, and the ways in which it can fail to.
+//! The interface between the lock protocol and one master.
 //!
-//! [`Node`] is the port between the protocol and a server. It hands out one [`Link`] after another:
-//! a link is one connection, and a value, so that "before the reconnect" and "after" cannot be
-//! confused. Everything above is written against this port and does not know what is behind it.
+//! A [`Node`] opens successive [`Link`]s. Each link is exactly one connection, so state from before
+//! and after a reconnection cannot be confused. Higher layers depend only on these traits.
 
 pub(crate) mod fencing;
 pub(crate) mod marker;
@@ -26,89 +25,94 @@ use crate::types::{
     resource::Key,
 };
 
-/// Which process a link leads to, and what that process calls the link.
+/// Identifies a connection and its server process.
 ///
-/// Kept after the link is gone: what was written to it may still sit in the server's buffers, and
-/// only with its id can the next link have it closed unread.
+/// The server may still have buffered commands from a lost connection. The next connection uses
+/// this ID to kill the old one before they execute.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LinkId {
-    /// The server process' `run_id`, a new one at each start.
+    /// The server's `run_id`, which changes on every restart.
     pub run_id: String,
-    /// `CLIENT ID`; `None` when the server does not tell.
+    /// The result of `CLIENT ID`, if available.
     pub client_id: Option<i64>,
 }
 
-/// What a look does besides.
+/// The optional parts of an inspection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Wanted {
-    /// Asks how the node is kept on the disk, for which some servers want a right of its own.
+    /// Whether to read the persistence settings, which may need an extra ACL permission.
     pub durability: bool,
-    /// Makes the scripts known.
+    /// Whether to load the scripts.
     pub scripts: bool,
 }
 
-/// One master. Hands out connections to it.
+/// A connection factory for one master.
 ///
-/// This trait is sealed: its contract is what the conformance suite checks, and it grows with the
-/// protocol. It is public so that the suite can be read and run, not to be implemented elsewhere.
+/// This trait is sealed because it evolves with the protocol. It is public so that the conformance
+/// suite, which checks its contract, can be read and run.
 pub trait Node: sealed::Sealed + Send + Sync + 'static {
     /// A connection to this node.
     type Link: Link;
 
-    /// The node's name.
+    /// Returns the node's name.
     fn name(&self) -> &NodeName;
 
-    /// Connects, and has what remains of the `stale` links to the same process closed unread. Bounded in time
-    /// by the node itself.
+    /// Connects, and tries to kill the `stale` connections to the same server process. The
+    /// implementation applies its own timeout.
     ///
     /// # Errors
     ///
-    /// [`NodeFailure::Unreachable`] where another try may help, [`NodeFailure::Unfit`] where not.
+    /// Returns [`NodeFailure::Unreachable`] if a retry may succeed, and [`NodeFailure::Unfit`]
+    /// otherwise.
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe: dropping the future closes the half-made connection.
+    /// Cancel safe: dropping the future closes the partially established connection.
     fn connect(
         &self,
         stale: &[LinkId],
     ) -> impl Future<Output = Result<Self::Link, NodeFailure>> + Send;
 }
 
-/// What happens on a connection by itself.
+/// An unsolicited event on a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum News {
-    /// The node has handed a lock over to one who asked for it on this connection.
+    /// The node handed a lock off to a waiter that queued through this connection.
     HandedOver(HandedOver),
-    /// The connection has ended, with this cause.
+    /// The connection closed for the given reason.
     Closed(String),
 }
 
 /// One connection to one master. Operations run in the order in which they were first polled.
 pub trait Link: sealed::Sealed + Send + Sync + 'static {
-    /// Which connection this is.
+    /// Returns the connection's ID.
     fn id(&self) -> &LinkId;
 
-    /// Whether nothing can run any more that was sent on the stale links.
+    /// Returns whether commands sent on the stale connections can no longer execute.
     fn has_ended_stale(&self) -> bool;
 
-    /// Sends one operation and waits for its answer, for as long as that takes: whoever calls sets the bound, and
-    /// hears of the end of the connection by [`next`](Self::next) only.
+    /// Sends one operation and waits for its reply.
+    ///
+    /// The caller must apply a timeout, and poll [`next`](Self::next) to detect a closed
+    /// connection.
     ///
     /// # Errors
     ///
-    /// [`Disconnected`](NodeFailure::Disconnected), after which the operation may still be executed;
-    /// [`NoScript`](NodeFailure::NoScript) and [`Rejected`](NodeFailure::Rejected), which the server said.
+    /// Returns [`Disconnected`](NodeFailure::Disconnected) if the connection fails, in which case
+    /// the operation may still execute. Returns [`NoScript`](NodeFailure::NoScript),
+    /// [`NotAdmitted`](NodeFailure::NotAdmitted) or [`Rejected`](NodeFailure::Rejected) if the
+    /// server refuses the operation.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future does not take the operation back: it may be executed all the same.
+    /// The operation may still execute after the future is dropped.
     fn call(
         &self,
         operation: &Operation,
         epoch: &Ballot,
     ) -> impl Future<Output = Outcome> + Send + 'static;
 
-    /// Who has a lock, as it stands in its key, and for how long at least.
+    /// Returns a lock key's value and remaining TTL, or `None` if the key does not exist.
     ///
     /// # Errors
     ///
@@ -122,16 +126,17 @@ pub trait Link: sealed::Sealed + Send + Sync + 'static {
         key: &Key,
     ) -> impl Future<Output = Result<Option<(String, Duration)>, NodeFailure>> + Send + 'static;
 
-    /// How many operations may go together.
+    /// Returns the maximum batch size.
     fn most_together(&self) -> usize;
 
-    /// Sends operations in one command, which are executed in this order and in one step: no more than
-    /// [`most_together`](Self::most_together) of those that have an owner, grants among them by this ballot.
-    /// Their outcomes, in the same order.
+    /// Executes a batch of operations atomically, and returns their outcomes in execution order.
+    ///
+    /// The operations run in the given order, and grants use `epoch`. Each must have an owner, and
+    /// there must be at most [`most_together`](Self::most_together) of them.
     ///
     /// # Errors
     ///
-    /// As for [`call`](Self::call), for all of them.
+    /// As for [`call`](Self::call). The error applies to the whole batch.
     ///
     /// # Cancel safety
     ///
@@ -142,12 +147,12 @@ pub trait Link: sealed::Sealed + Send + Sync + 'static {
         epoch: &Ballot,
     ) -> impl Future<Output = Result<Vec<Outcome>, NodeFailure>> + Send + 'static;
 
-    /// Looks at what decides whether the node may vote. Each answer is waited for, for at most `timeout`.
+    /// Inspects the server state that determines admission. `timeout` applies to each command.
     ///
     /// # Errors
     ///
-    /// As for [`call`](Self::call), and [`Timeout`](NodeFailure::Timeout).
-    /// [`Disconnected`](NodeFailure::Disconnected) also where the connection leads to another process by now.
+    /// As for [`call`](Self::call), and [`Timeout`](NodeFailure::Timeout). Also returns
+    /// [`Disconnected`](NodeFailure::Disconnected) if the connection now leads to another process.
     ///
     /// # Cancel safety
     ///
@@ -159,19 +164,19 @@ pub trait Link: sealed::Sealed + Send + Sync + 'static {
         timeout: Duration,
     ) -> impl Future<Output = Result<Facts, NodeFailure>> + Send + 'static;
 
-    /// Writes a marker instead of the one that was seen. With it the largest number rises to its floor, and to the
-    /// end of its step.
+    /// Replaces the `observed` marker, and raises the `max` key to at least the new floor, rounded
+    /// up to a full counter step.
     ///
-    /// Whether it was written; if not, another marker is there by now. The answer is waited for, for at most
-    /// `timeout`.
+    /// Returns `false` without writing if the marker has changed. Waits up to `timeout`.
     ///
     /// # Errors
     ///
-    /// As for [`call`](Self::call), and [`Timeout`](NodeFailure::Timeout), after which it may still be written.
+    /// As for [`call`](Self::call), and [`Timeout`](NodeFailure::Timeout), after which the marker
+    /// may still be written.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future does not take it back.
+    /// The marker may still be written after the future is dropped.
     fn mark(
         &self,
         keys: &FleetKeys,
@@ -180,21 +185,21 @@ pub trait Link: sealed::Sealed + Send + Sync + 'static {
         timeout: Duration,
     ) -> impl Future<Output = Result<bool, NodeFailure>> + Send + 'static;
 
-    /// Where another server can become the master: asks whether this one still is it. What it granted before counts
-    /// once it is. If it is not, the connection ends.
+    /// Returns a future that confirms that this server is still the master, or `None` if it is
+    /// standalone. Earlier grants count only after confirmation. A failure closes the connection.
     fn confirmed(&self) -> Option<BoxFuture<'static, Result<(), NodeFailure>>> {
         None
     }
 
-    /// Waits for what happens next on this connection without being asked for. Cancel safe.
+    /// Waits for the next unsolicited event. Cancel safe.
     fn next(&mut self) -> impl Future<Output = News> + Send;
 
-    /// Ends the connection and waits until nothing of it is left on this side.
+    /// Closes the connection and waits until its local resources are freed.
     fn close(self) -> impl Future<Output = ()> + Send;
 }
 
 pub(crate) mod sealed {
-    /// Keeps [`Node`](super::Node) and [`Link`](super::Link) ours.
-    #[expect(unnameable_types, reason = "that is what seals the traits")]
+    /// Prevents external implementations of [`Node`](super::Node) and [`Link`](super::Link).
+    #[expect(unnameable_types, reason = "this seals the traits")]
     pub trait Sealed {}
 }

@@ -1,86 +1,88 @@
-//! What is asked of one node, and what it says.
+//! The operations that a node executes, and its hand-off notifications.
 
 use std::time::Duration;
 
 use crate::types::{fencing_token::FencingToken, owner_id::OwnerId, resource::Key};
 
-/// One thing to do on one node, in one step: a script, except for `Remember` and `Ping`.
+/// An atomic operation on one node. All except `Remember` and `Ping` run as Lua scripts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Operation {
-    /// Set the key if there is none. If the owner waits, the node otherwise keeps the request, and hands the lock over
-    /// when it is this owner's turn. A waiter that asks again offers the lock that it has here to the first in the queue.
+    /// Sets the key if it does not exist. Otherwise, queues a waiting owner for a hand-off.
+    ///
+    /// If a waiter already has the key, repeating the request offers it to the head of the queue.
     Acquire {
         /// The lock's key.
         key: Key,
-        /// Whose it becomes.
+        /// The new owner.
         owner: OwnerId,
-        /// How long the key lives, in whole milliseconds.
+        /// The key's TTL in milliseconds.
         ttl_ms: u64,
-        /// For how many milliseconds the resource's counter stays; 0 for a lock without a token.
+        /// The fencing counter's TTL in milliseconds, or 0 for an unfenced lock.
         idle_ms: u64,
-        /// Which question of this owner to this node it is, from 1 on; 0 if the owner does not wait.
+        /// The sequence number for this owner and node, from 1; 0 if the owner does not wait.
         number: u32,
     },
-    /// Raise the counter to the token if the key is still the owner's and the counter is not above it.
+    /// Raises the counter to `token` if `owner` still has the key and the counter is not larger.
     Raise {
         /// The lock's key.
         key: Key,
-        /// Whose it has to be.
+        /// The expected owner.
         owner: OwnerId,
-        /// As for `Acquire`.
+        /// The fencing counter's TTL in milliseconds.
         idle_ms: u64,
-        /// What another node granted.
+        /// The token that another node issued.
         token: FencingToken,
     },
-    /// Restore the key of a held lock, with its token. If another owner has the key, queue a reservation for it.
+    /// Restores a held lock's key and token. If another owner has the key, queues a reservation.
     Refill {
         /// The lock's key.
         key: Key,
-        /// Whose it becomes.
+        /// The lock's holder.
         owner: OwnerId,
-        /// How long the key lives, in whole milliseconds.
+        /// The key's TTL in milliseconds.
         ttl_ms: u64,
-        /// As for `Acquire`.
+        /// The fencing counter's TTL in milliseconds, or 0 for an unfenced lock.
         idle_ms: u64,
         /// The token of the lock; 0 if it is unfenced.
         token: FencingToken,
     },
-    /// Let the key live for at least this long if it is still the owner's. Never shortens.
+    /// Extends the key's TTL if `owner` still has the key. Never shortens it.
     Extend {
         /// The lock's key.
         key: Key,
-        /// Whose it has to be.
+        /// The expected owner.
         owner: OwnerId,
-        /// How long the key is to live, in whole milliseconds.
+        /// The minimum new TTL in milliseconds.
         ttl_ms: u64,
     },
-    /// Hand the lock over to the next who waits, if it is still the owner's, and otherwise forget his request.
+    /// Releases the key and hands it off to the next waiter. If `owner` does not have the key,
+    /// removes its queue entry instead.
     Release {
         /// The lock's key.
         key: Key,
-        /// Whose it has to be.
+        /// The expected owner.
         owner: OwnerId,
     },
-    /// Set a key that is no lock, whatever is there.
+    /// Unconditionally sets a key that is not a lock.
     Remember {
         /// The key.
         key: Key,
-        /// What it is to hold.
+        /// The value.
         text: String,
-        /// For how long, in whole milliseconds.
+        /// The key's TTL in milliseconds.
         ttl_ms: u64,
     },
-    /// Nothing. Its answer proves that everything written before it on the same link was executed,
-    /// and that answers are still in step with questions.
+    /// Probes the connection. The reply proves that all earlier commands on it have executed, and
+    /// that replies still match their requests.
     Ping {
-        /// Comes back in the answer.
+        /// A value that the reply echoes.
         nonce: u64,
     },
 }
 
 impl Operation {
-    /// Whose key it is about.
+    /// Returns the owner, if this is an operation on a lock.
     #[must_use]
     pub const fn owner(&self) -> Option<OwnerId> {
         match self {
@@ -93,7 +95,7 @@ impl Operation {
         }
     }
 
-    /// For how long the lock's key is to live, where it says so.
+    /// Returns the lock TTL that the operation sets, if any.
     #[must_use]
     pub const fn ttl_ms(&self) -> Option<u64> {
         match self {
@@ -107,12 +109,12 @@ impl Operation {
         }
     }
 
-    /// Whether a grant of it comes with a number.
+    /// Whether this is an acquire that returns a fencing token.
     pub(crate) const fn is_fenced(&self) -> bool {
         matches!(self, Self::Acquire { idle_ms: 1.., .. })
     }
 
-    /// Whether it is a vote of a node, which only an admitted one may give.
+    /// Returns whether the operation requests a vote, which only an admitted node may give.
     #[must_use]
     pub const fn is_grant(&self) -> bool {
         match self {
@@ -125,15 +127,15 @@ impl Operation {
     }
 }
 
-/// A lock that a node has handed over to one who waited for it.
+/// A notification that a node has handed a lock off to a waiter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HandedOver {
-    /// Whose it is now.
+    /// The new owner.
     pub owner: OwnerId,
-    /// Which of its questions is answered by this.
+    /// The sequence number of the request that was granted.
     pub number: u32,
-    /// For how long it had waited since that question, by the node's clock.
+    /// The time from that request to the hand-off, on the node's clock.
     pub waited: Duration,
-    /// The number that the node has counted for it.
+    /// The token that the node issued, if the lock is fenced.
     pub token: Option<FencingToken>,
 }

@@ -1,23 +1,23 @@
-//! What a server says of itself, as far as it decides whether it may vote.
+//! The server information that determines admission.
 
 use std::{collections::BTreeSet, fmt, time::Duration};
 
 use super::Reign;
 
-/// Servers that speak the protocol and are something else. Whether they forget cannot be told.
+/// Redis-compatible servers on which data loss cannot be detected.
 const FOREIGN: [&str; 3] = ["dragonfly", "kvrocks", "garnet"];
 
 /// The first major version of Redis with RESP3 and ACLs.
 pub(crate) const MIN_REDIS_VERSION: u32 = 6;
 
-/// What kind of server it is.
+/// A server's implementation and version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Server {
     /// Redis, with its major and minor version.
     Redis(u32, u32),
     /// Valkey, with its major and minor version.
     Valkey(u32, u32),
-    /// One that is known to be something else.
+    /// A known, unsupported implementation, with its name.
     Other(String),
 }
 
@@ -31,52 +31,52 @@ impl fmt::Display for Server {
     }
 }
 
-/// What a node was seen to be, in one look.
+/// The result of inspecting a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub struct Facts {
-    /// The process: a new one at each start.
+    /// The server's `run_id`, which changes on every restart.
     pub run_id: String,
-    /// What kind of server it is.
+    /// The implementation and version.
     pub server: Server,
-    /// Whether it is a master, and not another's replica.
+    /// Whether the server is a master.
     pub is_master: bool,
-    /// Whether it is a node of a Redis Cluster.
+    /// Whether the server is a Cluster node that was addressed as a standalone server.
     pub is_cluster: bool,
-    /// Whether it is still reading its data: then nothing else is known.
+    /// Whether the server is still loading its data. If so, its keys were not read.
     pub is_loading: bool,
-    /// `maxmemory-policy`; `None` where it does not say.
+    /// The `maxmemory-policy`, if reported.
     pub eviction: Option<String>,
-    /// How many keys it has evicted since it started.
+    /// The number of keys evicted since startup, if reported.
     pub evicted: Option<u64>,
-    /// Whether every write is on the disk before it is answered (`appendfsync always`). `false` also
-    /// where it was not asked for or is not told.
+    /// Whether every write is synced to disk before its reply (`appendfsync always`). `false` if
+    /// the setting was not read.
     pub is_durable: bool,
     /// How many replicas are attached.
     pub replicas: u32,
-    /// The commands that a node needs and this client may not call.
+    /// The required commands for which the client lacks ACL permission.
     pub forbidden: Vec<String>,
     /// The marker's text; `None` if there is none.
     pub marker: Option<String>,
-    /// At least the largest number that it granted to any resource; `None` if it was not read, or is no number.
+    /// An upper bound on all tokens that the node has issued; `None` if unread or malformed.
     pub max: Option<u64>,
-    /// For how long it has waited at least, under this marker.
+    /// A lower bound on the elapsed quarantine time under this marker.
     pub waited: Duration,
-    /// Whether this process has written a marker of this fleet before. Only known where there is none.
+    /// Whether this server process has had a marker before. Only checked if the marker is missing.
     pub had_marker: bool,
-    /// Since when it is the master of its deployment; `None` for a server that stands alone.
+    /// The failover epoch; `None` for a standalone server.
     pub reign: Option<Reign>,
-    /// Its wall clock, in milliseconds since 1970; `None` where it does not say.
+    /// The server's Unix time in milliseconds, if reported.
     pub unix_ms: Option<u64>,
 }
 
 impl Facts {
-    /// Whether the marker and the largest number could be read.
+    /// Whether the ACL permits reading the marker and the `max` key.
     pub(crate) fn may_read(&self) -> bool {
         self.forbidden.iter().all(|command| command != "GET")
     }
 
-    /// How many keys it has evicted, if its policy may evict the keys of locks.
+    /// Returns the eviction count, if the policy allows lock keys to be evicted.
     pub(crate) fn evictions(&self) -> Option<u64> {
         self.evicted.filter(|_| self.eviction.as_deref() != Some("noeviction"))
     }
@@ -98,7 +98,8 @@ impl Facts {
         Self {
             run_id: run_id(info).to_owned(),
             server: server(info, &field).unwrap_or(Server::Redis(MIN_REDIS_VERSION, 0)),
-            // A server that hides `role` or `loading` still rejects writes with `READONLY` or `LOADING`.
+            // A server that hides `role` or `loading` still rejects writes with `READONLY` or
+            // `LOADING`.
             is_master: field("role").is_none_or(|role| role == "master"),
             is_cluster: epoch.is_none()
                 && field("cluster_enabled").is_some_and(|enabled| enabled != "0"),
@@ -131,7 +132,8 @@ pub(crate) fn run_id(info: &str) -> &str {
     info_field(info, "run_id").unwrap_or("0")
 }
 
-/// Whether a `run_id` could have been generated at random, as opposed to a placeholder that survives failovers.
+/// Whether a `run_id` could have been generated at random, as opposed to a placeholder that
+/// survives failovers.
 pub(crate) fn identifies_process(run_id: &str) -> bool {
     let digits: BTreeSet<char> = run_id.chars().filter(char::is_ascii_hexdigit).collect();
     run_id.len() >= 16 && digits.len() > 2
@@ -169,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_is_read_off_its_info() {
+    fn info_reply_is_parsed() {
         let observed = parsed(str::to_owned);
         assert_eq!(observed.run_id, "0a1b");
         assert_eq!(observed.server, Server::Redis(7, 0));
@@ -180,8 +182,8 @@ mod tests {
                 && !observed.is_durable
         );
         assert_eq!((observed.eviction.as_deref(), observed.replicas), (Some("noeviction"), 2));
-        assert_eq!(observed.max, None, "it was not asked for yet");
-        assert_eq!(observed.evictions(), None, "none of locks");
+        assert_eq!(observed.max, None, "not read yet");
+        assert_eq!(observed.evictions(), None, "eviction is disabled");
         let evicting = parsed(|info| info.replace("noeviction", "volatile-lru"));
         assert_eq!(evicting.evictions(), Some(7));
         assert_eq!(observed.unix_ms, Some(1_797_757_200_123));
@@ -193,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn foreign_servers_are_known_by_name_and_all_others_are_what_they_say() {
+    fn server_implementation_is_detected() {
         let of = |line: &str| parsed(|info| info.replace("# Server\r\n", line)).server;
         let valkey =
             of("server_name:valkey\r\nvalkey_version:8.1.1\r\nvalkey_release_stage:ga\r\n");

@@ -1,4 +1,4 @@
-//! How a lock is acquired: ask all nodes at once, and wait in their queues until a quorum has granted.
+//! Acquires a lock: sends a request to all nodes, and waits in their queues until a quorum grants.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -38,24 +38,24 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct Granted {
     pub(crate) claim: Claim,
-    /// From when its validity is counted.
+    /// The start of the validity period.
     pub(crate) started: Moment,
     pub(crate) valid_until: Moment,
     /// The nodes' counters did not agree: a second round was needed for the token.
     pub(crate) was_raised: bool,
 }
 
-/// Between attempts of one acquisition that fail for another reason than that the lock is held.
+/// The backoff between failed attempts. Waiting for a held lock happens within one attempt.
 const RETRY: Backoff =
     Backoff { first: Duration::from_millis(20), cap: Duration::from_millis(200) };
 
-/// After this time without a quorum of voting nodes, a warning says why.
+/// How long an acquisition may lack a quorum of voting nodes before it logs a warning.
 const WARN_AFTER: Duration = Duration::from_secs(1);
 
-/// Acquires a lock, for at most the wait of its terms.
+/// Acquires a lock, waiting up to `params.wait`.
 ///
-/// Unless it returns `Ok`, what it has set or may still set is released in the background, also when its future is
-/// dropped.
+/// On failure or cancellation, any keys that it has set or may still set are released in the
+/// background.
 pub(crate) async fn acquire(
     quorum: &Arc<Quorum>,
     key: &Key,
@@ -78,14 +78,15 @@ pub(crate) async fn acquire(
         attempts = attempts.saturating_add(1);
         let left = params.wait.saturating_sub(quorum.clock.now().since(called));
         let end: Instant = due_after(left);
-        // A failed attempt keeps its permit through the backoff, which limits the rate of retries during an overload.
+        // A failed attempt keeps its permit through the backoff, which limits the rate of retries
+        // during an overload.
         let mut permit: Option<Permit<'_>> = quorum.permit(Request::First, end).await;
         let result: Result<Granted, AcquireError> = if permit.is_none() || quorum.is_futile() {
             Err(quorum.closed().unwrap_or_else(|| overloaded(quorum, called)))
         } else {
             let wait: Option<Wait<'_, '_>> =
                 (Instant::now() < end).then_some(Wait { end, node_timeout, permit: &mut permit });
-            // Boxed, since it is large: many tasks wait for their turn without it.
+            // Box this large future, so that tasks in the local queue do not pay for its size.
             Box::pin(attempt(quorum, key, is_fenced, params, since, wait)).await
         };
         let mut error = match result {
@@ -127,7 +128,8 @@ async fn try_acquire(
         None => Err(never_had_its_turn(quorum, quorum.clock.now())),
     };
     if result.is_err() {
-        // The attempt may have failed without I/O. A caller that retries in a loop must not starve renewal.
+        // The attempt may have failed without I/O. A caller that retries in a loop must not starve
+        // renewal.
         yield_now().await;
     }
     result
@@ -142,13 +144,13 @@ struct Wait<'a, 'q> {
     permit: &'a mut Option<Permit<'q>>,
 }
 
-/// The error of a task that never had its turn in the line of this process. No node was asked.
+/// The error for a caller that never left the local queue, so that no request was sent.
 fn never_had_its_turn(quorum: &Quorum, called: Moment) -> AcquireError {
     let not_asked = vec![NodeOutcome::Failed(NodeFailure::NotAsked); quorum.drivers.len()];
     AcquireError::Contended(FailedAttempt { attempts: 0, ..quorum.attempt(&not_asked, called) })
 }
 
-/// The error of an attempt that the local queue did not let through.
+/// The error for an attempt that was throttled.
 fn overloaded(quorum: &Quorum, called: Moment) -> AcquireError {
     let outcome = |driver: &NodeDriver| {
         let NodeStatus { state, in_flight, .. } = driver.view().status();
@@ -158,7 +160,8 @@ fn overloaded(quorum: &Quorum, called: Moment) -> AcquireError {
     AcquireError::NoQuorum(quorum.attempt(&outcomes, called))
 }
 
-/// Asks the nodes with a fresh owner id, and decides as early as the votes allow. The queues sort by `since`.
+/// Runs one attempt with a new owner ID, and decides as early as the votes allow. `since`
+/// determines the queue position.
 async fn attempt<'q>(
     quorum: &'q Arc<Quorum>,
     key: &Key,
@@ -215,8 +218,7 @@ async fn decide(claim: &mut Claim, params: &LockParams) -> Decision {
     if let Ok(decision) = timeout(params.node_timeout, decided).await {
         return decision;
     }
-    // The lanes answer in time by themselves. The limit is for those that cannot: too busy, or on a runtime that
-    // nobody drives.
+    // Drivers enforce the timeout too, but not if they are overloaded or their runtime is stalled.
     votes.give_up(&NodeFailure::Timeout { after: params.node_timeout });
     Tally::of(votes.outcomes()).decision().unwrap_or(Decision::NoQuorum)
 }
@@ -236,7 +238,8 @@ async fn queue<'q>(
         if let Some(decision) = Tally::of(claim.votes.outcomes()).decision_in_time() {
             return decision;
         }
-        // That node will never vote for this owner ID. The next attempt has a new ID and the same queue position.
+        // That node will never vote for this owner ID. The next attempt has a new ID and the same
+        // queue position.
         if is_in_doubt(&claim.votes) {
             return Decision::Contended;
         }
@@ -267,8 +270,9 @@ async fn queue<'q>(
     if permit.is_none() {
         return Decision::Contended;
     }
-    // Votes are refreshed without being offered. Elsewhere the request must replace the queue entry, or the key could be
-    // handed to this owner a second time after another client has held the lock.
+    // Votes are refreshed without being offered. Elsewhere the request must replace the queue
+    // entry, or the key could be handed to this owner a second time after another client has held
+    // the lock.
     let queued: Vec<usize> = claim.votes.indices(|outcome| !outcome.is_done());
     claim.send(claim.votes.indices(NodeOutcome::is_done), params, false);
     claim.send(queued, params, true);
@@ -282,7 +286,7 @@ enum Refusal {
     ValidityUsedUp,
 }
 
-/// Whether a decision is a lock: a quorum granted, and something of the validity is left.
+/// Checks that a quorum granted the lock and that some validity remains.
 fn judge(
     decision: Decision,
     params: &LockParams,
@@ -330,7 +334,7 @@ mod tests {
     use crate::types::options::{Defaults, LockOptions};
 
     #[test]
-    fn a_grant_that_came_too_late_is_no_lock() {
+    fn grant_after_validity_is_rejected() {
         let ttl = Duration::from_secs(1);
         let params = Defaults::default().params(LockOptions::new().ttl(ttl)).unwrap();
         let (from, ms) = (Moment::default(), Duration::from_millis);

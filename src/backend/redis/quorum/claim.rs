@@ -1,8 +1,7 @@
-//! What an owner may have on the nodes, and the promise to take it away again.
+//! Tracks the keys and queue entries that an owner may have, and ensures their release.
 //!
-//! A claim exists from before the first acquire is sent until its release is owed. Wherever it is
-//! dropped, in the middle of a round, by a caller's timeout, with the guard, outside a runtime, the
-//! lanes are told to release, and each sees to it that its node hears of it.
+//! A claim is created before the first acquire is sent. Dropping it queues a release with the
+//! drivers, even in the middle of a round or outside a runtime.
 
 use std::{sync::Arc, time::Duration};
 
@@ -26,18 +25,17 @@ use crate::{
 pub(crate) struct Claim {
     quorum: Arc<Quorum>,
     key: Key,
-    /// Whether it is to have a fencing token.
     is_fenced: bool,
-    /// Once it has one.
+    /// Set once a quorum has confirmed the token.
     token: Option<FencingToken>,
     owner: OwnerId,
-    /// What the nodes said, and where something of this owner may be left.
+    /// The nodes' replies, and which nodes need a release.
     pub(super) votes: Votes,
     released: bool,
 }
 
 impl Claim {
-    /// A claim on `key` with a fresh owner id, which no node knows yet. `since` is its place in the queues.
+    /// Creates a claim on `key` with a new owner ID. `since` determines its queue position.
     pub(super) fn new(
         quorum: &Arc<Quorum>,
         key: Key,
@@ -57,7 +55,7 @@ impl Claim {
         }
     }
 
-    /// Asks the nodes of these places for the key. `waits`: they may keep the request, and hand the lock over later.
+    /// Sends an acquire to these nodes. If `waits` is set, they may queue it for a hand-off.
     pub(super) fn send(
         &mut self,
         indices: impl IntoIterator<Item = usize>,
@@ -79,7 +77,7 @@ impl Claim {
         &self.quorum
     }
 
-    /// The time by the clock that judges this claim's validity.
+    /// Reads the clock that measures validity.
     pub(crate) fn now(&self) -> Moment {
         self.quorum.clock.now()
     }
@@ -88,13 +86,13 @@ impl Claim {
         self.owner
     }
 
-    /// What each node said to the acquire, by now.
+    /// Returns each node's outcome of the acquisition so far.
     pub(crate) fn reports(&mut self) -> NodeReports {
         self.votes.take();
         self.quorum.reports(self.votes.outcomes())
     }
 
-    /// How the key came to be on each node.
+    /// Returns the origin of the key on each node.
     pub(super) fn origins(&self) -> Vec<Origin> {
         self.votes.origins(self.now())
     }
@@ -107,7 +105,7 @@ impl Claim {
         self.token = Some(token);
     }
 
-    /// What the nodes said, and what asks one of them to raise its counter to the token.
+    /// Returns the votes, and a function that raises one node's counter to `token`.
     pub(super) fn raise_to(
         &mut self,
         token: FencingToken,
@@ -124,7 +122,7 @@ impl Claim {
         (votes, raise)
     }
 
-    /// A node was asked to let our key live on: then our vote there counts `until`. `None`: it does not have the key.
+    /// Records a renewal reply: the vote's new expiry, or `None` if the node lacks the key.
     pub(crate) fn renewed(&mut self, index: usize, until: Option<Moment>) {
         self.votes.renewed(index, until);
     }
@@ -141,7 +139,8 @@ impl Claim {
         })
     }
 
-    /// Renews or repairs the key on one node in the background. The reply is awaited until `valid_until`.
+    /// Renews or repairs the key on one node in the background. The reply is awaited until
+    /// `valid_until`.
     pub(crate) fn renew(&mut self, params: &LockParams, valid_until: Moment, reply_to: ReplyTo) {
         let operation: Operation = self.renewal(reply_to.index, params);
         // An extension continues a vote, so its reply is only useful while that vote counts.
@@ -155,8 +154,8 @@ impl Claim {
 
     /// The operation that renews the key on one node.
     ///
-    /// A vote that no longer counts must be granted again. The node may have voted for another owner in the meantime,
-    /// lost that state, and restored our key from an older copy of its data.
+    /// A vote that no longer counts must be granted again. The node may have voted for another
+    /// owner in the meantime, lost that state, and restored our key from an older copy of its data.
     fn renewal(&mut self, index: usize, params: &LockParams) -> Operation {
         self.votes.take();
         let (key, owner, ttl_ms) = (self.key.clone(), self.owner, millis(params.ttl));
@@ -173,7 +172,8 @@ impl Claim {
         self.released
     }
 
-    /// Owes the release to every node that may have something of ours; hears of the answers. Once is enough.
+    /// Queues a release on every node that may have our key or queue entry, and returns the round
+    /// that collects the replies. The drivers handle retries.
     pub(crate) fn release(&mut self) -> Round {
         self.released = true;
         self.votes.take();

@@ -1,7 +1,8 @@
 //! Completion records: one expiring key on each node.
 //!
-//! A record is written to a quorum before the lock is released, and read from a quorum after the lock is granted. The next
-//! holder therefore finds it on at least one node, without comparing clocks.
+//! A record is written to a quorum before the lock is released, and read from a quorum after the
+//! lock is granted. The next holder therefore finds it on at least one node, without comparing
+//! clocks.
 
 use std::{sync::Arc, time::Duration};
 

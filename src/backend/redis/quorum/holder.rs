@@ -1,4 +1,4 @@
-//! Who has a lock.
+//! Determines the current holder of a lock.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -18,7 +18,7 @@ use crate::{
     },
 };
 
-/// What one node says: whose the key is, and for how long; `None` if there is none.
+/// The value and remaining TTL of the key on one node, if it exists.
 type Response = Option<(String, Duration)>;
 
 /// The remaining TTLs of each owner's keys. A reservation is not a key of its owner.
@@ -36,11 +36,11 @@ fn is_free(response: &[Response], nodes: usize) -> bool {
     max_keys.saturating_add(nodes.saturating_sub(response.len())) < quorum(nodes)
 }
 
-/// Whose the lock is for a quorum of so many nodes.
+/// Returns the owner that has the key on a quorum of `nodes`, if any.
 fn decide(response: &[Response], nodes: usize) -> Option<Holder> {
     let (value, mut left) =
         keys_by_owner(response).into_iter().find(|(_, left)| left.len() >= quorum(nodes))?;
-    // For so long a quorum has it.
+    // The lock lasts until fewer than a quorum of its keys remain.
     left.sort_unstable_by(|a, b| b.cmp(a));
     let remaining = left.get(quorum(nodes).saturating_sub(1)).copied()?;
     let identity = value.split_once('@').map_or("", |(_, identity)| identity);
@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_quorum_says_whose_it_is() {
+    fn holder_needs_keys_on_a_quorum() {
         let key = |lock_value: &str, left| Some((lock_value.to_owned(), Duration::from_secs(left)));
         let response =
             [key("1@pod-7", 9), key("1@pod-7", 7), key("2@b", 9), None, key("1@pod-7", 8)];
@@ -94,7 +94,7 @@ mod tests {
         assert_eq!((holder.identity(), holder.remaining()), ("pod-7", Duration::from_secs(7)));
         assert_eq!(decide(&response[..4], 5), None);
         assert_eq!(decide(&response[2..3], 1).unwrap().identity(), "b");
-        assert_eq!(decide(&[key("1", 1)], 1).unwrap().identity(), "", "of the first release");
+        assert_eq!(decide(&[key("1", 1)], 1).unwrap().identity(), "", "protocol v1 value");
         assert_eq!(decide(&[None, None], 3), None);
     }
 

@@ -1,15 +1,15 @@
-//! A granted lock as a thing that lives and ends: valid until, lost, released.
+//! The lifecycle of a granted lock: validity, renewal, loss and release.
 //!
-//! The guard and the watchdog share it. What is sent for a lease is sent under its lock, and the
-//! lanes keep that order: so nothing that renews can come after the release.
+//! The guard and the watchdog share the lease. Requests are queued under its mutex, and the drivers
+//! preserve their order, so a renewal cannot follow the release.
 //!
 //! Invariants:
 //!
-//! 1. Validity only moves forward, and never past the longest time that the lock may be held.
-//! 2. A lease ends once. After its end no renewal or refill is begun, and no call says "held".
-//! 3. From its end on its release is owed to every node that may have its key. A lock that is lost early keeps its
-//!    keys until the end of its validity, or until its guard is dropped: the holder may rely on what it was told
-//!    before.
+//! 1. Validity only moves forward, and never past `max_hold`.
+//! 2. A lease ends once. After that, no renewal or repair starts and it is never reported as held.
+//! 3. An ended lease is released on every node that may have its key. If it is lost early, the keys
+//!    stay until the validity ends or the guard is dropped, because the holder may rely on the
+//!    validity reported earlier.
 
 use std::{
     mem,
@@ -53,36 +53,35 @@ pub(crate) struct Lease {
 struct State {
     claim: Claim,
     valid_until: Moment,
-    /// The end of the longest time that it may be held.
+    /// When `max_hold` is reached.
     hold_until: Moment,
-    /// The answers have been read that came after the grant.
+    /// Whether the replies that arrived after the grant have been processed.
     is_settled: bool,
-    /// When the watchdog will look at it.
+    /// The lease's time in the watchdog's schedule.
     scheduled: Option<Moment>,
-    /// Boxed: most locks have none.
+    /// Boxed to keep held leases small.
     end: Option<Box<End>>,
 }
 
 #[derive(Debug)]
 struct End {
     lost: bool,
-    /// The release, until somebody waits for it. `None` as long as the keys stay: see the third invariant.
+    /// The release round, until a caller awaits it. `None` while the keys stay (invariant 3).
     releasing: Option<Round>,
 }
 
-/// What came of a renewal.
+/// The result of a renewal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Renewed {
-    /// Valid until then.
+    /// The lock is valid until this time.
     Until(Moment),
-    /// Gone for good.
+    /// The lock is permanently lost.
     Lost,
-    /// Too few nodes answered. Valid for as long as before.
+    /// Too few nodes replied. The validity is unchanged.
     Inconclusive { remaining: Duration },
 }
 
-/// What a round of extending means, asked at `started` and judged at `now`, for a lock that was valid
-/// `until` then.
+/// Evaluates a renewal that was sent at `started`, for a lock whose validity ends at `until`.
 fn judge_renewal(
     verdict: Verdict,
     started: Moment,
@@ -91,7 +90,7 @@ fn judge_renewal(
     params: LockParams,
 ) -> Renewed {
     match verdict {
-        // The validity ended before the answers came. A lost lock stays lost.
+        // The validity ended before the replies arrived. A lost lock stays lost.
         _ if now >= until => Renewed::Lost,
         Verdict::Ours => Renewed::Until(until.max(valid_until(started, params.ttl, params.drift))),
         Verdict::Gone => Renewed::Lost,
@@ -100,7 +99,7 @@ fn judge_renewal(
 }
 
 impl Expiring for Lease {
-    /// What is left of the validity; zero from the end on.
+    /// Returns the remaining validity, or zero once the lease has ended.
     fn remaining(&self) -> Duration {
         let state = self.state();
         if state.end.is_some() {
@@ -141,18 +140,18 @@ impl Lease {
         Arc::clone(self.state().claim.quorum())
     }
 
-    /// How many nodes there are.
+    /// Returns the number of configured nodes.
     pub(crate) fn nodes(&self) -> usize {
         self.state().claim.quorum().drivers.len()
     }
 
-    /// When its validity ends, or would have; `None` once it is released.
+    /// Returns the end of the validity, even if the lock was lost early; `None` once released.
     pub(crate) fn end(&self) -> Option<Moment> {
         let state = self.state();
         (!state.claim.is_released()).then_some(state.valid_until)
     }
 
-    /// When the watchdog has to look at it again: for its renewal, or for its end. `None` after that.
+    /// Returns when the watchdog must next process the lease; `None` once released.
     pub(crate) fn due(&self) -> Option<Moment> {
         let state = self.state();
         let end = state.valid_until;
@@ -168,27 +167,27 @@ impl Lease {
             return Some(end);
         };
         let due = if self.loss.is_at_risk() {
-            // Sooner and sooner, but never in a tight loop.
+            // Retry more often as expiry approaches, but never in a tight loop.
             let left = end.since(now);
             let soon = left.checked_div(4).unwrap_or_default().min(renew_every);
             now.plus(soon.max(self.params.node_timeout.min(MIN_RETRY_DELAY)))
         } else {
-            // Counted from the start of the present validity.
+            // The interval counts from the start of the current validity period.
             let whole = self.params.ttl.saturating_sub(self.params.drift.over(self.params.ttl));
             let due = end.before(whole.saturating_sub(renew_every));
-            // Many locks of about the same age are renewed together.
+            // Rounding batches the renewals of locks of similar age.
             due.rounded_down(SLICE.min(renew_every.checked_div(8).unwrap_or_default())).max(now)
         };
         Some(due.min(end))
     }
 
-    /// Notes when the watchdog will look at it, and says when it would have.
+    /// Sets the lease's time in the watchdog's schedule, and returns the previous one.
     pub(super) fn set_scheduled(&self, at: Option<Moment>) -> Option<Moment> {
         mem::replace(&mut self.state().scheduled, at)
     }
 
-    /// Reads the answers that came after the grant, which else take memory for as long as it is held. Whether that was
-    /// still to be done.
+    /// Processes the replies that arrived after the grant, to free their memory. Returns `true` on
+    /// the first call only.
     pub(super) fn settle(&self) -> bool {
         let mut state = self.state();
         let settles = !mem::replace(&mut state.is_settled, true);
@@ -198,8 +197,8 @@ impl Lease {
         settles
     }
 
-    /// Asks all nodes to let the keys live on; `None` if it has ended. For the watchdog, which hears
-    /// of the answers through `reply_to`, and has to bring them back.
+    /// Sends a renewal to all nodes and returns its start time, or `None` if the lease has ended.
+    /// The watchdog must pass each reply to [`renewal_answered`](Self::renewal_answered).
     pub(crate) fn renew(&self, reply_to: impl Fn(usize) -> ReplyTo) -> Option<Moment> {
         let mut state = self.state();
         let started = state.claim.now();
@@ -213,13 +212,13 @@ impl Lease {
         Some(started)
     }
 
-    /// A node answered a renewal that was asked for at `started`.
+    /// Records a node's reply to a renewal that was sent at `started`.
     pub(crate) fn renewal_answered(&self, index: usize, outcome: &Outcome, started: Moment) {
         self.state().note_renewal(index, &outcome.clone().into(), started, *self.params);
     }
 
-    /// Sets our key again on a node that lacks it, unless the lock has ended. The node counts again from the next
-    /// renewal on.
+    /// Restores the key on a node, unless the lease has ended. The node's vote counts again from
+    /// the next renewal.
     pub(crate) fn repair(&self, reply_to: ReplyTo) {
         let mut state = self.state();
         if state.end.is_none() && state.claim.now() < state.valid_until {
@@ -237,7 +236,7 @@ impl Lease {
             .is_some_and(|driver| driver.view().is_rejoining())
     }
 
-    /// What a round that was asked at `started` comes to, and what that makes of the lease.
+    /// Applies the verdict on a renewal that was sent at `started`.
     pub(crate) fn judge(&self, verdict: Verdict, started: Moment, params: LockParams) -> Renewed {
         let mut state = self.state();
         let now = state.claim.now();
@@ -269,8 +268,8 @@ impl Lease {
         renewed
     }
 
-    /// Ends the lease if its validity has ended, and gives back what was lost before that. Whether it has
-    /// ended, by now or before.
+    /// Ends the lease and releases its keys if the validity has expired. Returns whether the lease
+    /// has ended, now or earlier.
     pub(crate) fn expire(&self) -> bool {
         let mut state = self.state();
         let ends_now = state.claim.now() >= state.valid_until && state.end_lease(true);
@@ -282,7 +281,7 @@ impl Lease {
         has_ended
     }
 
-    /// Ends the lease whatever is left of it: nobody will renew it any more.
+    /// Ends the lease immediately, because renewal has shut down.
     pub(crate) fn abandon(&self) {
         let ends_now = self.state().end_lease(true);
         if ends_now {
@@ -290,19 +289,19 @@ impl Lease {
         }
     }
 
-    /// Ends the lease by the holder's will, without waiting for the answers.
+    /// Releases the lock without waiting for replies.
     pub(crate) fn release_in_background(&self) {
         let mut state = self.state();
         let lost = state.claim.now() >= state.valid_until;
         let ends_now = state.end_lease(lost);
         drop(state);
-        // Listeners may be other tasks than the one that releases.
+        // Other tasks may be waiting for the loss signal.
         if lost && ends_now {
             self.loss.notify(Reason::Expired);
         }
     }
 
-    /// Ends the lease by the holder's will, and says what a majority confirmed.
+    /// Releases the lock and waits for a majority to confirm that it was still held.
     pub(crate) async fn release(&self) -> Result<(), ReleaseError> {
         self.release_in_background();
         let (lost, releasing) = {
@@ -330,7 +329,7 @@ impl Lease {
         }
     }
 
-    /// One round for the holder that lets the lock live on for `terms.ttl`.
+    /// Extends the lock to `params.ttl` in a single round.
     pub(crate) async fn extend(&self, params: LockParams) -> Result<(), ExtendError> {
         if self.expire() {
             return Err(ExtendError::Lost { nodes: None });
@@ -366,7 +365,7 @@ impl Lease {
 }
 
 impl State {
-    /// What a node said when it was asked at `started` to let our key live on. Silence says nothing.
+    /// Records a node's reply to a renewal sent at `started`. A failure leaves its vote unchanged.
     fn note_renewal(
         &mut self,
         index: usize,
@@ -380,7 +379,7 @@ impl State {
         }
     }
 
-    /// Ends the lease, and gives back what it may have on the nodes. Whether it ends by this.
+    /// Ends the lease and releases its keys. Returns `false` if it had already ended.
     fn end_lease(&mut self, lost: bool) -> bool {
         let ends_now = self.end.is_none();
         let end = self.end.get_or_insert_with(|| Box::new(End { lost, releasing: None }));
@@ -393,12 +392,12 @@ impl State {
 
 /// Renewals that are due within this time are sent together.
 const SLICE: Duration = Duration::from_millis(10);
-/// Healthy nodes have answered by then.
+/// The time after a grant by which all healthy nodes should have replied.
 const SETTLED_AFTER: Duration = Duration::from_millis(100);
-/// Between renewals of a lock at risk.
+/// The minimum delay between renewals of a lock at risk, unless the node timeout is shorter.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(20);
 
-/// What the guard and the watchdog hold.
+/// A lease shared by the guard and the watchdog.
 pub(crate) type SharedLease = Arc<Lease>;
 
 #[cfg(test)]
@@ -435,7 +434,7 @@ mod tests {
     }
 
     #[test]
-    fn a_renewal_that_is_known_after_the_end_is_too_late() {
+    fn renewal_reply_after_expiry_is_a_loss() {
         for verdict in [Verdict::Ours, Verdict::Gone, Verdict::Unknown] {
             check(verdict, 500, "lost");
             check(verdict, 5_000, "lost");

@@ -1,6 +1,6 @@
-//! One lock, from the first question to the release: votes, validity, waiting, renewals.
+//! The quorum protocol for one lock: acquisition, waiting, renewal and release.
 //!
-//! If an attempt fails, the lanes release whatever it may have set: see [`claim`].
+//! If an attempt fails, the drivers release any keys that it may have set; see [`claim`].
 
 pub(crate) mod tally;
 mod ownership;
@@ -41,17 +41,16 @@ use crate::{
     },
 };
 
-/// The nodes of a `Locker` and the clock by which it judges.
+/// The node drivers of a `Locker`, and the state that its acquisitions share.
 #[derive(Debug)]
 pub(crate) struct Quorum {
     pub(crate) drivers: Vec<NodeDriver>,
     pub(crate) clock: Clock,
     pub(crate) random: RandomSource,
-    /// What is known of the nodes.
     pub(crate) registry: Arc<NodeRegistry>,
     throttle: Throttle,
     pub(crate) legacy_yield: Arc<LegacyYield>,
-    /// Set by `shutdown`. Lanes also end with their runtime.
+    /// Set by `shutdown`. Drivers can also stop because their runtime ends.
     pub(crate) is_shut_down: AtomicBool,
     /// Whether the warning about too few voting nodes was logged since the last granted lock.
     pub(crate) has_warned: AtomicBool,
@@ -78,7 +77,7 @@ impl Quorum {
         }
     }
 
-    /// How many nodes have to grant.
+    /// Returns the number of votes that form a quorum.
     pub(crate) fn size(&self) -> usize {
         tally::quorum(self.drivers.len())
     }
@@ -88,7 +87,8 @@ impl Quorum {
         self.throttle.permit(request, end, || self.acquires_in_flight()).await
     }
 
-    /// Whether further requests cannot reach a quorum and would only add to the load of the remaining nodes.
+    /// Whether further requests cannot reach a quorum and would only add to the load of the
+    /// remaining nodes.
     fn is_futile(&self) -> bool {
         !self.throttle.is_idle(self.acquires_in_flight()) && !self.is_voting()
     }
@@ -111,7 +111,7 @@ impl Quorum {
         })
     }
 
-    /// What the nodes said to one who asked them since `started`.
+    /// Builds the report of a failed attempt that began at `started`.
     pub(crate) fn attempt<'a>(
         &self,
         outcomes: impl IntoIterator<Item = &'a NodeOutcome>,
@@ -128,7 +128,7 @@ impl Quorum {
         let reports = self.drivers.iter().zip(outcomes).map(|(driver, outcome)| {
             let mut outcome = outcome.clone();
             if let NodeOutcome::Answered(Answer::Queued { remaining }) = outcome {
-                // The caller does not wait any more, so the two are the same to it.
+                // The caller is no longer waiting, so `Queued` is equivalent to `Taken`.
                 outcome = NodeOutcome::Answered(Answer::Taken { remaining });
             }
             NodeReport { node: driver.name().clone(), outcome }

@@ -1,7 +1,7 @@
 //! What the replies to a renewal or release prove about the ownership of a lock.
 //!
-//! The functions are pure, and return `None` while pending replies can still decide the result. `is_rejoining` returns
-//! whether a node is awaiting admission, as it does after a restart.
+//! The functions are pure, and return `None` while pending replies can still decide the result.
+//! `is_rejoining` returns whether a node is awaiting admission, as it does after a restart.
 
 use super::tally::{Tally, Verdict};
 use crate::types::{
@@ -19,7 +19,7 @@ static PENDING: NodeOutcome = NodeOutcome::Pending;
 pub(super) enum Origin {
     /// The node voted in the acquisition, or confirmed a renewal.
     Vote,
-    /// It was handed over just after the grant, most likely by the previous holder.
+    /// It was handed off just after the grant, most likely by the previous holder.
     PromptHandOver,
     /// It arrived later, possibly after another client held the lock.
     Late,
@@ -31,8 +31,9 @@ fn lacks_key(outcome: &NodeOutcome) -> bool {
 
 /// The verdict on a renewal.
 ///
-/// A restart and a waiter's minority vote can together leave the key on too few nodes. That is not a loss: the restarted
-/// node grants nothing, so no other client has a quorum, and the next renewal can win the waiter's node back.
+/// A restart and a waiter's minority vote can together leave the key on too few nodes. That is not
+/// a loss: the restarted node grants nothing, so no other client has a quorum, and the next renewal
+/// can win the waiter's node back.
 pub(super) fn after_renewal<'a>(
     outcomes: impl IntoIterator<Item = &'a NodeOutcome, IntoIter: Clone>,
     is_rejoining: impl Fn(usize) -> bool,
@@ -55,9 +56,10 @@ pub(super) fn after_renewal<'a>(
 
 /// The verdict on a release.
 ///
-/// A holder stays queued on the nodes that refused it. If a clock jump lets another client in, that client's release
-/// hands those nodes to the holder. A handed-over key therefore only stands in for a voter that is unavailable, and never
-/// for one that has lost the key while it could grant the lock.
+/// A holder stays queued on the nodes that refused it. If a clock jump lets another client in, that
+/// client's release hands those nodes to the holder. A handed-off key therefore only stands in for
+/// a voter that is unavailable, and never for one that has lost the key while it could grant the
+/// lock.
 pub(super) fn after_release(
     outcomes: &[NodeOutcome],
     origins: &[Origin],
@@ -83,7 +85,8 @@ pub(super) fn after_release(
 mod tests {
     use super::*;
 
-    /// One character per node: `y` has the key, `n` lacks it, `r` lacks it after a restart, `?` failed, `.` is pending.
+    /// One character per node: `y` has the key, `n` lacks it, `r` lacks it after a restart, `?`
+    /// failed, `.` is pending.
     fn outcomes(nodes: &str) -> Vec<NodeOutcome> {
         let outcome = |node: char| match node {
             'y' => NodeOutcome::Answered(Answer::Done),

@@ -1,7 +1,7 @@
-//! The one task that keeps the locks of a `Locker`: it renews them, and tells of their loss.
+//! The watchdog: one task per `Locker` that renews its locks and signals their loss.
 //!
-//! One task goes through one schedule, ordered by when each lock is due. Locks that are due at about the same time
-//! are renewed together, in few commands for each node.
+//! The task follows a schedule ordered by due time. Locks that are due at about the same time are
+//! renewed in batches.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -29,17 +29,17 @@ use crate::{
     types::{node::Answer, report::NodeOutcome},
 };
 
-/// How often the clock is looked at while anything is held. Timers do not count the time in which the
-/// machine was suspended; the clock does.
+/// How often the clock is polled while locks are held. Unlike timers, the clock includes time
+/// during which the machine was suspended.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// When which lock has to be looked at.
+/// The held locks, ordered by due time.
 #[derive(Debug, Default)]
 struct Schedule {
     due: BTreeMap<(Moment, u64), SharedLease>,
-    /// When the task will look by itself.
+    /// When the task will next wake without a notification.
     next_poll: Option<Moment>,
-    /// Nothing is looked after any more.
+    /// Whether the watchdog has shut down.
     closed: bool,
 }
 
@@ -48,16 +48,16 @@ struct Shared {
     clock: Clock,
     schedule: Mutex<Schedule>,
     wake: Notify,
-    /// Held while what is due is out of the schedule.
+    /// Held while due leases are out of the schedule, so that `close` cannot miss them.
     polling: Mutex<()>,
     last_id: AtomicU64,
 }
 
-/// The handle of the task, which ends with it.
+/// A handle to the watchdog task. Dropping it stops the task.
 #[derive(Debug)]
 pub(crate) struct Watchdog(Arc<Shared>);
 
-/// A lock in the care of the watchdog.
+/// A lease that is registered with the watchdog.
 #[derive(Debug)]
 pub(crate) struct Watched {
     watchdog: Arc<Watchdog>,
@@ -66,9 +66,9 @@ pub(crate) struct Watched {
 }
 
 impl Watchdog {
-    /// The handle, and the task that has to be run.
+    /// Returns the handle, and the task for the caller to spawn.
     ///
-    /// At most `most` renewals are undecided at the same time.
+    /// At most `max_count` renewals are undecided at a time, excluding those that have timed out.
     pub(crate) fn new(
         clock: Clock,
         max_count: usize,
@@ -93,7 +93,7 @@ impl Watchdog {
         (Arc::new(Self(shared)), task.run())
     }
 
-    /// Takes a lock into its care.
+    /// Registers a lease for renewal and expiry.
     pub(crate) fn watch(self: &Arc<Self>, lease: Lease) -> Watched {
         let id = self.0.last_id.fetch_add(1, Ordering::Relaxed).wrapping_add(1);
         let watched = Watched { watchdog: Arc::clone(self), lease: Arc::new(lease), id };
@@ -101,7 +101,7 @@ impl Watchdog {
         watched
     }
 
-    /// Ends the task. What is held is lost by the return of this call: nobody renews it any more.
+    /// Stops the task. All held locks are marked as lost before this returns.
     pub(crate) fn close(&self) {
         let polling = self.0.polling.lock().unwrap_or_else(PoisonError::into_inner);
         let held = {
@@ -128,7 +128,7 @@ impl Watched {
         &self.lease
     }
 
-    /// The lock has another end than before.
+    /// Updates the schedule after the lease's validity has changed.
     pub(crate) fn reschedule(&self) {
         self.watchdog.0.put(self.id, &self.lease);
     }
@@ -146,12 +146,12 @@ impl Shared {
         self.schedule.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Puts a lock into the schedule where it is next to be looked at.
+    /// Schedules a lease at its next due time.
     fn put(&self, id: u64, lease: &SharedLease) {
         self.put_at(id, lease, Lease::due);
     }
 
-    /// One that has ended belongs nowhere.
+    /// Schedules a lease at the time that `due` returns, or unschedules it on `None`.
     fn put_at(&self, id: u64, lease: &SharedLease, due: impl FnOnce(&Lease) -> Option<Moment>) {
         let mut schedule = self.schedule();
         schedule.discard(id, lease);
@@ -160,7 +160,8 @@ impl Shared {
             lease.abandon();
             return;
         }
-        // Looked at under the schedule's lock: a release that comes now finds the entry and removes it.
+        // Evaluate under the schedule's mutex, so that a concurrent release finds and removes the
+        // entry.
         let Some(due) = due(lease) else { return };
         schedule.due.insert((due, id), Arc::clone(lease));
         lease.set_scheduled(Some(due));
@@ -171,7 +172,7 @@ impl Shared {
 }
 
 impl Schedule {
-    /// Takes the first lock that is due by now.
+    /// Removes the earliest lease if it is due.
     fn take_due(&mut self, now: Moment) -> Option<(u64, SharedLease)> {
         let first = self.due.first_entry().filter(|first| first.key().0 <= now)?;
         let ((_, id), lease) = first.remove_entry();
@@ -192,9 +193,10 @@ struct Round {
     id: u64,
     started: Moment,
     outcomes: Vec<NodeOutcome>,
-    /// Nodes that lack our key. They get it again if the lock is not lost.
+    /// Nodes that lack the key. They are repaired unless the lock is lost.
     missing: Vec<usize>,
-    /// Nodes that were awaiting admission when they replied. They may vote again before the round is decided.
+    /// Nodes that were awaiting admission when they replied. They may vote again before the round
+    /// is decided.
     rejoining: Vec<usize>,
     judged: bool,
 }
@@ -215,14 +217,14 @@ impl Round {
 struct Task {
     shared: Arc<Shared>,
     inbox: Arc<Inbox>,
-    /// How many renewals may be undecided. Those that a quorum has decided wait for slow nodes only.
+    /// The limit on undecided renewals. Decided rounds that still await slow nodes do not count.
     max_count: usize,
-    /// The locks whose renewal waits for others to end, by when they end themselves.
+    /// Leases whose renewal is delayed by that limit, ordered by expiry.
     waiting: BTreeMap<(Moment, u64), SharedLease>,
-    /// The renewals that are not answered by all nodes. Each has a number of its own: an answer to an
-    /// earlier renewal says nothing about when a later one was asked for.
+    /// Renewals with outstanding replies. Each has its own number, so that a late reply is never
+    /// credited with a later renewal's start time.
     rounds: BTreeMap<u64, Round>,
-    /// The locks whose renewal waits or is not decided.
+    /// Leases whose renewal is queued or undecided.
     renewing: BTreeSet<u64>,
     /// The undecided rounds, by the end of their node timeout.
     timeouts: BTreeSet<(Moment, u64)>,
@@ -245,7 +247,7 @@ impl Task {
         }
     }
 
-    /// Does what is due, and says when there is more to do.
+    /// Processes the due leases, and returns when to poll again.
     fn poll(&mut self) -> Next {
         let shared = Arc::clone(&self.shared);
         let _polling = shared.polling.lock().unwrap_or_else(PoisonError::into_inner);
@@ -274,8 +276,8 @@ impl Task {
         next.map_or(Next::WhenWoken, Next::After)
     }
 
-    /// Marks locks as at risk, and schedules a retry, when their renewal is undecided after the node timeout. The round
-    /// stays open, so that late replies still count.
+    /// Marks locks as at risk, and schedules a retry, when their renewal is undecided after the
+    /// node timeout. The round stays open, so that late replies still count.
     fn time_out_rounds(&mut self, now: Moment) {
         while let Some(&(_, number)) = self.timeouts.first().filter(|(at, _)| *at <= now) {
             self.timeouts.pop_first();
@@ -290,17 +292,17 @@ impl Task {
 
     fn renew(&mut self, id: u64, lease: &SharedLease) {
         if let Some(end) = lease.end().filter(|_| lease.params.renew_every.is_some()) {
-            // While nodes are slow to answer a renewal, no second one is sent.
+            // Do not start a second renewal until the first is decided or times out.
             if self.renewing.insert(id) {
                 self.waiting.insert((end, id), Arc::clone(lease));
             }
         }
-        // Until the nodes have answered there is nothing to do but to watch for its end.
+        // Until the nodes reply, only the expiry needs a timer.
         self.shared.put_at(id, lease, Lease::end);
     }
 
-    /// Sends as many renewals as are allowed, beginning with the locks that end first. Beyond the lanes' bound they
-    /// would fail.
+    /// Starts queued renewals up to the limit, earliest expiry first. Without the limit, they would
+    /// exceed the drivers' capacity and fail.
     fn renew_those_that_wait(&mut self) {
         while self.renewing.len().saturating_sub(self.waiting.len()) < self.max_count {
             let Some(((_, id), lease)) = self.waiting.pop_first() else { return };
@@ -367,14 +369,14 @@ impl Drop for Task {
     }
 }
 
-/// The number of no renewal. Answers to it are ignored.
+/// The round number for requests whose replies are ignored.
 const NO_ROUND: u64 = 0;
 
-/// When the task has something to do again.
+/// When the task must next poll.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Next {
     After(Duration),
-    /// Nothing is held.
+    /// No locks are held.
     WhenWoken,
     Over,
 }

@@ -1,4 +1,4 @@
-//! When a waiter asks the nodes again without having heard anything.
+//! Schedules a waiter's retries while no hand-off arrives.
 
 use std::time::Duration;
 
@@ -16,32 +16,32 @@ use crate::{
     },
 };
 
-/// How often a waiter asks the nodes without its vote. That finds the locks of dead holders, and makes up for lost
-/// messages.
+/// The longest interval between polls of the nodes that have not granted. Polling recovers from
+/// crashed holders and lost notifications.
 const LONGEST: Duration = Duration::from_secs(2);
-/// The same for nodes that will not tell when the lock is free. The first pauses are short, as the lock may go round
-/// quickly.
+/// The polling backoff for nodes that cannot notify the waiter. It starts short, because the lock
+/// may change hands quickly.
 const UNTOLD: Backoff =
     Backoff { first: Duration::from_millis(10), cap: Duration::from_millis(200) };
-/// A waiter offers votes that are no quorum after this time at most.
+/// The longest time that a waiter keeps a minority of votes before offering them to other waiters.
 const MAX_KEEP: Duration = Duration::from_millis(200);
-/// After how long at least.
+/// The shortest such time.
 const MIN_KEEP: Duration = Duration::from_micros(500);
 
 /// The limit for [`next_timeout`]. It is well below the time after which a connection is replaced.
 const MAX_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Which nodes to ask again.
+/// The nodes that a retry is sent to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Again {
-    /// The nodes without our vote.
+    /// The nodes that have not granted.
     Others,
-    /// The nodes with our vote. Asking offers it to the first in the queue.
+    /// The nodes that have granted. The retry offers each vote to the head of the queue.
     Offer,
 }
 
 impl Again {
-    /// The nodes of which that is so.
+    /// Returns the indices of these nodes.
     pub(super) fn indices(self, votes: &Votes) -> Vec<usize> {
         votes.indices(|outcome| match self {
             Self::Others => !outcome.is_done() && *outcome != NodeOutcome::Pending,
@@ -53,10 +53,10 @@ impl Again {
 #[derive(Debug)]
 pub(super) struct RetrySchedule {
     longest: Duration,
-    /// In percent, so that waiters who began together do not ask in step.
+    /// A jitter factor in percent, so that waiters that started together do not poll in lockstep.
     spread: u32,
     requested: Instant,
-    /// How often it has asked nodes that will not tell.
+    /// The number of polls of nodes that cannot notify the waiter.
     untold: u32,
     is_untold: bool,
     offer: Option<Instant>,
@@ -79,12 +79,12 @@ impl RetrySchedule {
         }
     }
 
-    /// An answer took so long.
+    /// Records the latency of a reply.
     pub(super) fn answered_after(&mut self, took: Duration) {
         self.slowest = self.slowest.max(took);
     }
 
-    /// What there is to ask next, and when.
+    /// Returns the time and targets of the next retry.
     pub(super) fn next(&mut self, votes: &Votes) -> (Instant, Again) {
         let is_anothers = |outcome: &NodeOutcome| {
             matches!(outcome, NodeOutcome::Answered(Answer::Queued { .. } | Answer::Taken { .. }))
@@ -108,7 +108,8 @@ impl RetrySchedule {
         self.offer.filter(|offer| *offer < others.0).map_or(others, |offer| (offer, Again::Offer))
     }
 
-    /// When a quorum of keys expires if nobody renews them. A dead holder hands over to nobody.
+    /// Returns the time until a quorum of keys expires without renewal. Expiry triggers no
+    /// hand-off.
     fn free_after(&self, votes: &Votes) -> Duration {
         let free_after = |outcome: &NodeOutcome| match outcome {
             NodeOutcome::Answered(Answer::Queued { remaining } | Answer::Taken { remaining }) => {
@@ -121,12 +122,12 @@ impl RetrySchedule {
         all.sort_unstable();
         let index = quorum(all.len()).saturating_sub(1);
         let free_after = all.get(index).copied().unwrap_or(Duration::MAX);
-        // The node's clock may be a moment behind. Waiters who began together ask within 20 ms.
+        // Add 2 ms in case the node's clock lags, and up to 20 ms of jitter.
         let later = 102_u32.saturating_sub(self.spread);
         free_after.saturating_add(Duration::from_millis(later.into()))
     }
 
-    /// Notes that these nodes are asked now.
+    /// Records that a retry is being sent.
     pub(super) fn record_retry(&mut self, again: Again) {
         match again {
             Again::Others => {
@@ -141,7 +142,7 @@ impl RetrySchedule {
     }
 }
 
-/// The nodes whose connection was lost. They cannot tell us of a lock that they hand over.
+/// Returns the nodes whose connection was lost, and which therefore cannot deliver a hand-off.
 pub(super) fn were_cut_off(votes: &Votes) -> Vec<usize> {
     votes
         .indices(|outcome| matches!(outcome, NodeOutcome::Failed(NodeFailure::Disconnected { .. })))
@@ -154,8 +155,8 @@ pub(super) fn is_in_doubt(votes: &Votes) -> bool {
     })
 }
 
-/// The node timeout for a waiter's next attempt. It doubles after a timeout, because an equally short one would fail on
-/// slow nodes again and add to their load.
+/// The node timeout for a waiter's next attempt. It doubles after a timeout, because an equally
+/// short one would fail on slow nodes again and add to their load.
 pub(super) fn next_timeout(current: Duration, ttl: Duration, failed: &NodeReports) -> Duration {
     let timed_out: bool = failed
         .iter()

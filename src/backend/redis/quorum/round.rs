@@ -1,4 +1,4 @@
-//! One operation on several nodes at once, and their outcomes as they come in.
+//! Sends one operation to several nodes concurrently, and collects the outcomes.
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,7 +9,7 @@ use crate::{
     types::{node::NodeFailure, report::NodeOutcome},
 };
 
-/// The outcomes of one round so far. Those that come in after the decision are taken as well.
+/// The outcomes of one round so far, including any that arrive after the decision.
 #[derive(Debug)]
 pub(crate) struct Round {
     outcomes: Box<[NodeOutcome]>,
@@ -17,8 +17,8 @@ pub(crate) struct Round {
 }
 
 impl Round {
-    /// Starts a round. What is known beforehand stands; `send` is called for each node of which the
-    /// outcome is [`NodeOutcome::Pending`], with where it goes.
+    /// Starts a round by calling `send` for each node whose `known` outcome is
+    /// [`NodeOutcome::Pending`]. The other outcomes are kept.
     pub(crate) fn start(known: Vec<NodeOutcome>, mut send: impl FnMut(ReplyTo)) -> Self {
         let inbox = Arc::default();
         for (index, outcome) in known.iter().enumerate() {
@@ -29,7 +29,7 @@ impl Round {
         Self { outcomes: known.into(), inbox }
     }
 
-    /// One more node is asked: where its outcome goes.
+    /// Adds a node to the round, and returns the destination for its reply.
     pub(super) fn expect_from(&mut self, index: usize) -> ReplyTo {
         if let Some(outcome) = self.outcomes.get_mut(index) {
             *outcome = NodeOutcome::Pending;
@@ -37,16 +37,16 @@ impl Round {
         ReplyTo { round: 0, index, to: Arc::clone(&self.inbox) }
     }
 
-    /// Waits for the next answers. Cancel safe.
+    /// Waits for the next replies. Cancel safe.
     pub(super) async fn next(&mut self) {
         let replies = self.inbox.wait().await;
         self.note(replies);
     }
 
-    /// Waits until `decide` gives a verdict, at most for `limit`; `None` if there is none. Cancel safe.
+    /// Waits up to `limit` for `decide` to return a verdict. Cancel safe.
     ///
-    /// The lanes answer in time by themselves. The limit is for those that cannot: too busy, or on a
-    /// runtime that nobody drives.
+    /// Drivers have their own timeouts, but cannot enforce them if they are overloaded or their
+    /// runtime is stalled.
     pub(crate) async fn decided<V>(
         &mut self,
         limit: Duration,
@@ -71,7 +71,7 @@ impl Round {
         }
     }
 
-    /// The outcomes by now.
+    /// Returns the outcomes received so far.
     pub(crate) fn outcomes(&mut self) -> &[NodeOutcome] {
         let replies = self.inbox.take();
         self.note(replies);

@@ -1,12 +1,12 @@
-//! Counting votes. Pure: outcomes in, a verdict out.
+//! Pure functions that count votes and decide rounds.
 //!
 //! Invariants:
 //!
 //! 1. The quorum is a strict majority of the *configured* nodes, never of those that answered.
-//! 2. Two quorums share a node. That is the whole of mutual exclusion, and it is why no outcome but
-//!    that the node did as asked may ever count as a yes.
+//! 2. Any two quorums share a node. Mutual exclusion depends on this, so only a confirmed success
+//!    may count as a yes.
 //! 3. An unknown outcome is neither a yes nor a no.
-//! 4. A verdict, once reached, is not changed by the outcomes that come later.
+//! 4. Later outcomes never change a verdict.
 
 pub(crate) use crate::types::majority::quorum;
 use crate::types::{majority::blocking, node::Answer, report::NodeOutcome};
@@ -21,25 +21,25 @@ pub(crate) struct Tally {
     pending: usize,
 }
 
-/// What a round of extending or releasing comes to.
+/// The result of an extension or release round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// A majority did as asked: the lock was ours.
+    /// A majority confirmed that the lock was ours.
     Ours,
-    /// So many no longer had our key that no majority can have it: the lock is gone.
+    /// Too many nodes lack our key for a majority to have it.
     Gone,
-    /// Neither can be known any more.
+    /// Too many nodes failed to establish either result.
     Unknown,
 }
 
-/// What a round of acquiring comes to.
+/// The result of an acquisition round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Decision {
     /// A majority granted.
     Granted,
-    /// No majority can grant any more, and refusals are the main reason.
+    /// A majority is no longer possible, mainly because nodes refused.
     Contended,
-    /// No majority can grant any more, and nodes that gave no answer are the main reason.
+    /// A majority is no longer possible, mainly because nodes failed.
     NoQuorum,
 }
 
@@ -63,12 +63,12 @@ impl Tally {
         tally
     }
 
-    /// Whether all nodes have answered or failed to.
+    /// Whether every node has replied or failed.
     pub(crate) const fn is_complete(self) -> bool {
         self.pending == 0
     }
 
-    /// The verdict of acquiring, as soon as there is one.
+    /// Returns the result of an acquisition, or `None` while it is undecided.
     pub(crate) fn decision(self) -> Option<Decision> {
         let quorum = quorum(self.nodes);
         if self.yes >= quorum {
@@ -77,22 +77,21 @@ impl Tally {
         if self.yes.saturating_add(self.pending) >= quorum {
             return None;
         }
-        // With one dead node the refusals of the others still mean "held", with a dead majority the
-        // refusal of one does not.
+        // Refusals indicate contention unless failures outnumber them.
         let refused = self.no > 0 && self.no >= self.unknown;
         Some(if refused { Decision::Contended } else { Decision::NoQuorum })
     }
 
-    /// The same for a waiter: a node that refused may grant later.
+    /// Like [`decision`](Self::decision), but for a waiter: a node that refused may grant later.
     pub(crate) fn decision_in_time(self) -> Option<Decision> {
         let pending = self.pending.saturating_add(self.no);
         Self { pending, no: 0, ..self }.decision()
     }
 
-    /// The verdict of extending or releasing, as soon as there is one.
+    /// Returns the result of an extension or release, or `None` while it is undecided.
     pub(crate) fn verdict(self) -> Option<Verdict> {
         let quorum = quorum(self.nodes);
-        // As many as this without our key leave no majority with it.
+        // If this many nodes lack our key, no majority can have it.
         let blocking = blocking(self.nodes);
         if self.yes >= quorum {
             return Some(Verdict::Ours);
@@ -151,7 +150,6 @@ mod tests {
         }
     }
 
-    // Field case 30: the quorum shrank to the servers that the client could see.
     #[test]
     fn nodes_that_do_not_answer_do_not_lower_the_quorum() {
         check_decision("yy???", Some(Decision::NoQuorum));
@@ -171,7 +169,6 @@ mod tests {
         check_decision("n", Some(Decision::Contended));
     }
 
-    // Field case 28: a tie never resolved.
     #[test]
     fn even_numbers_of_nodes_decide_ties() {
         check_decision("y.", None);
@@ -182,9 +179,8 @@ mod tests {
         check_verdict("yy??", Some(Verdict::Unknown));
     }
 
-    // Field case 35: "held" could not be told from "down".
     #[test]
-    fn silent_nodes_are_an_outage_and_refusals_are_contention() {
+    fn outage_is_distinguished_from_contention() {
         check_decision("?nn..", Some(Decision::Contended));
         check_decision("???nn", Some(Decision::NoQuorum));
         check_decision("y??n?", Some(Decision::NoQuorum));
@@ -219,7 +215,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(4_000))]
 
         #[test]
-        fn the_first_verdict_stands_whatever_comes_later(
+        fn later_outcomes_do_not_change_the_verdict(
             (round, order) in any_round_in_any_order(),
         ) {
             let mut observed = vec![WAIT; round.len()];
@@ -228,7 +224,7 @@ mod tests {
                 observed[node] = round[node].clone();
                 let tally = Tally::of(&observed);
                 match (decision, tally.decision()) {
-                    // Which of the two reasons prevails may still change, the refusal may not.
+                    // The reason for a failure may change, but it remains a failure.
                     (Some(Decision::Contended | Decision::NoQuorum), now) => {
                         prop_assert!(matches!(now, Some(Decision::Contended | Decision::NoQuorum)));
                     }
@@ -273,7 +269,7 @@ mod tests {
                 let fill = |with: NodeOutcome| -> Tally {
                     Tally::of(&observed.iter().map(|o| if *o == WAIT { with.clone() } else { o.clone() }).collect::<Vec<_>>())
                 };
-                // Early: decided exactly when the remaining nodes cannot change it.
+                // The round is decided exactly when the remaining nodes cannot change the result.
                 let can_grant = fill(YES).decision() == Some(Decision::Granted);
                 let can_refuse = fill(NO).decision() != Some(Decision::Granted);
                 prop_assert_eq!(tally.decision().is_none(), can_grant && can_refuse);

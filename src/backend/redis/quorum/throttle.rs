@@ -1,7 +1,8 @@
 //! Limits how many of a client's acquisitions reach the nodes at once.
 //!
-//! New waiters, polling waiters and the non-waiting callers of any one name each get a quarter of `max_in_flight`. No
-//! burst of waiters, and no load on a single name, can therefore use up a node's capacity for acquisitions.
+//! New waiters, polling waiters and the non-waiting callers of any one name each get a quarter of
+//! `max_in_flight`. No burst of waiters, and no load on a single name, can therefore use up a
+//! node's capacity for acquisitions.
 
 use std::{pin::pin, time::Duration};
 
@@ -32,7 +33,8 @@ pub(super) struct Throttle {
 #[derive(Clone, Copy)]
 pub(super) enum Request {
     First,
-    /// A later request. It must not wait behind a burst of new waiters, because queue entries expire after 5 s.
+    /// A later request. It must not wait behind a burst of new waiters, because queue entries
+    /// expire after 5 s.
     Poll,
 }
 
@@ -60,8 +62,8 @@ impl Throttle {
 
     /// Waits until `end` for permission to send a request.
     ///
-    /// A future that is no longer polled, as in a buffered stream, keeps its slot. A waiter therefore proceeds without a
-    /// slot if `in_flight` shows that the nodes are nearly idle.
+    /// A future that is no longer polled, as in a buffered stream, keeps its slot. A waiter
+    /// therefore proceeds without a slot if `in_flight` shows that the nodes are nearly idle.
     pub(super) async fn permit(
         &self,
         request: Request,

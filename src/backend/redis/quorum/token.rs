@@ -1,6 +1,6 @@
-//! The second half of a fenced attempt: a quorum of nodes has to vouch for one number.
+//! The second phase of a fenced attempt, in which a quorum confirms one token.
 //!
-//! What is decided here is in [`fence`]; this sends what it asks for, and collects the answers.
+//! [`fencing`] makes the decisions. This module sends the requests and collects the replies.
 
 use tokio::time::timeout;
 
@@ -16,11 +16,11 @@ use crate::{
     },
 };
 
-/// Has a quorum of nodes vouch for the largest number that was granted, within a node timeout.
+/// Confirms the largest granted token on a quorum, within one node timeout. Returns the token and
+/// whether a raise was needed, or `None` if too few nodes confirm it.
 ///
-/// In the usual case they all granted the same, and nothing more is sent. `None` if too few vouch.
-/// Grants that come in meanwhile are asked to vouch as well. Cancel safe: the claim is taken back by its
-/// owner.
+/// Usually all nodes issued the same token and nothing is sent. Grants that arrive during a raise
+/// are included. Cancel safe: dropping the claim releases its keys.
 pub(super) async fn confirm(
     claim: &mut Claim,
     params: &LockParams,
@@ -35,13 +35,13 @@ pub(super) async fn confirm(
     raised.is_ok_and(|is_confirmed| is_confirmed).then_some((token, true))
 }
 
-/// Has the nodes that granted less raise their counters to the token, by `raise`. Whether a quorum vouches.
+/// Calls `raise` for each node that issued a smaller token. Returns whether a quorum confirms.
 async fn raise_by_quorum(votes: &mut Votes, token: FencingToken, raise: impl Fn(ReplyTo)) -> bool {
     let not_asked = NodeOutcome::Failed(NodeFailure::NotAsked);
     let mut raising = Round::start(vec![not_asked.clone(); votes.len()], |_| ());
     loop {
-        // Both are read once in a turn. What comes in the middle of it, as the answer to a raise can before
-        // the next line runs, is there in the next.
+        // Read both sets of outcomes once per iteration, for a consistent snapshot. Replies that
+        // arrive meanwhile are handled in the next iteration.
         let raised = raising.outcomes();
         let node_tokens = node_tokens(&numbers(votes.outcomes()), raised, token);
         if fencing::is_confirmed(&node_tokens, token) {
@@ -66,7 +66,7 @@ async fn raise_by_quorum(votes: &mut Votes, token: FencingToken, raise: impl Fn(
     }
 }
 
-/// What each node granted.
+/// Returns the token that each node issued.
 fn numbers<'a>(outcomes: impl IntoIterator<Item = &'a NodeOutcome>) -> Vec<Option<FencingToken>> {
     let number = |outcome: &NodeOutcome| match outcome {
         NodeOutcome::Answered(Answer::Counted(number)) => Some(*number),
@@ -83,7 +83,7 @@ fn numbers<'a>(outcomes: impl IntoIterator<Item = &'a NodeOutcome>) -> Vec<Optio
     outcomes.into_iter().map(number).collect()
 }
 
-/// For which number each node vouches: for what it granted, and once it has raised it, for the token.
+/// Returns the token that each node confirms: `token` after a raise, otherwise the one it issued.
 fn node_tokens(
     granted: &[Option<FencingToken>],
     raised: &[NodeOutcome],
@@ -103,8 +103,8 @@ mod tests {
 
     use super::*;
 
-    /// What comes of it where these nodes granted these numbers (0 did not answer yet) and answer a raise at
-    /// once.
+    /// Checks the result for nodes that issued these tokens (0 is pending) and reply to a raise
+    /// immediately.
     #[track_caller]
     fn check(granted: &[u64], raised: Answer, expected: Option<bool>) {
         let mut votes = Votes::new(granted.len(), Duration::from_secs(1));
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_that_comes_at_once_counts() {
+    fn immediate_raise_reply_counts() {
         check(&[7, 3, 7], Answer::Done, Some(true));
         check(&[7, 3, 3], Answer::Done, Some(true));
         check(&[7, 3, 0], Answer::Done, Some(true));

@@ -1,10 +1,11 @@
-//! What the nodes say to the questions of one owner. Pure, but for where the answers come in.
+//! Tracks each node's vote for one owner. Performs no I/O apart from reading the inbox.
 //!
 //! Invariants:
 //!
-//! 1. A grant counts only if it answers the last question to its node. Asking again offers the vote to the first in
-//!    the queue.
-//! 2. A vote counts from when its question was sent, and one that was handed over from the hand-over at the latest.
+//! 1. A grant counts only if it replies to the latest request to its node, because a repeated
+//!    request offers the vote to the head of the queue.
+//! 2. A vote's validity starts when its request was sent or, for a hand-off, no later than the
+//!    hand-off.
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,20 +20,20 @@ use crate::{
     },
 };
 
-/// What is known of one node.
+/// The state of one node's vote.
 #[derive(Debug)]
 pub(super) struct Vote {
-    /// What came of the last question.
+    /// The outcome of the latest request.
     pub(super) outcome: NodeOutcome,
-    /// Which one that was; 0 if there was none.
+    /// The sequence number of the latest request; 0 before the first.
     number: u32,
-    /// Whether the node may keep the request that came with it.
+    /// Whether the node may queue that request.
     waits: bool,
-    /// Something may be left there of what was asked before.
+    /// Whether an earlier request or a repair may have left a key or queue entry.
     may_be_left: bool,
-    /// Whether we have its vote.
+    /// Whether the vote is granted.
     counts: bool,
-    /// Until when its vote counts, or would.
+    /// When the vote expires, if granted.
     until: Moment,
     /// How the key came to be there; `None` until the node is known to have had it.
     origin: Option<Origin>,
@@ -40,12 +41,12 @@ pub(super) struct Vote {
 
 #[derive(Debug)]
 pub(crate) struct Votes {
-    /// How long a vote counts: the ttl without the drift.
+    /// The validity of a vote: the TTL minus drift.
     valid_for: Duration,
     nodes: Box<[Vote]>,
-    /// Hand-overs after the grant are prompt until this time. [`Moment::NEVER`] before the grant.
+    /// Hand-offs after the grant are prompt until this time. [`Moment::NEVER`] before the grant.
     prompt_until: Moment,
-    /// `None` while no answer is to come.
+    /// `None` while no replies are expected.
     inbox: Option<Arc<Inbox>>,
 }
 
@@ -64,8 +65,8 @@ impl Votes {
         Self { valid_for, nodes, prompt_until: Moment::NEVER, inbox: None }
     }
 
-    /// A node is asked now: which question it is, and where the answer goes. What it had granted does not count any
-    /// more. `waits`: the node may keep the request.
+    /// Records a new request, which invalidates the node's previous grant. Returns the sequence
+    /// number and reply destination. If `waits` is set, the node may queue the request.
     pub(super) fn send(
         &mut self,
         index: usize,
@@ -84,21 +85,21 @@ impl Votes {
         Some((vote.number, reply_to))
     }
 
-    /// Waits for the next answers. How long the slowest of them took. Cancel safe.
+    /// Waits for the next replies, and returns their highest latency. Cancel safe.
     pub(super) async fn next(&mut self, now: impl Fn() -> Moment) -> Duration {
         let replies = self.inbox.get_or_insert_default().wait().await;
         let now = now();
         replies.into_iter().map(|reply| self.note(reply, now)).max().unwrap_or_default()
     }
 
-    /// Takes in what has come by now.
+    /// Processes the replies received so far.
     pub(super) fn take(&mut self) {
         for reply in self.inbox.as_ref().map(|inbox| inbox.take()).unwrap_or_default() {
             self.note(reply, Moment::default());
         }
     }
 
-    /// Takes in what has come by now, and keeps no room if no more is to come.
+    /// Processes the replies received so far, and frees the inbox if no more are expected.
     pub(super) fn settle(&mut self) {
         self.take();
         let is_open = |outcome: &NodeOutcome| {
@@ -111,7 +112,7 @@ impl Votes {
 
     fn note(&mut self, reply: Reply, now: Moment) -> Duration {
         let Some(vote) = self.nodes.get_mut(reply.index) else { return Duration::ZERO };
-        // The message that the lock was handed over may be read before the answer that the request is queued.
+        // A hand-off notification can overtake the `Queued` reply.
         if reply.round != u64::from(vote.number) || vote.outcome.is_done() {
             return Duration::ZERO;
         }
@@ -132,7 +133,7 @@ impl Votes {
         if reply.later.is_zero() { now.since(requested) } else { Duration::ZERO }
     }
 
-    /// Records that the lock was granted. Later hand-overs are prompt until `prompt_until`.
+    /// Records that the lock was granted. Later hand-offs are prompt until `prompt_until`.
     pub(super) fn granted(&mut self, prompt_until: Moment) {
         self.prompt_until = prompt_until;
     }
@@ -150,7 +151,7 @@ impl Votes {
             < quorum(self.len())
     }
 
-    /// What came of the last question to each node.
+    /// Returns the outcome of the latest request to each node.
     pub(super) fn outcomes(&self) -> impl Iterator<Item = &NodeOutcome> + Clone {
         self.nodes.iter().map(|vote| &vote.outcome)
     }
@@ -163,7 +164,7 @@ impl Votes {
         self.nodes.len()
     }
 
-    /// The nodes of which this is so.
+    /// Returns the indices of the nodes whose outcome matches.
     pub(super) fn indices(&self, is_so: impl Fn(&NodeOutcome) -> bool) -> Vec<usize> {
         let indices = self.outcomes().enumerate().filter(|(_, outcome)| is_so(outcome));
         indices.map(|(index, _)| index).collect()
@@ -176,19 +177,19 @@ impl Votes {
         }
     }
 
-    /// Until when a quorum counts; the origin of time if there is none.
+    /// Returns when the quorum expires, or `Moment::default()` if there is none.
     pub(super) fn quorum_until(&self) -> Moment {
         let mut until: Vec<Moment> = self.nodes.iter().map(Vote::until).collect();
         until.sort_unstable_by(|a, b| b.cmp(a));
         until.get(quorum(until.len()).saturating_sub(1)).copied().unwrap_or_default()
     }
 
-    /// Until when the vote of one node counts.
+    /// Returns when one node's vote expires.
     pub(super) fn until(&self, index: usize) -> Moment {
         self.nodes.get(index).map_or(Moment::default(), Vote::until)
     }
 
-    /// A node was asked to let our key live on: then our vote there counts `until`. `None`: it does not have the key.
+    /// Records a renewal reply: the vote's new expiry, or `None` if the node lacks the key.
     pub(super) fn renewed(&mut self, index: usize, until: Option<Moment>) {
         if let Some(vote) = self.nodes.get_mut(index) {
             vote.until = until.map_or(Moment::default(), |until| until.max(vote.until()));
@@ -197,15 +198,15 @@ impl Votes {
         }
     }
 
-    /// Our key may be there from now on, or something else of ours.
+    /// Marks the node as needing a release.
     pub(super) fn may_be_left(&mut self, index: usize) {
         if let Some(vote) = self.nodes.get_mut(index) {
             vote.may_be_left = true;
         }
     }
 
-    /// What a release begins with: pending for nodes that may have something of ours, and the known outcome for
-    /// others.
+    /// Returns the initial outcomes of a release round: pending for nodes that need a release, and
+    /// the known outcome for the others.
     pub(super) fn open(&self) -> Vec<NodeOutcome> {
         let open = self.nodes.iter().map(|vote| {
             let is_open = vote.may_be_left || vote.leaves();
@@ -215,7 +216,7 @@ impl Votes {
     }
 }
 
-/// The origin of a key that was set `at` this time, directly by a request or by a hand-over.
+/// The origin of a key that was set `at` this time, directly by a request or by a hand-off.
 fn origin(is_direct: bool, at: Moment, prompt_until: Moment) -> Origin {
     if is_direct || prompt_until == Moment::NEVER {
         Origin::Vote
@@ -227,15 +228,15 @@ fn origin(is_direct: bool, at: Moment, prompt_until: Moment) -> Origin {
 }
 
 impl Vote {
-    /// Until when it counts; the origin of time if it does not.
+    /// Returns when the vote expires, or `Moment::default()` if it is not granted.
     fn until(&self) -> Moment {
         if self.counts { self.until } else { Moment::default() }
     }
 
-    /// Whether the node may have something of ours, or come to have it, after what came of the last question.
+    /// Whether the latest request may leave a key or queue entry on the node, now or later.
     ///
-    /// Not after a refusal, unless it keeps the request, and not where the question was certainly never sent;
-    /// everything else is told to release, the silent and the failing nodes above all.
+    /// This is only ruled out if a non-waiting request was refused, or the request certainly did
+    /// not execute. In particular, a node that timed out needs a release.
     fn leaves(&self) -> bool {
         match &self.outcome {
             NodeOutcome::Pending
@@ -267,22 +268,22 @@ mod tests {
     }
 
     #[test]
-    fn a_grant_counts_only_if_it_answers_the_last_question() {
+    fn grant_counts_only_for_the_latest_request() {
         let mut votes = votes();
         votes.send(0, at(1), true).unwrap();
         votes.note(reply(1, 0, Answer::Done, Duration::ZERO), at(1));
         assert_eq!(votes.until(0), at(11));
-        // He offers what he has.
+        // A repeated request offers the vote to other waiters.
         votes.send(0, at(2), true).unwrap();
         assert_eq!(votes.until(0), at(0));
         votes.note(reply(1, 0, Answer::Done, Duration::ZERO), at(2));
-        assert_eq!(votes.until(0), at(0), "what he had is offered");
+        assert_eq!(votes.until(0), at(0), "the earlier grant is stale");
         votes.note(reply(2, 0, Answer::Done, Duration::ZERO), at(2));
         assert_eq!(votes.until(0), at(12));
     }
 
     #[test]
-    fn what_was_handed_over_counts_later_and_stands_against_an_answer_that_it_will_be() {
+    fn hand_off_survives_a_late_queued_reply() {
         let mut votes = votes();
         votes.send(1, at(1), true).unwrap();
         votes.note(reply(1, 1, Answer::Done, S(3)), at(5));
@@ -292,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_handed_over_after_a_renewal_counts_no_longer_than_that() {
+    fn late_hand_off_does_not_extend_a_renewal() {
         let mut votes = votes();
         votes.send(0, at(1), true).unwrap();
         votes.renewed(0, Some(at(16)));
@@ -301,11 +302,11 @@ mod tests {
         votes.send(1, at(1), true).unwrap();
         votes.renewed(1, None);
         votes.note(reply(1, 1, Answer::Done, S(4)), at(6));
-        assert!(votes.until(1) < at(6), "it is asked for anew");
+        assert!(votes.until(1) < at(6), "the vote must be granted again");
     }
 
     #[test]
-    fn the_validity_is_that_of_the_earliest_vote_of_the_best_quorum() {
+    fn validity_ends_when_the_last_quorum_expires() {
         let mut votes = votes();
         for (index, requested) in [(0, 1), (1, 5), (2, 3)] {
             votes.send(index, at(requested), true).unwrap();
@@ -315,11 +316,11 @@ mod tests {
     }
 
     #[test]
-    fn only_certainty_spares_a_node_the_release() {
+    fn release_reaches_every_node_that_may_have_state() {
         let taken = Answer::Taken { remaining: None };
         let failed = |failure| NodeOutcome::Failed(failure);
         let timeout = failed(NodeFailure::Timeout { after: Duration::ZERO });
-        // What came of a question that does not wait, and of one that does; and what is then told to release.
+        // Each outcome, and whether it needs a release after a non-waiting and a waiting request.
         for (outcome, expected) in [
             (NodeOutcome::Pending, [true, true]),
             (NodeOutcome::Answered(Answer::Done), [true, true]),
@@ -335,7 +336,7 @@ mod tests {
             });
             assert_eq!(notification, expected, "{outcome:?}");
         }
-        // However it ended, an earlier question may have left something.
+        // An earlier request may have left a queue entry, whatever the latest outcome is.
         let mut votes = votes();
         votes.send(0, at(1), true).unwrap();
         votes.note(reply(1, 0, Answer::Queued { remaining: None }, Duration::ZERO), at(1));

@@ -1,4 +1,5 @@
-//! Administrative operations on a real server. Each uses its own connection, so a long scan cannot delay a renewal.
+//! Administrative operations on a real server. Each uses its own connection, so a long scan cannot
+//! delay a renewal.
 
 use std::time::Duration;
 
@@ -21,7 +22,8 @@ use crate::{
     types::{diagnosis::Diagnosis, node::NodeFailure, resource::Key},
 };
 
-/// Limits each command, and the connection attempt. It outlasts a discovery query, whose errors are more specific.
+/// Limits each command, and the connection attempt. It outlasts a discovery query, whose errors are
+/// more specific.
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// Larger offsets make logs hard to correlate.
 const MAX_CLOCK_OFFSET: Duration = Duration::from_secs(1);

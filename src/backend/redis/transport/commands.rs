@@ -10,7 +10,7 @@ use crate::{
     types::{node::NodeFailure, resource::Key},
 };
 
-/// The commands of a look or a mark, on one connection.
+/// Sends commands on one connection, each with a timeout.
 pub(super) struct Commands {
     pub(super) client: Client,
     pub(super) timeout: Duration,
@@ -61,7 +61,8 @@ impl Commands {
         Ok((!value.is_null()).then(|| value.into_string().unwrap_or_default()))
     }
 
-    /// Runs a script, and loads it if the server has not cached it. Proxies need a key even if the script uses none.
+    /// Runs a script, and loads it if the server has not cached it. Proxies need a key even if the
+    /// script uses none.
     pub(super) async fn eval(
         &self,
         text: &str,

@@ -53,7 +53,8 @@ impl Endpoint {
         Ok(endpoint)
     }
 
-    /// Returns `host:port` or the socket path. Markers store this name, so its format must not change.
+    /// Returns `host:port` or the socket path. Markers store this name, so its format must not
+    /// change.
     pub(super) fn standalone_name(&self) -> Result<NodeName, ConfigError> {
         let found: &'static str = match &self.config.server {
             ServerConfig::Centralized { server } => {
@@ -288,9 +289,8 @@ mod tests {
         }
     }
 
-    // Field case 8: "no host".
     #[test]
-    fn a_password_with_a_character_that_ends_it_is_to_be_percent_encoded() {
+    fn password_delimiters_must_be_percent_encoded() {
         for login in [":hunter/2", "u:?hunter2", "hunter#2", "u/:hunter2", ":/#?"] {
             let error = parse_url(&format!("redis://{login}@h:6379/3")).unwrap_err().to_string();
             assert!(error.contains("percent-encoded") && error.contains("h:6379"), "{error}");

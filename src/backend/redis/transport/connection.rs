@@ -47,17 +47,17 @@ pub struct RedisLink {
     pub(super) task: Task,
     /// The digests of the scripts, in the order of [`Script::WORK`].
     pub(super) digests: [String; Script::WORK.len()],
-    /// The number of the next command for several operations. Counted from a random one: a proxy may mix up the
-    /// replies on several connections.
+    /// The next batch ID. It starts at a random value, to detect a proxy that mixes up the replies
+    /// of different connections.
     pub(super) numbers: AtomicU64,
-    /// What is published to this connection.
+    /// The Pub/Sub messages for this connection.
     pub(super) messages: broadcast::Receiver<Message>,
-    /// The end of the name of its channel.
+    /// The suffix of this connection's channel name.
     pub(super) channel: String,
     pub(super) subscription: Arc<Subscription>,
     pub(super) forbidden: Arc<Forbidden>,
     pub(super) route: Arc<Route>,
-    /// Told when it is the master no more.
+    /// Notified when the server can no longer be confirmed as the master.
     pub(super) is_deposed: Arc<Notify>,
     pub(super) max_batch: usize,
 }
@@ -95,7 +95,7 @@ impl Link for RedisLink {
             return ready(Err(NodeFailure::NotAdmitted { why })).left_future();
         };
         let expected = operation.clone();
-        // Not an async block: it would have room for the future twice, before and while it is awaited.
+        // An async block would store the future twice: as a capture and while awaiting it.
         let reply = send(&self.client, command, args, UNBOUNDED);
         reply
             .map(move |reply| match reply {
@@ -194,11 +194,11 @@ impl Link for RedisLink {
             tokio::select! {
                 biased;
                 message = self.messages.recv() => match message {
-                    // Somebody else's message on our channel is nothing.
+                    // Ignore messages that are not hand-offs.
                     Ok(message) => if let Some(handed_over) = read(&message) {
                         return News::HandedOver(handed_over);
                     },
-                    // Some messages were lost. Waiters that missed one ask again.
+                    // Waiters recover from lost messages by polling.
                     Err(RecvError::Lagged(_)) => {}
                     Err(RecvError::Closed) => return News::Closed("closed".to_owned()),
                 },
@@ -215,7 +215,7 @@ impl Link for RedisLink {
 
     async fn close(self) {
         self.task.abort();
-        // The task's end is all that is waited for; that it was aborted is known.
+        // Wait for the task to stop. Its cancellation error is expected.
         drop(self.task.await);
     }
 }

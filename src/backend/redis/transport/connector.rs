@@ -1,4 +1,5 @@
-//! Opens every connection of a node, for data and for discovery, with the same TLS settings and credentials.
+//! Opens every connection of a node, for data and for discovery, with the same TLS settings and
+//! credentials.
 
 use std::{
     fmt,
@@ -31,7 +32,8 @@ use crate::types::{
 const CALLBACK_LIMIT: Duration = Duration::from_secs(30);
 
 pub(super) struct Connector {
-    /// The template for each connection. Cloning it preserves TLS settings that depend on the application's fred features.
+    /// The template for each connection. Cloning it preserves TLS settings that depend on the
+    /// application's fred features.
     config: Config,
     sentinel_credentials: Option<Credentials>,
     callback: Option<CredentialsCallback>,
@@ -57,7 +59,8 @@ impl Connector {
         self.config.uses_tls()
     }
 
-    /// Resolves the address, connects and authenticates. `None` stands for the configured standalone server.
+    /// Resolves the address, connects and authenticates. `None` stands for the configured
+    /// standalone server.
     ///
     /// Cancel safe: dropping the future closes the connection.
     pub(super) async fn open(
@@ -110,7 +113,8 @@ impl Connector {
         Err(unreachable(&format!("the credentials callback {cause}")))
     }
 
-    /// Runs the callback in a task, so that a slow call still fills its cache and a panic does not stop the driver.
+    /// Runs the callback in a task, so that a slow call still fills its cache and a panic does not
+    /// stop the driver.
     fn fetch(
         &self,
         callback: CredentialsCallback,
@@ -156,7 +160,8 @@ impl Connector {
         self.handshake(config(address), purpose).await
     }
 
-    /// Keeps a fred credential provider, which is meant for the data servers, away from sentinels where possible.
+    /// Keeps a fred credential provider, which is meant for the data servers, away from sentinels
+    /// where possible.
     fn template(&self, purpose: Purpose) -> Config {
         let minimal: Config = Config {
             #[cfg(feature = "rustls")]
@@ -171,7 +176,8 @@ impl Connector {
         }
     }
 
-    /// Pairs an announced IP address with each seed's host name, because certificates rarely list IP addresses.
+    /// Pairs an announced IP address with each seed's host name, because certificates rarely list
+    /// IP addresses.
     fn tls_aliases(&self, address: &Server) -> Vec<Server> {
         let seeds: Vec<Server> = self.servers().hosts();
         if !self.uses_tls() || !is_ip(&address.host) || self.servers().is_centralized() {
@@ -190,7 +196,8 @@ impl Connector {
 
     /// Authenticates, and switches data connections to RESP3 if the server supports it.
     async fn handshake(&self, mut config: Config, purpose: Purpose) -> Result<Socket, Error> {
-        // fred sends `HELLO` as an unquoted inline command, so a password must go in `AUTH` instead.
+        // fred sends `HELLO` as an unquoted inline command, so a password must go in `AUTH`
+        // instead.
         if config.password.is_some() {
             match Socket::open(&config, RespVersion::RESP2, purpose, self.timeout).await {
                 Ok(socket) if purpose == Purpose::Data => return socket.try_resp3().await,

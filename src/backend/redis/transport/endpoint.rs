@@ -1,4 +1,4 @@
-//! The servers of a `Locker`, as a program names them.
+//! Creates nodes from the servers configured for a `Locker`.
 
 use fred::types::config::Config;
 
@@ -7,7 +7,7 @@ use crate::types::{config_error::ConfigError, node::NodeName};
 
 pub(crate) enum Server {
     Url(String),
-    /// A name, and the URL.
+    /// A node name and its URL.
     Named(String, String),
     Config(Box<Config>),
 }
@@ -39,13 +39,14 @@ impl Server {
     }
 }
 
-/// The prefix with braces around it, unless it has some: keys with the same text in braces lie in one slot of a Cluster.
+/// Returns the prefix with a hash tag, so that all keys map to one Cluster slot. A prefix that
+/// already has a hash tag is unchanged.
 #[must_use]
 pub fn in_one_slot(prefix: &str) -> String {
     let tag = prefix.split_once('{').and_then(|(_, rest)| rest.split_once('}'));
     match tag {
         Some((tag, _)) if !tag.is_empty() => prefix.to_owned(),
-        // Braces around nothing do not count.
+        // Redis ignores an empty hash tag.
         _ if prefix.is_empty() || prefix.starts_with('}') => format!("{{quorumlock}}{prefix}"),
         _ => format!("{{{prefix}}}"),
     }
@@ -58,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_deployment_without_a_server_is_none() {
+    fn deployment_without_seeds_is_rejected() {
         let server = ServerConfig::new_clustered(Vec::<(String, u16)>::new());
         let config = Config { server, ..Config::default() };
         let error =
@@ -67,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn in_a_cluster_all_keys_lie_in_one_slot() {
+    fn cluster_keys_share_one_slot() {
         assert_eq!(in_one_slot("quorumlock:"), "{quorumlock:}");
         assert_eq!(in_one_slot("app:{locks}:"), "app:{locks}:");
         for prefix in ["", "quorumlock:", "{}x", "a{b", "a}b", "}", "{", "{a}", "x{y}z{"] {

@@ -1,4 +1,4 @@
-//! What is asked of a server and written to it so that it may vote.
+//! Inspects a server and writes its marker.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -15,7 +15,7 @@ use crate::{
     types::{fencing_token, node::NodeFailure, resource::Key},
 };
 
-/// The commands that queues need. Without them waiters ask again and again.
+/// The commands that queues need. Without them, waiters fall back to polling.
 const FOR_QUEUES: [&str; 4] = ["TIME", "ZADD", "ZPOPMIN", "ZREMRANGEBYLEX"];
 
 impl Commands {
@@ -30,7 +30,8 @@ impl Commands {
         }
     }
 
-    /// Completes the inspection that [`info`](Self::info) began. `run_id` is the process that accepted the connection.
+    /// Completes the inspection that [`info`](Self::info) began. `run_id` is the process that
+    /// accepted the connection.
     pub(super) async fn inspect(
         self,
         mut info: Facts,
@@ -45,16 +46,17 @@ impl Commands {
             return Err(NodeFailure::Disconnected { cause });
         }
         if info.is_loading || info.is_cluster {
-            // Nothing else is known, and nothing else decides.
+            // The server cannot be admitted, so there is no need to read more.
             return Ok(info);
         }
         if info.unix_ms.is_none() {
-            // Redis before 7.0 does not say it in `INFO`.
+            // Older servers do not report their time in `INFO`.
             info.unix_ms = self.time().await?;
         }
         let texts = wanted.scripts.then(|| Script::WORK.map(|script| script.text_for(&run_id)));
         let loads = try_join_all(texts.iter().flatten().map(|text| self.load(text)));
-        // A failed subscription must close the connection, so a failed load may not cancel or mask it.
+        // A failed subscription must close the connection, so a failed load may not cancel or mask
+        // it.
         let (loaded, subscribed) =
             futures::join!(loads, subscription.ensure(&self, &keys.marker, &channel));
         subscribed.and(loaded)?;
@@ -69,8 +71,8 @@ impl Commands {
         if !info.may_read() {
             return Ok(info);
         }
-        // In this order: a marker that is there then shows that what was read before was not forgotten, or
-        // else it has the floor of an admission since.
+        // Read the marker last. If the node loses data during these reads, the marker reveals the
+        // loss or holds the floor of the new admission.
         let (max, kept, marker) = futures::try_join!(
             self.get(&keys.max),
             self.kept(&keys.waited),
@@ -80,30 +82,30 @@ impl Commands {
         if marker.is_none() {
             info.had_marker = self.had_marker(&keys).await?;
         } else if wanted.scripts {
-            // Newer servers may drop what came by `EVAL`, and keep what is loaded.
+            // Newer servers may evict scripts cached by `EVAL`, but keep those from `SCRIPT LOAD`.
             self.load(&Script::Mark.text_for(keys.prefix.as_str())).await?;
         }
         if let (Some(kept), Some(marker)) = (kept, marker.as_deref().and_then(Marker::parse)) {
             info.waited = waited::read(&kept, &marker.id, &run_id);
         }
         info.marker = marker;
-        // A replica that is promoted lacks the last writes, whatever is on its disk.
+        // A promoted replica can lack recent writes regardless of its persistence settings.
         if wanted.durability && info.reign.is_none() {
-            // Where that is forbidden, it is not relied on.
+            // If `CONFIG GET` is refused, treat the node as not durable.
             let policy = self.send_optional("CONFIG GET", &["append*"]).await?;
             info.is_durable = policy.is_some_and(is_durable);
         }
         Ok(info)
     }
 
-    /// The server's wall clock, in milliseconds since 1970; `None` where it does not say.
+    /// Returns the server's Unix time in milliseconds, or `None` if `TIME` is refused.
     async fn time(&self) -> Result<Option<u64>, NodeFailure> {
         let time = self.send_optional("TIME", &[]).await?;
         let time: Option<(u64, u64)> = time.and_then(|time| time.convert().ok());
         Ok(time.map(|(s, us)| s.saturating_mul(1_000).saturating_add(us / 1_000)))
     }
 
-    /// The record of another client. A client that may not read it waits for longer.
+    /// Reads the stored quarantine time. If the read is refused, this client only waits longer.
     async fn kept(&self, key: &Key) -> Result<Option<String>, NodeFailure> {
         match self.get(key).await {
             Err(NodeFailure::Rejected { .. }) => Ok(None),
@@ -111,8 +113,8 @@ impl Commands {
         }
     }
 
-    /// Whether this process knows one of the scripts that write a marker. They are called so that they write
-    /// nothing: as if another marker had been seen, or another process.
+    /// Returns whether the server has cached a script that writes markers. Each is called with a
+    /// mismatching marker or `run_id`, so that it writes nothing.
     async fn had_marker(&self, keys: &FleetKeys) -> Result<bool, NodeFailure> {
         let own = digest(&Script::Mark.text_for(keys.prefix.as_str()));
         let [marker, max] = [&keys.marker, &keys.max].map(Key::as_str);
@@ -147,9 +149,9 @@ impl Commands {
         Ok(forbidden.split_whitespace().map(str::to_owned).collect())
     }
 
-    /// Who has a lock, and for how long at least.
+    /// Returns a key's value and remaining TTL.
     pub(super) async fn holder(self, key: Key) -> Result<Option<(String, Duration)>, NodeFailure> {
-        // In this order: what is left is never another's.
+        // Read the TTL first, so that an owner is never reported with its successor's TTL.
         let left = self.send("PTTL", &[key.as_str()]).await?;
         let left = left.as_i64().and_then(|ms| u64::try_from(ms).ok());
         let lock_value = self.get(&key).await?;
@@ -164,7 +166,8 @@ impl Commands {
     ) -> Result<bool, NodeFailure> {
         let (text, floor) = (marker.to_string(), marker.floor.to_string());
         let args = [
-            // By its text: so the first marker and that the server knows the script come in one step.
+            // `EVAL` caches the script and writes the marker atomically, which `had_marker` relies
+            // on.
             &Script::Mark.text_for(keys.prefix.as_str()),
             "2",
             keys.marker.as_str(),
@@ -184,7 +187,7 @@ impl Commands {
     }
 }
 
-/// Reads the reply to `CONFIG GET`.
+/// Returns whether a `CONFIG GET` reply shows that every write is synced to disk.
 fn is_durable(policy: Value) -> bool {
     let policy: BTreeMap<String, String> = policy.convert().unwrap_or_default();
     let is = |name: &str, wanted: &str| policy.get(name).is_some_and(|value| value == wanted);

@@ -1,16 +1,17 @@
-//! A Redis or Valkey server as a [`Node`], through fred.
+//! Implements [`Node`] for Redis and Valkey servers, using fred.
 //!
-//! One fred client is one connection and is never reconnected: after a loss a new client is made.
-//! fred's own reconnecting would replay what was queued and would let commands flow before the old
-//! connection is known to be dead.
+//! Each fred client serves one connection, and is replaced when that connection is lost. fred's own
+//! reconnection would replay queued commands, and would send new ones before the old connection is
+//! known to be dead.
 //!
 //! Invariants:
 //!
-//! 1. Scripts go out as custom commands, because fred ignores options on `eval` and `evalsha`.
-//! 2. Each has one attempt, and no timeout of fred's own, which would be one more timer for each: the lane, which
-//!    bounds what it waits for, has one for all. fred also takes commands after its connection has ended, and never
-//!    answers them: the lane, which hears of the end, answers what was in flight.
-//! 3. A call's future is polled to its end by the lane: fred sends what a dropped future asked for.
+//! 1. Scripts are sent as custom commands, because fred ignores options on `eval` and `evalsha`.
+//! 2. Each call has one attempt and no fred timeout; the driver uses one timer for all calls. fred
+//!    accepts commands after its connection closes and never completes them, so the driver fails
+//!    the calls in flight when it detects the closure.
+//! 3. The driver polls each call to completion, because fred sends a command even if its future is
+//!    dropped.
 
 mod config;
 mod reply;
@@ -73,7 +74,8 @@ const NOT_SERVERLESS: ConfigError = ConfigError::Incompatible {
     requirement: "a single standalone or Cluster URL",
 };
 
-/// A standalone Redis or Valkey server, or the master of a Sentinel or Cluster deployment. `Debug` omits the credentials.
+/// A standalone Redis or Valkey server, or the master of a Sentinel or Cluster deployment. `Debug`
+/// omits the credentials.
 pub struct RedisNode {
     name: NodeName,
     connector: Arc<Connector>,
@@ -84,22 +86,25 @@ pub struct RedisNode {
 }
 
 impl RedisNode {
-    /// A node from a URL: `redis://[[user]:password@]host[:port][/database]`, or `rediss://` for TLS
-    /// with the feature `rustls`. `connect_timeout` bounds each attempt to connect.
+    /// Creates a node from a URL of the form `redis://[[user]:password@]host[:port][/database]`.
+    ///
+    /// Use `rediss://` for TLS, which requires the `rustls` feature. `connect_timeout` limits each
+    /// connection attempt.
     ///
     /// # Errors
     ///
-    /// [`ConfigError`], which names the URL without its credentials.
+    /// Returns [`ConfigError`] if the URL is invalid or not standalone. The error omits
+    /// credentials.
     pub fn from_url(url: &str, connect_timeout: Duration) -> Result<Self, ConfigError> {
         let options = ConnectOptions { timeout: connect_timeout, ..ConnectOptions::default() };
         Self::standalone(Endpoint::parse_standalone(url)?, &options)
     }
 
-    /// A node from a fred configuration for one server that stands alone.
+    /// Creates a node from the fred configuration of a standalone server.
     ///
     /// # Errors
     ///
-    /// [`ConfigError`] for a cluster or sentinel configuration.
+    /// Returns [`ConfigError`] for a Cluster or Sentinel configuration.
     pub fn from_config(config: Config, connect_timeout: Duration) -> Result<Self, ConfigError> {
         let options = ConnectOptions { timeout: connect_timeout, ..ConnectOptions::default() };
         Self::standalone(config.into(), &options)
@@ -156,7 +161,7 @@ impl RedisNode {
         })
     }
 
-    /// The same node under another name.
+    /// Sets the node's name.
     #[must_use]
     pub fn named(self, name: NodeName) -> Self {
         Self { name, ..self }

@@ -1,4 +1,4 @@
-//! Replies and errors of fred as what they say about an operation.
+//! Converts fred's replies and errors into operation outcomes.
 
 use std::time::Duration;
 
@@ -21,10 +21,10 @@ use crate::{
 
 pub(super) const CLOSED: &str = "the connection was closed";
 
-/// Reads a reply, and makes sure that it is the one to this operation.
+/// Decodes a reply, and verifies that it belongs to this operation.
 ///
-/// RESP has no request ids: replies are matched by their order alone. One that is out of step would be
-/// taken for another's vote, so the connection is given up at the first sign of it.
+/// RESP has no request IDs, so replies are matched by order alone. A mismatched reply could count
+/// as another owner's vote, so the first mismatch closes the connection.
 pub(super) fn decode(value: &Value, requested: &Operation) -> Outcome {
     let reply = value.as_str();
     let expected = match requested {
@@ -43,18 +43,18 @@ pub(super) fn decode(value: &Value, requested: &Operation) -> Outcome {
             Err(out_of_step())
         };
     }
-    // Behind the owner id it says what he is called.
+    // The client's identity follows the owner ID.
     let is_ours =
         |to: &str| requested.owner().is_some_and(|owner| to.starts_with(owner.text().as_str()));
     decode_response(reply.as_deref(), requested, is_ours)
 }
 
-/// Parses the grant that `hand_off` in `lock.lua` publishes.
+/// Parses a hand-off notification published by `lock.lua`.
 pub(super) fn handed_over(text: &str) -> Option<HandedOver> {
     let mut words = text.split(' ');
     let owner = OwnerId::parse(words.next()?)?;
     let number = words.next()?.parse().ok()?;
-    // A clock that was set back says nothing about how long it took.
+    // The wait is negative if the server's clock stepped back. Treat that as zero.
     let waited: i64 = words.next()?.parse().ok()?;
     let waited = Duration::from_micros(u64::try_from(waited).unwrap_or(0));
     let token = words.next()?.parse().ok()?;
@@ -66,7 +66,7 @@ pub(super) fn handed_over(text: &str) -> Option<HandedOver> {
     })
 }
 
-/// Reads what a script said, if it was said to whoever asked.
+/// Decodes a script's response, and checks its recipient with `is_ours`.
 fn decode_response(
     reply: Option<&str>,
     requested: &Operation,
@@ -85,8 +85,7 @@ fn decode_response(
     }
 }
 
-/// Reads the lines of a reply to the command of that number. One that is out of step makes all of them
-/// doubtful.
+/// Decodes the reply to batch `number`. One mismatched line puts the whole batch in doubt.
 pub(super) fn decode_batch(
     reply: Option<&str>,
     number: u64,
@@ -104,23 +103,23 @@ pub(super) fn decode_batch(
     if is_complete { Ok(outcomes) } else { Err(out_of_step()) }
 }
 
-/// What a failed call says about the operation. In doubt, that it may have run.
+/// Classifies a failed call. If in doubt, assumes that the operation may have executed.
 pub(super) fn failed_call(error: &Error, timeout: Duration) -> NodeFailure {
     let details = of_script(error.details());
     if details.starts_with("NOSCRIPT") {
         return NodeFailure::NoScript;
     }
     if details.starts_with("MOVED") {
-        // The keys are on another server of the Cluster by now.
+        // The slot has moved to another Cluster node.
         return NodeFailure::Disconnected { cause: details.to_owned() };
     }
-    #[expect(clippy::wildcard_enum_match_arm, reason = "fred has more kinds with more features")]
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the variants depend on fred features")]
     match error.kind() {
         ErrorKind::Timeout => NodeFailure::Timeout { after: timeout },
         ErrorKind::IO | ErrorKind::Canceled | ErrorKind::Protocol | ErrorKind::Parse => {
             NodeFailure::Disconnected { cause: io_message(details) }
         }
-        // Mostly an error that the server sent. The rest is fred's own, and no more certain.
+        // Usually an error reply. fred's remaining errors leave the outcome equally uncertain.
         _ => NodeFailure::Rejected { message: with_advice(details) },
     }
 }
@@ -140,7 +139,7 @@ pub(super) fn is_transient(error: &str) -> bool {
     PREFIXES.iter().any(|prefix| error.starts_with(prefix))
 }
 
-/// The error of a command in a script. Redis before 7.0 says in front of it where in the script it came up.
+/// Strips the script location that Redis before 7.0 prepends to a command's error.
 fn of_script(error: &str) -> &str {
     let is_old = error.starts_with("ERR Error running script") || error.starts_with("@user_script");
     let after_location = || error.split_once("user_script:")?.1.split_once(": ");
@@ -159,7 +158,8 @@ fn with_advice(error: &str) -> String {
     format!("{error}{advice}")
 }
 
-/// Classifies a failed connection attempt. `sent` holds the credentials, which an error reply may echo.
+/// Classifies a failed connection attempt. `sent` holds the credentials, which an error reply may
+/// echo.
 pub(super) fn not_connected(
     error: &Error,
     uses_tls: bool,
@@ -169,7 +169,7 @@ pub(super) fn not_connected(
     let is_permanent: bool =
         ["ERR AUTH", "NOPERM", "DB index"].iter().any(|part| details.contains(part));
     let unfit = |reason: String| NodeFailure::Unfit { reason };
-    #[expect(clippy::wildcard_enum_match_arm, reason = "fred has more kinds with more features")]
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the variants depend on fred features")]
     match error.kind() {
         ErrorKind::Timeout => timed_out(uses_tls),
         ErrorKind::IO if !uses_tls && details.contains("ConnectionReset") => unreachable(
@@ -189,7 +189,8 @@ pub(super) fn not_connected(
     }
 }
 
-/// The failure of a connection attempt that timed out. A plaintext server does not reply to a TLS handshake.
+/// The failure of a connection attempt that timed out. A plaintext server does not reply to a TLS
+/// handshake.
 pub(super) fn timed_out(uses_tls: bool) -> NodeFailure {
     let hint: &str =
         if uses_tls { "; perhaps the server does not speak TLS on this port" } else { "" };
@@ -252,7 +253,7 @@ mod tests {
     use crate::types::{owner_id::OwnerId, resource::Key};
 
     #[test]
-    fn what_is_handed_over_is_read_and_nothing_else() {
+    fn only_valid_hand_off_notifications_parse() {
         let owner = OwnerId::random();
         let read = |rest: &str| handed_over(&format!("{owner}{rest}"));
         let notification = |waited, token| {
@@ -270,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_in_a_script_is_read_on_servers_of_any_age() {
+    fn script_errors_parse_across_server_versions() {
         let wrong_type = "WRONGTYPE Operation against a key: x";
         for index in
             ["", "@user_script:12: ", "ERR Error running script (call to f_0a): @user_script:7: "]
@@ -282,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn one_line_that_is_out_of_step_makes_all_doubtful() {
+    fn mismatched_line_fails_the_whole_batch() {
         let extend = |owner| Operation::Extend { key: Key::new("k"), owner, ttl_ms: 1 };
         let requested = [OwnerId::random(), OwnerId::random()].map(extend);
         let decode = |reply: &str| decode_batch(Some(reply), 7, &requested);

@@ -1,4 +1,4 @@
-//! Operations as the commands that they are.
+//! Encodes operations as Redis commands.
 
 use fred::{bytes::Bytes, types::Value};
 
@@ -7,12 +7,12 @@ use crate::{
     types::{owner_id::OwnerId, resource::Key},
 };
 
-/// What stands between the prefix of all keys and the number of a connection, in the name of its channel.
+/// The part of a channel name between the key prefix and the connection's suffix.
 pub(super) const CHANNEL: &str = "to:";
 
-/// A server needs less than a millisecond for them.
+/// The maximum batch size. A server executes such a batch in under a millisecond.
 pub(super) const MAX_BATCH: usize = 64;
-/// The same where there is one server: it works on some while the client reads the answers to the others.
+/// Smaller batches keep a single server busy while the client processes earlier replies.
 pub(super) const MAX_SINGLE_NODE_BATCH: usize = 32;
 
 /// Encodes the requests of one connection.
@@ -24,13 +24,13 @@ pub(super) struct Encoder<'a> {
 }
 
 impl Encoder<'_> {
-    /// `None` for a script that is not part of a node's work.
+    /// Returns `None` for a script that is not in [`Script::WORK`].
     fn digest_of(&self, script: Script) -> Option<&str> {
         let index = Script::WORK.iter().position(|work| *work == script)?;
         self.digests.get(index).map(String::as_str)
     }
 
-    /// The command for an operation.
+    /// Returns the command name and arguments for an operation.
     pub(super) fn request(
         &self,
         operation: &Operation,
@@ -62,7 +62,7 @@ impl Encoder<'_> {
         Some(("EVALSHA", args.into_values()))
     }
 
-    /// Where it hears of what is handed over.
+    /// Appends the channel for hand-off notifications, or `-` if there is no subscription.
     fn put_channel(&self, fleet: &FleetKeys, args: &mut Arguments) {
         if let Some(channel) = self.channel {
             args.put_parts([fleet.prefix.as_str(), CHANNEL, channel]);
@@ -71,7 +71,7 @@ impl Encoder<'_> {
         }
     }
 
-    /// The arguments of the command of that number for several operations; `None` if they cannot go together.
+    /// Returns the arguments of batch `number`, or `None` if the operations cannot be batched.
     pub(super) fn batched(
         &self,
         number: u64,
@@ -84,8 +84,8 @@ impl Encoder<'_> {
     }
 }
 
-/// The arguments as `batch.lua` has them; `None` if there is one among the operations that is no script, or if they
-/// are of too many kinds.
+/// Encodes the arguments of `batch.lua`. Returns `None` if an operation is not a script, or there
+/// are too many distinct kinds.
 fn batched(
     digest: &str,
     number: u64,
@@ -134,22 +134,23 @@ fn batched(
     Some(args.into_values())
 }
 
-/// A kind's character, from '0' on.
+/// Encodes a kind's index as one character, starting at `0`.
 fn character_of(kind: usize) -> Option<char> {
     let byte = u8::try_from(kind).ok()?.checked_add(b'0')?;
     byte.is_ascii_graphic().then_some(byte.into())
 }
 
-/// The arguments of one command. They share their memory: one at a time they would cost more than all else.
+/// The arguments of one command. They share a buffer, because separate allocations would dominate
+/// the cost of a request.
 #[derive(Debug)]
 struct Arguments {
     text: String,
-    /// Where each ends.
+    /// The end offset of each argument in `text`.
     ends: Vec<usize>,
 }
 
 impl Arguments {
-    /// With room for those of so many operations, unless their keys are long.
+    /// Preallocates for this many operations with keys of typical length.
     fn of(operations: usize) -> Self {
         let [text, ends] = [160, 4].map(|of_one: usize| of_one.saturating_mul(operations));
         Self {
@@ -158,7 +159,7 @@ impl Arguments {
         }
     }
 
-    /// What was written last is a whole argument.
+    /// Terminates the current argument.
     fn end(&mut self) {
         self.ends.push(self.text.len());
     }
@@ -174,7 +175,7 @@ impl Arguments {
         self.end();
     }
 
-    /// Not by `Display`, which takes several times as long.
+    /// Appends a number without using `Display`, which is several times slower.
     fn put_number(&mut self, number: u64) {
         push_digits(&mut self.text, number);
         self.end();
@@ -200,10 +201,10 @@ fn push_digits(text: &mut String, number: u64) {
     text.push(char::from(b'0'.wrapping_add(digit)));
 }
 
-/// An operation that is a script, with what that takes.
+/// A script invocation and its parameters.
 struct Run<'a> {
     script: Script,
-    /// What it is called among others.
+    /// The operation's name in a batch.
     name: &'static str,
     key: &'a Key,
     owner: OwnerId,
@@ -236,12 +237,12 @@ impl<'a> Run<'a> {
         Some(Self { script, name, key, owner: *owner, numbers })
     }
 
-    /// Whether it takes the lock's key alone.
+    /// Whether the script only accesses the lock key.
     fn is_for_one_key(&self) -> bool {
         self.script == Script::Extend
     }
 
-    /// The keys of one that goes alone.
+    /// Appends the key count and keys of an unbatched operation.
     fn put_keys(&self, fleet: &FleetKeys, args: &mut Arguments) {
         args.put_count(if self.is_for_one_key() { 1 } else { 5 });
         args.put(self.key.as_str());
@@ -253,12 +254,12 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// The resource's counter, or the queue of its lock.
+    /// Appends the key of the resource's fencing counter or wait queue.
     fn put_beside(&self, kind: &str, fleet: &FleetKeys, args: &mut Arguments) {
         args.put_parts([fleet.prefix.as_str(), kind, fleet.name_of(self.key)]);
     }
 
-    /// Whether it differs from the other in its keys and its owner only.
+    /// Whether the two invocations differ only in their keys and owner.
     fn is_like(&self, other: &Self) -> bool {
         self.script == other.script && self.numbers == other.numbers
     }
@@ -273,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn what_goes_together_says_once_what_it_has_in_common() {
+    fn batch_encodes_shared_parameters_once() {
         let keys = FleetKeys::with_prefix("q:").called("pod-7");
         let epoch = Ballot { keys, mark: "m".to_owned() };
         let owners = [1, 2, 3, 4].map(|id| OwnerId::parse(&format!("{id:032x}")).unwrap());
@@ -302,13 +303,13 @@ mod tests {
     }
 
     #[test]
-    fn there_are_characters_for_as_many_kinds_as_may_go_together() {
+    fn kind_encoding_covers_a_full_batch() {
         assert_eq!(character_of(MAX_BATCH - 1), Some('o'));
         assert_eq!(character_of(usize::MAX), None);
     }
 
     #[test]
-    fn each_argument_is_what_was_put_there() {
+    fn arguments_round_trip() {
         let mut args = Arguments::of(1);
         args.put("digest");
         args.put_count(2);

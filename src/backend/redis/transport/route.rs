@@ -70,7 +70,8 @@ impl Route {
 
     /// Whether a new connection to the configured address would reach a master.
     ///
-    /// A second connection finds out, so that the node's state stays `Refused` until the address has moved.
+    /// A second connection finds out, so that the node's state stays `Refused` until the address
+    /// has moved.
     pub(super) async fn now_leads_to_master(&self) -> bool {
         let Self::Address { connector, next_check } = self else { return false };
         {
@@ -90,8 +91,8 @@ impl Route {
     }
 }
 
-/// Whether another client has adopted this master. Clients only write a marker after adoption, but a marker that was
-/// replicated, or that predates the latest promotion, proves nothing.
+/// Whether another client has adopted this master. Clients only write a marker after adoption, but
+/// a marker that was replicated, or that predates the latest promotion, proves nothing.
 fn proves_adoption(marker: Option<&Marker>, info: &Facts) -> bool {
     let own: Option<&Marker> = marker.filter(|marker| marker.run_id == info.run_id);
     let epochs = own.and_then(|marker| marker.reign.as_ref()).zip(info.reign.as_ref());

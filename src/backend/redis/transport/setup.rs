@@ -1,4 +1,4 @@
-//! What is asked on a new connection first, and what is left of the old ones.
+//! Identifies a new connection and kills its predecessors on the server.
 
 use super::{commands::Commands, reply::unreachable};
 use crate::{
@@ -13,7 +13,8 @@ const NO_RUN_ID: &str = "INFO reports no usable run_id, so restarts and failover
     serverless service that never loses an acknowledged write, use single_node(url) with serverless()";
 
 impl Commands {
-    /// Identifies this connection and kills the `stale` ones. Also returns whether all of them are known to be closed.
+    /// Identifies this connection and kills the `stale` ones. Also returns whether all of them are
+    /// known to be closed.
     pub(super) async fn set_up(
         &self,
         stale: &[LinkId],
@@ -22,7 +23,8 @@ impl Commands {
         let info: String = self.send("INFO", &["server"]).await?.into_string().unwrap_or_default();
         let run_id: String = run_id(&info).to_owned();
         if is_serverless {
-            // Client IDs are only unique within one process, so `CLIENT KILL` could hit another client.
+            // Client IDs are only unique within one process, so `CLIENT KILL` could hit another
+            // client.
             return Ok((LinkId { run_id, client_id: None }, stale.is_empty()));
         }
         if !identifies_process(&run_id) {
@@ -36,15 +38,16 @@ impl Commands {
         Ok((LinkId { run_id, client_id: client_id.and_then(|id| id.as_i64()) }, has_ended_stale))
     }
 
-    /// Closes what is left of an old connection to the same process, unread. Should the server not
-    /// let us, a command in its buffers can still run later; its ttl bounds what that leaves.
+    /// Kills an old connection to the same process, discarding its buffered commands. Returns
+    /// `false` if that is not possible. The commands may then still execute, and any lock they set
+    /// lasts until its TTL expires.
     async fn kill(&self, old: &LinkId) -> Result<bool, NodeFailure> {
         let Some(id) = old.client_id else { return Ok(false) };
         Ok(self.send_optional("CLIENT KILL", &["ID", &id.to_string()]).await?.is_some())
     }
 }
 
-/// What a failure in this means for the attempt to connect.
+/// Classifies a setup failure as permanent or retryable.
 pub(super) fn cannot_serve(failure: &NodeFailure) -> NodeFailure {
     if let NodeFailure::Unreachable { .. } = failure {
         return failure.clone();

@@ -16,8 +16,8 @@ use tokio_util::task::AbortOnDropHandle;
 use super::reply::{CLOSED, failed_call, is_transient, unreachable};
 use crate::types::node::NodeFailure;
 
-/// How many hand-off notifications a data connection buffers. Waiters that miss one retry later. fred allocates eight
-/// buffers of this size.
+/// How many hand-off notifications a data connection buffers. Waiters that miss one retry later.
+/// fred allocates eight buffers of this size.
 const NOTIFICATION_BUFFER: usize = 128;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -67,7 +67,8 @@ impl Socket {
             tokio::select! {
                 biased;
                 error = closed(&mut task) => return Err(error),
-                // fred checks the state before it subscribes to the event, so it can miss the event.
+                // fred checks the state before it subscribes to the event, so it can miss the
+                // event.
                 _ = tokio::time::timeout(POLL_INTERVAL, client.wait_for_connect()) => {}
             }
         }
@@ -88,7 +89,8 @@ impl Socket {
     }
 }
 
-/// Runs `requests` until the connection closes. fred accepts commands after that, but never replies to them.
+/// Runs `requests` until the connection closes. fred accepts commands after that, but never replies
+/// to them.
 ///
 /// The connection must be dropped after an error.
 pub(super) async fn while_open<T>(
@@ -120,10 +122,10 @@ pub(super) async fn request(
         .map_err(|error| failed_call(&error, timeout))
 }
 
-/// To fred a timeout of zero means none at all.
+/// fred treats a zero timeout as no timeout.
 pub(super) const UNBOUNDED: Duration = Duration::ZERO;
 
-/// Sends one command with the options that a vote needs. See the invariants of [`redis`](super).
+/// Sends one command without retries. See the invariants of [`transport`](super).
 pub(super) fn send(
     client: &Client,
     command: &'static str,

@@ -1,4 +1,4 @@
-//! A connection's subscription to hand-over notifications. Without one, waiters poll.
+//! A connection's subscription to hand-off notifications. Without one, waiters poll.
 //!
 //! fred expects no reply to `SUBSCRIBE`, so an error reply is delivered to the next command and the
 //! connection must be closed. The client therefore checks its ACL permissions first, and never
@@ -21,7 +21,8 @@ use super::{
 use crate::types::{node::NodeFailure, resource::Key};
 
 const SUBSCRIBE: &str = "SUBSCRIBE";
-/// This many consecutive failures count as a refusal: a proxy may close the connection instead of sending an error.
+/// This many consecutive failures count as a refusal: a proxy may close the connection instead of
+/// sending an error.
 const MAX_FAILURES: u32 = 3;
 
 const MAY_SUBSCRIBE: &str = include_str!("lua/may_subscribe.lua");

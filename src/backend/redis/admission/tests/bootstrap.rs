@@ -1,21 +1,21 @@
-//! Where no node remembers the fleet.
+//! Admission when no node has a marker.
 
 use super::*;
 
 #[test]
-fn who_knows_the_fleet_raises_the_wait_of_a_node() {
+fn client_that_knows_the_fleet_extends_quarantine() {
     let mut case = Case::voting(3);
     let short = |max_ttl_ms| Marker { state: MarkState::Waiting, max_ttl_ms, ..case.marker(0) };
     for marker in [short(0), short(5_000)] {
         case.mark(0, MS(0), &marker);
-        // Another client may be founding the fleet, and this one have seen a node that it has admitted.
+        // Another client may be midway through bootstrapping the fleet.
         assert!(!matches!(case.verdict(0, MS(299)), Verdict::Write(_)));
         assert_eq!(case.written(0, MS(300)), Marker { max_ttl_ms: TTL_MS, ..marker });
     }
 }
 
 #[test]
-fn a_fleet_that_no_node_knows_waits_for_a_second_and_is_looked_at_once_more() {
+fn empty_fleet_waits_one_second_and_is_reinspected() {
     for nodes in [1, 3, 5] {
         let mut case = Case::fresh(nodes);
         for index in 0..nodes {
@@ -33,18 +33,18 @@ fn a_fleet_that_no_node_knows_waits_for_a_second_and_is_looked_at_once_more() {
 }
 
 #[test]
-fn a_fleet_of_which_a_node_remembers_or_is_away_is_not_new() {
+fn used_or_unreachable_node_prevents_bootstrap() {
     type Change = fn(&mut Case);
     let changes: [(&str, Change); 4] = [
-        ("it is away", |case| case.away(2)),
-        ("it may not be read", |case| {
+        ("unreachable", |case| case.away(2)),
+        ("unreadable", |case| {
             case.change(2, MS(0), |info| info.forbidden = vec!["GET".to_owned()]);
         }),
-        ("it knows of locks", |case| {
+        ("quarantined", |case| {
             let marker = Marker { state: MarkState::Waiting, max_ttl_ms: 5_000, ..case.marker(2) };
             case.mark(2, MS(0), &marker);
         }),
-        ("it remembers", |case| case.mark(2, MS(0), &case.marker(2))),
+        ("admitted", |case| case.mark(2, MS(0), &case.marker(2))),
     ];
     for (what, change) in changes {
         let mut case = Case::fresh(3);
@@ -63,18 +63,18 @@ fn a_fleet_of_which_a_node_remembers_or_is_away_is_not_new() {
 }
 
 #[test]
-fn a_process_that_has_had_a_marker_waits_for_the_ttl() {
+fn process_that_lost_its_marker_is_quarantined() {
     let mut case = Case::fresh(3);
     case.change(0, MS(0), |info| info.had_marker = true);
     assert_eq!(case.written(0, MS(0)).max_ttl_ms, TTL_MS);
     case.fleet.is_existing = true;
-    assert_eq!(case.written(1, MS(0)).max_ttl_ms, TTL_MS, "nor one of a fleet that exists");
+    assert_eq!(case.written(1, MS(0)).max_ttl_ms, TTL_MS, "existing fleet");
     case.mark(1, MS(0), &Marker { state: MarkState::Waiting, max_ttl_ms: 0, ..case.marker(1) });
-    assert_eq!(case.written(1, MS(0)).max_ttl_ms, TTL_MS, "whatever others write");
+    assert_eq!(case.written(1, MS(0)).max_ttl_ms, TTL_MS, "overrides a bootstrap marker");
 }
 
 #[test]
-fn a_new_fleet_does_not_wait_whenever_all_nodes_have_forgotten() {
+fn new_fleet_skips_quarantine_if_all_nodes_are_empty() {
     let mut case = Case::voting(3);
     case.fleet.is_new = true;
     let flushed = |info: &mut Facts| (info.marker, info.had_marker) = (None, true);
@@ -91,7 +91,7 @@ fn a_new_fleet_does_not_wait_whenever_all_nodes_have_forgotten() {
 }
 
 #[test]
-fn a_new_fleet_of_which_a_node_remembers_or_is_away_waits_as_any_other() {
+fn new_fleet_is_quarantined_if_a_node_is_used_or_unreachable() {
     let mut case = Case::voting(3);
     case.fleet.is_new = true;
     case.change(0, MS(0), |info| info.marker = None);

@@ -1,15 +1,15 @@
-//! The master of a deployment: another server may have been it in between.
+//! Admission across Sentinel and Cluster failovers.
 
 use super::*;
 use crate::backend::redis::protocol::Reign;
 
 #[test]
-fn a_master_that_was_replaced_meanwhile_may_have_forgotten() {
+fn reinstated_master_is_quarantined() {
     let reign = |failover, replid2: &str| Some(Reign { failover, replid2: replid2.to_owned() });
     let mut case = Case::voting(1);
     case.change(0, MS(0), |info| info.reign = reign(3, "0a"));
     let counted = case.written(0, MS(0));
-    assert_eq!(counted, Marker { reign: reign(3, "0a"), ..case.marker(0) }, "from now on");
+    assert_eq!(counted, Marker { reign: reign(3, "0a"), ..case.marker(0) }, "baseline");
     case.mark(0, MS(0), &counted);
     for same in ["0a", "00"] {
         case.change(0, MS(0), |info| info.reign = reign(3, same));
@@ -23,7 +23,7 @@ fn a_master_that_was_replaced_meanwhile_may_have_forgotten() {
 }
 
 #[test]
-fn a_promoted_replica_without_a_marker_is_no_new_fleet() {
+fn promoted_replica_without_marker_is_quarantined() {
     for (failover, expected) in [(0, 0), (1, TTL_MS)] {
         let mut case = Case::fresh(1);
         let reign = Some(Reign { failover, replid2: "0".to_owned() });

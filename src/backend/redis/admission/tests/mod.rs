@@ -1,4 +1,4 @@
-//! What a client sees, and what it makes of it.
+//! Admission verdicts for given observations.
 
 mod bootstrap;
 mod deployment;
@@ -13,13 +13,13 @@ use crate::{
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
 const TTL_MS: u64 = 10_000;
-/// For so long a node waits that may have forgotten.
+/// The quarantine duration: the TTL plus drift.
 const WAIT: Duration = Duration::from_millis(10_102);
-/// The date in all of these, and the floor that belongs to it.
+/// The wall clock in these tests, and the floor derived from it.
 const TODAY_MS: u64 = 1_800_000_000_000;
 const TODAYS_FLOOR: u64 = 200_000_000_000 << 11;
 
-/// What a client sees, and when.
+/// A client's view of a fleet. Times are relative to `start`.
 struct Case {
     fleet: Fleet,
     view: FleetView,
@@ -52,7 +52,7 @@ fn info(index: usize) -> Facts {
 }
 
 impl Case {
-    /// So many nodes that never saw the library.
+    /// Creates a fleet of empty nodes.
     fn fresh(nodes: usize) -> Self {
         let names = names(nodes);
         let fleet = Fleet {
@@ -78,7 +78,7 @@ impl Case {
         case
     }
 
-    /// So many nodes that vote, known for long.
+    /// Creates a fleet of admitted nodes.
     fn voting(nodes: usize) -> Self {
         let mut case = Self::fresh(nodes);
         for index in 0..nodes {
@@ -111,7 +111,7 @@ impl Case {
         }
     }
 
-    /// A look is answered after so long.
+    /// Records an inspection that completes `after` the start.
     fn see(&mut self, index: usize, info: Facts, after: Duration) {
         let now = self.start.plus(after);
         let before = self.view.nodes[index].take();
@@ -119,7 +119,7 @@ impl Case {
         self.fleet.note(&mut self.view, now, TODAY_MS);
     }
 
-    /// A look finds the node as before, but for this.
+    /// Repeats the previous observation with `change` applied.
     fn change(&mut self, index: usize, after: Duration, change: impl FnOnce(&mut Facts)) {
         let mut info = self.view.nodes[index].as_ref().unwrap().info.clone();
         change(&mut info);
@@ -146,7 +146,7 @@ impl Case {
         *marker
     }
 
-    /// Does what the verdict says, and sees it.
+    /// Writes and observes the marker that the verdict requires.
     #[track_caller]
     fn write(&mut self, index: usize, after: Duration) -> Marker {
         let marker = Marker { id: format!("{index:031}x"), ..self.written(index, after) };
@@ -170,30 +170,30 @@ impl Case {
 }
 
 #[test]
-fn a_node_with_the_marker_of_its_process_votes() {
+fn node_with_current_marker_votes() {
     let case = Case::voting(3);
     assert_eq!(case.verdict(0, MS(0)), Verdict::Vote);
     assert_eq!(case.fleet.covers(0, &case.view), Some(TTL_MS));
 }
 
 #[test]
-fn a_node_that_was_not_seen_or_is_loading_is_unknown() {
+fn uninspected_or_loading_node_has_no_verdict() {
     let mut case = Case::voting(3);
     case.view.nodes[0] = None;
     assert_eq!(case.verdict(0, MS(0)), Verdict::Unknown);
     let mut case = Case::voting(3);
-    // Whatever else it says.
+    // Loading takes precedence over a refusal.
     case.change(0, MS(0), |info| (info.is_loading, info.is_master) = (true, false));
     assert_eq!(case.verdict(0, MS(0)), Verdict::Unknown);
 }
 
 #[test]
-fn a_node_that_may_have_forgotten_waits_for_the_longest_ttl_and_keeps_its_id_when_it_is_admitted() {
+fn possible_data_loss_quarantines_for_the_longest_ttl() {
     type Change = fn(&mut Facts);
     let changes: [(&str, Change); 3] = [
         ("restarted with its data", |info| info.run_id = "another".to_owned()),
         ("flushed", |info| info.marker = None),
-        ("another's data", |info| {
+        ("another node's data", |info| {
             info.marker = info.marker.as_ref().map(|text| text.replace("node: n0", "node: n1"));
         }),
     ];
@@ -201,15 +201,15 @@ fn a_node_that_may_have_forgotten_waits_for_the_longest_ttl_and_keeps_its_id_whe
         let mut case = Case::voting(3);
         let covers = |case: &Case| case.fleet.covers(0, &case.view);
         case.change(0, MS(0), change);
-        assert_eq!(covers(&case), None, "{what}: nothing is extended there yet");
-        assert_eq!(case.written(0, MS(0)).id, "f".repeat(32), "{what}: each wait has its own id");
+        assert_eq!(covers(&case), None, "{what}: extensions are not allowed yet");
+        assert_eq!(case.written(0, MS(0)).id, "f".repeat(32), "{what}: new marker ID");
         let waiting = case.write(0, MS(0));
         assert_eq!((waiting.state, waiting.max_ttl_ms), (MarkState::Waiting, TTL_MS), "{what}");
         assert_eq!(waiting.released_max_ttl_ms, Some(V1_MAX_TTL_MS));
-        assert_eq!(covers(&case), Some(TTL_MS), "{what}: what is held there can be extended");
+        assert_eq!(covers(&case), Some(TTL_MS), "{what}: held locks can be extended");
         case.waits(0, WAIT);
         let inspect = Verdict::InspectOthers { after: case.start.plus(WAIT) };
-        assert_eq!(case.verdict(0, WAIT), inspect, "they tell what they have granted");
+        assert_eq!(case.verdict(0, WAIT), inspect, "the floor needs the other counters");
         for index in [1, 2] {
             case.change(index, WAIT, |_| ());
         }
@@ -221,7 +221,7 @@ fn a_node_that_may_have_forgotten_waits_for_the_longest_ttl_and_keeps_its_id_whe
 }
 
 #[test]
-fn a_wait_is_as_long_as_any_ttl_that_is_known() {
+fn quarantine_covers_every_known_ttl() {
     let wait = |change: &dyn Fn(&mut Case)| {
         let mut case = Case::voting(3);
         change(&mut case);
@@ -241,13 +241,13 @@ fn a_wait_is_as_long_as_any_ttl_that_is_known() {
         assert_eq!(wait(&of_node(Some(14_000), MarkState::Admitted, 60_000)), 14_000);
         assert_eq!(wait(&of_node(Some(14_000), MarkState::Waiting, 15_000)), 15_000);
         assert_eq!(wait(&of_node(Some(16_000), MarkState::Waiting, 15_000)), 16_000);
-        // A client of version 1 wrote it.
+        // A protocol v1 marker.
         assert_eq!(wait(&of_node(None, MarkState::Admitted, 60_000)), 60_000);
     }
 }
 
 #[test]
-fn nobody_asks_for_a_longer_ttl_than_the_marker_says() {
+fn marker_is_raised_before_a_longer_ttl_is_requested() {
     for state in [MarkState::Admitted, MarkState::Waiting] {
         let mut case = Case::voting(3);
         let marker = Marker { state, max_ttl_ms: 70_000, ..case.marker(0) };
@@ -256,7 +256,7 @@ fn nobody_asks_for_a_longer_ttl_than_the_marker_says() {
         let raised = case.written(0, MS(0));
         let max_ttl_ms = if state == MarkState::Admitted { 80_000 } else { 70_000 };
         assert_eq!(raised, Marker { longest_ttl_ms: Some(80_000), max_ttl_ms, ..marker.clone() });
-        // One of version 1 has no line for it.
+        // Protocol v1 markers have no `longest_ttl_ms`.
         case.mark(0, MS(0), &Marker { longest_ttl_ms: None, ..marker.clone() });
         let raised = case.written(0, MS(0));
         assert_eq!(raised, Marker { longest_ttl_ms: None, max_ttl_ms: 80_000, ..marker });
@@ -264,16 +264,16 @@ fn nobody_asks_for_a_longer_ttl_than_the_marker_says() {
 }
 
 #[test]
-fn what_others_have_waited_counts_for_the_same_marker_of_the_same_process() {
+fn stored_quarantine_time_counts_for_the_same_marker() {
     let mut case = Case::voting(3);
     case.change(0, MS(0), |info| info.marker = None);
     let marker = case.write(0, MS(0));
     case.change(0, MS(1_000), |info| info.waited = MS(4_000));
     case.waits(0, WAIT.saturating_sub(MS(3_000)));
-    // Less than what is known says nothing.
+    // A smaller stored value is ignored.
     case.change(0, MS(2_000), |info| info.waited = MS(1_000));
     case.waits(0, WAIT.saturating_sub(MS(3_000)));
-    // Another line in it is no other marker.
+    // Changing a field other than the ID does not restart the quarantine.
     case.mark(0, MS(2_000), &Marker { longest_ttl_ms: Some(11_000), ..marker.clone() });
     case.waits(0, WAIT.saturating_sub(MS(3_000)));
     let other = Marker { id: "e".repeat(32), ..marker };
@@ -284,7 +284,7 @@ fn what_others_have_waited_counts_for_the_same_marker_of_the_same_process() {
 }
 
 #[test]
-fn a_durable_node_need_not_wait_where_that_is_trusted() {
+fn trusted_durable_node_skips_quarantine() {
     for (is_durable, trusts_durability) in [(true, true), (true, false), (false, true)] {
         let mut case = Case::voting(3);
         case.change(0, MS(0), |info| {
@@ -293,7 +293,7 @@ fn a_durable_node_need_not_wait_where_that_is_trusted() {
         case.fleet.trusts_durability = trusts_durability;
         let is_admitted = case.written(0, MS(0)).state == MarkState::Admitted;
         assert_eq!(is_admitted, is_durable && trusts_durability);
-        // What it has on its disk is another's, or nothing, or only that it waits.
+        // Durability does not help with another node's marker, a waiting marker or no marker.
         let other = Marker { node: NodeName::new("n1"), ..case.marker(0) };
         let waiting = Marker { state: MarkState::Waiting, ..case.marker(0) };
         for marker in [Some(other), Some(waiting), None] {
@@ -304,7 +304,7 @@ fn a_durable_node_need_not_wait_where_that_is_trusted() {
 }
 
 #[test]
-fn a_floor_is_above_all_that_was_granted_also_if_all_data_is_lost() {
+fn floor_covers_issued_tokens_after_data_loss() {
     let floor = |change: &dyn Fn(&mut Case)| {
         let mut case = Case::voting(3);
         case.change(0, MS(0), |info| info.marker = None);
@@ -322,7 +322,7 @@ fn a_floor_is_above_all_that_was_granted_also_if_all_data_is_lost() {
     let above = TODAYS_FLOOR + 77;
     assert_eq!(floor(&|_| ()), TODAYS_FLOOR);
     assert_eq!(floor(&max(1, above)), above, "a clock is behind");
-    assert_eq!(floor(&max(0, above)), above, "its own");
+    assert_eq!(floor(&max(0, above)), above, "the node's own max");
     assert_eq!(
         floor(&|case| case.change(0, MS(0), |f| f.unix_ms = Some(TODAY_MS + 9))),
         TODAYS_FLOOR
@@ -330,8 +330,8 @@ fn a_floor_is_above_all_that_was_granted_also_if_all_data_is_lost() {
     let earlier = floor(&|case| {
         case.change(0, MS(0), |info| info.unix_ms = Some(1_700_000_000_000));
     });
-    assert_eq!(earlier, TODAYS_FLOOR, "what others have is read");
-    // Those that were not read after the wait may have granted more.
+    assert_eq!(earlier, TODAYS_FLOOR, "the other nodes' floors apply");
+    // Nodes that were not read after the quarantine may have issued more tokens.
     let unobserved = |case: &mut Case| {
         max(1, above)(case);
         case.view.nodes[2] = None;
@@ -340,7 +340,7 @@ fn a_floor_is_above_all_that_was_granted_also_if_all_data_is_lost() {
 }
 
 #[test]
-fn a_floor_of_version_1_is_replaced_and_nothing_else_of_its_marker() {
+fn v1_floor_is_upgraded_in_place() {
     let mut case = Case::voting(3);
     let released = Marker { floor: 7, longest_ttl_ms: None, ..case.marker(0) };
     case.mark(0, MS(0), &released);
@@ -350,7 +350,7 @@ fn a_floor_of_version_1_is_replaced_and_nothing_else_of_its_marker() {
 }
 
 #[test]
-fn another_list_of_nodes_is_another_fleet() {
+fn different_node_list_is_a_different_fleet() {
     let mut case = Case::voting(3);
     case.view.had_own = Vec::new();
     let other = Marker { members: "n0,n1,n3".to_owned(), ..case.marker(0) };
@@ -360,22 +360,22 @@ fn another_list_of_nodes_is_another_fleet() {
     case.fleet.is_new = true;
     case.mark(0, MS(0), &other);
     assert_eq!(case.write(0, MS(0)).members, "n0,n1,n2", "it is taken over");
-    // But not back again.
+    // The node is not taken over a second time.
     case.mark(0, MS(0), &other);
     case.is_refused(Refusal::OtherMembers("n0,n1,n3".to_owned()));
-    // In which order they are listed does not matter.
+    // The order of the nodes does not matter.
     case.fleet.names.reverse();
     assert_eq!(members(&case.fleet.names), "n0,n1,n2");
 }
 
 #[test]
-fn a_node_that_stands_alone_is_ours_whatever_its_clients_call_it() {
+fn single_node_matches_under_any_name() {
     let mut case = Case::voting(1);
     let name = || NodeName::new("localhost:6379");
     let other = Marker { node: name(), members: name().to_string(), ..case.marker(0) };
     case.mark(0, MS(0), &other);
     assert_eq!(case.verdict(0, MS(0)), Verdict::Vote);
-    // Clients of version 1 compare the names.
+    // Protocol v1 clients compare the names.
     case.change(0, MS(0), |info| info.run_id = "another".to_owned());
     let waiting = case.written(0, MS(0));
     assert_eq!((&waiting.node, &waiting.members), (&other.node, &other.members));
@@ -384,14 +384,14 @@ fn a_node_that_stands_alone_is_ours_whatever_its_clients_call_it() {
 }
 
 #[test]
-fn what_is_no_marker_is_not_written_over() {
+fn malformed_marker_is_not_overwritten() {
     let mut case = Case::voting(3);
     case.change(0, MS(0), |info| info.marker = Some("x".to_owned()));
     case.is_refused(Refusal::NoMarker("q:marker".to_owned()));
 }
 
 #[test]
-fn what_cannot_be_a_node_is_refused() {
+fn unsupported_servers_are_refused() {
     let refused = |change: &dyn Fn(&mut Facts), expected: Refusal| {
         let mut case = Case::voting(3);
         case.change(0, MS(0), |info| change(info));
@@ -410,7 +410,7 @@ fn what_cannot_be_a_node_is_refused() {
 }
 
 #[test]
-fn a_node_that_evicted_keys_may_have_forgotten() {
+fn eviction_restarts_quarantine() {
     for state in [MarkState::Admitted, MarkState::Waiting] {
         let mut case = Case::voting(3);
         let evicts = |case: &mut Case, evicted| {
@@ -422,7 +422,7 @@ fn a_node_that_evicted_keys_may_have_forgotten() {
         case.mark(0, MS(0), &before);
         evicts(&mut case, 5);
         let counted = case.written(0, MS(0));
-        assert_eq!(counted, Marker { evicted: Some(5), ..before.clone() }, "from now on");
+        assert_eq!(counted, Marker { evicted: Some(5), ..before.clone() }, "baseline");
         case.mark(0, MS(0), &counted);
         let is_waiting = !matches!(case.verdict(0, MS(0)), Verdict::Vote);
         assert_eq!(is_waiting, state == MarkState::Waiting);
@@ -430,7 +430,7 @@ fn a_node_that_evicted_keys_may_have_forgotten() {
             evicts(&mut case, evicted);
             let waits = case.written(0, MS(0));
             assert_eq!((waits.state, waits.evicted), (MarkState::Waiting, Some(evicted)));
-            assert_ne!(waits.id, before.id, "it waits anew");
+            assert_ne!(waits.id, before.id, "the quarantine restarts");
         }
         case.fleet.allows_eviction = true;
         assert_eq!(!matches!(case.verdict(0, MS(0)), Verdict::Vote), is_waiting);
@@ -438,12 +438,12 @@ fn a_node_that_evicted_keys_may_have_forgotten() {
 }
 
 #[test]
-fn one_server_under_two_names_is_one_node() {
+fn duplicate_server_is_refused() {
     let mut case = Case::voting(3);
     case.change(2, MS(0), |info| info.run_id = "run 0".to_owned());
     let same = Verdict::Refused(Refusal::SameServer(NodeName::new("n0")));
     assert_eq!(case.verdict(2, MS(0)), same);
-    // One that has gone may be at another address now.
+    // An unreachable server may have moved to the other address.
     case.view.nodes[0].as_mut().unwrap().is_reachable = false;
     assert_eq!(case.written(2, MS(0)).state, MarkState::Waiting);
 }

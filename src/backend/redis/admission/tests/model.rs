@@ -1,38 +1,39 @@
-//! All that can happen to one node and two clients of it, searched in full: at any time at most one client counts a
-//! vote of the node. Two quorums share a node, so no two clients hold a lock at once, whatever their number is.
+//! An exhaustive model of one node and two clients. It checks that at most one client counts the
+//! node's vote at any time. Any two quorums share a node, so this implies mutual exclusion.
 //!
-//! Clients look, write, ask, extend, give back or stand still whenever they like, with what they saw at their last
-//! look, however long ago: every behaviour of a real client is among theirs. Time goes in whole units; a key lives for
-//! its ttl, and a vote counts for as long from when it was asked for, which is what the drift is for.
+//! Clients inspect, write markers, acquire, extend, release and pause in any order, acting on
+//! arbitrarily stale observations. This includes every behaviour of a real client. Time is
+//! discrete. A key lives for its TTL, and its vote counts equally long from the request; in
+//! practice, the drift allowance ensures that the vote ends first.
 //!
-//! Each rule has a variant without it, which has to break.
+//! Disabling any one rule must produce a violation.
 
 use std::{
     array,
     collections::{HashSet, VecDeque},
 };
 
-/// The marker: its id, whether it admits, the longest ttl that was asked for, and how long the node waits.
+/// A marker. `line` is the longest requested TTL, and `wait` is the quarantine duration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Text {
     id: u8,
     is_admitted: bool,
     line: u8,
     wait: u8,
-    /// What the clients have written down that it has waited.
+    /// The elapsed quarantine time that clients have stored.
     waited: u8,
 }
 
-/// Whose the lock is, and for how long.
+/// The lock's owner and remaining TTL.
 type Lock = Option<(u8, u8)>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Server {
     text: Option<Text>,
-    /// The marker is of this process.
+    /// Whether the marker was written for the current process.
     is_own: bool,
     lock: Lock,
-    /// Marker and lock at some earlier time.
+    /// An earlier snapshot of the marker and lock.
     disk: Option<(Option<Text>, Lock)>,
     /// This process has run the script that writes the marker.
     knows: bool,
@@ -40,13 +41,13 @@ struct Server {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Client {
-    /// The marker at its last look on this connection; `None` if there was no look.
-    #[expect(clippy::option_option, reason = "there may have been no look, or no marker")]
+    /// The marker at the last inspection; `None` if this connection has had no inspection.
+    #[expect(clippy::option_option, reason = "distinguishes no inspection from no marker")]
     observed: Option<Option<Text>>,
     is_own: bool,
-    /// For how long the node has waited at least.
+    /// A lower bound on the elapsed quarantine time.
     known: u8,
-    /// For how long a vote of the node still counts.
+    /// The remaining validity of the node's vote.
     vote: u8,
 }
 
@@ -59,7 +60,7 @@ enum Fault {
     Empty,
     /// A restart with all data.
     All,
-    /// A restart after which the marker is there and the lock is not.
+    /// A restart that keeps the marker but loses the lock.
     LockLost,
     /// A restart with older data.
     Old,
@@ -67,7 +68,7 @@ enum Fault {
     Stint,
 }
 
-/// When a node without a marker need not wait.
+/// When a node without a marker skips the quarantine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Founds {
     Never,
@@ -77,11 +78,11 @@ enum Founds {
 }
 
 #[derive(Clone, Copy, Debug)]
-#[expect(clippy::struct_excessive_bools, reason = "each is a rule that can be taken away")]
+#[expect(clippy::struct_excessive_bools, reason = "each rule can be disabled separately")]
 struct Rules {
     ttls: [u8; 2],
     faults: &'static [Fault],
-    /// Set for all clients: no node waits for less.
+    /// The minimum quarantine duration, configured in all clients.
     max_ttl: u8,
     founds: Founds,
     looks_on_each_connection: bool,
@@ -95,7 +96,8 @@ struct Rules {
     admission_keeps_the_line: bool,
     only_a_vote_that_counts_is_extended: bool,
     keys_are_put_back_only_where_admitted: bool,
-    /// A client of version 1 admits the node anew, and leaves the line out: `max_ttl_ms` counts for it or not.
+    /// If set, a protocol v1 client may readmit the node without `longest_ttl_ms`. The value is
+    /// whether other clients then fall back to `max_ttl_ms`.
     released: Option<bool>,
 }
 
@@ -119,10 +121,10 @@ const PROTOCOL: Rules = Rules {
 };
 const TWO_TTLS: Rules = Rules { ttls: [1, 2], faults: &[Fault::All, Fault::LockLost], ..PROTOCOL };
 
-/// A new marker gets its id when the state is put in order.
+/// The placeholder ID of a new marker, until the state is normalized.
 const NEW: u8 = u8::MAX;
 
-/// Ids are numbered by their first appearance, so that there is an end to the states.
+/// Renumbers IDs by first appearance, to keep the state space finite.
 fn in_order((mut server, mut clients): World, founds: Founds) -> World {
     let mut ids: Vec<u8> = Vec::new();
     let mut number = |text: &mut Option<Text>| {
@@ -210,7 +212,7 @@ impl Rules {
         all
     }
 
-    /// What one client can do.
+    /// Returns the states that one client can reach in one step.
     fn steps(self, number: usize, server: Server, me: Client) -> Vec<(Server, Client)> {
         let mut all = Vec::new();
         let (name, ttl) = (u8::try_from(number).unwrap(), self.ttls[number]);
@@ -229,7 +231,7 @@ impl Rules {
             let lock = server.lock.filter(|_| !is_mine);
             all.push((Server { lock, ..server }, Client { vote: 0, ..me }));
         }
-        // It holds the lock by other nodes.
+        // The client holds the lock through other nodes, and repairs this one.
         let puts_back = !self.keys_are_put_back_only_where_admitted && number == 1;
         if puts_back && server.lock.is_none() && server.text.is_some_and(|text| !text.is_admitted) {
             all.push((Server { lock: Some((name, ttl)), ..server }, me));
@@ -285,7 +287,7 @@ impl Rules {
         all
     }
 
-    /// Whether two clients never count a vote of the node at once, in all states that there are.
+    /// Whether at most one client counts the node's vote in every reachable state.
     fn is_safe(self) -> bool {
         let server = Server { text: None, is_own: false, lock: None, disk: None, knows: false };
         let client = Client { observed: None, is_own: false, known: 0, vote: 0 };
@@ -302,14 +304,14 @@ impl Rules {
                 }
             }
         }
-        // A search that goes nowhere would show nothing.
+        // Guard against a vacuous search.
         assert!(found.len() > 1_000, "{} states", found.len());
         true
     }
 }
 
 #[test]
-fn one_client_at_a_time_counts_a_vote_whatever_the_node_forgets() {
+fn vote_is_exclusive_despite_data_loss() {
     assert!(PROTOCOL.is_safe());
     assert!(TWO_TTLS.is_safe());
     assert!(Rules { released: Some(true), ..TWO_TTLS }.is_safe());
@@ -319,7 +321,7 @@ fn one_client_at_a_time_counts_a_vote_whatever_the_node_forgets() {
 }
 
 #[test]
-fn without_any_of_the_rules_two_clients_count_a_vote() {
+fn every_admission_rule_is_necessary() {
     let without = [
         Rules { vote_compares_the_id: false, ..PROTOCOL },
         Rules { looks_on_each_connection: false, ..PROTOCOL },
@@ -339,9 +341,9 @@ fn without_any_of_the_rules_two_clients_count_a_vote() {
     }
 }
 
-// What `docs/guarantees.md` says.
+// The limits documented in `docs/guarantees.md`.
 #[test]
-fn what_is_not_promised_can_happen() {
+fn documented_limits_allow_violations() {
     let price = [
         Rules { faults: &[Fault::Stint], ..PROTOCOL },
         Rules { ttls: [1, 2], ..PROTOCOL },

@@ -1,4 +1,4 @@
-//! What was sent to the node and is not answered.
+//! Tracks the calls that are awaiting a node's reply.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -23,14 +23,15 @@ use crate::{
     },
 };
 
-/// If this many calls are on their way to a node, several tasks are at work, and more will ask in a moment.
+/// This many calls in flight indicate concurrent callers, so more requests are likely to follow.
 const MANY: usize = 4;
-/// One task has so many calls unanswered: a release, and the vote of a node that was not needed.
+/// A single caller can have this many calls in flight: a release, and a vote that its quorum did
+/// not need.
 const FEW: usize = 2;
 /// How long batching is suspended after an ACL or a slot migration has blocked a batch.
 const UNBATCHED_FOR: Duration = Duration::from_secs(5);
 
-/// Something sent to the node and not answered.
+/// A request that is awaiting its reply.
 pub(super) enum Call {
     LockRequest(LockRequest),
     Release { owner: OwnerId, limits: Limits },
@@ -40,15 +41,15 @@ pub(super) enum Call {
 /// How long a release or a probe may take.
 #[derive(Clone, Copy)]
 pub(super) struct Limits {
-    /// Then it is still waited for, but the node is suspected.
+    /// When the node is marked unresponsive. A later reply is still accepted.
     pub(super) overdue_from: Instant,
-    /// Then its answer is not waited for any more.
+    /// When the call times out.
     pub(super) until: Instant,
 }
 
 pub(super) struct LockRequest {
     pub(super) operation: Operation,
-    /// What it was asked with, if it is a grant.
+    /// The admission epoch, if the operation is a grant.
     pub(super) epoch: Option<Arc<Ballot>>,
     pub(super) timeout: Duration,
     pub(super) deadline: Instant,
@@ -56,14 +57,14 @@ pub(super) struct LockRequest {
     pub(super) overdue: Option<Instant>,
     pub(super) reply_to: ReplyTo,
     pub(super) permit: Permit,
-    /// Its owner's release was answered before it: sent again, it would run after that.
+    /// A later call of the same owner completed first, so this request must not be resent.
     pub(super) disowned: bool,
-    /// It was sent on a connection that was lost before the answer.
+    /// The request was sent on a connection that was lost before the reply.
     pub(super) may_have_run: bool,
 }
 
 impl LockRequest {
-    /// The owner and the number of the question, if the owner waits for the lock.
+    /// Returns the owner and sequence number if this is a waiter's request.
     pub(super) fn waits(&self) -> Option<(OwnerId, u32)> {
         let Operation::Acquire { owner, number: number @ 1.., .. } = self.operation else {
             return None;
@@ -71,7 +72,7 @@ impl LockRequest {
         Some((owner, number))
     }
 
-    /// Returns the permit first, so that the asker finds room for its next vote.
+    /// Delivers the outcome. Frees the permit first, so that the caller's next request can use it.
     pub(super) fn answer(self, outcome: Outcome) {
         drop(self.permit);
         self.reply_to.send(match outcome {
@@ -110,39 +111,39 @@ impl Call {
     }
 }
 
-/// What came of one command.
+/// The result of one command.
 enum Received {
-    /// The task has reported by itself.
+    /// A future that delivers its own result has finished.
     Detached,
     Single(u64, Outcome),
     Batch(Vec<u64>, Result<Vec<Outcome>, NodeFailure>),
 }
 
-/// What came of one call.
+/// The result of one call.
 pub(super) enum CallEnd {
     Outcome(Outcome),
-    /// The node refused a whole command, maybe because of another operation in it. Ask again.
+    /// The node refused the whole batch, possibly because of another operation. Resend the call.
     BatchRefused,
 }
 
-/// All calls of one lane. Those of a lost connection have to be taken out before the next is used.
+/// A driver's calls in flight. They must be drained before a new connection is used.
 #[derive(Default)]
 pub(super) struct Calls {
     unanswered: Unanswered<Call>,
     outbox: Outbox,
     answers: FutureSet<Received>,
-    /// What came and has not been read.
+    /// Replies that have not been processed yet.
     received: VecDeque<(u64, CallEnd)>,
-    /// No call is overdue before this time. Most calls are answered by then, so looking through the rest costs less
-    /// than keeping all sorted.
+    /// No call is overdue before this time. Most calls complete by then, so scanning the rest is
+    /// cheaper than keeping all of them sorted.
     overdue: Option<Instant>,
-    /// No call ends before this, in the same way.
+    /// Likewise, no call times out before this time.
     ends: Option<Instant>,
     /// Set when the server has refused a batch because of one of its keys.
     unbatched_until: Option<Instant>,
     /// How many of the unanswered calls are releases.
     releases: usize,
-    /// When something was last sent, it went alone, and hardly anything else was unanswered.
+    /// Whether the last command was unbatched, with at most [`FEW`] calls in flight.
     has_few_callers: bool,
 }
 
@@ -155,7 +156,7 @@ impl Calls {
         self.unanswered.len() == 0
     }
 
-    /// Puts a call where [`flush`](Self::flush) finds it.
+    /// Queues a call for the next [`flush`](Self::flush).
     pub(super) fn send(&mut self, call: Call, operation: Operation) {
         let epoch = call.epoch();
         self.overdue = earliest([self.overdue, call.overdue_from()]);
@@ -165,18 +166,18 @@ impl Calls {
         self.outbox.put(Queued { id, operation, epoch });
     }
 
-    /// Whether other tasks should get a turn before this is sent: they may ask for something, too.
+    /// Whether to yield before flushing, so that other tasks can add to the batch.
     pub(super) fn should_yield(&self) -> bool {
         let sent = self.unanswered.len().saturating_sub(self.outbox.len());
         self.outbox.len() > 0 && (sent >= MANY || !self.has_few_callers)
     }
 
-    /// Sends what was put here.
+    /// Sends the queued calls.
     ///
-    /// The futures are polled in the order in which they were pushed, and each is put on the wire by
-    /// its first poll: so the calls of one link run in the order in which they were sent.
+    /// Each future sends its command when first polled, and the futures are polled in insertion
+    /// order. The calls on one connection therefore execute in order.
     ///
-    /// `none` is what is sent with all but votes while the node may not vote.
+    /// `none` is the placeholder epoch for use while the node is not admitted.
     pub(super) fn flush<L: Link>(&mut self, link: &L, epoch: Option<&Arc<Ballot>>, none: &Ballot) {
         self.unbatched_until.take_if(|until| *until <= Instant::now());
         let max_count = if self.unbatched_until.is_some() { 1 } else { link.most_together() };
@@ -188,8 +189,8 @@ impl Calls {
                 Command::Single(Queued { id, operation, epoch: own }) => {
                     let with = own.as_ref().or(epoch).map_or(none, |epoch| epoch);
                     let answer = link.call(&operation, with);
-                    // Not an async block: it would have room for the future twice, before and while it is
-                    // awaited.
+                    // An async block would store the future twice: as a capture and while awaiting
+                    // it.
                     self.answers.push(answer.map(move |outcome| Received::Single(id, outcome)));
                 }
             }
@@ -203,12 +204,12 @@ impl Calls {
         self.answers.push(answers.map(move |outcomes| Received::Batch(ids, outcomes)));
     }
 
-    /// A number that no call of this lane has had before: what a probe sends to get it back.
+    /// Returns an unused call ID for a probe to echo.
     pub(super) fn nonce(&self) -> u64 {
         self.unanswered.next_number()
     }
 
-    /// Waits for the next answer; for ever while there is nothing to wait for. Cancel safe.
+    /// Waits for the next reply. Stays pending if no call is in flight. Cancel safe.
     pub(super) async fn answered(&mut self) -> (Call, CallEnd) {
         loop {
             while let Some((id, end)) = self.received.pop_front() {
@@ -217,7 +218,8 @@ impl Calls {
                     self.disown_before(id, &call);
                     return (call, end);
                 }
-                // The call has timed out, but its reply shows that the connection is broken for the others too.
+                // The call has timed out, but its reply shows that the connection is broken for the
+                // others too.
                 if matches!(end, CallEnd::Outcome(Err(NodeFailure::Disconnected { .. }))) {
                     self.received
                         .extend(self.unanswered.numbered().next().map(|(oldest, _)| (oldest, end)));
@@ -232,7 +234,7 @@ impl Calls {
                         .extend(ids.into_iter().zip(outcomes.into_iter().map(CallEnd::Outcome)));
                 }
                 Received::Batch(ids, Err(failure)) => {
-                    // Before it did anything, the server looked at the keys of all.
+                    // The server checks all keys before it executes any part of the batch.
                     let is_for_a_key = failure.is_refused_for_keys();
                     if is_for_a_key {
                         self.unbatched_until = Some(due_after(UNBATCHED_FOR));
@@ -251,19 +253,20 @@ impl Calls {
         }
     }
 
-    /// Runs something beside the calls, which tells of its end by itself.
+    /// Polls a future alongside the calls. The future must deliver its own result.
     pub(super) fn run(&mut self, requested: impl Future<Output = ()> + Send + 'static) {
         self.answers.push(requested.map(|()| Received::Detached));
     }
 
-    /// Whether a vote for this owner is unanswered.
+    /// Whether this owner has a lock request in flight.
     pub(super) fn has_request(&self, owner: OwnerId) -> bool {
         let is_of = |call: &Call| matches!(call, Call::LockRequest(request) if request.operation.owner() == Some(owner));
         self.unanswered.iter().any(is_of)
     }
 
-    /// Marks what an owner asked before this call and is still unanswered. If it was sent again, it would run after the
-    /// call: behind a release any vote takes the lock again, and behind a vote a question offers it.
+    /// Marks the owner's earlier requests that must not be resent after this call. After a release,
+    /// a resent request would retake the lock. After a vote, a waiter's request would offer it
+    /// away.
     fn disown_before(&mut self, id: u64, call: &Call) {
         let (owner, is_release) = match call {
             Call::Release { owner, .. } => (Some(*owner), true),
@@ -278,28 +281,28 @@ impl Calls {
         }
     }
 
-    /// Whether there are answers to read before anything is sent. Answers to calls that have ended do not count.
+    /// Whether there are replies to process before sending. Ignores calls that have timed out.
     pub(super) fn has_answers(&self) -> bool {
         self.received.iter().any(|(id, _)| self.unanswered.contains(*id))
     }
 
-    /// When to see whether a call is overdue.
+    /// Returns when to check for overdue calls.
     pub(super) fn overdue_at(&self) -> Option<Instant> {
         self.overdue
     }
 
-    /// Whether a call has been unanswered for strangely long by now.
+    /// Returns whether any call is overdue, and updates the time of the next check.
     pub(super) fn is_overdue(&mut self, now: Instant) -> bool {
         self.overdue = earliest(self.unanswered.iter().map(Call::overdue_from));
         self.overdue.is_some_and(|overdue| overdue <= now)
     }
 
-    /// When to see which calls have had their time.
+    /// Returns when to check for timeouts.
     pub(super) fn ends_at(&self) -> Option<Instant> {
         self.ends
     }
 
-    /// Takes out the calls that have had their time by now.
+    /// Removes and returns the calls that have timed out.
     pub(super) fn end(&mut self, now: Instant) -> Vec<Call> {
         let ended = self.unanswered.remove_if(|call| call.until() <= now);
         self.releases = self.unanswered.iter().filter(|call| call.is_release()).count();
@@ -311,8 +314,9 @@ impl Calls {
         self.unanswered.iter().any(|call| matches!(call, Call::Probe { .. }))
     }
 
-    /// Detaches the outstanding replies, before [`take`](Self::take). The future reports each background extension that
-    /// still succeeds, in addition to the outcome of its call. It ends when replies no longer match their requests.
+    /// Detaches the outstanding replies, before [`take`](Self::take). The future reports each
+    /// background extension that still succeeds, in addition to the outcome of its call. It ends
+    /// when replies no longer match their requests.
     pub(super) fn late_renewals(&mut self) -> impl Future<Output = ()> + Send + use<> {
         let extension = |(id, call): (u64, &Call)| {
             let Call::LockRequest(request) = call else { return None };
@@ -341,7 +345,7 @@ impl Calls {
         }
     }
 
-    /// Takes out all calls: their connection is gone, and no answer will come.
+    /// Removes and returns all calls, after their connection is lost.
     pub(super) fn take(&mut self) -> impl Iterator<Item = Call> + use<> {
         self.outbox.clear();
         self.received.clear();

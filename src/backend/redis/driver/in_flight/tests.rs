@@ -9,15 +9,15 @@ use crate::{
     types::{node::Answer, resource::Key},
 };
 
-/// Takes down what is sent, and answers as it is told to.
+/// Records commands and returns preset replies.
 #[derive(Debug)]
 struct ScriptedLink {
     id: LinkId,
     /// How many operations each command had.
     sent: Mutex<Vec<usize>>,
-    /// What is said of those that go together; silence if there is nothing.
+    /// The reply to a batch; `None` never replies.
     batched: Option<Result<Vec<Outcome>, NodeFailure>>,
-    /// What is said of those that go alone; silence if there is nothing.
+    /// The reply to an unbatched operation; `None` never replies.
     alone: Option<Outcome>,
 }
 
@@ -99,7 +99,8 @@ fn epoch() -> Arc<Ballot> {
     Arc::new(Ballot { keys: FleetKeys::with_prefix(""), mark: "m".to_owned() })
 }
 
-/// Sends these votes together, which are not answered, and then this call, which is. Which votes are disowned then.
+/// Sends `votes` as a batch that gets no reply, then completes `call`. Returns which votes are
+/// disowned.
 async fn disowned(votes: Vec<Operation>, call: Call, operation: Operation) -> Vec<bool> {
     let link = link(None);
     let mut calls = Calls::default();
@@ -133,7 +134,7 @@ fn request(operation: &Operation) -> Call {
 }
 
 #[tokio::test]
-async fn a_vote_is_disowned_by_its_release_that_is_answered_first() {
+async fn completed_release_supersedes_earlier_requests() {
     let [own, others] = [OwnerId::random(), OwnerId::random()];
     let extend = |owner| Operation::Extend { key: Key::new("k"), owner, ttl_ms: 1 };
     let operation = Operation::Release { key: Key::new("k"), owner: own };
@@ -143,7 +144,7 @@ async fn a_vote_is_disowned_by_its_release_that_is_answered_first() {
 }
 
 #[tokio::test]
-async fn a_question_is_disowned_by_a_later_vote_that_is_answered_first() {
+async fn completed_vote_supersedes_earlier_waiter_requests() {
     let [own, others] = [OwnerId::random(), OwnerId::random()];
     let (later, votes) = (acquire(own, 0), vec![acquire(own, 2), acquire(others, 2)]);
     assert_eq!(disowned(votes, request(&later), later).await, [true, false]);
@@ -158,7 +159,7 @@ fn release(owner: OwnerId, until: Instant) -> Call {
     Call::Release { owner, limits }
 }
 
-/// Sends releases that end after so many milliseconds, and says of whom.
+/// Sends releases with these timeouts in milliseconds, and returns their owners.
 fn send(calls: &mut Calls, link: &ScriptedLink, ends_after: &[u64]) -> Vec<OwnerId> {
     let send_one = |ms: &u64| {
         let (key, owner) = (Key::new("k"), OwnerId::random());
@@ -178,7 +179,7 @@ fn owner(call: &Call) -> OwnerId {
 }
 
 #[tokio::test]
-async fn each_call_gets_its_own_answer_out_of_those_that_come_together() {
+async fn batch_replies_reach_their_calls() {
     let answers = [Answer::Done, Answer::Missing, Answer::Taken { remaining: None }];
     let link = link(Some(Ok(answers.map(Ok).to_vec())));
     let mut calls = Calls::default();
@@ -193,7 +194,7 @@ async fn each_call_gets_its_own_answer_out_of_those_that_come_together() {
 }
 
 #[tokio::test]
-async fn what_is_refused_together_is_asked_again_and_from_then_on_each_goes_alone() {
+async fn refused_batch_suspends_batching() {
     let message = "NOPERM No permissions to access a key".to_owned();
     let link = link(Some(Err(NodeFailure::Rejected { message })));
     let mut calls = Calls::default();
@@ -204,7 +205,7 @@ async fn what_is_refused_together_is_asked_again_and_from_then_on_each_goes_alon
     }
     send(&mut calls, &link, &[1_000; 3]);
     assert_eq!(*link.sent.lock().unwrap(), [3, 1, 1, 1]);
-    // The next connection may be another user's.
+    // The next connection may have different ACL permissions.
     drop(calls.take());
     send(&mut calls, &link, &[1_000; 2]);
     assert_eq!(*link.sent.lock().unwrap(), [3, 1, 1, 1, 2]);
@@ -223,7 +224,7 @@ async fn batching_resumes_after_a_refused_batch() {
 }
 
 #[tokio::test]
-async fn any_other_failure_is_that_of_all_that_went_together() {
+async fn connection_failure_fails_the_whole_batch() {
     let lost = NodeFailure::Disconnected { cause: "lost".to_owned() };
     let link = link(Some(Err(lost.clone())));
     let mut calls = Calls::default();
@@ -236,7 +237,7 @@ async fn any_other_failure_is_that_of_all_that_went_together() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_ends_in_its_own_time_among_others_that_have_more() {
+async fn batched_calls_time_out_individually() {
     let link = link(None);
     let mut calls = Calls::default();
     let owners = send(&mut calls, &link, &[2_000, 50, 80]);
@@ -253,7 +254,7 @@ async fn a_call_ends_in_its_own_time_among_others_that_have_more() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn of_what_was_answered_nothing_ends_and_nothing_is_overdue() {
+async fn completed_calls_are_never_overdue() {
     let (mut calls, start) = (Calls::default(), Instant::now());
     let at = |ms| start + Duration::from_millis(ms);
     for (ends, overdue) in [(50, 10), (80, 20)] {
@@ -276,9 +277,9 @@ async fn of_what_was_answered_nothing_ends_and_nothing_is_overdue() {
     assert_eq!((calls.overdue_at(), calls.ends_at()), (None, None));
 }
 
-// What was put here meanwhile would wait for the next event, as nothing is sent while there is something to read.
+// The driver does not flush while replies are unread, so a stale reply would stall queued calls.
 #[tokio::test(start_paused = true)]
-async fn an_answer_to_what_has_ended_is_not_one_to_be_read() {
+async fn reply_to_timed_out_call_is_ignored() {
     let link = link(Some(Ok(vec![Ok(Answer::Done); 2])));
     let mut calls = Calls::default();
     let owners = send(&mut calls, &link, &[2_000, 50]);
@@ -291,9 +292,9 @@ async fn an_answer_to_what_has_ended_is_not_one_to_be_read() {
     assert!(calls.has_answers());
 }
 
-// It would be executed on the next connection, and nobody would know.
+// Otherwise the operation would execute without being tracked.
 #[tokio::test]
-async fn what_was_not_sent_on_a_connection_that_is_lost_is_not_sent_on_the_next() {
+async fn connection_loss_clears_unsent_calls() {
     let link = link(None);
     let mut calls = Calls::default();
     let owner = OwnerId::random();

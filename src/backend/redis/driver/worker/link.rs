@@ -1,4 +1,4 @@
-//! The connection of a lane: what its loss means, and its silence.
+//! Handles new, unresponsive and lost connections.
 
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ impl<N: Node> Worker<N> {
 
     pub(super) fn mark_responsive(&mut self) {
         if let Connection::Open { probe_again, .. } = &mut self.connection {
-            // With several probes on the way, the first answer is the one that counts.
+            // With several probes in flight, only the first reply resumes the node.
             if probe_again.take().is_some() {
                 self.admission.restart_timer();
                 self.resume();
@@ -48,13 +48,14 @@ impl<N: Node> Worker<N> {
         if self.calls.is_overdue(now) {
             self.suspect();
         } else if inspection_deadline.is_some_and(|until| until <= now) {
-            // An inspection takes several round trips, so only a probe can show that the node is unresponsive.
+            // An inspection takes several round trips, so only a probe can show that the node is
+            // unresponsive.
             self.admission.restart_timer();
             self.probe_quietly();
         }
     }
 
-    /// The node is silent. Nothing more is sent until a probe behind it was answered.
+    /// Marks the node unresponsive, which suspends votes and releases until a probe succeeds.
     pub(super) fn suspect(&mut self) {
         if self.connection.unavailable().is_none() {
             self.probe_again();
@@ -69,7 +70,7 @@ impl<N: Node> Worker<N> {
         }
     }
 
-    /// One caller got no answer in its short time. A probe shows whether the node is silent.
+    /// Probes the node without marking it unresponsive, for example after a short timeout.
     pub(super) fn probe_quietly(&mut self) {
         if self.connection.unavailable().is_none() && !self.calls.is_probing() {
             self.send_probe();
@@ -78,8 +79,9 @@ impl<N: Node> Worker<N> {
 
     /// Replaces an unresponsive connection.
     ///
-    /// The server may only be stalled. It then replies on the old connection many round trips before the new one is ready,
-    /// so the old one is kept until then for the renewals in flight. Sentinel and Cluster replies would need confirming.
+    /// The server may only be stalled. It then replies on the old connection many round trips
+    /// before the new one is ready, so the old one is kept until then for the renewals in flight.
+    /// Sentinel and Cluster replies would need confirming.
     pub(super) fn retire_link(&mut self) {
         let Connection::Open { link, .. } = &self.connection else { return };
         let late_renewals = link.confirmed().is_none().then(|| self.calls.late_renewals());
@@ -110,7 +112,7 @@ impl<N: Node> Worker<N> {
     pub(super) fn not_connected(&mut self, cause: NodeFailure) -> Connection<N::Link> {
         self.admission.disconnected();
         self.failures = self.failures.saturating_add(1);
-        // The server may have closed an idle connection while a caller needs it. So the first attempt has no delay.
+        // Reconnect immediately the first time: the server may only have closed an idle connection.
         let delay = match self.failures {
             1 => Duration::ZERO,
             failures => RECONNECT.random_delay(failures, &self.common.random),

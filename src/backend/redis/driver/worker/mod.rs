@@ -1,4 +1,4 @@
-//! The task behind a lane: a state machine over the connection, the queue and the answers.
+//! The driver's event loop over its connection, request queue and replies.
 
 mod link;
 mod releases;
@@ -40,16 +40,16 @@ use crate::{
     types::{node::NodeFailure, owner_id::OwnerId},
 };
 
-/// How long a silent connection is kept before it is given up for a new one.
+/// How long to wait for a reply before replacing the connection.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
-/// How often a silent connection is asked for a sign of life. More than once, because a reply that got
-/// lost on the way shows only when the next one comes.
+/// How often an unresponsive node is probed. Probes repeat because a lost reply is only detected
+/// when the next one arrives.
 const PROBE: Duration = Duration::from_millis(250);
-/// How long after a passing error (loading, busy) a release is tried again.
+/// The delay before retrying a release after a transient error such as `LOADING` or `BUSY`.
 const RETRY_RELEASE: Duration = Duration::from_millis(500);
-/// How long a lane lives on for what it owes, once nobody can use it any more.
+/// How long a stopping driver keeps trying to deliver its pending releases.
 const DRAIN: Duration = Duration::from_secs(2);
-/// Between attempts to connect. Short: a node that is back has keys to be rid of.
+/// The reconnection backoff. It is short because a recovered node has stale keys to release.
 const RECONNECT: Backoff =
     Backoff { first: Duration::from_millis(50), cap: Duration::from_millis(400) };
 
@@ -58,12 +58,12 @@ enum Event<L> {
     Connection(Change<L>),
     Requested(Option<Request>),
     Admission(Step),
-    /// A vote was answered.
+    /// A master confirmation or a retired connection has finished delivering its results.
     Confirmed,
     Due(Due),
 }
 
-/// What there is to do at some time.
+/// A timer event.
 #[derive(Clone, Copy)]
 enum Due {
     RetryReleases,
@@ -80,7 +80,7 @@ struct Ending {
     undelivered: Vec<oneshot::Sender<usize>>,
 }
 
-/// Whether a node is still the master.
+/// A check that the node is still the master.
 type Confirmation = BoxFuture<'static, Result<(), NodeFailure>>;
 
 pub(super) struct Worker<N: Node> {
@@ -91,7 +91,7 @@ pub(super) struct Worker<N: Node> {
     status_sender: watch::Sender<Snapshot>,
     pending_releases: PendingReleases,
     connection: Connection<N::Link>,
-    /// Links that were lost: the next one has what is left of them closed unread.
+    /// Lost connections. The next connection kills them on the server to discard buffered commands.
     stale: Vec<LinkId>,
     /// Connections that failed or were lost since the node last answered.
     failures: u32,
@@ -99,16 +99,16 @@ pub(super) struct Worker<N: Node> {
     is_down: bool,
     calls: Calls,
     admission: Admission,
-    /// Votes that wait for the end of a look.
+    /// Requests that are waiting for a reconnection or an admission step.
     deferred: Vec<LockRequest>,
     queued: Queue,
-    /// What waits for the next question whether the node is still the master.
+    /// The next master confirmation, and the replies that depend on it.
     unconfirmed: Option<(Confirmation, Vec<Unconfirmed>)>,
     confirming: FutureSet<()>,
     /// Receives late renewal replies on a connection that is being replaced.
     retired: FutureSet<()>,
-    /// Owners whose question may still sit in the buffer of a lost connection. The node could read it late, and hand
-    /// on a lock that the owner has by then.
+    /// Owners whose request may still be buffered on a lost connection. The node could execute it
+    /// late, and hand off a lock that the owner holds by then.
     in_doubt: BTreeSet<OwnerId>,
     retry_releases: Option<Instant>,
     timer: Timer,
@@ -194,8 +194,9 @@ impl<N: Node> Worker<N> {
         self.flush().await;
         let next = self.next_due();
         tokio::select! {
-            // The order makes a run repeatable. Answers come first and make room for requests. Timers come before
-            // requests, so that a new request finds a silent node marked as silent.
+            // A fixed order makes runs deterministic. Replies come first because they free
+            // capacity. Timers precede requests, so that an unresponsive node is marked before it
+            // gets more work.
             biased;
             (call, end) = self.calls.answered() => Event::Answered(call, end),
             change = self.connection.changed() => Event::Connection(change),
@@ -207,14 +208,14 @@ impl<N: Node> Worker<N> {
         }
     }
 
-    /// Sends what is to be sent, once all answers have been read that are there.
+    /// Sends the queued calls, once all available replies have been processed.
     async fn flush(&mut self) {
         if self.calls.has_answers() {
             return;
         }
         self.confirm();
         if self.max_batch() > 1 && self.calls.should_yield() {
-            // Many tasks are at work. Those that can run now may ask for something first.
+            // Let other runnable tasks add their requests to the batch.
             let_others_run().await;
             self.requested_by_now();
         }
@@ -223,10 +224,10 @@ impl<N: Node> Worker<N> {
         }
     }
 
-    /// What there is to do first, and when.
+    /// Returns the earliest timer event and its time.
     fn next_due(&mut self) -> Option<(Instant, Due)> {
         let probe_again = self.connection.probe_again_at();
-        // A node that is known to be silent is not suspected again.
+        // Skip the overdue checks if the node is already marked unresponsive.
         let overdue = self.calls.overdue_at().filter(|_| probe_again.is_none());
         let inspection_overdue = self.admission.overdue_at(self.common.unresponsive_after);
         let inspection_overdue = inspection_overdue.filter(|_| probe_again.is_none());
@@ -241,7 +242,7 @@ impl<N: Node> Worker<N> {
             (self.deferred_deadline(), Due::DeferredExpired),
             (self.ending.as_ref().map(|ending| ending.deadline), Due::End),
         ];
-        // This runs at each turn, and iterator adapters take twice as long.
+        // This runs on every iteration, and iterator adapters take twice as long.
         let mut next: Option<(Instant, Due)> = None;
         for (at, due) in all {
             if let Some(at) = at {
@@ -259,7 +260,7 @@ impl<N: Node> Worker<N> {
     }
 
     fn begin_ending(&mut self) -> &mut Ending {
-        // What is queued is still served; nothing new comes in, and nobody waits any more.
+        // Reject new requests and fail all waiters. Queued requests are still processed.
         self.queue.close();
         drop(self.queued.end(&NodeFailure::ShutDown));
         self.ending
@@ -267,7 +268,7 @@ impl<N: Node> Worker<N> {
     }
 
     async fn end(mut self) {
-        // The process may have stood still. Requests that it has not read yet are answered, too.
+        // Requests can still be queued if the process was paused. They need an outcome too.
         while let Ok(request) = self.queue.try_recv() {
             self.requested(request);
         }
@@ -297,7 +298,7 @@ impl<N: Node> Worker<N> {
         );
         snapshot.map(|snapshot| self.status_sender.send_replace(snapshot));
         for waiting in self.ending.into_iter().flat_map(|ending| ending.undelivered) {
-            // Whoever asked may be gone.
+            // The caller may have been cancelled.
             waiting.send(undelivered).ok();
         }
     }
@@ -309,7 +310,7 @@ impl<N: Node> Worker<N> {
         }
     }
 
-    /// What has come by now, as far as it may go together.
+    /// Processes requests that are already queued, up to one batch.
     fn requested_by_now(&mut self) {
         for _ in 1..self.max_batch() {
             let Ok(request) = self.queue.try_recv() else { return };
@@ -344,11 +345,12 @@ impl<N: Node> Worker<N> {
                 }
             }
             Request::Holder { key, notification } => {
-                // One that is silent now would only be waited for.
+                // Skip an unresponsive node, which would only delay the caller.
                 if let Connection::Open { link, probe_again: None } = &self.connection {
                     let requested = link.holder(&key);
                     self.calls.run(async move {
-                        // The asker may be gone. A node that fails to answer does not count.
+                        // Dropping the sender reports a failure. The caller may have been
+                        // cancelled.
                         if let Ok(holder) = requested.await {
                             notification.send(holder).ok();
                         }
@@ -372,7 +374,8 @@ impl<N: Node> Worker<N> {
     }
 
     fn send_probe(&mut self) {
-        // Otherwise the probes still in flight when a slow node replies would mark it unresponsive again, indefinitely.
+        // Otherwise the probes still in flight when a slow node replies would mark it unresponsive
+        // again, indefinitely.
         let is_suspected: bool = self.connection.probe_again_at().is_some();
         let limits =
             limits(if is_suspected { REPLY_TIMEOUT } else { self.common.unresponsive_after });
@@ -387,7 +390,7 @@ impl<N: Node> Worker<N> {
     }
 }
 
-/// The limits of a call that waits for as long as the connection is trusted.
+/// Returns the limits of a call whose timeout replaces the connection.
 fn limits(overdue_after: Duration) -> Limits {
     Limits { overdue_from: due_after(overdue_after), until: due_after(REPLY_TIMEOUT) }
 }

@@ -1,4 +1,4 @@
-//! The releases of a lane: sent, answered, and sent again.
+//! Sends and retries releases.
 
 use super::{REPLY_TIMEOUT, RETRY_RELEASE, Worker, limits};
 use crate::{
@@ -14,7 +14,7 @@ use crate::{
 };
 
 impl<N: Node> Worker<N> {
-    /// Sends the releases that are due, as far as the connection and the bound allow.
+    /// Sends queued releases while the node is available, up to the in-flight limit.
     pub(super) fn send_releases(&mut self) {
         while self.connection.unavailable().is_none()
             && self.calls.releases() < self.common.max_in_flight

@@ -16,7 +16,7 @@ impl<N: Node> Worker<N> {
         match &outcome {
             Ok(_) => self.failures = 0,
             Err(NodeFailure::Disconnected { cause }) => self.lose_link(&cause.clone()),
-            // The address of a deployment may lead to another master by now.
+            // After a failover, reconnecting may reach the new master.
             Err(NodeFailure::Rejected { message }) if message.starts_with("READONLY") => {
                 self.lose_link(&message.clone());
             }
@@ -32,16 +32,16 @@ impl<N: Node> Worker<N> {
                 }
             }
             Call::Probe { .. } if timed_out => self.retire_link(),
-            // An answer in step: all that was sent before has been executed.
+            // A matching reply proves that all earlier commands have executed.
             Call::Probe { .. } => self.mark_responsive(),
         }
         self.send_releases();
     }
 
-    /// Asks again for an operation that was certainly not executed.
+    /// Resends an operation that is known not to have executed.
     pub(super) fn resend(&mut self, call: Call) {
         match call {
-            // It would run after its release.
+            // The request would execute after the call that superseded it.
             Call::LockRequest(request) if self.is_over(&request) => {
                 request.answer(Err(NodeFailure::NoScript));
             }
@@ -51,19 +51,19 @@ impl<N: Node> Worker<N> {
         }
     }
 
-    /// Ends the calls that have had their time. What still comes of them is not heard.
+    /// Fails the calls that have timed out. Their late replies are ignored.
     pub(super) fn end_calls(&mut self) {
         for call in self.calls.end(Instant::now()) {
             self.answered(call, Err(NodeFailure::Timeout { after: REPLY_TIMEOUT }));
         }
     }
 
-    /// The connection has ended: nobody will answer what is in flight. The votes are held back, but for those whose
-    /// owners have given them back.
+    /// Aborts the calls of a lost connection. Lock requests are deferred for a retry unless they
+    /// have been superseded.
     pub(super) fn abort_calls(&mut self, failure: &NodeFailure) {
         for call in self.calls.take() {
             match call {
-                // A waiter asks again by itself.
+                // Waiters do their own retries.
                 Call::LockRequest(request)
                     if self.is_over(&request) || request.waits().is_some() =>
                 {

@@ -1,4 +1,4 @@
-//! The votes of a lane, and what the node's admission has to do with them.
+//! Sends, defers or rejects lock requests according to the node's admission state.
 
 use std::{cmp::Reverse, sync::Arc, time::Duration};
 
@@ -20,13 +20,13 @@ use crate::{
     },
 };
 
-/// How many questions may be open whether the node is still the master. With one, a vote that came just after it would
-/// wait for two answers.
+/// The limit on concurrent master confirmations. With only one, a vote that arrives just after it
+/// starts would wait for two round trips.
 const MAX_CONFIRMATIONS: usize = 2;
 
-/// A yes that waits to be confirmed.
+/// A successful reply that is awaiting master confirmation.
 pub(super) struct Unconfirmed {
-    /// Then it is told that there was no answer `after` its time.
+    /// When to fail with a timeout, whose reported duration is `after`.
     deadline: Instant,
     after: Duration,
     notify: Box<dyn FnOnce(Result<(), NodeFailure>) + Send>,
@@ -49,7 +49,7 @@ impl<N: Node> Worker<N> {
             return request.answer(Err(unavailable));
         }
         if Instant::now() >= request.deadline {
-            // The asker has given up, maybe long ago: the process may have stood still.
+            // The caller has timed out, possibly long ago if the process was paused.
             let after = request.timeout;
             return request.answer(Err(NodeFailure::Timeout { after }));
         }
@@ -81,7 +81,8 @@ impl<N: Node> Worker<N> {
             if let Some(epoch) = &request.epoch {
                 if matches!(outcome, Err(NodeFailure::NotAdmitted { .. })) {
                     self.admission.not_admitted(link, REPLY_TIMEOUT, epoch);
-                    // The node executed nothing. Another client may have admitted it again, so ask once more.
+                    // Nothing was executed. Retry, since another client may have readmitted the
+                    // node.
                     if !self.is_over(&request) {
                         return self.request(request);
                     }
@@ -103,7 +104,7 @@ impl<N: Node> Worker<N> {
             return self.request(LockRequest { may_have_run: true, ..request });
         }
         if let Err(NodeFailure::Timeout { after }) = &mut outcome {
-            // The timeout that the caller set, and not what was left of it at the last sending.
+            // Report the timeout that the caller configured.
             *after = request.timeout;
             if request.timeout >= self.common.unresponsive_after {
                 self.suspect();
@@ -129,7 +130,7 @@ impl<N: Node> Worker<N> {
         }
     }
 
-    /// Tells an owner that the node has handed a lock over to it.
+    /// Notifies an owner of a hand-off.
     pub(super) fn handed_over(&mut self, lock: HandedOver) {
         let hand_off = self.queued.handed_over(lock, self.admission.now(), self.common.drift);
         if let Some(hand_off) = hand_off {
@@ -139,8 +140,8 @@ impl<N: Node> Worker<N> {
         }
     }
 
-    /// Tells somebody of a yes. Where another server can become the master, it counts only once this one is known to be
-    /// the master still.
+    /// Delivers a successful reply. With Sentinel or Cluster, first confirms that the server is
+    /// still the master.
     fn notify_once_confirmed(
         &mut self,
         deadline: Instant,
@@ -157,7 +158,7 @@ impl<N: Node> Worker<N> {
         }
     }
 
-    /// Asks whether the node is still the master, for all that came together. Each is told at its deadline at the latest.
+    /// Starts one master confirmation for all unconfirmed replies. Each keeps its own deadline.
     pub(super) fn confirm(&mut self) {
         if self.confirming.len() >= MAX_CONFIRMATIONS {
             return;
@@ -176,8 +177,8 @@ impl<N: Node> Worker<N> {
         });
     }
 
-    /// Whether its owner has released since, or has asked again for the lock that it waits for. If the vote was sent
-    /// again, it would run after that: it would take the lock again, or offer it to the next waiter.
+    /// Whether the owner has since released the lock or, as a waiter, sent a newer request.
+    /// Resending this one would then retake the lock or offer it to the next waiter.
     pub(super) fn is_over(&self, request: &LockRequest) -> bool {
         let has_pending_release = |owner| self.pending_releases.get(owner).is_some();
         let has_newer_request = |(owner, _)| {
@@ -189,14 +190,14 @@ impl<N: Node> Worker<N> {
             || request.waits().is_some_and(has_newer_request)
     }
 
-    /// Looks at the node, if it is there.
+    /// Inspects the node if it is connected.
     pub(super) fn inspect(&mut self) {
         if let Connection::Open { link, .. } = &self.connection {
             self.admission.inspect(link, REPLY_TIMEOUT);
         }
     }
 
-    /// The next step on the way to the node's vote.
+    /// Advances the admission state machine.
     pub(super) fn proceed(&mut self, step: Step) {
         let Connection::Open { link, .. } = &self.connection else { return };
         match step {
@@ -220,14 +221,14 @@ impl<N: Node> Worker<N> {
                     self.send_releases();
                 }
             }
-            // A look that was due meanwhile has not been begun.
+            // No inspection became due during the write.
             Step::Kept if self.admission.next_inspection().is_some() => {}
             Step::News => self.admission.fleet_changed(link, REPLY_TIMEOUT),
             Step::Marked(Ok(true)) => {
                 self.admission.marked();
                 self.admission.proceed(link, REPLY_TIMEOUT);
             }
-            // If it was not written, somebody else was faster.
+            // An inspection is due, or the marker changed before it could be replaced.
             Step::Kept | Step::Marked(Ok(false)) => self.admission.inspect(link, REPLY_TIMEOUT),
         }
         self.warn_of_replicas();
@@ -241,7 +242,7 @@ impl<N: Node> Worker<N> {
         }
     }
 
-    /// Says once that a node has replicas. They do no harm until somebody promotes one.
+    /// Warns once if the node has replicas, which are harmless until one is promoted.
     fn warn_of_replicas(&mut self) {
         if self.admission.may_be_replaced() && !self.warned_of_replicas {
             self.warned_of_replicas = true;
@@ -253,13 +254,13 @@ impl<N: Node> Worker<N> {
         }
     }
 
-    /// When the first vote that is held back has to be answered, or the first yes that waits for its question.
+    /// Returns the earliest deadline of any deferred request or unconfirmed reply.
     pub(super) fn deferred_deadline(&self) -> Option<Instant> {
         let unconfirmed = self.unconfirmed.iter().flat_map(|(_, all)| all).map(|yes| yes.deadline);
         self.deferred.iter().map(|request| request.deadline).chain(unconfirmed).min()
     }
 
-    /// Answers the votes that have been held back for as long as they may be.
+    /// Fails the deferred requests and unconfirmed replies whose deadline has passed.
     pub(super) fn expire_deferred(&mut self) {
         let now = Instant::now();
         if let Some((_, all)) = &mut self.unconfirmed {
@@ -273,7 +274,7 @@ impl<N: Node> Worker<N> {
         let deferred = std::mem::take(&mut self.deferred).into_iter();
         let (over, rest) = deferred.partition::<Vec<_>, _>(|request| request.deadline <= now);
         self.deferred = rest;
-        // The vote waited for a look at the node or for its marker, which is a silence like any other.
+        // A timeout while waiting for an admission step also indicates an unresponsive node.
         if over.iter().any(|request| request.timeout >= self.common.unresponsive_after) {
             self.suspect();
         }
@@ -289,7 +290,7 @@ impl<N: Node> Worker<N> {
         }
     }
 
-    /// Answers the votes that are held back of an owner that has released.
+    /// Fails the deferred requests of an owner that has released its lock.
     pub(super) fn cancel_deferred(&mut self, owner: OwnerId) {
         let deferred = std::mem::take(&mut self.deferred).into_iter();
         let is_of = |request: &LockRequest| request.operation.owner() == Some(owner);

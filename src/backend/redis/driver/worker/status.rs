@@ -1,4 +1,4 @@
-//! How a lane's node is, as users see it.
+//! Computes and publishes the node's user-visible state.
 
 use super::Worker;
 use crate::backend::{
@@ -8,8 +8,8 @@ use crate::backend::{
 };
 
 impl<N: Node> Worker<N> {
-    /// Whether the node can be asked soon, as far as is known: a connection that worked is just being opened again, or
-    /// the node is looked at for the first time on a new one.
+    /// Whether the node is expected to be available shortly: the first reconnection attempt, or a
+    /// new connection's first inspection, is in progress.
     pub(super) fn is_opening(&self) -> bool {
         match &self.connection {
             Connection::Trying { .. } => !self.is_down,
@@ -23,7 +23,7 @@ impl<N: Node> Worker<N> {
             Connection::Open { probe_again: Some(_), .. } => NodeState::Unresponsive,
             Connection::Open { .. } => {
                 let node_state = self.admission.node_state();
-                // Where a right is missing for both, the refusal says which.
+                // A missing ACL permission can cause both states, and only the refusal names it.
                 let is_refused = matches!(node_state, NodeState::Refused { .. });
                 if is_refused || self.pending_releases.caught_up() {
                     node_state.clone()

@@ -12,7 +12,7 @@ use crate::{
     types::{owner_id::OwnerId, resource::Key, validity::ClockDrift},
 };
 
-/// A worker of one simulated node, and what it is asked by.
+/// Creates a worker for one simulated node, and the sender for its requests.
 fn worker() -> (SimCluster, mpsc::UnboundedSender<Request>, Worker<impl Node>) {
     let cluster = SimCluster::new(1);
     let client = cluster.client();
@@ -49,10 +49,9 @@ fn release(owner: OwnerId) -> Release {
     Release { key: Key::new("k"), owner }
 }
 
-// As when the process stood still for all of the time that a lane lives on: of what it has not read yet nothing
-// is dropped unseen.
+// Simulates a process that was paused for the whole drain period.
 #[tokio::test(start_paused = true)]
-async fn what_is_in_the_queue_when_a_lane_has_to_end_is_answered_and_counted() {
+async fn shutdown_completes_queued_requests() {
     let (_cluster, requests, mut worker) = worker();
     let (owner, inbox) = (OwnerId::random(), Arc::new(Inbox::default()));
     let reply_to = |index| ReplyTo { round: 0, index, to: Arc::clone(&inbox) };
@@ -76,12 +75,12 @@ async fn what_is_in_the_queue_when_a_lane_has_to_end_is_answered_and_counted() {
     assert_eq!(replies.iter().map(|reply| reply.index).collect::<Vec<_>>(), [0, 1]);
     assert_eq!(replies[0].outcome, Err(NodeFailure::ShutDown));
     assert!(replies[1].outcome.is_err());
-    assert_eq!(answer.await, Ok(1), "one release is owed");
+    assert_eq!(answer.await, Ok(1), "one release is pending");
 }
 
-// Another client may have the node admitted anew between the question and its answer.
+// Another client may readmit the node between the request and its reply.
 #[tokio::test(start_paused = true)]
-async fn a_vote_that_was_refused_is_not_asked_for_again_behind_its_release() {
+async fn refused_request_is_not_retried_after_release() {
     let (_cluster, _requests, mut worker) = worker();
     while worker.admission.epoch().is_none() {
         let event = worker.next_event().await;

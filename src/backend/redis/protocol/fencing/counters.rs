@@ -1,65 +1,64 @@
-//! What a node counts for one resource, and what each script does to it. Pure.
+//! A pure model of one resource's fencing counters on one node.
 //!
-//! The scripts of the servers have this meaning; the simulated master and the model run it.
+//! It specifies the behaviour of the Lua scripts. The simulator and the model checker run it.
 //!
-//! | key | ttl | is |
+//! | Key | TTL | Value |
 //! |---|---|---|
-//! | lock | that of the lock | whose lock it is |
-//! | fence | an idle ttl | the resource's counter; missing: as good as `max` |
-//! | max | none | at least the largest number of any resource on this node |
-//! | the floor, in the marker | none | what the node was admitted with: it grants only above it |
+//! | lock | lock TTL | the owner |
+//! | fence | idle TTL | the resource's counter; defaults to `max` if missing |
+//! | max | none | an upper bound on all counters on this node |
+//! | floor (in the marker) | none | set at admission; the node only issues larger tokens |
 //!
 //! Invariants:
 //!
-//! 1. `max` is at least `floor`, and never falls as long as the node forgets nothing.
-//! 2. `max` is at least the end of the step in which a counter stands: it is written ahead, so that a
-//!    grant within a step need not look at it. To those who come later that is the same as if another
-//!    resource had been granted the numbers up to there.
-//! 3. What fails leaves nothing behind. A release checks no number.
+//! 1. `max` is at least `floor`, and never decreases unless the node loses data.
+//! 2. `max` is at least every counter rounded up to a multiple of the step, so a grant within a
+//!    step need not access it. This is equivalent to another resource having used the skipped
+//!    tokens.
+//! 3. A failed operation writes nothing. A release does not check the counters.
 
 use crate::types::fencing_token::FencingToken;
 
-/// The largest number: Lua calculates with doubles, which are exact up to here.
+/// The largest token. Lua uses doubles, which are exact up to this value.
 const LIMIT: u64 = FencingToken::MAX.get();
-/// In steps of how many numbers the scripts write `max` ahead.
+/// The scripts round `max` up to a multiple of this.
 pub(crate) const STEP: u64 = 64;
 
-/// The end of the step in which this number is.
+/// Rounds `number` up to a multiple of `step`, capped at the largest token.
 pub(crate) fn ahead(number: u64, step: u64) -> u64 {
     number.next_multiple_of(step).min(LIMIT)
 }
 
-/// A number is at the limit, or beyond it; nothing was written.
+/// The token range is exhausted. Nothing was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct AtLimit;
 
-/// The state of one resource on one node. `Owner` is what tells one attempt from another.
+/// The state of one resource on one node. `Owner` identifies an attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Counters<Owner> {
     pub(crate) lock: Option<Owner>,
     pub(crate) fence: Option<u64>,
     pub(crate) max: u64,
     pub(crate) floor: u64,
-    /// [`STEP`], or a smaller one, with which faults show sooner. Not 0.
+    /// [`STEP`], or a smaller value that exposes bugs sooner. Must not be 0.
     pub(crate) step: u64,
 }
 
 impl<Owner: PartialEq> Counters<Owner> {
-    /// The counter of the resource. One that is missing may have been anything up to `max`.
+    /// Returns the resource's counter. A missing counter may have had any value up to `max`.
     pub(crate) fn counter(&self) -> u64 {
         self.fence.unwrap_or(self.max)
     }
 
-    /// Whether the next grant is the next number and no more: `max` was written ahead of it, and the
-    /// counter's ttl is not renewed.
+    /// Whether the next grant only increments the counter, without updating its TTL or `max`.
     pub(crate) fn goes_on(&self) -> bool {
         let in_step = |fence: &u64| fence.checked_rem(self.step) != Some(0);
         self.fence.filter(in_step).is_some_and(|fence| (self.floor..LIMIT).contains(&fence))
     }
 
-    /// Grants the lock with a number larger than all before. `None`: the lock is taken.
+    /// Grants the lock with a new largest token. Returns `None` if another owner holds it.
     pub(crate) fn acquire(&mut self, owner: Owner) -> Result<Option<FencingToken>, AtLimit> {
-        // Its owner asks again, since an answer got lost.
+        // The same owner may retry after a lost reply.
         if self.lock.as_ref().is_some_and(|holder| *holder != owner) {
             return Ok(None);
         }
@@ -77,8 +76,8 @@ impl<Owner: PartialEq> Counters<Owner> {
         Ok(Some(FencingToken::new(number)))
     }
 
-    /// Raises the counter to a token that another node granted. Whether the node vouches for it:
-    /// the lock is still the owner's, and nothing larger was granted.
+    /// Raises the counter to a token that another node issued. Returns whether the node confirms
+    /// it: the owner still holds the lock, and the counter is not larger.
     pub(crate) fn raise(&mut self, owner: &Owner, token: FencingToken) -> Result<bool, AtLimit> {
         self.check(token)?;
         let is_ours = self.lock.as_ref() == Some(owner);
@@ -89,7 +88,7 @@ impl<Owner: PartialEq> Counters<Owner> {
         Ok(true)
     }
 
-    /// Sets a held lock again on a node that lost it or does not count, with its token. Whether it is not another's.
+    /// Restores a held lock and its token. Returns `false` if another owner has the key.
     pub(crate) fn repair(&mut self, owner: Owner, token: FencingToken) -> Result<bool, AtLimit> {
         self.check(token)?;
         if self.lock.as_ref().is_some_and(|holder| *holder != owner) {
@@ -111,10 +110,10 @@ impl<Owner: PartialEq> Counters<Owner> {
     }
 }
 
-/// The steps that the simulated master takes by itself, and the model by these.
+/// Transitions for the model checker. The simulator implements these separately.
 #[cfg(test)]
 impl<Owner: PartialEq> Counters<Owner> {
-    /// Deletes the lock if it is the owner's, whatever the numbers are. Whether it was.
+    /// Deletes the lock if `owner` holds it, and returns whether it did.
     pub(crate) fn release(&mut self, owner: &Owner) -> bool {
         let is_ours = self.lock.as_ref() == Some(owner);
         if is_ours {
@@ -123,20 +122,20 @@ impl<Owner: PartialEq> Counters<Owner> {
         is_ours
     }
 
-    /// The lock's ttl ended, by whatever clock, or it was deleted.
+    /// Expires or deletes the lock.
     pub(crate) fn lock_vanishes(&mut self) {
         self.lock = None;
     }
 
-    /// The counter's idle ttl ended, or it was evicted.
+    /// Expires or evicts the counter.
     pub(crate) fn counter_vanishes(&mut self) {
         self.fence = None;
     }
 
-    /// The node votes again, above `floor`.
+    /// Readmits the node with this floor.
     ///
-    /// `max` rises as well: another node that is admitted later reads it, and must learn from it
-    /// what this one learned. To the end of its step, so that counters which are below it may go on.
+    /// Also raises `max`, from which nodes admitted later derive their floors. It is rounded up to
+    /// a full step to preserve invariant 2.
     pub(crate) fn admit(&mut self, floor: u64) {
         self.floor = self.floor.max(floor);
         self.max = ahead(self.max.max(self.floor), self.step);
@@ -151,13 +150,13 @@ mod tests {
 
     const T: fn(u64) -> FencingToken = FencingToken::new;
 
-    /// One that writes `max` not ahead.
+    /// Creates a node whose `max` is not rounded up.
     fn node(lock: Option<char>, fence: Option<u64>, max: u64, floor: u64) -> Node {
         Node { lock, fence, max, floor, step: 1 }
     }
 
     #[test]
-    fn a_grant_counts_above_the_counter_and_the_floor() {
+    fn token_exceeds_counter_and_floor() {
         let mut fresh = node(None, None, 0, 0);
         assert_eq!(fresh.acquire('a'), Ok(Some(T(1))));
         assert_eq!(fresh, node(Some('a'), Some(1), 1, 0));
@@ -169,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_counter_is_as_good_as_the_max_in_every_step() {
+    fn missing_counter_defaults_to_max() {
         let missing = node(None, None, 9, 0);
         let mut after = missing;
         assert_eq!(after.acquire('a'), Ok(Some(T(10))));
@@ -183,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lock_that_is_taken_is_left_alone() {
+    fn other_owners_cannot_modify_a_held_lock() {
         let before = node(Some('a'), Some(3), 3, 0);
         let mut after = before;
         assert_eq!(after.acquire('b'), Ok(None));
@@ -191,7 +190,7 @@ mod tests {
         assert_eq!(after.raise(&'b', T(9)), Ok(false));
         assert!(!after.release(&'b'));
         assert_eq!(after, before);
-        // Its owner asks again when an answer got lost.
+        // The owner retries after a lost reply.
         let mut again = before;
         assert_eq!(again.acquire('a'), Ok(Some(T(4))));
         assert_eq!(again.repair('a', T(9)), Ok(true));
@@ -214,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_node_learned_at_its_admission_is_passed_on() {
+    fn admission_raises_max_to_the_floor() {
         let mut node = node(None, Some(2), 4, 0);
         node.admit(7);
         assert_eq!((node.floor, node.max), (7, 7));
@@ -224,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn the_max_is_written_ahead_to_the_end_of_the_step() {
+    fn max_is_rounded_up_to_a_full_step() {
         let mut node = Node { step: 4, ..node(None, None, 0, 0) };
         let mut observed = Vec::new();
         for _ in 0..9 {
@@ -235,8 +234,8 @@ mod tests {
         let first = [1, 2, 3, 4].map(|number| (number, 4));
         let second = [5, 6, 7, 8].map(|number| (number, 8));
         assert_eq!(observed, [&first[..], &second, &[(9, 12)]].concat());
-        // A resource that is new on several nodes begins with the same number on all whose max is in
-        // the same step, and where it is raised the steps become the same.
+        // A new resource gets the same first token on all nodes whose `max` is in the same step. A
+        // raise brings the other nodes into that step.
         let mut other = Node { fence: None, ..node };
         assert_eq!(other.acquire('b'), Ok(Some(T(13))));
         assert_eq!(other.max, 16);
@@ -246,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn the_max_is_ahead_of_a_counter_also_when_it_stood_in_the_same_step_before() {
+    fn raise_repair_and_admission_round_up_max() {
         let within = Node { step: 4, ..node(Some('a'), Some(5), 6, 0) };
         let mut raised = within;
         assert_eq!(raised.raise(&'a', T(6)), Ok(true));
@@ -262,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn a_counter_goes_on_from_the_floor_and_not_from_below() {
+    fn counter_below_the_floor_skips_ahead() {
         let at = |fence, floor| Node { step: 4, ..node(None, Some(fence), 12, floor) };
         for (counter, floor, goes_on, number) in
             [(6, 5, true, 7), (6, 6, true, 7), (6, 7, false, 8), (7, 8, false, 9), (8, 8, false, 9)]
@@ -291,7 +290,7 @@ mod tests {
         is_full(node(None, Some(1), 1, LIMIT));
         is_full(node(None, None, LIMIT, 0));
         is_full(node(None, Some(LIMIT), 1, 0));
-        // What others have counted does not end a resource that is not as far.
+        // An exhausted `max` does not affect a resource with a smaller counter.
         assert_eq!(node(None, Some(1), LIMIT, 0).acquire('b'), Ok(Some(T(2))));
 
         let mut held = Node { lock: Some('a'), ..below };

@@ -1,20 +1,20 @@
-//! Fencing tokens on independent masters: what the client decides. Pure.
+//! Pure functions that choose and confirm fencing tokens across independent masters.
 //!
-//! Each node counts for itself ([`counters`]). Once a quorum granted, the attempt takes the largest
-//! of their numbers as its token and asks the nodes that stand below to raise their counters to it.
-//! The lock is held with that token when a quorum *vouches* for it. A node vouches for the number
-//! that it granted, and after a raise for the number that it raised to.
+//! Each node has its own [`counters`]. Once a quorum has granted the lock, the client takes the
+//! largest returned value as its token, and raises the smaller counters to it. The lock is held
+//! once a quorum *confirms* the token, by having issued it or been raised to it.
 //!
 //! Invariants:
 //!
-//! 1. When an attempt holds a lock with a token, a quorum had counters of at least that token while
-//!    the lock on them was this attempt's.
-//! 2. A node grants nothing that is not larger than all that it ever granted or was raised to. So
-//!    every later attempt meets a node of that quorum, and its largest number is larger.
-//! 3. A node that may have forgotten votes only above what a blocking set of others remembers.
+//! 1. If an attempt holds a lock with a token, a quorum had counters of at least that token while
+//!    the attempt owned their keys.
+//! 2. A node only issues values above all that it has issued or been raised to. Every later quorum
+//!    intersects that quorum, and so yields a larger token.
+//! 3. A node that may have lost data only issues values above the counters of a blocking set of
+//!    other nodes.
 //!
-//! Only 3 needs a clock. `model` has the argument, and searches all orders of the steps with the
-//! functions of this module.
+//! Only invariant 3 depends on a clock. The `model` test module gives the argument, and checks
+//! these functions under all interleavings.
 
 #[cfg(any(test, feature = "sim"))]
 pub(crate) mod counters;
@@ -27,9 +27,9 @@ use crate::types::{
     majority::{blocking, quorum},
 };
 
-/// The token of an attempt: the largest number among the grants at hand, once they are a quorum.
+/// Returns the largest granted value, or `None` without a quorum of grants.
 ///
-/// `grants` has an entry for each configured node: what it granted, if its grant is at hand.
+/// `grants` has one entry per configured node, which is `None` unless its grant has arrived.
 pub(crate) fn token(grants: &[Option<FencingToken>]) -> Option<FencingToken> {
     let at_hand = grants.iter().flatten();
     if at_hand.clone().count() < quorum(grants.len()) {
@@ -38,35 +38,33 @@ pub(crate) fn token(grants: &[Option<FencingToken>]) -> Option<FencingToken> {
     at_hand.max().copied()
 }
 
-/// The places of the nodes that granted a smaller number: they have to be asked to raise it.
+/// Returns the indices of the nodes whose counters must be raised to `token`.
 ///
-/// A node that has not granted is not asked: its lock is not known to be ours. One that granted a
-/// larger number, because its grant came after the token was taken, cannot vouch for the token.
+/// This excludes nodes that have not granted, because their key may not be ours. A node whose late
+/// grant exceeds the token cannot confirm it either.
 pub(crate) fn to_raise(node_tokens: &[Option<FencingToken>], token: FencingToken) -> Vec<usize> {
     let below =
         |node_tokens: &Option<FencingToken>| node_tokens.is_some_and(|number| number < token);
     node_tokens.iter().enumerate().filter(|(_, of)| below(of)).map(|(index, _)| index).collect()
 }
 
-/// Whether a quorum vouches for the token.
+/// Returns whether a quorum confirms the token.
 ///
-/// `vouched` has an entry for each configured node: what it granted, or the token once it said that
-/// it raised its counter to it.
+/// `node_tokens` has one entry per configured node: the value that it issued or was raised to.
 pub(crate) fn is_confirmed(node_tokens: &[Option<FencingToken>], token: FencingToken) -> bool {
     let confirmed = node_tokens.iter().filter(|number| **number == Some(token)).count();
     confirmed >= quorum(node_tokens.len())
 }
 
-/// The floor of a node that is admitted again and may have forgotten: it grants only above it.
+/// Returns the floor for a node that is readmitted after possible data loss, or `None` if too few
+/// other nodes were read.
 ///
-/// `own` is the largest number that the node itself still knows of. `others` has an entry for each
-/// other configured node: its largest number ([`counters::Counters::max`]), if it is admitted and
-/// was read *after* the wait. `None`: too few of them to know.
+/// `own` is the node's own largest value. `others` has one entry per other configured node: its
+/// [`counters::Counters::max`], if it is admitted and was read *after* the quarantine.
 ///
-/// A token that is held was confirmed by a quorum. To be sure to meet one of these nodes, without
-/// counting on the one that forgot, it takes as many others as are a blocking set of *all* nodes:
-/// of 3 both others, of 5 three of the four. One node alone has no others: all that there is to
-/// know is on its disk.
+/// Every held token was confirmed by a quorum. To intersect that quorum without the readmitted
+/// node, the nodes read must form a blocking set of *all* nodes: two of three, or three of five. A
+/// single node has only its own data to rely on.
 pub(crate) fn floor(own: u64, others: &[Option<u64>]) -> Option<u64> {
     let read = others.iter().flatten();
     let enough =
@@ -81,7 +79,7 @@ mod tests {
     use super::*;
 
     fn numbers(numbers: &[u64]) -> Vec<Option<FencingToken>> {
-        // 0 stands for a node of which nothing is at hand.
+        // 0 stands for a node that has not granted.
         numbers.iter().map(|n| (*n > 0).then_some(FencingToken::new(*n))).collect()
     }
 
@@ -103,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_that_granted_less_are_asked_to_raise_and_no_others() {
+    fn only_smaller_counters_are_raised() {
         let requested =
             |node_tokens: &[u64], token| to_raise(&numbers(node_tokens), FencingToken::new(token));
         assert_eq!(requested(&[7, 7, 7], 7), [0_usize; 0]);
@@ -112,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_confirmed_by_a_quorum_that_vouches_for_exactly_it() {
+    fn confirmation_needs_a_quorum_with_the_exact_token() {
         let confirmed = |node_tokens: &[u64], token| {
             is_confirmed(&numbers(node_tokens), FencingToken::new(token))
         };
@@ -152,9 +150,9 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(4_000))]
 
-        // What follows from the three functions, and what the rest rests on.
+        // Invariant 1 depends on this property of `token`, `to_raise` and `is_confirmed`.
         #[test]
-        fn whoever_raises_as_asked_makes_a_token_that_every_quorum_meets(grants in any_nodes()) {
+        fn raising_smaller_counters_confirms_the_token(grants in any_nodes()) {
             let mut node_tokens = numbers(&grants);
             if let Some(token) = token(&node_tokens) {
                 for index in to_raise(&node_tokens, token) {
@@ -166,7 +164,7 @@ mod tests {
             }
         }
 
-        // A quorum had `token`. The first node forgot, and others are read.
+        // A quorum had token 5. Node 0 loses its data, and some of the other nodes are read.
         #[test]
         fn a_floor_is_at_least_every_confirmed_token((had, read) in any_quorum_and_set()) {
             let max = |n: &usize| if had.contains(n) { 5 } else { 0 };

@@ -1,7 +1,8 @@
 //! Finds and confirms the master of a Sentinel or Cluster deployment.
 //!
-//! A deposed master that was paused or partitioned may still accept writes. The client therefore queries the master's
-//! peers when it connects, and again before each vote counts. One such query of several peers is a round.
+//! A deposed master that was paused or partitioned may still accept writes. The client therefore
+//! queries the master's peers when it connects, and again before each vote counts. One such query
+//! of several peers is a round.
 
 mod report;
 mod resolve;
@@ -32,7 +33,8 @@ use self::{
 use super::{connector::Connector, reply::unreachable};
 use crate::types::{node::NodeFailure, resource::Key};
 
-/// A round extends to all peers after twice the duration of the previous round, within these bounds.
+/// A round extends to all peers after twice the duration of the previous round, within these
+/// bounds.
 const MIN_HEDGE_DELAY: Duration = Duration::from_millis(20);
 const MAX_HEDGE_DELAY: Duration = Duration::from_millis(100);
 /// A peer counts as slow after this long, even if it needs a new connection.
@@ -100,7 +102,8 @@ impl Discovery {
         self.shared.querier.connector.servers().is_clustered()
     }
 
-    /// Returns the server to connect to. It may not be adopted yet, so [`verify`](Self::verify) must follow.
+    /// Returns the server to connect to. It may not be adopted yet, so [`verify`](Self::verify)
+    /// must follow.
     pub(super) async fn locate(&self) -> Result<Master, NodeFailure> {
         let candidate = |peers: &mut Peers, round: u64| {
             peers.decide(round).map(|master| peers.with_working_address(master)).or_else(|| {
@@ -122,7 +125,8 @@ impl Discovery {
         self.shared.state().peers.adopt(master.clone());
     }
 
-    /// Confirms the master, and that it is the server with this ID rather than a new user of its address.
+    /// Confirms the master, and that it is the server with this ID rather than a new user of its
+    /// address.
     pub(super) async fn verify(&self, master: &Master, id: &str) -> Result<(), NodeFailure> {
         let identified = |peers: &mut Peers, round: u64| {
             let current: Master = peers.decide(round)?;
@@ -151,7 +155,8 @@ impl Discovery {
         Err(NodeFailure::Disconnected { cause })
     }
 
-    /// Queries the peers until `decide` returns a value: first as few as possible, then all of them.
+    /// Queries the peers until `decide` returns a value: first as few as possible, then all of
+    /// them.
     async fn round<T>(&self, decide: impl Fn(&mut Peers, u64) -> Option<T>) -> Result<T, String> {
         let started: Instant = Instant::now();
         let round: u64 = self.shared.state().peers.begin_round();
@@ -165,7 +170,8 @@ impl Discovery {
             let State { peers, idle, hedge_delay } = &mut *self.shared.state();
             match decided {
                 Ok(Some(value)) => {
-                    // A single shard is confirmed without its slow replicas, so they get the longest delay.
+                    // A single shard is confirmed without its slow replicas, so they get the
+                    // longest delay.
                     let is_single: bool = peers.evidence(round).shards() == 1;
                     let min: Duration = if is_single { MAX_HEDGE_DELAY } else { MIN_HEDGE_DELAY };
                     *hedge_delay = started.elapsed().saturating_mul(2).clamp(min, MAX_HEDGE_DELAY);

@@ -1,7 +1,8 @@
-//! Tracks the peers of a deployment: which are members, what they reported, and which to query next.
+//! Tracks the peers of a deployment: which are members, what they reported, and which to query
+//! next.
 //!
-//! An address may be reused by another deployment, so membership is recorded by ID. Non-members neither count nor
-//! introduce addresses. A peer becomes a member if:
+//! An address may be reused by another deployment, so membership is recorded by ID. Non-members
+//! neither count nor introduce addresses. A peer becomes a member if:
 //!
 //! - it replies at a seed address;
 //! - it is a Cluster node whose ID a member lists; or
@@ -20,9 +21,11 @@ use super::{
     resolve::Evidence,
 };
 
-/// Peers that are not needed for a quorum are queried at most this often, to keep their state current.
+/// Peers that are not needed for a quorum are queried at most this often, to keep their state
+/// current.
 pub(super) const REFRESH: Duration = Duration::from_secs(2);
-/// Bounds the connections to an unresponsive peer. The driver runs two confirmations and one inspection at a time.
+/// Bounds the connections to an unresponsive peer. The driver runs two confirmations and one
+/// inspection at a time.
 const MAX_IN_FLIGHT: usize = 3;
 
 #[derive(Default)]
@@ -130,7 +133,8 @@ impl Peers {
         peers.filter(|(_, peer)| peer.is_responsive())
     }
 
-    /// Returns the requests to send now, and marks them as sent. Each reply counts for all rounds begun so far.
+    /// Returns the requests to send now, and marks them as sent. Each reply counts for all rounds
+    /// begun so far.
     pub(super) fn dispatch(
         &mut self,
         round: u64,
@@ -152,7 +156,8 @@ impl Peers {
         requests
     }
 
-    /// Leaves the peers that have not replied in time out of later minimal rounds, until they reply.
+    /// Leaves the peers that have not replied in time out of later minimal rounds, until they
+    /// reply.
     pub(super) fn mark_slow(&mut self, round: u64) {
         for peer in self.by_address.values_mut() {
             peer.is_slow |= peer.in_flight > 0 && peer.replied < round;
@@ -224,7 +229,8 @@ impl Peers {
         Some(master)
     }
 
-    /// Sets the address of a single shard's master to one at which it replies. After a move, it announces its old IP.
+    /// Sets the address of a single shard's master to one at which it replies. After a move, it
+    /// announces its old IP.
     pub(super) fn with_working_address(&self, master: Master) -> Master {
         let is_master =
             |report: &Report| report.is_voter && master.node_id.as_ref() == Some(&report.sender);

@@ -15,7 +15,8 @@ pub(in super::super) struct Master {
     pub(in super::super) node_id: Option<String>,
 }
 
-/// Cluster masters are compared by ID, because peers can disagree about the address of a node that has moved.
+/// Cluster masters are compared by ID, because peers can disagree about the address of a node that
+/// has moved.
 impl PartialEq for Master {
     fn eq(&self, other: &Self) -> bool {
         (self.epoch, &self.node_id) == (other.epoch, &other.node_id)
@@ -31,7 +32,8 @@ pub(super) struct Report {
     pub(super) master: Master,
     /// The ID that the server at the master's address must have. `None` if the sender accepts any.
     pub(super) expected_id: Option<String>,
-    /// Whether the sender counts towards `quorum`. In a Cluster, only the masters of other shards do, if there are any.
+    /// Whether the sender counts towards `quorum`. In a Cluster, only the masters of other shards
+    /// do, if there are any.
     pub(super) is_voter: bool,
     /// The number of voters that must agree to adopt a master.
     pub(super) quorum: usize,
@@ -59,8 +61,9 @@ pub(super) fn address_in(fields: &Fields) -> Option<Server> {
 impl Report {
     /// Parses the reply to `SENTINEL MASTER`.
     ///
-    /// During a failover, that reply combines the new epoch with the old address. This function then returns `None`
-    /// unless it is given `current`, the reply to `SENTINEL GET-MASTER-ADDR-BY-NAME`.
+    /// During a failover, that reply combines the new epoch with the old address. This function
+    /// then returns `None` unless it is given `current`, the reply to `SENTINEL
+    /// GET-MASTER-ADDR-BY-NAME`.
     pub(super) fn of_sentinel(
         sender: &str,
         fields: &Fields,
@@ -71,7 +74,8 @@ impl Report {
             None if flags.contains("failover_in_progress") => return None,
             current => current.unwrap_or_else(|| listed.clone()),
         };
-        // A sentinel accepts any process that replies to its pings, but takes up to 10 s to read the new `run_id`.
+        // A sentinel accepts any process that replies to its pings, but takes up to 10 s to read
+        // the new `run_id`.
         let is_unresponsive: bool = flags.contains("_down")
             || flags.contains("disconnected")
             || fields.get("last-ping-sent").is_some_and(|pending_ms| pending_ms != "0");
@@ -88,14 +92,16 @@ impl Report {
                 node_id: None,
             },
             is_voter: true,
-            // Dead sentinels stay in the count, because they cannot be distinguished from partitioned ones.
+            // Dead sentinels stay in the count, because they cannot be distinguished from
+            // partitioned ones.
             quorum: quorum(others.saturating_add(1)),
             peers: Vec::new(),
             cluster: None,
         })
     }
 
-    /// Parses the reply to `CLUSTER NODES` from the node at `queried`. Returns `None` if `slot` has no master.
+    /// Parses the reply to `CLUSTER NODES` from the node at `queried`. Returns `None` if `slot` has
+    /// no master.
     pub(super) fn of_cluster(
         reply: &str,
         slot: u16,
@@ -132,7 +138,8 @@ impl Report {
     }
 }
 
-/// Returns the sender's ID from a reply to `CLUSTER NODES`. Unlike `CLUSTER MYID`, that needs no further permission.
+/// Returns the sender's ID from a reply to `CLUSTER NODES`. Unlike `CLUSTER MYID`, that needs no
+/// further permission.
 pub(in super::super) fn own_node_id(reply: &str) -> Option<&str> {
     Some(reply.lines().filter_map(ClusterNode::parse).find(|node| node.has_flag("myself"))?.id)
 }

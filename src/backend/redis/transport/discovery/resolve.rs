@@ -1,7 +1,8 @@
 //! Decides which server is the master, from the reports of members.
 //!
-//! Peers learn of a failover at different times, but never return to an earlier view. Every quorum that confirms a master
-//! intersects every quorum that adopts its successor, so a confirmation proves that no successor was adopted before it.
+//! Peers learn of a failover at different times, but never return to an earlier view. Every quorum
+//! that confirms a master intersects every quorum that adopts its successor, so a confirmation
+//! proves that no successor was adopted before it.
 
 use std::collections::BTreeSet;
 
@@ -52,7 +53,8 @@ impl<'a> Evidence<'a> {
             && !(self.shards() == 1 && self.is_superseded(master, current))
     }
 
-    /// Whether a later master of the same Cluster is known. With one shard, a deposed master would confirm itself.
+    /// Whether a later master of the same Cluster is known. With one shard, a deposed master would
+    /// confirm itself.
     fn is_superseded(&self, master: &Master, current: Option<&Master>) -> bool {
         let is_listed = |id: &String| self.topologies().any(|topology| topology.ids.contains(id));
         let mut known = self.latest.iter().map(|report| &report.master).chain(current);
@@ -63,9 +65,11 @@ impl<'a> Evidence<'a> {
         })
     }
 
-    /// Whether ⌊N/2⌋ other masters and all its replicas confirm a Cluster master. This only suffices after adoption.
+    /// Whether ⌊N/2⌋ other masters and all its replicas confirm a Cluster master. This only
+    /// suffices after adoption.
     ///
-    /// The other masters may themselves have been replaced, but a promoted replica always knows of its promotion.
+    /// The other masters may themselves have been replaced, but a promoted replica always knows of
+    /// its promotion.
     pub(super) fn confirms(&self, master: &Master) -> bool {
         let agrees = |id: &String| self.supporters(master).any(|report| report.sender == *id);
         let mut replicas = self.topologies().flat_map(|topology| topology.replicas.keys());

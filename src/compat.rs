@@ -1,47 +1,47 @@
-//! What programs of earlier releases may still name, though it has lost its purpose.
-#![allow(deprecated, reason = "it is kept for those who use it")]
+//! Obsolete items, kept for source compatibility.
+#![allow(deprecated, reason = "this module implements the deprecated items")]
 
 use std::{array, iter::Flatten};
 
 use crate::types::owner_id::OwnerId;
 
-/// A number in the first three digits of an owner id. Once it said where a process waits.
+/// A queue position in protocol v1, encoded in the first three digits of an owner ID.
 #[deprecated(note = "nobody waits on a seat any more")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Seat(u16);
 
 impl Seat {
-    /// How many there are.
+    /// The number of distinct seats.
     pub const COUNT: u16 = 1_000;
 
-    /// The seat of that number, counted round the ring.
+    /// Creates a seat from `number` modulo [`COUNT`](Self::COUNT).
     #[must_use]
     pub const fn new(number: u16) -> Self {
         Self(number % Self::COUNT)
     }
 
-    /// Its number.
+    /// Returns the seat number.
     #[must_use]
     pub const fn number(self) -> u16 {
         self.0
     }
 
-    /// The three digits of its number.
+    /// Returns the three decimal digits of the seat number.
     #[must_use]
     pub const fn digits(self) -> [u16; 3] {
         [self.0 / 100, self.0 / 10 % 10, self.0 % 10]
     }
 }
 
-/// Some seats.
+/// A fixed-capacity list of seats.
 #[deprecated(note = "nobody waits on a seat any more")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Seats([Option<Seat>; Self::MOST]);
 
 impl Seats {
-    /// How many there are at most.
+    /// The capacity of the list.
     pub const MOST: usize = 6;
-    /// None at all.
+    /// The empty list.
     pub const NONE: Self = Self([None; Self::MOST]);
 }
 
@@ -67,11 +67,11 @@ impl IntoIterator for Seats {
     }
 }
 
-/// Where the seat is in an owner id: its number is the first three digits.
+/// The bit offset of the seat in an owner ID.
 const SEAT_AT: u32 = 116;
 
 impl OwnerId {
-    /// This id, with this seat in it.
+    /// Returns this ID with its first three digits replaced by `seat`.
     #[deprecated(note = "an owner id says when its owner came")]
     #[must_use]
     pub fn on_seat(self, seat: Seat) -> Self {
@@ -79,7 +79,7 @@ impl OwnerId {
         Self::of_bits(self.bits() & !(0xfff << SEAT_AT) | (a << 8 | b << 4 | c) << SEAT_AT)
     }
 
-    /// The seat in it. Digits beyond 9 begin again at 0.
+    /// Returns the seat encoded in this ID, taking each hexadecimal digit modulo 10.
     #[deprecated(note = "an owner id says when its owner came")]
     #[must_use]
     pub fn seat(self) -> Seat {

@@ -1,59 +1,138 @@
-//! Distributed locks on Redis and Valkey: a majority of independent servers grants each lock, or one server.
+//! Distributed locks for tokio on Redis, Valkey and etcd, with automatic renewal and fencing
+//! tokens. Leader election, semaphores and run-once jobs are built on the same locks.
+//!
+//! ```no_run
+//! use quorumlock::Locker;
+//!
+//! #[tokio::main(flavor = "current_thread")]
+//! async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     let locker = Locker::open("redis://127.0.0.1").await?;
+//!
+//!     let guard = locker.acquire("orders:42").await?;
+//!     // Process the order. The lock is renewed in the background.
+//!     guard.release().await?;
+//!     Ok(())
+//! }
+//! ```
+//!
+//! [`Locker::acquire`] waits up to 30 s for the lock. If the holder crashes, the lock expires after
+//! a TTL of 10 s. Change these defaults with [`Locker::builder`], or per call with [`LockOptions`].
+//!
+//! # Choosing a backend
+//!
+//! [`Locker::open`] selects the backend from the URLs. Create one [`Locker`] and clone it wherever
+//! you need locks.
+//!
+//! | URLs | Backend |
+//! |---|---|
+//! | `redis://host` | One Redis or Valkey server |
+//! | `redis://a,redis://b,redis://c` | Redlock across independent servers |
+//! | `redis-sentinel://host:26379?sentinelServiceName=mymaster` | Redis Sentinel |
+//! | `redis-cluster://host:6379` | Redis Cluster |
+//! | `etcd://a,etcd://b,etcd://c` | An etcd cluster, with the `etcd` feature |
+//!
+//! Each server is a *node*. With Redlock, a majority of nodes, the *quorum*, must grant each lock,
+//! so three nodes tolerate one failure. A Sentinel or Cluster deployment counts as one node.
+//!
+//! # Stopping work when a lock is lost
+//!
+//! A holder that cannot reach the servers loses its lock when the *validity* expires: the TTL minus
+//! the request time and an allowance for clock drift. [`Locker::with_lock`] then cancels your
+//! closure and returns an error. If you manage the guard yourself, watch [`LockGuard::lost`].
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread", start_paused = true)]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! use quorumlock::{LockOptions, Locker};
+//! # let cluster = quorumlock::sim::SimCluster::new(3);
+//! # let locker = quorumlock::Locker::builder().sim(&cluster).new_fleet().connect().await?;
+//! # async fn rebuild_index() {}
+//! use quorumlock::LockOptions;
 //!
-//! // Or `Locker::single_node(url)`.
-//! let urls = ["redis://10.0.0.1", "redis://10.0.0.2", "redis://10.0.0.3"];
-//! # let (_, cluster) = (urls, quorumlock::sim::SimCluster::new(3));
-//! # /*
-//! let locker = Locker::connect(urls).await?;
-//! # */
-//! # let locker = Locker::builder().sim(&cluster).new_fleet().connect().await?;
-//!
-//! let guard = locker.acquire("orders:42").await?; // waits until it is free, then renews it
-//! guard.release().await?;
-//!
-//! // The same in one call. The work is dropped if the lock is lost.
-//! locker.with_lock("orders:42", LockOptions::new(), async |_guard| { /* … */ }).await?;
+//! locker.with_lock("index", LockOptions::new(), async |_guard| rebuild_index().await).await?;
 //! # Ok(())
 //! # }
 //! ```
 //!
-//! | you want to | use |
+//! # Skipping work when a lock is held
+//!
+//! [`Locker::try_acquire`] does not wait for the holder. Its error distinguishes contention from
+//! an outage.
+//!
+//! ```
+//! # #[tokio::main(flavor = "current_thread", start_paused = true)]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! # let cluster = quorumlock::sim::SimCluster::new(3);
+//! # let locker = quorumlock::Locker::builder().sim(&cluster).new_fleet().connect().await?;
+//! # async fn refresh_cache() {}
+//! match locker.try_acquire("cache").await {
+//!     Ok(guard) => {
+//!         refresh_cache().await;
+//!         guard.release().await?;
+//!     }
+//!     Err(error) if error.is_contended() => println!("a refresh is already running"),
+//!     Err(error) => return Err(error.into()),
+//! }
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! # Rejecting stale writes with fencing tokens
+//!
+//! A paused process can resume and write after its lock has expired. To prevent that,
+//! [`Locker::acquire_fenced`] gives each holder an increasing token, and your storage rejects any
+//! token below the greatest it has seen. The [`fenced`] module implements this check for
+//! PostgreSQL, Redis and in-memory values.
+//!
+//! ```
+//! # #[tokio::main(flavor = "current_thread", start_paused = true)]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! # let cluster = quorumlock::sim::SimCluster::new(3);
+//! # let locker = quorumlock::Locker::builder().sim(&cluster).new_fleet().connect().await?;
+//! let balances = quorumlock::fenced::memory::Resources::<i64>::new();
+//!
+//! let guard = locker.acquire_fenced("account:7").await?;
+//! balances.write("account:7", guard.token(), |balance| *balance += 100)?;
+//! guard.release().await?;
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! # Other tasks
+//!
+//! | Task | API |
 //! |---|---|
-//! | connect | [`Locker::connect`], [`Locker::single_node`], or [`LockerBuilder`] with options |
-//! | lock | [`Locker::acquire`], [`Locker::try_acquire`], [`Locker::with_lock`] |
-//! | know whether it is still yours | [`LockGuard::remaining`], [`LockGuard::lost`] |
-//! | keep late writers out of your data | [`Locker::acquire_fenced`], and a resource in [`fenced`] |
-//! | do work once, or once in each period | [`Locker::once`], [`Locker::once_per`] |
-//! | have one replica in charge | [`Locker::lead`] |
-//! | have several locks at once | [`Locker::acquire_all`] |
-//! | let a number of holders in, instead of one | [`Locker::permit`] |
-//! | see who has a lock | [`Locker::holder`] |
-//! | wait for a restarted server | [`Locker::wait_until_ready`], [`Locker::is_ready`] |
-//! | see how the servers are | [`Locker::nodes`], [`Locker::node_events`] |
-//! | test your own code without servers | `sim`, with the feature of that name |
+//! | Run a job on one replica, once or periodically | [`Locker::once`], [`Locker::once_per`] |
+//! | Elect a leader | [`Locker::lead`] |
+//! | Limit concurrency with a semaphore | [`Locker::permit`] |
+//! | Acquire multiple locks without deadlock | [`Locker::acquire_all`] |
+//! | Inspect or break locks | [`Locker::holder`], [`Locker::holders`], [`Locker::force_release`] |
+//! | Implement a readiness probe | [`Locker::is_ready`] |
+//! | Monitor the servers | [`Locker::nodes`], [`Locker::node_events`], [`Locker::diagnose`] |
+//! | Shut down gracefully | [`Locker::shutdown`] |
+//! | Test your code without servers | The `sim` module |
 //!
-//! # What it does not do
+//! # Limitations
 //!
-//! - It does not stop a holder that was paused beyond the lock's validity. A resource that checks the
-//!   fencing token does.
-//! - It does not notice a server that went back in time without a restart.
+//! - A lock alone cannot stop a holder that was paused beyond its validity. Use fencing tokens if
+//!   overlapping holders could corrupt data.
+//! - A restarted Redis server may have lost locks, so it is *quarantined*: it grants none for the
+//!   longest TTL, 10 s by default. See [`Locker::wait_until_ready`].
+//! - The client cannot detect a server whose state is rolled back without a restart.
+//! - Locks are not reentrant.
 //!
-//! `docs/guarantees.md` has all promises with their assumptions.
+//! `docs/guarantees.md` in the repository lists each guarantee and its assumptions.
 //!
-//! # Features
+//! # Cargo features
 //!
-//! - `rustls`: `rediss://` and `valkeys://` URLs.
-//! - `postgres`: `fenced::postgres`, which refuses stale fencing tokens in PostgreSQL transactions.
-//! - `etcd`: `etcd`, the same locks on an etcd cluster. Needs `protoc` to build.
-//! - `serde`: [`FencingToken`] as a plain number.
-//! - `metrics`: how long locks are waited for and held, and how many are lost, for the recorder of the crate `metrics`.
-//! - `cli`: the command `quorumlock`.
-//! - `sim`: simulated servers in virtual time; and `kleppmann`, the objections to such locks as runs.
+//! | Feature | Contents |
+//! |---|---|
+//! | `rustls` | TLS, with `rediss://`, `valkeys://` and `etcds://` URLs |
+//! | `etcd` | The etcd backend; requires `protoc` to build |
+//! | `postgres` | `fenced::postgres`, which checks fencing tokens in PostgreSQL transactions |
+//! | `serde` | Serialization of [`FencingToken`] as a number |
+//! | `metrics` | Wait times, hold times, lost locks and node states, through the `metrics` crate |
+//! | `cli` | The `quorumlock` command-line tool |
+//! | `sim` | Simulated Redis servers in virtual time (`sim`), and Martin Kleppmann's critique of Redlock as runnable scenarios (`kleppmann`) |
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![cfg_attr(
@@ -78,7 +157,7 @@ mod compat;
 #[cfg_attr(docsrs, doc(cfg(feature = "sim")))]
 pub mod kleppmann;
 
-/// What the pages of the repository show works as it stands there.
+/// Runs the README's examples as doctests.
 #[cfg(all(doctest, feature = "postgres"))]
 #[doc = include_str!("../README.md")]
 struct Readme;
@@ -126,7 +205,7 @@ pub use crate::{
     },
 };
 
-/// Another name for [`Locker`].
+/// An alias for [`Locker`].
 pub type Redlock = Locker;
-/// Another name for [`LockerBuilder`].
+/// An alias for [`LockerBuilder`].
 pub type RedlockBuilder = LockerBuilder;

@@ -9,7 +9,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::types::resource::Key;
 
-/// How many waiting tasks ask the nodes at a time, for each lock.
+/// The maximum number of a client's tasks that wait on the servers for one lock.
 const MAX_WAITERS: usize = 100;
 
 /// One semaphore for each lock that is in demand.
@@ -19,12 +19,12 @@ pub(crate) struct LocalQueues {
     turns: usize,
 }
 
-/// Somebody in a line, which is left by dropping it.
+/// An entry in a local queue. Dropping it leaves the queue.
 #[derive(Debug)]
 pub(crate) struct Waiter<'a> {
     queues: &'a LocalQueues,
     key: &'a Key,
-    /// Taken out when it is left.
+    /// Only `None` during drop.
     queue: Option<Arc<Semaphore>>,
 }
 
@@ -38,7 +38,7 @@ impl LocalQueues {
         Self { by_key: Mutex::default(), turns }
     }
 
-    /// Somebody who wants this lock, and has no turn yet.
+    /// Joins the queue for `key` without taking a turn yet.
     pub(crate) fn enter<'a>(&'a self, key: &'a Key) -> Waiter<'a> {
         let mut queues = self.by_key.lock().unwrap_or_else(PoisonError::into_inner);
         let queue =
@@ -48,7 +48,7 @@ impl LocalQueues {
 }
 
 impl Waiter<'_> {
-    /// Waits until it may ask the nodes, for as long as what is returned lives. Cancel safe.
+    /// Waits for a turn. The caller may send requests while it holds the permit. Cancel safe.
     pub(crate) async fn turn(&self) -> Option<SemaphorePermit<'_>> {
         self.queue.as_ref()?.acquire().await.ok()
     }

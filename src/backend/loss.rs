@@ -1,4 +1,4 @@
-//! Tells the guard's listeners that a lock is lost, or at risk.
+//! Notifies listeners when a lock is lost or a renewal fails.
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
@@ -11,12 +11,12 @@ use tokio_util::sync::CancellationToken;
 
 use super::metrics::{Held, Reason};
 
-/// How often `lost` looks at the clock. Timers do not count the time in which the machine sleeps.
+/// How often the clock is polled, because timers do not advance during system suspend.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A lock that is held until it is lost or released, whichever servers keep it.
+/// The validity and loss signal of a held lock, on any backend.
 pub(crate) trait Expiring {
-    /// How long the lock may still be relied on. Zero once it is lost, and then for ever.
+    /// Returns the remaining validity, which is permanently zero once the lock is lost.
     fn remaining(&self) -> Duration;
 
     fn loss(&self) -> &LossSignal;
@@ -65,8 +65,8 @@ pub(crate) fn expire_without_runtime<L: Expiring + Send + Sync + 'static>(
     }
 }
 
-/// A loss is told once and stays. The listeners' part is made when somebody asks: a process may hold many locks, and
-/// mostly nobody listens.
+/// A latch that records the loss of a lock. [`Listeners`] is allocated lazily, because a process
+/// may hold many locks and most have no listener.
 #[derive(Debug, Default)]
 pub(crate) struct LossSignal(Mutex<State>);
 
@@ -80,10 +80,10 @@ struct State {
     listeners: Option<Arc<Listeners>>,
 }
 
-/// What listeners wait for.
+/// The signals that listeners wait on.
 #[derive(Debug, Default)]
 pub(crate) struct Listeners {
-    /// Cancelled by the loss, or has been.
+    /// Cancelled when the lock is lost.
     pub(crate) lost: CancellationToken,
     /// Notified when a renewal has failed.
     pub(crate) at_risk: Notify,
@@ -99,7 +99,7 @@ impl LossSignal {
             let mut state = self.state();
             (Arc::clone(state.listeners.get_or_insert_default()), state.lost.is_some())
         };
-        // Not under the lock: this wakes listeners, which may ask again.
+        // Cancel outside the mutex, because woken listeners may call this again.
         if is_lost {
             listeners.lost.cancel();
         }
@@ -164,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_loss_is_told_to_those_who_asked_before_and_after_it() {
+    fn loss_reaches_early_and_late_listeners() {
         let loss = LossSignal::default();
         let before = loss.listeners();
         assert!(!before.lost.is_cancelled());
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_warning_wakes_those_who_wait_for_it() {
+    fn warning_wakes_registered_listeners() {
         let loss = LossSignal::default();
         loss.warn();
         let listeners = loss.listeners();

@@ -1,14 +1,14 @@
-//! What the recorder of the crate `metrics` is told, with the feature `metrics`. Without it all this is nothing.
-//! `docs/operations.md` says what each metric is.
+//! Reports to the `metrics` crate. Without the `metrics` feature, every call is a no-op.
+//! `docs/operations.md` describes the metrics.
 
 pub(crate) use recorder::{Held, Waiting, describe, node};
 
 /// Why a lock was lost.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Reason {
-    /// It was not renewed in time.
+    /// The lock was not renewed in time.
     Expired,
-    /// A majority of the nodes did not have its key any more.
+    /// The lock's key is gone; on Redis, from a majority of nodes.
     Gone,
     /// The `Locker` was shut down.
     ShutDown,
@@ -42,7 +42,8 @@ mod recorder {
         describe_gauge!(NODE, "How many clients see the node in this state");
     }
 
-    /// The part of a lock's name before the first `:`. Whole names would be labels without end.
+    /// Returns the lock name up to the first `:`. Full names would make label cardinality
+    /// unbounded.
     fn kind(name: &str) -> String {
         name.split_once(':').map_or("other", |(kind, _)| kind).to_owned()
     }
@@ -64,7 +65,7 @@ mod recorder {
         }
     }
 
-    /// A call that is to get a lock. Dropped before its end it was cancelled.
+    /// Tracks an acquisition. Dropping it without calling `ended` records a cancellation.
     #[derive(Debug)]
     pub(crate) struct Waiting {
         kind: String,
@@ -98,7 +99,7 @@ mod recorder {
         }
     }
 
-    /// A lock that is held, until it is released or lost.
+    /// Tracks a held lock until it is released or lost.
     #[derive(Debug)]
     pub(crate) struct Held {
         kind: String,
@@ -117,14 +118,14 @@ mod recorder {
             Self { kind, since: Instant::now(), state: AtomicU8::new(IS_HELD) }
         }
 
-        /// It was released.
+        /// Records the release.
         pub(crate) fn end(&self) {
             if self.state.fetch_max(HAS_ENDED, Ordering::Relaxed) == IS_HELD {
                 self.finish();
             }
         }
 
-        /// It was lost. That may be found only after its end.
+        /// Records the loss, which may be detected after `end`.
         pub(crate) fn lost(&self, reason: Reason) {
             let before = self.state.fetch_max(IS_LOST, Ordering::Relaxed);
             if before != IS_LOST {
@@ -149,7 +150,7 @@ mod recorder {
 }
 
 #[cfg(not(feature = "metrics"))]
-#[expect(clippy::unused_self, reason = "it is called like the other")]
+#[expect(clippy::unused_self, reason = "same signatures as with the feature")]
 mod recorder {
     use super::Reason;
     use crate::types::error::AcquireError;

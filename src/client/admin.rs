@@ -15,13 +15,16 @@ use crate::{
 const CONCURRENT_READS: usize = 64;
 
 impl Locker {
-    /// Who has the lock now; `None` if nobody has it on a quorum of the nodes, as also in the moment in which it changes
-    /// hands. By the time that it is known it may be another's.
+    /// Returns the current holder of a lock, or `None` if it has none.
+    ///
+    /// On Redis, a holder must own the lock on a quorum of nodes, so the result can be `None`
+    /// during a hand-off. Use this for monitoring only: the lock may change hands before the call
+    /// returns.
     ///
     /// # Errors
     ///
-    /// [`AcquireError::Options`] for an invalid name. [`AcquireError::NoQuorum`] if the nodes that did not reply could
-    /// complete a majority for some owner.
+    /// Returns [`AcquireError::Options`] for an invalid name, or [`AcquireError::NoQuorum`] if too
+    /// few nodes reply to determine the holder.
     ///
     /// # Cancel safety
     ///
@@ -32,7 +35,7 @@ impl Locker {
     /// ```no_run
     /// # async fn example(locker: quorumlock::Locker) -> Result<(), Box<dyn std::error::Error>> {
     /// if let Some(holder) = locker.holder("nightly-report").await? {
-    ///     println!("{} has it for {:?}", holder.identity(), holder.remaining());
+    ///     println!("held by {}, expires in {:?}", holder.identity(), holder.remaining());
     /// }
     /// # Ok(())
     /// # }
@@ -66,9 +69,9 @@ impl Locker {
 
     /// Deletes a lock if it still belongs to the acquisition that `holder` describes.
     ///
-    /// **A running holder only notices at its next renewal**, so two clients can hold the lock until then.
-    /// [`NodeReports::done`] is the number of nodes on which the lock was deleted. A holder that keeps a quorum of nodes
-    /// keeps the lock.
+    /// **A running holder does not notice immediately**, so two clients can hold the lock until it
+    /// does. On Redis, it notices at its next renewal, and keeps the lock if it still has a quorum
+    /// of nodes. [`NodeReports::done`] is the number of nodes that confirmed the deletion.
     ///
     /// # Errors
     ///

@@ -1,42 +1,43 @@
-//! One replica in charge.
+//! Leader election.
 
 use std::{borrow::Borrow, ops::ControlFlow, pin::pin, time::Duration};
 
 use super::{fenced_guard::FencedGuard, guard::Guard, locker::Locker, with_lock::while_held};
 use crate::types::{error::AcquireError, options::LockOptions};
 
-/// Why a replica does not stand for election any more.
+/// The error returned by [`Locker::lead`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum LeadError {
-    /// The call cannot work as made, the [`Locker`] was shut down, or its runtime has ended. While another leads, or
-    /// too few nodes answer, `lead` goes on waiting.
+    /// The arguments are invalid, or the [`Locker`] or its runtime was shut down. Contention and
+    /// unavailable nodes do not cause this error; `lead` keeps waiting.
     #[error("not elected any more: {0}")]
     Acquire(#[from] AcquireError),
 }
 
 impl Locker {
-    /// Waits until this replica is the leader, and runs `term` for as long as it is. Then it stands for election again.
+    /// Joins a leader election and runs `term` each time this replica becomes the leader.
     ///
-    /// The future of `term` is dropped when the term is lost, at the next point where it waits. The next leader is elected
-    /// only after `term` has ended: at once, or after the ttl if this process dies. While too few nodes answer it waits,
-    /// and logs one warning.
+    /// The leader holds the lock `name` with a fencing token. If it loses the lock, `term` is
+    /// cancelled at its next `.await` that yields, and the replica rejoins the election. A
+    /// successor is elected as soon as `term` ends, or after the TTL if the leader crashes. While
+    /// too few nodes are available, the call logs a warning and keeps waiting.
     ///
-    /// `term` returns [`Continue`](ControlFlow::Continue) to give the lead back, and [`Break`](ControlFlow::Break) to
-    /// leave with a value.
+    /// Return [`Continue`](ControlFlow::Continue) from `term` to step down and rejoin the election,
+    /// or [`Break`](ControlFlow::Break) to step down and return a value.
     ///
     /// # Errors
     ///
-    /// [`LeadError`] if no later election can succeed.
+    /// Returns [`LeadError`] if the name is invalid or the client has stopped.
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe: dropping the future drops the term and releases in the background.
+    /// Cancel safe: dropping the future cancels `term` and releases the lock in the background.
     ///
     /// # Examples
     ///
-    /// In a task of its own, the closure has to own what it uses (`async move`): the compiler does not take references
-    /// there ([rust#138207](https://github.com/rust-lang/rust/issues/138207)).
+    /// In a spawned task, the closure must own its captures (`async move`) because of a compiler
+    /// limitation ([rust#138207](https://github.com/rust-lang/rust/issues/138207)).
     ///
     /// ```no_run
     /// # async fn next_job() -> Option<u32> { None }
@@ -48,7 +49,7 @@ impl Locker {
     /// locker
     ///     .lead("scheduler", async |term: &mut FencedGuard| {
     ///         while let Some(job) = next_job().await {
-    ///             start(job, term.token()).await; // what it writes to refuses earlier leaders
+    ///             start(job, term.token()).await; // the token fences off earlier leaders
     ///         }
     ///         ControlFlow::Break(())
     ///     })
@@ -75,7 +76,7 @@ impl Locker {
             tracing::info!(name, token = %fenced.token(), "leads");
             let lease = fenced.lease();
             let ended = while_held(&lease, pin!(term(&mut guard))).await;
-            // By now the term's future is dropped.
+            // The term's future has been dropped, so it cannot overlap with the next leader.
             let released = guard.into().release().await;
             if ended.is_none() || released.is_err_and(|error| error.is_lost()) {
                 tracing::warn!(name, "has lost the lead");

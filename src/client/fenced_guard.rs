@@ -1,4 +1,4 @@
-//! A held lock with a number that orders its holders.
+//! The guard of a lock with a fencing token.
 
 use std::{
     borrow::Borrow,
@@ -13,13 +13,13 @@ use crate::{
     types::{error::ReleaseError, fencing_token::FencingToken, options::Defaults},
 };
 
-/// A held lock with a fencing token: a [`LockGuard`], and a number that is larger than that of every holder before.
+/// A [`LockGuard`] with a fencing token, which is greater than the token of every earlier holder.
 ///
-/// A token protects nothing by itself. What is written under the lock has to refuse smaller ones, as the resources in
-/// [`fenced`](crate::fenced) do.
+/// Pass the [`token`](Self::token) with every write. It only protects your data if the storage
+/// rejects stale tokens; the [`fenced`](crate::fenced) module provides such checks.
 ///
-/// Tokens of one resource are unique. If one acquisition returned before another began, its token is smaller. That
-/// rests on no clock as long as no node forgets what it answered.
+/// Tokens are unique per lock. If one acquisition returns before another starts, it has the smaller
+/// token. This order does not depend on clocks, provided no node loses acknowledged writes.
 ///
 /// # Examples
 ///
@@ -43,7 +43,7 @@ use crate::{
 ///
 /// # Drop
 ///
-/// As for [`LockGuard`].
+/// See [`LockGuard`].
 #[must_use = "if unused the lock is released immediately"]
 #[clippy::has_significant_drop]
 pub struct FencedGuard {
@@ -65,27 +65,30 @@ impl Guard for FencedGuard {
 }
 
 impl FencedGuard {
-    /// The number of this holder, to be given to whatever is written to.
+    /// Returns the fencing token to pass with each write.
     #[must_use]
     pub fn token(&self) -> FencingToken {
         self.token
     }
 
-    /// Whether the nodes' counters did not agree, so that a second round was needed. Rare for a resource in steady use.
+    /// Returns `true` if agreeing on the token took a second round trip.
+    ///
+    /// This happens when the counters of Redis nodes differ, which is rare for a lock in regular
+    /// use. It never happens on etcd.
     #[must_use]
     pub fn was_raised(&self) -> bool {
         self.was_raised
     }
 
-    /// As [`LockGuard::release`].
+    /// Releases the lock and waits for confirmation.
     ///
     /// # Errors
     ///
-    /// As for [`LockGuard::release`].
+    /// See [`LockGuard::release`].
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe: the release goes on in the background.
+    /// Cancel safe: the release continues in the background.
     pub async fn release(self) -> Result<(), ReleaseError> {
         self.guard.release().await
     }
@@ -111,7 +114,7 @@ impl Borrow<LockGuard> for FencedGuard {
     }
 }
 
-/// The same held lock, without its token.
+/// Discards the token and keeps the lock held.
 impl From<FencedGuard> for LockGuard {
     fn from(fenced: FencedGuard) -> Self {
         fenced.guard

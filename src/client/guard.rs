@@ -1,4 +1,4 @@
-//! A held lock, as its holder sees it.
+//! The guard of a held lock.
 
 use std::{
     borrow::Borrow,
@@ -31,13 +31,17 @@ pub(super) trait Guard: Borrow<LockGuard> + Into<LockGuard> {
     fn new(grant: Grant, defaults: Arc<Defaults>) -> Self;
 }
 
-/// A held lock. Call [`release`](Self::release) when the work is done, and before `main` returns.
+/// A held lock.
 ///
-/// The lock is renewed in the background until then, unless [`without_renewal`](LockOptions::without_renewal) is set.
-/// The holder may rely on it for [`remaining`](Self::remaining). [`lost`](Self::lost) tells when it may not any more,
-/// and then the lock stays lost.
+/// Call [`release`](Self::release) when the work is done, and before `main` returns.
 ///
-/// A process that stands still for longer than the ttl cannot notice in time that another has the lock.
+/// The lock is renewed in the background unless [`without_renewal`](LockOptions::without_renewal)
+/// is set. Renewal can fail, for example in a network partition, so stop the protected work when
+/// [`lost`](Self::lost) resolves. [`Locker::with_lock`](crate::Locker::with_lock) does this for
+/// you.
+///
+/// A process that is paused for longer than the TTL may resume after another client has acquired
+/// the lock. Use a [`FencedGuard`](crate::FencedGuard) to have its late writes rejected.
 ///
 /// # Examples
 ///
@@ -50,7 +54,7 @@ pub(super) trait Guard: Borrow<LockGuard> + Into<LockGuard> {
 /// let guard = locker.acquire("orders:42").await?;
 /// tokio::select! {
 ///     () = work() => guard.release().await?,
-///     () = guard.lost() => println!("stopped: another may have the lock by now"),
+///     () = guard.lost() => println!("lock lost; work cancelled"),
 /// }
 /// # Ok(())
 /// # }
@@ -58,17 +62,16 @@ pub(super) trait Guard: Borrow<LockGuard> + Into<LockGuard> {
 ///
 /// # Drop
 ///
-/// Dropping releases in the background, and reports no failure. It never blocks and never panics, in or outside a
-/// runtime. A program that ends right after leaves the lock to its ttl;
-/// [`Locker::shutdown`](crate::Locker::shutdown) waits for what is still being released.
+/// Dropping the guard releases the lock in the background and ignores errors. It never blocks or
+/// panics, even outside a runtime. If the process exits immediately afterwards, the lock may remain
+/// until its TTL expires. [`Locker::shutdown`](crate::Locker::shutdown) waits for pending releases.
 #[must_use = "if unused the lock is released immediately"]
 #[clippy::has_significant_drop]
 pub struct LockGuard {
     lease: Arc<dyn Lease>,
-    /// Shared: a process may hold many locks.
+    /// Shared to keep guards small.
     defaults: Arc<Defaults>,
-    /// Entered by nobody: it lasts as long as the guard.
-    /// `None` while nobody traces.
+    /// Covers the guard's lifetime and is never entered. `None` if tracing is disabled.
     span: Option<Box<Span>>,
 }
 
@@ -99,26 +102,27 @@ impl LockGuard {
         Arc::clone(&self.lease)
     }
 
-    /// How long the lock may still be relied on, from now. Zero once it is lost, and then for ever.
+    /// Returns the remaining validity: how long the lock is safe to use without another renewal.
     ///
-    /// What it said before a loss stays true: the keys of a lost lock stay until the end that the holder was told, or
-    /// until the guard is dropped. Only [`shutdown`](crate::Locker::shutdown) releases them at once.
+    /// The result is permanently zero once the lock is lost. Detecting a loss does not delete the
+    /// lock's remaining keys: they stay until the previously reported validity ends or the guard is
+    /// dropped. Only [`shutdown`](crate::Locker::shutdown) releases them immediately.
     #[must_use]
     pub fn remaining(&self) -> Duration {
         self.lease.remaining()
     }
 
-    /// Whether the lock is lost: its validity has ended, or a majority of the nodes no longer has our
-    /// key. Once lost it stays lost.
+    /// Returns `true` if the lock has been [`lost`](Self::lost). A loss is permanent.
     #[must_use]
     pub fn is_lost(&self) -> bool {
         self.remaining().is_zero()
     }
 
-    /// Resolves when the lock is lost. That is before another client can have it, on the assumptions of
-    /// `docs/guarantees.md`.
+    /// Waits until the lock is lost.
     ///
-    /// That is when a renewal finds that a majority of the nodes no longer has our key, or at the end of the validity.
+    /// A lock is lost when its validity expires, when a renewal finds that its key is gone (on
+    /// Redis, from a majority of nodes), or when the client is shut down. Under the assumptions in
+    /// `docs/guarantees.md`, this resolves before another client can acquire the lock.
     ///
     /// # Cancel safety
     ///
@@ -127,14 +131,20 @@ impl LockGuard {
         loss::lost(&*self.lease).await;
     }
 
-    /// A token that is cancelled when the lock is [`lost`](Self::lost), for tasks of their own. It is
-    /// not cancelled by a release.
+    /// Returns a token that is cancelled when the lock is [`lost`](Self::lost).
+    ///
+    /// Use it to stop spawned tasks that cannot borrow the guard. A normal release does not cancel
+    /// it.
     #[must_use]
     pub fn lost_token(&self) -> CancellationToken {
         self.lease.loss().listeners().lost.clone()
     }
 
-    /// Resolves when a renewal failed, with what is left of the validity. The renewal is tried again until then.
+    /// Waits until a renewal fails, and returns the remaining validity.
+    ///
+    /// Use this as an early warning, for example to save progress. The client keeps retrying, so
+    /// the lock may still recover. Resolves immediately if the latest renewal has already failed,
+    /// and returns zero if the lock is lost.
     ///
     /// # Cancel safety
     ///
@@ -142,7 +152,7 @@ impl LockGuard {
     pub async fn at_risk(&self) -> Duration {
         let listeners = self.lease.loss().listeners();
         loop {
-            // Asked for before the look, so that what happens in between is not missed.
+            // Register before checking the flag, so that no notification is missed.
             let failed = listeners.at_risk.notified();
             if self.lease.loss().is_at_risk() {
                 return self.remaining();
@@ -155,59 +165,67 @@ impl LockGuard {
         }
     }
 
-    /// What is locked.
+    /// Returns the name of the lock.
     #[must_use]
     pub fn resource(&self) -> &str {
         self.lease.name()
     }
 
-    /// The owner id: what the value of the lock's key begins with.
+    /// Returns the ID of this acquisition. On Redis, the lock's value starts with it.
     #[must_use]
     pub fn owner_id(&self) -> OwnerId {
         self.lease.owner()
     }
 
-    /// What each node said when the lock was acquired. Late answers are added as they come in.
+    /// Returns the nodes' replies to the acquisition, including late replies received so far.
     #[must_use]
     pub fn nodes(&self) -> NodeReports {
         self.lease.reports()
     }
 
-    /// Lets the lock live on for `ttl`, measured from before the first node is asked.
+    /// Extends the lock so that it expires `ttl` after the start of this call.
     ///
-    /// One round: a quorum has to say that the key was still ours. Validity never shrinks: a `ttl`
-    /// shorter than what is left changes nothing, and neither does one that goes beyond
-    /// [`max_hold`](LockOptions::max_hold). Renewals go on as before.
+    /// This is mainly useful with [`without_renewal`](LockOptions::without_renewal), and does not
+    /// affect automatic renewal. It never shortens the validity or extends it beyond
+    /// [`max_hold`](LockOptions::max_hold).
+    ///
+    /// On Redis, it takes one round trip, and a quorum must confirm ownership. On etcd, `ttl` must
+    /// not exceed the TTL with which the lock was acquired.
     ///
     /// # Errors
     ///
-    /// [`ExtendError::Lost`] if the lock is gone, now and for ever. [`ExtendError::Inconclusive`] if
-    /// too few nodes answered: the lock is held for as long as before, and trying again may help.
-    /// [`ExtendError::Options`] for a ttl that cannot work.
+    /// - [`ExtendError::Lost`] if the lock is permanently lost.
+    /// - [`ExtendError::Inconclusive`] if too few nodes replied. The previous validity still
+    ///   applies, and the call can be retried.
+    /// - [`ExtendError::Options`] if `ttl` is invalid.
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe: if the future is dropped the guard keeps the validity that it had, though the
-    /// keys may live longer.
+    /// Cancel safe: the guard keeps its previous validity, although the servers may have extended
+    /// the keys.
     pub async fn extend(&mut self, ttl: Duration) -> Result<(), ExtendError> {
         let params = self.defaults.params(LockOptions::new().without_renewal().ttl(ttl))?;
         self.lease.extend(params).await
     }
 
-    /// Releases the lock on every node and waits until a majority has confirmed it, at most for
-    /// about a node timeout.
+    /// Releases the lock and waits for confirmation.
+    ///
+    /// On Redis, this sends the release to every node and waits up to about one node timeout for a
+    /// majority.
     ///
     /// # Errors
     ///
-    /// [`ReleaseError::Lost`] if it was lost before, or if a majority no longer had our key: someone
-    /// may have run beside us. [`ReleaseError::Unconfirmed`] if too few nodes answered to say. In
-    /// either case there is nothing left to do: nodes that did not answer are told again when they come
-    /// back, for as long as the [`Locker`](crate::Locker) or a guard of it exists, and otherwise the
-    /// ttl does it.
+    /// - [`ReleaseError::Lost`] if the lock was already lost. Another holder may have run
+    ///   concurrently.
+    /// - [`ReleaseError::Unconfirmed`] if too few nodes replied.
+    ///
+    /// Neither error requires cleanup. The client retries the release in the background, provided
+    /// the [`Locker`](crate::Locker) or one of its guards still exists. Otherwise, the lock expires
+    /// after its TTL.
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe: the release goes on in the background.
+    /// Cancel safe: the release continues in the background.
     pub async fn release(self) -> Result<(), ReleaseError> {
         let hold = self.span.as_deref().and_then(Span::id);
         let span = tracing::debug_span!(parent: hold, "release", lock = self.resource());

@@ -1,4 +1,4 @@
-//! The entry point: a set of nodes to lock on.
+//! The client and its basic lock operations.
 
 use std::{
     fmt,
@@ -28,7 +28,10 @@ use crate::{
     },
 };
 
-/// Locks on a fixed set of servers. Cheap to clone; clones share the connections.
+/// A client for distributed locks on Redis, Valkey or etcd.
+///
+/// Create one with [`Locker::open`], or with [`Locker::builder`] to set options, and share it
+/// across the application. Cloning is cheap, and clones use the same connections.
 ///
 /// On a multi-threaded runtime, connections and renewal run on a
 /// [dedicated thread](crate::LockerBuilder::dedicated_thread). They stop when the last clone and guard are dropped, on
@@ -41,10 +44,10 @@ use crate::{
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # let cluster = quorumlock::sim::SimCluster::new(3);
 /// # let locker = quorumlock::Locker::builder().sim(&cluster).new_fleet().connect().await?;
-/// // `locker` is from `Locker::connect(urls)` or `Locker::single_node(url)`.
+/// // `locker` comes from `Locker::open(urls)`.
 /// let guard = locker.acquire("orders:42").await?;
-/// println!("ours for {:?}", guard.remaining());
-/// assert!(locker.try_acquire("orders:42").await.is_err(), "it is held");
+/// println!("valid for {:?}", guard.remaining());
+/// assert!(locker.try_acquire("orders:42").await.is_err(), "the lock is already held");
 /// guard.release().await?;
 /// # Ok(())
 /// # }
@@ -72,50 +75,58 @@ impl Locker {
         Self { backend, defaults: Arc::new(defaults), clock, random }
     }
 
-    /// Acquires the lock, waiting until it is free.
+    /// Acquires the lock named `resource`, waiting until it is free.
     ///
-    /// Gives up after the builder's [`wait`](crate::LockerBuilder::wait), 30 s by default. Waiters of all processes
-    /// get the lock first come, first served.
+    /// Waiters are served in arrival order across all processes. The call times out after the
+    /// builder's [`wait`](crate::LockerBuilder::wait), 30 s by default. The lock has a default TTL
+    /// of 10 s and is renewed in the background until the guard is released or dropped.
+    ///
+    /// Locks are not reentrant: a task that already holds the lock waits like any other caller.
     ///
     /// # Errors
     ///
-    /// [`AcquireError`], with what each node said in the last attempt. On any error nothing is held.
+    /// After the timeout, returns the error of the last attempt: usually
+    /// [`AcquireError::Contended`] if the lock is still held, or [`AcquireError::NoQuorum`] if too
+    /// few nodes are available. Returns [`AcquireError::Options`] immediately if the name is empty
+    /// or longer than 1,024 bytes. The caller holds no lock after an error.
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe: dropping the future releases, in the background, whatever it had set.
+    /// Cancel safe: dropping the future releases any partial acquisition in the background.
     pub async fn acquire(&self, resource: &str) -> Result<LockGuard, AcquireError> {
         self.acquire_as(resource, &const { LockOptions::new() }).await
     }
 
-    /// Acquires the lock in exactly one round, or says why not.
+    /// Makes one attempt to acquire the lock, without waiting for its holder.
     ///
-    /// Takes at most a node timeout: a tenth of the ttl, at most 200 ms, by default. It fails while restarted servers are
-    /// quarantined, so a short-lived program should call [`wait_until_ready`](Self::wait_until_ready) first.
+    /// On Redis, this takes at most one node timeout, which defaults to a tenth of the TTL, capped
+    /// at 200 ms. It fails while the quarantine of restarted servers prevents a quorum, so a
+    /// short-lived program should call [`wait_until_ready`](Self::wait_until_ready) first.
     ///
     /// # Errors
     ///
-    /// [`AcquireError`], with what each node said. On any error nothing is held.
+    /// Returns [`AcquireError::Contended`] if the lock is held. See [`acquire`](Self::acquire) for
+    /// the other errors.
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe: dropping the future releases, in the background, whatever it had set.
+    /// Cancel safe: dropping the future releases any partial acquisition in the background.
     pub async fn try_acquire(&self, resource: &str) -> Result<LockGuard, AcquireError> {
         self.acquire_with(resource, LockOptions::new().wait_timeout(Duration::ZERO)).await
     }
 
-    /// Acquires the lock with options of its own.
+    /// Like [`acquire`](Self::acquire), but overrides the client's defaults with `options`.
     ///
-    /// Each attempt has an owner id of its own, and its validity is counted from its own start.
+    /// See [`LockOptions`] for an example.
     ///
     /// # Errors
     ///
-    /// [`AcquireError`], with what each node said in the last attempt, how many attempts there were
-    /// and how long they took. On any error nothing is held.
+    /// Returns [`AcquireError::Options`] if the options are invalid. See [`acquire`](Self::acquire)
+    /// for the other errors.
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe: dropping the future releases, in the background, whatever it had set.
+    /// Cancel safe: dropping the future releases any partial acquisition in the background.
     pub async fn acquire_with(
         &self,
         resource: &str,
@@ -126,45 +137,46 @@ impl Locker {
 
     /// Acquires the lock with a fencing token, waiting until it is free.
     ///
-    /// As [`acquire`](Self::acquire). Mostly it takes no longer: a second round is needed only where the
-    /// nodes' counters do not agree.
+    /// This waits like [`acquire`](Self::acquire). On Redis, it takes an extra round trip only if
+    /// the nodes' token counters differ. See [`FencedGuard`] for an example.
     ///
     /// # Errors
     ///
-    /// As for [`acquire`](Self::acquire). Too few nodes that confirm the token are
-    /// [`NoQuorum`](AcquireError::NoQuorum).
+    /// See [`acquire`](Self::acquire). Also returns [`AcquireError::NoQuorum`] if too few nodes
+    /// confirm the token.
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe: dropping the future releases, in the background, whatever it had set.
+    /// Cancel safe: dropping the future releases any partial acquisition in the background.
     pub async fn acquire_fenced(&self, resource: &str) -> Result<FencedGuard, AcquireError> {
         self.acquire_fenced_with(resource, LockOptions::new()).await
     }
 
-    /// Acquires the lock with a fencing token in exactly one attempt, or says why not.
+    /// Makes one attempt to acquire the lock with a fencing token, without waiting for its holder.
     ///
-    /// As [`try_acquire`](Self::try_acquire), and at most one more node timeout.
+    /// On Redis, this can take one node timeout longer than [`try_acquire`](Self::try_acquire).
     ///
     /// # Errors
     ///
-    /// As for [`acquire_fenced`](Self::acquire_fenced).
+    /// See [`acquire_fenced`](Self::acquire_fenced).
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe: dropping the future releases, in the background, whatever it had set.
+    /// Cancel safe: dropping the future releases any partial acquisition in the background.
     pub async fn try_acquire_fenced(&self, resource: &str) -> Result<FencedGuard, AcquireError> {
         self.acquire_fenced_with(resource, LockOptions::new().wait_timeout(Duration::ZERO)).await
     }
 
-    /// Acquires the lock with a fencing token and with options of its own.
+    /// Like [`acquire_fenced`](Self::acquire_fenced), but overrides the client's defaults with
+    /// `options`.
     ///
     /// # Errors
     ///
-    /// As for [`acquire_fenced`](Self::acquire_fenced).
+    /// See [`acquire_fenced`](Self::acquire_fenced).
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe: dropping the future releases, in the background, whatever it had set.
+    /// Cancel safe: dropping the future releases any partial acquisition in the background.
     pub async fn acquire_fenced_with(
         &self,
         resource: &str,
@@ -191,16 +203,17 @@ impl Locker {
         self.defaults.params(LockOptions::new())
     }
 
-    /// What is known of each node, in the order in which they were configured.
+    /// Returns the last observed status of each node, in configuration order.
     #[must_use]
     pub fn nodes(&self) -> Vec<NodeStatus> {
         self.backend.nodes().into_iter().map(StatusReceiver::status).collect()
     }
 
-    /// Tells how the nodes are, and then each change, to log it or to page somebody.
+    /// Subscribes to changes in node status, for logging or alerting.
     ///
-    /// It begins with each node as it is. A slow reader misses states in between, and never the last one. It ends with
-    /// this `Locker`, and does not keep it connected.
+    /// The stream starts with the current status of each node. A slow reader may miss intermediate
+    /// states, but always receives the latest one. The stream ends when the client stops, and does
+    /// not keep the client alive.
     ///
     /// # Examples
     ///
@@ -220,15 +233,15 @@ impl Locker {
         NodeEvents::new(self.backend.nodes().into_iter())
     }
 
-    /// Ends all connections and tasks, after the releases that are still owed to nodes.
+    /// Releases all locks, closes all connections and stops the background tasks.
     ///
-    /// Waits for nodes that do not answer for at most 2 s, and says what is left. From then on every
-    /// acquisition fails with [`AcquireError::ShutDown`]. What is still held is lost: it is released with
-    /// the rest, and its guard says so.
+    /// Waits up to about 2 s for nodes to confirm pending releases, and returns a report of the
+    /// unconfirmed ones. Any remaining guards report their locks as lost. Later acquisitions on any
+    /// clone of this client fail with [`AcquireError::ShutDown`].
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe: the shutdown goes on in the background.
+    /// Cancel safe: the shutdown continues in the background.
     pub async fn shutdown(&self) -> Drained {
         self.backend.shutdown().await
     }

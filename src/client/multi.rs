@@ -1,4 +1,4 @@
-//! Several locks at once: all, or none.
+//! All-or-nothing acquisition of multiple locks.
 
 use std::{borrow::Borrow, time::Duration};
 
@@ -13,7 +13,7 @@ use crate::types::{
     resource::check_name,
 };
 
-/// How many names, or places, one call may have.
+/// The maximum number of locks or permits in one call.
 const MAX_LOCKS: usize = 64;
 
 pub(crate) fn check_count(name: &'static str, count: usize) -> Result<(), OptionsError> {
@@ -24,13 +24,14 @@ pub(crate) fn check_count(name: &'static str, count: usize) -> Result<(), Option
     }
 }
 
-/// Several held locks, which are lost as soon as one of them is.
+/// A set of held locks. The set is lost as soon as any of its locks is lost.
 ///
-/// From [`Locker::acquire_all`]. With fencing tokens it is an `AllGuard<FencedGuard>`.
+/// Returned by [`Locker::acquire_all`] and, as `AllGuard<FencedGuard>`, by
+/// [`Locker::acquire_all_fenced`].
 ///
 /// # Drop
 ///
-/// As for [`LockGuard`], for each of them.
+/// Dropping the guard releases every lock in the background. See [`LockGuard`].
 #[derive(Debug)]
 #[must_use = "if unused the locks are released immediately"]
 #[clippy::has_significant_drop]
@@ -39,19 +40,19 @@ pub struct AllGuard<G = LockGuard> {
 }
 
 impl<G: Borrow<LockGuard> + Into<LockGuard>> AllGuard<G> {
-    /// How long all locks may still be relied on, from now: the smallest [`LockGuard::remaining`].
+    /// Returns the shortest [remaining validity](LockGuard::remaining) of the locks.
     #[must_use]
     pub fn remaining(&self) -> Duration {
         self.guards.iter().map(|guard| guard.borrow().remaining()).min().unwrap_or_default()
     }
 
-    /// Whether one of the locks is lost.
+    /// Returns `true` if any of the locks is lost.
     #[must_use]
     pub fn is_lost(&self) -> bool {
         self.remaining().is_zero()
     }
 
-    /// Resolves when the first of the locks is lost, as [`LockGuard::lost`].
+    /// Waits until any of the locks is [lost](LockGuard::lost).
     ///
     /// # Cancel safety
     ///
@@ -62,21 +63,22 @@ impl<G: Borrow<LockGuard> + Into<LockGuard>> AllGuard<G> {
         losses.next().await;
     }
 
-    /// Each lock by itself, in the order of their names.
+    /// Returns the individual guards, sorted by lock name.
     #[must_use]
     pub fn guards(&self) -> &[G] {
         &self.guards
     }
 
-    /// Releases all locks at the same time, as [`LockGuard::release`].
+    /// Releases all locks concurrently and waits for confirmation.
     ///
     /// # Errors
     ///
-    /// As for [`LockGuard::release`]. If several releases failed, one that says that its lock was lost.
+    /// See [`LockGuard::release`]. If several releases fail, [`ReleaseError::Lost`] takes
+    /// precedence.
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe: the releases go on in the background.
+    /// Cancel safe: the releases continue in the background.
     pub async fn release(self) -> Result<(), ReleaseError> {
         let releases = self.guards.into_iter().map(|guard| guard.into().release());
         let errors = join_all(releases).await.into_iter().filter_map(Result::err);
@@ -85,7 +87,7 @@ impl<G: Borrow<LockGuard> + Into<LockGuard>> AllGuard<G> {
 }
 
 impl AllGuard<FencedGuard> {
-    /// The fencing token of that lock; `None` if it is not one of these.
+    /// Returns the fencing token of the lock `name`, or `None` if it is not in this set.
     #[must_use]
     pub fn token(&self, name: &str) -> Option<FencingToken> {
         self.guards.iter().find(|guard| guard.resource() == name).map(FencedGuard::token)
@@ -93,21 +95,22 @@ impl AllGuard<FencedGuard> {
 }
 
 impl Locker {
-    /// Acquires several locks, waiting until it has them all.
+    /// Acquires up to 64 locks, waiting until all are held.
     ///
-    /// It takes one after another in the order of their names. So callers that want some of the same locks never wait
-    /// for each other in a circle, as long as they hold no other locks. A name that is given twice counts once. There may
-    /// be 64. Gives up after the builder's [`wait`](crate::LockerBuilder::wait), 30 s by default for all together.
+    /// Locks are acquired in sorted order, so callers with overlapping sets cannot deadlock unless
+    /// they already hold other locks. Duplicate names are ignored. The builder's
+    /// [`wait`](crate::LockerBuilder::wait), 30 s by default, applies to the whole call.
     ///
-    /// It takes one round trip per name, even if all locks are free.
+    /// This takes at least one round trip per lock, even without contention.
     ///
     /// # Errors
     ///
-    /// [`AcquireError`], of the lock that was not acquired. On any error nothing is held.
+    /// Returns the error of the first lock that could not be acquired, and releases the others.
+    /// Returns [`AcquireError::Options`] if there are no names or more than 64.
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe: dropping the future releases, in the background, whatever it had set.
+    /// Cancel safe: dropping the future releases any partial acquisition in the background.
     ///
     /// # Examples
     ///
@@ -120,7 +123,7 @@ impl Locker {
     /// let both = locker.acquire_all(["account:9", "account:7"]).await?;
     /// tokio::select! {
     ///     () = transfer() => both.release().await?,
-    ///     () = both.lost() => println!("stopped: another may have one of the accounts by now"),
+    ///     () = both.lost() => println!("lock lost; transfer cancelled"),
     /// }
     /// # Ok(())
     /// # }
@@ -133,15 +136,16 @@ impl Locker {
         self.take_all(&names, None, |name, options| self.acquire_with(name, options)).await
     }
 
-    /// Acquires several locks if all are free. Asks for each once, as [`try_acquire`](Self::try_acquire).
+    /// Acquires multiple locks if all are free. Makes one attempt per lock, like
+    /// [`try_acquire`](Self::try_acquire).
     ///
     /// # Errors
     ///
-    /// As for [`acquire_all`](Self::acquire_all).
+    /// See [`acquire_all`](Self::acquire_all).
     ///
     /// # Cancel safety
     ///
-    /// As for [`acquire_all`](Self::acquire_all).
+    /// See [`acquire_all`](Self::acquire_all).
     pub async fn try_acquire_all<N: AsRef<str>>(
         &self,
         names: impl IntoIterator<Item = N>,
@@ -150,17 +154,17 @@ impl Locker {
         self.take_all(&names, at_once, |name, options| self.acquire_with(name, options)).await
     }
 
-    /// Acquires several locks with a fencing token for each, waiting until it has them all.
+    /// Acquires multiple locks, each with its own fencing token.
     ///
-    /// As [`acquire_all`](Self::acquire_all).
+    /// Ordering, limits and the timeout are the same as for [`acquire_all`](Self::acquire_all).
     ///
     /// # Errors
     ///
-    /// As for [`acquire_all`](Self::acquire_all).
+    /// See [`acquire_all`](Self::acquire_all).
     ///
     /// # Cancel safety
     ///
-    /// As for [`acquire_all`](Self::acquire_all).
+    /// See [`acquire_all`](Self::acquire_all).
     ///
     /// # Examples
     ///
@@ -188,7 +192,7 @@ impl Locker {
         self.take_all(&names, None, |name, options| self.acquire_fenced_with(name, options)).await
     }
 
-    /// The checked names, in the order in which every caller takes them.
+    /// Sorts, deduplicates and validates the names.
     fn in_order<N: AsRef<str>>(
         names: impl IntoIterator<Item = N>,
     ) -> Result<Vec<String>, AcquireError> {
@@ -200,7 +204,7 @@ impl Locker {
         Ok(names)
     }
 
-    /// Takes the locks one after another. `wait` is for all together; `None` for the builder's.
+    /// Acquires the locks sequentially. `wait` is the total timeout; `None` uses the default.
     async fn take_all<'a, G, F>(
         &self,
         names: &'a [String],
@@ -222,7 +226,7 @@ impl Locker {
                 }
                 error
             })?);
-            // One of the first may have been lost while the last was waited for.
+            // An earlier lock may have been lost while waiting for this one.
             let Some(lost) = all.guards.iter().map(G::borrow).find(|guard| guard.is_lost()) else {
                 continue;
             };
@@ -237,7 +241,7 @@ impl Locker {
                 let (ttl, drift) = (params.ttl, params.drift.over(params.ttl));
                 return Err(AcquireError::ValidityUsedUp { ttl, elapsed, drift, attempt });
             }
-            // All again: to take only that one would break the order.
+            // Start over: reacquiring only the lost lock would violate the lock order.
             all.guards.clear();
         }
         Ok(all)

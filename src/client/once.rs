@@ -14,69 +14,76 @@ use crate::types::{
     retention::Retention,
 };
 
-/// What came of work that is to be done once.
+/// The outcome of [`Locker::once`] or [`Locker::once_per`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Once<T> {
-    /// It was done now, and this is what it returned.
+    /// This call ran the job. Contains the job's result.
     Ran(T),
-    /// It had been done before.
+    /// The job was skipped because it has already completed.
     AlreadyRan,
-    /// Somebody is at it. Should that fail, the next call does it.
+    /// Another caller holds the job's lock. If its run fails, the next call retries the job.
     Running,
 }
 
-/// Why work that is to be done once was not done, or may be done again.
+/// The error returned by [`Locker::once`] and [`Locker::once_per`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum OnceError<T, E> {
-    /// Whether it was done is not known, since too few nodes answered, or the call cannot work as made. The body never
-    /// ran.
+    /// The job did not start, because acquiring its lock or reading its completion record failed.
     #[error("not begun: {0}")]
     Acquire(#[source] AcquireError),
-    /// The lock was lost while the body ran, and the body was dropped. The next call does the work.
+    /// The job was cancelled because the lock was lost. The next call retries it.
     #[error("the lock was lost, and the work under it was stopped")]
     Lost,
-    /// The body failed. The next call does the work.
+    /// The job returned an error. The next call retries it.
     #[error("the work failed: {0}")]
     Body(E),
-    /// The body ran to its end, but fewer than a quorum of the nodes remember that: it may be done again.
+    /// The job completed, but its completion record was not confirmed, so it may run again.
     #[error("the work was done, but may be done again: {}", remembered(.nodes))]
     NotRemembered {
-        /// What the body returned.
+        /// The job's result.
         value: T,
-        /// What each node said.
+        /// The outcome on each node.
         nodes: NodeReports,
     },
-    /// The body ran to its end, but the lock was lost by then: another may have done the same.
+    /// The job completed, but the lock was lost, so another client may also have run it.
     #[error("the work was done, but another may have done it, too: {error}")]
     Release {
-        /// What the body returned.
+        /// The job's result.
         value: T,
-        /// What the release said.
+        /// The error from releasing the lock.
         #[source]
         error: ReleaseError,
     },
 }
 
 impl Locker {
-    /// Does work once: not again for `remember` after it was done, whichever replica calls.
+    /// Runs a job unless any replica is running it or has completed it within the last `remember`.
     ///
-    /// Does not wait for another that is at it. Work that fails, panics or loses its lock is not remembered, and the next
-    /// call does it. What is remembered outlives restarts of programs, and of nodes as long as one that knows it is left.
+    /// `body` runs under the lock `name`. If it returns `Ok`, a completion record is stored on the
+    /// servers for `remember`. If it fails, panics or loses the lock, nothing is recorded and the
+    /// next call retries. A crash just before the record is written also causes a second run, so
+    /// the job should be safe to repeat.
     ///
-    /// If a quarantine prevents a quorum, it first waits as [`wait_until_ready`](Self::wait_until_ready) does.
+    /// If another caller holds the lock, this returns [`Once::Running`] without waiting for it.
+    ///
+    /// Completion records survive application restarts. On Redis, they also survive data loss as
+    /// long as one node keeps a copy. If a quarantine prevents a quorum, the call first waits like
+    /// [`wait_until_ready`](Self::wait_until_ready).
     ///
     /// # Errors
     ///
-    /// [`OnceError`], with what the body returned if it ran to its end.
+    /// Returns a [`OnceError`] if the job could not start, failed or may run twice. If the job
+    /// completed, the error contains its result.
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe: dropping the future drops the body and releases in the background.
+    /// Cancel safe: dropping the future cancels `body` and releases the lock in the background.
     ///
     /// # Examples
     ///
-    /// For work of a calendar day, the date belongs into the name, and is remembered for longer than clocks differ.
+    /// To run a job once per calendar day, put the date in its name. Keep the record for longer
+    /// than a day plus the clock skew between replicas.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
@@ -91,7 +98,7 @@ impl Locker {
     /// let name = format!("books of {date}");
     /// match locker.once(&name, two_days, async |_guard| close_the_books(date).await).await? {
     ///     Once::Ran(entries) => println!("{entries} entries"),
-    ///     Once::AlreadyRan | Once::Running => println!("another replica does it"),
+    ///     Once::AlreadyRan | Once::Running => println!("handled by another replica"),
     /// }
     /// # Ok(())
     /// # }
@@ -108,18 +115,22 @@ impl Locker {
         self.once_as(name, Retention::After(remember), body).await
     }
 
-    /// Does work once in each `period`, when all replicas call this from a timer of that period.
+    /// Runs a periodic job on one replica per `period`.
     ///
-    /// As [`once`](Self::once), remembered for nine tenths of the period from the beginning of the work. So the timers of
-    /// the replicas may differ by a tenth of the period, and a replica that starts does not repeat what was just done.
+    /// This does not schedule the job: every replica calls it from its own timer with that period.
+    /// It works like [`once`](Self::once), but the completion record expires 90% of a period after
+    /// the job started. This tolerates timer jitter of 10% of the period, and keeps a newly started
+    /// replica from repeating a recent run.
+    ///
+    /// On etcd, `period` must be at least 5 s.
     ///
     /// # Errors
     ///
-    /// As for [`once`](Self::once).
+    /// See [`once`](Self::once).
     ///
     /// # Cancel safety
     ///
-    /// As for [`once`](Self::once).
+    /// See [`once`](Self::once).
     ///
     /// # Examples
     ///
@@ -173,7 +184,8 @@ impl Locker {
     async fn acquire_unless_held<G: Guard>(&self, name: &str) -> Result<Option<G>, AcquireError> {
         let no_wait: LockOptions = LockOptions::new().wait_timeout(Duration::ZERO);
         let mut tried: Result<G, AcquireError> = self.acquire_as(name, &no_wait).await;
-        // After the attempt, which may be the first request to reveal that a node has lost its data.
+        // Check admission after the attempt, which may be the first request to reveal that a node
+        // has lost its data.
         if tried.as_ref().is_err_and(AcquireError::is_retryable)
             && self.wait_for_admission().await?
         {

@@ -55,7 +55,8 @@ impl Readiness {
 }
 
 impl Locker {
-    /// Returns whether a quorum of nodes was voting when last observed. It sends no request.
+    /// Returns `true` if enough nodes were available to grant locks when last observed. Sends no
+    /// request.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         self.backend.closed().is_none() && self.readiness() == Readiness::Ready
@@ -63,9 +64,10 @@ impl Locker {
 
     /// Waits until a quorum of nodes can grant locks.
     ///
-    /// A restarted server is quarantined for the longest TTL, 10 s by default, and that time only elapses while a client
-    /// is connected. A short-lived program should therefore call this before [`try_acquire`](Self::try_acquire).
-    /// [`acquire`](Self::acquire), [`once`](Self::once) and [`once_per`](Self::once_per) wait by themselves.
+    /// A restarted Redis server is quarantined for the longest TTL, 10 s by default, and that time
+    /// only elapses while a client is connected. A short-lived program should therefore call this
+    /// before [`try_acquire`](Self::try_acquire). [`acquire`](Self::acquire), [`once`](Self::once)
+    /// and [`once_per`](Self::once_per) wait automatically.
     ///
     /// The wait is bounded by the length of the quarantine, not by the builder's `wait` option.
     ///
@@ -104,7 +106,8 @@ impl Locker {
             let nodes: Vec<NodeStatus> = self.nodes();
             match Readiness::of_quorum(&nodes, quorum) {
                 Readiness::Ready => return Ok(()),
-                // After that the deadline is fixed, because a node that keeps losing data restarts its quarantine.
+                // The deadline must stop growing, because a node that keeps losing data keeps
+                // restarting its quarantine.
                 Readiness::QuarantinedUntil(end) => {
                     if quarantine_found.get_or_insert_with(Instant::now).elapsed() < MAY_GROW_FOR {
                         deadline = deadline.max(end.checked_add(GRACE).unwrap_or(end));

@@ -1,37 +1,39 @@
-//! A number of places instead of one.
+//! A distributed counting semaphore.
 //!
-//! Each place is a lock like any other. So there are never more holders than places.
+//! Each permit is an ordinary lock, so mutual exclusion bounds the number of holders.
 
 use futures::future::{join_all, select_ok};
 
 use super::{guard::LockGuard, locker::Locker, multi::check_count};
 use crate::types::{error::AcquireError, options::LockOptions, resource::check_name};
 
-/// The lock that is this place, from 1 on.
+/// Returns the lock name of a permit slot. Slots start at 1.
 fn lock_of(name: &str, slot: usize) -> String {
     format!("{name}#{slot}")
 }
 
 impl Locker {
-    /// Acquires one of `places`, waiting until one is free: so many processes or tasks are in at a time.
+    /// Acquires a permit from a distributed semaphore, waiting until one is available.
     ///
-    /// A waiter stands in the queue of each place, and takes the first that becomes free. Waiters of all processes get in
-    /// first come, first served. There may be 64 places. Gives up after the builder's
-    /// [`wait`](crate::LockerBuilder::wait), 30 s by default.
+    /// At most `permits` callers hold a permit at a time, across all processes. Waiters queue for
+    /// every permit, take the first that becomes free, and are served in arrival order. The call
+    /// times out after the builder's [`wait`](crate::LockerBuilder::wait), 30 s by default.
     ///
-    /// The places are the locks `<name>#1`, `<name>#2` and so on. [`LockGuard::resource`] says which one it is, and
-    /// [`holder`](Self::holder) who has it.
+    /// The permits are ordinary locks named `<name>#1`, `<name>#2` and so on.
+    /// [`LockGuard::resource`] returns that name, and [`holder`](Self::holder) accepts it.
     ///
-    /// All callers should say the same number. Where others say 5, a caller that says 3 uses the first 3 of their places.
-    /// So there are never more holders than the largest number, and a smaller one takes effect when all say it.
+    /// All callers should pass the same `permits`. If they differ, the largest value is the
+    /// effective limit: a caller that passes 3 competes for the first three permits only. A reduced
+    /// limit therefore takes effect once every caller uses it.
     ///
     /// # Errors
     ///
-    /// As for [`acquire`](Self::acquire).
+    /// Returns [`AcquireError::Options`] unless `permits` is between 1 and 64. See
+    /// [`acquire`](Self::acquire) for the other errors.
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe: dropping the future releases, in the background, whatever it had set.
+    /// Cancel safe: dropping the future releases any partial acquisition in the background.
     ///
     /// # Examples
     ///
@@ -41,7 +43,7 @@ impl Locker {
     /// # let cluster = quorumlock::sim::SimCluster::new(3);
     /// # let locker = quorumlock::Locker::builder().sim(&cluster).new_fleet().connect().await?;
     /// # async fn send_mail() {}
-    /// let permit = locker.permit("send mail", 5).await?; // one of five, among all processes
+    /// let permit = locker.permit("send mail", 5).await?; // at most five holders across all processes
     /// send_mail().await;
     /// permit.release().await?;
     /// # Ok(())
@@ -58,27 +60,28 @@ impl Locker {
         let options = LockOptions::new().wait_timeout(left);
         let locks: Vec<_> = (1..=permits).map(|slot| lock_of(name, slot)).collect();
         let waiting = locks.iter().map(|lock| Box::pin(self.acquire_with(lock, options)));
-        // The others are dropped, which gives back what they may get.
+        // Dropping the other futures releases any permits they acquired.
         select_ok(waiting).await.map(|(guard, _others)| guard)
     }
 
-    /// Acquires one of `places` if one is free.
+    /// Acquires a semaphore [`permit`](Self::permit) if one is available, without waiting.
     ///
-    /// As [`permit`](Self::permit), without waiting. Asks one place, then looks at all and asks those that seem free.
+    /// Tries a random permit first. If that is held, reads all holders and tries the permits that
+    /// appear free.
     ///
     /// # Errors
     ///
-    /// As for [`try_acquire`](Self::try_acquire).
+    /// See [`try_acquire`](Self::try_acquire).
     ///
     /// # Cancel safety
     ///
-    /// As for [`permit`](Self::permit).
+    /// See [`permit`](Self::permit).
     pub async fn try_permit(&self, name: &str, permits: usize) -> Result<LockGuard, AcquireError> {
         check_count("the number of places", permits)?;
         check_name(name)?;
-        // The longest of the names. If it can be one, all can.
+        // If the longest name is valid, all are.
         check_name(&lock_of(name, permits))?;
-        // Callers that come together seldom begin with the same place.
+        // A random first slot reduces collisions between concurrent callers.
         let randomness = usize::try_from(self.random.percent()).unwrap_or_default();
         let first = randomness.checked_rem(permits).unwrap_or_default().saturating_add(1);
         let mut refused = match self.try_acquire(&lock_of(name, first)).await {

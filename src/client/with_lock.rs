@@ -1,4 +1,4 @@
-//! A lock for as long as a piece of work takes.
+//! Runs a closure under a lock.
 
 use std::{
     future::poll_fn,
@@ -16,12 +16,13 @@ use crate::{
     types::{error::WithLockError, options::LockOptions},
 };
 
-/// Runs `body` until its lock is lost: then `None`, and `body` goes no further.
+/// Polls `body` while the lock is held. Returns `None` if the lock is lost first.
 pub(crate) async fn while_held<T>(
     lease: &Arc<impl Expiring + ?Sized>,
     mut body: Pin<&mut impl Future<Output = T>>,
 ) -> Option<T> {
-    // The clock is read before each step. After a pause of the process, the body may be woken before it is told.
+    // Check the clock before every poll: after a process pause, the body may wake before the loss
+    // is signalled.
     let body = poll_fn(|cx| {
         if lease.remaining().is_zero() {
             return Poll::Ready(None);
@@ -39,20 +40,22 @@ pub(crate) async fn while_held<T>(
 impl Locker {
     /// Acquires the lock, runs `body` under it, and releases it.
     ///
-    /// `body` is lent the guard. When the lock is lost its future is dropped at the next point where it
-    /// waits: what it has spawned, and what runs without waiting, goes on. The lock is released on
-    /// return, on a panic and when this future is dropped.
+    /// Returns the value of `body`. If the lock is lost, `body` is cancelled at its next `.await`
+    /// that yields. This does not interrupt blocking code or stop spawned tasks; give those a
+    /// [`lost_token`](LockGuard::lost_token). The lock is also released if `body` panics.
     ///
     /// # Errors
     ///
-    /// [`WithLockError::Acquire`] if the body never ran. [`WithLockError::Lost`] if it was dropped.
-    /// [`WithLockError::Release`], with what the body returned, if the lock was lost without anybody
-    /// noticing before the release, or if the release was not confirmed. An error that the body returns
-    /// is its value, and never hidden.
+    /// - [`WithLockError::Acquire`] if the lock was not acquired. `body` did not run.
+    /// - [`WithLockError::Lost`] if `body` was cancelled because the lock was lost.
+    /// - [`WithLockError::Release`] if `body` completed, but the release revealed a loss or was not
+    ///   confirmed. The error contains the value of `body`.
+    ///
+    /// If `body` returns a `Result`, it is passed through like any other value.
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe: dropping the future drops the body and releases in the background.
+    /// Cancel safe: dropping the future cancels `body` and releases the lock in the background.
     ///
     /// # Examples
     ///

@@ -1,4 +1,4 @@
-//! Resources in the memory of this process, for tests and for what only one process uses.
+//! Fenced values in memory, for tests and for resources that only one process writes.
 //!
 //! ```
 //! use quorumlock::{FencingToken, fenced::memory::Resources};
@@ -21,11 +21,12 @@ use std::{
 use super::StaleToken;
 use crate::types::fencing_token::FencingToken;
 
-/// Named values, each behind its own fence. Without a value, a name can guard something else, such as a file that only
-/// this process writes.
+/// A map of named values, each protected by its own fence.
 ///
-/// The fences end with this collection. After a restart of the process, the first token is accepted, whichever it is.
-/// Names are never removed.
+/// Use `Resources<()>` to protect external state, such as a file that only this process writes.
+///
+/// Fences are not persisted, so the first write after a restart is accepted with any token. Entries
+/// are never removed.
 #[derive(Debug, Default)]
 pub struct Resources<T = ()> {
     by_name: Mutex<BTreeMap<String, Arc<Mutex<Fenced<T>>>>>,
@@ -39,7 +40,7 @@ struct Fenced<T> {
 }
 
 impl<T: Default> Resources<T> {
-    /// No resources yet.
+    /// Creates an empty collection.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -47,16 +48,16 @@ impl<T: Default> Resources<T> {
 
     /// Runs `write` on the value, unless the token is stale. A new resource has the default value.
     ///
-    /// Writers of one resource run one after another, and block their threads meanwhile. Keep `write` short in async
-    /// code. It must not write to the same resource: it would wait for itself.
+    /// Writes to the same resource are serialized by a blocking mutex, so keep `write` short in
+    /// async code. Accessing the same resource from inside `write` deadlocks.
     ///
     /// # Errors
     ///
-    /// [`StaleToken`] if the resource has seen a larger token. `write` was not called then.
+    /// Returns [`StaleToken`] without calling `write` if the resource has seen a greater token.
     ///
     /// # Panics
     ///
-    /// If `write` panics. The fence stays raised, and the value stays as the panic left it.
+    /// Propagates a panic from `write`. The fence stays raised, and partial changes are kept.
     pub fn write<R>(
         &self,
         resource: &str,
@@ -68,7 +69,7 @@ impl<T: Default> Resources<T> {
         if let Some(newest) = fenced.newest.filter(|newest| token < *newest) {
             return Err(StaleToken { presented: token, newest });
         }
-        // `write` may panic after it has changed the value. So the fence rises first.
+        // Raise the fence first, because `write` may panic after changing the value.
         fenced.newest = Some(token);
         Ok(write(&mut fenced.value))
     }
@@ -83,15 +84,16 @@ impl<T: Default> Resources<T> {
 }
 
 impl<T> Resources<T> {
-    /// The largest token that the resource has seen. Waits for a writer of that resource.
+    /// Returns the greatest token that the resource has seen. Blocks during a write to it.
     ///
-    /// Use it to watch only. A decision by it comes too late.
+    /// Use this for monitoring only: checking the result and then writing is not atomic.
     #[must_use]
     pub fn newest(&self, resource: &str) -> Option<FencingToken> {
         self.existing(resource).and_then(|resource| lock(&resource).newest)
     }
 
-    /// A copy of the value. `None`: the resource has seen no token. Waits for a writer of that resource.
+    /// Returns a clone of the value, or `None` if it was never written. Blocks during a write to
+    /// it.
     #[must_use]
     pub fn get(&self, resource: &str) -> Option<T>
     where
@@ -107,7 +109,7 @@ impl<T> Resources<T> {
     }
 }
 
-/// Locks a poisoned mutex as well: a writer raises the fence before it can panic.
+/// Ignores poisoning, which is safe because a writer raises the fence before it can panic.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -157,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn each_name_has_a_fence_of_its_own() {
+    fn fences_are_independent_per_name() {
         let files = Resources::<()>::new();
         files.write("a", B, |()| ()).unwrap();
         files.write("b", A, |()| ()).unwrap();
@@ -166,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_are_numbers_and_not_texts() {
+    fn tokens_compare_numerically() {
         let files = Resources::<()>::new();
         files.write("a", FencingToken::new(9), |()| ()).unwrap();
         files.write("a", FencingToken::new(10), |()| ()).unwrap();
@@ -186,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_holder_waits_for_a_writer_and_others_do_not() {
+    fn write_blocks_only_the_same_resource() {
         let log = Resources::<Vec<&str>>::new();
         let (entered, has_entered) = mpsc::channel();
         let (go, goes) = mpsc::channel::<()>();
@@ -211,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn racing_writers_never_go_back() {
+    fn concurrent_writes_keep_token_order() {
         let log = Resources::<Vec<u64>>::new();
         thread::scope(|scope| {
             for offset in 0..4 {
@@ -232,7 +234,7 @@ mod tests {
     proptest! {
         // The model: a resource refuses a token if it has seen a larger one.
         #[test]
-        fn exactly_those_below_the_largest_are_refused(
+        fn only_tokens_below_the_fence_are_rejected(
             steps in prop::collection::vec((0_usize..3, 0_u64..20), 1..60),
         ) {
             let names = ["a", "b", "c"];

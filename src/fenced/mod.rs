@@ -1,17 +1,18 @@
-//! Resources that refuse stale fencing tokens.
+//! Storage helpers that reject writes with stale fencing tokens.
 //!
-//! **A token that no resource checks protects nothing.** A holder that was paused beyond its validity wakes up and
-//! writes. Only the resource can stop it.
+//! **A fencing token only protects data if the storage checks it.** A paused holder can resume and
+//! write after its lock has expired, and only the resource it writes to can reject that write.
 //!
-//! A resource remembers the largest token that it has seen, its *fence*. It refuses smaller tokens. It accepts an equal
-//! one, because a holder may write twice.
+//! Each resource stores the greatest token it has seen, called its *fence*, and rejects smaller
+//! tokens. It accepts an equal token, so that a holder can write more than once. These helpers work
+//! with tokens from any lock backend:
 //!
-//! - [`memory`]: resources in the memory of this process.
-//! - [`redis`]: values in Redis, written by scripts that check the fence.
-//! - `postgres`, with the feature of that name: resources that a transaction writes.
+//! - [`memory`] protects values in this process.
+//! - [`redis`] protects values in Redis or Valkey.
+//! - `postgres` protects PostgreSQL transactions. It requires the `postgres` feature.
 //!
-//! The check and the write must be one step. `docs/guarantees.md` says what else makes a fence useless, and has the
-//! plain SQL.
+//! If you implement your own check, it must be atomic with the write. See `docs/guarantees.md` for
+//! the other requirements and a plain SQL version.
 
 pub mod memory;
 pub mod redis;
@@ -21,14 +22,14 @@ pub mod postgres;
 
 use crate::types::fencing_token::FencingToken;
 
-/// A fencing token that came too late. Nothing was written.
+/// The error returned when a resource has already seen a greater token. Nothing was written.
 ///
-/// The resource has seen a larger token: another client holds the lock, or has held it since. Do not try again with
-/// this token. Your own resources can return this error as well.
+/// Another client has since acquired the lock, so do not retry with this token. Your own fencing
+/// checks can also return this error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("fencing token {presented} is stale: the resource has seen {newest}")]
 pub struct StaleToken {
-    /// The token that was refused.
+    /// The rejected token.
     pub presented: FencingToken,
     /// The largest token that the resource has seen.
     pub newest: FencingToken,
@@ -39,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_names_both_tokens() {
+    fn stale_token_error_shows_both_tokens() {
         let (presented, newest) = (FencingToken::new(33), FencingToken::new(34));
         let text = StaleToken { presented, newest }.to_string();
         assert_eq!(text, "fencing token 33 is stale: the resource has seen 34");

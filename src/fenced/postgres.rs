@@ -1,4 +1,4 @@
-//! Resources in PostgreSQL. The transaction that writes checks the token.
+//! Checks fencing tokens inside PostgreSQL transactions.
 //!
 //! ```no_run
 //! use quorumlock::{
@@ -16,11 +16,12 @@
 //! }
 //! ```
 //!
-//! [`MIGRATION`] creates a table with a row for each fence. [`check`] locks the resource's row until the transaction
-//! ends. Another writer waits in its own check, and then sees what was committed.
+//! [`MIGRATION`] creates a table with one row per resource. [`check`] locks that row until the
+//! transaction ends, so a concurrent writer blocks in its own check and then sees the committed
+//! fence.
 //!
-//! Other clients, such as sqlx, run [`CHECK`]. `docs/guarantees.md` has a recipe that keeps the fence in the table that
-//! you write.
+//! With another driver, such as sqlx, execute [`CHECK`] directly. `docs/guarantees.md` shows how to
+//! store the fence in your own table instead.
 
 pub use tokio_postgres;
 
@@ -29,7 +30,7 @@ use tokio_postgres::{Transaction, error::SqlState, types::Type};
 use super::StaleToken;
 use crate::types::fencing_token::FencingToken;
 
-/// Creates the table of the fences. Run it with the other migrations of the database.
+/// The SQL that creates the `quorumlock_fence` table. Add it to your database migrations.
 pub const MIGRATION: &str = "\
 CREATE TABLE IF NOT EXISTS quorumlock_fence (
     resource text COLLATE \"C\" PRIMARY KEY,
@@ -37,7 +38,7 @@ CREATE TABLE IF NOT EXISTS quorumlock_fence (
 );
 ";
 
-/// The statement of [`check`], for clients other than tokio-postgres.
+/// The SQL that [`check`] executes, for drivers other than tokio-postgres.
 ///
 /// `$1` is the resource as `text`, `$2` the token as `bigint`. The statement returns one row with the largest token
 /// seen. If that is not `$2`, the token is stale: roll the transaction back.
@@ -47,35 +48,36 @@ ON CONFLICT (resource) DO UPDATE SET fence = GREATEST(known.fence, EXCLUDED.fenc
 RETURNING fence;
 ";
 
-/// Refuses a stale token. Otherwise it keeps smaller tokens out until the transaction ends, and for good if it commits.
+/// Checks a fencing token and raises the resource's fence to it.
 ///
-/// It takes one round trip.
+/// On success, smaller tokens are blocked until the transaction ends, and permanently rejected if
+/// it commits. The check takes one round trip. To use it safely:
 ///
 /// - Call it first in the transaction, before you read.
 /// - Write in the same transaction. If you call it within a savepoint, write within that savepoint.
 /// - Roll the transaction back on any error.
 ///
-/// It waits while another transaction is open that has checked the same resource. PostgreSQL's `lock_timeout` bounds
-/// the wait.
+/// The call blocks while another open transaction has checked the same resource. Set PostgreSQL's
+/// `lock_timeout` to limit the wait.
 ///
-/// It works at every isolation level. At `REPEATABLE READ` and `SERIALIZABLE`, it fails if another transaction has
-/// checked the resource and committed since this one began. That error
-/// [`is_retryable`](CheckError::is_retryable), whatever the tokens are.
+/// All isolation levels are supported. At `REPEATABLE READ` and `SERIALIZABLE`, the check fails
+/// with a [retryable](CheckError::is_retryable) error, regardless of the token, if another
+/// transaction has checked the resource and committed since this one began.
 ///
-/// A database that loses a commit loses the fence with it, and an older holder can write again. A crash can do that
-/// with `synchronous_commit = off` or `fsync = off`. A failover can do it with `synchronous_commit = local` and with
-/// asynchronous replicas.
+/// If the database loses a commit, it also loses the raised fence, and an earlier holder can write
+/// again. This can happen in a crash with `synchronous_commit = off` or `fsync = off`, or in a
+/// failover with `synchronous_commit = local` or asynchronous replicas.
 ///
 /// # Errors
 ///
 /// - [`CheckError::Stale`]: a larger token was committed, or checked in this transaction.
 /// - [`CheckError::Database`]: the statement failed.
 /// - [`CheckError::NotRecorded`]: the statement had no effect.
-/// - [`CheckError::TooLarge`]: the number is no token.
+/// - [`CheckError::TooLarge`]: the token exceeds [`FencingToken::MAX`].
 ///
 /// # Cancel safety
 ///
-/// After a drop the token may or may not be checked. Roll the transaction back.
+/// If cancelled, the check may or may not have run. Roll back the transaction.
 pub async fn check(
     transaction: &Transaction<'_>,
     resource: &str,
@@ -95,18 +97,18 @@ pub async fn check(
     Err(StaleToken { presented: token, newest }.into())
 }
 
-/// Why a check failed. Roll the transaction back, whatever the variant is.
+/// The error returned by [`check`]. Always roll back the transaction after it.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CheckError {
     /// The resource has seen a larger token.
     #[error(transparent)]
     Stale(#[from] StaleToken),
-    /// The number is above [`FencingToken::MAX`], so it is no token of a lock. It was not sent: it would keep all tokens
-    /// out for good.
+    /// The token exceeds [`FencingToken::MAX`]. It was not sent, because storing it would make
+    /// every valid token stale.
     #[error("{presented} is too large for a fencing token")]
     TooLarge {
-        /// The number that was to be checked.
+        /// The rejected token.
         presented: FencingToken,
     },
     /// The statement returned no row: a trigger or a rule of the table suppressed it.
@@ -118,14 +120,14 @@ pub enum CheckError {
 }
 
 impl CheckError {
-    /// Whether the token is stale: another client holds the lock, or has held it since.
+    /// Returns `true` if the token is stale because another client has since acquired the lock.
     #[must_use]
     pub fn is_stale(&self) -> bool {
         matches!(self, Self::Stale(_))
     }
 
-    /// Whether the same transaction may succeed if you begin it anew: it met another one (serialization failure,
-    /// deadlock).
+    /// Returns `true` if the error is a serialization failure or deadlock, so that retrying the
+    /// whole transaction may succeed.
     #[must_use]
     pub fn is_retryable(&self) -> bool {
         let Self::Database(error) = self else { return false };

@@ -1,11 +1,11 @@
-//! How long to wait before the next try. Pure: chance comes in as an argument.
+//! Exponential backoff with jitter.
 
 use std::time::Duration;
 
 use super::rng::RandomSource;
 
-/// Delays that double from `first` up to `cap`, each spread by half of itself either way, so that
-/// clients that failed together do not try again together.
+/// Delays that double from `first` up to `cap`. Jitter of ±50% keeps clients from retrying in
+/// lockstep.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Backoff {
     pub(crate) first: Duration,
@@ -13,7 +13,8 @@ pub(crate) struct Backoff {
 }
 
 impl Backoff {
-    /// The delay after `failures` failures in a row (counted from 1). `chance` is 0..=100.
+    /// Returns the delay after `failures` consecutive failures, starting at 1. `randomness` is in
+    /// `0..=100`.
     pub(crate) fn delay(self, failures: u32, randomness: u32) -> Duration {
         let doublings = failures.saturating_sub(1).min(16);
         let full = self.first.saturating_mul(1 << doublings).min(self.cap);
@@ -21,7 +22,7 @@ impl Backoff {
         full.saturating_mul(percent).checked_div(100).unwrap_or(full)
     }
 
-    /// The same with a random chance.
+    /// Returns the delay with jitter drawn from `random`.
     pub(crate) fn random_delay(self, failures: u32, random: &RandomSource) -> Duration {
         self.delay(failures, random.percent())
     }
@@ -44,9 +45,8 @@ mod tests {
     }
 
     proptest! {
-        // Field case 43: contenders retried in step, and storms followed.
         #[test]
-        fn a_delay_is_spread_and_bounded(failures in any::<u32>(), randomness in 0_u32..=100) {
+        fn jitter_is_bounded(failures in any::<u32>(), randomness in 0_u32..=100) {
             let delay = BACKOFF.delay(failures, randomness);
             prop_assert!(delay >= BACKOFF.first / 2);
             prop_assert!(delay <= BACKOFF.cap * 3 / 2);

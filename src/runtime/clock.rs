@@ -1,53 +1,53 @@
-//! Points in time by a clock that goes on while the machine sleeps.
+//! A monotonic clock that includes time spent in system suspend.
 //!
-//! A lock's key on a server expires whether or not the holder's machine was suspended meanwhile, so
-//! the holder's clock has to count that time too. `CLOCK_BOOTTIME` does on Linux and `CLOCK_MONOTONIC`
-//! does on macOS; `std::time::Instant` does on neither. On other systems the standard clock is used.
-//! No clock helps against a hypervisor that stops the guest's clocks; fencing tokens do.
+//! Keys expire on the servers even while the holder's machine is suspended, so the holder must
+//! count that time. `CLOCK_BOOTTIME` on Linux and `CLOCK_MONOTONIC` on macOS include it;
+//! `std::time::Instant` does not. Other Unix systems use `CLOCK_MONOTONIC`, and the rest use
+//! `Instant`. Only fencing tokens protect against a hypervisor that stops the guest's clocks.
 
 use std::time::{Duration, SystemTime};
 
-/// A point in time, as the nanoseconds since an arbitrary origin that is fixed for the process: enough for
-/// five centuries, in half the room of a `Duration`. Each held lock has several.
+/// Nanoseconds since an arbitrary origin that is fixed for the process. This covers five centuries
+/// at half the size of a `Duration`, which matters because each held lock stores several.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Moment(u64);
 
 impl Moment {
-    /// The end of time, which never comes.
+    /// A deadline that is never reached.
     pub(crate) const NEVER: Self = Self(u64::MAX);
 
     fn after_origin(duration: Duration) -> Self {
         Self(nanos(duration))
     }
 
-    /// This moment, moved into the future by `span`; the end of time where that would overflow.
+    /// Adds `duration`, saturating at [`NEVER`](Self::NEVER).
     pub(crate) fn plus(self, duration: Duration) -> Self {
         Self(self.0.saturating_add(nanos(duration)))
     }
 
-    /// This moment, moved into the past by `span`; the origin where that would be before it.
+    /// Subtracts `duration`, saturating at the origin.
     pub(crate) fn before(self, duration: Duration) -> Self {
         Self(self.0.saturating_sub(nanos(duration)))
     }
 
-    /// The last multiple of `step` that is not after this moment.
+    /// Rounds down to a multiple of `step`.
     pub(crate) fn rounded_down(self, step: Duration) -> Self {
         let over = self.0.checked_rem(nanos(step)).unwrap_or(0);
         Self(self.0.saturating_sub(over))
     }
 
-    /// How long after `earlier` this moment is; zero when it is not after it.
+    /// Returns the time since `earlier`, saturating at zero.
     pub(crate) fn since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
 }
 
-/// The nanoseconds of a span; the most there can be where it is longer.
+/// Converts to nanoseconds, saturating on overflow.
 fn nanos(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// Where moments come from.
+/// A real or simulated time source.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Clock {
     /// The clock of this machine.
@@ -58,7 +58,7 @@ pub(crate) enum Clock {
 }
 
 impl Clock {
-    /// Reads the clock. A decision reads it once.
+    /// Returns the current time. Read it once per decision.
     pub(crate) fn now(self) -> Moment {
         match self {
             Self::System => Moment::after_origin(since_origin()),
@@ -67,8 +67,8 @@ impl Clock {
         }
     }
 
-    /// The date, in milliseconds since 1970: for numbers that grow with it, never for validity.
-    #[expect(clippy::disallowed_methods, reason = "no validity is measured with it")]
+    /// Returns the Unix time in milliseconds. Wall clocks can jump, so never use it for validity.
+    #[expect(clippy::disallowed_methods, reason = "not used to measure validity")]
     pub(crate) fn unix_ms(self) -> u64 {
         let since = match self {
             Self::System => SystemTime::now().duration_since(SystemTime::UNIX_EPOCH),
@@ -79,11 +79,11 @@ impl Clock {
     }
 }
 
-/// The date on which simulations begin: any, so that a clock that jumps back stays positive.
+/// The Unix time at which simulations start. Large enough to stay positive after a backward jump.
 #[cfg(feature = "sim")]
 pub(crate) const SIM_EPOCH: Duration = Duration::from_secs(1_800_000_000);
 
-/// A clock that follows tokio's, which a test can pause, at a rate of its own.
+/// A clock that drifts at a fixed rate from tokio's pausable clock.
 #[cfg(feature = "sim")]
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SimClock {
@@ -93,12 +93,12 @@ pub(crate) struct SimClock {
 
 #[cfg(feature = "sim")]
 impl SimClock {
-    /// A clock that starts at `origin` and runs `ppm` millionths faster than true time.
+    /// Creates a clock that starts at `origin` and runs fast by `ppm` parts per million.
     pub(crate) fn new(origin: tokio::time::Instant, ppm: i32) -> Self {
         Self { origin, ppm }
     }
 
-    /// The time that has gone by on this clock, with the rate that it has.
+    /// Returns the elapsed time, including drift.
     pub(crate) fn since_origin(self) -> Duration {
         let true_time = tokio::time::Instant::now().saturating_duration_since(self.origin);
         let parts = u128::from(1_000_000_u32.saturating_add_signed(self.ppm));
@@ -107,7 +107,8 @@ impl SimClock {
     }
 }
 
-/// When a timer of `span` from now is due. Timers do not count suspend: no validity rests on one.
+/// Returns the timer deadline `duration` from now. Timers exclude suspend, so validity must not
+/// depend on them.
 pub(crate) fn due_after(duration: Duration) -> tokio::time::Instant {
     const FAR: Duration = Duration::from_secs(30 * 365 * 24 * 3600);
     let now = tokio::time::Instant::now();
@@ -124,12 +125,12 @@ fn since_origin() -> Duration {
     const COUNTS_SUSPEND: ClockId = ClockId::Monotonic;
 
     let read = clock_gettime(COUNTS_SUSPEND);
-    // Both are never negative on these clocks.
+    // Neither field is ever negative for these clocks.
     Duration::new(u64::try_from(read.tv_sec).unwrap_or(0), u32::try_from(read.tv_nsec).unwrap_or(0))
 }
 
 #[cfg(not(unix))]
-#[expect(clippy::disallowed_methods, reason = "this is the clock module that reads it for all")]
+#[expect(clippy::disallowed_methods, reason = "this module wraps the system clock")]
 fn since_origin() -> Duration {
     use std::{sync::OnceLock, time::Instant};
 
@@ -142,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_clock_goes_forward() {
+    fn clock_is_monotonic() {
         let clock = Clock::System;
         let first = clock.now();
         let second = clock.now();

@@ -1,4 +1,4 @@
-//! Futures that a task waits for beside other things.
+//! A set of futures for use in a `select!` loop.
 
 use futures::{
     FutureExt, StreamExt,
@@ -6,10 +6,11 @@ use futures::{
     stream::FuturesUnordered,
 };
 
-/// A set of futures that gives their results as they come.
+/// Yields the results of its futures in completion order.
 ///
-/// `FuturesUnordered` has its task run again once it has polled all its futures. On a runtime with several threads that
-/// wakes another thread, which costs more than a command. One future that never ends prevents it.
+/// `FuturesUnordered` reschedules its task after polling all of its futures. On a multi-threaded
+/// runtime, that wakes another thread, which costs more than a request. A sentinel future that is
+/// never woken prevents this.
 #[derive(Debug)]
 pub(crate) struct FutureSet<T>(FuturesUnordered<BoxFuture<'static, T>>);
 
@@ -32,7 +33,7 @@ impl<T> FutureSet<T> {
         self.0.len().saturating_sub(1)
     }
 
-    /// The next result; waits for ever while there is none to come. Cancel safe.
+    /// Waits for the next result. Stays pending if the set is empty. Cancel safe.
     pub(crate) async fn next(&mut self) -> T {
         match self.0.next().await {
             Some(result) => result,

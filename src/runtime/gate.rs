@@ -1,4 +1,4 @@
-//! A client process that can be stopped, in the simulation: its tasks stand still while time goes on.
+//! Pauses or kills a simulated client process while virtual time advances.
 
 use std::{
     pin::Pin,
@@ -6,7 +6,7 @@ use std::{
     task::{Context, Poll, Waker},
 };
 
-/// Holds back the tasks of one client process.
+/// Controls whether the tasks of one simulated process are polled.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Gate(Arc<Mutex<State>>);
 
@@ -21,7 +21,7 @@ enum Position {
     #[default]
     Open,
     Closed,
-    /// The process is dead: its tasks are dropped at their next step.
+    /// The process was killed. Its tasks are dropped at their next poll.
     Dead,
 }
 
@@ -33,7 +33,7 @@ impl Gate {
     fn turn(&self, position: Position) {
         let waiting = {
             let mut state = self.state();
-            // Nobody comes back from the dead.
+            // A killed process cannot be resumed.
             if state.position != Position::Dead {
                 state.position = position;
             }
@@ -42,28 +42,28 @@ impl Gate {
         waiting.into_iter().for_each(Waker::wake);
     }
 
-    /// All tasks stand still from their next step on.
+    /// Pauses all tasks at their next poll.
     pub(crate) fn close(&self) {
         self.turn(Position::Closed);
     }
 
-    /// All tasks go on.
+    /// Resumes all tasks.
     pub(crate) fn open(&self) {
         self.turn(Position::Open);
     }
 
-    /// All tasks end at their next step, wherever they are.
+    /// Drops all tasks at their next poll.
     pub(crate) fn kill(&self) {
         self.turn(Position::Dead);
     }
 
-    /// A task of this process. `None`: the process died before the task had ended.
+    /// Wraps a task of this process. The result is `None` if the process is killed first.
     pub(crate) fn guard<F: Future>(&self, task: F) -> Gated<F> {
         Gated { gate: self.clone(), task: Some(Box::pin(task)) }
     }
 }
 
-/// A task that only goes on while its gate is open.
+/// A task that is only polled while its gate is open.
 #[derive(Debug)]
 pub(crate) struct Gated<F> {
     gate: Gate,
@@ -77,7 +77,8 @@ impl<F: Future> Future for Gated<F> {
         let this = self.get_mut();
         let position = {
             let mut state = this.gate.state();
-            // Remembered at every step: a task that waits for something else has to hear of its death.
+            // Register on every poll, so that a kill also wakes tasks that are waiting on other
+            // events.
             if !state.waiting.iter().any(|waker| waker.will_wake(cx.waker())) {
                 state.waiting.push(cx.waker().clone());
             }

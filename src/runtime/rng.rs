@@ -1,23 +1,24 @@
-//! Where chance comes from: owner ids, jitter, and the numbers of commands.
+//! Randomness for owner IDs, jitter and sequence numbers.
 
 #[cfg(feature = "sim")]
 use std::sync::{Arc, Mutex, PoisonError};
 
 use uuid::Uuid;
 
-/// A source of chance: the operating system's, or a seed's.
+/// A system or seeded random number generator.
 #[derive(Clone, Debug, Default)]
 pub(crate) enum RandomSource {
-    /// The operating system, asked each time. What a process keeps of chance, its forked children would repeat.
+    /// Reads from the OS on every call. Forked children would inherit cached RNG state and generate
+    /// duplicate IDs.
     #[default]
     System,
-    /// Repeatable: for the simulation.
+    /// Deterministic, for simulation.
     #[cfg(feature = "sim")]
     Seeded(Arc<Mutex<rand::rngs::StdRng>>),
 }
 
 impl RandomSource {
-    /// 128 bits, of which 122 at least are random.
+    /// Returns 128 bits, of which at least 122 are random.
     pub(crate) fn bits(&self) -> u128 {
         match self {
             Self::System => Uuid::new_v4().as_u128(),
@@ -28,7 +29,7 @@ impl RandomSource {
         }
     }
 
-    /// A number of 0..=100.
+    /// Returns a random number in `0..=100`.
     pub(crate) fn percent(&self) -> u32 {
         let [low, high, ..] = self.bits().to_le_bytes();
         u32::from(u16::from_le_bytes([low, high])) % 101

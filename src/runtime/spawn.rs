@@ -1,5 +1,5 @@
-//! What the rest of the library gets from the machine: the one place that starts tasks, so that each
-//! has an owner and an end, with the clock and the chance that they use.
+//! Task spawning and the client's environment. Tasks are spawned centrally so that each has an
+//! owner and a bounded lifetime.
 
 use std::{future::poll_fn, io, mem, task::Poll};
 
@@ -15,13 +15,13 @@ use super::{
     rng::RandomSource,
 };
 
-/// What a `Locker` gets from the machine that it runs on.
+/// The system services that a `Locker` uses. The simulator replaces them.
 #[derive(Debug)]
 pub(crate) struct Environment {
     pub(crate) spawner: Spawner,
     pub(crate) clock: Clock,
     pub(crate) random: RandomSource,
-    /// What the process is called.
+    /// The name under which this process holds locks.
     pub(crate) identity: String,
 }
 

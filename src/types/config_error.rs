@@ -1,21 +1,21 @@
 //! The error for invalid URLs and connection settings.
 
-/// A URL or configuration that does not describe one server that stands alone.
+/// An invalid URL or connection setting.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConfigError {
-    /// The URL cannot be used.
+    /// The URL is malformed or unsupported.
     #[error("invalid node URL {url:?}: {reason}")]
     Url {
         /// The URL, without its credentials.
         url: String,
-        /// What is wrong with it.
+        /// The problem with the URL.
         reason: String,
     },
-    /// The configuration is not for one server that stands alone.
+    /// A standalone Redis server is required, but the configuration is for Sentinel or Cluster.
     #[error("a node is one server that stands alone, not {found}")]
     NotStandalone {
-        /// What it is for.
+        /// The kind of deployment that was configured.
         found: &'static str,
     },
     /// The TLS settings are invalid.

@@ -1,4 +1,4 @@
-//! What went wrong, with one outcome per node. One enum per operation.
+//! One error type per operation, with the outcome on each node.
 
 use std::{fmt, time::Duration};
 
@@ -9,17 +9,17 @@ use super::{
     report::{NodeOutcome, NodeReports, extended, released},
 };
 
-/// The last attempt of an acquisition that failed, and how long the acquisition had taken.
+/// Details of a failed acquisition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct FailedAttempt {
-    /// How many nodes have to grant.
+    /// The number of grants required.
     pub quorum: usize,
-    /// What each node said in the last attempt.
+    /// The outcome of the last attempt on each node.
     pub nodes: NodeReports,
-    /// How many attempts there were.
+    /// The number of attempts made.
     pub attempts: u32,
-    /// How long the acquisition took, from the call to the end of the last attempt.
+    /// The time from the call to the end of the last attempt.
     pub waited: Duration,
 }
 
@@ -60,7 +60,9 @@ impl fmt::Display for FailedAttempt {
     }
 }
 
-/// Why a lock was not acquired. The caller holds nothing, and what was set on any node is being released.
+/// The error returned when a lock cannot be acquired.
+///
+/// The caller holds no lock. Any partial acquisition is released in the background.
 ///
 /// # Examples
 ///
@@ -72,8 +74,8 @@ impl fmt::Display for FailedAttempt {
 /// let held = locker.acquire("nightly-report").await?;
 /// match locker.try_acquire("nightly-report").await {
 ///     Ok(guard) => guard.release().await?,
-///     Err(error) if error.is_contended() => println!("another replica does it"),
-///     Err(error) => return Err(error.into()), // its text says what each node answered
+///     Err(error) if error.is_contended() => println!("handled by another replica"),
+///     Err(error) => return Err(error.into()), // the message includes each node's outcome
 /// }
 /// # held.release().await?;
 /// # Ok(())
@@ -82,54 +84,54 @@ impl fmt::Display for FailedAttempt {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum AcquireError {
-    /// Another owner holds it, several contenders split the nodes between them, or many tasks of this process wait for
-    /// it. Retrying is sensible.
+    /// The lock is held, concurrent callers split the votes, or many tasks of this client are
+    /// already queued for it. A retry may succeed.
     #[error("held by another owner: {0}")]
     Contended(FailedAttempt),
     /// Too few nodes could vote, because they are down, slow or quarantined.
     #[error("too few nodes answered: {0}{advice}", advice = .0.advice())]
     NoQuorum(FailedAttempt),
-    /// A quorum granted, but so late that nothing of the ttl was left.
+    /// The lock was granted too late to have any validity left.
     #[error(
         "validity used up: {elapsed:?} elapsed of ttl {ttl:?} with {drift:?} of drift: {attempt}"
     )]
     ValidityUsedUp {
-        /// The ttl asked for.
+        /// The requested TTL.
         ttl: Duration,
         /// The time from before the first request to the decision.
         elapsed: Duration,
-        /// What was allowed for clock drift.
+        /// The clock drift allowance.
         drift: Duration,
-        /// What each node said.
+        /// Details of the last attempt.
         attempt: FailedAttempt,
     },
-    /// The call cannot work as made. Nothing was sent; retrying is pointless.
+    /// The arguments or options are invalid. No request was sent, and a retry will also fail.
     #[error("invalid options: {0}")]
     Options(#[from] OptionsError),
-    /// The [`Locker`](crate::Locker) was shut down. Should that have happened in the middle of the
-    /// round, what it set goes with its ttl.
+    /// The [`Locker`](crate::Locker) was shut down. Keys left by an interrupted attempt expire
+    /// after their TTL.
     #[error("the Locker was shut down")]
     ShutDown,
-    /// The tokio runtime in which the [`Locker`](crate::Locker) was connected has ended, and its connections with it.
-    /// Connect in a runtime that lives for as long as locks are used.
+    /// The tokio runtime on which the [`Locker`](crate::Locker) was created has shut down. Connect
+    /// on a runtime that outlives the client.
     #[error("the client's tokio runtime has ended; connect on a runtime that outlives the client")]
     RuntimeEnded,
 }
 
 impl AcquireError {
-    /// Whether somebody else has the lock, or wants it, too.
+    /// Returns `true` if another caller holds the lock or is competing for it.
     #[must_use]
     pub fn is_contended(&self) -> bool {
         matches!(self, Self::Contended(_))
     }
 
-    /// Whether too few nodes answered.
+    /// Returns `true` if too few nodes were available.
     #[must_use]
     pub fn is_no_quorum(&self) -> bool {
         matches!(self, Self::NoQuorum(_))
     }
 
-    /// Whether another call with the same arguments could succeed.
+    /// Returns `true` if a retry with the same arguments could succeed.
     #[must_use]
     pub fn is_retryable(&self) -> bool {
         match self {
@@ -138,13 +140,13 @@ impl AcquireError {
         }
     }
 
-    /// What each node said, where nodes were asked.
+    /// Returns the outcome on each node, if the error includes an attempt.
     #[must_use]
     pub fn nodes(&self) -> Option<&NodeReports> {
         self.attempt().map(|attempt| &attempt.nodes)
     }
 
-    /// The last attempt, where there was one.
+    /// Returns details of the last attempt, if available.
     #[must_use]
     pub fn attempt(&self) -> Option<&FailedAttempt> {
         match self {
@@ -165,7 +167,7 @@ impl AcquireError {
     }
 }
 
-/// Why a lock was not extended. The guard keeps the validity that it had.
+/// The error returned by [`LockGuard::extend`](crate::LockGuard::extend).
 ///
 /// # Examples
 ///
@@ -188,34 +190,34 @@ impl AcquireError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ExtendError {
-    /// The lock is gone: its validity had ended, or a majority of the nodes no longer has our key.
-    /// Somebody else may hold it. It cannot come back.
+    /// The lock is permanently lost, because its validity expired or its key is gone. Another
+    /// client may hold it.
     #[error("the lock is lost{}", DisplayNodes(.nodes))]
     Lost {
-        /// What each node said; `None` when the validity had ended and no node was asked.
+        /// The outcome on each node, or `None` if the lock expired before a request was sent.
         nodes: Option<NodeReports>,
     },
-    /// Too few nodes answered. The lock is held until its validity ends; trying again may help.
+    /// Too few nodes replied. The previous validity still applies, and a retry may succeed.
     #[error("too few nodes answered, the lock is held for {remaining:?} more: {}", extended(.nodes))]
     Inconclusive {
-        /// What is left of the validity.
+        /// The remaining validity.
         remaining: Duration,
-        /// What each node said.
+        /// The outcome on each node.
         nodes: NodeReports,
     },
-    /// The ttl cannot work. Nothing was sent.
+    /// The TTL is invalid. No request was sent.
     #[error("invalid options: {0}")]
     Options(#[from] OptionsError),
 }
 
 impl ExtendError {
-    /// Whether the lock is gone for good.
+    /// Returns `true` if the lock is permanently lost.
     #[must_use]
     pub fn is_lost(&self) -> bool {
         matches!(self, Self::Lost { .. })
     }
 
-    /// What each node said, where nodes were asked.
+    /// Returns the outcome on each node, or `None` if no request was sent.
     #[must_use]
     pub fn nodes(&self) -> Option<&NodeReports> {
         match self {
@@ -234,7 +236,9 @@ impl fmt::Display for DisplayNodes<'_> {
     }
 }
 
-/// What a release could not confirm. The caller has nothing left to do: every node is told until it has answered.
+/// The error returned by [`LockGuard::release`](crate::LockGuard::release).
+///
+/// No cleanup is needed: the client retries unconfirmed releases in the background.
 ///
 /// # Examples
 ///
@@ -246,7 +250,7 @@ impl fmt::Display for DisplayNodes<'_> {
 /// let guard = locker.acquire("orders:42").await?;
 /// if let Err(error) = guard.release().await {
 ///     if error.is_lost() {
-///         println!("another may have worked at the same time: {error}");
+///         println!("another holder may have run concurrently: {error}");
 ///     }
 /// }
 /// # Ok(())
@@ -255,30 +259,31 @@ impl fmt::Display for DisplayNodes<'_> {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReleaseError {
-    /// A majority of the nodes no longer had our key: it had expired, was deleted, or is somebody
-    /// else's ([`Answer::Missing`](crate::Answer::Missing) and [`Answer::Taken`](crate::Answer::Taken) tell which). Someone may have run beside us.
+    /// The lock was already lost, so another holder may have run concurrently. Nodes report
+    /// [`Missing`](crate::Answer::Missing) if the key expired or was deleted, and
+    /// [`Taken`](crate::Answer::Taken) if it has another owner.
     #[error("the lock was lost before its release: {}", released(.nodes))]
     Lost {
-        /// What each node said.
+        /// The outcome on each node.
         nodes: NodeReports,
     },
-    /// Too few nodes answered to say. The nodes that did not are told again when they come back;
-    /// until then the key may keep others out, at most for its ttl from when it was set.
+    /// Too few nodes replied. The lock may block other clients until a background retry succeeds or
+    /// its TTL expires.
     #[error("release not confirmed: {}", released(.nodes))]
     Unconfirmed {
-        /// What each node said.
+        /// The outcome on each node.
         nodes: NodeReports,
     },
 }
 
 impl ReleaseError {
-    /// Whether the lock was gone before its release.
+    /// Returns `true` if the lock was lost before the release.
     #[must_use]
     pub fn is_lost(&self) -> bool {
         matches!(self, Self::Lost { .. })
     }
 
-    /// What each node said.
+    /// Returns the outcome on each node.
     #[must_use]
     pub fn nodes(&self) -> &NodeReports {
         match self {
@@ -287,7 +292,7 @@ impl ReleaseError {
     }
 }
 
-/// Why work under a lock was not done, or may have run beside another's.
+/// The error returned by [`Locker::with_lock`](crate::Locker::with_lock).
 ///
 /// # Examples
 ///
@@ -301,8 +306,8 @@ impl ReleaseError {
 /// let done = locker.with_lock("report", LockOptions::new(), async |_guard| "written").await;
 /// match done {
 ///     Ok(text) => assert_eq!(text, "written"),
-///     Err(WithLockError::Acquire(error)) => println!("not begun: {error}"),
-///     Err(WithLockError::Lost) => println!("stopped in the middle"),
+///     Err(WithLockError::Acquire(error)) => println!("not started: {error}"),
+///     Err(WithLockError::Lost) => println!("lock lost; work cancelled"),
 ///     Err(error) => println!("{error}"), // done, but see `WithLockError::Release`
 /// }
 /// # Ok(())
@@ -311,25 +316,25 @@ impl ReleaseError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum WithLockError<T> {
-    /// The lock was not acquired: the body never ran.
+    /// The lock was not acquired, so the closure did not run.
     #[error("the lock was not acquired: {0}")]
     Acquire(#[source] AcquireError),
-    /// The lock was lost while the body ran, and the body was dropped.
+    /// The closure was cancelled because the lock was lost.
     #[error("the lock was lost, and the work under it was stopped")]
     Lost,
-    /// The body ran to its end, but the release says that the lock had been lost, or cannot say.
+    /// The closure completed, but the release revealed a loss or was not confirmed.
     #[error("the work under the lock was done, but the lock cannot be vouched for: {error}")]
     Release {
-        /// What the body returned.
+        /// The closure's return value.
         value: T,
-        /// What the release said.
+        /// The error from releasing the lock.
         #[source]
         error: ReleaseError,
     },
 }
 
 impl<T> WithLockError<T> {
-    /// Whether the lock was lost, while the body ran or before the release.
+    /// Returns `true` if the lock is known to have been lost before its release.
     #[must_use]
     pub fn is_lost(&self) -> bool {
         match self {
@@ -340,7 +345,9 @@ impl<T> WithLockError<T> {
     }
 }
 
-/// Why no [`Locker`](crate::Locker) was made. No connection and no task is left behind.
+/// The error returned when a [`Locker`](crate::Locker) cannot be created.
+///
+/// Any connections and tasks that were started are cleaned up.
 ///
 /// # Examples
 ///
@@ -350,59 +357,62 @@ impl<T> WithLockError<T> {
 /// use quorumlock::{ConnectError, Locker};
 ///
 /// let error = Locker::connect(["redis://10.0.0.1"]).await.unwrap_err();
-/// assert_eq!(error, ConnectError::OneNode); // `Locker::single_node` is for that
+/// assert_eq!(error, ConnectError::OneNode); // use `Locker::open` for a single server
 /// # }
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConnectError {
-    /// There are no nodes.
+    /// No nodes were configured.
     #[error("no nodes given")]
     NoNodes,
-    /// One node is no quorum over independent nodes; say so if it is what you want.
+    /// Only one node was given for a quorum of independent nodes. To use a single server, call
+    /// [`Locker::open`](crate::Locker::open) or
+    /// [`Locker::single_node`](crate::Locker::single_node).
     #[error(
         "one node tolerates no failure: use Locker::single_node for that, or give three or five"
     )]
     OneNode,
-    /// The same server is listed twice: it has one vote, or with two databases it would have two.
+    /// A server is listed twice. Each server has one vote, even if the URLs select different
+    /// databases.
     #[error("{node} is listed twice")]
     Duplicate {
         /// The server.
         node: NodeName,
     },
-    /// The name of a node has a comma or a control character in it.
+    /// A node name contains a comma or a control character.
     #[error("the name of a node must have no comma and no control character: {node}")]
     Name {
         /// The name.
         node: NodeName,
     },
-    /// A node's URL or configuration cannot be used.
+    /// A URL or connection setting is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The options cannot work.
+    /// The client's options are invalid.
     #[error("invalid options: {0}")]
     Options(#[from] OptionsError),
-    /// A server answered, and cannot serve as a node: wrong password, not a Redis or Valkey server.
+    /// A server is reachable but unusable, for example because it rejected the credentials.
     #[error("{node} cannot be a node: {reason}")]
     Unfit {
         /// The server.
         node: NodeName,
-        /// Why not.
+        /// The reason that the server is unusable.
         reason: String,
     },
-    /// Too few nodes could be reached in time.
+    /// Too few nodes connected before the timeout.
     #[error("only {connected} of {quorum} required nodes connected within {waited:.1?}: {nodes}")]
     NoQuorum {
-        /// How many were connected.
+        /// The number of connected nodes.
         connected: usize,
-        /// How many are needed.
+        /// The number of nodes required.
         quorum: usize,
-        /// How long it was waited for.
+        /// The time spent waiting.
         waited: Duration,
-        /// What is known of each node that was not connected.
+        /// The status of each node that did not connect.
         nodes: NodeReports,
     },
-    /// There is no tokio runtime to run on.
+    /// The call was made outside a tokio runtime.
     #[error("must be called inside a tokio runtime")]
     NoRuntime,
     /// The operating system refused to create the client's I/O thread or its runtime.

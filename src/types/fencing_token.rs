@@ -1,36 +1,35 @@
-//! The number that orders the holders of a lock.
+//! Fencing tokens.
 
 use std::fmt;
 
-/// A number that only grows: of two holders of a lock the later one has the larger token.
+/// A number that orders the holders of a lock: a later holder has a greater token.
 ///
-/// A token protects nothing by itself. What is written under the lock has to be guarded by whoever
-/// keeps it: a resource that remembers the largest token that it has seen and refuses smaller ones,
-/// such as those in [`fenced`](crate::fenced).
+/// A token only protects your data if the storage records the greatest token it has seen and
+/// rejects smaller ones. The [`fenced`](crate::fenced) module provides such checks.
 ///
-/// With the feature `serde` it is a plain number.
+/// With the `serde` feature, a token is serialized as a plain number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(transparent))]
 pub struct FencingToken(u64);
 
 impl FencingToken {
-    /// The largest token: 2^53 - 1. What Redis' Lua calculates with is exact up to there.
+    /// The largest token, 2^53 - 1. Lua arithmetic in Redis is exact up to this value.
     pub const MAX: Self = Self((1 << 53) - 1);
 
-    /// A token that comes back from where it was stored.
+    /// Creates a token from a number, such as one read from storage or received in a request.
     #[must_use]
     pub const fn new(number: u64) -> Self {
         Self(number)
     }
 
-    /// The number.
+    /// Returns the token as a number.
     #[must_use]
     pub const fn get(self) -> u64 {
         self.0
     }
 }
 
-/// A number as nodes keep it: none above the largest token.
+/// Parses a stored counter, rejecting values above [`FencingToken::MAX`].
 pub(crate) fn number(text: &str) -> Option<u64> {
     text.parse().ok().filter(|number| *number <= FencingToken::MAX.get())
 }

@@ -1,4 +1,4 @@
-//! What a client is called in the keys of its locks.
+//! The client identity that is stored with each lock.
 
 use std::process;
 
@@ -6,7 +6,7 @@ use super::options::OptionsError;
 
 const MAX: usize = 128;
 
-/// Whether it is one word, and not too long: it stands between blanks.
+/// Validates an identity. Whitespace is forbidden because the protocol uses it as a separator.
 pub(crate) fn check(identity: &str) -> Result<(), OptionsError> {
     let is_word = !identity.is_empty() && identity.chars().all(is_part);
     if is_word && identity.len() <= MAX {
@@ -19,7 +19,7 @@ fn is_part(c: char) -> bool {
     !c.is_whitespace() && !c.is_control()
 }
 
-/// The host's name and the process id.
+/// Returns the default identity: the first 16 characters of the hostname, a colon and the PID.
 pub(crate) fn of_process() -> String {
     #[cfg(unix)]
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();

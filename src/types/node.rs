@@ -9,13 +9,13 @@ use super::fencing_token::FencingToken;
 pub struct NodeName(Arc<str>);
 
 impl NodeName {
-    /// A name, as configured.
+    /// Creates a node name.
     #[must_use]
     pub fn new(name: &str) -> Self {
         Self(Arc::from(name))
     }
 
-    /// The name as text.
+    /// Returns the name as a string slice.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
@@ -34,64 +34,64 @@ impl fmt::Debug for NodeName {
     }
 }
 
-/// Why a node gave no usable answer. Whatever the variant, it is neither a grant nor a refusal.
+/// The reason that a request to one node failed. A failure is neither a grant nor a refusal.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum NodeFailure {
-    /// Sent, but not answered in time. It may still be executed.
+    /// The request timed out. The node may still execute it.
     #[error("no answer within {after:?}")]
     Timeout {
-        /// How long it was waited for.
+        /// The time spent waiting for the reply.
         after: Duration,
     },
-    /// Sent, but the connection was lost before the answer. It may have been executed.
+    /// The connection was lost before the reply. The node may have executed the request.
     #[error("connection lost before the answer: {cause}")]
     Disconnected {
-        /// What the connection ended with.
+        /// The connection error.
         cause: String,
     },
-    /// Not sent: there is no connection.
+    /// The request was not sent because there is no usable connection.
     #[error("not connected: {cause}")]
     Unreachable {
-        /// Why there is none.
+        /// The reason that the connection is unavailable.
         cause: String,
     },
-    /// Not sent: an earlier command is still without an answer, the node seems frozen.
+    /// The request was not sent because the reply to an earlier one is overdue.
     #[error("not responding, not asked")]
     Unresponsive,
-    /// Not sent: the bound on what may be in flight to one node was reached.
+    /// The request was not sent because the node has too many requests in flight.
     #[error("overloaded: {in_flight} commands in flight")]
     Overloaded {
-        /// The bound.
+        /// The limit on requests in flight.
         in_flight: usize,
     },
-    /// Not sent: another node, which was asked first, had refused already.
+    /// The request was not sent because another node had already refused the lock.
     #[error("not asked")]
     NotAsked,
-    /// Connected, but not admitted: it may have forgotten what it granted, or cannot serve as a node.
-    /// Not sent, or answered by the node itself, which then executed nothing.
+    /// The node is connected but may not vote, because it may have lost data or is unusable. The
+    /// request was not executed.
     #[error("not admitted: {why}")]
     NotAdmitted {
-        /// Why not, and for how long.
+        /// The reason, and the length of any quarantine.
         why: String,
     },
-    /// Not sent: the `Locker` was shut down, or its tokio runtime has ended.
+    /// The request was not sent because the `Locker` or its runtime was shut down.
     #[error("shut down, or its runtime has ended")]
     ShutDown,
-    /// The node does not know the script, so it certainly executed nothing.
+    /// The request was not executed because the Lua script is not loaded on the node.
     #[error("script not loaded on the node")]
     NoScript,
-    /// The node answered with an error.
+    /// The node returned an error.
     #[error("the node answered: {message}")]
     Rejected {
-        /// The server's own words.
+        /// The server's error message.
         message: String,
     },
-    /// The server cannot serve as a node and trying again will not change that: wrong password, not
-    /// a Redis or Valkey server.
+    /// The server is unusable, for example because it rejected the credentials. Retrying will not
+    /// help.
     #[error("{reason}")]
     Unfit {
-        /// Why not.
+        /// The reason that the server is unusable.
         reason: String,
     },
 }
@@ -108,7 +108,8 @@ impl NodeFailure {
         matches!(self, Self::Unreachable { cause } if cause == expected)
     }
 
-    /// Whether the operation may have been executed, now or later: only `false` is a certainty.
+    /// Returns `true` if the node may have executed the request or may still do so. Only `false` is
+    /// definitive.
     #[must_use]
     pub fn may_have_run(&self) -> bool {
         match self {
@@ -125,17 +126,16 @@ impl NodeFailure {
         }
     }
 
-    /// Whether the rejection says that the key cannot be our lock, so that there is nothing to release: it has
-    /// another type, or may not be touched. Other rejections may pass, as those of a busy server.
+    /// Whether the key has the wrong type or is denied by the ACL, so that there is no lock to
+    /// release. Other errors, such as `BUSY`, may be transient.
     pub(crate) fn is_about_the_key(&self) -> bool {
         self.is_rejection("WRONGTYPE") || self.is_forbidden_key()
     }
 
-    /// Whether the rejection says that one of the keys may not be touched. Servers look at that before they
-    /// run a command.
+    /// Whether the ACL denies access to a key. Servers check this before executing the command.
     pub(crate) fn is_forbidden_key(&self) -> bool {
         self.is_rejection("NOPERM No permissions to access a key")
-            // Before 7.2.
+            // The wording before Redis 7.2.
             || self.is_rejection("NOPERM this user has no permissions to access one of the keys")
     }
 
@@ -155,30 +155,30 @@ pub(crate) fn is_migration(error: &str) -> bool {
     error.starts_with("ASK ") || error.starts_with("TRYAGAIN Multiple keys")
 }
 
-/// An answer or the reason why there is none.
+/// The result of one request to one node.
 pub type Outcome = Result<Answer, NodeFailure>;
 
-/// What a node said: a fact, established in one atomic step on the node.
+/// A node's reply to an atomic lock operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Answer {
-    /// It did as asked: the key is set, was still ours and lives on, or was ours and is given back.
+    /// The operation succeeded: the lock was granted, extended or released.
     Done,
-    /// The key was ours and is deleted, and clients of the first release that wait for it were called.
+    /// The lock was released, and waiting protocol v1 clients were notified.
     PassedOn,
-    /// The key is set, with this number: larger than all that the node granted before.
+    /// The lock was granted with this token, which exceeds the node's earlier tokens for the lock.
     Counted(FencingToken),
-    /// There is no such key (to extend or to release), or the node cannot vouch for the token.
+    /// The key does not exist, or the node cannot confirm the fencing token.
     Missing,
-    /// The key is somebody else's.
+    /// Another owner holds the lock.
     Taken {
-        /// How long the key still lives by the node's clock. `None`: it has no ttl, so it was not
-        /// set by this library and only a person can remove it.
+        /// The key's remaining TTL on the node. `None` means that the key never expires: this
+        /// library did not create it, and it must be deleted manually.
         remaining: Option<Duration>,
     },
-    /// The key is somebody else's, and the node will hand it over.
+    /// Another owner holds the lock, and the caller is queued for a hand-off.
     Queued {
-        /// As of one that is taken.
+        /// The key's remaining TTL on the node, or `None` if it never expires.
         remaining: Option<Duration>,
     },
 }
@@ -188,7 +188,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_was_certainly_not_sent_is_certain() {
+    fn only_sent_requests_may_have_run() {
         let sent = [
             NodeFailure::Timeout { after: Duration::ZERO },
             NodeFailure::Disconnected { cause: String::new() },
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_key_that_cannot_be_ours_ends_a_release_by_an_error() {
+    fn only_key_errors_stop_release_retries() {
         let rejected = |message: &str| NodeFailure::Rejected { message: message.into() };
         let forbidden = [
             "NOPERM No permissions to access a key",

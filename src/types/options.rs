@@ -1,17 +1,17 @@
-//! What a caller may choose, and the check of it before anything is sent.
+//! Lock options, their defaults and their validation.
 
 use std::time::Duration;
 
 use super::validity::{ClockDrift, validity};
 
-/// Options of one acquisition. What is not set comes from the [`Locker`](crate::Locker).
+/// Options for one acquisition. Unset options are inherited from the [`Locker`](crate::Locker).
 ///
-/// | option | default |
+/// | Option | Default, unless set on the builder |
 /// |---|---|
-/// | `ttl` | the builder's: 10 s |
-/// | `wait_timeout` | the builder's: 30 s |
-/// | `renew_every` | the builder's: a third of the ttl |
-/// | `max_hold` | the builder's: no limit |
+/// | [`ttl`](Self::ttl) | 10 s |
+/// | [`wait_timeout`](Self::wait_timeout) | 30 s |
+/// | [`renew_every`](Self::renew_every) | A third of the TTL |
+/// | [`max_hold`](Self::max_hold) | No limit |
 ///
 /// # Examples
 ///
@@ -44,32 +44,38 @@ pub struct LockOptions {
 /// Whether and when a held lock is renewed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Renewal {
-    /// A third of the ttl after the last renewal.
+    /// At intervals of a third of the TTL.
     Third,
-    /// This long after the last renewal.
+    /// At a fixed interval.
     Every(Duration),
-    /// Not at all: the lock ends with its ttl.
+    /// The lock expires after its TTL.
     Never,
 }
 
 impl LockOptions {
-    /// Options in which nothing is set.
+    /// Creates options that inherit every value from the client.
     #[must_use]
     pub const fn new() -> Self {
         Self { ttl: None, wait_timeout: None, renewal: None, max_hold: None }
     }
 
-    /// How long the lock's keys live on the nodes, measured by each node from the moment at which it
-    /// granted. Cut down to whole milliseconds. Defaults to the builder's ttl, 10 s.
+    /// Sets how long the servers keep the lock after it is granted or renewed.
+    ///
+    /// The TTL bounds how long a crashed holder blocks other clients. It need not cover the work,
+    /// because held locks are renewed. Overrides the builder's TTL, 10 s by default.
+    ///
+    /// The value is truncated to milliseconds. On etcd, it is then rounded up to whole seconds,
+    /// with a minimum of 3 s.
     #[must_use]
     pub const fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = Some(ttl);
         self
     }
 
-    /// How long to go on trying, measured from the call to the start of the last attempt. The last
-    /// attempt itself takes at most a node timeout more. Zero means exactly one attempt. Defaults to
-    /// the builder's wait, 30 s.
+    /// Sets how long to wait for the lock. Zero makes exactly one attempt.
+    ///
+    /// An attempt that starts before the deadline may finish after it; on Redis, by one node
+    /// timeout per round trip. Overrides the builder's `wait`, 30 s by default.
     #[must_use]
     pub const fn wait_timeout(mut self, wait_timeout: Duration) -> Self {
         self.wait_timeout = Some(wait_timeout);
@@ -78,24 +84,29 @@ impl LockOptions {
 }
 
 impl LockOptions {
-    /// When the lock is renewed, counted from its last renewal. Has to be before the end of the validity. Defaults to a
-    /// third of the ttl.
+    /// Sets the renewal interval, a third of the TTL by default.
+    ///
+    /// It must be nonzero and shorter than the TTL minus the [`ClockDrift`] allowance.
     #[must_use]
     pub const fn renew_every(mut self, renew_every: Duration) -> Self {
         self.renewal = Some(Renewal::Every(renew_every));
         self
     }
 
-    /// The lock is not renewed: it is lost at the end of its validity, unless
-    /// [`extend`](crate::LockGuard::extend) is called. By default it is renewed until it is released.
+    /// Disables automatic renewal.
+    ///
+    /// The lock is lost when its validity expires, unless you call
+    /// [`extend`](crate::LockGuard::extend).
     #[must_use]
     pub const fn without_renewal(mut self) -> Self {
         self.renewal = Some(Renewal::Never);
         self
     }
 
-    /// The longest time for which renewals keep the lock, measured from the start of the attempt that
-    /// acquired it: a holder that hangs does not hold for ever. Defaults to no limit.
+    /// Limits how long renewal keeps the lock, so that a hung holder eventually loses it.
+    ///
+    /// The time counts from the start of the successful attempt on Redis, and from the grant on
+    /// etcd. There is no limit by default.
     #[must_use]
     pub const fn max_hold(mut self, max_hold: Duration) -> Self {
         self.max_hold = Some(max_hold);
@@ -103,80 +114,80 @@ impl LockOptions {
     }
 }
 
-/// An option that cannot work. Nothing was sent.
+/// An invalid option or argument, detected before any request is sent.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum OptionsError {
-    /// The resource's name is empty.
+    /// The lock name is empty.
     #[error("the resource name is empty")]
     ResourceEmpty,
-    /// The resource's name is too long.
+    /// The lock name is too long.
     #[error("the resource name has {len} bytes, at most {max} are allowed")]
     ResourceTooLong {
         /// Its length in bytes.
         len: usize,
-        /// The largest length allowed.
+        /// The maximum length in bytes.
         max: usize,
     },
-    /// Nothing of the ttl would be left after the drift, even if the nodes answered at once.
+    /// The TTL does not exceed the clock drift allowance, so the lock would never be valid.
     #[error("ttl {ttl:?} is too short: clock drift alone takes {drift:?} of it")]
     TtlTooShort {
-        /// The ttl asked for, cut down to whole milliseconds.
+        /// The requested TTL, truncated to milliseconds.
         ttl: Duration,
-        /// What is allowed for clock drift.
+        /// The clock drift allowance.
         drift: Duration,
     },
-    /// The ttl is above the largest of this fleet.
+    /// The TTL exceeds [`max_ttl`](crate::LockerBuilder::max_ttl).
     #[error(
         "ttl {ttl:?} is above max_ttl {max_ttl:?}. Held locks are renewed, so the TTL need not cover the work. To use \
          it anyway, raise max_ttl in every program; every later Redis restart will be quarantined this long"
     )]
     TtlTooLong {
-        /// The ttl asked for.
+        /// The requested TTL.
         ttl: Duration,
-        /// The largest ttl allowed.
+        /// The maximum TTL.
         max_ttl: Duration,
     },
-    /// Waiting for one silent node could use up the whole validity.
+    /// The node timeout is so long that one unresponsive node could consume the whole validity.
     #[error("node timeout {node_timeout:?} leaves nothing of ttl {ttl:?}")]
     NodeTimeoutTooLong {
-        /// The time allowed for one node's answer.
+        /// The timeout for one node's reply.
         node_timeout: Duration,
-        /// The ttl asked for.
+        /// The requested TTL.
         ttl: Duration,
     },
-    /// A renewal would come when the validity has ended.
+    /// The lock would expire before its first renewal.
     #[error("renewal after {renew_every:?} is too late for ttl {ttl:?}")]
     RenewalTooLate {
-        /// When the lock would be renewed.
+        /// The renewal interval.
         renew_every: Duration,
-        /// The ttl asked for.
+        /// The requested TTL.
         ttl: Duration,
     },
-    /// What the client is called is not one word, or too long.
+    /// The client's identity is empty, too long, or contains whitespace or control characters.
     #[error("the identity {identity:?} is not one word of at most {max} bytes")]
     Identity {
-        /// What it was to be called.
+        /// The rejected identity.
         identity: String,
-        /// The largest length allowed.
+        /// The maximum length in bytes.
         max: usize,
     },
-    /// There are more names, or places, than one call may have.
+    /// The call requests too many locks or permits.
     #[error("{name} is {count}, at most {max} are allowed")]
     TooMany {
-        /// Which number.
+        /// A description of the argument.
         name: &'static str,
-        /// How many there are.
+        /// The requested count.
         count: usize,
-        /// The largest number allowed.
+        /// The maximum count.
         max: usize,
     },
-    /// A duration is shorter than the servers can tell.
+    /// A duration is shorter than the backend supports.
     #[error("{name} must be at least {least:?}")]
     TooShort {
-        /// Which one.
+        /// The name of the option.
         name: &'static str,
-        /// The shortest allowed.
+        /// The minimum duration.
         least: Duration,
     },
     /// The backend does not support an option or operation.
@@ -187,17 +198,17 @@ pub enum OptionsError {
         /// The backend.
         backend: &'static str,
     },
-    /// A duration or a bound that has to be positive is zero.
+    /// A duration or count that must be positive is zero.
     #[error("{name} must not be zero")]
     Zero {
-        /// Which one.
+        /// The name of the option.
         name: &'static str,
     },
 }
 
 pub(crate) const DEFAULT_TTL: Duration = Duration::from_secs(10);
 
-/// The choices of a `Locker` that apply to each of its locks.
+/// The client-wide defaults and limits for locks.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Defaults {
     pub(crate) ttl: Duration,
@@ -225,24 +236,24 @@ impl Default for Defaults {
     }
 }
 
-/// The checked terms of one acquisition.
+/// The validated parameters of one acquisition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LockParams {
     pub(crate) ttl: Duration,
     pub(crate) wait: Duration,
     pub(crate) node_timeout: Duration,
     pub(crate) drift: ClockDrift,
-    /// `None`: not renewed.
+    /// `None` disables renewal.
     pub(crate) renew_every: Option<Duration>,
     pub(crate) max_hold: Option<Duration>,
-    /// How long a counter of fencing tokens stays, from the beginning of a step on.
+    /// The TTL of the fencing counter, refreshed whenever the token reaches a multiple of 64.
     pub(crate) idle_ms: u64,
 }
 
 impl Defaults {
-    /// Checks `options` against these defaults.
+    /// Merges `options` with these defaults and validates the result.
     pub(crate) fn params(&self, options: LockOptions) -> Result<LockParams, OptionsError> {
-        // The wire carries milliseconds. Cutting down is safe: it shortens what we believe, too.
+        // The protocol uses milliseconds. Truncation is safe because it also shortens the validity.
         let ttl = whole_millis(options.ttl.unwrap_or(self.ttl));
         let drift = self.drift;
         if ttl > self.max_ttl {
@@ -282,11 +293,11 @@ impl Defaults {
     }
 }
 
-/// The longest node timeout of a lock, unless the program sets one.
+/// The upper bound of the default node timeout.
 pub(crate) const LONGEST_NODE_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// A tenth of the ttl, at least 1 ms and at most 200 ms: long for a healthy node in the same region,
-/// short beside the validity that waiting for a silent one uses up.
+/// Returns a tenth of the TTL, clamped to 1–200 ms. That is ample for a healthy node in the same
+/// region, and an unresponsive node costs little validity.
 fn default_node_timeout(ttl: Duration) -> Duration {
     ttl.checked_div(10).unwrap_or_default().clamp(Duration::from_millis(1), LONGEST_NODE_TIMEOUT)
 }
@@ -295,7 +306,7 @@ fn whole_millis(duration: Duration) -> Duration {
     Duration::from_millis(millis(duration))
 }
 
-/// A duration as the wire carries it.
+/// Converts to milliseconds, saturating on overflow.
 pub(crate) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
@@ -312,9 +323,8 @@ mod tests {
         Defaults::default().params(options)
     }
 
-    // Field case 33: a ttl of 0 or a fraction never locked or never expired.
     #[test]
-    fn a_ttl_that_cannot_work_is_refused() {
+    fn out_of_range_ttl_is_rejected() {
         for ttl in [Duration::ZERO, Duration::from_micros(400), MS(1), MS(2)] {
             assert!(matches!(
                 params(LockOptions::new().ttl(ttl)),
@@ -339,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn the_node_timeout_follows_the_ttl_and_leaves_some_of_it() {
+    fn node_timeout_scales_with_ttl_and_is_validated() {
         let timeout = |ttl| params(LockOptions::new().ttl(ttl)).unwrap().node_timeout;
         assert_eq!(timeout(MS(100)), MS(10));
         assert_eq!(timeout(MS(1_000)), MS(100));
@@ -356,7 +366,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn terms_leave_a_positive_validity_after_a_node_timeout(ttl in any::<Duration>()) {
+        fn params_leave_validity_after_a_node_timeout(ttl in any::<Duration>()) {
             if let Ok(params) = params(LockOptions::new().ttl(ttl)) {
                 prop_assert!(params.ttl <= ttl);
                 prop_assert!(validity(params.ttl, params.node_timeout, params.drift).is_some());

@@ -1,34 +1,34 @@
-//! The value that says whose a key is.
+//! The ID that proves ownership of a lock.
 
 use std::fmt;
 
 use crate::runtime::rng::RandomSource;
 
-/// The identity of one attempt to acquire a lock, never used twice.
+/// The unique ID of one attempt to acquire a lock.
 ///
-/// Each *attempt* has its own, not each lock: a retry that reused one could not tell what its
-/// predecessor left behind from what it set itself.
+/// Each attempt uses a new ID, so that a retry cannot mistake an earlier attempt's keys for its
+/// own.
 ///
-/// The first 12 digits are the time at which the lock was asked for, in milliseconds since 1970 by the nodes' clocks:
-/// those who wait get the lock in the order of their ids. The last 16 are random.
+/// On Redis, waiters are served in ID order. The first 12 hexadecimal digits are the time of the
+/// request, in Unix milliseconds on the nodes' clocks. The last 16 are random.
 ///
-/// `Debug` shows only some of the random digits: whoever knows the whole id can release the lock.
-// Packed: with the alignment of its number, each held lock would take more memory.
+/// `Debug` shows only some of the random digits, because the full ID is enough to release the lock.
+// Packed because 16-byte alignment would add padding to every held lock.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(Rust, packed(8))]
 pub struct OwnerId(u128);
 
-/// Of how many parts of a millisecond the second 4 digits say which.
+/// Timestamp units per millisecond. Digits 13 to 16 of an ID hold the fraction.
 pub(crate) const PARTS: u64 = 1 << 16;
 
 impl OwnerId {
-    /// A fresh id, from a cryptographically secure generator that the OS seeded. It says no time.
+    /// Generates an ID without a timestamp, using the operating system's secure random source.
     #[must_use]
     pub fn random() -> Self {
         Self(RandomSource::System.bits())
     }
 
-    /// The id of one who asks for a lock since then, in [`PARTS`] of a millisecond.
+    /// Generates an ID for a caller that started waiting at `time`, in [`PARTS`] of a millisecond.
     pub(crate) fn since(time: u64, source: &RandomSource) -> Self {
         let random = source.bits() & u128::from(u64::MAX);
         Self(u128::from(time) << 64 | random)
@@ -42,7 +42,7 @@ impl OwnerId {
         self.0
     }
 
-    /// What `Display` writes, without its machinery: it is needed for each command and each reply.
+    /// Encodes the ID as hexadecimal. Avoids `fmt` because this runs for every request and reply.
     pub(crate) fn text(self) -> OwnerText {
         let digit = |half: u8| half.wrapping_add(if half < 10 { b'0' } else { b'a' - 10 });
         let mut text = [0; 32];
@@ -52,26 +52,26 @@ impl OwnerId {
         OwnerText(text)
     }
 
-    /// Reads what `Display` writes.
+    /// Parses the `Display` format.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         (text.len() == 32).then(|| u128::from_str_radix(text, 16).ok().map(Self)).flatten()
     }
 }
 
-/// The whole id as 32 hexadecimal digits: what the value of the lock's key begins with, as `redis-cli` shows it.
+/// Formats the full ID as 32 hexadecimal digits. On Redis, the lock's value starts with them.
 impl fmt::Display for OwnerId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.text().as_str())
     }
 }
 
-/// The text of an owner id: all of it, so it is not to be shown.
+/// A full owner ID in hexadecimal. It must not be logged.
 #[derive(Clone, Copy)]
 pub(crate) struct OwnerText([u8; 32]);
 
 impl OwnerText {
     pub(crate) fn as_str(&self) -> &str {
-        // They are digits.
+        // Hexadecimal digits are always valid UTF-8.
         std::str::from_utf8(&self.0).unwrap_or_default()
     }
 }
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn who_came_first_has_the_smaller_id() {
+    fn ids_sort_by_arrival_time() {
         let time = 1_797_757_200_123 * PARTS + 7;
         let ids = [0, 0, 1, PARTS].map(|later| OwnerId::since(time + later, &RandomSource::System));
         assert_ne!(ids[0], ids[1]);

@@ -1,23 +1,23 @@
-//! What each node said to one operation, and how that reads.
+//! Per-node outcomes of an operation, and their formatting.
 
 use std::fmt;
 
 use super::node::{Answer, NodeFailure, NodeName, Outcome};
 
-/// What came of one operation on one node.
+/// The outcome of an operation on one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum NodeOutcome {
-    /// Not known yet: the quorum was decided without it, or nobody waits for it.
+    /// No reply has been recorded, usually because the other nodes had already decided the result.
     Pending,
-    /// The node answered.
+    /// The node replied.
     Answered(Answer),
-    /// The node gave no usable answer. Neither a grant nor a refusal.
+    /// The request failed, which counts as neither a grant nor a refusal.
     Failed(NodeFailure),
 }
 
 impl NodeOutcome {
-    /// Whether the node granted, or did as asked.
+    /// Whether the operation succeeded on this node.
     pub(crate) const fn is_done(&self) -> bool {
         matches!(self, Self::Answered(Answer::Done | Answer::Counted(_) | Answer::PassedOn))
     }
@@ -39,7 +39,7 @@ impl fmt::Display for NodeOutcome {
 }
 
 impl NodeOutcome {
-    /// `done` is what the node did if it did as asked.
+    /// `done` is the verb that describes success, such as "released".
     fn fmt_after(&self, f: &mut fmt::Formatter<'_>, done: &str) -> fmt::Result {
         match self {
             Self::Pending => f.write_str("not waited for"),
@@ -61,13 +61,13 @@ impl NodeOutcome {
     }
 }
 
-/// What came of one operation on one node, and which node it was.
+/// A node's name and the outcome of an operation on it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NodeReport {
     /// The node: `host:port`.
     pub node: NodeName,
-    /// What came of it.
+    /// The outcome on this node.
     pub outcome: NodeOutcome,
 }
 
@@ -77,18 +77,21 @@ impl fmt::Display for NodeReport {
     }
 }
 
-/// One outcome per node, in the order in which the nodes were configured.
+/// The per-node outcomes of an operation.
+///
+/// On Redis, there is one report per node, in configuration order. On etcd, one member replies for
+/// the cluster, so other members may be absent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeReports(pub(crate) Vec<NodeReport>);
 
 impl NodeReports {
-    /// The reports, one per node.
+    /// Returns the reports as a slice.
     #[must_use]
     pub fn as_slice(&self) -> &[NodeReport] {
         &self.0
     }
 
-    /// The reports, one per node.
+    /// Returns an iterator over the reports.
     pub fn iter(&self) -> std::slice::Iter<'_, NodeReport> {
         self.0.iter()
     }
@@ -97,13 +100,13 @@ impl NodeReports {
         self.0.iter().filter(|report| of(&report.outcome)).count()
     }
 
-    /// How many nodes granted, or did as asked.
+    /// Returns the number of nodes on which the operation succeeded.
     #[must_use]
     pub fn done(&self) -> usize {
         self.count(NodeOutcome::is_done)
     }
 
-    /// How many nodes gave no usable answer.
+    /// Returns the number of nodes whose outcome is [`NodeOutcome::Failed`].
     #[must_use]
     pub fn failed(&self) -> usize {
         self.count(|outcome| matches!(outcome, NodeOutcome::Failed(_)))
@@ -125,7 +128,7 @@ impl fmt::Display for NodeReports {
     }
 }
 
-/// What each node said to something else than an acquire.
+/// Formats reports with an operation-specific verb for success.
 pub(crate) struct DisplayReports<'a> {
     nodes: &'a NodeReports,
     done: &'static str,
@@ -154,11 +157,11 @@ pub(crate) const fn released(nodes: &NodeReports) -> DisplayReports<'_> {
     DisplayReports { nodes, done: "released" }
 }
 
-/// What a [`Locker::shutdown`](crate::Locker::shutdown) left undone.
+/// The releases that [`Locker::shutdown`](crate::Locker::shutdown) could not confirm.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Drained {
-    /// Nodes that had not answered all releases by the end, and how many releases: what they may
-    /// still hold goes with its ttl, counted from when the node executed the acquire.
+    /// Each node with unconfirmed releases, and their count. Any keys left there expire after their
+    /// TTL.
     pub unanswered: Vec<(NodeName, usize)>,
 }

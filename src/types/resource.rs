@@ -1,4 +1,4 @@
-//! Names of what is locked, and the keys that stand for them.
+//! Lock names and their keys.
 
 use std::{fmt, sync::Arc};
 
@@ -16,10 +16,10 @@ pub(crate) fn check_name(name: &str) -> Result<(), OptionsError> {
     }
 }
 
-/// What is locked: a name that was checked (not empty, at most 1024 bytes), and its keys.
+/// A validated lock name and its key.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Resource {
-    /// The name is the end of it.
+    /// Ends with the name, which starts at byte `name_at`.
     lock_key: Key,
     name_at: usize,
 }
@@ -48,18 +48,18 @@ impl fmt::Debug for Resource {
     }
 }
 
-/// A key on a node, prefix included. Cheap to clone: one goes to each node.
+/// A key on a node, including its prefix. Cheap to clone.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Key(Arc<str>);
 
 impl Key {
-    /// A key of that name, for driving a [`Node`](crate::node::Node) directly.
+    /// Creates a key, for driving a [`Node`](crate::node::Node) directly.
     #[must_use]
     pub fn new(name: &str) -> Self {
         Self(Arc::from(name))
     }
 
-    /// The key as the server sees it.
+    /// Returns the full key.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_is_neither_empty_nor_endless() {
+    fn empty_and_overlong_names_are_rejected() {
         assert!(matches!(Resource::new("q:", ""), Err(OptionsError::ResourceEmpty)));
         assert!(Resource::new("q:", &"x".repeat(MAX_LEN)).is_ok());
         assert!(matches!(
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn the_key_names_its_purpose() {
+    fn key_contains_prefix_kind_and_name() {
         let resource = Resource::new("shop:", "orders:42").unwrap();
         assert_eq!(resource.lock_key().as_str(), "shop:lock:orders:42");
         assert_eq!(resource.done_key("shop:").as_str(), "shop:done:orders:42");

@@ -1,9 +1,9 @@
-//! How long a lock may be relied on. Pure: times come in as arguments.
+//! Computes a lock's validity: how long its holder can rely on it.
 //!
-//! `validity = ttl - elapsed - drift`, where `elapsed` runs from *before* the first request was sent
-//! to *after* the deciding reply was read, and `drift` allows for the clocks of the nodes running
-//! faster than ours. Source: [Distributed Locks with Redis][text], the Locker algorithm's step 3 and the
-//! section on whether the algorithm is asynchronous.
+//! `validity = ttl - elapsed - drift`, where `elapsed` runs from *before* the first request is sent
+//! until *after* the deciding reply is read, and `drift` allows for node clocks that run faster
+//! than the client's. See step 3 of the Redlock algorithm and the discussion of asynchrony in
+//! [Distributed Locks with Redis][text].
 //!
 //! [text]: https://redis.io/docs/latest/develop/clients/patterns/distributed-locks/
 
@@ -11,13 +11,14 @@ use std::time::Duration;
 
 use crate::runtime::clock::Moment;
 
-/// What is allowed for clocks that run at different rates.
+/// The clock drift allowance that is subtracted from a lock's validity.
 ///
-/// The allowance over a ttl is `ttl × ppm / 1,000,000 + margin`, rounded up. It covers nodes whose
-/// clocks run *faster* than the client's by up to that much. It does not cover clocks that jump.
+/// The allowance is `ttl × ppm / 1,000,000 + margin`, rounded up. It covers node clocks that run
+/// *faster* than the client's by up to that amount. It does not cover clock jumps.
 ///
-/// Defaults to 10,000 ppm (1 %) plus 2 ms, the figures of the Locker text's own implementations:
-/// far more than the 500 ppm that NTP corrects for, and 2 ms for the resolution of Redis' expiry.
+/// The default is 10,000 ppm (1%) plus 2 ms, as in the reference implementations of Redlock. The
+/// rate is well above the 500 ppm that NTP corrects, and the margin covers the resolution of key
+/// expiry in Redis.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClockDrift {
     ppm: u32,
@@ -25,13 +26,13 @@ pub struct ClockDrift {
 }
 
 impl ClockDrift {
-    /// An allowance of `ppm` millionths of the ttl plus a fixed `margin`.
+    /// Creates an allowance of `ppm` parts per million of the TTL plus a fixed `margin`.
     #[must_use]
     pub const fn new(ppm: u32, margin: Duration) -> Self {
         Self { ppm, margin }
     }
 
-    /// The allowance over `ttl`.
+    /// Returns the allowance for a lock with this `ttl`.
     #[must_use]
     pub fn over(self, ttl: Duration) -> Duration {
         let nanos = ttl.as_nanos().saturating_mul(u128::from(self.ppm)).div_ceil(1_000_000);
@@ -46,13 +47,13 @@ impl Default for ClockDrift {
     }
 }
 
-/// What is left of `ttl` after `elapsed` and the drift; `None` when nothing is.
+/// Returns `ttl - elapsed - drift`, or `None` unless that is positive.
 pub(crate) fn validity(ttl: Duration, elapsed: Duration, drift: ClockDrift) -> Option<Duration> {
     let left = ttl.checked_sub(elapsed)?.checked_sub(drift.over(ttl))?;
     (!left.is_zero()).then_some(left)
 }
 
-/// The moment up to which a lock asked for at `started` may be relied on.
+/// Returns the end of the validity of a lock requested at `started`.
 pub(crate) fn valid_until(started: Moment, ttl: Duration, drift: ClockDrift) -> Moment {
     started.plus(ttl.saturating_sub(drift.over(ttl)))
 }
@@ -82,7 +83,6 @@ mod tests {
     }
 
     proptest! {
-        // Field case 23: small ttls panicked or wrapped round elsewhere.
         #[test]
         fn validity_never_exceeds_ttl_less_drift_and_never_panics(
             ttl in any::<Duration>(),
@@ -98,16 +98,15 @@ mod tests {
         }
 
         #[test]
-        fn small_ttls_do_not_wrap_round(ttl_us in 0_u64..2_000_000, elapsed_us in 0_u64..4_000_000) {
+        fn small_ttls_do_not_underflow(ttl_us in 0_u64..2_000_000, elapsed_us in 0_u64..4_000_000) {
             let (ttl, elapsed) = (Duration::from_micros(ttl_us), Duration::from_micros(elapsed_us));
             let drift = ClockDrift::default();
             let bound = ttl.saturating_sub(drift.over(ttl));
             prop_assert!(validity(ttl, elapsed, drift).unwrap_or_default() <= bound);
         }
 
-        // The guard's end and the decision's validity are one figure seen from two sides.
         #[test]
-        fn the_end_of_validity_agrees_with_the_validity_at_the_decision(
+        fn valid_until_agrees_with_validity(
             ttl_ms in 0_u64..100_000,
             elapsed_ms in 0_u64..100_000,
         ) {

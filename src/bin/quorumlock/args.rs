@@ -1,5 +1,5 @@
-//! What can be said on the command line. Help, man page and completions come from here.
-#![expect(clippy::doc_markdown, reason = "what stands here is read on a terminal")]
+//! Command-line arguments, from which the help, man pages and completions are generated.
+#![expect(clippy::doc_markdown, reason = "these comments are terminal help text")]
 
 use std::{ffi::OsString, path::PathBuf, time::Duration};
 
@@ -8,9 +8,9 @@ use clap_complete::Shell;
 
 use crate::span;
 
-/// Locks on Redis and Valkey for shell scripts, and a look at who has them.
+/// Run commands under distributed locks on Redis, Valkey or etcd
 ///
-/// A lock is held by one command at a time, on all machines that use the same servers.
+/// A lock has one holder at a time across all machines that use the same servers.
 #[derive(Debug, Parser)]
 #[command(name = "quorumlock", version, after_help = EXAMPLES, disable_help_subcommand = true)]
 pub(crate) struct Arguments {
@@ -24,23 +24,26 @@ const EXAMPLES: &str = "\
 Examples:
   export QUORUMLOCK_NODES=redis://10.0.0.1,redis://10.0.0.2,redis://10.0.0.3
   quorumlock run backup -- ./backup.sh
-  quorumlock run -n -E 0 report -- ./report.sh    does nothing if another machine is at it
+  quorumlock run -n -E 0 report -- ./report.sh    # skip if the lock is held
   quorumlock who";
 
-/// Which servers keep the locks.
+/// Options that select the lock servers.
 #[derive(Args, Debug)]
 #[command(next_help_heading = "Servers")]
 pub(crate) struct Servers {
-    /// The servers, or the one: redis://[[user]:password@]host[:port][/database]
+    /// Comma-separated server URLs, such as redis://[[user]:password@]host[:port][/database]
     ///
-    /// Everybody on this machine can read the command line: a URL with a password belongs into the variable or the file.
+    /// For etcd, use etcd://host[:port] and a build with the etcd feature. Other users of this
+    /// machine can read the command line, so put URLs with passwords in QUORUMLOCK_NODES or the
+    /// config file.
     #[arg(long, value_name = "URL,…", global = true)]
     #[arg(env = "QUORUMLOCK_NODES", hide_env_values = true)]
     pub(crate) nodes: Vec<String>,
-    /// A file with the line: nodes = ["redis://…", …]
+    /// TOML config file that lists the servers: nodes = ["redis://…", …]
     ///
-    /// It may also set key_prefix, max_ttl and existing_fleet, as programs that use the same locks do. Without this
-    /// option it is ~/.config/quorumlock.toml or /etc/quorumlock.toml.
+    /// Defaults to ~/.config/quorumlock.toml, or else /etc/quorumlock.toml. The file can also set
+    /// key_prefix, max_ttl, existing_fleet, serverless and a tls table. Use the same settings as
+    /// other programs that share these locks.
     #[arg(long, value_name = "FILE", global = true, env = "QUORUMLOCK_CONFIG")]
     pub(crate) config: Option<PathBuf>,
 }
@@ -49,27 +52,27 @@ pub(crate) struct Servers {
 pub(crate) enum Action {
     Run(Run),
     Lead(Task),
-    /// Shows which servers vote
+    /// Show the state of each server
     ///
-    /// The exit status is 69 if they are too few to give locks.
+    /// Exits with status 69 if too few servers are available to grant locks.
     Status(Format),
     Who(Who),
     Free(Free),
-    /// Looks for what is wrong with the servers, and says what to do
+    /// Check the servers for problems and suggest fixes
     ///
-    /// The exit status is 1 if there is something to do.
+    /// Exits with status 1 if a problem is found.
     Doctor(Format),
-    /// Writes completions for a shell
+    /// Print a shell completion script
     Completions {
-        /// For which
+        /// Shell to generate completions for
         shell: Shell,
     },
-    /// Writes the man pages into a folder
+    /// Write the man pages to a directory
     Man {
-        /// Such as ~/.local/share/man/man1
+        /// Output directory, such as ~/.local/share/man/man1
         folder: PathBuf,
     },
-    /// Ends the command when its lock ends. For `run`, which starts it.
+    /// Terminate the command before its lock expires (used internally by run and lead)
     #[command(hide = true)]
     Watch {
         ttl_ns: u64,
@@ -77,108 +80,118 @@ pub(crate) enum Action {
     },
 }
 
-/// Runs a command while it holds a lock
+/// Run a command while holding a lock
 ///
-/// The lock is renewed for as long as the command runs. If it is lost, the command and all that it has started get
-/// SIGTERM at once, and SIGKILL a quarter of the ttl later. If the servers are silent, they get SIGTERM when a quarter of
-/// the ttl is left, and SIGKILL before the lock ends. So nothing of it runs when another can have the lock, also when
-/// quorumlock itself is killed. Processes that leave the process group, as by setsid, are not reached.
+/// The lock is renewed while the command runs. If the lock is lost, the command's process group
+/// receives SIGTERM immediately and SIGKILL a quarter of the TTL later. If the servers stop
+/// responding, the group receives SIGTERM when a quarter of the TTL remains and SIGKILL before the
+/// lock expires. The command is terminated even if quorumlock itself is killed. Processes that
+/// leave the group, for example with setsid, are not terminated.
 ///
-/// What the command has left running when it ends is ended, too. Signals to quorumlock go to the command. It finds the
-/// lock's name in QUORUMLOCK_NAME, and in QUORUMLOCK_TOKEN a number that is larger than that of every holder before.
+/// Signals sent to quorumlock are forwarded to the command. Background processes that outlive the
+/// command are terminated.
+///
+/// The command receives the lock name in QUORUMLOCK_NAME and a fencing token in QUORUMLOCK_TOKEN.
+/// The token is greater than that of every earlier holder.
 #[derive(Args, Debug)]
 #[command(after_long_help = STATUSES, after_help = STATUSES)]
 pub(crate) struct Run {
     /// Do not wait if another process holds the lock
     ///
-    /// If restarted servers prevent a quorum, this still waits for their quarantine, 10 s by default. With -w 0 runs fail
-    /// instead, and keep failing until a client stays connected for that long.
+    /// If restarted Redis servers prevent a quorum, this still waits for their quarantine, 10 s by
+    /// default. Use -w 0 to fail instead; such runs keep failing until a client stays connected for
+    /// the whole quarantine.
     #[arg(short = 'n', long, conflicts_with = "wait")]
     pub(crate) no_wait: bool,
-    /// How long to wait for the lock, as 30s or 5m [default: until it is free]
+    /// Maximum time to wait for the lock, such as 30s or 5m [default: no limit]
     ///
-    /// Time spent connecting or waiting for a quarantine counts towards this limit. Connecting itself times out after
-    /// TIME, but after at least 2 s and at most 5 s.
+    /// Time spent connecting or waiting for a quarantine counts towards this limit. The connection
+    /// timeout is TIME, clamped to between 2 s and 5 s.
     #[arg(short = 'w', long, value_name = "TIME", value_parser = span::parse)]
     pub(crate) wait: Option<Duration>,
-    /// The exit status if somebody else has the lock. With 0 nothing is printed either
+    /// Exit status if the lock is already held; 0 also suppresses the message
     #[arg(short = 'E', long, value_name = "STATUS", default_value_t = 75)]
     pub(crate) conflict_exit_code: u8,
-    /// End the command if it runs for so long
+    /// Maximum time to hold the lock; the command is terminated before it elapses
     #[arg(long, value_name = "TIME", value_parser = span::parse)]
     pub(crate) max_hold: Option<Duration>,
-    /// Do nothing if the command has succeeded in this period, as 1d, on any machine
+    /// Skip the command if it has succeeded on any machine in this period, such as 1d
     ///
-    /// For timers of that period on several machines, which may differ by a tenth of it. QUORUMLOCK_TOKEN is not set
-    /// then.
+    /// Use this when several machines run the same periodic job. Their timers may vary by a tenth
+    /// of the period. QUORUMLOCK_TOKEN is not set.
     #[arg(long, value_name = "TIME", value_parser = span::parse)]
     pub(crate) once_per: Option<Duration>,
-    /// Let so many commands run at a time instead of one
+    /// Use a semaphore that allows up to NUMBER concurrent commands (at most 64)
     ///
-    /// Everybody should say the same number, at most 64. QUORUMLOCK_TOKEN is not set then. The places are the locks
-    /// NAME#1, NAME#2 and so on, as who shows them.
+    /// All callers should pass the same number. "quorumlock who" lists the permits as NAME#1,
+    /// NAME#2 and so on. QUORUMLOCK_TOKEN is not set.
     #[arg(long, value_name = "NUMBER", conflicts_with = "once_per")]
     pub(crate) permits: Option<usize>,
     #[command(flatten)]
     pub(crate) task: Task,
 }
 
-/// Runs a command for as long as this machine is the leader
+/// Join a leader election and run a command while this process is the leader
 ///
-/// One machine leads at a time. If it loses the lead, the command is ended as by run, and starts again when the machine
-/// leads again. When the command ends by itself, quorumlock does, too, with its exit status.
+/// There is one leader at a time. If leadership is lost, the command is terminated as described in
+/// "quorumlock run --help", and restarted after re-election. If the command exits on its own,
+/// quorumlock exits with the same status.
 #[derive(Args, Debug)]
 pub(crate) struct Task {
-    /// How long others wait for the lock after this machine has died, at most 1m
+    /// Lock TTL: how long the lock stays held if this machine crashes
+    ///
+    /// The lock is renewed, so the TTL need not cover the command. The limit is max_ttl from the
+    /// config file, or 1m if that is not set.
     #[arg(long, value_name = "TIME", value_parser = span::parse, default_value = "10s")]
     pub(crate) ttl: Duration,
-    /// What to lock
+    /// Name of the lock
     pub(crate) name: String,
-    /// What to run. There is no shell in between
+    /// Command to run; it is executed directly, without a shell
     #[arg(value_name = "COMMAND")]
     pub(crate) program: OsString,
-    /// What the command is given
+    /// Arguments for the command
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     pub(crate) arguments: Vec<OsString>,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Format {
-    /// Write JSON
+    /// Print JSON instead of a table
     #[arg(long)]
     pub(crate) json: bool,
 }
 
-/// Shows who has which lock
+/// List held locks and their holders
 ///
-/// The exit status is 1 if nobody has one. To list all locks, the user on the servers needs the right to SCAN.
+/// Exits with status 1 if no matching lock is held. On Redis, listing all locks requires the +scan
+/// ACL permission.
 #[derive(Args, Debug)]
 pub(crate) struct Who {
-    /// Only this lock
+    /// Show only this lock
     pub(crate) name: Option<String>,
-    /// Write JSON
+    /// Print JSON instead of a table
     #[arg(long)]
     pub(crate) json: bool,
 }
 
-/// Takes a lock away from its holder
+/// Force the release of a lock
 ///
-/// Says whose it is, and asks before. A holder that still works is told with its next renewal, and may work beside the
-/// next one until then: better end the holder.
+/// Shows the holder and prompts for confirmation. A running holder may overlap with the next holder
+/// until it detects the loss, on Redis at its next renewal. If possible, stop the holder instead.
 #[derive(Args, Debug)]
 pub(crate) struct Free {
-    /// The lock
+    /// Name of the lock
     pub(crate) name: String,
-    /// Do not ask
+    /// Skip the confirmation prompt
     #[arg(short, long)]
     pub(crate) yes: bool,
 }
 
 const STATUSES: &str = "\
-Exit status: that of the command; 128 + n if signal n ended it; and
-   64  the call or the file of servers is wrong
-   69  too few servers answered, so nothing was run
-   70  the lock was lost before the command had ended
-   75  somebody else has the lock (see -E)
-  126  the command cannot be run
-  127  there is no such command";
+Exit status: the command's own status, 128 + N if signal N terminated it, or:
+   64  invalid arguments or config file
+   69  too few servers are available; the command did not run
+   70  the lock was lost before the command finished
+   75  the lock is already held (see -E)
+  126  the command could not be executed
+  127  the command was not found";

@@ -1,4 +1,4 @@
-//! `quorumlock status` and `quorumlock doctor`: whether the servers vote, and what to do if not.
+//! `quorumlock status` and `quorumlock doctor`: report server health and suggest fixes.
 
 use quorumlock::{Locker, NodeState, NodeStatus};
 use serde_json::{Value, json};

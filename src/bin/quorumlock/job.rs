@@ -1,4 +1,4 @@
-//! The command while it runs, and what it hears of its lock and of signals.
+//! Supervises the running command, forwarding signals to it and lock updates to its watcher.
 
 use std::{ffi::OsStr, io, process::ExitStatus, time::Duration};
 
@@ -24,14 +24,14 @@ pub(crate) struct Job {
     command: Child,
     watched: Watched,
     ttl: Duration,
-    /// The end of the validity that the watcher knows.
+    /// The validity deadline last sent to the watcher.
     until: Duration,
     is_lost: bool,
     status: Option<ExitStatus>,
 }
 
 impl Job {
-    /// Starts the command in a process group of its own.
+    /// Starts the command in a new process group.
     pub(crate) async fn start(
         task: &Task,
         lock: &LockGuard,
@@ -40,7 +40,7 @@ impl Job {
         let until = end_of(lock);
         let watched = Watched::start(task.ttl, until).await;
         let mut watched = watched.map_err(|error| not_started("its watcher", &error))?;
-        // Without a terminal there is none to hand over.
+        // Fails harmlessly if there is no terminal.
         terminal::hand_over(watched.group).ok();
         let mut command = Command::new(&task.program);
         command.args(&task.arguments).env("QUORUMLOCK_NAME", &task.name);
@@ -48,7 +48,7 @@ impl Job {
             Some(token) => command.env("QUORUMLOCK_TOKEN", token.to_string()),
             None => command.env_remove("QUORUMLOCK_TOKEN"),
         };
-        // Fails if the watcher has ended its group because the lock ended meanwhile.
+        // Fails if the lock has expired in the meantime and the watcher has terminated the group.
         match command.process_group(Pid::as_raw(Some(watched.group))).spawn() {
             Ok(command) => {
                 let (ttl, is_lost, status) = (task.ttl, false, None);
@@ -63,15 +63,15 @@ impl Job {
         }
     }
 
-    /// Waits until nothing of the command runs any more. Without a lock the command is told to end.
+    /// Waits until all of the command's processes have exited. Terminates them if `lock` is `None`.
     ///
-    /// Cancel safe: the command goes on, and another call waits for it.
+    /// Cancel safe: the command keeps running, and a later call can wait for it.
     pub(crate) async fn ended(&mut self, lock: Option<&LockGuard>, signals: &mut Signals) -> End {
         let was_stopped = loop {
             tokio::select! {
                 biased;
                 status = self.command.wait(), if self.status.is_none() => {
-                    // It was waited for by nobody else.
+                    // Nothing else reaps this child, so the wait cannot fail.
                     self.status = Some(status.unwrap_or_default());
                     self.watched.tell("ended");
                 }
@@ -103,7 +103,7 @@ impl Job {
         }
     }
 
-    /// Tells the watcher of a renewal.
+    /// Forwards renewals to the watcher and reaps orphans.
     fn look(&mut self, lock: Option<&LockGuard>) {
         let until = lock.filter(|lock| !lock.is_lost()).map_or(Duration::ZERO, end_of);
         if until > self.until.saturating_add(part(self.ttl, 20)) {
@@ -111,7 +111,7 @@ impl Job {
             self.watched.tell(&format!("until {}", until.as_nanos()));
         }
         if self.status.is_some() && getpid().is_init() {
-            // In a container what the command left behind is ours, and nobody else waits for it.
+            // As PID 1 in a container, this process inherits the command's orphans.
             while let Ok(Some(_)) = waitpgid(self.watched.group, WaitOptions::NOHANG) {}
         }
     }
@@ -122,7 +122,8 @@ fn not_started(what: impl AsRef<OsStr>, error: &io::Error) -> End {
     End::NotStarted { is_missing: error.kind() == io::ErrorKind::NotFound }
 }
 
-/// The end of the validity on the clock of the machine. The clock is read first, so that it is never too late.
+/// Returns the validity deadline on the system clock. Reading the clock first means that any delay
+/// makes the deadline earlier.
 fn end_of(lock: &LockGuard) -> Duration {
     let now = clock::now();
     now.saturating_add(lock.remaining())

@@ -1,16 +1,16 @@
-//! When a command has to end, and with which status `quorumlock` ends then: pure.
+//! Computes termination deadlines and exit statuses.
 
 use std::{os::unix::process::ExitStatusExt, process::ExitStatus, time::Duration};
 
 use rustix::process::Signal;
 
-/// What is known of a lock for deciding when its command has to end. Points in time are on the clock of the machine.
+/// The deadlines that determine when the command is terminated, on the system clock.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
     ttl: Duration,
     /// The end of the validity.
     until: Duration,
-    /// From when on the command is to end whatever is left of the lock.
+    /// When to start termination, regardless of the remaining validity.
     stop: Duration,
 }
 
@@ -19,17 +19,17 @@ impl Limits {
         Self { ttl, until, stop: Duration::MAX }
     }
 
-    /// The lock was renewed.
+    /// Records the validity deadline after a renewal.
     pub(crate) fn renew(&mut self, until: Duration) {
         self.until = until;
     }
 
-    /// The command has to end from then on. What was said earlier stays.
+    /// Schedules termination for `at`, unless it is already scheduled earlier.
     pub(crate) fn stop(&mut self, at: Duration) {
         self.stop = self.stop.min(at);
     }
 
-    /// How long a command has for its end.
+    /// The grace period between SIGTERM and SIGKILL.
     pub(crate) fn grace(&self) -> Duration {
         part(self.ttl, 4)
     }
@@ -39,14 +39,14 @@ impl Limits {
         self.stop.min(self.until.saturating_sub(self.grace()))
     }
 
-    /// When SIGKILL is due: a moment before the validity ends, at the latest.
+    /// When SIGKILL is due. This is always before the validity ends.
     pub(crate) fn kill_at(&self) -> Duration {
         let end = self.until.saturating_sub(part(self.ttl, 20));
         self.term_at().saturating_add(self.grace()).min(end)
     }
 }
 
-/// One of so many equal parts.
+/// Divides a duration, returning zero if `parts` is zero.
 pub(crate) fn part(span: Duration, parts: u32) -> Duration {
     span.checked_div(parts).unwrap_or_default()
 }
@@ -54,31 +54,31 @@ pub(crate) fn part(span: Duration, parts: u32) -> Duration {
 /// How a run ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum End {
-    /// The command ended with this exit status.
+    /// The command exited with this status.
     Exited(u8),
-    /// A signal ended the command, or `quorumlock` while it waited for the lock.
+    /// A signal terminated the command or interrupted the wait for the lock.
     Signalled(u8),
-    /// The command could not be started: there is none of that name, or it may not be run.
+    /// The command was not found or could not be executed.
     NotStarted { is_missing: bool },
-    /// Somebody else has the lock: with the status for that.
+    /// The lock is already held. Contains the exit status set by `-E`.
     Held(u8),
-    /// Too few nodes answered.
+    /// Too few nodes were available.
     NoQuorum,
-    /// The lock was lost before the command had ended.
+    /// The lock was lost before the command finished.
     Lost,
-    /// The call cannot work as made.
+    /// The arguments or configuration are invalid.
     Usage,
 }
 
 impl End {
-    /// How a command ended by itself.
+    /// Converts the command's exit status.
     pub(crate) fn of(status: ExitStatus) -> Self {
         let number = |number: Option<i32>| number.and_then(|number| u8::try_from(number).ok());
         let by_signal = || Self::Signalled(number(status.signal()).unwrap_or(0));
         number(status.code()).map_or_else(by_signal, Self::Exited)
     }
 
-    /// How `quorumlock` ends by a signal that finds no command.
+    /// Returns the outcome for a signal received before the command started.
     pub(crate) fn by(signal: Signal) -> Self {
         Self::Signalled(u8::try_from(signal.as_raw()).unwrap_or(0))
     }
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_ends_before_a_lock_that_is_not_renewed() {
+    fn command_is_killed_before_the_lock_expires() {
         let mut limits = Limits::new(MS(10_000), MS(10_000));
         check(limits, 7_500, 9_500);
         limits.renew(MS(13_000));
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_loss_leaves_a_quarter_of_the_ttl_and_never_more_than_the_validity() {
+    fn grace_period_is_capped_by_validity() {
         let mut limits = Limits::new(MS(10_000), MS(10_000));
         limits.stop(MS(3_000));
         check(limits, 3_000, 5_500);
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_that_was_told_to_end_is_not_spared_by_a_late_renewal() {
+    fn late_renewal_does_not_cancel_termination() {
         let mut limits = Limits::new(MS(10_000), MS(10_000));
         limits.stop(limits.term_at());
         limits.renew(MS(18_000));
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn each_end_has_a_status_of_its_own() {
+    fn outcomes_map_to_exit_statuses() {
         let ends = [
             (End::Exited(3), 3),
             (End::Signalled(15), 143),

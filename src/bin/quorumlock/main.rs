@@ -1,4 +1,4 @@
-//! `quorumlock`: locks for shell scripts, and a look at who has them.
+//! The `quorumlock` CLI: runs commands under locks, and inspects locks and servers.
 
 #[cfg(not(unix))]
 compile_error!("the command needs process groups, which only Unix systems have");

@@ -1,4 +1,4 @@
-//! Completions for shells, and man pages.
+//! Generates shell completions and man pages.
 
 use std::path::Path;
 
@@ -14,7 +14,7 @@ pub(crate) fn completions(shell: Shell) -> End {
     End::Exited(0)
 }
 
-/// One page for the command, and one for each action.
+/// Writes the main man page and one page per subcommand.
 pub(crate) fn man(folder: &Path) -> Result<End, Failure> {
     let written = clap_mangen::generate_to(Arguments::command(), folder);
     let fails = |error| Failure::new(End::Usage, &format!("{}: {error}", folder.display()));

@@ -1,4 +1,4 @@
-//! `quorumlock run` and `quorumlock lead`: take the lock, run the command, and give the lock back.
+//! `quorumlock run` and `quorumlock lead`: acquire the lock, run the command and release the lock.
 
 use std::{
     io::{self, IsTerminal},
@@ -24,7 +24,7 @@ use crate::{
     wait::{Wait, finish_handshake, no_quorum, node_states},
 };
 
-/// How long the last releases may take at the end, beyond those that a quorum has confirmed.
+/// How long to wait at exit for the remaining nodes to confirm releases.
 const LAST_RELEASES: Duration = Duration::from_millis(500);
 
 /// Runs a command once.
@@ -44,7 +44,7 @@ pub(crate) async fn run(fleet: &Fleet, run: &Run) -> Result<End, Failure> {
     end
 }
 
-/// Runs a command whenever this machine leads, until the command ends by itself.
+/// Runs the command during each term as leader, until it exits on its own.
 pub(crate) async fn lead(fleet: &Fleet, task: &Task) -> Result<End, Failure> {
     let mut session = Session::begin(fleet, task, 0, |builder| builder).await?;
     loop {
@@ -56,14 +56,14 @@ pub(crate) async fn lead(fleet: &Fleet, task: &Task) -> Result<End, Failure> {
     }
 }
 
-/// How often it is looked whether another has done the work.
+/// How often `--once-per` retries while the job is running elsewhere or there is no quorum.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
 
 struct Session<'a> {
     locker: Locker,
     signals: Signals,
     task: &'a Task,
-    /// The exit status if somebody else has the lock.
+    /// The exit status if the lock is already held.
     held: u8,
 }
 
@@ -99,7 +99,7 @@ impl<'a> Session<'a> {
         timeout(LAST_RELEASES, self.locker.shutdown()).await.ok();
     }
 
-    /// Runs the command under the lock, or in one of so many places.
+    /// Runs the command under the lock or a semaphore permit.
     async fn locked(&mut self, wait: Wait, places: Option<usize>) -> Result<End, Failure> {
         let Self { locker, signals, task, .. } = self;
         let acquire = async || -> Result<(LockGuard, Option<FencingToken>), AcquireError> {
@@ -142,7 +142,7 @@ impl<'a> Session<'a> {
         };
         match lock.release().await {
             _ if end == End::Lost => note(ENDED),
-            // A loss that nobody has noticed.
+            // The release may reveal a loss that went undetected while the command ran.
             Err(error) => {
                 note(&error.to_string());
                 return Ok(if error.is_lost() { End::Lost } else { end });
@@ -152,7 +152,8 @@ impl<'a> Session<'a> {
         Ok(end)
     }
 
-    /// Runs the command unless that was done in this period. Waits for another that is at it: it may fail.
+    /// Runs the command unless it has succeeded in this period. Waits for a concurrent run, because
+    /// that run may fail.
     async fn once_per(&mut self, period: Duration, wait: Wait) -> Result<End, Failure> {
         let mut is_told: bool = false;
         loop {
@@ -212,7 +213,7 @@ impl<'a> Session<'a> {
                 note("the command has run, and may run again: too few servers remember it");
                 End::Exited(0)
             }
-            // Found during the run, or by the release.
+            // The loss was detected during the run or by the release.
             Err(_) => End::Lost,
         };
         if end == End::Lost {
@@ -236,7 +237,7 @@ impl<'a> Session<'a> {
     }
 
     async fn held(&self) -> Failure {
-        // Who takes that for a success wants to read nothing of it.
+        // With `-E 0`, contention is expected and needs no message.
         if self.held == 0 {
             return Failure::silent(End::Held(0));
         }
@@ -245,7 +246,7 @@ impl<'a> Session<'a> {
     }
 }
 
-/// Says whom a person waits for. Never returns.
+/// Prints the reason for the wait after one second. Never resolves.
 async fn tell_of_waiting<T>(locker: &Locker, name: &str) -> T {
     sleep(Duration::from_secs(1)).await;
     if locker.is_ready() {
@@ -256,7 +257,7 @@ async fn tell_of_waiting<T>(locker: &Locker, name: &str) -> T {
     std::future::pending().await
 }
 
-/// `, which … has`, if that is known.
+/// Returns a message suffix that names the holder, or an empty string if it is unknown.
 async fn whose(locker: &Locker, name: &str) -> String {
     let holder = locker.holder(name).await.ok().flatten();
     holder.map_or(String::new(), |holder| format!(", which {} has", printable(holder.identity())))
@@ -269,7 +270,7 @@ const LONG_TTL: &str = "with a --ttl above 10s, set max_ttl in the config file a
 
 const ENDED: &str = "ended the command, because its lock has ended";
 
-/// What a log need not have.
+/// Prints a message only if stderr is a terminal, to keep logs quiet.
 fn tell_people(text: &str) {
     if io::stderr().is_terminal() {
         note(text);

@@ -1,19 +1,19 @@
-//! What is written to the terminal. A reader that has gone is no error.
+//! Diagnostics on stderr. Write errors, such as a broken pipe, are ignored.
 
 use std::io::{self, Write};
 
 use crate::limits::End;
 
-/// Why something was not done.
+/// An exit status and an error message.
 #[derive(Debug)]
 pub(crate) struct Failure {
     pub(crate) end: End,
-    /// Empty if there is nothing to say.
+    /// The message, or an empty string to print nothing.
     pub(crate) why: String,
 }
 
 impl Failure {
-    /// One that needs no words.
+    /// Creates a failure without a message.
     pub(crate) fn silent(end: End) -> Self {
         Self { end, why: String::new() }
     }
@@ -23,7 +23,7 @@ impl Failure {
     }
 }
 
-/// A line about what `quorumlock` does, beside the output of the command.
+/// Prints a line to stderr, with a prefix that distinguishes it from the command's output.
 pub(crate) fn note(text: &str) {
     writeln!(io::stderr(), "quorumlock: {text}").ok();
 }

@@ -1,4 +1,4 @@
-//! Which servers keep the locks, and how to connect to them.
+//! Loads the server configuration and connects.
 
 use std::{
     env, fs,
@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::{args, limits::End, say::Failure, span, tls::Tls};
 
-/// What the file says.
+/// The contents of the config file.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Fleet {
@@ -27,8 +27,8 @@ pub(crate) struct Fleet {
 }
 
 impl Fleet {
-    /// What the command line, the environment and the file say, in this order. Nodes of the first two take the place of
-    /// those in the file.
+    /// Loads the configuration. The command line overrides the environment, which overrides the
+    /// file.
     pub(crate) fn find(given: args::Servers) -> Result<Self, Failure> {
         let own = env::home_dir().unwrap_or_default().join(".config/quorumlock.toml");
         let usual = [own, PathBuf::from("/etc/quorumlock.toml")];
@@ -69,7 +69,7 @@ impl Fleet {
         }
     }
 
-    /// Connects to look at locks, which is in no hurry.
+    /// Connects with a generous node timeout, for administrative commands.
     pub(crate) async fn connect(&self) -> Result<Locker, Failure> {
         self.connect_with(|builder| builder.node_timeout(PATIENCE)).await
     }
@@ -99,9 +99,9 @@ impl Fleet {
     }
 }
 
-/// How long a server may take for an answer when nothing depends on it.
+/// The node timeout for administrative commands.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// How long a server is waited for that is about to vote.
+/// How long to wait for a node that is about to vote.
 const SOON: Duration = Duration::from_secs(3);
 
 fn votes_soon(state: &NodeState) -> bool {
@@ -117,7 +117,7 @@ or write them to /etc/quorumlock.toml: nodes = [\"redis://127.0.0.1\"]";
 fn read(file: &Path) -> Result<Fleet, Failure> {
     let wrong = |why: &str| Failure::new(End::Usage, &format!("{}: {why}", file.display()));
     let text = fs::read_to_string(file).map_err(|error| wrong(&error.to_string()))?;
-    // The error itself may show a password.
+    // The parser's error could contain a password.
     toml::from_str(&text).map_err(|_| wrong(FIELDS))
 }
 

@@ -1,4 +1,4 @@
-//! Tables for people, and JSON for programs.
+//! Table and JSON output.
 
 use std::{
     env,
@@ -8,7 +8,7 @@ use std::{
 
 use serde_json::Value;
 
-/// Writes all as JSON, or the rows that are at `path` in it as a table of these fields.
+/// Prints `all` as JSON, or the array at the JSON pointer `path` as a table.
 pub(crate) fn show(as_json: bool, all: &Value, path: &str, columns: &[&str]) {
     if as_json {
         return write(format!("{all:#}\n"));
@@ -18,12 +18,12 @@ pub(crate) fn show(as_json: bool, all: &Value, path: &str, columns: &[&str]) {
     write(table(rows, columns, has_colours));
 }
 
-/// Writes to the standard output. A reader that has gone is no error.
+/// Writes to stdout, ignoring errors such as a broken pipe.
 pub(crate) fn write(text: impl AsRef<[u8]>) {
     io::stdout().write_all(text.as_ref()).ok();
 }
 
-/// A server that does not vote is red.
+/// Formats a table. With colours, servers that cannot vote are red.
 fn table(rows: &[Value], columns: &[&str], has_colours: bool) -> String {
     let head = columns.iter().map(|column| column.trim_end_matches("_ms").to_uppercase());
     let mut lines: Vec<(bool, Vec<String>)> = vec![(false, head.collect())];
@@ -44,7 +44,7 @@ fn table(rows: &[Value], columns: &[&str], has_colours: bool) -> String {
     lines.iter().map(line).collect()
 }
 
-/// A number is one of milliseconds.
+/// Formats a cell. Numbers are durations in milliseconds.
 fn cell(value: Option<&Value>) -> String {
     match value {
         Some(Value::String(text)) => printable(text),
@@ -54,7 +54,7 @@ fn cell(value: Option<&Value>) -> String {
     }
 }
 
-/// The text without characters that a terminal obeys: names of locks come from others.
+/// Escapes control characters, because lock names and identities are untrusted input.
 pub(crate) fn printable(text: &str) -> String {
     let shown = |c: char| if c.is_control() { c.escape_default().collect() } else { c.to_string() };
     text.chars().map(shown).collect()
@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn columns_are_aligned_and_silent_servers_red() {
+    fn table_aligns_columns_and_highlights_non_voters() {
         let rows = [
             json!({ "lock": "orders:42", "left_ms": 9000 }),
             json!({ "lock": "b\x1b[2J", "votes": false }),

@@ -1,33 +1,34 @@
-//! Signals that are passed on to the command.
+//! Signal handling and forwarding.
 
 use std::{future::poll_fn, io, task::Poll};
 
 use rustix::process::Signal;
 use tokio::signal::unix::{self, SignalKind, signal};
 
-/// Those that tell the command to end, and go to all of its processes.
+/// Termination signals, forwarded to the whole process group.
 const ENDING: [Signal; 4] = [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM];
-/// Those that mean what the command makes of them, and go to itself alone.
+/// Application-defined signals, forwarded only to the command itself.
 const OTHERS: [Signal; 2] = [Signal::USR1, Signal::USR2];
-/// Those that stop or end a process that does not handle them, and may come to a whole group.
+/// Other signals that may be sent to the group and would stop or kill the watcher.
 const TO_GROUPS: [Signal; 3] = [Signal::ALARM, Signal::TTIN, Signal::TTOU];
 
 #[derive(Debug)]
 pub(crate) struct Signals {
     receivers: Vec<(Signal, unix::Signal)>,
-    /// The first that came of those that tell to end.
+    /// The first termination signal received.
     pub(crate) ending: Option<Signal>,
 }
 
 impl Signals {
-    /// Receives them from now on, except those that are ignored already, as by `nohup`: the command ignores them, too.
+    /// Installs handlers. Skips signals that are already ignored, as under `nohup`, so that the
+    /// command also ignores them.
     pub(crate) fn listen() -> io::Result<Self> {
         let heard = ENDING.into_iter().chain(OTHERS).filter(|signal| !is_ignored(*signal));
         let receivers = heard.map(|kind| Ok((kind, receive(kind)?))).collect::<io::Result<_>>()?;
         Ok(Self { receivers, ending: None })
     }
 
-    /// The next one that comes, or has come. Cancel safe.
+    /// Waits for the next signal. Cancel safe.
     pub(crate) async fn next(&mut self) -> Signal {
         let signal = poll_fn(|context| {
             let came = |(signal, receiver): &mut (Signal, unix::Signal)| {
@@ -41,15 +42,16 @@ impl Signals {
     }
 }
 
-/// Whether it goes to all processes of the command.
+/// Whether the signal is forwarded to the whole process group.
 pub(crate) fn is_for_all(signal: Signal) -> bool {
     ENDING.contains(&signal)
 }
 
-/// From now on this process outlives all that can be outlived. Tells when the group was stopped by Ctrl-Z.
+/// Installs handlers so that the watcher survives signals to its group. Returns a receiver for
+/// Ctrl-Z.
 pub(crate) fn outlive_all() -> io::Result<unix::Signal> {
     for signal in ENDING.into_iter().chain(OTHERS).chain(TO_GROUPS) {
-        // Its handler stays when the receiver goes.
+        // The handler stays installed after the receiver is dropped.
         drop(receive(signal)?);
     }
     receive(Signal::TSTP)
@@ -59,7 +61,7 @@ fn receive(kind: Signal) -> io::Result<unix::Signal> {
     signal(SignalKind::from_raw(kind.as_raw()))
 }
 
-/// Whether this process ignores it, where the system tells.
+/// Whether this process ignores the signal. Always `false` without `/proc`.
 fn is_ignored(signal: Signal) -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let set = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));

@@ -1,11 +1,11 @@
-//! Spans of time as people write them.
+//! Parses human-readable durations.
 
 use std::time::Duration;
 
 const UNITS: [(&str, u64); 5] =
     [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
 
-/// Reads `30s`, `5m` or `1d`. A number alone is seconds.
+/// Parses a duration such as `30s`, `5m` or `1d`. The default unit is seconds.
 pub(crate) fn parse(text: &str) -> Result<Duration, String> {
     let at = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (number, unit) = text.split_at(at);
@@ -22,7 +22,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_span_has_a_number_and_a_unit() {
+    fn durations_parse_with_optional_unit() {
         let spans =
             [("500ms", 500), ("30s", 30_000), ("30", 30_000), ("5m", 300_000), ("1d", 86_400_000)];
         for (text, ms) in spans {

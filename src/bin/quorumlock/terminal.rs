@@ -1,4 +1,4 @@
-//! Who may read from the terminal: one process group at a time.
+//! Controls the terminal's foreground process group.
 
 use std::{fs::File, io};
 
@@ -7,7 +7,7 @@ use rustix::{
     termios::{tcgetpgrp, tcsetpgrp},
 };
 
-/// Gives the terminal to this group, if it is our group's now. Whether it was.
+/// Makes `to` the foreground group if this process is in the foreground. Returns whether it was.
 pub(crate) fn hand_over(to: Pid) -> io::Result<bool> {
     let terminal = File::options().read(true).write(true).open("/dev/tty")?;
     let is_ours = tcgetpgrp(&terminal)? == getpgrp();

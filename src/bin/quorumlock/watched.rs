@@ -1,4 +1,4 @@
-//! The watcher as `quorumlock` sees it: a process that it starts, talks to and waits for.
+//! The parent's handle to the watcher process.
 
 use std::{
     fs::File,
@@ -22,12 +22,12 @@ use crate::watcher::HAS_STOPPED;
 pub(crate) struct Watched {
     watcher: Child,
     pipe: File,
-    /// The process group that the watcher leads, and its process id.
+    /// The watcher's PID, which is also the command's process group ID.
     pub(crate) group: Pid,
 }
 
 impl Watched {
-    /// Starts the watcher, and waits until signals to its group do not end it any more.
+    /// Starts the watcher and waits until it has installed its signal handlers.
     pub(crate) async fn start(ttl: Duration, until: Duration) -> io::Result<Self> {
         let nanos = |span: Duration| span.as_nanos().to_string();
         let mut watcher = Command::new(own_program()?)
@@ -43,32 +43,32 @@ impl Watched {
         let (input, mut output) = pipes.ok_or_else(gone)?;
         output.read_u8().await.map_err(|_| gone())?;
         let pipe = File::from(input.into_owned_fd()?);
-        // A watcher that stands still must not make us stand still.
+        // A paused watcher must not block the parent.
         ioctl_fionbio(&pipe, true)?;
         let id = watcher.id().and_then(|id| Pid::from_raw(id.try_into().ok()?));
         Ok(Self { watcher, pipe, group: id.ok_or_else(gone)? })
     }
 
-    /// Writes one line. A watcher that is gone is noticed by its end.
+    /// Sends one line. Errors are ignored, because `ended` detects a dead watcher.
     pub(crate) fn tell(&mut self, line: &str) {
         self.pipe.write_all(format!("{line}\n").as_bytes()).ok();
-        // It may have been stopped with its group.
+        // The watcher may have been stopped with its group.
         kill_process(self.group, Signal::CONT).ok();
     }
 
-    /// Waits until the watcher has ended, and with it the command. Whether it was the watcher who ended the command.
+    /// Waits for the watcher to exit. Returns whether it terminated the command.
     pub(crate) async fn ended(&mut self) -> bool {
         let status = self.watcher.wait().await;
         status.is_ok_and(|status| status.code() == Some(HAS_STOPPED.into()))
     }
 
-    /// Sends a signal to all processes of the group. It fails if there are none.
+    /// Sends a signal to every process in the group, if any remain.
     pub(crate) fn signal(&self, signal: Signal) {
         kill_process_group(self.group, signal).ok();
     }
 }
 
-/// This program, also after it was replaced by a newer one.
+/// Returns the path of this executable. On Linux, it stays valid if an upgrade replaces the file.
 fn own_program() -> io::Result<std::path::PathBuf> {
     if cfg!(target_os = "linux") { Ok("/proc/self/exe".into()) } else { std::env::current_exe() }
 }

@@ -1,10 +1,12 @@
-//! The process that ends the command in time, also when `quorumlock` itself is killed or stands still.
+//! The watchdog process. It terminates the command before the lock expires, even if `quorumlock` is
+//! killed or paused.
 //!
-//! It leads the process group in which the command runs. So it can end the group before anything runs in it, and the
-//! group's number is nobody else's while it lives. It outlives the signals that the group gets.
+//! The watcher is the leader of the command's process group. It therefore controls the group before
+//! the command starts, and the group ID cannot be reused while it lives. It survives the usual
+//! signals sent to the group.
 //!
-//! `quorumlock` writes lines to it: `until <ns>` after a renewal, `lost`, and `ended` when the command has ended. The end
-//! of the pipe says that `quorumlock` is gone.
+//! The parent sends lines over a pipe: `until <ns>` after a renewal, `lost` after a loss, and
+//! `ended` when the command exits. EOF means that the parent has died.
 
 use std::{
     io::{self, Write},
@@ -27,20 +29,20 @@ use crate::{
     signals, terminal,
 };
 
-/// Its exit status when it has ended the command.
+/// The watcher's exit status if it terminated the command.
 pub(crate) const HAS_STOPPED: u8 = 1;
 
-/// How often it looks whether all has ended that has to.
+/// How often to check whether the group is empty during termination.
 const LOOK_AT_THE_END: Duration = Duration::from_millis(10);
 
 struct Watcher {
     group: Pid,
-    /// The group of `quorumlock`.
+    /// The parent's process group.
     home: Option<Pid>,
     limits: Limits,
-    /// The group was told to end.
+    /// Whether SIGTERM has been sent to the group.
     is_told: bool,
-    /// The command has ended, and what it left running has to.
+    /// Whether the command has exited, so that only its descendants can remain.
     has_ended: bool,
     exit: u8,
 }
@@ -60,7 +62,7 @@ pub(crate) async fn watch(ttl: Duration, until: Duration) -> io::Result<End> {
     let pipe = Receiver::from_owned_fd(io::stdin().as_fd().try_clone_to_owned()?)?;
     let mut lines = BufReader::new(pipe).lines();
     let mut is_alone = false;
-    // Says that it is there.
+    // Signal readiness to the parent.
     io::stdout().write_all(b"\n")?;
     while !watcher.is_done() {
         tokio::select! {
@@ -69,7 +71,7 @@ pub(crate) async fn watch(ttl: Duration, until: Duration) -> io::Result<End> {
                 is_alone = line.is_none();
                 watcher.hear(line.as_deref().unwrap_or("lost"));
             }
-            // Work that holds a lock does not rest.
+            // Undo Ctrl-Z: the command must not be suspended while it holds the lock.
             _ = stopped.recv() => watcher.signal(Signal::CONT),
             () = sleep(watcher.pause()) => {}
         }
@@ -95,10 +97,11 @@ impl Watcher {
         }
     }
 
-    /// Does what is due. Whether there is nothing left to watch.
+    /// Sends any signals that are due. Returns whether the watcher can exit.
     fn is_done(&mut self) -> bool {
         let now = clock::now();
-        // As long as this process is in the group, it is not empty. A process that nobody waits for stays in it for ever.
+        // The group can only be empty after the watcher has left it. Unreaped zombies stay in it
+        // indefinitely, hence the deadline.
         let is_empty = test_kill_process_group(self.group).is_err();
         if is_empty || now >= self.limits.kill_at().saturating_add(self.limits.grace()) {
             return true;
@@ -106,10 +109,10 @@ impl Watcher {
         if now >= self.limits.term_at() && !self.is_told {
             self.is_told = true;
             self.exit = if self.has_ended { 0 } else { HAS_STOPPED };
-            // Renewals that succeed later change nothing.
+            // A late renewal must not cancel the termination.
             self.limits.stop(now);
             self.signal(Signal::TERM);
-            // A process that is stopped hears nothing else.
+            // A stopped process cannot handle SIGTERM until it is resumed.
             self.signal(Signal::CONT);
         }
         if now >= self.limits.kill_at() {
@@ -126,10 +129,11 @@ impl Watcher {
         clock::LOOK.min(self.limits.term_at().saturating_sub(clock::now()))
     }
 
-    /// Goes over to the group of `quorumlock`, with the terminal. What is then in the command's group is the command's.
+    /// Moves the watcher and the terminal to the parent's group, leaving only the command's
+    /// processes behind.
     fn leave(&self) {
-        // Where there is no terminal there is nothing to give back. Where the group is gone, so is `quorumlock`: then this
-        // process ends with the command.
+        // Errors are harmless: either there is no terminal, or the parent's group is gone and the
+        // watcher is killed with the command.
         if let Some(home) = self.home {
             terminal::hand_over(home).ok();
             setpgid(None, Some(home)).ok();
@@ -137,7 +141,7 @@ impl Watcher {
     }
 
     fn signal(&self, signal: Signal) {
-        // It fails if there is nobody left.
+        // Fails if the group is already empty.
         kill_process_group(self.group, signal).ok();
     }
 }

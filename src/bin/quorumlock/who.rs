@@ -1,4 +1,4 @@
-//! `quorumlock who` and `quorumlock free`: who has which lock, and taking it away.
+//! `quorumlock who` and `quorumlock free`: list holders and force a release.
 
 use std::io::{self, IsTerminal, Write};
 
@@ -13,7 +13,7 @@ use crate::{
     show::{printable, show, write},
 };
 
-/// Shows who has a lock, or who has which. Fails like `grep` if there is none.
+/// Prints the holder of one lock or of all locks. Like `grep`, exits with 1 if there is no match.
 pub(crate) async fn who(fleet: &Fleet, who: Who) -> Result<End, Failure> {
     let locker: Locker = fleet.connect().await?;
     let held: Vec<(String, Holder)> = match who.name {
@@ -73,7 +73,7 @@ pub(crate) async fn free(fleet: &Fleet, free: Free) -> Result<End, Failure> {
     Ok(End::Exited(0))
 }
 
-/// Asks the person at the terminal.
+/// Prompts for confirmation. Fails if stdin is not a terminal.
 fn confirm(name: &str, whose: &str) -> Result<bool, Failure> {
     if !io::stdin().is_terminal() {
         let why = format!("{whose} has {name}: to take it away without a terminal, add --yes");

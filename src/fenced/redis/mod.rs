@@ -1,4 +1,4 @@
-//! Values in Redis or Valkey. A script checks the token and writes, in one step.
+//! Fenced writes to Redis or Valkey. A Lua script checks the token and writes atomically.
 //!
 //! ```no_run
 //! use quorumlock::{
@@ -14,28 +14,32 @@
 //! }
 //! ```
 //!
-//! Use your own client, and the Redis that has the values. These need not be the nodes of the lock.
+//! Pass your own client for the server that stores the data, which need not be one of the lock's
+//! nodes. It must run Valkey, or Redis 6.2 or later.
 //!
-//! # What the server has to keep
+//! # Durability requirements
 //!
-//! The fence is a key without a ttl. A server that loses it accepts every token.
+//! The fence is a key without a TTL. If the server loses it, the next write is accepted with any
+//! token.
 //!
-//! - **Crashes**: a crash loses values and fences alike, and refused tokens may be accepted after it. With
-//!   `appendfsync always` it loses nothing that was answered. With `everysec` it loses the last second, with snapshots
-//!   all writes since the last one, and without persistence everything.
-//! - **Failovers**: replication is asynchronous. A promoted replica may lack the last writes, values and fences alike.
+//! - **Crashes**: a crash can roll back both values and fences, so stale tokens may be accepted
+//!   again. `appendfsync always` preserves every acknowledged write. `everysec` can lose the last
+//!   second, snapshots lose all writes since the last snapshot, and a server without persistence
+//!   loses everything.
+//! - **Failovers**: replication is asynchronous, so a promoted replica may lack recent values and
+//!   fences.
 //! - **Eviction**: use `noeviction` or a `volatile-` policy. An `allkeys-` policy evicts fences.
-//! - Do not delete the fence, give it a ttl, or write the values without it. If you rename or restore a value, its
-//!   fence stays where it was.
+//! - **Manual changes**: do not delete the fence, set a TTL on it or bypass it. Renaming or
+//!   restoring a value does not move its fence.
 //!
 //! # Cluster
 //!
-//! A script runs on keys of one slot. The fence is in the slot of the key with the resource's name: `orders:42` in the
-//! example, and `{orders:42}:lines` by its hash tag. A name with a hash tag puts the fence in the slot of that tag.
+//! All keys of a script must be in one hash slot. [`Fence::of`] puts the fence in the slot that the
+//! resource name hashes to, honouring any hash tag. In the example, the fence shares a slot with
+//! `orders:42` and `{orders:42}:lines`.
 //!
-//! A name with a `}` and no hash tag does not work on a cluster. Its writes fail with `CROSSSLOT`, and write nothing.
-//!
-//! Redis 6.2 or newer, or Valkey.
+//! A name that contains `}` but no hash tag cannot be used on a cluster. Writes fail with
+//! `CROSSSLOT` and have no effect.
 
 mod script;
 
@@ -50,20 +54,20 @@ use fred::{
 use super::StaleToken;
 use crate::types::fencing_token::FencingToken;
 
-/// The fence of a resource: a key in the same slot as the values that it guards.
+/// A Redis key that stores the greatest token seen for a resource.
 ///
-/// Use one fence for all keys that one lock guards. A write to one of them then keeps older holders from all of them.
-/// Only writes through the fence are checked.
+/// Use one fence for all keys that a lock protects, so that a write to any of them excludes earlier
+/// holders from all of them. Only writes made through the fence are checked.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Fence {
     key: String,
 }
 
 impl Fence {
-    /// The fence of a resource, in the slot of the key with that name.
+    /// Returns the fence for `resource`, in the same hash slot as a key with that name.
     #[must_use]
     pub fn of(resource: &str) -> Self {
-        // No two resources share a fence: the two forms begin differently.
+        // Distinct prefixes keep `a` and `{a}` from sharing a fence.
         Self::at(&if has_hash_tag(resource) {
             format!("quorumlock:fence-of:{resource}")
         } else {
@@ -71,30 +75,30 @@ impl Fence {
         })
     }
 
-    /// The fence in this key. Use the key for nothing else.
+    /// Returns a fence stored at `key`. The key must not be used for anything else.
     #[must_use]
     pub fn at(key: &str) -> Self {
         Self { key: key.to_owned() }
     }
 
-    /// The key of the fence. It holds decimal digits.
+    /// Returns the fence's key. Its value is a token in decimal.
     #[must_use]
     pub fn key(&self) -> &str {
         &self.key
     }
 
-    /// Raises the fence without writing a value. From then on, older holders are refused.
+    /// Raises the fence without writing a value, so that earlier holders are rejected from now on.
     ///
-    /// Call it before you read what your writes depend on: no older holder can change that in between. The writes must
-    /// still go through the fence.
+    /// Call this before a read-modify-write, so that an earlier holder cannot change the data after
+    /// you read it. The writes must still use the fence.
     ///
     /// # Errors
     ///
-    /// As [`set`](Self::set), but for [`WriteError::WrongType`].
+    /// See [`set`](Self::set). This method never returns [`WriteError::WrongType`].
     ///
     /// # Cancel safety
     ///
-    /// After a drop the fence may or may not be raised. Both are safe.
+    /// Cancel safe: the fence may or may not have been raised.
     pub async fn claim<C: ClientLike>(
         &self,
         client: &C,
@@ -103,19 +107,21 @@ impl Fence {
         self.eval(client, &script::CLAIM, &[], Vec::new(), token).await.map(drop)
     }
 
-    /// Sets the string at `key`, and raises the fence. The key loses its ttl.
+    /// Sets the string at `key` and raises the fence, unless the token is stale. Clears the key's
+    /// TTL.
     ///
-    /// The options of your client set the time-out and the number of attempts. A second attempt changes nothing. It is
-    /// refused if a newer holder came in between.
+    /// Timeouts and retries follow the configuration of `client`. A retry is idempotent, and is
+    /// rejected if a later holder has raised the fence in the meantime.
     ///
     /// # Errors
     ///
-    /// [`WriteError::Stale`] if the fence has seen a larger token. After [`WriteError::Redis`] and
-    /// [`WriteError::Unreadable`] the value may be written. After any other error it is not.
+    /// Returns [`WriteError::Stale`] if the fence has seen a greater token. After
+    /// [`WriteError::Redis`] or [`WriteError::Unreadable`], the value may have been written. Any
+    /// other error means that it was not.
     ///
     /// # Cancel safety
     ///
-    /// After a drop the value may still be written, if its token is not stale by then.
+    /// If cancelled, the write may still be executed. Its token is checked as usual.
     pub async fn set<C: ClientLike>(
         &self,
         client: &C,
@@ -127,15 +133,15 @@ impl Fence {
         self.eval(client, &script::SET, &[key], args, token).await.map(drop)
     }
 
-    /// Sets a field of the hash at `key`, and raises the fence.
+    /// Sets a field of the hash at `key` and raises the fence, unless the token is stale.
     ///
     /// # Errors
     ///
-    /// As [`set`](Self::set).
+    /// See [`set`](Self::set).
     ///
     /// # Cancel safety
     ///
-    /// As [`set`](Self::set).
+    /// See [`set`](Self::set).
     pub async fn hset<C: ClientLike>(
         &self,
         client: &C,
@@ -148,16 +154,16 @@ impl Fence {
         self.eval(client, &script::HSET, &[key], args, token).await.map(drop)
     }
 
-    /// Raises the fence, runs the script, and returns its result.
+    /// Raises the fence and runs `script`, unless the token is stale. Returns the script's result.
     ///
     /// # Errors
     ///
-    /// As [`set`](Self::set), but for [`WriteError::WrongType`]. An error of the script itself is a
-    /// [`WriteError::Redis`]. The fence stays raised then, and earlier writes of the script stay.
+    /// See [`set`](Self::set). An error inside the script, including a type error, is returned as
+    /// [`WriteError::Redis`]. It does not roll back the fence or the script's earlier writes.
     ///
     /// # Cancel safety
     ///
-    /// As [`set`](Self::set). A script that the client sends twice runs twice.
+    /// See [`set`](Self::set). If `client` retries the request, the script can run twice.
     pub async fn run<C: ClientLike>(
         &self,
         client: &C,
@@ -189,7 +195,7 @@ impl Fence {
         request.push(token.to_string().into());
         request.extend(args);
         let reply = match send(client, "EVALSHA", script.digest(), request.clone()).await {
-            // A server without the script has done nothing.
+            // `NOSCRIPT` means that nothing was executed, so resending is safe.
             Err(error) if error.details().starts_with("NOSCRIPT") => {
                 send(client, "EVAL", script.text(), request).await
             }
@@ -198,7 +204,7 @@ impl Fence {
         self.decode(reply?, keys, token)
     }
 
-    /// Reads a reply. The scripts say what each one means.
+    /// Decodes a reply. `script.rs` documents the reply codes.
     fn decode(
         &self,
         reply: Value,
@@ -228,7 +234,7 @@ impl Fence {
     }
 }
 
-/// Calls a script by its digest or its text. It is a custom command, because fred ignores options on `eval` and
+/// Sends `EVAL` or `EVALSHA` as a custom command, because fred ignores options on `eval` and
 /// `evalsha`. The first key is the third argument.
 async fn send<C: ClientLike>(
     client: &C,
@@ -246,38 +252,38 @@ fn bytes(value: &[u8]) -> Value {
     Value::Bytes(value.to_vec().into())
 }
 
-/// Whether the key has a hash tag: a text between the first `{` and the next `}`. The tag alone decides the slot.
+/// Whether the key has a hash tag: non-empty text between the first `{` and the next `}`.
 fn has_hash_tag(key: &str) -> bool {
     let tag = key.split_once('{').and_then(|(_, rest)| rest.split_once('}'));
     tag.is_some_and(|(tag, _)| !tag.is_empty())
 }
 
-/// Why a fenced write failed.
+/// The error returned by a write through a [`Fence`].
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum WriteError {
     /// The fence has seen a larger token. Nothing was written.
     #[error(transparent)]
     Stale(#[from] StaleToken),
-    /// The number is above [`FencingToken::MAX`], so it is no token of a lock. It was not sent: it would keep all tokens
-    /// out for good.
+    /// The token exceeds [`FencingToken::MAX`]. It was not sent, because storing it would make
+    /// every valid token stale.
     #[error("{presented} is too large for a fencing token")]
     TooLarge {
-        /// The number that was to be presented.
+        /// The rejected token.
         presented: FencingToken,
     },
-    /// The write was to the key of the fence itself. Nothing was sent.
+    /// The write targets the fence's own key. No request was sent.
     #[error("{key:?} is the key of the fence")]
     IsFence {
         /// The key.
         key: String,
     },
-    /// The key of the fence holds something else. Nothing was written.
+    /// The fence's key does not contain a valid token. Nothing was written.
     #[error("{key:?} holds {found:?}, which is no fence")]
     BadFence {
         /// The key of the fence.
         key: String,
-        /// The type of the value there, or the beginning of the string.
+        /// The type of the stored value or, for a string, its prefix.
         found: String,
     },
     /// The key holds a value of another type. Nothing was written.
@@ -285,19 +291,20 @@ pub enum WriteError {
     WrongType {
         /// The key.
         key: String,
-        /// The type of the value there.
+        /// The type of the stored value.
         found: String,
     },
-    /// No script gives such a reply. It may come from a client that only queues commands. The value may be written.
+    /// The reply has an unexpected format, for example because the client only queued the command.
+    /// The write may still take effect.
     #[error("the reply is not that of the script")]
     Unreadable,
-    /// The server refused, or the client failed. The value may be written.
+    /// The server or the Redis client returned an error. The value may have been written.
     #[error("the fenced write failed")]
     Redis(#[from] Error),
 }
 
 impl WriteError {
-    /// Whether the token is stale: another client holds the lock, or has held it since.
+    /// Returns `true` if the token is stale because another client has since acquired the lock.
     #[must_use]
     pub fn is_stale(&self) -> bool {
         matches!(self, Self::Stale(_))
@@ -369,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_script_replies_is_no_success() {
+    fn unexpected_reply_is_an_error() {
         for items in [vec![], vec![2.into()], vec!["1".into()], vec![0.into(), "x".into()]] {
             let error = decoded(items).unwrap_err();
             assert!(matches!(error, WriteError::Unreadable), "{error:?}");

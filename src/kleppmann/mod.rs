@@ -1,7 +1,7 @@
 #![doc = include_str!("links.md")]
 #![doc = include_str!("../../docs/kleppmann/README.md")]
-// The text is in `docs/kleppmann`, and its code is compiled and run from here. `links.md` says where its
-// links lead in rustdoc: of two definitions of a link the first counts, so the files keep their own.
+// Including the chapters here runs their code as doctests. The first definition of a Markdown link
+// wins, so `links.md` overrides the chapters' file links with rustdoc paths.
 
 #[doc = include_str!("links.md")]
 #[doc = include_str!("../../docs/kleppmann/1-efficiency.md")]

@@ -1,4 +1,4 @@
-//! `docs/kleppmann`: its links lead somewhere, on a page and in rustdoc, and the runs that it names exist.
+//! Checks the links and test names in `docs/kleppmann`.
 
 use std::path::PathBuf;
 
@@ -6,7 +6,7 @@ use crate::{files_under, prose, read, root};
 
 const DOCS: &str = "docs/kleppmann";
 
-/// The files, by name, with their texts without code.
+/// Returns each page's file name and its text without code blocks.
 fn chapters() -> Vec<(String, String)> {
     let chapter = |path: PathBuf| {
         let name = path.file_name().expect("a name").to_string_lossy().into_owned();
@@ -15,27 +15,27 @@ fn chapters() -> Vec<(String, String)> {
     files_under(DOCS).into_iter().map(chapter).collect()
 }
 
-/// The links that a text defines: label and target.
+/// Returns the label and target of each link definition.
 fn defined(prose: &str) -> Vec<(&str, &str)> {
     prose.lines().filter_map(|line| line.strip_prefix('[')?.split_once("]: ")).collect()
 }
 
-/// The labels that a text uses, as `[label]` or as `[text][label]`.
+/// Returns the labels referenced as `[label]` or `[text][label]`.
 fn used(prose: &str) -> Vec<&str> {
     let lines = prose.split_inclusive('\n').filter(|line| !line.contains("]: "));
     let brackets = lines.flat_map(|line| line.split('[').skip(1));
-    // What another bracket follows at once is the text of a link.
+    // In `[text][label]`, skip the text.
     brackets.filter(|link| !link.ends_with(']')).filter_map(|link| link.split(']').next()).collect()
 }
 
-/// The tests that are named in items like "- `tests/file.rs`: `name`".
+/// Returns the tests cited in list items of the form "- `tests/file.rs`: `name`".
 fn tests(prose: &str) -> Vec<(&str, &str)> {
     let named = prose.lines().filter_map(|line| line.strip_prefix("- `tests/")?.split_once("`: `"));
     named.filter_map(|(file, rest)| Some((file, rest.split_once('`')?.0))).collect()
 }
 
 #[test]
-fn links_lead_somewhere_on_a_page_and_in_rustdoc() {
+fn links_resolve_in_markdown_and_rustdoc() {
     let in_rustdoc = read("src/kleppmann/links.md");
     let in_rustdoc = defined(&in_rustdoc);
     for (file, text) in chapters() {
@@ -50,13 +50,13 @@ fn links_lead_somewhere_on_a_page_and_in_rustdoc() {
             }
             assert!(root().join(DOCS).join(target).is_file(), "{file}: {target}");
             let is_known = in_rustdoc.iter().any(|(known, _)| *known == label);
-            assert!(is_known, "{file}: [{label}] leads nowhere in rustdoc");
+            assert!(is_known, "{file}: [{label}] has no rustdoc target");
         }
     }
 }
 
 #[test]
-fn every_chapter_is_in_rustdoc_and_names_runs_that_exist() {
+fn chapters_are_in_rustdoc_and_cite_existing_tests() {
     let module = read("src/kleppmann/mod.rs");
     let mut named = 0_usize;
     for (file, text) in chapters() {
@@ -67,5 +67,5 @@ fn every_chapter_is_in_rustdoc_and_names_runs_that_exist() {
             named = named.saturating_add(1);
         }
     }
-    assert!(named >= 10, "{named} tests are found in the docs");
+    assert!(named >= 10, "the chapters cite only {named} tests");
 }

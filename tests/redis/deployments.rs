@@ -188,9 +188,9 @@ async fn a_lock_that_only_an_old_master_renews_is_lost_in_time() {
     new.release().await.unwrap();
 }
 
-// The table of `docs/kleppmann/5-forgetting.md`.
+// Checks the failover table in `docs/kleppmann/5-forgetting.md`.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_old_master_that_is_awake_gives_locks_to_those_who_ask_nobody_else() {
+async fn deposed_master_grants_locks_only_without_sentinel() {
     let docs = include_str!("../../docs/kleppmann/5-forgetting.md");
     for asks_sentinels in [false, true] {
         let [old, new] = [Server::start(), Server::start()];
@@ -205,8 +205,7 @@ async fn an_old_master_that_is_awake_gives_locks_to_those_who_ask_nobody_else() 
         let first = one.try_acquire("r").await;
         let both = !second.remaining().is_zero() && first.is_ok_and(|g| !g.remaining().is_zero());
         let seen = if both { "**unsafe**: two holders" } else { "safe" };
-        let by =
-            if asks_sentinels { "`redis-sentinel://`" } else { "an address that somebody moves" };
+        let by = if asks_sentinels { "`redis-sentinel://`" } else { "a DNS name or virtual IP" };
         assert!(docs.contains(&format!("| {by} | {seen} |")), "{by}: {seen}");
     }
 }

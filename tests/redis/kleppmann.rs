@@ -1,6 +1,5 @@
-//! The schedules of `docs/kleppmann` that have to be seen on real servers, by the names of its chapters.
-//! What each needs from the world is there: processes that are stopped, clocks that jump, packets that
-//! are late. `docs/kleppmann` says where the other chapters' runs are.
+//! Runs scenarios from `docs/kleppmann` on real servers, with paused processes, clock jumps and
+//! delayed packets. Sections are numbered by chapter.
 
 use std::{env, time::Duration};
 
@@ -18,25 +17,25 @@ use crate::support::{
     twin::say,
 };
 
-/// Bounds what is expected to happen.
+/// The timeout for expected events.
 const SOON: Duration = Duration::from_secs(20);
 const NAMES: [&str; 5] = ["A", "B", "C", "D", "E"];
-/// Tells a process of its own that it may go on.
+/// The key that signals a child process to continue.
 const GO: &str = "go";
 
-/// No node times out because the machine is busy.
+/// Returns a builder whose timeouts tolerate a loaded machine.
 fn builder() -> RedlockBuilder {
     Redlock::builder().new_fleet().ttl(Duration::from_secs(20)).node_timeout(Duration::from_secs(5))
 }
 
-/// Connects to nodes by their names, and waits until all vote.
+/// Connects to named nodes and waits until all of them are voting.
 async fn connect(builder: RedlockBuilder, urls: &[String]) -> Redlock {
     let redlock = builder.named_nodes(NAMES.iter().zip(urls)).connect().await.unwrap();
     eventually("all nodes to vote", SOON, || all_vote(&redlock));
     redlock
 }
 
-/// Two clients, each of which does not reach the nodes at these places.
+/// Connects two clients and cuts each off from the node indices in its entry of `away`.
 async fn divided(servers: &[&Server], away: [&[usize]; 2]) -> ([Redlock; 2], [Vec<Proxy>; 2]) {
     let through = || servers.iter().map(|server| Proxy::start(server.port())).collect::<Vec<_>>();
     let proxies = [through(), through()];
@@ -51,7 +50,7 @@ async fn divided(servers: &[&Server], away: [&[usize]; 2]) -> ([Redlock; 2], [Ve
     ([one, two], proxies)
 }
 
-/// What is written to under the lock: one key that takes every write, and one behind a fence.
+/// The protected store, which has one plain key and one fenced key.
 struct Store {
     client: Client,
     fence: Fence,
@@ -64,7 +63,7 @@ impl Store {
         Self { client, fence: Fence::of("fenced") }
     }
 
-    /// Whether the write behind the fence was refused as stale.
+    /// Attempts a fenced write and returns whether it was rejected as stale.
     async fn is_refused(&self, value: &str, token: FencingToken) -> bool {
         match self.fence.set(&self.client, "fenced", value, token).await {
             Ok(()) => false,
@@ -80,19 +79,19 @@ fn set_plain(conn: &mut Conn, value: &str) {
 
 #[track_caller]
 fn assert_overwritten_but_for_the_fence(store: &Server) {
-    assert_eq!(store.get("plain").as_deref(), Some("1"), "the late write was taken");
-    assert_eq!(store.get("fenced").as_deref(), Some("2"), "the late write was refused");
+    assert_eq!(store.get("plain").as_deref(), Some("1"), "the stale write is accepted");
+    assert_eq!(store.get("fenced").as_deref(), Some("2"), "the stale write is rejected");
 }
 
 // 2. The paused holder.
 
 const HOLDER: &str = "QUORUMLOCK_TEST_PAUSED_HOLDER";
-/// A node timeout that fits into its ttl of a second.
+/// A node timeout shorter than the holder's one-second TTL.
 const MOMENT: Duration = Duration::from_millis(900);
 
-/// Not a test: the process that the next test stops between its check and its write.
+/// Entry point of the child process that the next test pauses between its check and its write.
 #[test]
-fn the_holder_in_a_process_of_its_own() {
+fn paused_holder_child_process() {
     let Ok(urls) = env::var(HOLDER) else { return };
     let urls: Vec<String> = urls.split(',').map(str::to_owned).collect();
     let (store, nodes) = urls.split_first().unwrap();
@@ -102,7 +101,7 @@ fn the_holder_in_a_process_of_its_own() {
         let redlock =
             connect(builder().ttl(Duration::from_secs(1)).node_timeout(MOMENT), nodes).await;
         let guard = redlock.acquire_fenced("r").await.unwrap();
-        assert!(!guard.remaining().is_zero(), "the check");
+        assert!(!guard.remaining().is_zero(), "the lock is valid");
         say("checked");
         while plain.command(&["EXISTS", GO]).unwrap().into_int() == 0 {
             sleep(Duration::from_millis(1)).await;
@@ -117,14 +116,14 @@ fn the_holder_in_a_process_of_its_own() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_holder_that_was_stopped_overwrites_a_plain_value_and_not_a_fenced_one() {
+async fn fencing_rejects_write_from_paused_holder() {
     let (fleet, server) = (Fleet::start(5), Server::start());
-    let entry = "kleppmann::the_holder_in_a_process_of_its_own";
+    let entry = "kleppmann::paused_holder_child_process";
     let urls = format!("{},{}", server.url(), fleet.urls().join(","));
     let holder = Twin::start(entry, (HOLDER, &urls));
     holder.says("checked", SOON);
     let two = connect(builder(), &fleet.urls()).await;
-    two.try_acquire_fenced("r").await.expect_err("1 holds");
+    two.try_acquire_fenced("r").await.expect_err("client 1 holds the lock");
 
     holder.freeze();
     let second = two.acquire_fenced("r").await.unwrap();
@@ -138,17 +137,17 @@ async fn a_holder_that_was_stopped_overwrites_a_plain_value_and_not_a_fenced_one
     holder.thaw();
     assert_eq!(holder.says("refused:", SOON), "true");
     assert_overwritten_but_for_the_fence(&server);
-    // Field case 9: after a pause the renewal re-created the key, and there were two holders.
+    // Renewal must not recreate the expired key after the pause.
     assert_eq!(holder.says("lost:", SOON), "true");
     let owner = second.owner_id().to_string();
     let is_hers = |node: &&Server| node.get(&key("r")).is_some_and(|who| who.starts_with(&owner));
     assert!(!second.is_lost() && fleet.iter().filter(is_hers).count() >= 3);
 }
 
-// 3. Counters.
+// 3. Fencing tokens.
 
 #[tokio::test(flavor = "multi_thread")]
-async fn counters_at_10_5_5_go_back_by_themselves_and_do_not_with_the_raise() {
+async fn tokens_increase_despite_diverged_counters() {
     let fleet = Fleet::start(3);
     for (server, counter) in fleet.iter().zip(["10", "5", "5"]) {
         server.set_raw("counter", counter, None);
@@ -161,7 +160,7 @@ async fn counters_at_10_5_5_go_back_by_themselves_and_do_not_with_the_raise() {
 
     let servers: Vec<&Server> = fleet.iter().collect();
     let ([one, two], _proxies) = divided(&servers, [&[2], &[0]]).await;
-    // 11, and then 12, unless a busy machine makes one try twice.
+    // Retries on a loaded machine can skip tokens, so exact values are not checked.
     let first = one.acquire_fenced("r").await.unwrap();
     let newest = first.token();
     assert!(newest.get() >= 11, "{newest}");
@@ -170,42 +169,42 @@ async fn counters_at_10_5_5_go_back_by_themselves_and_do_not_with_the_raise() {
     assert!(second.token() > newest, "{} after {newest}", second.token());
 }
 
-// 4. A clock that jumps.
+// 4. Clock jumps.
 
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread")]
-async fn a_clock_that_jumps_gives_the_lock_to_a_second_holder_with_a_larger_token() {
+async fn clock_jump_admits_second_holder_with_higher_token() {
     let (others, c, server) = (Fleet::start(4), Server::with_clock(), Server::start());
     let servers = [&others[0], &others[1], &c, &others[2], &others[3]];
     let ([one, two], _proxies) = divided(&servers, [&[3, 4], &[0, 1]]).await;
-    // A renewal would set the key again at C.
+    // A renewal would restore the key on C.
     let options = LockOptions::new().without_renewal();
     let first = one.acquire_fenced_with("r", options).await.unwrap();
     eventually("C to have granted", SOON, || c.exists(&key("r")));
-    two.try_acquire_fenced("r").await.expect_err("C has given its vote");
+    two.try_acquire_fenced("r").await.expect_err("client 1 holds the key on C");
     let is_free = |server: &&Server| !server.exists(&key("r"));
     eventually("D and E to be free again", SOON, || servers[3..].iter().all(is_free));
 
     c.jump(20_000);
     let second = two.acquire_fenced("r").await.unwrap();
-    assert!(!first.remaining().is_zero() && !second.remaining().is_zero(), "both hold");
+    assert!(!first.remaining().is_zero() && !second.remaining().is_zero(), "two holders");
     assert!(second.token() > first.token());
     let store = Store::connect(&server.url()).await;
     assert!(!store.is_refused("2", second.token()).await);
     assert!(store.is_refused("1", first.token()).await);
 }
 
-// 6. A pause in the middle of acquiring.
+// 6. Pauses during acquisition.
 
 const ACQUIRER: &str = "QUORUMLOCK_TEST_PAUSED_IN_ACQUIRING";
-/// How long requests to the nodes, and answers, are under way.
+/// The network delay in each direction.
 const ONE_WAY: Duration = Duration::from_millis(700);
-/// Both ways are shorter than the node timeout, and this is shorter than the ttl.
+/// Longer than the node timeout, which in turn exceeds the round trip.
 const TTL: Duration = Duration::from_secs(3);
 
-/// Not a test: the process that the next test stops while the grants are under way to it.
+/// Entry point of the child process that the next test pauses while its grants are in flight.
 #[test]
-fn the_acquirer_in_a_process_of_its_own() {
+fn paused_acquirer_child_process() {
     let Ok(urls) = env::var(ACQUIRER) else { return };
     let urls: Vec<String> = urls.split(',').map(str::to_owned).collect();
     let (store, nodes) = urls.split_first().unwrap();
@@ -226,12 +225,12 @@ fn the_acquirer_in_a_process_of_its_own() {
     Runtime::new().unwrap().block_on(acquire);
 }
 
-/// Has a process acquire over a slow network; nodes, and the process when they have granted.
+/// Starts a child process that acquires over slow links. Returns once every node has granted.
 fn acquiring(fleet: &Fleet, server: &Server) -> (Twin, Vec<Proxy>) {
     let proxies: Vec<Proxy> = fleet.iter().map(|node| Proxy::start(node.port())).collect();
     let urls: Vec<String> = proxies.iter().map(Proxy::url).collect();
     let urls = format!("{},{}", server.addr(), urls.join(","));
-    let twin = Twin::start("kleppmann::the_acquirer_in_a_process_of_its_own", (ACQUIRER, &urls));
+    let twin = Twin::start("kleppmann::paused_acquirer_child_process", (ACQUIRER, &urls));
     twin.says("connected", SOON);
     for proxy in &proxies {
         proxy.delay(ONE_WAY);
@@ -243,14 +242,14 @@ fn acquiring(fleet: &Fleet, server: &Server) -> (Twin, Vec<Proxy>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn grants_that_wait_in_the_sockets_of_a_stopped_process_are_not_taken_for_a_lock() {
-    // Without the pause it is a lock.
+async fn grants_that_expire_during_pause_are_rejected() {
+    // Control: the acquisition succeeds without the pause.
     let (fleet, server) = (Fleet::start(3), Server::start());
     let (twin, proxies) = acquiring(&fleet, &server);
     twin.says("holds for", SOON);
     drop((twin, proxies));
 
-    // It has to be stopped before the answers are there, which a busy machine may miss.
+    // On a loaded machine the replies may arrive before the pause, so retry.
     for _ in 0..5 {
         let (fleet, server) = (Fleet::start(3), Server::start());
         let (twin, _proxies) = acquiring(&fleet, &server);
@@ -268,14 +267,13 @@ async fn grants_that_wait_in_the_sockets_of_a_stopped_process_are_not_taken_for_
         second.release().await.unwrap();
         return;
     }
-    panic!("it was always stopped too late");
+    panic!("the replies arrived before the pause in every attempt");
 }
 
-// 7. Late packets.
+// 7. Network delays.
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_write_that_is_late_after_an_orderly_release_overwrites_a_plain_value_and_not_a_fenced_one()
- {
+async fn fencing_rejects_write_delayed_past_release() {
     let (fleet, server) = (Fleet::start(3), Server::start());
     let network = Proxy::start(server.port());
     let (one, two) =
@@ -284,13 +282,13 @@ async fn a_write_that_is_late_after_an_orderly_release_overwrites_a_plain_value_
     let mut slow_plain = Conn::open(&network.addr(), SOON).unwrap();
 
     let first = one.acquire_fenced("r").await.unwrap();
-    assert!(!first.remaining().is_zero(), "the check");
+    assert!(!first.remaining().is_zero(), "the lock is valid");
     network.hold_requests();
     slow_plain.send(&["SET", "plain", "1"]).unwrap();
-    eventually("the plain write to be under way", SOON, || network.held_bytes() > 0);
+    eventually("the plain write to be in flight", SOON, || network.held_bytes() > 0);
     let (token, held) = (first.token(), network.held_bytes());
     let late = tokio::spawn(async move { slow.is_refused("1", token).await });
-    eventually("the other one, too", SOON, || network.held_bytes() > held);
+    eventually("the fenced write to be in flight", SOON, || network.held_bytes() > held);
     first.release().await.unwrap();
 
     let second = two.acquire_fenced("r").await.unwrap();

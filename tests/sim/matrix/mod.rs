@@ -1,8 +1,7 @@
-//! Objections to locks with a ttl, each in every mode: what was observed, as the table in
+//! Runs each of Kleppmann's scenarios in every mode and compares the results with the table in
 //! `docs/kleppmann/README.md`.
 //!
-//! `UPDATE_MATRIX=1 cargo test --test sim matrix` writes the table; without it a table that differs is a
-//! failure.
+//! Regenerate the table with `UPDATE_MATRIX=1 cargo test --test sim matrix`.
 
 mod scene;
 mod schedules;
@@ -16,13 +15,13 @@ const DOCS: &str = "docs/kleppmann/README.md";
 const BEGIN: &str = "<!-- matrix -->\n";
 const END: &str = "<!-- /matrix -->\n";
 const HEAD: &str = "\
-| chapter | what happens | masters | single node | single node, fenced | quorum | quorum, fenced |
+| Chapter | Fault | Node configuration | Single node | Single node, fenced | Quorum | Quorum, fenced |
 |---|---|---|---|---|---|---|
 ";
-/// Single or not, fenced or not, in the order of the columns.
+/// `(is_single, is_fenced)` for each result column.
 const COLUMNS: [(bool, bool); 4] = [(true, false), (true, true), (false, false), (false, true)];
 
-/// What each mode comes to, for one kind of masters.
+/// The results for one node configuration.
 type Row = [String; 4];
 
 fn all_masters() -> Vec<Masters> {
@@ -31,7 +30,7 @@ fn all_masters() -> Vec<Masters> {
     [of(Disk::Volatile), of(Disk::Durable)].concat()
 }
 
-/// One run in a virtual time of its own.
+/// Runs a scenario on a new runtime in virtual time.
 fn run(schedule: Schedule, mode: Mode, with_fault: bool) -> Seen {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = runtime.enable_time().start_paused(true).build().unwrap();
@@ -45,13 +44,13 @@ fn row(schedule: Schedule, masters: Masters, with_fault: bool) -> Row {
     })
 }
 
-/// What is behind a fence is safe as long as the tokens are in order and no late write was taken.
+/// Formats a result. With fencing, overlapping holders are safe if tokens and writes stay ordered.
 fn cell(seen: Seen, is_fenced: bool) -> String {
     let harms = [
         (seen.two_holders, "two holders"),
-        (seen.late_write, "late write"),
-        (seen.tokens_back, "tokens go back"),
-        (seen.holder_refused, "holder refused"),
+        (seen.late_write, "stale write"),
+        (seen.tokens_back, "tokens out of order"),
+        (seen.holder_refused, "holder rejected"),
     ];
     let harms: Vec<&str> =
         harms.into_iter().filter_map(|(seen, what)| seen.then_some(what)).collect();
@@ -59,7 +58,7 @@ fn cell(seen: Seen, is_fenced: bool) -> String {
         || seen.tokens_back
         || seen.holder_refused
         || (seen.two_holders && !is_fenced);
-    let refused = seen.late_refused.then_some("late write refused");
+    let refused = seen.late_refused.then_some("stale write rejected");
     match (is_unsafe, seen.unavailable) {
         (true, false) => format!("**unsafe**: {}", harms.join(", ")),
         (true, true) => format!("unavailable, then **unsafe**: {}", harms.join(", ")),
@@ -71,7 +70,7 @@ fn cell(seen: Seen, is_fenced: bool) -> String {
     }
 }
 
-/// The kinds of masters that come to the same, in words.
+/// Describes a group of node configurations that have the same results.
 fn words(group: &[Masters]) -> String {
     if group.len() == all_masters().len() {
         return "any".to_owned();
@@ -81,11 +80,11 @@ fn words(group: &[Masters]) -> String {
         let admissions: Vec<&str> = admissions
             .map(|masters| match masters.admission {
                 Admission::On => "on",
-                Admission::Trusting => "trusting",
+                Admission::Trusting => "conditional",
                 Admission::Off => "off",
             })
             .collect();
-        (!admissions.is_empty()).then(|| format!("{name}, admission {}", admissions.join(" or ")))
+        (!admissions.is_empty()).then(|| format!("{name}, quarantine {}", admissions.join(" or ")))
     };
     let disks = [of(Disk::Volatile, "volatile"), of(Disk::Durable, "durable")];
     disks.into_iter().flatten().collect::<Vec<_>>().join("; ")
@@ -110,15 +109,15 @@ fn table() -> String {
     table
 }
 
-/// What is before the table, the table, and what is after it.
+/// Splits the page into the text before the table, the table, and the text after it.
 fn split(docs: &str) -> (&str, &str, &str) {
-    let (before, rest) = docs.split_once(BEGIN).expect("the table begins");
-    let (table, after) = rest.split_once(END).expect("the table ends");
+    let (before, rest) = docs.split_once(BEGIN).expect("missing start marker");
+    let (table, after) = rest.split_once(END).expect("missing end marker");
     (before, table, after)
 }
 
 #[test]
-fn the_table_in_the_docs_is_what_was_observed() {
+fn documented_matrix_matches_results() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(DOCS);
     let docs = fs::read_to_string(&path).unwrap();
     let (before, written, after) = split(&docs);
@@ -129,14 +128,14 @@ fn the_table_in_the_docs_is_what_was_observed() {
         return;
     }
     for (written, observed) in written.lines().zip(observed.lines()) {
-        assert_eq!(written, observed, "left: {DOCS}, right: the run (UPDATE_MATRIX=1 writes it)");
+        assert_eq!(written, observed, "{DOCS} is out of date; regenerate it with UPDATE_MATRIX=1");
     }
     assert_eq!(written.lines().count(), observed.lines().count());
 }
 
-// The same schedules on a day on which nothing goes wrong: it is the faults that do it.
+// Control: shows that the injected faults cause the failures in the table.
 #[test]
-fn without_its_fault_every_cell_is_safe() {
+fn scenarios_are_safe_without_faults() {
     for (_, schedule, what) in SCHEDULES {
         for masters in all_masters() {
             let row = row(schedule, masters, false);

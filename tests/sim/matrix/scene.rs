@@ -1,4 +1,4 @@
-//! Two clients, the masters A to E or one alone, and a store that both write to.
+//! The test fixture: two clients, one or five nodes, and a shared store.
 
 use std::{ops::Deref, time::Duration};
 
@@ -10,7 +10,7 @@ use quorumlock::{
 
 use crate::behaviours::pass;
 
-/// How the locks are set up.
+/// The lock configuration under test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Mode {
     pub(super) is_single: bool,
@@ -18,7 +18,7 @@ pub(super) struct Mode {
     pub(super) masters: Masters,
 }
 
-/// What the masters keep, and what becomes of one that restarted.
+/// The nodes' persistence and quarantine policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Masters {
     pub(super) disk: Disk,
@@ -27,47 +27,47 @@ pub(super) struct Masters {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Disk {
-    /// Nothing is kept.
+    /// A crash loses all data.
     Volatile,
-    /// All that was acknowledged is kept: `appendfsync always`.
+    /// Acknowledged writes survive a crash (`appendfsync always`).
     Durable,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Admission {
-    /// It waits for the longest ttl: the default.
+    /// A restarted node is quarantined for the longest TTL. This is the default.
     On,
-    /// `trust_durability`: it votes at once if it keeps all.
+    /// Durable nodes skip the quarantine (`trust_durability`).
     Trusting,
-    /// `without_quarantine`: it votes at once.
+    /// All nodes skip the quarantine (`without_quarantine`).
     Off,
 }
 
-/// The first client, and the second.
+/// Client indices.
 pub(super) const ONE: usize = 0;
 pub(super) const TWO: usize = 1;
-/// The ttl of all locks, which is the default.
+/// The TTL of every lock, equal to the library's default.
 pub(super) const TTL: Duration = Duration::from_secs(10);
-/// How long a lock that nobody holds may be out of reach before it counts as unavailable.
+/// A free lock counts as unavailable if it cannot be acquired within this time.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// How long it is tried for after that, to see what comes then: longer than a master waits.
+/// The timeout of the follow-up acquisition, which outlasts any quarantine.
 const LONG: Duration = Duration::from_secs(65);
 
-/// What was observed in a run.
+/// The observations from one run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[expect(clippy::struct_excessive_bools, reason = "each is observed by itself")]
+#[expect(clippy::struct_excessive_bools, reason = "the observations are independent")]
 pub(super) struct Seen {
     /// Two guards had `remaining() > 0` at one instant.
     pub(super) two_holders: bool,
-    /// The store took a write of an earlier holder after one of a later holder.
+    /// The store accepted an earlier holder's write after a later holder's.
     pub(super) late_write: bool,
-    /// The store refused such a write.
+    /// The store rejected a stale write.
     pub(super) late_refused: bool,
-    /// The store refused a write of the latest holder.
+    /// The store rejected the latest holder's write.
     pub(super) holder_refused: bool,
-    /// A later holder had a token that is not larger.
+    /// A token was not higher than its predecessor.
     pub(super) tokens_back: bool,
-    /// Nobody held the lock, and who asked for it did not get it in time.
+    /// Acquiring a free lock timed out.
     pub(super) unavailable: bool,
 }
 
@@ -88,7 +88,7 @@ impl Deref for Guard {
     }
 }
 
-/// One that was granted the lock, by its place in the order of the grants.
+/// A holder's index in acquisition order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Holder(usize);
 
@@ -97,12 +97,12 @@ pub(super) struct Scene {
     pub(super) cluster: SimCluster,
     pub(super) clients: [SimClient; 2],
     locks: [Redlock; 2],
-    /// In the order of the grants; none after the release.
+    /// Guards in acquisition order. Released guards are `None`.
     guards: Vec<Option<Guard>>,
     tokens: Vec<FencingToken>,
-    /// Keeps the writers in order, of those that have tokens.
+    /// The holders whose writes passed the token check.
     fenced: Resources<Vec<usize>>,
-    /// Takes what comes.
+    /// The holders that wrote to the unfenced store.
     unfenced: Vec<usize>,
     seen: Seen,
 }
@@ -135,12 +135,12 @@ impl Scene {
         Self { mode, cluster, clients, locks, guards, tokens, fenced, unfenced, seen }
     }
 
-    /// C; or the one that there is.
+    /// Returns the index of node C, or of the only node.
     pub(super) fn c(&self) -> usize {
         if self.mode.is_single { 0 } else { 2 }
     }
 
-    /// 1 reaches A, B and C only, and 2 reaches C, D and E only.
+    /// Partitions the network: client 1 reaches A, B and C, and client 2 reaches C, D and E.
     pub(super) async fn divide(&self) {
         if !self.mode.is_single {
             for (client, nodes) in [(ONE, [3, 4]), (TWO, [0, 1])] {
@@ -152,7 +152,7 @@ impl Scene {
         pass(Duration::from_secs(1)).await;
     }
 
-    /// Both reach all.
+    /// Heals the partition.
     async fn unite(&self) {
         for client in &self.clients {
             (0..self.cluster.len()).for_each(|node| client.set_link(node, LinkFaults::default()));
@@ -160,15 +160,15 @@ impl Scene {
         pass(Duration::from_secs(1)).await;
     }
 
-    /// A client asks for the lock, for so long. Who it is if it is granted.
+    /// Acquires the lock as `client`. Returns `None` on failure.
     pub(super) async fn acquire(&mut self, client: usize, options: LockOptions) -> Option<Holder> {
         let asked = ask(self.locks[client].clone(), self.mode.is_fenced, options);
-        let guard = self.clients[client].run(asked).await.expect("it lives");
+        let guard = self.clients[client].run(asked).await.expect("the client is running");
         guard.map(|guard| self.granted(guard))
     }
 
-    /// As [`acquire`](Self::acquire), but the client is stopped when all that it reaches have granted
-    /// and none of the answers was read, and goes on when `meanwhile` has ended.
+    /// Like [`acquire`](Self::acquire), but pauses the client while its grants are in flight, and
+    /// resumes it after `meanwhile` completes.
     pub(super) async fn acquire_asleep(
         &mut self,
         client: usize,
@@ -184,13 +184,13 @@ impl Scene {
         process.pause();
         meanwhile(self).await;
         process.resume();
-        let guard = asking.await.unwrap().expect("it lives");
+        let guard = asking.await.unwrap().expect("the client is running");
         guard.map(|guard| self.granted(guard))
     }
 
     fn granted(&mut self, guard: Guard) -> Holder {
         if let Guard::Fenced(guard) = &guard {
-            // Each asks after the one before it was granted.
+            // Acquisitions are sequential, so tokens must increase.
             self.seen.tokens_back |= self.tokens.last().is_some_and(|last| guard.token() <= *last);
             self.tokens.push(guard.token());
         }
@@ -199,18 +199,18 @@ impl Scene {
         Holder(self.guards.len() - 1)
     }
 
-    /// Whether two believe now that they hold the lock.
+    /// Records whether two guards are currently valid.
     fn look(&mut self) {
         let holds = |guard: &&Guard| !guard.remaining().is_zero();
         self.seen.two_holders |= self.guards.iter().flatten().filter(holds).count() > 1;
     }
 
-    /// What is left, for the holder itself; nothing after its release.
+    /// Returns the holder's remaining validity, or zero after its release.
     pub(super) fn remaining(&self, holder: Holder) -> Duration {
         self.guards[holder.0].as_ref().map_or(Duration::ZERO, |guard| guard.remaining())
     }
 
-    /// A write of a holder arrives at the store.
+    /// Delivers a holder's write to the store.
     pub(super) fn write(&mut self, Holder(holder): Holder) {
         let taken = if self.mode.is_fenced {
             let writers = |writers: &mut Vec<usize>| writers.push(holder);
@@ -234,8 +234,8 @@ impl Scene {
         }
     }
 
-    /// 2 asks, with these options, while 1 holds. If it gets in it writes, and then 1 does if it believes that it holds.
-    /// Otherwise 1 writes and releases.
+    /// Has client 2 compete for client 1's lock. If it succeeds, it writes, and client 1 then
+    /// writes if its guard is still valid. Otherwise only client 1 writes. Both then release.
     pub(super) async fn contest(&mut self, first: Holder, options: LockOptions) {
         match self.acquire(TWO, options).await {
             Some(second) => {
@@ -250,7 +250,8 @@ impl Scene {
         self.release(first).await;
     }
 
-    /// The network is well and nobody holds the lock: 2 asks for it, and writes.
+    /// Heals the network, releases all guards and checks that client 2 can acquire the lock and
+    /// write.
     pub(super) async fn end(mut self) -> Seen {
         self.unite().await;
         for holder in 0..self.guards.len() {
@@ -268,12 +269,12 @@ impl Scene {
     }
 }
 
-/// One attempt.
+/// Returns options for a single attempt.
 pub(super) fn once() -> LockOptions {
     LockOptions::new().wait_timeout(Duration::ZERO)
 }
 
-/// Attempts for a second, as long as it takes to be connected again.
+/// Returns options that retry for one second, which is long enough to reconnect.
 pub(super) fn soon() -> LockOptions {
     LockOptions::new().wait_timeout(Duration::from_secs(1))
 }

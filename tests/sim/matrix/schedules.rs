@@ -1,5 +1,4 @@
-//! The objections, each as a schedule. Without its fault each is the same work on a day on which
-//! nothing goes wrong.
+//! One scenario per objection. Each can also run without its fault, as a control.
 
 use std::time::Duration;
 
@@ -26,23 +25,23 @@ pub(super) enum Schedule {
 
 use Schedule::*;
 
-/// Of which chapter each is, and what happens in it.
+/// The chapter number and table label of each scenario.
 pub(super) const SCHEDULES: [(u8, Schedule, &str); 12] = [
-    (1, DeadMaster, "C is down and stays down"),
-    (2, PausedHolder, "1 is paused between its check and its write"),
-    (3, CountersOutOfStep, "the same, with A's counter at 10 and the others' at 5"),
-    (4, ClockJump, "C's clock jumps by a ttl"),
-    (5, OneForgets, "C crashes and is back at once"),
-    (5, AllForget, "all masters crash and are back at once"),
-    (6, PausedInAcquiring, "1 is paused while the grants are on their way to it"),
-    (7, LateGrants, "the grants to 1 are held up in the network"),
-    (7, LateWrite, "1's write is held up in the network, 1 gives up and releases"),
-    (8, ClockInBounds, "C's clock runs 1 % too fast"),
-    (8, FastMaster, "C's clock runs 50 % too fast"),
-    (8, SlowHolder, "1's clock runs at half the speed"),
+    (1, DeadMaster, "C fails permanently"),
+    (2, PausedHolder, "client 1 pauses between its check and its write"),
+    (3, CountersOutOfStep, "client 1 pauses, and the token counters have diverged"),
+    (4, ClockJump, "C's clock jumps forward by one TTL"),
+    (5, OneForgets, "C crashes and restarts immediately"),
+    (5, AllForget, "all nodes crash and restart immediately"),
+    (6, PausedInAcquiring, "client 1 pauses while its grants are in flight"),
+    (7, LateGrants, "the network delays client 1's grants"),
+    (7, LateWrite, "client 1's write is delayed until after its release"),
+    (8, ClockInBounds, "C's clock runs 1% fast"),
+    (8, FastMaster, "C's clock runs 50% fast"),
+    (8, SlowHolder, "client 1's clock runs at half speed"),
 ];
 
-/// Runs a schedule, with its fault or without.
+/// Runs a scenario with or without its fault.
 pub(super) async fn run(schedule: Schedule, mode: Mode, with_fault: bool) -> Seen {
     let ppm = if with_fault && schedule == SlowHolder { -500_000 } else { 0 };
     let mut scene = Scene::new(mode, ppm).await;
@@ -80,10 +79,11 @@ async fn dead_master(scene: &mut Scene, with_fault: bool) {
 
 async fn paused_holder(scene: &mut Scene, with_fault: bool) {
     let first = scene.acquire(ONE, once()).await.unwrap();
-    assert!(!scene.remaining(first).is_zero(), "1 checks");
+    assert!(!scene.remaining(first).is_zero(), "client 1 holds the lock");
     if with_fault {
         scene.clients[ONE].pause();
-        // One attempt, once the keys have expired: each counts, and would bring counters into step.
+        // Make a single attempt after the keys expire. Retries would increment the counters and
+        // hide their divergence.
         pass(TTL.saturating_add(Duration::from_secs(1))).await;
         let second = scene.acquire(TWO, once()).await.unwrap();
         scene.write(second);
@@ -113,7 +113,7 @@ async fn clock_jump(scene: &mut Scene, with_fault: bool) {
 async fn forget(scene: &mut Scene, who: impl IntoIterator<Item = usize>) {
     scene.divide().await;
     let mut first = scene.acquire(ONE, once()).await.unwrap();
-    // The first of several, so that counters that start again are behind.
+    // Advance the counters, so that a reset would produce a lower token.
     for _ in 0..3 {
         scene.release(first).await;
         first = scene.acquire(ONE, once()).await.unwrap();
@@ -123,7 +123,7 @@ async fn forget(scene: &mut Scene, who: impl IntoIterator<Item = usize>) {
         scene.cluster.crash(node);
         scene.cluster.restart(node);
     }
-    // Time for both to be connected again, and less than it takes to the next renewal.
+    // Long enough for both clients to reconnect, but shorter than the renewal interval.
     pass(Duration::from_secs(1)).await;
     scene.contest(first, soon()).await;
 }
@@ -161,7 +161,7 @@ async fn late_grants(scene: &mut Scene, with_fault: bool) {
 
 async fn late_write(scene: &mut Scene, with_fault: bool) {
     let first = scene.acquire(ONE, once()).await.unwrap();
-    assert!(!scene.remaining(first).is_zero(), "1 checks, and sends");
+    assert!(!scene.remaining(first).is_zero(), "client 1 holds the lock");
     if !with_fault {
         scene.write(first);
     }
@@ -173,7 +173,7 @@ async fn late_write(scene: &mut Scene, with_fault: bool) {
     }
 }
 
-/// C's clock runs too fast by so much, or 1's too slow, and 2 asks when 1 has next to nothing left.
+/// Speeds up C's clock by `ppm`, then has client 2 try just before client 1's validity ends.
 async fn rate(scene: &mut Scene, ppm: i32) {
     scene.divide().await;
     scene.cluster.set_clock_rate(scene.c(), ppm);

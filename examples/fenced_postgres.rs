@@ -1,16 +1,16 @@
-//! Why a lock alone does not protect data, and what does: a bank transfer in PostgreSQL.
+//! Protects a bank transfer in PostgreSQL with a fencing token.
 //!
-//! The holder stands still for longer than its lock lives. Another acquires, and transfers. The first
-//! wakes up and goes on, but its fencing token is smaller, so its transaction is refused.
+//! Client 1 pauses until its lock expires. Client 2 acquires the lock and makes a transfer. When
+//! client 1 resumes, its transaction is rejected because its token is stale.
 //!
-//! `DATABASE_URL=postgres://user:password@host/database cargo run --features postgres --example
-//! fenced_postgres`. It creates the table of the fences, and one of its own for the time it runs.
-#![allow(clippy::print_stdout, reason = "it shows what happens")]
-#![allow(clippy::disallowed_methods, reason = "the task of the connection ends with the process")]
+//! Set `DATABASE_URL` and run `cargo run --features postgres --example fenced_postgres`. The
+//! example creates the `quorumlock_fence` table and a temporary table of accounts.
+#![allow(clippy::print_stdout, reason = "the example prints its progress")]
+#![allow(clippy::disallowed_methods, reason = "the connection task ends with the process")]
 use std::{env, error::Error, time::Duration};
 
 use quorumlock::{
-    FencedGuard, FencingToken, LockOptions, Redlock,
+    FencedGuard, FencingToken, LockOptions, Locker,
     fenced::postgres::{
         CheckError, MIGRATION, check,
         tokio_postgres::{self, Client, NoTls},
@@ -29,39 +29,41 @@ const GIVE: &str = "UPDATE accounts SET balance = balance + $1 WHERE name = 'bob
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let url = env::var("DATABASE_URL").map_err(|_| "DATABASE_URL names no database")?;
+    let url = env::var("DATABASE_URL").map_err(|_| "set DATABASE_URL to a PostgreSQL URL")?;
     let (mut database, connection) = tokio_postgres::connect(&url, NoTls).await?;
     tokio::spawn(connection);
     database.batch_execute(MIGRATION).await?;
     database.batch_execute(ACCOUNTS).await?;
-    // A fence outlives a run, and masters that are new begin to count anew.
+    // Each run starts new lock servers, so discard the token stored by the previous run.
     database.execute("DELETE FROM quorumlock_fence WHERE resource = 'example:bank'", &[]).await?;
 
     let mut masters = Masters::start(3)?;
-    println!("masters: {}\n", masters.what());
+    println!("Servers: {}\n", masters.description());
     let (first, second) = (connect(&masters).await?, connect(&masters).await?);
 
-    let early = acquire("the first", &first).await?;
-    println!("the first sees 100 at alice's, and its process stands still");
+    let early = acquire("Client 1", &first).await?;
+    println!("Client 1 reads Alice's balance of 100, then pauses until its lock expires.");
     tokio::time::sleep(TTL.saturating_mul(2)).await;
 
-    let late = acquire("the second", &second).await?;
+    let late = acquire("Client 2", &second).await?;
     transfer(&mut database, 70, late.token()).await?;
-    println!("the second transfers 70 from alice to bob");
+    println!("Client 2 transfers 70 from Alice to Bob.");
 
-    println!("the first wakes up, its lock is lost: {}", early.is_lost());
+    assert!(early.is_lost());
+    println!("Client 1 resumes and attempts the same transfer without checking its lock.");
     match transfer(&mut database, 70, early.token()).await {
-        Err(error) if error.is_stale() => println!("its transfer is refused: {error}"),
-        other => return Err(format!("transferred twice, or nothing is known: {other:?}").into()),
+        Err(error) if error.is_stale() => println!("The transfer is rejected: {error}"),
+        Err(error) => return Err(error.into()),
+        Ok(()) => return Err("the stale transfer was accepted".into()),
     }
     for row in database.query("SELECT name, balance FROM accounts ORDER BY name", &[]).await? {
-        println!("{} has {}", row.try_get::<_, &str>(0)?, row.try_get::<_, i64>(1)?);
+        println!("Balance of {}: {}", row.try_get::<_, &str>(0)?, row.try_get::<_, i64>(1)?);
     }
     late.release().await?;
     if masters.kill_minority() {
-        println!("\none of the masters is killed; tokens grow all the same");
+        println!("\nKilled one lock server. Tokens keep increasing:");
     }
-    acquire("the first", &first).await?.release().await?;
+    acquire("Client 1", &first).await?.release().await?;
     Ok(())
 }
 
@@ -73,17 +75,21 @@ async fn transfer(on: &mut Client, amount: i64, token: FencingToken) -> Result<(
     Ok(transaction.commit().await?)
 }
 
-async fn connect(masters: &Masters) -> Result<Redlock, Box<dyn Error>> {
-    let builder = Redlock::builder();
+async fn connect(masters: &Masters) -> Result<Locker, Box<dyn Error>> {
+    let builder = Locker::builder();
     Ok(match masters.simulated() {
         None => builder.nodes(masters.urls()).connect().await?,
         Some(cluster) => builder.sim(cluster).connect().await?,
     })
 }
 
-async fn acquire(who: &str, redlock: &Redlock) -> Result<FencedGuard, Box<dyn Error>> {
+async fn acquire(who: &str, locker: &Locker) -> Result<FencedGuard, Box<dyn Error>> {
     let options = LockOptions::new().ttl(TTL).without_renewal();
-    let guard = redlock.acquire_fenced_with("bank", options).await?;
-    println!("{who} holds the lock with token {} for {:.1?}", guard.token(), guard.remaining());
+    let guard = locker.acquire_fenced_with("bank", options).await?;
+    println!(
+        "{who} acquires the lock with token {}, valid for {:.1?}.",
+        guard.token(),
+        guard.remaining()
+    );
     Ok(guard)
 }

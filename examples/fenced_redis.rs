@@ -1,15 +1,15 @@
-//! Why a lock alone does not protect data, and what does: a transfer between two accounts in Redis.
+//! Protects an account balance in Redis with a fencing token.
 //!
-//! The holder stands still for longer than its lock lives. Another acquires, and writes. The first wakes
-//! up and writes too, but its fencing token is smaller, so the resource refuses it.
+//! Alice pauses until her lock expires. Bob acquires the lock and updates the balance. When Alice
+//! resumes, her write is rejected because her token is stale.
 //!
-//! `cargo run --example fenced_redis`. The masters are real where there is a server on the PATH; the
-//! accounts then are in Redis as well, and in memory otherwise.
-#![allow(clippy::print_stdout, reason = "it shows what happens")]
+//! Run with `cargo run --example fenced_redis`. If neither Redis, Valkey nor Docker is available,
+//! the servers are simulated and the balance is kept in memory.
+#![allow(clippy::print_stdout, reason = "the example prints its progress")]
 use std::{error::Error, time::Duration};
 
 use quorumlock::{
-    FencedGuard, FencingToken, LockOptions, Redlock,
+    FencedGuard, FencingToken, LockOptions, Locker,
     fenced::{memory::Resources, redis::Fence},
     fred::{clients::Client, interfaces::ClientLike as _, types::config::Config},
 };
@@ -20,7 +20,7 @@ use masters::Masters;
 
 const TTL: Duration = Duration::from_millis(600);
 
-/// Where the balance is. It looks at the token in the same step in which it writes.
+/// A store that checks the token and writes the balance atomically.
 enum Accounts {
     Redis(Fence, Client),
     Memory(Resources<String>),
@@ -39,7 +39,8 @@ impl Accounts {
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let mut masters = Masters::start(3)?;
-    // Not one of the masters: what is protected is somewhere else. Here they are as good as any.
+    // For brevity, the balance is stored on one of the lock servers. Real data would live
+    // elsewhere.
     let accounts = match masters.urls().first() {
         Some(url) => {
             let client = Client::new(Config::from_url(url)?, None, None, None);
@@ -48,42 +49,46 @@ async fn main() -> Result<(), Box<dyn Error>> {
         }
         None => Accounts::Memory(Resources::new()),
     };
-    println!("masters: {}\n", masters.what());
+    println!("Servers: {}\n", masters.description());
     let (alice, bob) = (connect(&masters).await?, connect(&masters).await?);
 
-    let of_alice = acquire("alice", &alice).await?;
-    println!("alice reads a balance of 100, and her process stands still");
+    let alice_guard = acquire("Alice", &alice).await?;
+    println!("Alice reads a balance of 100, then pauses until her lock expires.");
     tokio::time::sleep(TTL.saturating_mul(2)).await;
 
-    let of_bob = acquire("bob", &bob).await?;
-    accounts.set("50", of_bob.token()).await?;
-    println!("bob takes 50 and writes a balance of 50");
+    let bob_guard = acquire("Bob", &bob).await?;
+    accounts.set("50", bob_guard.token()).await?;
+    println!("Bob withdraws 50 and writes a balance of 50.");
 
-    println!("alice wakes up, her lock is lost: {}. She does not look", of_alice.is_lost());
-    println!("alice takes 70 from her 100, and writes a balance of 30");
-    match accounts.set("30", of_alice.token()).await {
-        Ok(()) => return Err("bob's withdrawal was overwritten".into()),
-        Err(refused) => println!("refused: {refused}"),
+    assert!(alice_guard.is_lost());
+    println!("Alice resumes without checking her lock, withdraws 70 and writes a balance of 30.");
+    match accounts.set("30", alice_guard.token()).await {
+        Ok(()) => return Err("Bob's withdrawal was overwritten".into()),
+        Err(error) => println!("The write is rejected: {error}"),
     }
-    of_bob.release().await?;
+    bob_guard.release().await?;
     if masters.kill_minority() {
-        println!("\none of the masters is killed; tokens grow all the same");
+        println!("\nKilled one lock server. Tokens keep increasing:");
     }
-    acquire("alice", &alice).await?.release().await?;
+    acquire("Alice", &alice).await?.release().await?;
     Ok(())
 }
 
-async fn connect(masters: &Masters) -> Result<Redlock, Box<dyn Error>> {
-    let builder = Redlock::builder();
+async fn connect(masters: &Masters) -> Result<Locker, Box<dyn Error>> {
+    let builder = Locker::builder();
     Ok(match masters.simulated() {
         None => builder.nodes(masters.urls()).connect().await?,
         Some(cluster) => builder.sim(cluster).connect().await?,
     })
 }
 
-async fn acquire(who: &str, redlock: &Redlock) -> Result<FencedGuard, Box<dyn Error>> {
+async fn acquire(who: &str, locker: &Locker) -> Result<FencedGuard, Box<dyn Error>> {
     let options = LockOptions::new().ttl(TTL).without_renewal();
-    let guard = redlock.acquire_fenced_with("account:7", options).await?;
-    println!("{who} holds the lock with token {} for {:.1?}", guard.token(), guard.remaining());
+    let guard = locker.acquire_fenced_with("account:7", options).await?;
+    println!(
+        "{who} acquires the lock with token {}, valid for {:.1?}.",
+        guard.token(),
+        guard.remaining()
+    );
     Ok(guard)
 }

@@ -1,24 +1,33 @@
-//! A lock over five masters, two of which die while it is in use.
+//! Acquires and releases a lock on five servers, then kills two of them and locks again.
 //!
-//! `cargo run --example quickstart [-- --nodes redis://a,redis://b,redis://c]`
-#![allow(clippy::print_stdout, reason = "it shows what happens")]
-use std::{error::Error, time::Duration};
+//! Run with `cargo run --example quickstart`. To use existing servers, append
+//! `-- --nodes redis://a,redis://b,redis://c`. Those servers are never killed.
+#![allow(clippy::print_stdout, clippy::print_stderr, reason = "the example prints its progress")]
+use std::{error::Error, process::ExitCode, time::Duration};
 
-use quorumlock::{ConnectError, LockGuard, LockOptions, Redlock};
+use quorumlock::{ConnectError, LockGuard, LockOptions, Locker};
 
 #[path = "support/masters.rs"]
 mod masters;
 use masters::Masters;
 
 #[tokio::main]
-async fn main() -> Result<(), Box<dyn Error>> {
+async fn main() -> ExitCode {
+    if let Err(error) = run().await {
+        eprintln!("error: {error}");
+        return ExitCode::FAILURE;
+    }
+    ExitCode::SUCCESS
+}
+
+async fn run() -> Result<(), Box<dyn Error>> {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let mut masters = match args.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         [] => Masters::start(5)?,
         ["--nodes", urls] => Masters::given(urls.split(',').map(str::to_owned).collect()),
         _ => return Err("usage: quickstart [--nodes redis://a,redis://b,redis://c]".into()),
     };
-    println!("masters: {}", masters.what());
+    println!("Servers: {}", masters.description());
     tokio::select! {
         shown = show(&mut masters) => shown,
         _ = tokio::signal::ctrl_c() => Ok(()),
@@ -26,52 +35,57 @@ async fn main() -> Result<(), Box<dyn Error>> {
 }
 
 async fn show(masters: &mut Masters) -> Result<(), Box<dyn Error>> {
-    // Two clients, as two replicas of a service would be.
-    let ours = connect(masters).await?;
-    let theirs = connect(masters).await?;
+    // The two clients stand for two replicas of a service.
+    let locker_a = connect(masters).await?;
+    let locker_b = connect(masters).await?;
 
-    println!("\n1. acquire \"orders:42\": a majority of the masters has to grant it");
+    println!("\n1. Client A acquires \"orders:42\" as soon as a majority of the servers grant it.");
     let options = LockOptions::new().ttl(Duration::from_secs(10));
-    let mut guard = ours.acquire_with("orders:42", options).await?;
+    let mut guard = locker_a.acquire_with("orders:42", options).await?;
     print(&mut guard);
 
-    println!("\n2. a second client tries once");
-    match theirs.try_acquire("orders:42").await {
-        Ok(_) => return Err("granted twice".into()),
-        Err(refused) => println!("   refused: {refused}"),
+    println!("\n2. Client B tries to acquire the same lock.");
+    match locker_b.try_acquire("orders:42").await {
+        Ok(_) => return Err("both clients acquired the lock".into()),
+        Err(error) => println!("   Refused, as expected: {error}"),
     }
 
-    println!("\n3. release; then the second client gets it");
+    println!("\n3. Client A releases the lock, and client B acquires it.");
     guard.release().await?;
-    let mut guard = theirs.acquire("orders:42").await?;
+    let mut guard = locker_b.acquire("orders:42").await?;
     print(&mut guard);
-    drop(guard); // Releases as well, in the background.
+    drop(guard); // Dropping a guard releases the lock in the background.
 
     if masters.kill_minority() {
-        println!("\n4. two masters were killed; acquire \"orders:43\"");
-        let mut guard = ours.acquire("orders:43").await?;
+        println!(
+            "\n4. Two servers are killed. Client A acquires \"orders:43\" on the other three."
+        );
+        let mut guard = locker_a.acquire("orders:43").await?;
         print(&mut guard);
         guard.release().await?;
 
-        println!("\n5. what the first client knows of each master");
-        for status in ours.nodes() {
+        println!("\n5. Client A reports the state of each server.");
+        for status in locker_a.nodes() {
             println!("   {}: {}", status.node, status.state);
         }
     }
-    let left = tokio::join!(ours.shutdown(), theirs.shutdown());
-    println!("\ndone: connections closed, releases not yet answered: {left:?}");
+    let (a, b) = tokio::join!(locker_a.shutdown(), locker_b.shutdown());
+    println!("\nBoth clients have shut down.");
+    if !a.unanswered.is_empty() || !b.unanswered.is_empty() {
+        println!("Any locks left on unreachable servers expire with their TTL.");
+    }
     Ok(())
 }
 
-async fn connect(masters: &Masters) -> Result<Redlock, ConnectError> {
+async fn connect(masters: &Masters) -> Result<Locker, ConnectError> {
     match masters.simulated() {
-        None => Redlock::connect(masters.urls()).await,
-        Some(cluster) => Redlock::builder().sim(cluster).connect().await,
+        None => Locker::connect(masters.urls()).await,
+        Some(cluster) => Locker::builder().sim(cluster).connect().await,
     }
 }
 
 fn print(guard: &mut LockGuard) {
-    println!("   ours for {:.3?}, as owner {}", guard.remaining(), guard.owner_id());
+    println!("   Acquired: valid for {:.1?}, owner ID {}", guard.remaining(), guard.owner_id());
     for report in &guard.nodes() {
         println!("   {report}");
     }

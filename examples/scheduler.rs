@@ -1,27 +1,28 @@
-//! A scheduler with three replicas of which one is in charge. It is killed, and another takes over.
+//! Elects a leader among three scheduler replicas. When the leader is killed, another takes over.
 //!
-//! `cargo run --example scheduler`. Servers and time are simulated.
-#![allow(clippy::print_stdout, reason = "it shows what happens")]
+//! Run with `cargo run --example scheduler`. Servers and time are simulated.
+#![allow(clippy::print_stdout, reason = "the example prints its progress")]
 use std::{error::Error, ops::ControlFlow, time::Duration};
 
 use futures::future::join_all;
-use quorumlock::{FencedGuard, LeadError, Redlock, sim::SimCluster};
+use quorumlock::{FencedGuard, LeadError, Locker, sim::SimCluster};
 use tokio::time::{Instant, sleep};
 
-/// One replica, which nothing tells that it is simulated. Leaves after it has led for five seconds.
-async fn replica(name: &str, redlock: &Redlock, started: Instant) -> Result<(), LeadError> {
-    let say = |what: &str| println!("[{:>6.3} s] {name} {what}", started.elapsed().as_secs_f64());
-    let lead = redlock.lead("scheduler", async |term: &mut FencedGuard| {
-        say(&format!("leads, with token {}", term.token()));
+/// Runs one replica, which steps down after five seconds as the leader.
+async fn replica(name: &str, locker: &Locker, started: Instant) -> Result<(), LeadError> {
+    let log =
+        |message: &str| println!("[{:>6.3} s] {name} {message}", started.elapsed().as_secs_f64());
+    let lead = locker.lead("scheduler", async |term: &mut FencedGuard| {
+        log(&format!("became the leader with token {}", term.token()));
         for job in 1..=5 {
-            // What a job writes to should refuse smaller tokens: see `fenced`.
+            // A real job should send the token with its writes. See the `fenced` module.
             sleep(Duration::from_secs(1)).await;
-            say(&format!("has started job {job}"));
+            log(&format!("started job {job}"));
         }
         ControlFlow::Break(())
     });
     lead.await?;
-    say("has left, and the next one leads at once");
+    log("stepped down");
     Ok(())
 }
 
@@ -30,25 +31,25 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let (started, cluster, mut replicas) = (Instant::now(), SimCluster::new(3), Vec::new());
     for name in ["a", "b", "c"] {
         let process = cluster.client();
-        let redlock = Redlock::builder().sim_client(&process).identity(name).connect().await?;
-        replicas.push((name, process, redlock));
+        let locker = Locker::builder().sim_client(&process).identity(name).connect().await?;
+        replicas.push((name, process, locker));
     }
-    let all = replicas.iter().map(|(name, process, redlock)| {
-        process.run(replica(name, redlock, started)) // `None` if it was killed
+    let all = replicas.iter().map(|(name, process, locker)| {
+        process.run(replica(name, locker, started)) // Returns `None` if the process is killed.
     });
-    let trouble = async {
+    let faults = async {
         sleep(Duration::from_millis(3_700)).await;
-        for (name, process, redlock) in &replicas {
-            let leader = redlock.holder("scheduler").await?;
+        for (name, process, locker) in &replicas {
+            let leader = locker.holder("scheduler").await?;
             if leader.is_some_and(|leader| leader.identity() == *name) {
-                println!("({name} is killed)");
+                println!("[{:>6.3} s] killing {name}", started.elapsed().as_secs_f64());
                 process.kill();
             }
         }
         Ok::<_, Box<dyn Error>>(())
     };
-    let (ended, trouble) = tokio::join!(join_all(all), trouble);
-    trouble?;
+    let (ended, faults) = tokio::join!(join_all(all), faults);
+    faults?;
     assert_eq!(ended.into_iter().flatten().collect::<Result<Vec<_>, _>>()?.len(), 2);
     Ok(())
 }

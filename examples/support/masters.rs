@@ -1,4 +1,4 @@
-//! Five masters for an example: from a server on the PATH, or else in Docker, or else simulated.
+//! Starts servers for the examples. Tries a local binary, then Docker, then the simulator.
 
 #![allow(clippy::disallowed_methods, reason = "starting servers may block")]
 
@@ -14,13 +14,13 @@ use std::{
 
 use quorumlock::sim::SimCluster;
 
-const HOW_TO_GET_REAL_ONES: &str = "for real ones install a server (Debian, Ubuntu: apt-get install \
-    redis-server; macOS: brew install redis), or name masters with --nodes \
-    redis://…,redis://…,redis://…";
+const INSTALL_HINT: &str = "To use real servers, install Redis: \
+    `apt-get install redis-server` (Debian, Ubuntu) or \
+    `brew install redis` (macOS).";
 
-/// Masters that live as long as this value. Those given by URL are not ours to stop.
+/// A set of servers. Dropping it stops the servers that it started.
 pub(crate) struct Masters {
-    what: String,
+    description: String,
     urls: Vec<String>,
     running: Vec<Running>,
 }
@@ -32,21 +32,21 @@ enum Running {
 }
 
 impl Masters {
-    /// Masters that are there already.
+    /// Uses existing servers.
     pub(crate) fn given(urls: Vec<String>) -> Self {
-        Self { what: "the given ones".to_owned(), urls, running: Vec::new() }
+        Self { description: "specified with --nodes".to_owned(), urls, running: Vec::new() }
     }
 
-    /// Starts `count` masters on free ports of 127.0.0.1, or simulates them.
+    /// Starts `count` servers on free loopback ports, or simulates them.
     pub(crate) fn start(count: usize) -> Result<Self, Box<dyn Error>> {
         let servers = ["redis-server", "valkey-server"];
         let server = servers.into_iter().find(|server| works(server, "--version"));
         let mut masters = Self::given(Vec::new());
         let started = match server {
             Some(server) => masters.start_processes(server, count),
-            // Unlike `--version`, this asks the daemon.
+            // Unlike `--version`, this checks that the daemon is running.
             None if works("docker", "version") => masters.start_containers(count),
-            None => Err("there is no Docker".into()),
+            None => Err("Docker is not available".into()),
         };
         match started {
             Ok(()) => Ok(masters),
@@ -56,7 +56,7 @@ impl Masters {
     }
 
     fn start_processes(&mut self, server: &str, count: usize) -> Result<(), Box<dyn Error>> {
-        self.what = format!("{count} processes of {server}, on loopback ports");
+        self.description = format!("{count} local {server} processes");
         for _ in 0..count {
             let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
             self.running.push(Running::Process(start_process(server, port)?));
@@ -67,7 +67,7 @@ impl Masters {
 
     fn start_containers(&mut self, count: usize) -> Result<(), Box<dyn Error>> {
         let image = env::var("QUORUMLOCK_IMAGE").unwrap_or_else(|_| "redis:7".to_owned());
-        self.what = format!("{count} containers of {image}");
+        self.description = format!("{count} Docker containers running {image}");
         for _ in 0..count {
             let (container, address) = start_container(&image)?;
             self.running.push(Running::Container(container));
@@ -77,30 +77,30 @@ impl Masters {
     }
 
     fn simulate(count: usize, why: &str) -> Self {
-        let what = format!(
-            "{count} SIMULATED ones, since there is no redis-server or valkey-server on the PATH, \
-             and {why}; {HOW_TO_GET_REAL_ONES}"
+        let description = format!(
+            "{count} simulated nodes, because neither redis-server nor valkey-server is on the PATH \
+             and {why}.\n{INSTALL_HINT}"
         );
         let cluster = SimCluster::new(count);
         let running = (0..count).map(|node| Running::Simulated(cluster.clone(), node)).collect();
-        Self { what, urls: Vec::new(), running }
+        Self { description, urls: Vec::new(), running }
     }
 
     fn wait_for_all(&self) -> Result<(), Box<dyn Error>> {
         self.urls.iter().try_for_each(|url| wait_for(url.trim_start_matches("redis://")))
     }
 
-    /// What they are.
-    pub(crate) fn what(&self) -> &str {
-        &self.what
+    /// Returns a description of the servers.
+    pub(crate) fn description(&self) -> &str {
+        &self.description
     }
 
-    /// Where they are.
+    /// Returns the server URLs. Simulated servers have none.
     pub(crate) fn urls(&self) -> &[String] {
         &self.urls
     }
 
-    /// The cluster that stands in for them, where there is nothing to start them with.
+    /// Returns the simulated cluster, if the servers are simulated.
     pub(crate) fn simulated(&self) -> Option<&SimCluster> {
         self.running.iter().find_map(|running| match running {
             Running::Simulated(cluster, _) => Some(cluster),
@@ -108,7 +108,8 @@ impl Masters {
         })
     }
 
-    /// Kills the largest number of masters that is no majority; `false` if they are not ours.
+    /// Kills the largest possible minority of the servers started here. Returns whether any were
+    /// killed.
     pub(crate) fn kill_minority(&mut self) -> bool {
         let minority = self.running.len().saturating_sub(1) / 2;
         self.running.drain(..minority).for_each(stop);
@@ -144,10 +145,10 @@ fn start_container(image: &str) -> Result<(String, String), Box<dyn Error>> {
 fn docker(args: &[&str]) -> Result<String, Box<dyn Error>> {
     let output = Command::new("docker").args(args).output()?;
     if !output.status.success() {
-        let told = String::from_utf8_lossy(&output.stderr);
-        // Behind it is a hint about `--help`.
-        let told = told.lines().rfind(|line| line.starts_with("docker: ")).unwrap_or(&told);
-        return Err(format!("`docker {}` failed: {}", args.join(" "), told.trim()).into());
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        // Keep the error line and drop the `--help` hint that follows it.
+        let stderr = stderr.lines().rfind(|line| line.starts_with("docker: ")).unwrap_or(&stderr);
+        return Err(format!("`docker {}` failed: {}", args.join(" "), stderr.trim()).into());
     }
     Ok(String::from_utf8(output.stdout)?.trim().to_owned())
 }
@@ -159,7 +160,7 @@ fn wait_for(address: &str) -> Result<(), Box<dyn Error>> {
         }
         thread::sleep(Duration::from_millis(50));
     }
-    Err(format!("the master at {address} does not answer").into())
+    Err(format!("the server at {address} did not reply to PING").into())
 }
 
 fn ping(address: &str) -> io::Result<[u8; 7]> {
@@ -171,7 +172,7 @@ fn ping(address: &str) -> io::Result<[u8; 7]> {
     Ok(pong)
 }
 
-/// Stopping is best effort: what is gone already needs none.
+/// Stops a server. Errors are ignored because it may already have exited.
 fn stop(running: Running) {
     match running {
         Running::Process(mut child) => {

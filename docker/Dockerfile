@@ -1,5 +1,6 @@
-# The command `quorumlock`, out of the folder into which cargo has installed it: see README.md.
-# There is no shell and nothing else to run. For `quorumlock run`, copy it from here into the image of the command.
+# Packages the `quorumlock` CLI from a `cargo install` root directory. See README.md.
+# The image has no shell or other programs. To use `quorumlock run`, copy the binary into your
+# application's image.
 FROM scratch
 COPY bin/quorumlock /quorumlock
 ENTRYPOINT ["/quorumlock"]

@@ -1,10 +1,10 @@
-/* Moves the wall clock of one process, for tests of what a clock jump does to a lock.
+/* Shifts the wall clock of one process, to test how clock jumps affect locks.
  *
- * Preloaded (LD_PRELOAD), it adds the milliseconds in the file that QUORUMLOCK_CLOCK names to what the
- * process reads from CLOCK_REALTIME, gettimeofday and time. The file holds one signed 64-bit number in
- * the machine's byte order and is mapped, so that whoever writes to it moves the clock at once.
- * Monotonic clocks, sleeping and timers are left alone. Without the variable, or if the file cannot be
- * mapped, every clock is the system's.
+ * When loaded with LD_PRELOAD, it adds an offset to CLOCK_REALTIME, gettimeofday and time.
+ * QUORUMLOCK_CLOCK names a file that holds the offset in milliseconds, as a native-endian signed
+ * 64-bit integer. The file is memory-mapped, so writes to it take effect immediately.
+ * Monotonic clocks, sleeps and timers are unaffected. If the variable is unset or the file cannot
+ * be mapped, no offset is applied.
  */
 #define _GNU_SOURCE
 #include <fcntl.h>
@@ -43,8 +43,8 @@ __attribute__((constructor)) static void map_offset(void)
     close(file);
 }
 
-/* The system call, and not the C library's function: looking that up may allocate, and an allocator
- * that reads the clock when it starts (jemalloc) would come back here. */
+/* Makes the system call directly. Looking up the libc function may allocate, and an allocator
+ * that reads the clock during initialization (jemalloc) would re-enter this function. */
 int clock_gettime(clockid_t clock, struct timespec *now)
 {
     int failed = (int)syscall(SYS_clock_gettime, clock, now);

@@ -1,15 +1,15 @@
-# A cluster to try: five independent masters. See README.md.
+# Five independent Redis servers for local development. See README.md.
 #
-#   docker compose up --detach --wait          durable masters on 127.0.0.1:7001 to 7005
-#   docker compose --profile volatile up -d    and three volatile ones on 7101 to 7103
-#   docker compose --profile fencing up -d     and PostgreSQL on 5433
+#   docker compose up --detach --wait          start durable nodes on 127.0.0.1:7001 to 7005
+#   docker compose --profile volatile up -d    also start volatile nodes on ports 7101 to 7103
+#   docker compose --profile fencing up -d     also start PostgreSQL on port 5433
 #
-# `docker-compose` from 1.28 on does the same, without `--wait`.
+# `docker-compose` 1.28 or later also works, but does not support `--wait`.
 version: "3.8"
 
 x-node: &node
   image: ${QUORUMLOCK_IMAGE:-redis:8}
-  # A node that comes back at once is what durable.conf is made for.
+  # A killed node stays down until you restart it.
   restart: "no"
   stop_grace_period: 5s
   healthcheck:
@@ -62,7 +62,7 @@ services:
     ports: ["127.0.0.1:7103:6379"]
     volumes: ["./volatile.conf:/etc/quorumlock/volatile.conf:ro"]
 
-  # The resource that refuses stale writers, for the example of fencing.
+  # The database for the `fenced_postgres` example.
   postgres:
     image: ${QUORUMLOCK_POSTGRES_IMAGE:-postgres:17}
     profiles: ["fencing"]

@@ -5,7 +5,7 @@ on:
     branches: [main]
   pull_request:
   schedule:
-    # Every night, also without a change of ours: advisories, toolchains and dependencies move.
+    # Run nightly to catch new advisories and changes in toolchains or dependencies.
     - cron: "17 3 * * *"
   workflow_dispatch:
 
@@ -13,7 +13,7 @@ permissions:
   contents: read
 
 concurrency:
-  # A newer push makes the older run moot; on main every commit keeps its result.
+  # A new push to a pull request cancels the run in progress. Runs on main are not interrupted.
   group: ci-${{ github.ref }}-${{ github.event_name }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
@@ -26,7 +26,7 @@ defaults:
     shell: bash
 
 jobs:
-  # What a contributor runs: the same script, and nothing that it does not set up by itself.
+  # Runs the same script that contributors run locally.
   ci:
     runs-on: ubuntu-latest
     timeout-minutes: 60
@@ -36,7 +36,7 @@ jobs:
       - run: rustup default stable
       - run: bash .ci/run
 
-  # `rust-version` is a promise to users, who compile the library and not its tests.
+  # `rust-version` applies to the library, not to its tests.
   msrv:
     runs-on: ubuntu-latest
     timeout-minutes: 20
@@ -61,8 +61,7 @@ jobs:
       - uses: actions/checkout@v4
       - uses: EmbarkStudios/cargo-deny-action@v2
 
-  # The lowest versions that Cargo.toml admits must compile too. Only those of our own
-  # dependencies: how honest theirs are is not for us to fix.
+  # Checks the lowest versions that Cargo.toml allows for direct dependencies.
   minimal-versions:
     runs-on: ubuntu-latest
     timeout-minutes: 20
@@ -71,7 +70,7 @@ jobs:
       - run: bash tests/run --install
       - run: .ci/minimal-versions
 
-  # The tests without a server run everywhere; clocks and timers differ between systems.
+  # Clocks and timers differ between platforms, so run the tests that need no server on each.
   os:
     strategy:
       fail-fast: false
@@ -83,9 +82,8 @@ jobs:
       - uses: actions/checkout@v4
       - run: cargo test --features sim --test it --test sim
 
-  # Every server line that we say we work with. `tests/run` takes the binary out of the image, so
-  # that the tests can start, freeze and kill servers as processes of their own. The images are
-  # the Debian 12 ones because their binaries need a C library no newer than the runner's.
+  # Tests the supported server versions. `tests/run` extracts the binary from each image so that
+  # tests can start, pause and kill it. Debian 12 binaries are compatible with the runner's glibc.
   servers:
     strategy:
       fail-fast: false
@@ -108,7 +106,7 @@ jobs:
       - uses: actions/checkout@v4
       - run: .ci/run --full
 
-  # What is about to break us: the next compiler, and dependencies newer than the lock file's.
+  # Detects upcoming breakage from the nightly compiler and the latest dependency versions.
   nightly:
     if: github.event_name != 'push' && github.event_name != 'pull_request'
     runs-on: ubuntu-latest
@@ -121,9 +119,9 @@ jobs:
       - run: cargo update
       - run: tests/run
       - run: SEED=$RANDOM CHAOS_SECONDS=900 cargo test --all-features --test chaos
-      # The documentation as docs.rs builds it.
+      # Build the documentation with the docs.rs configuration.
       - run: cargo doc --no-deps --all-features
         env:
           RUSTDOCFLAGS: --cfg docsrs -D warnings
-      # A test that fails once in twenty is a bug in it or in us.
+      # Repeat the tests to detect intermittent failures.
       - run: for run in {1..20}; do echo "run $run"; tests/run --test redis --test hosted; done

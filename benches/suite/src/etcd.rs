@@ -25,7 +25,7 @@ pub fn setting(tasks: usize) -> String {
 }
 
 pub fn contended() -> String {
-    format!("{CONTENDERS} tasks want one lock")
+    format!("{CONTENDERS} tasks contend for one lock")
 }
 
 pub fn run(plan: Plan, book: &mut Book) {

@@ -25,14 +25,14 @@ pub fn versions() -> Vec<String> {
     let server = server.split(' ').find_map(|word| word.strip_prefix("v=").map(str::to_owned));
     let mut versions = vec![
         format!("quorumlock {}", locked("quorumlock")),
-        format!("Redis {}, nothing kept on disk", server.unwrap_or_else(|| "unknown".to_owned())),
+        format!("Redis {}, persistence disabled", server.unwrap_or_else(|| "unknown".to_owned())),
     ];
     let libraries = ["fred", "rslock", "redis", "distributed-lock-redis", "tokio"];
     versions.extend(libraries.iter().map(|name| format!("{name} {}", locked(name))));
     if cfg!(feature = "etcd") {
         let etcd = output("etcd", "--version");
         let etcd = etcd.lines().next().unwrap_or_default().replace(" Version:", "");
-        versions.push(format!("{etcd}, which writes to disk before it answers"));
+        versions.push(format!("{etcd}, which writes to disk before replying"));
         versions.push(format!("etcd-client {}", locked("etcd-client")));
     }
     versions

@@ -18,11 +18,10 @@ const HEAD: &str = "\
 
 <!-- Written by benches/run; change benches/suite/src/report.rs instead. -->
 
-What a lock costs, beside other libraries.
-Each figure is a median; *× name* is our figure over that library's, measured in turn in the same run.
-The ratios say more than the figures, which are those of one machine.
-Servers and clients share its cores, and loopback has no latency.
-All are built with link-time optimization.
+This page compares quorumlock's latency, throughput and resource use with other libraries.
+Each figure is a median. A column headed *× name* is quorumlock's result divided by that library's, from the same run.
+Ratios are more meaningful than absolute figures, because servers and clients share one machine and use loopback.
+All libraries are built with link-time optimization.
 ";
 
 /// One table of the report.
@@ -50,7 +49,7 @@ enum Shows {
 pub fn write(book: &Book, plan: Plan, took: Duration, out: &Path) -> Result<(), Box<dyn Error>> {
     let mut text = HEAD.to_owned();
     let minutes = took.as_secs_f64() / 60.0;
-    let short = if plan == Plan::Full { "" } else { ", a short one for a look only" };
+    let short = if plan == Plan::Full { "" } else { " (shortened run, indicative only)" };
     writeln!(text, "\n- Machine: {}.", machine::describe())?;
     writeln!(text, "- Versions: {}.", machine::versions().join("; "))?;
     writeln!(text, "- Command: `benches/run`{short}; {minutes:.0} minutes.")?;
@@ -109,19 +108,22 @@ fn tables() -> [Table; 7] {
     let pairs = measure::PAIRS;
     let uncontended = Table {
         scenario: uncontended::NAME,
-        title: "A lock that nobody else wants",
-        about: "each task takes and releases a lock of its own. *Bare commands* are the same two scripts \
-                without a lock around them. rslock and distributed-lock-redis do not notice a server that \
-                forgot."
+        title: "Uncontended locks",
+        about: "each task acquires and releases its own lock, which counts as one *cycle*. \
+                Ratios compare throughput. *Bare commands* runs the same two scripts without the \
+                lock library. rslock and distributed-lock-redis do not detect data loss on a \
+                server."
             .to_owned(),
         rows: uncontended::MASTERS
             .into_iter()
-            .flat_map(|masters| uncontended::TASKS.map(|tasks| uncontended::setting(masters, tasks)))
+            .flat_map(|masters| {
+                uncontended::TASKS.map(|tasks| uncontended::setting(masters, tasks))
+            })
             .collect(),
         columns: vec![
-            ours("µs for lock and release", measure::P50),
-            of("with a token", measure::P50, Kind::Fenced),
-            ours("pairs a second", pairs),
+            ours("cycle latency, µs", measure::P50),
+            of("fenced, µs", measure::P50, Kind::Fenced),
+            ours("cycles/s", pairs),
             over("× rslock", pairs, rslock),
             over("× distributed-lock-redis", pairs, distributed),
             over("× bare commands", pairs, bare),
@@ -131,9 +133,9 @@ fn tables() -> [Table; 7] {
     let p50 = failing::P50_OVER_HEALTHY;
     let failing = Table {
         scenario: failing::NAME,
-        title: "Nodes that fail",
-        about: "how many times as long lock and release take as on five healthy servers, once the \
-                failure was noticed. A slow server answers 20 ms later."
+        title: "Node failures",
+        about: "cycle latency relative to five healthy servers, after the failure has been \
+                detected. A slow server delays each reply by 20 ms."
             .to_owned(),
         rows: failing::settings(),
         columns: vec![
@@ -144,43 +146,47 @@ fn tables() -> [Table; 7] {
     };
     let contention = Table {
         scenario: contention::NAME,
-        title: "One lock that many want",
-        about: "all want it again at once, and hold it for 1 ms, on five servers. A *fair share* is the \
-                time in which everybody has it once."
+        title: "Contended lock",
+        about: "each contender holds one shared lock on five servers for 1 ms, then immediately \
+                requests it again. A *round* is the time needed for every contender to hold the \
+                lock once."
             .to_owned(),
-        rows: contention::CELLS.map(|(processes, tasks)| contention::setting(processes, tasks)).into(),
+        rows: contention::CELLS
+            .map(|(processes, tasks)| contention::setting(processes, tasks))
+            .into(),
         columns: vec![
-            ours("handovers a second", contention::HANDOFFS),
-            ours("slowest 1 % of waits, fair shares", contention::OVER_FAIR),
-            ours("commands a node and handover", contention::COMMANDS),
-            of("rslock: handovers a second", contention::HANDOFFS, Kind::Rslock),
-            of("rslock: fair shares", contention::OVER_FAIR, Kind::Rslock),
+            ours("hand-offs/s", contention::HANDOFFS),
+            ours("wait p99, rounds", contention::OVER_FAIR),
+            ours("commands per node per hand-off", contention::COMMANDS),
+            of("rslock: hand-offs/s", contention::HANDOFFS, Kind::Rslock),
+            of("rslock: wait p99, rounds", contention::OVER_FAIR, Kind::Rslock),
         ],
     };
     let seconds = Duration::from_secs;
     let renewals = Table {
         scenario: renewals::NAME,
-        title: "Many locks that are held",
-        about: "renewed in the background, on five servers.".to_owned(),
+        title: "Renewal and memory",
+        about: "the cost of renewing many locks in the background, on five servers.".to_owned(),
         rows: vec![
             renewals::setting(10_000, seconds(10)),
             renewals::setting(100_000, seconds(30)),
             renewals::waiting(10_000),
         ],
         columns: vec![
-            ours("client, % of a core", renewals::CLIENT),
-            ours("bytes a lock", renewals::MEMORY),
+            ours("client CPU, % of a core", renewals::CLIENT),
+            ours("bytes per lock", renewals::MEMORY),
             ours("lost", renewals::LOST),
-            ours("bytes a waiting task", renewals::WAITER_MEMORY),
-            over("client × distributed-lock-redis", renewals::CLIENT, distributed),
+            ours("bytes per waiter", renewals::WAITER_MEMORY),
+            over("CPU × distributed-lock-redis", renewals::CLIENT, distributed),
         ],
     };
     let wide_area = Table {
         scenario: wide_area::NAME,
-        title: "Nodes in several regions",
+        title: "Multi-region latency",
         about: format!(
-            "simulated, with a server and clients in each region; ten clients want each lock, and hold it \
-             for 20 ms. Round trips are those of {}.",
+            "a simulation with one server and a share of the clients in each region. Up to \
+             ten clients contend for each lock and hold it for 20 ms. Round-trip times are \
+             from {}.",
             wide_area::SOURCE
         ),
         rows: wide_area::MAPS
@@ -203,17 +209,21 @@ fn on_etcd() -> Table {
     let tasks = uncontended::TASKS.map(etcd::setting).into_iter();
     Table {
         scenario: etcd::NAME,
-        title: "On etcd",
-        about: "the same on three members, beside etcd's lock service with a lease that is kept. Whoever has the \
-                lock that many want holds it for 1 ms."
+        title: "etcd",
+        about: "three members, compared with the throughput of etcd's lock service on a reused \
+                lease. The contended lock is held for 1 ms."
             .to_owned(),
         rows: tasks.chain([etcd::contended()]).collect(),
         columns: vec![
-            column("µs for lock and release", measure::P50, Shows::Of(OURS)),
-            column("pairs a second", measure::PAIRS, Shows::Of(OURS)),
+            column("cycle latency, µs", measure::P50, Shows::Of(OURS)),
+            column("cycles/s", measure::PAIRS, Shows::Of(OURS)),
             column("× lock service", measure::PAIRS, Shows::OursOver(etcd::SERVICE)),
-            column("handovers a second", contention::HANDOFFS, Shows::Of(OURS)),
-            column("handovers × lock service", contention::HANDOFFS, Shows::OursOver(etcd::SERVICE)),
+            column("hand-offs/s", contention::HANDOFFS, Shows::Of(OURS)),
+            column(
+                "hand-offs × lock service",
+                contention::HANDOFFS,
+                Shows::OursOver(etcd::SERVICE),
+            ),
         ],
     }
 }
@@ -224,12 +234,17 @@ fn profile() -> Table {
     let heads = ["quorumlock", "bare commands", "rslock"];
     Table {
         scenario: profile::NAME,
-        title: "What the client does for one of them",
-        about: "µs of processor time for lock and release, with one task on one server. For quorumlock this includes \
-                waking its I/O thread. quorumlock and the bare commands use fred, rslock uses redis-rs."
+        title: "Client CPU profile",
+        about: "CPU time per cycle in µs, with one task and one server. For quorumlock, this \
+                includes waking the I/O thread. quorumlock and the bare commands use fred; \
+                rslock uses redis-rs."
             .to_owned(),
         rows: profile::PARTS.map(|(part, _)| part.to_owned()).into(),
-        columns: heads.into_iter().zip(profile::KINDS).map(|(head, kind)| column(head, kind)).collect(),
+        columns: heads
+            .into_iter()
+            .zip(profile::KINDS)
+            .map(|(head, kind)| column(head, kind))
+            .collect(),
     }
 }
 
@@ -237,18 +252,19 @@ fn deployments() -> Table {
     let column = |head, metric, shows| Column { head, metric, shows };
     Table {
         scenario: deployments::NAME,
-        title: "Behind sentinels and in a Cluster",
-        about: "the same with one master of three, beside a plain server with as many replicas. After each vote \
-                a majority is asked who the master is; many tasks share a question."
+        title: "Sentinel and Cluster",
+        about: "uncontended locks on three-server deployments, compared with the latency of a \
+                standalone server with the same number of replicas. A majority confirms the \
+                master after each vote; concurrent tasks share that query."
             .to_owned(),
         rows: deployments::KINDS
             .into_iter()
             .flat_map(|kind| uncontended::TASKS.map(|tasks| deployments::setting(kind, tasks)))
             .collect(),
         columns: vec![
-            column("µs for lock and release", measure::P50, Shows::Of(OURS)),
-            column("× plain server", measure::P50, Shows::OursOver(deployments::PLAIN)),
-            column("pairs a second", measure::PAIRS, Shows::Of(OURS)),
+            column("cycle latency, µs", measure::P50, Shows::Of(OURS)),
+            column("× standalone", measure::P50, Shows::OursOver(deployments::PLAIN)),
+            column("cycles/s", measure::PAIRS, Shows::Of(OURS)),
         ],
     }
 }

@@ -9,7 +9,9 @@ const PACKAGED: [&str; 5] = ["docs", "README.md", "CHANGELOG.md", "LICENSE-MIT",
 
 fn pages() -> Vec<PathBuf> {
     let mut pages = files_under("docs");
-    pages.extend(["README.md", "CHANGELOG.md", "docker/README.md"].map(PathBuf::from));
+    pages.extend(
+        ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "docker/README.md"].map(PathBuf::from),
+    );
     pages
 }
 

@@ -253,7 +253,7 @@ fn deployments() -> Table {
     Table {
         scenario: deployments::NAME,
         title: "Sentinel and Cluster",
-        about: "uncontended locks on three-server deployments, compared with the latency of a \
+        about: "uncontended locks with Sentinel and Cluster, compared with the latency of a \
                 standalone server with the same number of replicas. A majority confirms the \
                 master after each vote; concurrent tasks share that query."
             .to_owned(),

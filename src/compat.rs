@@ -6,7 +6,7 @@ use std::{array, iter::Flatten};
 use crate::types::owner_id::OwnerId;
 
 /// A queue position in protocol v1, encoded in the first three digits of an owner ID.
-#[deprecated(note = "nobody waits on a seat any more")]
+#[deprecated(note = "seats are no longer used for waiting")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Seat(u16);
 
@@ -34,7 +34,7 @@ impl Seat {
 }
 
 /// A fixed-capacity list of seats.
-#[deprecated(note = "nobody waits on a seat any more")]
+#[deprecated(note = "seats are no longer used for waiting")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Seats([Option<Seat>; Self::MOST]);
 
@@ -72,7 +72,7 @@ const SEAT_AT: u32 = 116;
 
 impl OwnerId {
     /// Returns this ID with its first three digits replaced by `seat`.
-    #[deprecated(note = "an owner id says when its owner came")]
+    #[deprecated(note = "owner IDs now start with a timestamp instead of a seat")]
     #[must_use]
     pub fn on_seat(self, seat: Seat) -> Self {
         let [a, b, c] = seat.digits().map(u128::from);
@@ -80,7 +80,7 @@ impl OwnerId {
     }
 
     /// Returns the seat encoded in this ID, taking each hexadecimal digit modulo 10.
-    #[deprecated(note = "an owner id says when its owner came")]
+    #[deprecated(note = "owner IDs now start with a timestamp instead of a seat")]
     #[must_use]
     pub fn seat(self) -> Seat {
         let [high, low, ..] = self.bits().to_be_bytes().map(u16::from);

@@ -162,6 +162,10 @@ pub mod kleppmann;
 #[doc = include_str!("../README.md")]
 struct Readme;
 
+#[cfg(all(doctest, feature = "postgres", feature = "sim"))]
+#[doc = include_str!("../docs/guide.md")]
+struct Guide;
+
 pub use fred;
 
 #[cfg(feature = "etcd")]

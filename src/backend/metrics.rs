@@ -34,9 +34,9 @@ mod recorder {
     const NODE: &str = "quorumlock_node";
 
     pub(crate) fn describe() {
-        describe_histogram!(ACQUIRE_SECONDS, Unit::Seconds, "How long calls took to get a lock");
-        describe_gauge!(WAITERS, "Calls for a lock that are in progress");
-        describe_gauge!(HELD, "Locks that are held");
+        describe_histogram!(ACQUIRE_SECONDS, Unit::Seconds, "Duration of lock acquisitions");
+        describe_gauge!(WAITERS, "Acquisitions in progress");
+        describe_gauge!(HELD, "Locks currently held");
         describe_histogram!(HELD_SECONDS, Unit::Seconds, "How long locks were held");
         describe_counter!(LOST, "Locks that were lost");
         describe_gauge!(NODE, "How many clients see the node in this state");

@@ -72,7 +72,7 @@ impl NodeState {
             }
             Self::Connecting => Some(unreachable("not connected yet")),
             Self::Joining => {
-                Some(NodeFailure::NotAdmitted { why: "connected, and being looked at".to_owned() })
+                Some(NodeFailure::NotAdmitted { why: "inspection in progress".to_owned() })
             }
             Self::CatchingUp => Some(unreachable(NodeFailure::CATCHING_UP)),
             Self::Unresponsive => Some(NodeFailure::Unresponsive),
@@ -88,12 +88,12 @@ impl fmt::Display for NodeState {
             Self::Connecting => f.write_str("connecting"),
             Self::Joining => f.write_str("joining"),
             Self::Voting => f.write_str("voting"),
-            Self::CatchingUp => f.write_str("answering the releases that it missed"),
+            Self::CatchingUp => f.write_str("catching up on pending releases"),
             Self::Quarantined { until: Some(until), why } => {
                 let left = until.saturating_duration_since(Instant::now());
-                write!(f, "in quarantine for another {:.1} s: {why}", left.as_secs_f64())
+                write!(f, "quarantined for another {:.1} s: {why}", left.as_secs_f64())
             }
-            Self::Quarantined { until: None, why } => write!(f, "in quarantine: {why}"),
+            Self::Quarantined { until: None, why } => write!(f, "quarantined: {why}"),
             Self::Refused { why } => write!(f, "refused: {why}"),
             Self::Unresponsive => f.write_str("not responding"),
             Self::Unreachable { cause } => cause.fmt(f),
@@ -216,7 +216,7 @@ impl StatusReceiver {
 /// reads, and whoever reads slowly misses what came in between and never what came last.
 /// It does not keep a [`Locker`](crate::Locker) connected.
 #[derive(Debug)]
-#[must_use = "it tells only who asks for the next"]
+#[must_use = "events are only delivered when you call `next`"]
 pub struct NodeEvents {
     /// Those that may still change; first the one of which nothing was told for the longest time, so
     /// that one which changes all the time does not hide the others.

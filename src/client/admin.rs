@@ -42,7 +42,7 @@ impl Locker {
     /// ```
     pub async fn holder(&self, name: &str) -> Result<Option<Holder>, AcquireError> {
         check_name(name)?;
-        self.backend.holder(name).await
+        self.backend.holder(name).await.map_err(|error| error.context("read the holder of", name))
     }
 
     /// Returns the name and holder of every held lock, sorted by name.
@@ -153,7 +153,8 @@ impl Locker {
     pub async fn delete_completion(&self, key: &str) -> Result<bool, AcquireError> {
         check_name(key)?;
         self.check_open()?;
-        self.backend.delete_completion(key).await
+        let deleted: Result<bool, AcquireError> = self.backend.delete_completion(key).await;
+        deleted.map_err(|error| error.context("delete the completion record", key))
     }
 
     /// Checks the configuration of each node, in the order of [`nodes`](Self::nodes).

@@ -11,7 +11,7 @@ use crate::types::{error::AcquireError, options::LockOptions};
 pub enum LeadError {
     /// The arguments are invalid, or the [`Locker`] or its runtime was shut down. Contention and
     /// unavailable nodes do not cause this error; `lead` keeps waiting.
-    #[error("not elected any more: {0}")]
+    #[error("leader election stopped: {0}")]
     Acquire(#[from] AcquireError),
 }
 
@@ -73,15 +73,15 @@ impl Locker {
         loop {
             let mut guard: G = self.acquire_as(name, &options).await?;
             let fenced: &FencedGuard = guard.borrow();
-            tracing::info!(name, token = %fenced.token(), "leads");
+            tracing::info!(name, token = %fenced.token(), "became leader");
             let lease = fenced.lease();
             let ended = while_held(&lease, pin!(term(&mut guard))).await;
             // The term's future has been dropped, so it cannot overlap with the next leader.
             let released = guard.into().release().await;
             if ended.is_none() || released.is_err_and(|error| error.is_lost()) {
-                tracing::warn!(name, "has lost the lead");
+                tracing::warn!(name, "lost leadership");
             } else {
-                tracing::info!(name, "leads no more");
+                tracing::info!(name, "resigned leadership");
             }
             if let Some(ControlFlow::Break(value)) = ended {
                 return Ok(value);

@@ -137,7 +137,7 @@ impl LockGuard {
     /// it.
     #[must_use]
     pub fn lost_token(&self) -> CancellationToken {
-        self.lease.loss().listeners().lost.clone()
+        self.lease.loss().listeners().lost.child_token()
     }
 
     /// Waits until a renewal fails, and returns the remaining validity.
@@ -205,7 +205,14 @@ impl LockGuard {
     /// the keys.
     pub async fn extend(&mut self, ttl: Duration) -> Result<(), ExtendError> {
         let params = self.defaults.params(LockOptions::new().without_renewal().ttl(ttl))?;
-        self.lease.extend(params).await
+        let mut result: Result<(), ExtendError> = self.lease.extend(params).await;
+        if let Err(
+            ExtendError::Lost { nodes: Some(nodes) } | ExtendError::Inconclusive { nodes, .. },
+        ) = &mut result
+        {
+            nodes.set_context("extend", self.resource());
+        }
+        result
     }
 
     /// Releases the lock and waits for confirmation.
@@ -230,7 +237,12 @@ impl LockGuard {
         let hold = self.span.as_deref().and_then(Span::id);
         let span = tracing::debug_span!(parent: hold, "release", lock = self.resource());
         self.lease.loss().released();
-        self.lease.release().instrument(span).await
+        let mut result: Result<(), ReleaseError> = self.lease.release().instrument(span).await;
+        if let Err(ReleaseError::Lost { nodes } | ReleaseError::Unconfirmed { nodes }) = &mut result
+        {
+            nodes.set_context("confirm the release of", self.resource());
+        }
+        result
     }
 }
 

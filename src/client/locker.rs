@@ -196,7 +196,10 @@ impl Locker {
         let span = tracing::debug_span!("acquire", lock = name);
         let grant = self.backend.acquire(name, &params, G::IS_FENCED).instrument(span).await;
         waiting.ended(&grant);
-        Ok(G::new(grant?, Arc::clone(&self.defaults)))
+        Ok(G::new(
+            grant.map_err(|error| error.context("acquire", name))?,
+            Arc::clone(&self.defaults),
+        ))
     }
 
     pub(super) fn default_params(&self) -> Result<LockParams, OptionsError> {

@@ -239,7 +239,8 @@ impl Locker {
                     waited: elapsed,
                 };
                 let (ttl, drift) = (params.ttl, params.drift.over(params.ttl));
-                return Err(AcquireError::ValidityUsedUp { ttl, elapsed, drift, attempt });
+                return Err(AcquireError::ValidityUsedUp { ttl, elapsed, drift, attempt }
+                    .context("acquire", lost.resource()));
             }
             // Start over: reacquiring only the lost lock would violate the lock order.
             all.guards.clear();

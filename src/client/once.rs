@@ -30,16 +30,16 @@ pub enum Once<T> {
 #[non_exhaustive]
 pub enum OnceError<T, E> {
     /// The job did not start, because acquiring its lock or reading its completion record failed.
-    #[error("not begun: {0}")]
+    #[error("the job did not start: {0}")]
     Acquire(#[source] AcquireError),
     /// The job was cancelled because the lock was lost. The next call retries it.
-    #[error("the lock was lost, and the work under it was stopped")]
+    #[error("the operation was cancelled because the lock was lost")]
     Lost,
     /// The job returned an error. The next call retries it.
-    #[error("the work failed: {0}")]
+    #[error("the job failed: {0}")]
     Body(E),
     /// The job completed, but its completion record was not confirmed, so it may run again.
-    #[error("the work was done, but may be done again: {}", remembered(.nodes))]
+    #[error("the job succeeded, but may run again because too few nodes stored its completion record [{}]", remembered(.nodes))]
     NotRemembered {
         /// The job's result.
         value: T,
@@ -47,7 +47,7 @@ pub enum OnceError<T, E> {
         nodes: NodeReports,
     },
     /// The job completed, but the lock was lost, so another client may also have run it.
-    #[error("the work was done, but another may have done it, too: {error}")]
+    #[error("the job succeeded, but another client may also have run it: {error}")]
     Release {
         /// The job's result.
         value: T,

@@ -122,7 +122,7 @@ impl Locker {
                         .grant_failure()
                         .map_or(NodeOutcome::Pending, NodeOutcome::Failed),
                 };
-                let nodes: NodeReports = NodeReports(nodes.into_iter().map(report).collect());
+                let nodes: NodeReports = NodeReports::new(nodes.into_iter().map(report).collect());
                 let waited: Duration = self.clock.now().since(started);
                 return Err(AcquireError::NoQuorum(FailedAttempt {
                     quorum,

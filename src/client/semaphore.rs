@@ -77,7 +77,7 @@ impl Locker {
     ///
     /// See [`permit`](Self::permit).
     pub async fn try_permit(&self, name: &str, permits: usize) -> Result<LockGuard, AcquireError> {
-        check_count("the number of places", permits)?;
+        check_count("the number of permits", permits)?;
         check_name(name)?;
         // If the longest name is valid, all are.
         check_name(&lock_of(name, permits))?;

@@ -112,7 +112,7 @@ pub enum CheckError {
         presented: FencingToken,
     },
     /// The statement returned no row: a trigger or a rule of the table suppressed it.
-    #[error("the fencing token was not recorded: does the table have a trigger or a rule?")]
+    #[error("the fencing token was not recorded; check the fence table for triggers or rules")]
     NotRecorded,
     /// The statement failed.
     #[error("the fencing token could not be checked")]

@@ -121,7 +121,7 @@ impl State {
                 connection.open_at_server = false;
                 connection.unread.clear();
             });
-            self.reply(id, 0, Reply::Closed("the server ended"));
+            self.reply(id, 0, Reply::Closed("the server stopped"));
         }
     }
 

@@ -69,7 +69,7 @@ impl Node for SimNode {
             }
             Ok(Ok(Err(failure))) => Err(failure),
             Ok(Err(_)) => Err(no_answer("the connection was closed")),
-            Err(_) => Err(no_answer("no answer to the connection attempt")),
+            Err(_) => Err(no_answer("the connection attempt timed out")),
         }
     }
 }

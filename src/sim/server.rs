@@ -152,7 +152,7 @@ impl State {
         if number > 0 {
             self.reply(id, number, reply);
         } else {
-            self.note(|_| format!("doubled request executed: {reply:?}"));
+            self.note(|_| format!("duplicate request executed: {reply:?}"));
         }
     }
 

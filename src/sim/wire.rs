@@ -111,7 +111,7 @@ impl PendingReply {
             (Self::Holder(requested), Answer::Holder(holder)) if is_in_step => {
                 drop(requested.send(Ok(holder)));
             }
-            (requested, _) => requested.fail("a reply out of step"),
+            (requested, _) => requested.fail("a reply did not match its request"),
         }
     }
 

@@ -257,14 +257,16 @@ impl State {
         let is_request =
             is_call || matches!(request, Request::Inspect { .. } | Request::Mark { .. });
         if is_request && self.randomness(faults.lose_request) {
-            self.note(|state| format!("lost on the way to {}: {number}#{id}", state.name(node)));
+            self.note(|state| format!("dropped in transit to {}: {number}#{id}", state.name(node)));
             return;
         }
         let twice = is_call && self.randomness(faults.duplicate_request);
         let second = twice.then(|| request.clone());
         self.transport(Delivery::ToServer { connection: id, request, number });
         if let Some(request) = second {
-            self.note(|state| format!("twice on the way to {}: {number}#{id}", state.name(node)));
+            self.note(|state| {
+                format!("duplicated in transit to {}: {number}#{id}", state.name(node))
+            });
             self.transport(Delivery::ToServer { connection: id, request, number: 0 });
         }
     }
@@ -284,7 +286,9 @@ impl State {
             Reply::Hello(..) | Reply::Closed(_) => false,
         };
         if can_be_lost && self.randomness(faults.lose_reply) {
-            self.note(|state| format!("lost on the way from {}: {number}#{id}", state.name(node)));
+            self.note(|state| {
+                format!("dropped in transit from {}: {number}#{id}", state.name(node))
+            });
             return;
         }
         self.transport(Delivery::ToClient { connection: id, reply, number });

@@ -13,7 +13,9 @@ pub enum ConfigError {
         reason: String,
     },
     /// A standalone Redis server is required, but the configuration is for Sentinel or Cluster.
-    #[error("a node is one server that stands alone, not {found}")]
+    #[error(
+        "expected a standalone server, found {found}; use single_fred_config() with at least one seed address"
+    )]
     NotStandalone {
         /// The kind of deployment that was configured.
         found: &'static str,

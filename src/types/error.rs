@@ -47,16 +47,16 @@ impl FailedAttempt {
 
 impl fmt::Display for FailedAttempt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{} of {} nodes granted, {} needed (attempts: {}, waited: {:.1?}) [{}]",
-            self.nodes.done(),
-            self.nodes.as_slice().len(),
-            self.quorum,
-            self.attempts,
-            self.waited,
-            self.nodes
-        )
+        let Self { quorum, nodes, attempts, waited } = self;
+        write!(f, "[{nodes}]")?;
+        if *quorum > 1 {
+            write!(f, ", {quorum} of {} nodes needed", nodes.as_slice().len())?;
+        }
+        // Shorter times only reflect the round trip.
+        if *attempts > 1 || waited.as_millis() >= 100 {
+            write!(f, ", waited {:.1} s", waited.as_secs_f64())?;
+        }
+        Ok(())
     }
 }
 
@@ -86,14 +86,15 @@ impl fmt::Display for FailedAttempt {
 pub enum AcquireError {
     /// The lock is held, concurrent callers split the votes, or many tasks of this client are
     /// already queued for it. A retry may succeed.
-    #[error("held by another owner: {0}")]
+    #[error("{context}held by another owner {0}", context = .0.nodes.context)]
     Contended(FailedAttempt),
     /// Too few nodes could vote, because they are down, slow or quarantined.
-    #[error("too few nodes answered: {0}{advice}", advice = .0.advice())]
+    #[error("{context}too few nodes are available {0}{advice}", context = .0.nodes.context, advice = .0.advice())]
     NoQuorum(FailedAttempt),
     /// The lock was granted too late to have any validity left.
     #[error(
-        "validity used up: {elapsed:?} elapsed of ttl {ttl:?} with {drift:?} of drift: {attempt}"
+        "{}the lock expired during acquisition, which took {elapsed:.1?} of a {ttl:?} TTL with {drift:?} reserved \
+         for clock drift {attempt}; retry or raise the TTL", .attempt.nodes.context
     )]
     ValidityUsedUp {
         /// The requested TTL.
@@ -110,7 +111,7 @@ pub enum AcquireError {
     Options(#[from] OptionsError),
     /// The [`Locker`](crate::Locker) was shut down. Keys left by an interrupted attempt expire
     /// after their TTL.
-    #[error("the Locker was shut down")]
+    #[error("the client was shut down")]
     ShutDown,
     /// The tokio runtime on which the [`Locker`](crate::Locker) was created has shut down. Connect
     /// on a runtime that outlives the client.
@@ -157,6 +158,14 @@ impl AcquireError {
         }
     }
 
+    /// Names the failed action and its lock in the message.
+    pub(crate) fn context(mut self, action: &str, name: &str) -> Self {
+        if let Some(attempt) = self.attempt_mut() {
+            attempt.nodes.set_context(action, name);
+        }
+        self
+    }
+
     pub(crate) fn attempt_mut(&mut self) -> Option<&mut FailedAttempt> {
         match self {
             Self::Contended(attempt)
@@ -192,13 +201,13 @@ impl AcquireError {
 pub enum ExtendError {
     /// The lock is permanently lost, because its validity expired or its key is gone. Another
     /// client may hold it.
-    #[error("the lock is lost{}", DisplayNodes(.nodes))]
+    #[error("{}; stop using the protected resource", lost_before_extension(.nodes.as_ref()))]
     Lost {
         /// The outcome on each node, or `None` if the lock expired before a request was sent.
         nodes: Option<NodeReports>,
     },
     /// Too few nodes replied. The previous validity still applies, and a retry may succeed.
-    #[error("too few nodes answered, the lock is held for {remaining:?} more: {}", extended(.nodes))]
+    #[error("{}too few nodes replied [{}]; retry within the remaining {remaining:.1?}", .nodes.context, extended(.nodes))]
     Inconclusive {
         /// The remaining validity.
         remaining: Duration,
@@ -228,11 +237,10 @@ impl ExtendError {
     }
 }
 
-struct DisplayNodes<'a>(&'a Option<NodeReports>);
-
-impl fmt::Display for DisplayNodes<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.as_ref().map_or(Ok(()), |nodes| write!(f, ": {}", extended(nodes)))
+fn lost_before_extension(nodes: Option<&NodeReports>) -> String {
+    match nodes {
+        Some(nodes) => format!("{}the lock is lost [{}]", nodes.context, extended(nodes)),
+        None => "cannot extend: the lock is lost".to_owned(),
     }
 }
 
@@ -262,14 +270,14 @@ pub enum ReleaseError {
     /// The lock was already lost, so another holder may have run concurrently. Nodes report
     /// [`Missing`](crate::Answer::Missing) if the key expired or was deleted, and
     /// [`Taken`](crate::Answer::Taken) if it has another owner.
-    #[error("the lock was lost before its release: {}", released(.nodes))]
+    #[error("{}the lock was already lost, so another client may have held it [{}]", .nodes.context, released(.nodes))]
     Lost {
         /// The outcome on each node.
         nodes: NodeReports,
     },
     /// Too few nodes replied. The lock may block other clients until a background retry succeeds or
     /// its TTL expires.
-    #[error("release not confirmed: {}", released(.nodes))]
+    #[error("{}too few nodes replied [{}]; the release is retried in the background", .nodes.context, released(.nodes))]
     Unconfirmed {
         /// The outcome on each node.
         nodes: NodeReports,
@@ -317,13 +325,13 @@ impl ReleaseError {
 #[non_exhaustive]
 pub enum WithLockError<T> {
     /// The lock was not acquired, so the closure did not run.
-    #[error("the lock was not acquired: {0}")]
+    #[error("the operation did not start: {0}")]
     Acquire(#[source] AcquireError),
     /// The closure was cancelled because the lock was lost.
-    #[error("the lock was lost, and the work under it was stopped")]
+    #[error("the operation was cancelled because the lock was lost")]
     Lost,
     /// The closure completed, but the release revealed a loss or was not confirmed.
-    #[error("the work under the lock was done, but the lock cannot be vouched for: {error}")]
+    #[error("the operation completed, but lock ownership could not be confirmed: {error}")]
     Release {
         /// The closure's return value.
         value: T,
@@ -364,13 +372,13 @@ impl<T> WithLockError<T> {
 #[non_exhaustive]
 pub enum ConnectError {
     /// No nodes were configured.
-    #[error("no nodes given")]
+    #[error("no server URLs were configured")]
     NoNodes,
     /// Only one node was given for a quorum of independent nodes. To use a single server, call
     /// [`Locker::open`](crate::Locker::open) or
     /// [`Locker::single_node`](crate::Locker::single_node).
     #[error(
-        "one node tolerates no failure: use Locker::single_node for that, or give three or five"
+        "a quorum needs several nodes; list three or five, or use Locker::single_node for one server"
     )]
     OneNode,
     /// A server is listed twice. Each server has one vote, even if the URLs select different
@@ -381,7 +389,7 @@ pub enum ConnectError {
         node: NodeName,
     },
     /// A node name contains a comma or a control character.
-    #[error("the name of a node must have no comma and no control character: {node}")]
+    #[error("a node name must not contain commas or control characters: {node}")]
     Name {
         /// The name.
         node: NodeName,
@@ -393,7 +401,7 @@ pub enum ConnectError {
     #[error("invalid options: {0}")]
     Options(#[from] OptionsError),
     /// A server is reachable but unusable, for example because it rejected the credentials.
-    #[error("{node} cannot be a node: {reason}")]
+    #[error("cannot use {node}: {reason}")]
     Unfit {
         /// The server.
         node: NodeName,

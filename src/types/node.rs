@@ -39,13 +39,13 @@ impl fmt::Debug for NodeName {
 #[non_exhaustive]
 pub enum NodeFailure {
     /// The request timed out. The node may still execute it.
-    #[error("no answer within {after:?}")]
+    #[error("no reply within {after:?}")]
     Timeout {
         /// The time spent waiting for the reply.
         after: Duration,
     },
     /// The connection was lost before the reply. The node may have executed the request.
-    #[error("connection lost before the answer: {cause}")]
+    #[error("connection lost before the reply: {cause}")]
     Disconnected {
         /// The connection error.
         cause: String,
@@ -57,7 +57,7 @@ pub enum NodeFailure {
         cause: String,
     },
     /// The request was not sent because the reply to an earlier one is overdue.
-    #[error("not responding, not asked")]
+    #[error("skipped because it is not responding")]
     Unresponsive,
     /// The request was not sent because the node has too many requests in flight.
     #[error("overloaded: {in_flight} commands in flight")]
@@ -66,7 +66,7 @@ pub enum NodeFailure {
         in_flight: usize,
     },
     /// The request was not sent because another node had already refused the lock.
-    #[error("not asked")]
+    #[error("not contacted")]
     NotAsked,
     /// The node is connected but may not vote, because it may have lost data or is unusable. The
     /// request was not executed.
@@ -76,13 +76,13 @@ pub enum NodeFailure {
         why: String,
     },
     /// The request was not sent because the `Locker` or its runtime was shut down.
-    #[error("shut down, or its runtime has ended")]
+    #[error("the client or its runtime has shut down")]
     ShutDown,
     /// The request was not executed because the Lua script is not loaded on the node.
     #[error("script not loaded on the node")]
     NoScript,
     /// The node returned an error.
-    #[error("the node answered: {message}")]
+    #[error("server error: {message}")]
     Rejected {
         /// The server's error message.
         message: String,

@@ -119,10 +119,10 @@ impl LockOptions {
 #[non_exhaustive]
 pub enum OptionsError {
     /// The lock name is empty.
-    #[error("the resource name is empty")]
+    #[error("the lock name is empty")]
     ResourceEmpty,
     /// The lock name is too long.
-    #[error("the resource name has {len} bytes, at most {max} are allowed")]
+    #[error("the lock name is {len} bytes long, but the limit is {max}")]
     ResourceTooLong {
         /// Its length in bytes.
         len: usize,
@@ -130,7 +130,7 @@ pub enum OptionsError {
         max: usize,
     },
     /// The TTL does not exceed the clock drift allowance, so the lock would never be valid.
-    #[error("ttl {ttl:?} is too short: clock drift alone takes {drift:?} of it")]
+    #[error("TTL {ttl:?} is too short: it must exceed the clock drift allowance of {drift:?}")]
     TtlTooShort {
         /// The requested TTL, truncated to milliseconds.
         ttl: Duration,
@@ -139,7 +139,7 @@ pub enum OptionsError {
     },
     /// The TTL exceeds [`max_ttl`](crate::LockerBuilder::max_ttl).
     #[error(
-        "ttl {ttl:?} is above max_ttl {max_ttl:?}. Held locks are renewed, so the TTL need not cover the work. To use \
+        "TTL {ttl:?} is above max_ttl {max_ttl:?}. Held locks are renewed, so the TTL need not cover the work. To use \
          it anyway, raise max_ttl in every program; every later Redis restart will be quarantined this long"
     )]
     TtlTooLong {
@@ -149,7 +149,9 @@ pub enum OptionsError {
         max_ttl: Duration,
     },
     /// The node timeout is so long that one unresponsive node could consume the whole validity.
-    #[error("node timeout {node_timeout:?} leaves nothing of ttl {ttl:?}")]
+    #[error(
+        "node_timeout {node_timeout:?} must be shorter than the TTL of {ttl:?} minus the clock drift allowance"
+    )]
     NodeTimeoutTooLong {
         /// The timeout for one node's reply.
         node_timeout: Duration,
@@ -157,7 +159,9 @@ pub enum OptionsError {
         ttl: Duration,
     },
     /// The lock would expire before its first renewal.
-    #[error("renewal after {renew_every:?} is too late for ttl {ttl:?}")]
+    #[error(
+        "renew_every {renew_every:?} must be shorter than the TTL of {ttl:?} minus the clock drift allowance"
+    )]
     RenewalTooLate {
         /// The renewal interval.
         renew_every: Duration,
@@ -165,7 +169,9 @@ pub enum OptionsError {
         ttl: Duration,
     },
     /// The client's identity is empty, too long, or contains whitespace or control characters.
-    #[error("the identity {identity:?} is not one word of at most {max} bytes")]
+    #[error(
+        "the identity {identity:?} must be 1 to {max} bytes long, without whitespace or control characters"
+    )]
     Identity {
         /// The rejected identity.
         identity: String,
@@ -173,7 +179,7 @@ pub enum OptionsError {
         max: usize,
     },
     /// The call requests too many locks or permits.
-    #[error("{name} is {count}, at most {max} are allowed")]
+    #[error("{name} is {count}, but the limit is {max}")]
     TooMany {
         /// A description of the argument.
         name: &'static str,

@@ -40,22 +40,22 @@ impl fmt::Display for NodeOutcome {
 
 impl NodeOutcome {
     /// `done` is the verb that describes success, such as "released".
-    fn fmt_after(&self, f: &mut fmt::Formatter<'_>, done: &str) -> fmt::Result {
+    fn fmt_after(&self, f: &mut impl fmt::Write, done: &str) -> fmt::Result {
         match self {
-            Self::Pending => f.write_str("not waited for"),
+            Self::Pending => f.write_str("no reply yet"),
             Self::Answered(Answer::Done) => f.write_str(done),
-            Self::Answered(Answer::PassedOn) => f.write_str("released, and called the next"),
-            Self::Answered(Answer::Counted(number)) => write!(f, "granted with {number}"),
+            Self::Answered(Answer::PassedOn) => f.write_str("released, waiters notified"),
+            Self::Answered(Answer::Counted(number)) => write!(f, "granted with token {number}"),
             Self::Answered(Answer::Missing) => f.write_str("no such key"),
             Self::Answered(
                 Answer::Taken { remaining: Some(remaining) }
                 | Answer::Queued { remaining: Some(remaining) },
             ) => {
-                write!(f, "held by another owner for {remaining:?} more")
+                write!(f, "locked for another {:.1} s", remaining.as_secs_f64())
             }
             Self::Answered(
                 Answer::Taken { remaining: None } | Answer::Queued { remaining: None },
-            ) => f.write_str("held by a key without ttl, which only a person can remove"),
+            ) => f.write_str("blocked by a key without a TTL; delete it manually"),
             Self::Failed(failure) => write!(f, "{failure}"),
         }
     }
@@ -82,22 +82,35 @@ impl fmt::Display for NodeReport {
 /// On Redis, there is one report per node, in configuration order. On etcd, one member replies for
 /// the cluster, so other members may be absent.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NodeReports(pub(crate) Vec<NodeReport>);
+pub struct NodeReports {
+    pub(crate) reports: Vec<NodeReport>,
+    /// The start of the error message, such as `cannot acquire "a": `. The public error variants have no field for it.
+    pub(crate) context: Box<str>,
+}
 
 impl NodeReports {
+    pub(crate) fn new(reports: Vec<NodeReport>) -> Self {
+        Self { reports, context: Box::default() }
+    }
+
+    /// Names the failed action and its lock in the error that contains these reports.
+    pub(crate) fn set_context(&mut self, action: &str, name: &str) {
+        self.context = format!("cannot {action} {name:?}: ").into();
+    }
+
     /// Returns the reports as a slice.
     #[must_use]
     pub fn as_slice(&self) -> &[NodeReport] {
-        &self.0
+        &self.reports
     }
 
     /// Returns an iterator over the reports.
     pub fn iter(&self) -> std::slice::Iter<'_, NodeReport> {
-        self.0.iter()
+        self.reports.iter()
     }
 
     fn count(&self, of: impl Fn(&NodeOutcome) -> bool) -> usize {
-        self.0.iter().filter(|report| of(&report.outcome)).count()
+        self.reports.iter().filter(|report| of(&report.outcome)).count()
     }
 
     /// Returns the number of nodes on which the operation succeeded.
@@ -136,10 +149,18 @@ pub(crate) struct DisplayReports<'a> {
 
 impl fmt::Display for DisplayReports<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (i, report) in self.nodes.iter().enumerate() {
-            let between = if i > 0 { "; " } else { "" };
-            write!(f, "{between}{}: ", report.node)?;
-            report.outcome.fmt_after(f, self.done)?;
+        let mut groups: Vec<(String, Vec<&str>)> = Vec::new();
+        for report in self.nodes {
+            let mut outcome: String = String::new();
+            report.outcome.fmt_after(&mut outcome, self.done)?;
+            match groups.iter_mut().find(|(known, _)| *known == outcome) {
+                Some((_, nodes)) => nodes.push(report.node.as_str()),
+                None => groups.push((outcome, vec![report.node.as_str()])),
+            }
+        }
+        for (index, (outcome, nodes)) in groups.iter().enumerate() {
+            let separator: &str = if index > 0 { "; " } else { "" };
+            write!(f, "{separator}{}: {outcome}", nodes.join(", "))?;
         }
         Ok(())
     }
@@ -150,7 +171,7 @@ pub(crate) const fn extended(nodes: &NodeReports) -> DisplayReports<'_> {
 }
 
 pub(crate) const fn remembered(nodes: &NodeReports) -> DisplayReports<'_> {
-    DisplayReports { nodes, done: "remembers it" }
+    DisplayReports { nodes, done: "stored" }
 }
 
 pub(crate) const fn released(nodes: &NodeReports) -> DisplayReports<'_> {

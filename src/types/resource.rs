@@ -90,7 +90,6 @@ mod tests {
     fn key_contains_prefix_kind_and_name() {
         let resource = Resource::new("shop:", "orders:42").unwrap();
         assert_eq!(resource.lock_key().as_str(), "shop:lock:orders:42");
-        assert_eq!(resource.done_key("shop:").as_str(), "shop:done:orders:42");
         assert_eq!(resource.name(), "orders:42");
         assert_eq!(Resource::new("", "é").unwrap().name(), "é");
     }

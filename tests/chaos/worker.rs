@@ -478,7 +478,7 @@ impl Task {
                 let released = self.within(limit, guard.release()).await;
                 if let (true, Err(error)) = (operation.is_last, &released) {
                     if error.is_lost() {
-                        self.violation(&format!("lost while all is well: {error}"));
+                        self.violation(&format!("lost while no problems found: {error}"));
                     }
                 }
                 released.is_ok()

@@ -93,7 +93,7 @@ async fn a_client_that_is_cut_off_is_told_of_the_loss_before_another_has_the_loc
     let (next, acquired) = next.await.unwrap();
     assert!(told < acquired && told - cut < MS(3_000), "{:?}, {:?}", told - cut, acquired - cut);
     let error = far.try_acquire("other").await.unwrap_err();
-    assert!(error.is_no_quorum() && error.to_string().matches("no answer within").count() == 3);
+    assert!(error.is_no_quorum() && error.to_string().matches("no reply within").count() == 3);
     proxies.iter().for_each(Proxy::pass);
     assert!(guard.release().await.unwrap_err().is_lost());
     next.release().await.unwrap();

@@ -58,7 +58,7 @@ async fn a_lock_is_free_or_held_and_the_error_says_so() {
     assert!(guard.remaining() > MS(8_000) && guard.remaining() < MS(9_900), "{guard:?}");
     let error = b.try_acquire("r").await.unwrap_err();
     assert!(error.is_contended(), "{error}");
-    assert!(error.to_string().contains("held by another owner for"), "{error}");
+    assert!(error.to_string().contains("locked for another"), "{error}");
     let began = Instant::now();
     let error = b.acquire_with("r", LockOptions::new().wait_timeout(MS(300))).await.unwrap_err();
     assert!(error.is_contended() && began.elapsed() >= MS(300), "{error}");

@@ -168,7 +168,7 @@ async fn who_comes_while_a_restarted_server_waits_is_told_of_the_restart() {
     // The first sees the old marker, the second only that of the wait.
     for _ in 0..2 {
         let error = connect().await.unwrap().try_acquire("r").await.unwrap_err().to_string();
-        assert!(error.contains("it has restarted") && !error.contains("new_fleet"), "{error}");
+        assert!(error.contains("in a restart") && !error.contains("new_fleet"), "{error}");
     }
 }
 
@@ -325,7 +325,7 @@ async fn another_list_of_nodes_is_refused_until_it_says_that_it_is_a_new_fleet()
     eventually("all nodes to vote", SOON, || all_vote(&founder) && all_vote(&first));
     founder.shutdown().await;
     let error = builder(MAX_TTL).nodes(new).connect().await.unwrap_err();
-    assert!(error.to_string().contains("a fleet of other nodes"), "{error}");
+    assert!(error.to_string().contains("a different node list"), "{error}");
     for server in [&fleet[0], &fleet[1], &fleet[2]] {
         assert!(error.to_string().contains(&server.addr()), "it names them: {error}");
     }
@@ -340,7 +340,7 @@ async fn another_list_of_nodes_is_refused_until_it_says_that_it_is_a_new_fleet()
         [0, 1].iter().all(|place| matches!(node(&first, *place).state, NodeState::Refused { .. }))
     });
     let error = first.try_acquire("r").await.unwrap_err();
-    assert!(error.to_string().contains("a fleet of other nodes"), "{error}");
+    assert!(error.to_string().contains("a different node list"), "{error}");
 }
 
 // A node that is flushed in the middle of a look must not pass on that it granted nothing.

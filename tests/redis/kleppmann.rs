@@ -262,7 +262,7 @@ async fn grants_that_expire_during_pause_are_rejected() {
         let second = two.acquire("r").await.unwrap();
         twin.thaw();
         let why = twin.says("refused:", SOON);
-        assert!(why.starts_with("too few nodes") || why.starts_with("validity used up"), "{why}");
+        assert!(why.contains("too few nodes") || why.contains("expired during"), "{why}");
         assert!(!second.is_lost());
         second.release().await.unwrap();
         return;

@@ -82,7 +82,7 @@ async fn a_node_whose_memory_is_full_cannot_be_admitted_and_says_so() {
     ok(&server.command(&["CONFIG", "SET", "maxmemory", "1"]));
     let redlock = builder().single_node(server.url()).connect().await.unwrap();
     let is_told = || {
-        waits_because(&redlock, 0, "cannot be written to: the node answered: ")
+        waits_because(&redlock, 0, "cannot be written to: server error: ")
             && waits_because(&redlock, 0, "OOM command not allowed")
     };
     eventually("the reason", SOON, is_told);
@@ -100,7 +100,7 @@ async fn a_node_that_is_busy_with_a_script_cannot_be_looked_at_and_says_so() {
     eventually("its vote", SOON, || all_vote(&redlock));
     let _busy = server.send(&["EVAL", "while true do end", "0"]);
     // It looks every 5 s.
-    let is_told = || waits_because(&redlock, 0, "cannot be looked at: the node answered: BUSY");
+    let is_told = || waits_because(&redlock, 0, "cannot be inspected: server error: BUSY");
     eventually("the reason", SOON, is_told);
     eventually("an end", SOON, || {
         server.command(&["SCRIPT", "KILL"]) == Reply::Text("OK".to_owned())

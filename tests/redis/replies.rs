@@ -31,7 +31,8 @@ async fn a_grant_to_another_question_is_no_vote() {
     proxy.pass();
     let granted = tokio::spawn(link.call(&acquire("free"), SOON));
 
-    let out_of_step = NodeFailure::Disconnected { cause: "a reply out of step".to_owned() };
+    let out_of_step =
+        NodeFailure::Disconnected { cause: "a reply did not match its request".to_owned() };
     assert_eq!(refused.await.expect("no panic"), Err(out_of_step));
     granted.abort();
 }
@@ -52,7 +53,8 @@ async fn a_joint_reply_to_another_command_is_no_vote() {
     let all = vec![acquire("free-1"), acquire("free-2")];
     let granted = tokio::spawn(link.call_together(all, SOON));
 
-    let out_of_step = NodeFailure::Disconnected { cause: "a reply out of step".to_owned() };
+    let out_of_step =
+        NodeFailure::Disconnected { cause: "a reply did not match its request".to_owned() };
     assert_eq!(refused.await.expect("no panic"), Err(out_of_step));
     granted.abort();
 }

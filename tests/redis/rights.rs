@@ -21,14 +21,14 @@ const NEEDED: [(&str, &str); 11] = [
     ("-info", "'info'"),
     ("-script", "'script|load'"),
     ("-evalsha", "'evalsha'"),
-    ("-eval", "may not call EVAL on quorumlock:marker"),
-    ("-get", "may not call GET on quorumlock:marker"),
-    ("-set", "may not call SET on quorumlock:marker"),
-    ("-exists", "may not call EXISTS on quorumlock:marker"),
-    ("-pttl", "may not call PTTL on quorumlock:marker"),
-    ("-pexpire", "may not call PEXPIRE on quorumlock:marker"),
-    ("-del", "may not call DEL on quorumlock:marker"),
-    ("-incr", "may not call INCR on quorumlock:marker"),
+    ("-eval", "lacks ACL permissions for EVAL on quorumlock:marker"),
+    ("-get", "lacks ACL permissions for GET on quorumlock:marker"),
+    ("-set", "lacks ACL permissions for SET on quorumlock:marker"),
+    ("-exists", "lacks ACL permissions for EXISTS on quorumlock:marker"),
+    ("-pttl", "lacks ACL permissions for PTTL on quorumlock:marker"),
+    ("-pexpire", "lacks ACL permissions for PEXPIRE on quorumlock:marker"),
+    ("-del", "lacks ACL permissions for DEL on quorumlock:marker"),
+    ("-incr", "lacks ACL permissions for INCR on quorumlock:marker"),
 ];
 /// What it can.
 const DISPENSABLE: [&str; 9] = [
@@ -92,11 +92,17 @@ async fn who_lacks_several_is_told_all_of_them() {
         async { builder.connect().await.expect_err("a refusal").to_string() }
     };
     let told_commands = told(&["-exists", "-set", "-del"]).await;
-    assert!(told_commands.contains("may not call SET, EXISTS, DEL on"), "{told_commands}");
+    assert!(
+        told_commands.contains("lacks ACL permissions for SET, EXISTS, DEL on"),
+        "{told_commands}"
+    );
     let told_keys = told(&["resetkeys", "~other:*"]).await;
     let told_read_only = told(&["resetkeys", "%R~quorumlock:*"]).await;
     for error in [told_keys, told_read_only] {
-        assert!(error.contains("may not call GET, SET on quorumlock:marker"), "{error}");
+        assert!(
+            error.contains("lacks ACL permissions for GET, SET on quorumlock:marker"),
+            "{error}"
+        );
     }
 }
 
@@ -223,5 +229,5 @@ async fn a_server_that_lacks_a_command_is_refused_by_its_name() {
     let server = Server::with_args(&["--rename-command", "PEXPIRE", "hidden"]);
     let connected = Redlock::builder().new_fleet().single_node(server.url()).connect().await;
     let told = connected.expect_err("a refusal").to_string();
-    assert!(told.contains("may not call PEXPIRE on"), "{told}");
+    assert!(told.contains("lacks ACL permissions for PEXPIRE on"), "{told}");
 }

@@ -163,7 +163,7 @@ async fn one_warning_says_why_no_lock_can_be_had() {
         let refused = futures::future::join_all(waiting).await;
         assert!(refused.iter().all(Result::is_err));
         let told = warnings.told();
-        let of_votes = told.iter().filter(|text| text.contains("too few nodes vote"));
+        let of_votes = told.iter().filter(|text| text.contains("too few nodes are voting"));
         assert_eq!(of_votes.count(), times, "{told:?}");
         assert!(told.iter().any(|text| text.contains(&fleet[0].addr())), "{told:?}");
         fleet[0].restart();

@@ -914,3 +914,12 @@ async fn one_slow_node_does_not_hold_up_the_renewals_of_the_others() {
     // Four at a time would be 26 a second, and 200 are wanted.
     no_renewal_fails(200, 2..3, 75).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn cancelling_the_loss_token_does_not_report_a_loss() {
+    let cluster: SimCluster = SimCluster::new(1);
+    let locker: Redlock = Redlock::builder().sim(&cluster).new_fleet().connect().await.unwrap();
+    let guard = locker.acquire("a").await.unwrap();
+    guard.lost_token().cancel();
+    assert!(!guard.lost_token().is_cancelled());
+}

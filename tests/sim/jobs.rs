@@ -223,7 +223,7 @@ async fn work_that_too_few_nodes_remember_comes_with_its_value() {
     let came = redlock.once("r", HOUR, cut_off).await;
     let Err(error @ OnceError::NotRemembered { value: 7, .. }) = &came else { panic!("{came:?}") };
     let text = error.to_string();
-    assert!(text.contains("n0: no answer within 200ms; ") && text.ends_with("n2: remembers it"));
+    assert!(text.contains("n0, n1: no reply within 200ms; ") && text.ends_with("n2: stored]"));
 }
 
 #[tokio::test(start_paused = true)]

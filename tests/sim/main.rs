@@ -42,6 +42,7 @@ mod late_renewals;
 mod confirmation;
 mod quarantine;
 mod jobs;
+mod messages;
 mod leading;
 mod several;
 mod permits;

@@ -203,10 +203,10 @@ async fn a_number_of_places_that_cannot_work_is_refused() {
     let (_, redlock) = process(&cluster).await;
     let before = cluster.operations();
     for (name, places, text) in [
-        ("mail", 0, "the number of places must not be zero"),
-        ("mail", 65, "the number of places is 65, at most 64 are allowed"),
+        ("mail", 0, "the number of permits must not be zero"),
+        ("mail", 65, "the number of permits is 65, at most 64 are allowed"),
         ("mail", usize::MAX, "at most 64 are allowed"),
-        ("", 5, "the resource name is empty"),
+        ("", 5, "the lock name is empty"),
         (&"x".repeat(1_022), 10, "has 1025 bytes"),
     ] {
         for refused in [redlock.permit(name, places).await, redlock.try_permit(name, places).await]

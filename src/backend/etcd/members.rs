@@ -94,7 +94,7 @@ impl<T> Response<T> {
     /// Attributes `answer` to the member that replied.
     pub(super) fn report(&self, answer: Answer) -> NodeReports {
         let outcome = NodeOutcome::Answered(answer);
-        NodeReports(vec![NodeReport { node: self.node.clone(), outcome }])
+        NodeReports::new(vec![NodeReport { node: self.node.clone(), outcome }])
     }
 }
 
@@ -201,7 +201,7 @@ impl Members {
         reply_timeout: Duration,
         call: impl Fn(Arc<Client>) -> F,
     ) -> Outcome<T> {
-        let mut failed: NodeReports = NodeReports(Vec::new());
+        let mut failed: NodeReports = NodeReports::new(Vec::new());
         let mut next_round: Instant = due_after(POLL_INTERVAL);
         let mut pending = FuturesUnordered::new();
         let first: usize = self.preferred.load(Ordering::Relaxed);
@@ -241,8 +241,8 @@ impl Members {
                 member.suspected.notify_one();
                 member.reconnect_if_unresponsive(sent);
             }
-            failed.0.push(member.report(failure));
-            let has_tried_all: bool = failed.0.len() == self.all.len();
+            failed.reports.push(member.report(failure));
+            let has_tried_all: bool = failed.reports.len() == self.all.len();
             if is_final || has_tried_all && Instant::now() >= end {
                 break;
             }
@@ -250,7 +250,7 @@ impl Members {
                 if turn < self.all.len() {
                     tracing::warn!("no etcd member replied: {failed}");
                 }
-                failed.0.clear();
+                failed.reports.clear();
                 sleep_until(next_round).await;
                 next_round = due_after(POLL_INTERVAL);
             }
@@ -260,7 +260,7 @@ impl Members {
 
     /// Reports the same failure for every member.
     pub(super) fn report(&self, failure: &NodeFailure) -> NodeReports {
-        NodeReports(self.all.iter().map(|member| member.report(failure.clone())).collect())
+        NodeReports::new(self.all.iter().map(|member| member.report(failure.clone())).collect())
     }
 }
 

@@ -118,7 +118,7 @@ pub(super) async fn wait_for_member(
         if let Some(index) = observed.iter().position(|node| node.state == NodeState::Voting) {
             return Ok(index);
         }
-        let mut nodes: NodeReports = NodeReports(Vec::new());
+        let mut nodes: NodeReports = NodeReports::new(Vec::new());
         for NodeStatus { node, state, .. } in observed {
             if let NodeState::Refused { why } = state {
                 return Err(ConnectError::Unfit { node, reason: why });
@@ -128,7 +128,7 @@ pub(super) async fn wait_for_member(
             } else {
                 NodeFailure::Timeout { after: limit }
             };
-            nodes.0.push(NodeReport { node, outcome: NodeOutcome::Failed(failure) });
+            nodes.reports.push(NodeReport { node, outcome: NodeOutcome::Failed(failure) });
         }
         if is_last {
             return Err(ConnectError::NoQuorum { connected: 0, quorum: 1, waited: limit, nodes });

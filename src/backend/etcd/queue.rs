@@ -121,7 +121,7 @@ impl Session {
             lease,
             session: Arc::clone(self),
             owner,
-            reports: NodeReports(Vec::new()),
+            reports: NodeReports::new(Vec::new()),
             queue,
             key,
             revision: 0,

@@ -24,7 +24,7 @@ pub(crate) fn check_members<'a>(
     match names.clone().count() {
         0 => return Err(ConnectError::NoNodes),
         1 if !single_node => return Err(ConnectError::OneNode),
-        2 => tracing::warn!("two nodes tolerate no failure, like one; give three or five"),
+        2 => tracing::warn!("two nodes cannot tolerate a failure; use three or five"),
         _ => {}
     }
     // The marker stores all names on one comma-separated line.
@@ -136,11 +136,11 @@ fn unconnected(observed: Vec<NodeStatus>) -> NodeReports {
         let failure = if let NodeState::Unreachable { cause } = state {
             cause
         } else {
-            NodeFailure::Unreachable { cause: "no answer to the connection attempt".to_owned() }
+            NodeFailure::Unreachable { cause: "the connection attempt timed out".to_owned() }
         };
         NodeReport { node, outcome: NodeOutcome::Failed(failure) }
     });
-    NodeReports(reports.collect())
+    NodeReports::new(reports.collect())
 }
 
 #[cfg(test)]

@@ -55,8 +55,8 @@ pub(crate) async fn doctor(fleet: &Fleet, format: Format) -> Result<End, Failure
     let all = json!({ "is_well": is_well, "refusal": refusal, "nodes": rows });
     show(format.json, &all, "/nodes", &["node", "version", "policy", "appendonly", "state"]);
     if !format.json {
-        let refusal = refusal.map_or(String::new(), |why| format!("no locks can be had: {why}\n"));
-        write(format!("\n{advice}{refusal}{}", if is_well { "all is well\n" } else { "" }));
+        let refusal = refusal.map_or(String::new(), |why| format!("cannot acquire locks: {why}\n"));
+        write(format!("\n{advice}{refusal}{}", if is_well { "no problems found\n" } else { "" }));
     }
     Ok(End::Exited(u8::from(!is_well)))
 }

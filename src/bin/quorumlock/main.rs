@@ -1,7 +1,7 @@
 //! The `quorumlock` CLI: runs commands under locks, and inspects locks and servers.
 
 #[cfg(not(unix))]
-compile_error!("the command needs process groups, which only Unix systems have");
+compile_error!("the CLI requires Unix process groups");
 
 mod args;
 mod clock;

@@ -164,7 +164,7 @@ impl<'a> Session<'a> {
                 return end;
             }
             if !std::mem::replace(&mut is_told, true) {
-                tell_people(&format!("waits for {}", self.task.name));
+                tell_people(&format!("waiting for {}", self.task.name));
             }
             tokio::select! {
                 () = sleep(left.min(ASK_AGAIN)) => {}
@@ -203,14 +203,19 @@ impl<'a> Session<'a> {
         let end = match result {
             Ok(Once::Ran(())) => End::Exited(0),
             Ok(Once::AlreadyRan) => {
-                tell_people(&format!("{} was done in this period", task.name));
+                tell_people(&format!(
+                    "skipping {:?}: it has already run in this period",
+                    task.name
+                ));
                 End::Exited(0)
             }
             Ok(Once::Running) => return Err(self.held().await),
             Err(OnceError::Body(end)) => end,
             Err(OnceError::Acquire(error)) => return Err(self.not_acquired(&error).await),
             Err(OnceError::NotRemembered { .. }) => {
-                note("the command has run, and may run again: too few servers remember it");
+                note(
+                    "the command succeeded, but may run again because too few servers stored its completion record",
+                );
                 End::Exited(0)
             }
             // The loss was detected during the run or by the release.
@@ -242,7 +247,10 @@ impl<'a> Session<'a> {
             return Failure::silent(End::Held(0));
         }
         let holder = whose(&self.locker, &self.task.name).await;
-        Failure::new(End::Held(self.held), &format!("did not get {}{holder}", self.task.name))
+        Failure::new(
+            End::Held(self.held),
+            &format!("cannot acquire {:?}: it is locked{holder}", self.task.name),
+        )
     }
 }
 
@@ -250,7 +258,7 @@ impl<'a> Session<'a> {
 async fn tell_of_waiting<T>(locker: &Locker, name: &str) -> T {
     sleep(Duration::from_secs(1)).await;
     if locker.is_ready() {
-        tell_people(&format!("waits for {name}{}", whose(locker, name).await));
+        tell_people(&format!("waiting for {name}{}", whose(locker, name).await));
     } else {
         tell_people(&format!("waiting for a quorum [{}]", node_states(locker)));
     }
@@ -260,7 +268,7 @@ async fn tell_of_waiting<T>(locker: &Locker, name: &str) -> T {
 /// Returns a message suffix that names the holder, or an empty string if it is unknown.
 async fn whose(locker: &Locker, name: &str) -> String {
     let holder = locker.holder(name).await.ok().flatten();
-    holder.map_or(String::new(), |holder| format!(", which {} has", printable(holder.identity())))
+    holder.map_or(String::new(), |holder| format!(" (held by {})", printable(holder.identity())))
 }
 
 const DEFAULT_TTL: Duration = Duration::from_secs(10);
@@ -268,7 +276,7 @@ const LONG_TTL: &str = "with a --ttl above 10s, set max_ttl in the config file a
     servers, or a restart can allow two holders. Every later restart will be quarantined this long; the lock is renewed, \
     so the TTL need not cover the command";
 
-const ENDED: &str = "ended the command, because its lock has ended";
+const ENDED: &str = "terminated the command because the lock was lost or about to expire";
 
 /// Prints a message only if stderr is a terminal, to keep logs quiet.
 fn tell_people(text: &str) {

@@ -111,8 +111,8 @@ fn votes_soon(state: &NodeState) -> bool {
 }
 
 const NO_NODES: &str = "\
-no servers are given. Set QUORUMLOCK_NODES=redis://127.0.0.1, with commas between several, \
-or write them to /etc/quorumlock.toml: nodes = [\"redis://127.0.0.1\"]";
+no servers configured. Set QUORUMLOCK_NODES to a comma-separated list of URLs, \
+or add them to /etc/quorumlock.toml: nodes = [\"redis://127.0.0.1\"]";
 
 fn read(file: &Path) -> Result<Fleet, Failure> {
     let wrong = |why: &str| Failure::new(End::Usage, &format!("{}: {why}", file.display()));
@@ -121,5 +121,5 @@ fn read(file: &Path) -> Result<Fleet, Failure> {
     toml::from_str(&text).map_err(|_| wrong(FIELDS))
 }
 
-const FIELDS: &str = "it may have nodes = [\"redis://…\", …], key_prefix = \"…\", max_ttl = \"60s\", serverless = true, \
-    existing_fleet = true and a [tls] table with ca_file, cert_file, key_file and danger_skip_verification, and nothing else";
+const FIELDS: &str = "invalid config file; the supported settings are nodes = [\"redis://…\", …], key_prefix = \"…\", max_ttl = \"60s\", serverless = true, \
+    existing_fleet = true and a [tls] table with ca_file, cert_file, key_file and danger_skip_verification";

@@ -14,7 +14,8 @@ pub(crate) fn parse(text: &str) -> Result<Duration, String> {
         let number: u64 = number.parse().ok()?;
         number.checked_mul(*ms)
     });
-    span.map(Duration::from_millis).ok_or_else(|| "give a time as 500ms, 30s, 5m, 2h or 1d".into())
+    span.map(Duration::from_millis)
+        .ok_or_else(|| "expected a duration such as 500ms, 30s, 5m, 2h or 1d".into())
 }
 
 #[cfg(test)]

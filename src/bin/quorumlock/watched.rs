@@ -38,7 +38,7 @@ impl Watched {
             .stderr(Stdio::null())
             .process_group(0)
             .spawn()?;
-        let gone = || io::Error::other("the process that watches the command ended at once");
+        let gone = || io::Error::other("the supervisor process exited during startup");
         let pipes = watcher.stdin.take().zip(watcher.stdout.take());
         let (input, mut output) = pipes.ok_or_else(gone)?;
         output.read_u8().await.map_err(|_| gone())?;

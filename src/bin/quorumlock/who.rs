@@ -25,13 +25,13 @@ pub(crate) async fn who(fleet: &Fleet, who: Who) -> Result<End, Failure> {
         json!({ "lock": name, "holder": holder.identity(), "remaining_ms": remaining_ms })
     };
     let held: Vec<Value> = held.iter().map(row).collect();
-    let nobody = held.is_empty();
-    if nobody && !who.json {
-        note("nobody has it");
+    let is_empty = held.is_empty();
+    if is_empty && !who.json {
+        note("no matching lock is held");
     } else {
         show(who.json, &held.into(), "", &["lock", "holder", "remaining_ms"]);
     }
-    Ok(End::Exited(u8::from(nobody)))
+    Ok(End::Exited(u8::from(is_empty)))
 }
 
 async fn holder(locker: &Locker, name: &str) -> Result<Option<Holder>, Failure> {
@@ -52,7 +52,7 @@ pub(crate) async fn free(fleet: &Fleet, free: Free) -> Result<End, Failure> {
     let locker: Locker = fleet.connect().await?;
     let name = printable(&free.name);
     let Some(holder) = holder(&locker, &free.name).await? else {
-        note(&format!("nobody has {name}"));
+        note(&format!("{name} is not held"));
         return Ok(End::Exited(1));
     };
     let whose = printable(holder.identity());
@@ -67,20 +67,26 @@ pub(crate) async fn free(fleet: &Fleet, free: Free) -> Result<End, Failure> {
     }
     let freed: usize = nodes.done();
     if freed == 0 {
-        return Err(Failure::new(End::NoQuorum, &format!("{name} is not {whose}'s any more")));
+        return Err(Failure::new(
+            End::NoQuorum,
+            &format!("cannot release {name}: no reachable node still holds it for {whose}"),
+        ));
     }
-    write(format!("took {name} from {whose} on {freed} of {} nodes\n", nodes.iter().len()));
+    write(format!(
+        "released {name} (held by {whose}) on {freed} of {} nodes\n",
+        nodes.iter().len()
+    ));
     Ok(End::Exited(0))
 }
 
 /// Prompts for confirmation. Fails if stdin is not a terminal.
 fn confirm(name: &str, whose: &str) -> Result<bool, Failure> {
     if !io::stdin().is_terminal() {
-        let why = format!("{whose} has {name}: to take it away without a terminal, add --yes");
+        let why = format!("{name} is held by {whose}; pass --yes to release it without a prompt");
         return Err(Failure::new(End::Usage, &why));
     }
     let question = format!(
-        "{whose} has {name}. If it still works, it goes on for up to a third of its ttl.\nTake the lock away? [y/N] "
+        "{name} is held by {whose}. A running holder will only notice at its next renewal.\nRelease the lock anyway? [y/N] "
     );
     io::stderr().write_all(question.as_bytes()).ok();
     let mut answer = String::new();

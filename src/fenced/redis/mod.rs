@@ -273,13 +273,13 @@ pub enum WriteError {
         presented: FencingToken,
     },
     /// The write targets the fence's own key. No request was sent.
-    #[error("{key:?} is the key of the fence")]
+    #[error("cannot write to {key:?} because it stores the fence")]
     IsFence {
         /// The key.
         key: String,
     },
     /// The fence's key does not contain a valid token. Nothing was written.
-    #[error("{key:?} holds {found:?}, which is no fence")]
+    #[error("{key:?} holds {found:?}, which is not a fencing token")]
     BadFence {
         /// The key of the fence.
         key: String,
@@ -287,7 +287,7 @@ pub enum WriteError {
         found: String,
     },
     /// The key holds a value of another type. Nothing was written.
-    #[error("{key:?} holds a {found}, which is not what was to be written")]
+    #[error("{key:?} holds a {found}, which is the wrong type for this write")]
     WrongType {
         /// The key.
         key: String,
@@ -296,7 +296,7 @@ pub enum WriteError {
     },
     /// The reply has an unexpected format, for example because the client only queued the command.
     /// The write may still take effect.
-    #[error("the reply is not that of the script")]
+    #[error("unexpected reply to the fenced script")]
     Unreadable,
     /// The server or the Redis client returned an error. The value may have been written.
     #[error("the fenced write failed")]
@@ -370,7 +370,7 @@ mod tests {
         let expected = StaleToken { presented: FencingToken::new(3), newest };
         assert!(matches!(stale, WriteError::Stale(stale) if stale == expected), "{stale:?}");
         let fence = decoded(vec![(-1).into(), "list".into()]).unwrap_err();
-        assert_eq!(fence.to_string(), "\"f\" holds \"list\", which is no fence");
+        assert_eq!(fence.to_string(), "\"f\" holds \"list\", which is not a fencing token");
         let value = decoded(vec![(-2).into(), "list".into()]).unwrap_err();
         assert!(value.to_string().starts_with("\"k\" holds a list"), "{value}");
     }

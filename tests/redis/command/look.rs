@@ -40,12 +40,16 @@ fn who_tells_the_holder_of_each_lock() {
 #[test]
 fn free_takes_a_lock_away_only_when_it_is_told_to() {
     let fleet = Fleet::start(3);
-    assert_eq!(run(&fleet, &["free", "--yes", "job"]).status.code(), Some(1), "nobody has it");
+    assert_eq!(
+        run(&fleet, &["free", "--yes", "job"]).status.code(),
+        Some(1),
+        "no matching lock is held"
+    );
 
     let mut held = Held::start(&fleet, &[], WAITS, 1);
     let asked = run(&fleet, &["free", "job"]);
     assert_eq!(asked.status.code(), Some(64), "there is no terminal to ask at");
-    assert!(text(&asked.stderr).contains(&format!(":{} has job", held.quorumlock.id())));
+    assert!(text(&asked.stderr).contains(&format!(":{}; pass --yes", held.quorumlock.id())));
     assert_eq!(run(&fleet, &["who", "job"]).status.code(), Some(0), "it is as before");
 
     let freed = run(&fleet, &["free", "--yes", "job"]);
@@ -127,7 +131,7 @@ fn servers_come_from_a_file_whose_secrets_stay_there() {
         let refused = with_file(&bad, &["status"]);
         assert_eq!(refused.status.code(), Some(64));
         let why = text(&refused.stderr);
-        assert!(why.contains("it may have nodes") && !why.contains("hunter2"), "{why}");
+        assert!(why.contains("supported settings") && !why.contains("hunter2"), "{why}");
     }
     let long = with_file(&good, &["run", "--ttl", "30s", "job", "true"]);
     assert_eq!(long.status.code(), Some(64));

@@ -116,7 +116,7 @@ impl fmt::Display for QuarantineReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::PossibleDataLoss => {
-                "it has restarted or was flushed and may have forgotten locks"
+                "it may have lost locks in a restart, flush or failover"
             }
             Self::NewFleet => "no reachable node has been used for locks yet",
             Self::Evicts => {

@@ -9,24 +9,21 @@ use crate::{
 /// Why a server cannot be a node.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Refusal {
-    #[error("it is {0}, not Redis or Valkey: whether it forgets cannot be told")]
+    #[error("it is {0}, not Redis or Valkey, so data loss cannot be detected")]
     OtherServer(String),
-    #[error("{server} is too old: Redis 6.0 at least")]
+    #[error("{server} is too old; upgrade to Redis 6.0 or later")]
     TooOld { server: Server },
-    #[error("it is a replica: nodes are independent masters")]
+    #[error("it is a replica; use the address of its master")]
     Replica,
-    #[error("it is a node of a cluster: nodes are independent masters")]
+    #[error("it is a node of a cluster; use a single redis-cluster:// URL")]
     Cluster,
-    #[error(
-        "this client's user may not call {commands} on {key}: docs/operations.md has all rights that \
-         a node needs"
-    )]
+    #[error("the user lacks ACL permissions for {commands} on {key}; see docs/operations.md")]
     Forbidden { commands: String, key: String },
     #[error("it is the same server as {0}")]
     SameServer(NodeName),
-    #[error("it belongs to a fleet of other nodes: {0}")]
+    #[error("it belongs to a different node list ({0}); use the same list in all clients")]
     OtherMembers(String),
-    #[error("the key {0} is not a marker of this library")]
+    #[error("the key {0} is not a marker written by quorumlock; choose another key_prefix")]
     NoMarker(String),
     #[error("the key {0} is not a number below 2^53")]
     NoNumber(String),

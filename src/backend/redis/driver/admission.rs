@@ -287,7 +287,7 @@ impl Admission {
             tracing::warn!(
                 run_id = %info.run_id,
                 ?apart,
-                "a node's clock and ours differ: if all nodes lose their data, fencing tokens may go back"
+                "the node's clock differs from this host's, so fencing tokens may decrease after a total data loss; synchronize the clocks"
             );
         }
     }
@@ -299,7 +299,7 @@ impl Admission {
             tracing::warn!(
                 run_id = %info.run_id,
                 policy = info.eviction,
-                "may evict the keys of locks, and give them away: set maxmemory-policy noeviction"
+                "the node may evict lock keys, which allows two holders; set maxmemory-policy noeviction"
             );
         }
     }

@@ -108,7 +108,7 @@ pub(crate) async fn acquire(
         let too_few_vote = matches!(error, AcquireError::NoQuorum(_)) && waited >= WARN_AFTER;
         let has_changed = || too_few_vote && !quorum.has_warned.swap(true, Ordering::Relaxed);
         if let Some(attempt) = error.attempt_mut().filter(|_| has_changed()) {
-            tracing::warn!("no lock, since too few nodes vote: {attempt}");
+            tracing::warn!("cannot acquire locks because too few nodes are voting {attempt}");
         }
         sleep(RETRY.random_delay(attempts, &quorum.random).min(left)).await;
     }

@@ -133,6 +133,6 @@ impl Quorum {
             }
             NodeReport { node: driver.name().clone(), outcome }
         });
-        NodeReports(reports.collect())
+        NodeReports::new(reports.collect())
     }
 }

@@ -67,7 +67,7 @@ impl Endpoint {
             #[cfg(unix)]
             ServerConfig::Unix { path } => return Ok(NodeName::new(&path.to_string_lossy())),
             ServerConfig::Clustered { .. } => "a cluster",
-            ServerConfig::Sentinel { .. } => "a sentinel's replica set",
+            ServerConfig::Sentinel { .. } => "a Sentinel deployment",
         };
         Err(ConfigError::NotStandalone { found })
     }
@@ -214,7 +214,7 @@ fn database(kind: Kind, url: &Url) -> Result<Option<u8>, &'static str> {
     match (kind, if kind == Kind::Unix { &*db } else { url.path().trim_matches('/') }) {
         // The default database needs no `SELECT`, which proxies and ACLs may refuse.
         (_, "" | "0") => Ok(None),
-        (Kind::Cluster, _) => Err("a Cluster has one database only"),
+        (Kind::Cluster, _) => Err("a Cluster only supports database 0"),
         (_, number) => {
             number.parse().map(Some).map_err(|_| "the database is not a number from 0 to 255")
         }

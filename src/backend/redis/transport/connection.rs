@@ -91,7 +91,7 @@ impl Link for RedisLink {
         epoch: &Ballot,
     ) -> impl Future<Output = Outcome> + Send + 'static {
         let Some((command, args)) = self.encoder().request(operation, epoch) else {
-            let why = "there is no script for it".to_owned();
+            let why = "the operation has no script".to_owned();
             return ready(Err(NodeFailure::NotAdmitted { why })).left_future();
         };
         let expected = operation.clone();
@@ -116,7 +116,7 @@ impl Link for RedisLink {
     ) -> impl Future<Output = Result<Vec<Outcome>, NodeFailure>> + Send + 'static {
         let number = self.numbers.fetch_add(1, Ordering::Relaxed);
         let Some(args) = self.encoder().batched(number, &operations, epoch) else {
-            let why = "they cannot go together".to_owned();
+            let why = "the operations cannot be batched".to_owned();
             return ready(Err(NodeFailure::NotAdmitted { why })).left_future();
         };
         let reply = send(&self.client, "EVALSHA", args, UNBOUNDED);
@@ -203,7 +203,7 @@ impl Link for RedisLink {
                     Err(RecvError::Closed) => return News::Closed("closed".to_owned()),
                 },
                 () = self.is_deposed.notified() => {
-                    return News::Closed("it is not known to be the master any more".to_owned());
+                    return News::Closed("the server could not be confirmed as the master".to_owned());
                 }
                 ended = &mut self.task => return News::Closed(match ended {
                     Ok(Err(error)) => io_message(error.details()),

@@ -42,7 +42,7 @@ impl Commands {
         channel: String,
     ) -> Result<Facts, NodeFailure> {
         if info.run_id != run_id {
-            let cause = "the connection leads to another server by now".to_owned();
+            let cause = "the server's run_id has changed".to_owned();
             return Err(NodeFailure::Disconnected { cause });
         }
         if info.is_loading || info.is_cluster {
@@ -64,8 +64,7 @@ impl Commands {
         let (for_queues, needed) = forbidden.partition::<Vec<_>, _>(|c| FOR_QUEUES.contains(&&**c));
         info.forbidden = needed;
         if wanted.scripts && !for_queues.is_empty() {
-            let why =
-                "who waits for a lock asks again and again, and nobody knows whose turn it is";
+            let why = "the user lacks ACL permissions for queues; waiters will poll and may be served out of order";
             tracing::warn!(%run_id, forbidden = for_queues.join(", "), "{why}");
         }
         if !info.may_read() {

@@ -194,7 +194,7 @@ pub(super) fn not_connected(
 pub(super) fn timed_out(uses_tls: bool) -> NodeFailure {
     let hint: &str =
         if uses_tls { "; perhaps the server does not speak TLS on this port" } else { "" };
-    unreachable(&format!("no answer to the connection attempt{hint}"))
+    unreachable(&format!("the connection attempt timed out{hint}"))
 }
 
 fn without_password(reply: &str, sent: Option<&Credentials>) -> String {
@@ -236,11 +236,11 @@ pub(super) fn io_message(details: &str) -> String {
 }
 
 pub(super) fn out_of_step() -> NodeFailure {
-    NodeFailure::Disconnected { cause: "a reply out of step".to_owned() }
+    NodeFailure::Disconnected { cause: "a reply did not match its request".to_owned() }
 }
 
 fn not_admitted() -> NodeFailure {
-    NodeFailure::NotAdmitted { why: "it does not know of its admission any more".to_owned() }
+    NodeFailure::NotAdmitted { why: "its marker is missing or has changed".to_owned() }
 }
 
 pub(super) fn unreachable(cause: &str) -> NodeFailure {

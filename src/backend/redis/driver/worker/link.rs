@@ -85,7 +85,7 @@ impl<N: Node> Worker<N> {
     pub(super) fn retire_link(&mut self) {
         let Connection::Open { link, .. } = &self.connection else { return };
         let late_renewals = link.confirmed().is_none().then(|| self.calls.late_renewals());
-        let old: Option<Connection<N::Link>> = self.disconnect("no answer for too long");
+        let old: Option<Connection<N::Link>> = self.disconnect("the server stopped responding");
         if let Some(late_renewals) = late_renewals {
             self.retired.push(async move {
                 late_renewals.await;

@@ -274,7 +274,7 @@ impl<N: Node> Worker<N> {
         }
         let undelivered = self.pending_releases.len();
         if undelivered > 0 {
-            tracing::warn!(node = %self.node.name(), undelivered, "ended before the node answered");
+            tracing::warn!(node = %self.node.name(), undelivered, "the client stopped before the node confirmed all releases; those locks expire with their TTL");
         }
         let ended = NodeFailure::Disconnected { cause: "shut down".to_owned() };
         self.abort_calls(&ended);

@@ -209,7 +209,7 @@ impl<N: Node> Worker<N> {
             | Step::Marked(Err(NodeFailure::Disconnected { cause })) => {
                 return self.lose_link(&cause);
             }
-            Step::Inspected(Err(failure)) => self.admission.rejected("looked at", &failure),
+            Step::Inspected(Err(failure)) => self.admission.rejected("inspected", &failure),
             Step::Marked(Err(failure)) => self.admission.rejected("written to", &failure),
             Step::Inspected(Ok(info)) => {
                 self.failures = 0;
@@ -249,7 +249,7 @@ impl<N: Node> Worker<N> {
             tracing::warn!(
                 node = %self.node.name(),
                 replicas = self.admission.replicas(),
-                "has replicas: one that is promoted lacks the last locks"
+                "the node has replicas; promoting one can lose recent locks"
             );
         }
     }

@@ -36,7 +36,10 @@ async fn connect(builder: RedlockBuilder, urls: &[String]) -> Redlock {
 }
 
 /// Connects two clients and cuts each off from the node indices in its entry of `away`.
-async fn divided(servers: &[&Server], away: [&[usize]; 2]) -> ([Redlock; 2], [Vec<Proxy>; 2]) {
+async fn partitioned_clients(
+    servers: &[&Server],
+    away: [&[usize]; 2],
+) -> ([Redlock; 2], [Vec<Proxy>; 2]) {
     let through = || servers.iter().map(|server| Proxy::start(server.port())).collect::<Vec<_>>();
     let proxies = [through(), through()];
     let urls = |proxies: &[Proxy]| proxies.iter().map(Proxy::url).collect::<Vec<_>>();
@@ -159,7 +162,7 @@ async fn tokens_increase_despite_diverged_counters() {
     assert_eq!((grants([0, 1]), grants([1, 2])), (Some(11), Some(7)));
 
     let servers: Vec<&Server> = fleet.iter().collect();
-    let ([one, two], _proxies) = divided(&servers, [&[2], &[0]]).await;
+    let ([one, two], _proxies) = partitioned_clients(&servers, [&[2], &[0]]).await;
     // Retries on a loaded machine can skip tokens, so exact values are not checked.
     let first = one.acquire_fenced("r").await.unwrap();
     let newest = first.token();
@@ -176,7 +179,7 @@ async fn tokens_increase_despite_diverged_counters() {
 async fn clock_jump_admits_second_holder_with_higher_token() {
     let (others, c, server) = (Fleet::start(4), Server::with_clock(), Server::start());
     let servers = [&others[0], &others[1], &c, &others[2], &others[3]];
-    let ([one, two], _proxies) = divided(&servers, [&[3, 4], &[0, 1]]).await;
+    let ([one, two], _proxies) = partitioned_clients(&servers, [&[3, 4], &[0, 1]]).await;
     // A renewal would restore the key on C.
     let options = LockOptions::new().without_renewal();
     let first = one.acquire_fenced_with("r", options).await.unwrap();

@@ -107,7 +107,8 @@ async fn an_unreachable_quorum_is_waited_for_with_one_warning() {
     let stopped = Instant::now() - steps.lock().unwrap().last().unwrap().0;
     assert!(stopped > Duration::from_secs(589), "it went on after the loss: {stopped:?}");
     let told = warnings.told();
-    let told_of_nodes = told.iter().filter(|told| told.contains("too few nodes are voting")).count();
+    let told_of_nodes =
+        told.iter().filter(|told| told.contains("too few nodes are voting")).count();
     assert_eq!(told_of_nodes, 1, "{told:?}");
     (0..2).for_each(|node| client.set_link(node, LinkFaults::default()));
     sleep(Duration::from_secs(15)).await;

@@ -10,7 +10,7 @@ const COUNTS_SUSPEND: ClockId = ClockId::Boottime;
 const COUNTS_SUSPEND: ClockId = ClockId::Monotonic;
 
 /// How often the clock is polled, because timers do not advance during suspend.
-pub(crate) const LOOK: Duration = Duration::from_millis(100);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(crate) fn now() -> Duration {
     let now = clock_gettime(COUNTS_SUSPEND);

@@ -55,7 +55,7 @@ impl Job {
                 Ok(Self { command, watched, ttl, until, is_lost, status })
             }
             Err(error) => {
-                watched.tell("ended");
+                watched.send("ended");
                 watched.ended().await;
                 let is_over = lock.is_lost();
                 Err(if is_over { End::Lost } else { not_started(&task.program, &error) })
@@ -73,15 +73,15 @@ impl Job {
                 status = self.command.wait(), if self.status.is_none() => {
                     // Nothing else reaps this child, so the wait cannot fail.
                     self.status = Some(status.unwrap_or_default());
-                    self.watched.tell("ended");
+                    self.watched.send("ended");
                 }
                 was_stopped = self.watched.ended() => break was_stopped,
                 () = async { if let Some(lock) = lock { lock.lost().await } }, if !self.is_lost => {
                     self.is_lost = true;
-                    self.watched.tell("lost");
+                    self.watched.send("lost");
                 }
-                signal = signals.next() => self.pass_on(signal),
-                () = sleep(clock::LOOK.min(part(self.ttl, 20))) => self.look(lock),
+                signal = signals.next() => self.forward(signal),
+                () = sleep(clock::POLL_INTERVAL.min(part(self.ttl, 20))) => self.poll_lock(lock),
             }
         };
         let status = self.status.filter(|_| !was_stopped);
@@ -95,20 +95,20 @@ impl Job {
         status.map_or(End::Lost, End::of)
     }
 
-    fn pass_on(&self, signal: Signal) {
+    fn forward(&self, signal: Signal) {
         let command = self.command.id().and_then(|id| Pid::from_raw(id.try_into().ok()?));
         match command {
-            Some(command) if !signals::is_for_all(signal) => drop(kill_process(command, signal)),
+            Some(command) if !signals::is_for_group(signal) => drop(kill_process(command, signal)),
             _ => self.watched.signal(signal),
         }
     }
 
     /// Forwards renewals to the watcher and reaps orphans.
-    fn look(&mut self, lock: Option<&LockGuard>) {
+    fn poll_lock(&mut self, lock: Option<&LockGuard>) {
         let until = lock.filter(|lock| !lock.is_lost()).map_or(Duration::ZERO, end_of);
         if until > self.until.saturating_add(part(self.ttl, 20)) {
             self.until = until;
-            self.watched.tell(&format!("until {}", until.as_nanos()));
+            self.watched.send(&format!("until {}", until.as_nanos()));
         }
         if self.status.is_some() && getpid().is_init() {
             // As PID 1 in a container, this process inherits the command's orphans.

@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// How long to wait at exit for the remaining nodes to confirm releases.
-const LAST_RELEASES: Duration = Duration::from_millis(500);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Runs a command once.
 pub(crate) async fn run(fleet: &Fleet, run: &Run) -> Result<End, Failure> {
@@ -57,7 +57,7 @@ pub(crate) async fn lead(fleet: &Fleet, task: &Task) -> Result<End, Failure> {
 }
 
 /// How often `--once-per` retries while the job is running elsewhere or there is no quorum.
-const ASK_AGAIN: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 struct Session<'a> {
     locker: Locker,
@@ -90,28 +90,28 @@ impl<'a> Session<'a> {
             signal = signals.next() => return Err(Failure::silent(End::by(signal))),
         };
         if task.ttl > DEFAULT_TTL && fleet.max_ttl.is_none() {
-            tell_people(LONG_TTL);
+            note_if_interactive(LONG_TTL);
         }
         Ok(Self { locker, signals, task, held })
     }
 
     async fn end(self) {
-        timeout(LAST_RELEASES, self.locker.shutdown()).await.ok();
+        timeout(SHUTDOWN_TIMEOUT, self.locker.shutdown()).await.ok();
     }
 
     /// Runs the command under the lock or a semaphore permit.
-    async fn locked(&mut self, wait: Wait, places: Option<usize>) -> Result<End, Failure> {
+    async fn locked(&mut self, wait: Wait, permits: Option<usize>) -> Result<End, Failure> {
         let Self { locker, signals, task, .. } = self;
         let acquire = async || -> Result<(LockGuard, Option<FencingToken>), AcquireError> {
-            if let Some(places) = places {
+            if let Some(permits) = permits {
                 // The client's own wait does not account for the time spent connecting.
                 let left: Duration = wait.for_lock();
                 if !left.is_zero() {
-                    if let Ok(permit) = timeout(left, locker.permit(&task.name, places)).await {
+                    if let Ok(permit) = timeout(left, locker.permit(&task.name, permits)).await {
                         return Ok((permit?, None));
                     }
                 }
-                return Ok((locker.try_permit(&task.name, places).await?, None));
+                return Ok((locker.try_permit(&task.name, permits).await?, None));
             }
             let options = LockOptions::new().wait_timeout(wait.for_lock());
             let lock = locker.acquire_fenced_with(&task.name, options).await?;
@@ -130,7 +130,7 @@ impl<'a> Session<'a> {
         let lock = tokio::select! {
             lock = acquired => lock,
             signal = signals.next() => return Err(Failure::silent(End::by(signal))),
-            never = tell_of_waiting(locker, &task.name) => never,
+            never = report_waiting(locker, &task.name) => never,
         };
         let (lock, token) = match lock {
             Ok(lock) => lock,
@@ -155,7 +155,7 @@ impl<'a> Session<'a> {
     /// Runs the command unless it has succeeded in this period. Waits for a concurrent run, because
     /// that run may fail.
     async fn once_per(&mut self, period: Duration, wait: Wait) -> Result<End, Failure> {
-        let mut is_told: bool = false;
+        let mut is_announced: bool = false;
         loop {
             let end = self.once_now(period, wait).await;
             let may_pass = |failure: &Failure| matches!(failure.end, End::Held(_) | End::NoQuorum);
@@ -163,11 +163,11 @@ impl<'a> Session<'a> {
             if left.is_zero() || !end.as_ref().is_err_and(may_pass) {
                 return end;
             }
-            if !std::mem::replace(&mut is_told, true) {
-                tell_people(&format!("waiting for {}", self.task.name));
+            if !std::mem::replace(&mut is_announced, true) {
+                note_if_interactive(&format!("waiting for {}", self.task.name));
             }
             tokio::select! {
-                () = sleep(left.min(ASK_AGAIN)) => {}
+                () = sleep(left.min(RETRY_INTERVAL)) => {}
                 signal = self.signals.next() => return Err(Failure::silent(End::by(signal))),
             }
         }
@@ -203,7 +203,7 @@ impl<'a> Session<'a> {
         let end = match result {
             Ok(Once::Ran(())) => End::Exited(0),
             Ok(Once::AlreadyRan) => {
-                tell_people(&format!(
+                note_if_interactive(&format!(
                     "skipping {:?}: it has already run in this period",
                     task.name
                 ));
@@ -246,7 +246,7 @@ impl<'a> Session<'a> {
         if self.held == 0 {
             return Failure::silent(End::Held(0));
         }
-        let holder = whose(&self.locker, &self.task.name).await;
+        let holder = holder_suffix(&self.locker, &self.task.name).await;
         Failure::new(
             End::Held(self.held),
             &format!("cannot acquire {:?}: it is locked{holder}", self.task.name),
@@ -255,18 +255,18 @@ impl<'a> Session<'a> {
 }
 
 /// Prints the reason for the wait after one second. Never resolves.
-async fn tell_of_waiting<T>(locker: &Locker, name: &str) -> T {
+async fn report_waiting<T>(locker: &Locker, name: &str) -> T {
     sleep(Duration::from_secs(1)).await;
     if locker.is_ready() {
-        tell_people(&format!("waiting for {name}{}", whose(locker, name).await));
+        note_if_interactive(&format!("waiting for {name}{}", holder_suffix(locker, name).await));
     } else {
-        tell_people(&format!("waiting for a quorum [{}]", node_states(locker)));
+        note_if_interactive(&format!("waiting for a quorum [{}]", node_states(locker)));
     }
     std::future::pending().await
 }
 
 /// Returns a message suffix that names the holder, or an empty string if it is unknown.
-async fn whose(locker: &Locker, name: &str) -> String {
+async fn holder_suffix(locker: &Locker, name: &str) -> String {
     let holder = locker.holder(name).await.ok().flatten();
     holder.map_or(String::new(), |holder| format!(" (held by {})", printable(holder.identity())))
 }
@@ -279,7 +279,7 @@ const LONG_TTL: &str = "with a --ttl above 10s, set max_ttl in the config file a
 const ENDED: &str = "terminated the command because the lock was lost or about to expire";
 
 /// Prints a message only if stderr is a terminal, to keep logs quiet.
-fn tell_people(text: &str) {
+fn note_if_interactive(text: &str) {
     if io::stderr().is_terminal() {
         note(text);
     }

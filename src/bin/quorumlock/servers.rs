@@ -71,7 +71,7 @@ impl Fleet {
 
     /// Connects with a generous node timeout, for administrative commands.
     pub(crate) async fn connect(&self) -> Result<Locker, Failure> {
-        self.connect_with(|builder| builder.node_timeout(PATIENCE)).await
+        self.connect_with(|builder| builder.node_timeout(ADMIN_NODE_TIMEOUT)).await
     }
 
     /// Connects, and waits briefly for nodes that are about to vote.
@@ -83,7 +83,7 @@ impl Fleet {
                 events.next().await;
             }
         };
-        timeout(SOON, settled).await.ok();
+        timeout(SETTLE_TIMEOUT, settled).await.ok();
         Ok(locker)
     }
 
@@ -100,12 +100,13 @@ impl Fleet {
 }
 
 /// The node timeout for administrative commands.
-const PATIENCE: Duration = Duration::from_secs(1);
+const ADMIN_NODE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long to wait for a node that is about to vote.
-const SOON: Duration = Duration::from_secs(3);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(3);
 
 fn votes_soon(state: &NodeState) -> bool {
-    let is_soon = |until: &Instant| until.saturating_duration_since(Instant::now()) < SOON;
+    let is_soon =
+        |until: &Instant| until.saturating_duration_since(Instant::now()) < SETTLE_TIMEOUT;
     matches!(state, NodeState::Joining | NodeState::CatchingUp)
         || matches!(state, NodeState::Quarantined { until: Some(until), .. } if is_soon(until))
 }

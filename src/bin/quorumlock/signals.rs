@@ -23,8 +23,9 @@ impl Signals {
     /// Installs handlers. Skips signals that are already ignored, as under `nohup`, so that the
     /// command also ignores them.
     pub(crate) fn listen() -> io::Result<Self> {
-        let heard = ENDING.into_iter().chain(OTHERS).filter(|signal| !is_ignored(*signal));
-        let receivers = heard.map(|kind| Ok((kind, receive(kind)?))).collect::<io::Result<_>>()?;
+        let handled = ENDING.into_iter().chain(OTHERS).filter(|signal| !is_ignored(*signal));
+        let receivers =
+            handled.map(|kind| Ok((kind, receive(kind)?))).collect::<io::Result<_>>()?;
         Ok(Self { receivers, ending: None })
     }
 
@@ -37,19 +38,19 @@ impl Signals {
             self.receivers.iter_mut().find_map(came).map_or(Poll::Pending, Poll::Ready)
         })
         .await;
-        self.ending = self.ending.or(Some(signal).filter(|signal| is_for_all(*signal)));
+        self.ending = self.ending.or(Some(signal).filter(|signal| is_for_group(*signal)));
         signal
     }
 }
 
 /// Whether the signal is forwarded to the whole process group.
-pub(crate) fn is_for_all(signal: Signal) -> bool {
+pub(crate) fn is_for_group(signal: Signal) -> bool {
     ENDING.contains(&signal)
 }
 
 /// Installs handlers so that the watcher survives signals to its group. Returns a receiver for
 /// Ctrl-Z.
-pub(crate) fn outlive_all() -> io::Result<unix::Signal> {
+pub(crate) fn survive_group_signals() -> io::Result<unix::Signal> {
     for signal in ENDING.into_iter().chain(OTHERS).chain(TO_GROUPS) {
         // The handler stays installed after the receiver is dropped.
         drop(receive(signal)?);

@@ -50,7 +50,7 @@ impl Watched {
     }
 
     /// Sends one line. Errors are ignored, because `ended` detects a dead watcher.
-    pub(crate) fn tell(&mut self, line: &str) {
+    pub(crate) fn send(&mut self, line: &str) {
         self.pipe.write_all(format!("{line}\n").as_bytes()).ok();
         // The watcher may have been stopped with its group.
         kill_process(self.group, Signal::CONT).ok();

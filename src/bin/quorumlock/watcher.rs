@@ -33,7 +33,7 @@ use crate::{
 pub(crate) const HAS_STOPPED: u8 = 1;
 
 /// How often to check whether the group is empty during termination.
-const LOOK_AT_THE_END: Duration = Duration::from_millis(10);
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 struct Watcher {
     group: Pid,
@@ -41,7 +41,7 @@ struct Watcher {
     home: Option<Pid>,
     limits: Limits,
     /// Whether SIGTERM has been sent to the group.
-    is_told: bool,
+    is_terminating: bool,
     /// Whether the command has exited, so that only its descendants can remain.
     has_ended: bool,
     exit: u8,
@@ -49,27 +49,27 @@ struct Watcher {
 
 /// Watches the group that this process leads.
 pub(crate) async fn watch(ttl: Duration, until: Duration) -> io::Result<End> {
-    let mut stopped = signals::outlive_all()?;
+    let mut stopped = signals::survive_group_signals()?;
     let home = getppid().and_then(|parent| getpgid(Some(parent)).ok());
     let mut watcher = Watcher {
         group: getpid(),
         home,
         limits: Limits::new(ttl, until),
-        is_told: false,
+        is_terminating: false,
         has_ended: false,
         exit: 0,
     };
     let pipe = Receiver::from_owned_fd(io::stdin().as_fd().try_clone_to_owned()?)?;
     let mut lines = BufReader::new(pipe).lines();
-    let mut is_alone = false;
+    let mut is_orphaned = false;
     // Signal readiness to the parent.
     io::stdout().write_all(b"\n")?;
     while !watcher.is_done() {
         tokio::select! {
-            line = lines.next_line(), if !is_alone => {
+            line = lines.next_line(), if !is_orphaned => {
                 let line = line.unwrap_or_default();
-                is_alone = line.is_none();
-                watcher.hear(line.as_deref().unwrap_or("lost"));
+                is_orphaned = line.is_none();
+                watcher.handle_line(line.as_deref().unwrap_or("lost"));
             }
             // Undo Ctrl-Z: the command must not be suspended while it holds the lock.
             _ = stopped.recv() => watcher.signal(Signal::CONT),
@@ -80,7 +80,7 @@ pub(crate) async fn watch(ttl: Duration, until: Duration) -> io::Result<End> {
 }
 
 impl Watcher {
-    fn hear(&mut self, line: &str) {
+    fn handle_line(&mut self, line: &str) {
         let now = clock::now();
         match line.split_once(' ') {
             Some((_, until)) => {
@@ -106,8 +106,8 @@ impl Watcher {
         if is_empty || now >= self.limits.kill_at().saturating_add(self.limits.grace()) {
             return true;
         }
-        if now >= self.limits.term_at() && !self.is_told {
-            self.is_told = true;
+        if now >= self.limits.term_at() && !self.is_terminating {
+            self.is_terminating = true;
             self.exit = if self.has_ended { 0 } else { HAS_STOPPED };
             // A late renewal must not cancel the termination.
             self.limits.stop(now);
@@ -123,10 +123,10 @@ impl Watcher {
     }
 
     fn pause(&self) -> Duration {
-        if self.has_ended || self.is_told {
-            return LOOK_AT_THE_END;
+        if self.has_ended || self.is_terminating {
+            return EXIT_POLL_INTERVAL;
         }
-        clock::LOOK.min(self.limits.term_at().saturating_sub(clock::now()))
+        clock::POLL_INTERVAL.min(self.limits.term_at().saturating_sub(clock::now()))
     }
 
     /// Moves the watcher and the terminal to the parent's group, leaving only the command's

@@ -55,8 +55,8 @@ pub(crate) async fn free(fleet: &Fleet, free: Free) -> Result<End, Failure> {
         note(&format!("{name} is not held"));
         return Ok(End::Exited(1));
     };
-    let whose = printable(holder.identity());
-    if !free.yes && !confirm(&name, &whose)? {
+    let identity = printable(holder.identity());
+    if !free.yes && !confirm(&name, &identity)? {
         return Ok(End::Exited(1));
     }
     let released = locker.force_release(&free.name, &holder).await;
@@ -69,26 +69,27 @@ pub(crate) async fn free(fleet: &Fleet, free: Free) -> Result<End, Failure> {
     if freed == 0 {
         return Err(Failure::new(
             End::NoQuorum,
-            &format!("cannot release {name}: no reachable node still holds it for {whose}"),
+            &format!("cannot release {name}: no reachable node still holds it for {identity}"),
         ));
     }
     write(format!(
-        "released {name} (held by {whose}) on {freed} of {} nodes\n",
+        "released {name} (held by {identity}) on {freed} of {} nodes\n",
         nodes.iter().len()
     ));
     Ok(End::Exited(0))
 }
 
 /// Prompts for confirmation. Fails if stdin is not a terminal.
-fn confirm(name: &str, whose: &str) -> Result<bool, Failure> {
+fn confirm(name: &str, identity: &str) -> Result<bool, Failure> {
     if !io::stdin().is_terminal() {
-        let why = format!("{name} is held by {whose}; pass --yes to release it without a prompt");
+        let why =
+            format!("{name} is held by {identity}; pass --yes to release it without a prompt");
         return Err(Failure::new(End::Usage, &why));
     }
-    let question = format!(
-        "{name} is held by {whose}. A running holder will only notice at its next renewal.\nRelease the lock anyway? [y/N] "
+    let prompt = format!(
+        "{name} is held by {identity}. A running holder will only notice at its next renewal.\nRelease the lock anyway? [y/N] "
     );
-    io::stderr().write_all(question.as_bytes()).ok();
+    io::stderr().write_all(prompt.as_bytes()).ok();
     let mut answer = String::new();
     io::stdin().read_line(&mut answer).ok();
     Ok(matches!(answer.trim(), "y" | "Y" | "yes"))

@@ -8,7 +8,7 @@ mod schedules;
 
 use std::{env, fmt::Write as _, fs, path::Path};
 
-use scene::{Admission, Disk, Masters, Mode, Seen};
+use scene::{Admission, Disk, Masters, Mode, Observations};
 use schedules::{SCHEDULES, Schedule};
 
 const DOCS: &str = "docs/kleppmann/README.md";
@@ -31,7 +31,7 @@ fn all_masters() -> Vec<Masters> {
 }
 
 /// Runs a scenario on a new runtime in virtual time.
-fn run(schedule: Schedule, mode: Mode, with_fault: bool) -> Seen {
+fn run(schedule: Schedule, mode: Mode, with_fault: bool) -> Observations {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = runtime.enable_time().start_paused(true).build().unwrap();
     runtime.block_on(schedules::run(schedule, mode, with_fault))
@@ -45,7 +45,7 @@ fn row(schedule: Schedule, masters: Masters, with_fault: bool) -> Row {
 }
 
 /// Formats a result. With fencing, overlapping holders are safe if tokens and writes stay ordered.
-fn cell(seen: Seen, is_fenced: bool) -> String {
+fn cell(seen: Observations, is_fenced: bool) -> String {
     let harms = [
         (seen.two_holders, "two holders"),
         (seen.late_write, "stale write"),

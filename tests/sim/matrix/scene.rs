@@ -49,14 +49,14 @@ pub(super) const TWO: usize = 1;
 /// The TTL of every lock, equal to the library's default.
 pub(super) const TTL: Duration = Duration::from_secs(10);
 /// A free lock counts as unavailable if it cannot be acquired within this time.
-const PATIENCE: Duration = Duration::from_secs(5);
+const AVAILABILITY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout of the follow-up acquisition, which outlasts any quarantine.
 const LONG: Duration = Duration::from_secs(65);
 
 /// The observations from one run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[expect(clippy::struct_excessive_bools, reason = "the observations are independent")]
-pub(super) struct Seen {
+pub(super) struct Observations {
     /// Two guards had `remaining() > 0` at one instant.
     pub(super) two_holders: bool,
     /// The store accepted an earlier holder's write after a later holder's.
@@ -104,7 +104,7 @@ pub(super) struct Scene {
     fenced: Resources<Vec<usize>>,
     /// The holders that wrote to the unfenced store.
     unfenced: Vec<usize>,
-    seen: Seen,
+    seen: Observations,
 }
 
 impl Scene {
@@ -131,7 +131,7 @@ impl Scene {
         let one = builder(&clients[ONE]).connect().await.unwrap();
         let two = builder(&clients[TWO]).connect().await.unwrap();
         let (guards, tokens, unfenced) = (Vec::new(), Vec::new(), Vec::new());
-        let (locks, fenced, seen) = ([one, two], Resources::new(), Seen::default());
+        let (locks, fenced, seen) = ([one, two], Resources::new(), Observations::default());
         Self { mode, cluster, clients, locks, guards, tokens, fenced, unfenced, seen }
     }
 
@@ -141,7 +141,7 @@ impl Scene {
     }
 
     /// Partitions the network: client 1 reaches A, B and C, and client 2 reaches C, D and E.
-    pub(super) async fn divide(&self) {
+    pub(super) async fn partition(&self) {
         if !self.mode.is_single {
             for (client, nodes) in [(ONE, [3, 4]), (TWO, [0, 1])] {
                 for node in nodes {
@@ -153,7 +153,7 @@ impl Scene {
     }
 
     /// Heals the partition.
-    async fn unite(&self) {
+    async fn heal(&self) {
         for client in &self.clients {
             (0..self.cluster.len()).for_each(|node| client.set_link(node, LinkFaults::default()));
         }
@@ -162,20 +162,20 @@ impl Scene {
 
     /// Acquires the lock as `client`. Returns `None` on failure.
     pub(super) async fn acquire(&mut self, client: usize, options: LockOptions) -> Option<Holder> {
-        let asked = ask(self.locks[client].clone(), self.mode.is_fenced, options);
+        let asked = acquire_guard(self.locks[client].clone(), self.mode.is_fenced, options);
         let guard = self.clients[client].run(asked).await.expect("the client is running");
         guard.map(|guard| self.granted(guard))
     }
 
     /// Like [`acquire`](Self::acquire), but pauses the client while its grants are in flight, and
     /// resumes it after `meanwhile` completes.
-    pub(super) async fn acquire_asleep(
+    pub(super) async fn acquire_paused(
         &mut self,
         client: usize,
         meanwhile: impl AsyncFnOnce(&mut Self),
     ) -> Option<Holder> {
         let process = self.clients[client].clone();
-        let asked = ask(self.locks[client].clone(), self.mode.is_fenced, once());
+        let asked = acquire_guard(self.locks[client].clone(), self.mode.is_fenced, once());
         let asleep = process.clone();
         let asking = tokio::spawn(async move { asleep.run(asked).await });
         pass(Duration::from_millis(1)).await;
@@ -195,12 +195,12 @@ impl Scene {
             self.tokens.push(guard.token());
         }
         self.guards.push(Some(guard));
-        self.look();
+        self.record_overlap();
         Holder(self.guards.len() - 1)
     }
 
     /// Records whether two guards are currently valid.
-    fn look(&mut self) {
+    fn record_overlap(&mut self) {
         let holds = |guard: &&Guard| !guard.remaining().is_zero();
         self.seen.two_holders |= self.guards.iter().flatten().filter(holds).count() > 1;
     }
@@ -252,12 +252,12 @@ impl Scene {
 
     /// Heals the network, releases all guards and checks that client 2 can acquire the lock and
     /// write.
-    pub(super) async fn end(mut self) -> Seen {
-        self.unite().await;
+    pub(super) async fn end(mut self) -> Observations {
+        self.heal().await;
         for holder in 0..self.guards.len() {
             self.release(Holder(holder)).await;
         }
-        for wait in [PATIENCE, LONG] {
+        for wait in [AVAILABILITY_TIMEOUT, LONG] {
             if let Some(last) = self.acquire(TWO, LockOptions::new().wait_timeout(wait)).await {
                 self.write(last);
                 self.release(last).await;
@@ -279,7 +279,7 @@ pub(super) fn soon() -> LockOptions {
     LockOptions::new().wait_timeout(Duration::from_secs(1))
 }
 
-async fn ask(lock: Redlock, is_fenced: bool, options: LockOptions) -> Option<Guard> {
+async fn acquire_guard(lock: Redlock, is_fenced: bool, options: LockOptions) -> Option<Guard> {
     if is_fenced {
         lock.acquire_fenced_with("r", options).await.ok().map(Guard::Fenced)
     } else {

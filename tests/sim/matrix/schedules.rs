@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorumlock::{LockOptions, sim::LinkFaults};
 
-use super::scene::{Mode, ONE, Scene, Seen, TTL, TWO, once, soon};
+use super::scene::{Mode, ONE, Observations, Scene, TTL, TWO, once, soon};
 use crate::behaviours::pass;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -13,8 +13,8 @@ pub(super) enum Schedule {
     PausedHolder,
     CountersOutOfStep,
     ClockJump,
-    OneForgets,
-    AllForget,
+    OneRestarts,
+    AllRestart,
     PausedInAcquiring,
     LateGrants,
     LateWrite,
@@ -31,8 +31,8 @@ pub(super) const SCHEDULES: [(u8, Schedule, &str); 12] = [
     (2, PausedHolder, "client 1 pauses between its check and its write"),
     (3, CountersOutOfStep, "client 1 pauses, and the token counters have diverged"),
     (4, ClockJump, "C's clock jumps forward by one TTL"),
-    (5, OneForgets, "C crashes and restarts immediately"),
-    (5, AllForget, "all nodes crash and restart immediately"),
+    (5, OneRestarts, "C crashes and restarts immediately"),
+    (5, AllRestart, "all nodes crash and restart immediately"),
     (6, PausedInAcquiring, "client 1 pauses while its grants are in flight"),
     (7, LateGrants, "the network delays client 1's grants"),
     (7, LateWrite, "client 1's write is delayed until after its release"),
@@ -42,7 +42,7 @@ pub(super) const SCHEDULES: [(u8, Schedule, &str); 12] = [
 ];
 
 /// Runs a scenario with or without its fault.
-pub(super) async fn run(schedule: Schedule, mode: Mode, with_fault: bool) -> Seen {
+pub(super) async fn run(schedule: Schedule, mode: Mode, with_fault: bool) -> Observations {
     let ppm = if with_fault && schedule == SlowHolder { -500_000 } else { 0 };
     let mut scene = Scene::new(mode, ppm).await;
     match schedule {
@@ -50,13 +50,13 @@ pub(super) async fn run(schedule: Schedule, mode: Mode, with_fault: bool) -> See
         PausedHolder => paused_holder(&mut scene, with_fault).await,
         CountersOutOfStep => counters_out_of_step(&mut scene, with_fault).await,
         ClockJump => clock_jump(&mut scene, with_fault).await,
-        OneForgets => {
+        OneRestarts => {
             let c = scene.c();
-            forget(&mut scene, with_fault.then_some(c)).await;
+            crash_and_restart(&mut scene, with_fault.then_some(c)).await;
         }
-        AllForget => {
+        AllRestart => {
             let all = with_fault.then_some(0..scene.cluster.len());
-            forget(&mut scene, all.into_iter().flatten()).await;
+            crash_and_restart(&mut scene, all.into_iter().flatten()).await;
         }
         PausedInAcquiring => paused_in_acquiring(&mut scene, with_fault).await,
         LateGrants => late_grants(&mut scene, with_fault).await,
@@ -97,12 +97,12 @@ async fn counters_out_of_step(scene: &mut Scene, with_fault: bool) {
         let counter = if with_fault && node == 0 { "10" } else { "5" };
         scene.cluster.set_key(node, "quorumlock:fence:r", Some(counter), None);
     }
-    scene.divide().await;
+    scene.partition().await;
     paused_holder(scene, with_fault).await;
 }
 
 async fn clock_jump(scene: &mut Scene, with_fault: bool) {
-    scene.divide().await;
+    scene.partition().await;
     let first = scene.acquire(ONE, once()).await.unwrap();
     if with_fault {
         scene.cluster.jump_clock(scene.c(), 10_000);
@@ -110,8 +110,8 @@ async fn clock_jump(scene: &mut Scene, with_fault: bool) {
     scene.contest(first, soon()).await;
 }
 
-async fn forget(scene: &mut Scene, who: impl IntoIterator<Item = usize>) {
-    scene.divide().await;
+async fn crash_and_restart(scene: &mut Scene, who: impl IntoIterator<Item = usize>) {
+    scene.partition().await;
     let mut first = scene.acquire(ONE, once()).await.unwrap();
     // Advance the counters, so that a reset would produce a lower token.
     for _ in 0..3 {
@@ -132,7 +132,7 @@ async fn paused_in_acquiring(scene: &mut Scene, with_fault: bool) {
     if !with_fault {
         return paused_holder(scene, false).await;
     }
-    let first = scene.acquire_asleep(ONE, async |scene| {
+    let first = scene.acquire_paused(ONE, async |scene| {
         let second = scene.acquire(TWO, LockOptions::new()).await.unwrap();
         scene.write(second);
     });
@@ -175,7 +175,7 @@ async fn late_write(scene: &mut Scene, with_fault: bool) {
 
 /// Speeds up C's clock by `ppm`, then has client 2 try just before client 1's validity ends.
 async fn rate(scene: &mut Scene, ppm: i32) {
-    scene.divide().await;
+    scene.partition().await;
     scene.cluster.set_clock_rate(scene.c(), ppm);
     let first = scene.acquire(ONE, once().without_renewal()).await.unwrap();
     let last = Duration::from_millis(10);

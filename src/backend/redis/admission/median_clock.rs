@@ -11,13 +11,13 @@ use crate::{runtime::clock::Moment, types::owner_id::PARTS};
 
 const NANOS: u64 = 1_000_000;
 /// A client's timestamps keep increasing if the clock steps back by less than this.
-const IN_ORDER: u64 = 10 * PARTS;
+const MAX_BACKWARD_STEP: u64 = 10 * PARTS;
 
 #[derive(Debug)]
 pub(crate) struct FleetTime {
     /// The latest offset of each node's wall clock from our monotonic clock, in nanoseconds.
     ahead: Mutex<Vec<Option<i64>>>,
-    middle: AtomicI64,
+    median: AtomicI64,
     /// The last timestamp returned.
     last: AtomicU64,
 }
@@ -35,7 +35,7 @@ impl FleetTime {
     pub(crate) fn new(nodes: usize, unix_ms: u64, now: Moment) -> Self {
         Self {
             ahead: Mutex::new(vec![None; nodes]),
-            middle: AtomicI64::new(ahead(unix_ms, now)),
+            median: AtomicI64::new(ahead(unix_ms, now)),
             last: AtomicU64::new(0),
         }
     }
@@ -48,18 +48,18 @@ impl FleetTime {
         }
         let mut known: Vec<i64> = all.iter().flatten().copied().collect();
         known.sort_unstable();
-        if let Some(middle) = known.get(known.len().saturating_sub(1) / 2) {
-            self.middle.store(*middle, Ordering::Relaxed);
+        if let Some(median) = known.get(known.len().saturating_sub(1) / 2) {
+            self.median.store(*median, Ordering::Relaxed);
         }
     }
 
-    /// Returns the Unix time in [`PARTS`] of a millisecond. See [`IN_ORDER`] for monotonicity.
+    /// Returns the Unix time in [`PARTS`] of a millisecond. See [`MAX_BACKWARD_STEP`] for monotonicity.
     pub(crate) fn read(&self, now: Moment) -> u64 {
-        let nanos = nanos(now).saturating_add(self.middle.load(Ordering::Relaxed));
+        let nanos = nanos(now).saturating_add(self.median.load(Ordering::Relaxed));
         let parts = u128::try_from(nanos).unwrap_or(0).saturating_mul(PARTS.into());
         let time = u64::try_from(parts.div_euclid(NANOS.into())).unwrap_or(u64::MAX);
         let next = |last: u64| {
-            let is_late = last >= time && last.saturating_sub(time) < IN_ORDER;
+            let is_late = last >= time && last.saturating_sub(time) < MAX_BACKWARD_STEP;
             Some(if is_late { last.saturating_add(1) } else { time })
         };
         let last = self.last.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next);

@@ -25,21 +25,25 @@ use crate::{
 /// would lock a mutex twice.
 #[derive(Debug, Default)]
 pub(crate) struct Notifier {
-    rang: AtomicBool,
+    is_notified: AtomicBool,
     driver: AtomicWaker,
 }
 
 impl Notifier {
-    fn ring(&self) {
-        self.rang.store(true, Ordering::Release);
+    fn notify(&self) {
+        self.is_notified.store(true, Ordering::Release);
         self.driver.wake();
     }
 
     /// Consumes a pending notification, or registers the task to be woken by the next one.
-    pub(crate) fn poll_rang(&self, context: &Context<'_>) -> Poll<()> {
+    pub(crate) fn poll_notified(&self, context: &Context<'_>) -> Poll<()> {
         // Register before checking, so that a concurrent notification is not missed.
         self.driver.register(context.waker());
-        if self.rang.swap(false, Ordering::Acquire) { Poll::Ready(()) } else { Poll::Pending }
+        if self.is_notified.swap(false, Ordering::Acquire) {
+            Poll::Ready(())
+        } else {
+            Poll::Pending
+        }
     }
 }
 
@@ -138,7 +142,7 @@ impl NodeRegistry {
     }
 
     fn notify_all(&self) {
-        self.changes.iter().for_each(|changes| changes.ring());
+        self.changes.iter().for_each(|changes| changes.notify());
     }
 
     /// Records an inspection that started at `requested_at` and has just completed.
@@ -251,11 +255,11 @@ impl NodeRegistry {
         let view = self.view();
         let observed = view.nodes.get(index)?.as_ref()?;
         let (marker, waited) = (observed.marker.as_ref()?, observed.waited(now));
-        let is_behind = waited.saturating_sub(observed.info.waited) >= MUCH_MORE;
+        let is_behind = waited.saturating_sub(observed.info.waited) >= MAX_RECORD_LAG;
         is_behind.then(|| waited::text(&marker.id, &observed.info.run_id, waited))
     }
 }
 
 /// How far the stored quarantine time may lag before it is rewritten. The record lets short-lived
 /// clients complete a quarantine between them.
-const MUCH_MORE: Duration = Duration::from_millis(100);
+const MAX_RECORD_LAG: Duration = Duration::from_millis(100);

@@ -32,12 +32,12 @@ const INSPECT_INTERVAL: Duration = Duration::from_millis(200);
 /// the node. The interval then grows.
 const MIN_INSPECT_INTERVAL: Duration = Duration::from_millis(20);
 /// The TTL of the stored quarantine time. Scheduled jobs may run a day apart.
-const KEEP_WAITED: Duration = Duration::from_secs(24 * 3600);
+const QUARANTINE_RECORD_TTL: Duration = Duration::from_secs(24 * 3600);
 /// How often a voting node is inspected. Every vote checks the marker anyway; this starts an idle
 /// node's quarantine soon after a data loss instead of at the next vote.
 const VOTING_INSPECT_INTERVAL: Duration = Duration::from_secs(5);
 /// A larger clock offset logs a warning, because the token floor derives from the earlier clock.
-const CLOCKS_DIFFER: Duration = Duration::from_secs(60);
+const MAX_CLOCK_OFFSET: Duration = Duration::from_secs(60);
 
 /// An event in the admission state machine.
 #[derive(Debug)]
@@ -195,7 +195,7 @@ impl Admission {
                 self.step = None;
                 Poll::Ready(ended)
             }
-            None => self.changes.poll_rang(context).map(|()| Step::News),
+            None => self.changes.poll_notified(context).map(|()| Step::News),
         })
         .await
     }
@@ -282,7 +282,7 @@ impl Admission {
     fn warn_of_clocks(&mut self, info: &Facts) {
         let Some(theirs) = info.unix_ms else { return };
         let apart = Duration::from_millis(theirs.abs_diff(self.registry.unix_ms()));
-        if apart > CLOCKS_DIFFER && !self.warned_of_clocks {
+        if apart > MAX_CLOCK_OFFSET && !self.warned_of_clocks {
             self.warned_of_clocks = true;
             tracing::warn!(
                 run_id = %info.run_id,
@@ -370,7 +370,8 @@ impl Admission {
             Verdict::Wait { until, why } => {
                 self.wait(until, why);
                 if let Some(text) = self.registry.waited(self.index) {
-                    let (key, ttl_ms) = (self.registry.keys().waited.clone(), millis(KEEP_WAITED));
+                    let (key, ttl_ms) =
+                        (self.registry.keys().waited.clone(), millis(QUARANTINE_RECORD_TTL));
                     let kept = link.call(&Operation::Remember { key, text, ttl_ms }, &self.none);
                     self.begin(async move {
                         // A failure only makes the next client wait longer.

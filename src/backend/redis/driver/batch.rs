@@ -131,7 +131,7 @@ mod tests {
         let epoch = epoch();
         let ping = (Operation::Ping { nonce: 7 }, None);
         let all = vec![acquire(&epoch), release(), ping, release(), release()];
-        let parcels: [&[u64]; 3] = [&[0, 1], &[2], &[3, 4]];
-        assert_eq!(take_all(all, 8, Some(&epoch)), parcels);
+        let batches: [&[u64]; 3] = [&[0, 1], &[2], &[3, 4]];
+        assert_eq!(take_all(all, 8, Some(&epoch)), batches);
     }
 }

@@ -13,7 +13,7 @@ use tokio::{
 use super::{
     Quorum,
     claim::Claim,
-    retry::{RetrySchedule, is_in_doubt, next_timeout, were_cut_off},
+    retry::{RetrySchedule, disconnected_nodes, is_in_doubt, next_timeout},
     tally::{Decision, Tally},
     throttle::{Permit, Request},
     token::confirm,
@@ -70,7 +70,7 @@ pub(crate) async fn acquire(
     quorum.legacy_yield.wait(key).await;
     let queue_entry = quorum.throttle.waiters.enter(key);
     let Ok(_turn) = timeout(params.wait, queue_entry.turn()).await else {
-        return Err(never_had_its_turn(quorum, called));
+        return Err(locally_contended(quorum, called));
     };
     let mut attempts: u32 = 0;
     let mut node_timeout: Duration = params.node_timeout;
@@ -125,7 +125,7 @@ async fn try_acquire(
     let queue_entry = quorum.throttle.tries.enter(key);
     let result = match queue_entry.try_turn() {
         Some(_turn) => attempt(quorum, key, is_fenced, params, since, None).await,
-        None => Err(never_had_its_turn(quorum, quorum.clock.now())),
+        None => Err(locally_contended(quorum, quorum.clock.now())),
     };
     if result.is_err() {
         // The attempt may have failed without I/O. A caller that retries in a loop must not starve
@@ -145,7 +145,7 @@ struct Wait<'a, 'q> {
 }
 
 /// The error for a caller that never left the local queue, so that no request was sent.
-fn never_had_its_turn(quorum: &Quorum, called: Moment) -> AcquireError {
+fn locally_contended(quorum: &Quorum, called: Moment) -> AcquireError {
     let not_asked = vec![NodeOutcome::Failed(NodeFailure::NotAsked); quorum.drivers.len()];
     AcquireError::Contended(FailedAttempt { attempts: 0, ..quorum.attempt(&not_asked, called) })
 }
@@ -235,7 +235,7 @@ async fn queue<'q>(
     let (mut schedule, mut timer) = (RetrySchedule::new(params, claim.owner()), Timer::default());
     claim.send(0..claim.votes.len(), patient, true);
     loop {
-        if let Some(decision) = Tally::of(claim.votes.outcomes()).decision_in_time() {
+        if let Some(decision) = Tally::of(claim.votes.outcomes()).waiter_decision() {
             return decision;
         }
         // That node will never vote for this owner ID. The next attempt has a new ID and the same
@@ -255,7 +255,7 @@ async fn queue<'q>(
             biased;
             took = claim.votes.next(|| quorum.clock.now()) => {
                 schedule.answered_after(took);
-                claim.send(were_cut_off(&claim.votes), patient, true);
+                claim.send(disconnected_nodes(&claim.votes), patient, true);
             }
             () = may_poll => {
                 // A driver that ends with its runtime never replies to the requests in flight.

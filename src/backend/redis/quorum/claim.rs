@@ -162,7 +162,7 @@ impl Claim {
         if self.now() < self.votes.until(index) {
             return Operation::Extend { key, owner, ttl_ms };
         }
-        self.votes.may_be_left(index);
+        self.votes.needs_release(index);
         let (idle_ms, token): (u64, FencingToken) =
             self.token.map_or((0, FencingToken::new(0)), |token| (params.idle_ms, token));
         Operation::Refill { key, owner, ttl_ms, idle_ms, token }

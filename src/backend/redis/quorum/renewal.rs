@@ -265,7 +265,7 @@ impl Task {
                 self.renew(id, &lease);
             }
         }
-        self.renew_those_that_wait();
+        self.start_queued_renewals();
         let mut schedule = shared.schedule();
         if schedule.closed {
             return Next::Over;
@@ -303,7 +303,7 @@ impl Task {
 
     /// Starts queued renewals up to the limit, earliest expiry first. Without the limit, they would
     /// exceed the drivers' capacity and fail.
-    fn renew_those_that_wait(&mut self) {
+    fn start_queued_renewals(&mut self) {
         while self.renewing.len().saturating_sub(self.waiting.len()) < self.max_count {
             let Some(((_, id), lease)) = self.waiting.pop_first() else { return };
             let round = self.last_round.wrapping_add(1);

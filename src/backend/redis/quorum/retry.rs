@@ -18,10 +18,10 @@ use crate::{
 
 /// The longest interval between polls of the nodes that have not granted. Polling recovers from
 /// crashed holders and lost notifications.
-const LONGEST: Duration = Duration::from_secs(2);
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The polling backoff for nodes that cannot notify the waiter. It starts short, because the lock
 /// may change hands quickly.
-const UNTOLD: Backoff =
+const POLL_BACKOFF: Backoff =
     Backoff { first: Duration::from_millis(10), cap: Duration::from_millis(200) };
 /// The longest time that a waiter keeps a minority of votes before offering them to other waiters.
 const MAX_KEEP: Duration = Duration::from_millis(200);
@@ -57,8 +57,8 @@ pub(super) struct RetrySchedule {
     spread: u32,
     requested: Instant,
     /// The number of polls of nodes that cannot notify the waiter.
-    untold: u32,
-    is_untold: bool,
+    polls: u32,
+    must_poll: bool,
     offer: Option<Instant>,
     offers: u32,
     slowest: Duration,
@@ -68,11 +68,11 @@ impl RetrySchedule {
     pub(super) fn new(params: &LockParams, owner: OwnerId) -> Self {
         let randomness = u32::from(owner.bits().to_le_bytes()[0]) % 21;
         Self {
-            longest: params.ttl.min(LONGEST),
+            longest: params.ttl.min(MAX_POLL_INTERVAL),
             spread: randomness.saturating_add(80),
             requested: Instant::now(),
-            untold: 0,
-            is_untold: false,
+            polls: 0,
+            must_poll: false,
             offer: None,
             offers: 0,
             slowest: MIN_KEEP,
@@ -86,21 +86,21 @@ impl RetrySchedule {
 
     /// Returns the time and targets of the next retry.
     pub(super) fn next(&mut self, votes: &Votes) -> (Instant, Again) {
-        let is_anothers = |outcome: &NodeOutcome| {
+        let is_held_by_other = |outcome: &NodeOutcome| {
             matches!(outcome, NodeOutcome::Answered(Answer::Queued { .. } | Answer::Taken { .. }))
         };
         let is_split =
-            votes.outcomes().any(NodeOutcome::is_done) && votes.outcomes().any(is_anothers);
+            votes.outcomes().any(NodeOutcome::is_done) && votes.outcomes().any(is_held_by_other);
         self.offer = is_split.then(|| {
             let keep = self.slowest.saturating_mul(1 << self.offers.min(16)).min(MAX_KEEP);
             self.offer.unwrap_or_else(|| due_after(keep))
         });
-        let is_untold =
+        let must_poll =
             |outcome: &NodeOutcome| matches!(outcome, NodeOutcome::Answered(Answer::Taken { .. }));
         let mut every = self.longest;
-        self.is_untold = votes.outcomes().any(is_untold);
-        if self.is_untold {
-            every = UNTOLD.delay(self.untold.saturating_add(1), 50).min(every);
+        self.must_poll = votes.outcomes().any(must_poll);
+        if self.must_poll {
+            every = POLL_BACKOFF.delay(self.polls.saturating_add(1), 50).min(every);
         }
         let every = every.saturating_mul(self.spread).checked_div(100).unwrap_or(every);
         let every = every.min(self.free_after(votes));
@@ -132,7 +132,7 @@ impl RetrySchedule {
         match again {
             Again::Others => {
                 self.requested = Instant::now();
-                self.untold = self.untold.saturating_add(u32::from(self.is_untold));
+                self.polls = self.polls.saturating_add(u32::from(self.must_poll));
             }
             Again::Offer => {
                 self.offer = None;
@@ -143,7 +143,7 @@ impl RetrySchedule {
 }
 
 /// Returns the nodes whose connection was lost, and which therefore cannot deliver a hand-off.
-pub(super) fn were_cut_off(votes: &Votes) -> Vec<usize> {
+pub(super) fn disconnected_nodes(votes: &Votes) -> Vec<usize> {
     votes
         .indices(|outcome| matches!(outcome, NodeOutcome::Failed(NodeFailure::Disconnected { .. })))
 }

@@ -83,7 +83,7 @@ impl Tally {
     }
 
     /// Like [`decision`](Self::decision), but for a waiter: a node that refused may grant later.
-    pub(crate) fn decision_in_time(self) -> Option<Decision> {
+    pub(crate) fn waiter_decision(self) -> Option<Decision> {
         let pending = self.pending.saturating_add(self.no);
         Self { pending, no: 0, ..self }.decision()
     }

@@ -30,7 +30,7 @@ pub(super) struct Vote {
     /// Whether the node may queue that request.
     waits: bool,
     /// Whether an earlier request or a repair may have left a key or queue entry.
-    may_be_left: bool,
+    needs_release: bool,
     /// Whether the vote is granted.
     counts: bool,
     /// When the vote expires, if granted.
@@ -56,7 +56,7 @@ impl Votes {
             outcome: NodeOutcome::Failed(NodeFailure::NotAsked),
             number: 0,
             waits: false,
-            may_be_left: false,
+            needs_release: false,
             counts: false,
             until: Moment::default(),
             origin: None,
@@ -75,7 +75,7 @@ impl Votes {
     ) -> Option<(u32, ReplyTo)> {
         let vote = self.nodes.get_mut(index)?;
         vote.number = vote.number.saturating_add(1);
-        vote.may_be_left |= vote.leaves();
+        vote.needs_release |= vote.leaves();
         vote.waits = waits;
         vote.origin = None;
         (vote.outcome, vote.counts) = (NodeOutcome::Pending, false);
@@ -165,8 +165,8 @@ impl Votes {
     }
 
     /// Returns the indices of the nodes whose outcome matches.
-    pub(super) fn indices(&self, is_so: impl Fn(&NodeOutcome) -> bool) -> Vec<usize> {
-        let indices = self.outcomes().enumerate().filter(|(_, outcome)| is_so(outcome));
+    pub(super) fn indices(&self, predicate: impl Fn(&NodeOutcome) -> bool) -> Vec<usize> {
+        let indices = self.outcomes().enumerate().filter(|(_, outcome)| predicate(outcome));
         indices.map(|(index, _)| index).collect()
     }
 
@@ -199,9 +199,9 @@ impl Votes {
     }
 
     /// Marks the node as needing a release.
-    pub(super) fn may_be_left(&mut self, index: usize) {
+    pub(super) fn needs_release(&mut self, index: usize) {
         if let Some(vote) = self.nodes.get_mut(index) {
-            vote.may_be_left = true;
+            vote.needs_release = true;
         }
     }
 
@@ -209,7 +209,7 @@ impl Votes {
     /// the known outcome for the others.
     pub(super) fn open(&self) -> Vec<NodeOutcome> {
         let open = self.nodes.iter().map(|vote| {
-            let is_open = vote.may_be_left || vote.leaves();
+            let is_open = vote.needs_release || vote.leaves();
             if is_open { NodeOutcome::Pending } else { vote.outcome.clone() }
         });
         open.collect()

@@ -11,7 +11,7 @@ use super::{
     RedisNode,
     commands::Commands,
     connection::RedisLink,
-    reply::{out_of_step, timed_out},
+    reply::{mismatched_reply, timed_out},
 };
 use crate::{
     backend::{
@@ -69,7 +69,7 @@ impl Admin for RedisNode {
                 let page: Value =
                     commands.send("SCAN", &[&cursor, "MATCH", &pattern, "COUNT", "1000"]).await?;
                 let (next, keys): (String, Vec<Value>) =
-                    page.convert().map_err(|_| out_of_step())?;
+                    page.convert().map_err(|_| mismatched_reply())?;
                 let name =
                     |key: &Value| Some(key.as_str()?.strip_prefix(prefix.as_str())?.to_owned());
                 names.extend(keys.iter().filter_map(name));

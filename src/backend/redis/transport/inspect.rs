@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use fred::types::Value;
 use futures::future::try_join_all;
 
-use super::{commands::Commands, reply::out_of_step, subscription::Subscription};
+use super::{commands::Commands, reply::mismatched_reply, subscription::Subscription};
 use crate::{
     backend::redis::protocol::{
         Facts, FleetKeys, Marker, Wanted,
@@ -21,12 +21,13 @@ const FOR_QUEUES: [&str; 4] = ["TIME", "ZADD", "ZPOPMIN", "ZREMRANGEBYLEX"];
 impl Commands {
     /// Reads `INFO`. `epoch` is the failover epoch of a discovered master.
     pub(super) async fn info(&self, epoch: Option<u64>) -> Result<Facts, NodeFailure> {
-        let info: String = self.send("INFO", &[]).await?.into_string().ok_or_else(out_of_step)?;
+        let info: String =
+            self.send("INFO", &[]).await?.into_string().ok_or_else(mismatched_reply)?;
         // Every field is optional, so this is what distinguishes the reply to another command.
         if info.ends_with('\n') || info.contains("run_id:") {
             Ok(Facts::parse(&info, epoch))
         } else {
-            Err(out_of_step())
+            Err(mismatched_reply())
         }
     }
 
@@ -141,10 +142,10 @@ impl Commands {
             }
             reply => reply?,
         };
-        let reply = reply.into_string().ok_or_else(out_of_step)?;
+        let reply = reply.into_string().ok_or_else(mismatched_reply)?;
         let response = Response::read(&reply)
             .filter(|response| response.to == run_id && response.code == script::ACL_REPORT);
-        let forbidden = response.ok_or_else(out_of_step)?.more;
+        let forbidden = response.ok_or_else(mismatched_reply)?.more;
         Ok(forbidden.split_whitespace().map(str::to_owned).collect())
     }
 
@@ -176,12 +177,12 @@ impl Commands {
             &floor,
         ];
         let reply = self.send("EVAL", &args).await?;
-        let reply = reply.into_string().ok_or_else(out_of_step)?;
+        let reply = reply.into_string().ok_or_else(mismatched_reply)?;
         let response = Response::read(&reply).filter(|response| response.to == marker.id);
         match response.map(|response| response.code) {
             Some(1) => Ok(true),
             Some(0) => Ok(false),
-            _ => Err(out_of_step()),
+            _ => Err(mismatched_reply()),
         }
     }
 }

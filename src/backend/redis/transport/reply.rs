@@ -40,7 +40,7 @@ pub(super) fn decode(value: &Value, requested: &Operation) -> Outcome {
         return if reply.as_deref() == expected.as_deref() {
             Ok(Answer::Done)
         } else {
-            Err(out_of_step())
+            Err(mismatched_reply())
         };
     }
     // The client's identity follows the owner ID.
@@ -73,15 +73,16 @@ fn decode_response(
     is_ours: impl Fn(&str) -> bool,
 ) -> Outcome {
     let response = reply.and_then(Response::read).filter(|response| is_ours(response.to));
-    let response = response.ok_or_else(out_of_step)?;
+    let response = response.ok_or_else(mismatched_reply)?;
     match response.code {
         script::FAILED => {
             Err(NodeFailure::Rejected { message: of_script(response.more).to_owned() })
         }
         script::NOT_ADMITTED => Err(not_admitted()),
-        _ => {
-            response.answer(requested).filter(|_| response.more.is_empty()).ok_or_else(out_of_step)
-        }
+        _ => response
+            .answer(requested)
+            .filter(|_| response.more.is_empty())
+            .ok_or_else(mismatched_reply),
     }
 }
 
@@ -91,16 +92,16 @@ pub(super) fn decode_batch(
     number: u64,
     requested: &[Operation],
 ) -> Result<Vec<Outcome>, NodeFailure> {
-    let mut lines = reply.ok_or_else(out_of_step)?.split('\n');
+    let mut lines = reply.ok_or_else(mismatched_reply)?.split('\n');
     if lines.next() != Some(&*number.to_string()) {
-        return Err(out_of_step());
+        return Err(mismatched_reply());
     }
     let outcomes: Vec<Outcome> = requested
         .iter()
         .map(|requested| decode_response(lines.next(), requested, str::is_empty))
         .collect();
-    let is_complete = lines.next().is_none() && !outcomes.contains(&Err(out_of_step()));
-    if is_complete { Ok(outcomes) } else { Err(out_of_step()) }
+    let is_complete = lines.next().is_none() && !outcomes.contains(&Err(mismatched_reply()));
+    if is_complete { Ok(outcomes) } else { Err(mismatched_reply()) }
 }
 
 /// Classifies a failed call. If in doubt, assumes that the operation may have executed.
@@ -235,7 +236,7 @@ pub(super) fn io_message(details: &str) -> String {
     inner.map_or(details, |inner| inner.trim_matches('"')).to_owned()
 }
 
-pub(super) fn out_of_step() -> NodeFailure {
+pub(super) fn mismatched_reply() -> NodeFailure {
     NodeFailure::Disconnected { cause: "a reply did not match its request".to_owned() }
 }
 
@@ -290,7 +291,7 @@ mod tests {
         let response = decode("7\n1 0 \n5 0  ERR not now: 1 2");
         let failed = NodeFailure::Rejected { message: "ERR not now: 1 2".to_owned() };
         assert_eq!(response, Ok(vec![Ok(Answer::Done), Err(failed)]));
-        let out_of_step = Err(out_of_step());
+        let mismatched_reply = Err(mismatched_reply());
         let to_owner = format!("7\n1 0 \n1 0 {}", OwnerId::random());
         for reply in [
             "8\n1 0 \n1 0 ",
@@ -305,8 +306,8 @@ mod tests {
             "7",
             "",
         ] {
-            assert_eq!(decode(reply), out_of_step, "{reply}");
+            assert_eq!(decode(reply), mismatched_reply, "{reply}");
         }
-        assert_eq!(decode_batch(None, 7, &requested), out_of_step);
+        assert_eq!(decode_batch(None, 7, &requested), mismatched_reply);
     }
 }

@@ -115,7 +115,7 @@ fn batched(
         args.put(run.key.as_str());
     }
     for kind in ["fence:", "wait:"] {
-        more().for_each(|run| run.put_beside(kind, fleet, &mut args));
+        more().for_each(|run| run.put_related_key(kind, fleet, &mut args));
     }
     args.put_number(number);
     let owners = runs.iter().map(|run| run.owner.text());
@@ -248,14 +248,14 @@ impl<'a> Run<'a> {
         args.put(self.key.as_str());
         if !self.is_for_one_key() {
             args.put(fleet.marker.as_str());
-            self.put_beside("fence:", fleet, args);
+            self.put_related_key("fence:", fleet, args);
             args.put(fleet.max.as_str());
-            self.put_beside("wait:", fleet, args);
+            self.put_related_key("wait:", fleet, args);
         }
     }
 
     /// Appends the key of the resource's fencing counter or wait queue.
-    fn put_beside(&self, kind: &str, fleet: &FleetKeys, args: &mut Arguments) {
+    fn put_related_key(&self, kind: &str, fleet: &FleetKeys, args: &mut Arguments) {
         args.put_parts([fleet.prefix.as_str(), kind, fleet.name_of(self.key)]);
     }
 

@@ -16,7 +16,7 @@ use fred::{
 
 use super::{
     commands::Commands,
-    reply::{failed_call, is_transient, out_of_step},
+    reply::{failed_call, is_transient, mismatched_reply},
 };
 use crate::types::{node::NodeFailure, resource::Key};
 
@@ -68,7 +68,7 @@ impl Subscription {
             Err(failure) if failure.is_forbidden_key() => return Ok(()),
             reply => reply?,
         };
-        if is_allowed.as_i64().ok_or_else(out_of_step)? == 1 {
+        if is_allowed.as_i64().ok_or_else(mismatched_reply)? == 1 {
             // Counted in advance, because this future is dropped when the connection closes.
             let failures: &AtomicU32 = &commands.forbidden.failed_subscriptions;
             if failures.fetch_add(1, Ordering::Relaxed) >= MAX_FAILURES {
@@ -101,7 +101,7 @@ async fn subscribe(commands: &Commands, channel: &str) -> Result<(), NodeFailure
     let failure: NodeFailure =
         match sent.map_err(|error| failed_call(&error, commands.timeout)).and(pong) {
             Ok(pong) if pong.as_str().as_deref() == Some(channel) => return Ok(()),
-            Ok(_) => out_of_step(),
+            Ok(_) => mismatched_reply(),
             Err(failure) => failure,
         };
     if let NodeFailure::Rejected { message } = &failure {

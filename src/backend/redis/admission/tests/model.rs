@@ -65,12 +65,12 @@ enum Fault {
     /// A restart with older data.
     Old,
     /// A failover to a replica and back, in one process.
-    Stint,
+    FailoverAndBack,
 }
 
 /// When a node without a marker skips the quarantine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Founds {
+enum Bootstrap {
     Never,
     /// If this process never had a marker.
     New,
@@ -84,8 +84,8 @@ struct Rules {
     faults: &'static [Fault],
     /// The minimum quarantine duration, configured in all clients.
     max_ttl: u8,
-    founds: Founds,
-    looks_on_each_connection: bool,
+    bootstrap: Bootstrap,
+    inspects_each_connection: bool,
     vote_compares_the_id: bool,
     marker_counts_for_its_process: bool,
     admission_replaces_a_waiting_marker: bool,
@@ -105,8 +105,8 @@ const PROTOCOL: Rules = Rules {
     ttls: [2, 2],
     faults: &[Fault::Flush, Fault::Old],
     max_ttl: 0,
-    founds: Founds::Never,
-    looks_on_each_connection: true,
+    bootstrap: Bootstrap::Never,
+    inspects_each_connection: true,
     vote_compares_the_id: true,
     marker_counts_for_its_process: true,
     admission_replaces_a_waiting_marker: true,
@@ -125,7 +125,7 @@ const TWO_TTLS: Rules = Rules { ttls: [1, 2], faults: &[Fault::All, Fault::LockL
 const NEW: u8 = u8::MAX;
 
 /// Renumbers IDs by first appearance, to keep the state space finite.
-fn in_order((mut server, mut clients): World, founds: Founds) -> World {
+fn normalize((mut server, mut clients): World, bootstrap: Bootstrap) -> World {
     let mut ids: Vec<u8> = Vec::new();
     let mut number = |text: &mut Option<Text>| {
         let Some(text) = text else { return };
@@ -140,7 +140,7 @@ fn in_order((mut server, mut clients): World, founds: Founds) -> World {
         number(text);
     }
     clients.iter_mut().filter_map(|client| client.observed.as_mut()).for_each(number);
-    server.knows &= founds != Founds::Never;
+    server.knows &= bootstrap != Bootstrap::Never;
     (server, clients)
 }
 
@@ -167,7 +167,7 @@ impl Rules {
             Fault::Flush => {
                 return Some((Server { text: None, is_own: false, lock: None, ..server }, clients));
             }
-            Fault::Stint => {
+            Fault::FailoverAndBack => {
                 let (text, lock) = server.disk?;
                 return Some((Server { text, lock, ..server }, clients));
             }
@@ -179,7 +179,7 @@ impl Rules {
                 restarted(text, lock, server.disk)
             }
         };
-        if self.looks_on_each_connection {
+        if self.inspects_each_connection {
             for client in &mut clients {
                 *client = Client { observed: None, is_own: false, known: 0, ..*client };
             }
@@ -191,7 +191,7 @@ impl Rules {
         let (server, _) = world;
         let mut all = vec![self.after_time(world)];
         all.extend(self.faults.iter().filter_map(|fault| self.after_fault(*fault, world)));
-        if self.faults.iter().any(|fault| matches!(fault, Fault::Old | Fault::Stint)) {
+        if self.faults.iter().any(|fault| matches!(fault, Fault::Old | Fault::FailoverAndBack)) {
             let disk = Some((server.text, server.lock));
             all.push((Server { disk, ..server }, world.1));
         }
@@ -256,9 +256,9 @@ impl Rules {
         let Some(text) = observed.filter(|_| me.is_own) else {
             let old = observed.map_or(0, |text| text.line.max(text.wait));
             let mut wait = ttl.max(self.max_ttl).max(old);
-            let founds =
-                self.founds == Founds::Always || self.founds == Founds::New && !server.knows;
-            if observed.is_none() && me.vote == 0 && founds {
+            let bootstrap = self.bootstrap == Bootstrap::Always
+                || self.bootstrap == Bootstrap::New && !server.knows;
+            if observed.is_none() && me.vote == 0 && bootstrap {
                 wait = 0;
             }
             all.push(write(Text { id: NEW, is_admitted: false, line: ttl, wait, waited: 0 }));
@@ -295,7 +295,7 @@ impl Rules {
         let (mut found, mut next) = (HashSet::from([start]), VecDeque::from([start]));
         while let Some(world) = next.pop_front() {
             for after in self.next(world) {
-                let after = in_order(after, self.founds);
+                let after = normalize(after, self.bootstrap);
                 if after.1.iter().all(|client| client.vote > 0) {
                     return false;
                 }
@@ -316,15 +316,15 @@ fn vote_is_exclusive_despite_data_loss() {
     assert!(TWO_TTLS.is_safe());
     assert!(Rules { released: Some(true), ..TWO_TTLS }.is_safe());
     assert!(Rules { ttls: [1, 2], max_ttl: 2, ..PROTOCOL }.is_safe());
-    let founds = Founds::New;
-    assert!(Rules { founds, faults: &[Fault::Flush], ..PROTOCOL }.is_safe());
+    let bootstrap = Bootstrap::New;
+    assert!(Rules { bootstrap, faults: &[Fault::Flush], ..PROTOCOL }.is_safe());
 }
 
 #[test]
 fn every_admission_rule_is_necessary() {
     let without = [
         Rules { vote_compares_the_id: false, ..PROTOCOL },
-        Rules { looks_on_each_connection: false, ..PROTOCOL },
+        Rules { inspects_each_connection: false, ..PROTOCOL },
         Rules { marker_counts_for_its_process: false, ..PROTOCOL },
         Rules { admission_replaces_a_waiting_marker: false, ..PROTOCOL },
         Rules { wait_counts_for_one_marker: false, ..PROTOCOL },
@@ -345,10 +345,10 @@ fn every_admission_rule_is_necessary() {
 #[test]
 fn documented_limits_allow_violations() {
     let price = [
-        Rules { faults: &[Fault::Stint], ..PROTOCOL },
+        Rules { faults: &[Fault::FailoverAndBack], ..PROTOCOL },
         Rules { ttls: [1, 2], ..PROTOCOL },
-        Rules { founds: Founds::Always, faults: &[Fault::Flush], ..PROTOCOL },
-        Rules { founds: Founds::New, faults: &[Fault::Empty], ..PROTOCOL },
+        Rules { bootstrap: Bootstrap::Always, faults: &[Fault::Flush], ..PROTOCOL },
+        Rules { bootstrap: Bootstrap::New, faults: &[Fault::Empty], ..PROTOCOL },
     ];
     for rules in price {
         assert!(!rules.is_safe(), "{rules:?}");

@@ -58,7 +58,7 @@ pub(super) struct LockRequest {
     pub(super) reply_to: ReplyTo,
     pub(super) permit: Permit,
     /// A later call of the same owner completed first, so this request must not be resent.
-    pub(super) disowned: bool,
+    pub(super) superseded: bool,
     /// The request was sent on a connection that was lost before the reply.
     pub(super) may_have_run: bool,
 }
@@ -276,7 +276,7 @@ impl Calls {
         for earlier in self.unanswered.before(id) {
             if let Call::LockRequest(request) = earlier {
                 let is_superseded = is_release || request.waits().is_some();
-                request.disowned |= is_superseded && request.operation.owner() == owner;
+                request.superseded |= is_superseded && request.operation.owner() == owner;
             }
         }
     }

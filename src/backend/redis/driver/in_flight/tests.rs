@@ -101,7 +101,7 @@ fn epoch() -> Arc<Ballot> {
 
 /// Sends `votes` as a batch that gets no reply, then completes `call`. Returns which votes are
 /// disowned.
-async fn disowned(votes: Vec<Operation>, call: Call, operation: Operation) -> Vec<bool> {
+async fn superseded(votes: Vec<Operation>, call: Call, operation: Operation) -> Vec<bool> {
     let link = link(None);
     let mut calls = Calls::default();
     for operation in votes {
@@ -114,7 +114,7 @@ async fn disowned(votes: Vec<Operation>, call: Call, operation: Operation) -> Ve
     calls.answered().await;
     calls
         .take()
-        .map(|call| matches!(call, Call::LockRequest(request) if request.disowned))
+        .map(|call| matches!(call, Call::LockRequest(request) if request.superseded))
         .collect()
 }
 
@@ -128,7 +128,7 @@ fn request(operation: &Operation) -> Call {
         permit: Permit::take(&Arc::default(), crate::backend::redis::driver::Class::Acquire, 1)
             .unwrap(),
         overdue: None,
-        disowned: false,
+        superseded: false,
         may_have_run: false,
     })
 }
@@ -140,14 +140,14 @@ async fn completed_release_supersedes_earlier_requests() {
     let operation = Operation::Release { key: Key::new("k"), owner: own };
     let release = release(own, Instant::now());
     let votes = vec![extend(own), extend(others)];
-    assert_eq!(disowned(votes, release, operation).await, [true, false]);
+    assert_eq!(superseded(votes, release, operation).await, [true, false]);
 }
 
 #[tokio::test]
 async fn completed_vote_supersedes_earlier_waiter_requests() {
     let [own, others] = [OwnerId::random(), OwnerId::random()];
     let (later, votes) = (acquire(own, 0), vec![acquire(own, 2), acquire(others, 2)]);
-    assert_eq!(disowned(votes, request(&later), later).await, [true, false]);
+    assert_eq!(superseded(votes, request(&later), later).await, [true, false]);
 }
 
 fn acquire(owner: OwnerId, number: u32) -> Operation {

@@ -167,7 +167,7 @@ impl<N: Node> Worker<N> {
                 Event::Confirmed => {}
                 Event::Requested(Some(request)) => {
                     self.requested(request);
-                    self.requested_by_now();
+                    self.drain_requests();
                 }
                 Event::Requested(None) => {
                     self.queue_open = false;
@@ -217,7 +217,7 @@ impl<N: Node> Worker<N> {
         if self.max_batch() > 1 && self.calls.should_yield() {
             // Let other runnable tasks add their requests to the batch.
             let_others_run().await;
-            self.requested_by_now();
+            self.drain_requests();
         }
         if let Connection::Open { link, .. } = &self.connection {
             self.calls.flush(link, self.admission.epoch(), self.admission.none());
@@ -311,7 +311,7 @@ impl<N: Node> Worker<N> {
     }
 
     /// Processes requests that are already queued, up to one batch.
-    fn requested_by_now(&mut self) {
+    fn drain_requests(&mut self) {
         for _ in 1..self.max_batch() {
             let Ok(request) = self.queue.try_recv() else { return };
             self.requested(request);
@@ -329,7 +329,7 @@ impl<N: Node> Worker<N> {
                     overdue: None,
                     reply_to,
                     permit,
-                    disowned: false,
+                    superseded: false,
                     may_have_run: false,
                 });
             }

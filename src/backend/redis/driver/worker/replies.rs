@@ -42,7 +42,7 @@ impl<N: Node> Worker<N> {
     pub(super) fn resend(&mut self, call: Call) {
         match call {
             // The request would execute after the call that superseded it.
-            Call::LockRequest(request) if self.is_over(&request) => {
+            Call::LockRequest(request) if self.is_superseded(&request) => {
                 request.answer(Err(NodeFailure::NoScript));
             }
             Call::LockRequest(request) => self.request(request),
@@ -65,7 +65,7 @@ impl<N: Node> Worker<N> {
             match call {
                 // Waiters do their own retries.
                 Call::LockRequest(request)
-                    if self.is_over(&request) || request.waits().is_some() =>
+                    if self.is_superseded(&request) || request.waits().is_some() =>
                 {
                     request.answer(Err(failure.clone()));
                 }

@@ -83,14 +83,14 @@ impl<N: Node> Worker<N> {
                     self.admission.not_admitted(link, REPLY_TIMEOUT, epoch);
                     // Nothing was executed. Retry, since another client may have readmitted the
                     // node.
-                    if !self.is_over(&request) {
+                    if !self.is_superseded(&request) {
                         return self.request(request);
                     }
                 } else if matches!(outcome, Err(NodeFailure::Rejected { .. })) {
                     self.admission.inspect(link, REPLY_TIMEOUT);
                 }
             }
-            if scripts_missing && !self.is_over(&request) {
+            if scripts_missing && !self.is_superseded(&request) {
                 return self.request(request);
             }
         }
@@ -99,7 +99,7 @@ impl<N: Node> Worker<N> {
             && request.waits().is_none()
             && self.ending.is_none()
             && self.is_opening()
-            && !self.is_over(&request)
+            && !self.is_superseded(&request)
         {
             return self.request(LockRequest { may_have_run: true, ..request });
         }
@@ -179,13 +179,13 @@ impl<N: Node> Worker<N> {
 
     /// Whether the owner has since released the lock or, as a waiter, sent a newer request.
     /// Resending this one would then retake the lock or offer it to the next waiter.
-    pub(super) fn is_over(&self, request: &LockRequest) -> bool {
+    pub(super) fn is_superseded(&self, request: &LockRequest) -> bool {
         let has_pending_release = |owner| self.pending_releases.get(owner).is_some();
         let has_newer_request = |(owner, _)| {
             let is_of = |deferred: &LockRequest| deferred.operation.owner() == Some(owner);
             self.calls.has_request(owner) || self.deferred.iter().any(is_of)
         };
-        request.disowned
+        request.superseded
             || request.operation.owner().is_some_and(has_pending_release)
             || request.waits().is_some_and(has_newer_request)
     }

@@ -105,7 +105,7 @@ async fn refused_request_is_not_retried_after_release() {
             permit: Permit::take(&Arc::default(), crate::backend::redis::driver::Class::Acquire, 1)
                 .unwrap(),
             overdue: None,
-            disowned: false,
+            superseded: false,
             may_have_run: false,
         };
         if is_released {

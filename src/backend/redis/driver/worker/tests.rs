@@ -9,7 +9,7 @@ use crate::{
     },
     runtime::spawn::Environment,
     sim::SimCluster,
-    types::{owner_id::OwnerId, resource::Key, validity::ClockDrift},
+    types::{node::Outcome, owner_id::OwnerId, resource::Key, validity::ClockDrift},
 };
 
 /// Creates a worker for one simulated node, and the sender for its requests.

@@ -1,40 +1,164 @@
-//! Applies each mutant in `rules/` to a copy of the sources, and checks that its killer fails.
-#![allow(clippy::unwrap_used, clippy::panic, clippy::print_stdout, reason = "a test harness")]
+//! Mutation tests: each mutant in `rules/` breaks one rule, and its test in `killers.toml` must detect that.
+//!
+//! Run `cargo test --all-features --test mutants`, optionally with these variables:
+//!
+//! | Variable | Effect |
+//! |---|---|
+//! | `MUTANT=a,b` | Runs only these mutants |
+//! | `SEARCH=1` | Replaces killers that are missing, ineffective or match several tests |
+//! | `SEEDS=n` | Sets the number of schedules that a search tries; 1000 by default |
+//! | `JOBS=n` | Sets the number of concurrent mutants; one per core by default |
+//!
+//! To direct a search, record a target and a broad filter as the killer first.
+//!
+//! Most mutants share one build in `target/mutants` and are selected at run time. The others, such as edits to
+//! constants, each cost an incremental build. Only one run can use that directory at a time.
+#![allow(
+    clippy::unwrap_used,
+    clippy::panic,
+    clippy::disallowed_methods,
+    clippy::print_stdout,
+    clippy::indexing_slicing,
+    clippy::arithmetic_side_effects,
+    reason = "a test harness that reports its progress"
+)]
 
 mod catalog;
 mod source;
+mod schema;
+mod tree;
+mod runner;
+mod search;
 
-use std::{env, fs, path::Path, process::Command};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    env,
+    fmt::Write,
+    fs,
+    path::Path,
+    process::ExitCode,
+    sync::Mutex,
+    time::Instant,
+};
 
-fn main() {
-    let root: &Path = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let tree = root.join("target/mutants/tree");
-    fs::create_dir_all(&tree).unwrap();
-    let copied = ["-R", "Cargo.toml", "Cargo.lock", "src", "tests", "examples", "docs"];
-    assert!(Command::new("cp").args(copied).arg(&tree).status().unwrap().success());
-    let (sources, killers) = (source::sources(root), catalog::killers(root));
-    for mutant in catalog::mutants(root) {
-        if env::var("MUTANT").is_ok_and(|name| name != mutant.name) {
-            continue;
-        }
-        println!("{}: {}", mutant.name, mutant.rule);
-        let killer = killers.get(&mutant.name).unwrap();
-        let target: String = format!("--test={}", killer.target).replace("test=lib", "lib");
-        let passes = |argument: &str| {
-            let mut cargo: Command = Command::new("cargo");
-            cargo.args(["test", "--all-features", &target, argument]).current_dir(&tree);
-            cargo
-                .envs(killer.seed.map(|seed| ("SEED", seed.to_string())))
-                .status()
-                .unwrap()
-                .success()
-        };
-        assert!(passes(&killer.test));
-        let site = source::locate(&sources, &mutant).unwrap();
-        let mut text: String = site.source.text.clone();
-        text.replace_range(site.range, &mutant.replace);
-        fs::write(tree.join(&site.source.path), text).unwrap();
-        assert!(passes("--no-run") && !passes(&killer.test));
-        fs::write(tree.join(&site.source.path), &site.source.text).unwrap();
+use catalog::Killer;
+use runner::{Runner, Trial, in_parallel};
+use schema::Mutation;
+use source::{Site, Source};
+use tree::Tree;
+
+fn main() -> ExitCode {
+    let started: Instant = Instant::now();
+    let sources: Vec<Source> = source::sources(root());
+    let killers: BTreeMap<String, Killer> = catalog::killers(root());
+    // Unselected mutants are compiled too, so that every selection reuses the same build.
+    let mut mutations: Vec<Mutation<'_>> = Vec::new();
+    for mutant in catalog::mutants(root()) {
+        let site: Site<'_> = source::locate(&sources, &mutant).unwrap();
+        mutations.push(Mutation::new(mutant, site, &sources));
     }
+    let selected: Vec<usize> = selection(&mutations);
+    let killer = |mutation: &Mutation<'_>| killers.get(&mutation.mutant.name);
+    let mut needed: BTreeSet<&str> =
+        selected.iter().flat_map(|index| targets(killer(&mutations[*index]))).collect();
+    if is_search() {
+        needed.extend(search::IN_PROCESS);
+    }
+    let tree: Tree<'_> = Tree::new(root(), &sources);
+    let runner: Runner = Runner::new(&tree.path, tree.build_shared(&mut mutations, &needed));
+    let (switched, rebuilt): (Vec<&Mutation<'_>>, Vec<&Mutation<'_>>) =
+        selected.iter().map(|index| &mutations[*index]).partition(|mutation| mutation.is_switched);
+    println!(
+        "built {} mutants in {:.0?}; {} need their own build",
+        switched.len(),
+        started.elapsed(),
+        rebuilt.len()
+    );
+
+    let failures: Mutex<Vec<String>> = Mutex::default();
+    let process = |mutation: &Mutation<'_>| {
+        let started: Instant = Instant::now();
+        let built = if mutation.is_switched {
+            Ok(runner.shared.clone())
+        } else {
+            tree.build(&mutations, Some(mutation), &targets(killer(mutation)))
+        };
+        let result: Result<Killer, String> = built.and_then(|executables| {
+            kill(&Trial { runner: &runner, mutation, executables: &executables }, killer(mutation))
+        });
+        let (name, rule): (&str, &str) = (&mutation.mutant.name, &mutation.mutant.rule);
+        let status: &str = result.as_ref().map_or("NOT KILLED", |killer| &killer.test);
+        println!("{:5.1} s  {name}: {status}", started.elapsed().as_secs_f64());
+        failures
+            .lock()
+            .unwrap()
+            .extend(result.err().map(|error| format!("{name} ({rule}): {error}\n")));
+    };
+    in_parallel(switched.into_iter(), process);
+    rebuilt.into_iter().for_each(process);
+
+    let failures: Vec<String> = failures.into_inner().unwrap();
+    let count: usize = selected.len() - failures.len();
+    println!(
+        "\n{}killed {count} of {} in {:.0?}",
+        failures.concat(),
+        selected.len(),
+        started.elapsed()
+    );
+    if failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+fn root() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+}
+
+fn is_search() -> bool {
+    env::var("SEARCH").is_ok_and(|value| value == "1")
+}
+
+fn selection(mutations: &[Mutation<'_>]) -> Vec<usize> {
+    let Ok(names) = env::var("MUTANT") else { return (0..mutations.len()).collect() };
+    let index = |name: &str| mutations.iter().position(|mutation| mutation.mutant.name == name);
+    names
+        .split(',')
+        .map(|name| index(name).unwrap_or_else(|| panic!("unknown mutant {name}")))
+        .collect()
+}
+
+fn targets(killer: Option<&Killer>) -> BTreeSet<&str> {
+    match killer {
+        Some(killer) => [&*killer.target].into(),
+        None => search::IN_PROCESS.into_iter().chain(search::WITH_SERVERS).collect(),
+    }
+}
+
+fn kill(trial: &Trial<'_>, recorded: Option<&Killer>) -> Result<Killer, String> {
+    if !is_search() {
+        let killer: &Killer = recorded.ok_or("no killer is recorded; run with SEARCH=1")?;
+        return trial.check(killer).map(|()| killer.clone());
+    }
+    let is_valid =
+        |killer: &&Killer| trial.runner.matching(killer).len() == 1 && trial.check(killer).is_ok();
+    if let Some(killer) = recorded.filter(is_valid) {
+        return Ok(killer.clone());
+    }
+    let killer: Killer = search::search(trial, recorded).ok_or("survived the search")?;
+    record(&trial.mutation.mutant.name, killer.clone());
+    Ok(killer)
+}
+
+/// Saves each result immediately, so that an interrupted search can resume.
+fn record(name: &str, killer: Killer) {
+    static FILE: Mutex<()> = Mutex::new(());
+    let _guard = FILE.lock().unwrap();
+    let mut killers: BTreeMap<String, Killer> = catalog::killers(root());
+    killers.insert(name.to_owned(), killer);
+    let mut text: String =
+        "# The test that detects each mutant. `SEARCH=1` updates this file; see main.rs.\n"
+            .to_owned();
+    for (name, Killer { target, test, seed }) in killers {
+        let seed: String = seed.map(|seed| format!(", seed = {seed}")).unwrap_or_default();
+        writeln!(text, "{name} = {{ target = {target:?}, test = {test:?}{seed} }}").unwrap();
+    }
+    fs::write(root().join(catalog::KILLERS), text).unwrap();
 }

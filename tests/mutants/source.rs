@@ -27,7 +27,7 @@ pub(crate) struct Site<'a> {
 }
 
 pub(crate) struct Function<'a> {
-    name: &'a str,
+    pub(crate) name: &'a str,
     /// From the first line of the signature up to, but excluding, the closing `}` or `end`.
     pub(crate) range: Range<usize>,
 }

@@ -1,0 +1,26 @@
+//! Selects a mutant at run time. Compiled into the copy of the library, not into the harness.
+
+use std::{
+    env,
+    fs::File,
+    io::Write,
+    sync::{LazyLock, OnceLock},
+};
+
+/// Returns whether this mutant is selected. The first call also logs that the test has reached it.
+pub(crate) fn is_selected(cache: &OnceLock<bool>, name: &str) -> bool {
+    *cache.get_or_init(|| {
+        if let Some(path) = env::var_os("MUTANT_COVERAGE") {
+            let mut log: File = File::options().append(true).open(path).unwrap();
+            log.write_all(format!("{name}\n").as_bytes()).unwrap();
+        }
+        env::var("MUTANT_SELECTED").is_ok_and(|selected| selected == name)
+    })
+}
+
+/// Replaces the text of the mutated Lua file in an assembled script.
+pub(crate) fn lua(script: &'static str) -> &'static str {
+    static EDIT: LazyLock<Option<(String, String)>> =
+        LazyLock::new(|| env::var("MUTANT_LUA_FROM").ok().zip(env::var("MUTANT_LUA_TO").ok()));
+    EDIT.as_ref().map_or(script, |(from, to)| script.replace(from, to).leak())
+}

@@ -1,0 +1,155 @@
+//! Maintains and builds the copy of the repository in `target/mutants`.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs::{self, File},
+    path::{Path, PathBuf},
+    process::{Command, Output},
+};
+
+use serde_json::Value;
+
+use crate::{
+    schema::{Mutation, generate},
+    source::{Source, files_under},
+};
+
+const COPIED: [&str; 8] =
+    ["Cargo.toml", "Cargo.lock", "README.md", "src", "tests", "examples", "docs", "docker"];
+
+/// Test executables by target.
+pub(crate) type Executables = BTreeMap<String, PathBuf>;
+
+pub(crate) struct Tree<'a> {
+    pub(crate) path: PathBuf,
+    target: PathBuf,
+    sources: &'a [Source],
+}
+
+impl<'a> Tree<'a> {
+    pub(crate) fn new(root: &Path, sources: &'a [Source]) -> Self {
+        let target: PathBuf = root.join("target/mutants");
+        if !target.join("debug").exists() {
+            copy_dependencies(&root.join("target/debug"), &target.join("debug"));
+        }
+        let path: PathBuf = target.join("tree");
+        for file in relative_files(&path, &COPIED).iter().filter(|file| !root.join(file).exists()) {
+            fs::remove_file(path.join(file)).unwrap();
+        }
+        for file in relative_files(root, &COPIED) {
+            if !sources.iter().any(|source| source.path == file) {
+                write_if_changed(&path.join(&file), &fs::read(root.join(&file)).unwrap());
+            }
+        }
+        Self { path, target, sources }
+    }
+
+    /// Builds all switched mutants at once. A switch that does not compile is removed, such as a second closure type
+    /// behind `-> impl Trait`.
+    pub(crate) fn build_shared(
+        &self,
+        mutations: &mut [Mutation<'_>],
+        targets: &BTreeSet<&str>,
+    ) -> Executables {
+        loop {
+            let errors: String = match self.build(mutations, None, targets) {
+                Ok(mut executables) => {
+                    // Individual builds overwrite the originals.
+                    for (name, path) in &mut executables {
+                        let copy: PathBuf = path.with_file_name(format!("shared-{name}"));
+                        fs::copy(&path, &copy).unwrap();
+                        *path = copy;
+                    }
+                    return executables;
+                }
+                Err(errors) => errors,
+            };
+            let mut has_changed: bool = false;
+            for mutation in mutations.iter_mut().filter(|mutation| mutation.is_switched) {
+                let path: &Path = &mutation.site.source.path;
+                let generated: Source =
+                    Source::new(path, fs::read_to_string(self.path.join(path)).unwrap());
+                if let Some(error) =
+                    errors.lines().find(|error| mutation.may_cause(error, &generated))
+                {
+                    println!("{} needs its own build: {error}", mutation.mutant.name);
+                    (mutation.is_switched, has_changed) = (false, true);
+                }
+            }
+            assert!(has_changed, "the shared build failed:\n{errors}");
+        }
+    }
+
+    /// Returns the executables or the compiler's errors. The switches stay in place, to keep the build incremental.
+    pub(crate) fn build(
+        &self,
+        mutations: &[Mutation<'_>],
+        applied: Option<&Mutation<'_>>,
+        targets: &BTreeSet<&str>,
+    ) -> Result<Executables, String> {
+        for source in self.sources {
+            write_if_changed(
+                &self.path.join(&source.path),
+                generate(source, mutations, applied).as_bytes(),
+            );
+        }
+        let flag = |name: &&str| {
+            if *name == "lib" { "--lib".to_owned() } else { format!("--test={name}") }
+        };
+        let output: Output = Command::new(env!("CARGO"))
+            .args(["test", "--no-run", "--all-features", "--color=never"])
+            .arg("--message-format=json-diagnostic-short,json-render-diagnostics")
+            .args(targets.iter().map(flag))
+            .env("CARGO_TARGET_DIR", &self.target)
+            .env("CARGO_INCREMENTAL", "1")
+            .current_dir(&self.path)
+            .output()
+            .unwrap();
+        if !output.status.success() {
+            return Err(String::from_utf8_lossy(&output.stderr).into_owned());
+        }
+        Ok(String::from_utf8_lossy(&output.stdout).lines().filter_map(test_executable).collect())
+    }
+}
+
+fn test_executable(message: &str) -> Option<(String, PathBuf)> {
+    let message: Value = serde_json::from_str(message).ok()?;
+    let name: &str = match message["target"]["kind"][0].as_str()? {
+        "lib" => "lib",
+        "test" => message["target"]["name"].as_str()?,
+        _ => return None,
+    };
+    Some((name.to_owned(), message["executable"].as_str()?.into()))
+}
+
+/// Copies compiled dependencies with their modification times, so that Cargo considers them fresh.
+fn copy_dependencies(from: &Path, to: &Path) {
+    for file in relative_files(from, &[".fingerprint", "build", "deps"]) {
+        let is_test: bool =
+            file.starts_with("deps") && file.extension().is_none_or(|kind| kind == "o");
+        if is_test || file.to_string_lossy().contains(env!("CARGO_PKG_NAME")) {
+            continue;
+        }
+        let (from, to): (PathBuf, PathBuf) = (from.join(&file), to.join(&file));
+        fs::create_dir_all(to.parent().unwrap()).unwrap();
+        // Cargo rebuilds whatever is missing.
+        fs::copy(&from, &to)
+            .and_then(|_| File::open(to)?.set_modified(from.metadata()?.modified()?))
+            .ok();
+    }
+}
+
+fn relative_files(root: &Path, entries: &[&str]) -> Vec<PathBuf> {
+    let files = entries
+        .iter()
+        .flat_map(|entry| files_under(&root.join(entry)))
+        .filter(|file| file.is_file());
+    files.map(|file| file.strip_prefix(root).unwrap().to_owned()).collect()
+}
+
+fn write_if_changed(path: &Path, contents: &[u8]) {
+    if !fs::read(path).is_ok_and(|old| old == contents) {
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, contents).unwrap();
+    }
+}

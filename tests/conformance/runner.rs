@@ -2,16 +2,16 @@
 
 use std::{env, panic::AssertUnwindSafe, rc::Rc};
 
-use futures::{
-    FutureExt,
-    future::{LocalBoxFuture, join_all},
-};
+use futures::{FutureExt, StreamExt, future::LocalBoxFuture, stream};
 use tokio::time::{Instant, timeout};
 
 use crate::{
     context::{Context, LIMIT},
     stores::Store,
 };
+
+/// The cases share one thread, so too many would starve each other on a loaded machine.
+const CONCURRENT_CASES: usize = 10;
 
 #[derive(Clone, Copy)]
 pub(crate) struct Case {
@@ -32,7 +32,9 @@ pub(crate) async fn concurrently(store: impl Store + 'static, cases: &[Case]) {
     let runs = cases.iter().map(async |case| {
         run(case, &Context { store: Rc::clone(&store), prefix: format!("{}:", case.name) }).await
     });
-    let failures: Vec<String> = join_all(runs).await.into_iter().filter_map(Result::err).collect();
+    let results: Vec<Result<(), String>> =
+        stream::iter(runs).buffer_unordered(CONCURRENT_CASES).collect().await;
+    let failures: Vec<String> = results.into_iter().filter_map(Result::err).collect();
     assert!(failures.is_empty(), "failed cases:\n{}", failures.join("\n"));
 }
 

@@ -1,4 +1,4 @@
-//! Members that die or freeze, clients that are cut off or sleep.
+//! Killed or frozen members, and partitioned or paused clients.
 
 use std::{
     sync::{
@@ -10,7 +10,7 @@ use std::{
 
 use super::*;
 
-/// The place of the leader among the members.
+/// Returns the leader's index.
 pub(super) async fn leader(etcds: &Etcds) -> usize {
     for (place, url) in etcds.urls().iter().enumerate() {
         let status = Client::connect([url], None).await.unwrap().status().await.unwrap();
@@ -21,7 +21,7 @@ pub(super) async fn leader(etcds: &Etcds) -> usize {
     panic!("no leader");
 }
 
-/// Has twenty contenders take turns, and does that to the leader in the middle.
+/// Runs twenty contenders and applies a fault to the leader midway.
 async fn contend_while(happens: fn(&Etcds, usize)) {
     let etcds = Etcds::start(3);
     let leader = leader(&etcds).await;
@@ -32,7 +32,7 @@ async fn contend_while(happens: fn(&Etcds, usize)) {
             let mut tokens = Vec::new();
             for _ in 0..5 {
                 let guard = etcd.acquire("r").await.unwrap();
-                assert!(!is_held.swap(true, Ordering::SeqCst), "two hold it");
+                assert!(!is_held.swap(true, Ordering::SeqCst), "two concurrent holders");
                 sleep(MS(2)).await;
                 is_held.store(false, Ordering::SeqCst);
                 tokens.push(guard.token());
@@ -53,12 +53,12 @@ async fn contend_while(happens: fn(&Etcds, usize)) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn twenty_contenders_go_on_when_the_leader_is_killed() {
+async fn contenders_survive_a_killed_leader() {
     contend_while(Etcds::kill).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn twenty_contenders_go_on_when_the_leader_is_frozen() {
+async fn contenders_survive_a_frozen_leader() {
     contend_while(Etcds::freeze).await;
 }
 
@@ -71,13 +71,13 @@ async fn a_held_lock_is_renewed_while_the_leader_is_frozen() {
     etcds.freeze(leader);
     sleep(MS(5_000)).await;
     assert!(guard.remaining() > MS(4_200), "{guard:?}");
-    // Older versions end leases when a leader wakes up after their ttl.
+    // Older etcd versions revoke leases if a leader resumes after their TTL.
     etcds.thaw(leader);
     guard.release().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_is_cut_off_is_told_of_the_loss_before_another_has_the_lock() {
+async fn partitioned_holder_detects_loss_before_the_next_acquire() {
     let etcds = Etcds::start(3);
     let proxies = [0, 1, 2].map(|place| Proxy::start(etcds.port(place)));
     let urls = proxies.each_ref().map(|proxy| format!("http://{}", proxy.addr()));
@@ -99,7 +99,7 @@ async fn a_client_that_is_cut_off_is_told_of_the_loss_before_another_has_the_loc
     next.release().await.unwrap();
 }
 
-/// Runs a client in a thread of its own, so that all of it stands still when the thread sleeps.
+/// Runs a client on its own thread, so that blocking the thread pauses the entire client.
 fn client_that_sleeps<T: Send + 'static>(
     work: impl AsyncFnOnce() -> T + Send + 'static,
 ) -> thread::JoinHandle<T> {
@@ -143,7 +143,7 @@ async fn a_waiter_that_slept_beyond_its_lease_has_to_wait_again() {
     wait_for_keys(&mut client, 2).await;
     wait_for_keys(&mut client, 1).await;
     first.release().await.unwrap();
-    // While the waiter sleeps the lock is free, and another takes it.
+    // Another client acquires the lock while the waiter is paused.
     let second = near.try_acquire("r").await.unwrap();
     sleep(MS(6_000)).await;
     let (token, released) = (second.token(), Instant::now());
@@ -154,7 +154,7 @@ async fn a_waiter_that_slept_beyond_its_lease_has_to_wait_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn validity_is_counted_from_before_the_question() {
+async fn validity_starts_before_the_request_is_sent() {
     let etcds = Etcds::start(1);
     let near = connect(&etcds).await;
     near.acquire("r").await.unwrap().release().await.unwrap();

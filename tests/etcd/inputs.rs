@@ -1,4 +1,4 @@
-//! What cannot work is refused with its cause.
+//! Input validation, connection errors, authentication and TLS.
 
 use quorumlock::{
     AcquireError, ConnectError, OnceError, OptionsError,
@@ -16,7 +16,7 @@ async fn refused(urls: &[&str]) -> ConnectError {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn urls_that_cannot_be_used_are_refused_without_their_password() {
+async fn invalid_urls_are_rejected_without_their_passwords() {
     assert_eq!(refused(&[]).await, ConnectError::NoNodes);
     for (url, cause) in [
         ("", "empty host"),
@@ -34,8 +34,8 @@ async fn urls_that_cannot_be_used_are_refused_without_their_password() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn servers_that_are_away_or_something_else_are_named() {
-    // Another test may take a port that is free. Nobody takes this one.
+async fn unreachable_and_non_etcd_servers_are_named_in_the_error() {
+    // Use port 1, because another test could bind an ordinary free port.
     let text = refused(&["http://127.0.0.1:1"]).await.to_string();
     assert!(text.contains("127.0.0.1:1: ") && text.contains("Connection refused"), "{text}");
     let redis = Server::start();
@@ -53,7 +53,7 @@ fn locks_end_with_the_runtime_in_which_they_were_connected() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn options_that_cannot_work_are_refused_before_anything_is_sent() {
+async fn invalid_options_send_no_request() {
     let etcds = Etcds::start(1);
     let etcd = connect(&etcds).await;
     etcds.freeze(0);
@@ -72,7 +72,7 @@ async fn options_that_cannot_work_are_refused_before_anything_is_sent() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_login_is_used_and_a_wrong_one_is_refused_at_once() {
+async fn valid_credentials_work_and_invalid_ones_fail_fast() {
     let etcds = Etcds::with_args(1, &["--unsafe-no-fsync", "--bcrypt-cost", "4"]);
     let mut root = observer(&etcds).await;
     root.user_add("root", "secret", None).await.unwrap();
@@ -103,7 +103,7 @@ async fn a_login_is_used_and_a_wrong_one_is_refused_at_once() {
         assert!(matches!(error, ConnectError::Unfit { .. }) && began.elapsed() < MS(1_000));
         assert!(error.to_string().contains(cause), "{error}");
     }
-    // Its login is from before this change of the users.
+    // The client's auth token predates this change to the users.
     let options = ConnectOptions::new().with_user("root", "secret");
     let mut root = Client::connect(etcds.urls(), Some(options)).await.unwrap();
     root.user_add("new", "x", None).await.unwrap();

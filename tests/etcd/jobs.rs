@@ -1,4 +1,4 @@
-//! Work under a lock, work that is done once, and one leader.
+//! Scoped locks, run-once jobs and leader election.
 
 use std::{ops::ControlFlow, time::Duration};
 
@@ -10,7 +10,7 @@ use super::*;
 const HOUR: Duration = Duration::from_secs(3_600);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn work_under_a_lock_is_dropped_at_its_loss() {
+async fn lock_loss_cancels_the_body() {
     let etcds = Etcds::start(1);
     let (etcd, mut client) = (connect(&etcds).await, observer(&etcds).await);
     let done = etcd.with_lock("r", LockOptions::new(), async |guard| guard.token()).await;
@@ -25,7 +25,7 @@ async fn work_under_a_lock_is_dropped_at_its_loss() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn work_is_done_once_and_remembered_for_as_long_as_asked() {
+async fn job_runs_once_within_its_retention() {
     let etcds = Etcds::start(1);
     let (a, b, mut client) = (connect(&etcds).await, connect(&etcds).await, observer(&etcds).await);
     let remember = Duration::from_secs(3);
@@ -47,7 +47,7 @@ async fn work_is_done_once_and_remembered_for_as_long_as_asked() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn work_that_lost_its_lock_is_not_remembered() {
+async fn job_that_lost_its_lock_leaves_no_completion_record() {
     let etcds = Etcds::start(1);
     let (etcd, mut client) = (connect(&etcds).await, observer(&etcds).await);
     let done = etcd.once("r", HOUR, async |_| {
@@ -60,7 +60,7 @@ async fn work_that_lost_its_lock_is_not_remembered() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn work_of_each_period_is_done_once_in_it() {
+async fn periodic_job_runs_once_per_period() {
     let etcds = Etcds::start(1);
     let period = Duration::from_secs(5);
     let replicas = [connect(&etcds).await, connect(&etcds).await, connect(&etcds).await];

@@ -1,4 +1,4 @@
-//! Who has the lock, in which order, and what is left of it.
+//! Mutual exclusion, waiter ordering and cleanup.
 
 use std::sync::{
     Arc, Mutex,
@@ -20,7 +20,7 @@ use crate::{
 };
 
 #[tokio::test(flavor = "multi_thread")]
-async fn twenty_contenders_get_the_lock_one_at_a_time_in_the_order_in_which_they_came() {
+async fn contenders_acquire_exclusively_in_arrival_order() {
     let etcds = Etcds::start(3);
     let (etcd, mut client) = (connect(&etcds).await, observer(&etcds).await);
     let holder = etcd.acquire("r").await.unwrap();
@@ -30,7 +30,7 @@ async fn twenty_contenders_get_the_lock_one_at_a_time_in_the_order_in_which_they
         let (etcd, is_held, order) = (etcd.clone(), Arc::clone(&is_held), Arc::clone(&order));
         tasks.push(tokio::spawn(async move {
             let guard = etcd.acquire("r").await.unwrap();
-            assert!(!is_held.swap(true, Ordering::SeqCst), "two hold it");
+            assert!(!is_held.swap(true, Ordering::SeqCst), "two concurrent holders");
             order.lock().unwrap().push((place, guard.token()));
             sleep(MS(5)).await;
             is_held.store(false, Ordering::SeqCst);
@@ -50,7 +50,7 @@ async fn twenty_contenders_get_the_lock_one_at_a_time_in_the_order_in_which_they
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lock_is_free_or_held_and_the_error_says_so() {
+async fn try_acquire_reports_a_held_lock() {
     let etcds = Etcds::start(1);
     let (a, b) = (connect(&etcds).await, connect(&etcds).await);
     let guard = a.try_acquire("r").await.unwrap();
@@ -67,7 +67,7 @@ async fn a_lock_is_free_or_held_and_the_error_says_so() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_dropped_leaves_neither_a_key_nor_a_lease() {
+async fn drop_leaves_no_key_or_lease() {
     let etcds = Etcds::start(1);
     let (etcd, mut client) = (connect(&etcds).await, observer(&etcds).await);
     let guard = etcd.acquire("r").await.unwrap();
@@ -75,7 +75,7 @@ async fn what_is_dropped_leaves_neither_a_key_nor_a_lease() {
         assert!(timeout(MS(after), etcd.acquire("r")).await.is_err(), "it is held");
     }
     wait_for_keys(&mut client, 1).await;
-    assert_eq!(guard.release().now_or_never(), None, "dropped as soon as it has asked");
+    assert_eq!(guard.release().now_or_never(), None, "dropped after sending its request");
     nothing_is_left(&mut client).await;
     drop(etcd.acquire("r").await.unwrap());
     drop(etcd);
@@ -83,7 +83,7 @@ async fn what_is_dropped_leaves_neither_a_key_nor_a_lease() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_name_does_not_meet_those_that_begin_with_it() {
+async fn names_with_a_common_prefix_are_independent() {
     let etcds = Etcds::start(1);
     let etcd = connect(&etcds).await;
     let mut guards = Vec::new();
@@ -96,7 +96,7 @@ async fn a_name_does_not_meet_those_that_begin_with_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lock_that_was_deleted_by_hand_is_not_released_as_ours() {
+async fn release_detects_a_manually_deleted_key() {
     let etcds = Etcds::start(1);
     let (etcd, mut client) = (connect(&etcds).await, observer(&etcds).await);
     let guard = etcd.acquire("r").await.unwrap();
@@ -108,7 +108,7 @@ async fn a_lock_that_was_deleted_by_hand_is_not_released_as_ours() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_key_is_never_made_again_by_the_next_lock_of_its_lease() {
+async fn reused_lease_never_recreates_a_key() {
     let etcds = Etcds::start(1);
     let (etcd, mut client) = (connect(&etcds).await, observer(&etcds).await);
     let mut seen = Vec::new();
@@ -123,7 +123,7 @@ async fn a_key_is_never_made_again_by_the_next_lock_of_its_lease() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lease_that_ended_between_two_locks_does_no_harm() {
+async fn acquire_recovers_from_a_lost_idle_lease() {
     let etcds = Etcds::start(1);
     let (etcd, mut client) = (connect(&etcds).await, observer(&etcds).await);
     etcd.acquire("r").await.unwrap().release().await.unwrap();
@@ -137,7 +137,7 @@ async fn a_lease_that_ended_between_two_locks_does_no_harm() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_waiter_whose_key_was_deleted_waits_anew() {
+async fn waiter_requeues_after_its_key_is_deleted() {
     let etcds = Etcds::start(1);
     let (etcd, mut client) = (connect(&etcds).await, observer(&etcds).await);
     let guard = etcd.acquire("r").await.unwrap();
@@ -146,7 +146,7 @@ async fn a_waiter_whose_key_was_deleted_waits_anew() {
     wait_for_keys(&mut client, 2).await;
     let key = keys(&mut client).await.remove(1);
     client.delete(&*key, None).await.unwrap();
-    // It looks again after three seconds.
+    // The waiter checks its key again after three seconds.
     wait_for_keys(&mut client, 2).await;
     sleep(MS(500)).await;
     assert!(!waiter.is_finished() && !guard.is_lost());
@@ -155,14 +155,15 @@ async fn a_waiter_whose_key_was_deleted_waits_anew() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lock_that_was_asked_for_twice_is_had_once_and_its_lease_serves_no_other() {
+async fn retried_acquire_locks_once_and_its_lease_is_not_reused() {
     let etcds = Etcds::start(1);
     let mut client = observer(&etcds).await;
     let proxy = Proxy::start(etcds.port(0));
     let urls = [format!("http://{}", proxy.addr()), etcds.urls().remove(0)];
     let etcd = Etcd::connect(urls).await.unwrap();
     etcd.acquire("r").await.unwrap().release().await.unwrap();
-    // The first try makes the key, and only the second hears of it. Something else was written in between.
+    // The first attempt creates the key, but only the retry gets a reply. An unrelated write occurs
+    // in between.
     proxy.drop_replies();
     let acquiring = tokio::spawn(async move { etcd.acquire("r").await });
     wait_for_keys(&mut client, 1).await;
@@ -171,7 +172,7 @@ async fn a_lock_that_was_asked_for_twice_is_had_once_and_its_lease_serves_no_oth
     let key = keys(&mut client).await.remove(0);
     let lease = client.get(&*key, None).await.unwrap().kvs()[0].lease();
     guard.release().await.unwrap();
-    // What an earlier try would do that comes now.
+    // Simulate an earlier attempt that arrives late.
     let (released, late) = (Instant::now(), PutOptions::new().with_lease(lease));
     while client.put(&*key, "", Some(late.clone())).await.is_ok() {
         assert!(released.elapsed() < MS(3_000), "its key can be made");
@@ -191,7 +192,7 @@ async fn a_release_before_a_waiter_watches_is_not_missed() {
     proxy.delay(delay);
     let waiter = tokio::spawn(async move { far.acquire("r").await });
     wait_for_keys(&mut client, 2).await;
-    // It hears of its place after one delay, and its watch arrives after two.
+    // The waiter receives its queue position after one delay, and its watch arrives after two.
     sleep(delay).await;
     guard.release().await.unwrap();
     let released = Instant::now();

@@ -43,7 +43,7 @@ use support::{Proxy, etcd::Etcds, process};
 const SOON: Duration = Duration::from_secs(20);
 const MS: fn(u64) -> Duration = Duration::from_millis;
 
-/// Connects, also if a busy machine has to elect a leader again.
+/// Connects, tolerating a leader election on a busy machine.
 async fn connect(etcds: &Etcds) -> Etcd {
     let started = Instant::now();
     loop {
@@ -59,12 +59,12 @@ fn url_list(etcds: &Etcds) -> String {
     etcds.urls().join(",").replace("http", "etcd")
 }
 
-/// A client that looks at etcd from outside.
+/// Returns a plain client for inspecting etcd.
 async fn observer(etcds: &Etcds) -> Client {
     Client::connect([&etcds.urls()[0]], None).await.unwrap()
 }
 
-/// All keys of ours, in the order in which they were created.
+/// Returns the library's keys in creation order.
 async fn keys(client: &mut Client) -> Vec<String> {
     let found = client.get("quorumlock/", Some(GetOptions::new().with_prefix())).await.unwrap();
     let mut keys: Vec<_> = found.kvs().iter().map(|kv| (kv.create_revision(), kv.key())).collect();
@@ -72,7 +72,7 @@ async fn keys(client: &mut Client) -> Vec<String> {
     keys.into_iter().map(|(_, key)| String::from_utf8_lossy(key).into_owned()).collect()
 }
 
-/// Deletes the key of the lock that is held, as a person might.
+/// Deletes the holder's key, as an operator might.
 async fn delete_key(client: &mut Client) {
     let key = keys(client).await.swap_remove(0);
     client.delete(key, None).await.unwrap();
@@ -86,7 +86,8 @@ async fn wait_for_keys(client: &mut Client, count: usize) {
     }
 }
 
-/// Waits until there is neither a key nor a lease. That of a released lock may stay for its ttl, for the next one.
+/// Waits until no keys or leases remain. A released lock's lease may be kept for reuse until it
+/// expires.
 async fn nothing_is_left(client: &mut Client) {
     wait_for_keys(client, 0).await;
     let started = Instant::now();

@@ -1,4 +1,4 @@
-//! What a check says, one transaction after another.
+//! Fence checks in sequential transactions.
 
 use std::error::Error;
 
@@ -36,7 +36,7 @@ async fn smaller_tokens_are_refused_equal_ones_and_larger_ones_are_not() {
             let transaction = begin(&mut client, level).await;
             let checked = check(&transaction, resource, token(presented)).await;
             assert_stale(checked, token(presented), token(34));
-            // Also where the refused one commits, the fence stays where it was.
+            // The fence is unchanged even if the rejected transaction commits.
             transaction.commit().await.unwrap();
         }
         let transaction = begin(&mut client, level).await;
@@ -53,7 +53,7 @@ async fn a_larger_token_checked_in_the_same_transaction_counts() {
         check(&transaction, "a", token(34)).await.unwrap();
         assert_stale(check(&transaction, "a", token(33)).await, token(33), token(34));
         transaction.rollback().await.unwrap();
-        // It was rolled back, so it was never there.
+        // The rolled-back token has no effect.
         let transaction = begin(&mut client, level).await;
         check(&transaction, "a", token(33)).await.unwrap();
         transaction.rollback().await.unwrap();
@@ -94,7 +94,7 @@ async fn tokens_are_compared_as_numbers_and_are_exact() {
 }
 
 #[tokio::test]
-async fn a_number_that_is_no_token_is_refused_and_leaves_the_transaction_usable() {
+async fn invalid_token_is_rejected_without_aborting_the_transaction() {
     let server = Postgres::start();
     let mut client = server.migrated().await;
     let transaction = client.transaction().await.unwrap();
@@ -107,7 +107,7 @@ async fn a_number_that_is_no_token_is_refused_and_leaves_the_transaction_usable(
 }
 
 #[tokio::test]
-async fn the_table_refuses_what_is_no_token() {
+async fn table_rejects_invalid_tokens() {
     let server = Postgres::start();
     let client = server.migrated().await;
     for fence in [-1_i64, 1 << 53] {
@@ -115,7 +115,7 @@ async fn the_table_refuses_what_is_no_token() {
         let error = client.execute(insert, &[&fence]).await.unwrap_err();
         assert_eq!(error.code().unwrap().code(), "23514", "{error}");
     }
-    // It can be run again, and keeps what is there.
+    // The migration is idempotent and preserves existing rows.
     client.execute("INSERT INTO quorumlock_fence VALUES ('a', 7)", &[]).await.unwrap();
     client.batch_execute(MIGRATION).await.unwrap();
     let row = client.query_one("SELECT fence FROM quorumlock_fence", &[]).await.unwrap();
@@ -134,7 +134,7 @@ async fn without_the_table_no_token_is_accepted() {
 }
 
 #[tokio::test]
-async fn a_trigger_that_swallows_the_row_is_no_grant() {
+async fn check_fails_if_a_trigger_discards_the_row() {
     let server = Postgres::start();
     let mut client = server.migrated().await;
     let swallow = "CREATE FUNCTION swallow() RETURNS trigger AS 'BEGIN RETURN NULL; END' LANGUAGE \

@@ -9,7 +9,7 @@
     reason = "a failing test may panic"
 )]
 
-/// What does not need a Redis server.
+/// The support modules that do not need Redis.
 #[path = "../support"]
 #[allow(dead_code, unreachable_pub, unnameable_types, reason = "as in `support/mod.rs`")]
 mod support {
@@ -27,7 +27,7 @@ use quorumlock::{
     fenced::postgres::tokio_postgres::{Client, IsolationLevel, Transaction},
 };
 
-/// Every level that PostgreSQL tells apart.
+/// The distinct isolation levels of PostgreSQL.
 const LEVELS: [IsolationLevel; 3] =
     [IsolationLevel::ReadCommitted, IsolationLevel::RepeatableRead, IsolationLevel::Serializable];
 

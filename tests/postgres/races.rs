@@ -1,4 +1,4 @@
-//! Transactions that meet: who waits, who is refused, and that no resource ever goes back.
+//! Fence checks in concurrent transactions.
 
 use std::{sync::Arc, time::Duration};
 
@@ -32,7 +32,7 @@ pub(crate) async fn until_blocked(watcher: &Client, backend: i32) {
     timeout(SOON, blocked).await.expect("the other transaction waits");
 }
 
-/// One transaction that checks this token, and commits if it may.
+/// Checks the token in a transaction and commits if it is accepted.
 async fn attempt(
     client: &mut Client,
     level: IsolationLevel,
@@ -44,7 +44,7 @@ async fn attempt(
     Ok(transaction.commit().await?)
 }
 
-/// What a check says that had to wait for a transaction with token 34.
+/// The result of a check that was blocked by a transaction with token 34.
 struct Waited {
     level: IsolationLevel,
     presented: u64,
@@ -52,7 +52,7 @@ struct Waited {
     client: Client,
 }
 
-/// Checks 34, lets another transaction run into that, and then commits or rolls back.
+/// Checks token 34, waits until a second transaction blocks, then commits or rolls back.
 async fn behind_34(
     server: &Postgres,
     (level, resource, presented): (IsolationLevel, &'static str, u64),
@@ -92,7 +92,7 @@ fn assert_follows_34(presented: u64, said: &Result<(), CheckError>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_comes_while_another_has_checked_waits_and_is_judged_by_what_was_committed() {
+async fn concurrent_check_blocks_and_sees_the_committed_fence() {
     let server = Postgres::start();
     server.migrated().await;
     let names = ["a", "b", "c", "d", "e", "f", "g", "h", "i"];
@@ -100,7 +100,7 @@ async fn who_comes_while_another_has_checked_waits_and_is_judged_by_what_was_com
     for ((level, presented), resource) in cases.zip(names) {
         let mut waited = behind_34(&server, (level, resource, presented), true).await;
         if !sees_commits(waited.level) {
-            // Whatever the token is: its transaction began before the other one was committed.
+            // Any token fails, because the snapshot predates the other commit.
             let error = waited.said.expect_err("a serialization failure");
             assert!(error.is_retryable() && !error.is_stale(), "{level:?} {presented}: {error:?}");
             waited.said = attempt(&mut waited.client, level, resource, presented).await;
@@ -109,9 +109,9 @@ async fn who_comes_while_another_has_checked_waits_and_is_judged_by_what_was_com
     }
 }
 
-// The second time, the check raises nothing.
+// The holder's second check does not raise the fence.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_holder_that_checks_again_keeps_others_waiting_as_well() {
+async fn repeated_check_also_blocks_other_transactions() {
     let server = Postgres::start();
     let mut client = server.migrated().await;
     for (level, resource) in LEVELS.into_iter().zip(["a", "b", "c"]) {
@@ -125,7 +125,7 @@ async fn a_holder_that_checks_again_keeps_others_waiting_as_well() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_token_whose_transaction_is_rolled_back_was_never_there() {
+async fn rolled_back_token_has_no_effect() {
     let server = Postgres::start();
     server.migrated().await;
     for (level, resource) in LEVELS.into_iter().zip(["a", "b", "c"]) {
@@ -135,7 +135,7 @@ async fn a_token_whose_transaction_is_rolled_back_was_never_there() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_transaction_that_vanishes_keeps_nobody_out() {
+async fn abandoned_transaction_does_not_block_others() {
     let server = Postgres::start();
     let watcher = server.migrated().await;
     let (mut first, mut second) = (server.connect().await, server.connect().await);
@@ -153,11 +153,11 @@ async fn a_transaction_that_vanishes_keeps_nobody_out() {
 
 // The snapshot is older than the commit, so what the transaction reads may be, too.
 #[tokio::test]
-async fn a_snapshot_from_before_a_commit_is_not_granted_anything_after_it() {
+async fn check_fails_on_a_stale_snapshot() {
     let server = Postgres::start();
     let mut first = server.migrated().await;
     let mut second = server.connect().await;
-    // With the fence new, and with one that was there before.
+    // Cover a new fence and an existing one.
     for earlier in [None, Some(1)] {
         for (level, resource) in LEVELS.into_iter().zip(["a", "b", "c"]) {
             for presented in [33, 35] {
@@ -190,7 +190,7 @@ async fn a_check_that_a_savepoint_undoes_does_not_count() {
     check(&transaction, "a", token(33)).await.unwrap();
 }
 
-/// One writer of the race: transactions with tokens that are handed out in order and used late.
+/// Runs one racing write. Tokens are issued in order but used after a delay.
 async fn write(client: &mut Client, rng: &mut StdRng, level: IsolationLevel, number: i64) -> bool {
     let transaction = begin(client, level).await;
     let presented = token(number.unsigned_abs());
@@ -208,7 +208,7 @@ async fn write(client: &mut Client, rng: &mut StdRng, level: IsolationLevel, num
     if rng.random_bool(0.3) {
         tokio::task::yield_now().await;
     }
-    // Not in the way of other writers by itself: only the check orders them.
+    // Inserts do not conflict, so only the fence check orders the writers.
     let log = "INSERT INTO log (fence) VALUES ($1)";
     transaction.execute(log, &[&number]).await.unwrap();
     if rng.random_bool(0.2) {
@@ -242,7 +242,7 @@ async fn race(server: &Postgres, levels: &'static [IsolationLevel], seed: u64) {
             let mut committed = 0_usize;
             for _ in 0..ROUNDS {
                 let level = levels[rng.random_range(0..levels.len())];
-                // Some come with a token that was given out long ago.
+                // Some writers use a stale token.
                 let late = rng.random_range(0..8);
                 let number = next.fetch_add(1, std::sync::atomic::Ordering::Relaxed) - late;
                 committed += usize::from(write(&mut client, &mut rng, level, number.max(0)).await);
@@ -254,7 +254,7 @@ async fn race(server: &Postgres, levels: &'static [IsolationLevel], seed: u64) {
     for writer in writers {
         committed += writer.await.unwrap();
     }
-    // The ids are drawn while the fence is locked, so they are in the order of the commits.
+    // IDs are allocated while the fence row is locked, so they follow commit order.
     let log = watcher.query("SELECT fence FROM log ORDER BY id", &[]).await.unwrap();
     let log: Vec<i64> = log.iter().map(|row| row.get(0)).collect();
     assert_eq!(log.len(), committed, "{levels:?}: what was committed is there");
@@ -266,7 +266,7 @@ async fn race(server: &Postgres, levels: &'static [IsolationLevel], seed: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn in_a_race_the_resource_never_goes_back() {
+async fn racing_writes_commit_in_token_order() {
     let server = Postgres::start();
     race(&server, &[IsolationLevel::ReadCommitted], 1).await;
     race(&server, &[IsolationLevel::RepeatableRead], 2).await;

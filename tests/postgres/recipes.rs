@@ -33,7 +33,7 @@ async fn balance_and_fence(client: &Client) -> (i64, i64) {
     (row.get(0), row.get(1))
 }
 
-/// The recipe's write, in a transaction of its own; how many rows were written.
+/// Runs the recipe's write in its own transaction and returns the affected row count.
 async fn set_balance(
     client: &mut Client,
     level: IsolationLevel,
@@ -108,7 +108,7 @@ async fn reading_by_raising_the_fence_keeps_older_writes_out() {
     }
 }
 
-// What the docs warn of, so that it is not taken for fencing.
+// Demonstrates the unsafe read-then-write pattern that the docs warn about.
 #[tokio::test]
 async fn a_fence_that_is_read_before_the_write_protects_nothing() {
     let server = Postgres::start();
@@ -117,10 +117,10 @@ async fn a_fence_that_is_read_before_the_write_protects_nothing() {
     let level = IsolationLevel::ReadCommitted;
     let transaction = begin(&mut late, level).await;
     let read = transaction.query_one("SELECT fence FROM accounts WHERE id = 7", &[]).await.unwrap();
-    assert!(read.get::<_, i64>(0) <= 33, "33 looks and finds nothing newer");
+    assert!(read.get::<_, i64>(0) <= 33, "holder 33 reads no newer token");
     assert_eq!(set_balance(&mut newer, level, 34, 0).await.unwrap(), 1);
     let unfenced = "UPDATE accounts SET balance = 100, fence = 33 WHERE id = 7";
     transaction.execute(unfenced, &[]).await.unwrap();
     transaction.commit().await.unwrap();
-    assert_eq!(balance_and_fence(&newer).await, (100, 33), "it went back");
+    assert_eq!(balance_and_fence(&newer).await, (100, 33), "the token decreased");
 }

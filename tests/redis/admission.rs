@@ -1,4 +1,4 @@
-//! Which nodes may vote: those that remember what they granted, and no others.
+//! Admission and quarantine: a node that may have lost locks must not vote.
 
 use std::time::Duration;
 
@@ -15,13 +15,13 @@ use crate::support::{
     eventually,
 };
 
-/// Bounds what is expected to happen.
+/// The timeout for expected events.
 const SOON: Duration = Duration::from_secs(10);
-/// The longest ttl of most of these fleets, for which a node waits that may have forgotten.
+/// The maximum TTL in most tests, which determines the quarantine.
 const MAX_TTL: Duration = Duration::from_secs(1);
-/// With the drift over it.
+/// The quarantine, including the drift allowance.
 const WAIT: Duration = Duration::from_millis(1_012);
-/// A longest ttl that no test waits for: what votes within [`SOON`] did not wait.
+/// A maximum TTL so long that a node voting within [`SOON`] must have skipped quarantine.
 const LONG: Duration = Duration::from_secs(60);
 const KEEPS_ALL: [&str; 4] = ["--appendonly", "yes", "--appendfsync", "always"];
 const MARKER: &str = "quorumlock:marker";
@@ -57,7 +57,7 @@ fn is_granted(outcome: &NodeOutcome) -> bool {
     matches!(outcome, NodeOutcome::Answered(Answer::Done))
 }
 
-/// The places of the nodes that were not asked because they may not vote.
+/// Returns the indices of the nodes that were skipped as not admitted.
 #[track_caller]
 fn not_admitted(error: &AcquireError) -> Vec<usize> {
     places(&error.attempt().expect("an attempt").nodes, is_not_admitted)
@@ -72,7 +72,7 @@ fn is_ours_on(server: &Server, guard: &LockGuard) -> bool {
     whose.is_some_and(|whose| whose.starts_with(&guard.owner_id().to_string()))
 }
 
-/// Lets somebody else hold the resource on a node.
+/// Locks the resource on one node for another owner.
 #[track_caller]
 fn occupy(server: &Server, resource: &str) {
     server.set_raw(&key(resource), "someone else", Some(LONG));
@@ -85,8 +85,8 @@ fn ok(reply: &Reply) {
 
 // Exclusion.
 
-/// A holds on n0, n1 and n2. n2 is killed and comes back empty, and B asks until it is granted.
-/// Whether A still held then, and which nodes were not admitted while it did.
+/// A holds the lock on n0, n1 and n2. n2 restarts empty, and B retries until it acquires. Returns
+/// whether A still held the lock then, and which nodes were not admitted meanwhile.
 async fn textbook(builder: impl Fn() -> RedlockBuilder) -> (bool, Vec<usize>) {
     let fleet = Fleet::start(5);
     let (a, b) = (connect(builder(), &fleet).await, connect(builder(), &fleet).await);
@@ -117,7 +117,7 @@ async fn textbook(builder: impl Fn() -> RedlockBuilder) -> (bool, Vec<usize>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_master_that_crashed_and_came_back_empty_gives_no_lock_away_twice() {
+async fn empty_restart_does_not_cause_two_holders() {
     let ttl = Duration::from_secs(4);
     let protected = move || new_fleet(ttl).ttl(ttl);
     let unprotected = move || protected().without_quarantine();
@@ -129,9 +129,9 @@ async fn a_master_that_crashed_and_came_back_empty_gives_no_lock_away_twice() {
     assert!(unprotected.0, "without the protection it is granted twice");
 }
 
-// What a node forgets, and for how long it waits.
+// Data loss and quarantine.
 
-/// Whether a client asks for durability, what the servers keep, and which rights they give.
+/// Each case lists the client's durability option, server arguments and ACL permissions.
 const NOT_TRUSTED: [(bool, &[&str], &str); 4] = [
     (false, &KEEPS_ALL, "+@all"),
     (true, &KEEPS_ALL, "-config"),
@@ -140,7 +140,7 @@ const NOT_TRUSTED: [(bool, &[&str], &str); 4] = [
 ];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restarted_node_waits_for_the_longest_ttl_unless_it_is_known_to_keep_all() {
+async fn restarted_node_is_quarantined_unless_durable() {
     for (trusts, args, rights) in NOT_TRUSTED {
         let user = ["--user", "app", "on", ">pw", "~*", "&*", "+@all", rights];
         let fleet = Fleet::with_args(3, &[args, &user].concat());
@@ -160,12 +160,12 @@ async fn a_restarted_node_waits_for_the_longest_ttl_unless_it_is_known_to_keep_a
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_comes_while_a_restarted_server_waits_is_told_of_the_restart() {
+async fn new_client_reports_the_restart_during_quarantine() {
     let server = Server::with_args(&KEEPS_ALL);
     let connect = || Redlock::builder().single_node(server.url()).connect();
     connect().await.unwrap().acquire("r").await.unwrap().release().await.unwrap();
     server.restart();
-    // The first sees the old marker, the second only that of the wait.
+    // The first client sees the old marker, and the second only the quarantine marker.
     for _ in 0..2 {
         let error = connect().await.unwrap().try_acquire("r").await.unwrap_err().to_string();
         assert!(error.contains("in a restart") && !error.contains("new_fleet"), "{error}");
@@ -173,7 +173,7 @@ async fn who_comes_while_a_restarted_server_waits_is_told_of_the_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_is_trusted_to_keep_all_votes_at_once_and_remembers() {
+async fn durable_node_skips_quarantine_and_keeps_its_locks() {
     let fleet = Fleet::with_args(3, &KEEPS_ALL);
     let trusting = || new_fleet(LONG).ttl(LONG).trust_durability();
     let (a, b) = (connect(trusting(), &fleet).await, connect(trusting(), &fleet).await);
@@ -189,7 +189,7 @@ async fn a_node_that_is_trusted_to_keep_all_votes_at_once_and_remembers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lock_is_renewed_and_released_also_by_nodes_that_kept_its_key_and_may_not_vote() {
+async fn quarantined_nodes_renew_and_release_existing_keys() {
     let fleet = Fleet::with_args(3, &KEEPS_ALL);
     let ttl = Duration::from_secs(3);
     let redlock = connect(new_fleet(LONG).ttl(ttl), &fleet).await;
@@ -209,7 +209,7 @@ async fn a_lock_is_renewed_and_released_also_by_nodes_that_kept_its_key_and_may_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn scripts_that_were_flushed_cost_no_acquisition() {
+async fn script_flush_does_not_fail_an_acquire() {
     let fleet = Fleet::start(3);
     let (a, b) = (connect(new_fleet(LONG), &fleet).await, connect(new_fleet(LONG), &fleet).await);
     let held = a.try_acquire("held").await.unwrap();
@@ -228,7 +228,7 @@ async fn scripts_that_were_flushed_cost_no_acquisition() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_was_a_replica_between_two_commands_does_not_vote() {
     let (fleet, stranger) = (Fleet::start(3), Server::start());
-    // Another's data: those of another node, and those of a server that knows of no fleet.
+    // Replicate from another fleet member, then from a server outside the fleet.
     for other in [&fleet[1], &stranger] {
         let redlock = connect(new_fleet(MAX_TTL), &fleet).await;
         // Each connection has its own channel.
@@ -239,7 +239,7 @@ async fn a_node_that_was_a_replica_between_two_commands_does_not_vote() {
         let is_up = || fleet[2].info("replication").get("master_link_status").cloned();
         eventually("a copy of its data", SOON, || is_up().as_deref() == Some("up"));
         ok(&fleet[2].command(&["REPLICAOF", "NO", "ONE"]));
-        // Its client may have looked meanwhile, which it does every 5 s, or not.
+        // The periodic inspection (every 5 s) may or may not have run yet.
         let guard = redlock.try_acquire("r").await.unwrap();
         eventually("its vote", SOON, || {
             guard.nodes().iter().all(|report| report.outcome != NodeOutcome::Pending)
@@ -273,7 +273,7 @@ async fn a_replica_a_node_of_a_cluster_and_one_server_under_two_names_are_refuse
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_server_that_evicted_keys_waits_unless_that_is_allowed() {
+async fn eviction_causes_quarantine_unless_allowed() {
     let server = Server::start();
     ok(&server.command(&["CONFIG", "SET", "maxmemory-policy", "volatile-lru"]));
     let connect =
@@ -281,7 +281,7 @@ async fn a_server_that_evicted_keys_waits_unless_that_is_allowed() {
     let (redlock, allowed) =
         (connect(builder(MAX_TTL)).await, connect(builder(MAX_TTL).allow_eviction()).await);
     let held = redlock.acquire("r").await.unwrap();
-    // More than it may use: everything with a ttl goes.
+    // Exceeding the memory limit evicts every key with a TTL.
     ok(&server.command(&["CONFIG", "SET", "maxmemory", "1"]));
     eventually("the lock to be evicted", SOON, || server.get(&key("r")).is_none());
     ok(&server.command(&["CONFIG", "SET", "maxmemory", "0"]));
@@ -305,7 +305,7 @@ async fn fleets_with_different_prefixes_share_servers_and_nothing_else() {
     eventually("all nodes to vote", SOON, || all_vote(&shop) && all_vote(&bank));
     let of_shop = shop.try_acquire("r").await.unwrap();
     let of_bank = bank.try_acquire("r").await.unwrap();
-    // A marker is the fleet's own.
+    // Each fleet has its own marker.
     fleet[2].del("bank:marker");
     of_bank.release().await.unwrap();
     let guard = bank.try_acquire("r").await.unwrap();
@@ -316,7 +316,7 @@ async fn fleets_with_different_prefixes_share_servers_and_nothing_else() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn another_list_of_nodes_is_refused_until_it_says_that_it_is_a_new_fleet() {
+async fn changed_node_list_requires_new_fleet() {
     let fleet = Fleet::start(4);
     let urls = fleet.urls();
     let (old, new) = ([&urls[0], &urls[1], &urls[2]], [&urls[0], &urls[1], &urls[3]]);
@@ -343,21 +343,21 @@ async fn another_list_of_nodes_is_refused_until_it_says_that_it_is_a_new_fleet()
     assert!(error.to_string().contains("a different node list"), "{error}");
 }
 
-// A node that is flushed in the middle of a look must not pass on that it granted nothing.
+// A node flushed during inspection must not appear to be intact and to have granted nothing.
 #[tokio::test]
-async fn a_look_reads_the_marker_after_what_the_marker_vouches_for() {
+async fn inspection_reads_the_marker_after_the_state_it_validates() {
     let server = Server::with_args(&["--slowlog-log-slower-than", "0"]);
     let builder = new_fleet(MAX_TTL).single_node(server.url());
     let _redlock = builder.connect().await.unwrap();
     let log = server.command(&["SLOWLOG", "GET", "-1"]).into_array();
-    // The latest comes first. Each has a number, a time, a span and then the command.
+    // Entries are newest first, and contain an ID, timestamp, duration and command.
     let commands = log.into_iter().rev().map(|entry| entry.into_array().remove(3).into_array());
     let got: Vec<String> = commands
         .map(|command| command.into_iter().filter_map(Reply::into_text).collect::<Vec<_>>())
         .filter(|command| command.first().is_some_and(|name| name == "GET"))
         .map(|command| command[1].clone())
         .collect();
-    // The first look comes before any script, which may get them as well.
+    // The first inspection precedes any script that could read the same keys.
     assert_eq!(
         got.get(..3),
         Some(&["quorumlock:max", "quorumlock:waited", MARKER].map(str::to_owned)[..]),

@@ -1,4 +1,4 @@
-//! The real node does what every node has to do.
+//! Runs the node conformance suite against a real server.
 
 use std::time::Duration;
 
@@ -55,7 +55,7 @@ impl World for RealWorld {
 
     fn clients(&self) -> Vec<i64> {
         let list = self.server.command(&["CLIENT", "LIST"]).into_text().expect("a list");
-        // The connection that asks for the list is in it, too.
+        // Exclude the connection that sent `CLIENT LIST`.
         let is_asker = |client: &&str| {
             ["cmd=client|list", "cmd=client "].iter().any(|cmd| client.contains(cmd))
         };

@@ -1,4 +1,4 @@
-//! Which servers make a `Redlock`, which do not and why, and that nothing is left of a failure.
+//! Node validation, connection errors and cleanup after a failed connect.
 
 use std::{
     future::Future,
@@ -22,11 +22,11 @@ use tokio::{
 
 use crate::support::{Fleet, Server, eventually};
 
-/// Bounds what is expected to happen.
+/// The timeout for expected events.
 const SOON: Duration = Duration::from_secs(5);
-/// How long these tests connect to what does not answer.
+/// The connect timeout for unresponsive servers.
 const CONNECT: Duration = Duration::from_millis(500);
-/// What that may come to on a busy machine.
+/// The connect timeout plus slack for a busy machine.
 const ABOUT_CONNECT: Duration = Duration::from_secs(2);
 
 #[track_caller]
@@ -42,7 +42,7 @@ fn assert_unfit(error: &ConnectError, addr: &str, reason: &str) {
     assert!(given.contains(reason), "{given:?} should say {reason:?}");
 }
 
-/// The nodes that could not be reached, and that each says why.
+/// Asserts that these nodes are reported as unreachable, each with a cause.
 #[track_caller]
 fn assert_unreachable(nodes: &NodeReports, addrs: &[String]) {
     let names: Vec<&str> = nodes.iter().map(|report| report.node.as_str()).collect();
@@ -63,7 +63,7 @@ async fn assert_works(redlock: &Redlock) {
 // Members. Nothing listens at these addresses, and nothing is sent there.
 
 #[tokio::test]
-async fn nodes_that_make_no_quorum_are_refused() {
+async fn invalid_node_lists_are_rejected() {
     let error = Redlock::connect([""; 0]).await.unwrap_err();
     assert_eq!(error, ConnectError::NoNodes);
     let error = Redlock::connect(["redis://127.0.0.1:1"]).await.unwrap_err();
@@ -87,7 +87,7 @@ async fn malformed_urls_are_refused_and_named() {
     for (url, shown) in [
         ("127.0.0.1:6379", "127.0.0.1:6379"),
         ("redis://", "redis://..."),
-        // It could be a password whose host was forgotten.
+        // The invalid port could be a password in a URL without a host.
         ("redis://h:port", "redis://h"),
         ("redis://h/db", "redis://h"),
         ("http://h", "http://h"),
@@ -103,7 +103,6 @@ async fn malformed_urls_are_refused_and_named() {
     }
 }
 
-// Field case 62: a cluster passed as nodes.
 #[tokio::test]
 async fn configurations_of_clusters_and_sentinels_are_refused() {
     let hosts = vec![FredServer::new("127.0.0.1", 1)];
@@ -122,7 +121,7 @@ async fn configurations_of_clusters_and_sentinels_are_refused() {
 // Credentials.
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_is_let_in_locks_and_a_refusal_names_the_node_and_leaves_nothing_behind() {
+async fn valid_credentials_work_and_invalid_ones_fail_cleanly() {
     let (open, locked) = (Fleet::start(2), Server::with_args(&["--requirepass", "right"]));
     locked.command(&["ACL", "SETUSER", "alice", "on", ">s3cr@t", "~*", "&*", "+@all"]).into_text();
     let among = async |credentials: &str| {
@@ -143,9 +142,9 @@ async fn who_is_let_in_locks_and_a_refusal_names_the_node_and_leaves_nothing_beh
     assert_unfit(&error, &open[0].addr(), "DB index");
 }
 
-// Servers that are none.
+// Servers other than Redis.
 
-/// What something that listens and is no Redis does with a connection.
+/// How a non-Redis server handles a connection.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Manner {
     SpeaksHttp,
@@ -170,7 +169,7 @@ impl Manner {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_web_server_is_refused_and_what_does_not_answer_is_a_node_that_is_down() {
+async fn web_server_is_rejected_and_unresponsive_server_counts_as_down() {
     let fleet = Fleet::start(2);
     for manner in [Manner::SpeaksHttp, Manner::NeverAnswers, Manner::ClosesAtOnce] {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -204,7 +203,6 @@ async fn a_web_server_is_refused_and_what_does_not_answer_is_a_node_that_is_down
 
 // Nodes that are down.
 
-// Field cases 1 and 64: nodes that are down were one opaque error, or waited for for ever.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_majority_that_is_down_or_frozen_fails_by_the_deadline_and_is_named() {
     for (is_frozen, why) in [(false, "refused"), (true, "no answer")] {
@@ -229,7 +227,7 @@ async fn a_majority_that_is_down_or_frozen_fails_by_the_deadline_and_is_named() 
     }
 }
 
-// Where and how.
+// Runtimes and cancellation.
 
 #[test]
 fn outside_a_runtime_there_is_an_error_and_no_panic() {
@@ -240,9 +238,8 @@ fn outside_a_runtime_there_is_an_error_and_no_panic() {
     assert!(error.to_string().contains("tokio runtime"), "{error}");
 }
 
-// Field case 15: what was cancelled stayed behind.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_connect_that_is_dropped_leaves_no_client() {
+async fn cancelled_connect_leaves_no_connection() {
     let fleet = Fleet::start(3);
     fleet[1].freeze();
     fleet[2].freeze();
@@ -259,7 +256,7 @@ async fn a_connect_that_is_dropped_leaves_no_client() {
     fleet[2].thaw();
     assert_no_clients(&fleet);
     let accepted: Vec<u64> = fleet.iter().map(Server::total_connections).collect();
-    assert_eq!(accepted, [1, 1, 1], "nobody goes on connecting");
+    assert_eq!(accepted, [1, 1, 1], "no further connection attempts");
 }
 
 #[tokio::test]

@@ -12,14 +12,15 @@ use crate::support::{Server, futures::eventually_async, witness::Witnesses};
 
 const TTL: Duration = Duration::from_secs(2);
 const LIMIT: Duration = Duration::from_secs(30);
-/// From when another master is named to the next new lock, besides the ttl. A quiet machine needs a tenth.
+/// The time allowed from failover to the next lock, excluding the TTL. An idle machine needs a
+/// tenth.
 const AFTER_FAILOVER: Duration = Duration::from_secs(8);
 
 async fn connect(url: &str, ttl: Duration) -> Redlock {
     Redlock::builder().single_node(url).ttl(ttl).connect().await.unwrap()
 }
 
-/// Two servers, of which the first is the master, by what the witnesses say; and a client.
+/// Starts two servers, mock sentinels that report the first as master, and a client.
 async fn master_and_next(ttl: Duration) -> (Server, Server, Witnesses, Redlock) {
     let [master, next] = [Server::start(), Server::start()];
     let witnesses = Witnesses::start(master.port());
@@ -29,7 +30,7 @@ async fn master_and_next(ttl: Duration) -> (Server, Server, Witnesses, Redlock) 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_an_old_master_grants_is_no_lock() {
+async fn grant_from_a_deposed_master_is_rejected() {
     let (master, next, witnesses, redlock) = master_and_next(TTL).await;
     witnesses.name([0], next.port(), 1);
     redlock.try_acquire("r").await.unwrap().release().await.unwrap();
@@ -37,32 +38,32 @@ async fn what_an_old_master_grants_is_no_lock() {
     witnesses.name([1], next.port(), 1);
     let error = redlock.try_acquire("r").await.unwrap_err();
     assert!(error.to_string().contains(&next.port().to_string()), "{error}");
-    eventually_async("the vote to be given back", LIMIT, || master.keys().is_empty()).await;
+    eventually_async("the vote to be released", LIMIT, || master.keys().is_empty()).await;
     let guard = redlock.acquire("r").await.unwrap();
     assert_eq!((master.keys().len(), next.keys().len()), (0, 1));
     guard.release().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_silent_witness_holds_up_nobody_however_many_ask() {
+async fn unresponsive_sentinel_does_not_block_concurrent_acquires() {
     let (_master, _next, witnesses, redlock) = master_and_next(TTL).await;
     witnesses.silence(0);
     let mut tasks = JoinSet::new();
     for task in 0..100 {
         let redlock = redlock.clone();
         tasks.spawn(async move { redlock.try_acquire(&format!("{task}")).await.is_ok() });
-        // There is always a question that was asked just now.
+        // Keep a recent request in flight at all times.
         sleep(Duration::from_millis(5)).await;
     }
     let granted = tasks.join_all().await.into_iter().filter(|is_granted| *is_granted).count();
-    // On a busy machine some take too long.
+    // Some attempts time out on a busy machine.
     assert!(granted > 80, "{granted} of 100");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_witness_far_away_takes_the_place_of_a_silent_one() {
+async fn slow_sentinel_replaces_an_unresponsive_one() {
     let (_master, _next, witnesses, redlock) = master_and_next(TTL).await;
-    // A connection takes longer than a vote may.
+    // Make connecting take longer than the node timeout.
     witnesses.delay(Duration::from_millis(70));
     witnesses.silence(0);
     let since = Instant::now();
@@ -72,7 +73,7 @@ async fn a_witness_far_away_takes_the_place_of_a_silent_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn questions_that_are_never_answered_leave_no_connection() {
+async fn unanswered_discovery_requests_leak_no_connection() {
     let (master, _next, witnesses, redlock) = master_and_next(TTL).await;
     (0..3).for_each(|place| witnesses.silence(place));
     for _ in 0..20 {
@@ -81,7 +82,7 @@ async fn questions_that_are_never_answered_leave_no_connection() {
     }
     let most = witnesses.connections();
     witnesses.name(0..3, master.port(), 0);
-    // Longer than a witness may take.
+    // Exceed the discovery timeout.
     sleep(TTL + TTL / 4).await;
     let is_rid = async || {
         redlock.acquire("r").await.unwrap().release().await.unwrap();
@@ -94,28 +95,28 @@ async fn questions_that_are_never_answered_leave_no_connection() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_witness_that_is_only_listed_by_others_is_asked_at_once() {
+async fn discovered_sentinel_is_queried_immediately() {
     let (_master, _next, witnesses, _first) = master_and_next(TTL).await;
     witnesses.silence(0);
     let since = Instant::now();
     let guard = connect(&witnesses.url_of(2), TTL).await.try_acquire("r").await.unwrap();
-    // A silent one may take two seconds.
+    // Waiting for the unresponsive sentinel would take two seconds.
     assert!(since.elapsed() < Duration::from_secs(1), "{:?}", since.elapsed());
     guard.release().await.unwrap();
 }
 
-/// Has a task ask who the master is, for a lock that it then has.
+/// Spawns an acquisition and waits until its master query reaches the sentinels.
 async fn while_asked(redlock: &Redlock, witnesses: &Witnesses, name: &str) -> JoinHandle<bool> {
     let (redlock, name, before) = (redlock.clone(), name.to_owned(), witnesses.asked());
     let asks = tokio::spawn(async move { redlock.try_acquire(&name).await.is_ok() });
-    eventually_async("a question", LIMIT, || witnesses.asked_more_than(&before) >= 2).await;
+    eventually_async("a request", LIMIT, || witnesses.asked_more_than(&before) >= 2).await;
     asks
 }
 
 const DELAY: Duration = Duration::from_millis(200);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_vote_that_comes_after_a_question_needs_the_next_and_waits_for_no_other() {
+async fn vote_is_confirmed_by_the_first_master_query_sent_after_it() {
     let [master, next] = [Server::start(), Server::start()];
     let witnesses = Witnesses::start(master.port());
     let builder = Redlock::builder().single_node(witnesses.url()).ttl(10 * TTL);
@@ -130,18 +131,18 @@ async fn a_vote_that_comes_after_a_question_needs_the_next_and_waits_for_no_othe
         took.push(asked.elapsed());
         assert!(first.await.unwrap());
     }
-    // The quickest, as the machine may be busy.
+    // Use the fastest sample, because the machine may be busy.
     assert!(took.iter().min() < Some(&(DELAY * 3 / 2)), "{took:?}");
 
     let first = while_asked(&redlock, &witnesses, "f").await;
     witnesses.name(0..3, next.port(), 1);
     let error = redlock.try_acquire("second").await.unwrap_err();
     assert!(error.to_string().contains(&next.port().to_string()), "{error}");
-    assert!(first.await.unwrap(), "what it was told was true when it asked");
+    assert!(first.await.unwrap(), "the report was current at the time of the request");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_same_server_after_another_failover_waits() {
+async fn same_master_is_quarantined_in_a_new_failover_epoch() {
     let (master, _, witnesses, redlock) = master_and_next(TTL).await;
     witnesses.name(0..3, master.port(), 2);
     let replaced = Instant::now();
@@ -150,7 +151,7 @@ async fn the_same_server_after_another_failover_waits() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_an_old_master_hands_over_is_no_lock() {
+async fn hand_off_from_a_deposed_master_is_rejected() {
     let (master, next, witnesses, redlock) = master_and_next(TTL).await;
     let plain = connect(&master.url(), TTL).await;
     let held = plain.acquire("r").await.unwrap();
@@ -166,7 +167,7 @@ async fn what_an_old_master_hands_over_is_no_lock() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn work_that_only_an_old_master_remembers_is_not_remembered() {
+async fn completion_record_on_a_deposed_master_does_not_count() {
     let (_master, next, witnesses, redlock) = master_and_next(TTL).await;
     let work = async |_: &mut LockGuard| {
         witnesses.name(0..3, next.port(), 1);
@@ -182,7 +183,7 @@ async fn a_lock_that_only_an_old_master_renews_is_lost_in_time() {
     let held = redlock.acquire("r").await.unwrap();
     witnesses.name(0..3, next.port(), 1);
     timeout(TTL + AFTER_FAILOVER, held.lost()).await.unwrap();
-    // The new master waits for as long as the lock may be held.
+    // The new master is quarantined until the old lock has expired.
     let new = redlock.acquire("r").await.unwrap();
     assert!(held.remaining().is_zero());
     new.release().await.unwrap();

@@ -1,7 +1,7 @@
-//! A simulated master gives the answers of a real one, in whatever order it is asked what.
+//! Checks that simulated and real masters reply identically to random request sequences.
 //!
-//! The simulated one is no time away and its clock stands still, but for what a sequence waits. So
-//! what it says is left of a ttl is, within the time that either has spent, what the real one says.
+//! The simulated master has no latency, and its clock only advances during explicit waits.
+//! Remaining TTLs must therefore agree to within the time that each side took.
 
 #![allow(
     clippy::arithmetic_side_effects,
@@ -43,9 +43,9 @@ const STEPS: usize = 30;
 const LIMIT: Duration = Duration::from_secs(5);
 pub(crate) const KEYS: [&str; 2] = ["test:lock:a", "test:lock:b"];
 const MAX: &str = "test:max";
-/// What is counted: for each of the locks, and for the node.
+/// The fencing counter of each lock, and the node's high-water mark.
 pub(crate) const NUMBERS: [&str; 3] = ["test:fence:a", "test:fence:b", MAX];
-/// Around the ends of steps, and of all numbers; and what is none.
+/// Counter values near step boundaries and numeric limits, and invalid values.
 const TEXTS: [&str; 19] = [
     "0",
     "1",
@@ -68,23 +68,23 @@ const TEXTS: [&str; 19] = [
     "-1",
 ];
 pub(crate) const OWNERS: usize = 3;
-/// So far apart that the time which a sequence takes changes no order.
+/// Spaced widely enough that elapsed time cannot change their order.
 const TTLS_MS: [u64; 3] = [20_000, 40_000, 60_000];
 
 #[derive(Clone, Debug)]
 enum Step {
     Ask(Question),
-    /// Somebody sets a key: to what an owner would, or to something else.
+    /// Sets a key directly, to an owner's value or a foreign one.
     Set(&'static str, Option<usize>, Option<Duration>),
     SetList(&'static str),
-    /// Somebody sets a counter.
+    /// Sets a counter directly.
     SetNumber(&'static str, &'static str, Option<Duration>),
-    /// Somebody sets a key, and its ttl goes by.
+    /// Sets a key and lets it expire.
     Lapse(&'static str),
     Delete(&'static str),
     FlushScripts,
     LoadScripts,
-    /// The node is admitted again if it has forgotten that it was.
+    /// Admits the node again if it lost its admission.
     Admit,
 }
 
@@ -101,9 +101,9 @@ pub(crate) enum Question {
 pub(crate) fn any_question() -> impl Strategy<Value = Question> {
     let (key, owner) = (|| prop::sample::select(&KEYS[..]), || 0..OWNERS);
     let ttl = || prop::sample::select(&TTLS_MS[..]);
-    // Two of three count.
+    // Two out of three requests are fenced.
     let idle = || prop::sample::select(vec![0, TTLS_MS[2], TTLS_MS[2]]);
-    // Shrinking tries what comes first.
+    // Shrinking prefers earlier alternatives.
     prop_oneof![
         1 => Just(Question::Ping),
         28 => (key(), owner(), ttl(), idle(), 0..3_u32).prop_map(
@@ -147,25 +147,25 @@ fn any_step() -> impl Strategy<Value = Step> {
 
 /// One kind of master, and a link to it.
 struct Side<W: World> {
-    // Dropped first: with the link still open, as it has to find it.
+    // Must be dropped first, because its destructor expects the link to be open.
     world: W,
     link: Admitted<<W::Node as Node>::Link>,
     runtime: Arc<Runtime>,
 }
 
-/// What one master said to one sequence.
+/// One master's results for one sequence.
 #[derive(Debug)]
 struct Said {
-    /// To each question, and at the end to one about each key.
+    /// The reply to each request, followed by a final probe of each key.
     outcomes: Vec<Outcome>,
     keys: Vec<Found>,
     took: Duration,
 }
 
-/// A key at the end.
+/// The final state of a key.
 #[derive(Debug)]
 struct Found {
-    /// If it is a string.
+    /// The value, if the key is a string.
     value: Option<String>,
     pttl: i64,
 }
@@ -224,7 +224,7 @@ impl<W: World> Side<W> {
                 Step::FlushScripts => world.flush_scripts(),
                 Step::LoadScripts => self.link.load_scripts().await,
                 Step::Admit => {
-                    // Nobody admits a node whose largest number is none.
+                    // A node with an invalid high-water mark cannot be admitted.
                     world.delete(MAX);
                     self.link.admit_again().await;
                 }
@@ -276,7 +276,7 @@ impl Question {
     }
 }
 
-/// What the two sides said, and how far apart time has brought them.
+/// Compares both sides' results, allowing for elapsed time.
 struct Comparison<'a> {
     real: &'a Said,
     simulated: &'a Said,
@@ -285,7 +285,11 @@ struct Comparison<'a> {
 impl Comparison<'_> {
     fn first_difference(&self) -> Option<String> {
         let (real, simulated) = (self.real, self.simulated);
-        assert_eq!(real.outcomes.len(), simulated.outcomes.len(), "both were asked the same");
+        assert_eq!(
+            real.outcomes.len(),
+            simulated.outcomes.len(),
+            "both received the same requests"
+        );
         let outcomes = real.outcomes.iter().zip(&simulated.outcomes).enumerate();
         let names = KEYS.iter().chain(&NUMBERS);
         let keys = names.zip(real.keys.iter().zip(&simulated.keys));
@@ -310,7 +314,7 @@ impl Comparison<'_> {
                 Ok(Answer::Queued { remaining: Some(real) }),
                 Ok(Answer::Queued { remaining: Some(simulated) }),
             ) => self.is_same_pttl(ms(*real), ms(*simulated)),
-            // The real one adds which script and which line it was.
+            // The real server appends the script and line number.
             (
                 Err(NodeFailure::Rejected { message: real }),
                 Err(NodeFailure::Rejected { message: simulated }),
@@ -324,11 +328,11 @@ impl Comparison<'_> {
     }
 
     fn is_same_pttl(&self, real: i64, simulated: i64) -> bool {
-        // No ttl, no key.
+        // Negative values mean no expiry or no key.
         if real < 0 || simulated < 0 {
             return real == simulated;
         }
-        // Both count down from the same figure, the real one in milliseconds that begin anywhere.
+        // Both start from the same TTL. Allow for the real server's millisecond rounding.
         let ms = |took: Duration| i64::try_from(took.as_millis()).expect("a short sequence");
         let least = simulated - ms(self.real.took) - 2;
         let most = simulated + ms(self.simulated.took);
@@ -353,7 +357,8 @@ fn kind(outcome: &Outcome) -> &'static str {
     }
 }
 
-/// An owner asks its first question once: nodes rely on that, and do not look for an earlier one.
+/// Ensures that each owner sends its first request only once. Nodes rely on this to skip the search
+/// for an earlier queue entry.
 pub(crate) fn first_questions_first<'a>(questions: impl Iterator<Item = &'a mut Question>) {
     let mut asked = BTreeSet::new();
     for question in questions {
@@ -366,7 +371,7 @@ pub(crate) fn first_questions_first<'a>(questions: impl Iterator<Item = &'a mut 
 }
 
 #[test]
-fn a_simulated_master_gives_the_answers_of_a_real_one() {
+fn simulated_master_matches_a_real_server() {
     let real = RefCell::new(Side::new(Builder::new_current_thread(), RealWorld::start));
     let mut paused = Builder::new_current_thread();
     paused.start_paused(true);

@@ -1,4 +1,4 @@
-//! What a failure is called, which nodes it names, and what it costs.
+//! Error reporting and recovery when nodes are down or frozen.
 
 use std::time::Duration;
 
@@ -15,9 +15,9 @@ use crate::support::{
 };
 
 const NODE_TIMEOUT: Duration = Duration::from_millis(200);
-/// How soon after a thaw nothing may be left.
+/// The cleanup timeout after a thaw.
 const AFTER_THAW: Duration = Duration::from_secs(1);
-/// The same after a reconnect, before which there may be a pause of 600 ms.
+/// The cleanup timeout after a reconnect, which may back off for 600 ms.
 const AFTER_RECONNECT: Duration = Duration::from_secs(3);
 
 fn builder(fleet: &Fleet) -> RedlockBuilder {
@@ -30,7 +30,6 @@ fn no_quorum(error: &AcquireError) -> &FailedAttempt {
     attempt
 }
 
-// Field cases 1, 30 and 35.
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_that_are_down_do_not_lower_the_quorum() {
     let fleet = Fleet::start(5);
@@ -59,9 +58,8 @@ async fn nodes_that_are_down_do_not_lower_the_quorum() {
     eventually("n3 and n4 to have no key", AFTER_THAW, || no_keys(&fleet));
 }
 
-// Field case 64.
 #[tokio::test(flavor = "multi_thread")]
-async fn acquiring_with_all_nodes_down_ends_at_its_deadline_and_connects_seldom() {
+async fn acquire_backs_off_and_times_out_when_all_nodes_are_down() {
     let fleet = Fleet::start(3);
     let proxies: [Proxy; 3] = proxies(&fleet);
     let redlock = Redlock::builder()
@@ -121,7 +119,7 @@ async fn a_frozen_node_costs_its_timeout_once_and_votes_again_when_it_is_back() 
 async fn a_node_that_is_down_at_the_start_is_picked_up_when_it_comes() {
     let fleet = Fleet::start(3);
     fleet[2].kill();
-    // It is not one of those that are new together, so it waits for as long as a lock may live.
+    // The late node misses the bootstrap, so it is quarantined for the maximum TTL.
     let ttl = Duration::from_millis(500);
     let called = Instant::now();
     let redlock = builder(&fleet).ttl(ttl).max_ttl(ttl).connect().await.unwrap();

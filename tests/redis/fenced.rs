@@ -1,4 +1,4 @@
-//! Values behind a fence, on a real server.
+//! Fenced writes on a real server.
 
 use std::time::Duration;
 
@@ -42,7 +42,7 @@ fn assert_stale<T: std::fmt::Debug>(written: Result<T, WriteError>, presented: u
     assert!(matches!(error, WriteError::Stale(stale) if stale == expected), "{error:?}");
 }
 
-/// Everything on the server, as `DUMP` gives it, so that any write shows.
+/// Snapshots all keys with `DUMP` to detect any write.
 fn everything(server: &Server) -> Vec<(String, Reply, i64)> {
     let dump = |key: String| {
         let (value, ttl) = (server.command(&["DUMP", &key]), server.pttl(&key));
@@ -56,7 +56,7 @@ fn hget(server: &Server, key: &str, field: &str) -> Option<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn fences_of_two_resources_do_not_meet() {
+async fn fences_of_different_resources_are_independent() {
     let server = Server::start();
     let client = client(&server.url()).await;
     Fence::of("a").set(&client, "a", "x", token(34)).await.unwrap();
@@ -66,7 +66,7 @@ async fn fences_of_two_resources_do_not_meet() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_number_that_is_no_token_is_not_sent() {
+async fn invalid_token_is_not_sent() {
     let server = Server::start();
     let client = client(&server.url()).await;
     for number in [1 << 53, u64::MAX] {
@@ -76,7 +76,7 @@ async fn a_number_that_is_no_token_is_not_sent() {
     assert_eq!(server.keys(), [""; 0]);
 }
 
-/// What all writes fail with; nothing is written.
+/// Returns the error from each kind of write, and asserts that nothing changed.
 async fn refused(server: &Server, client: &Client, fence: &Fence) -> Vec<WriteError> {
     let before = everything(server);
     let script = FencedScript::new("return redis.call('SET', KEYS[1], 'x')");
@@ -91,7 +91,7 @@ async fn refused(server: &Server, client: &Client, fence: &Fence) -> Vec<WriteEr
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_fence_that_is_no_token_is_an_error_and_nothing_is_written() {
+async fn corrupt_fence_rejects_writes() {
     let server = Server::start();
     let client = client(&server.url()).await;
     let fence = Fence::of("a");
@@ -137,7 +137,7 @@ async fn a_value_of_another_type_is_an_error_and_nothing_is_written() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_fence_itself_cannot_be_written_through() {
+async fn fenced_write_cannot_target_the_fence_key() {
     let server = Server::start();
     let client = client(&server.url()).await;
     let fence = Fence::of("a");
@@ -167,7 +167,7 @@ async fn values_are_bytes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_script_has_its_own_keys_and_arguments_and_returns_what_it_likes() {
+async fn fenced_script_keeps_its_keys_arguments_and_result() {
     let server = Server::start();
     let client = client(&server.url()).await;
     let fence = Fence::of("a");
@@ -226,7 +226,7 @@ async fn a_script_that_fails_leaves_the_fence_raised() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_text_of_a_script_serves_other_clients() {
+async fn script_source_works_with_other_clients() {
     let server = Server::start();
     let script = FencedScript::new("return redis.call('INCRBY', KEYS[1], ARGV[1])");
     let eval = |token: &str| {
@@ -245,7 +245,7 @@ async fn the_text_of_a_script_serves_other_clients() {
 
 // The server computes the digests that EVALSHA is called with.
 #[tokio::test(flavor = "multi_thread")]
-async fn scripts_go_out_by_digest_and_by_text_only_where_they_are_not_known() {
+async fn script_source_is_only_sent_on_a_cache_miss() {
     let server = Server::start();
     let client = client(&server.url()).await;
     let fence = Fence::of("a");
@@ -265,7 +265,7 @@ async fn scripts_go_out_by_digest_and_by_text_only_where_they_are_not_known() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_memory_leaves_value_and_fence_as_they_were() {
+async fn out_of_memory_leaves_value_and_fence_unchanged() {
     let server = Server::start();
     let client = client(&server.url()).await;
     let fence = Fence::of("a");
@@ -277,9 +277,9 @@ async fn a_full_memory_leaves_value_and_fence_as_they_were() {
     }
 }
 
-// The model: what is written is what is not below anything presented before.
+// Model: a write succeeds unless its token is below an earlier one.
 #[test]
-fn exactly_those_below_the_largest_are_refused() {
+fn only_stale_tokens_are_rejected() {
     let server = Server::start();
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     let client = runtime.block_on(client(&server.url()));
@@ -321,7 +321,7 @@ fn exactly_those_below_the_largest_are_refused() {
             prop_assert_eq!(server.get("a"), value.clone());
             prop_assert_eq!(hget(&server, "{a}:h", "f"), field.clone());
             prop_assert_eq!(server.get(FENCE), newest.map(|newest| newest.to_string()));
-            prop_assert_eq!(server.pttl(FENCE), -1, "it is kept for good");
+            prop_assert_eq!(server.pttl(FENCE), -1, "the key has no expiry");
         }
         Ok(())
     });
@@ -354,7 +354,7 @@ async fn on_a_cluster_a_fence_serves_the_keys_of_its_slot_and_no_others() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_answer_that_is_lost_is_an_error_and_no_refusal() {
+async fn lost_reply_is_not_reported_as_a_stale_token() {
     let server = Server::start();
     let proxy = Proxy::start(server.port());
     let options = Options {
@@ -367,7 +367,7 @@ async fn an_answer_that_is_lost_is_an_error_and_no_refusal() {
     proxy.drop_replies();
     let error = fence.set(&client, "a", "x", token(34)).await.unwrap_err();
     assert!(matches!(error, WriteError::Redis(_)), "{error:?}");
-    // The server knows no scripts yet: it was asked by digest, and the answer to that got lost.
+    // The script was not cached, so the lost reply was `NOSCRIPT` and nothing ran.
     assert_eq!(server.get("a"), None);
     server.command(&["SCRIPT", "LOAD", FencedScript::new("").text()]);
     let error = fence.run(&client, &FencedScript::new(""), &[], &[], token(34)).await.unwrap_err();

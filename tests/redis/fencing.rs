@@ -1,4 +1,4 @@
-//! Fencing tokens from real servers: they grow, whatever happens to the counters.
+//! Fencing tokens from real servers keep increasing when counters are lost.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -17,7 +17,7 @@ use crate::support::{
     eventually,
 };
 
-/// Bounds what is expected to happen.
+/// The timeout for expected events.
 const SOON: Duration = Duration::from_secs(10);
 const MAX: &str = "quorumlock:max";
 const KEEPS_ALL: [&str; 4] = ["--appendonly", "yes", "--appendfsync", "always"];
@@ -71,14 +71,14 @@ fn settled(redlock: &Redlock) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_counter_that_is_to_stay_for_ever_is_no_error() {
+async fn unlimited_counter_retention_is_accepted() {
     let fleet = Fleet::start(1);
     let redlock = connect(builder().fence_idle_ttl(Duration::MAX), &fleet).await;
     assert!(pair(&redlock).await.0 > FencingToken::new(0));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_refill_brings_the_token_along() {
+async fn repair_restores_the_token() {
     let fleet = Fleet::start(3);
     let redlock = connect(builder(), &fleet).await;
     for _ in 0..7 {
@@ -88,27 +88,27 @@ async fn a_refill_brings_the_token_along() {
     let guard = redlock.acquire_fenced_with("r", options).await.unwrap();
     eventually("all nodes", SOON, || fleet.iter().all(|server| is_ours_on(server, &guard)));
     let token = guard.token().get();
-    // Its largest number as well: what is there afterwards was brought.
+    // Delete the high-water mark too, so that only the repair can restore the token.
     assert_eq!(fleet[0].command(&["DEL", &key("r"), &fence("r"), MAX]), Reply::Int(3));
     eventually("the key to be back", SOON, || is_ours_on(&fleet[0], &guard));
     assert_eq!(number(&fleet[0], &fence("r")), Some(token));
     assert!(number(&fleet[0], MAX) >= Some(token));
     guard.release().await.unwrap();
     settled(&redlock);
-    // It vouches for the next without being asked to raise.
+    // The repaired node confirms the next token without a second round.
     let (next, was_raised) = pair(&redlock).await;
     assert!(next.get() > token && !was_raised);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_memory_is_told_of_and_leaves_no_key_and_releases_go_on() {
+async fn out_of_memory_fails_acquire_cleanly_and_allows_release() {
     let fleet = Fleet::start(3);
     let redlock = connect(builder(), &fleet).await;
     let held = redlock.try_acquire_fenced("held").await.unwrap();
     let plain = redlock.try_acquire("plain").await.unwrap();
     let token = pair(&redlock).await.0;
     settled(&redlock);
-    // One that goes on, one whose next number is the first of a step, and one that is new.
+    // Cover counters within a step and at a step boundary, and a new counter.
     let step = token.get().next_multiple_of(64);
     for (resource, number) in [("r", step + 6), ("s", step)] {
         let text = number.to_string();
@@ -131,7 +131,7 @@ async fn a_full_memory_is_told_of_and_leaves_no_key_and_releases_go_on() {
             SOON,
             || matches!(fill(), Reply::Error(error) if error.starts_with("OOM")),
         );
-        // What is free for a moment, such as a buffer that is no longer needed, does not count.
+        // Set the limit so low that freeing a buffer cannot make room.
         server.command(&["CONFIG", "SET", "maxmemory", "1"]);
     }
     let plain_error = redlock.try_acquire("r").await.unwrap_err();
@@ -151,17 +151,17 @@ async fn a_full_memory_is_told_of_and_leaves_no_key_and_releases_go_on() {
     assert!(pair(&redlock).await.0 > token);
 }
 
-// Nodes that forgot.
+// Data loss.
 
-/// Restarts two nodes, one after the other, that keep nothing or an old copy of their data; then the
-/// third dies. The tokens of the two are larger than all that it knew alone.
+/// Restarts two nodes in turn with empty or stale data, then kills the third. New tokens must
+/// exceed those that only the third had retained.
 async fn grows_after_losses(keeps_old_copy: bool) {
     let fleet = Fleet::start(3);
     let ttl = Duration::from_secs(1);
     let redlock = connect(builder().ttl(ttl).max_ttl(ttl), &fleet).await;
     let mut last = FencingToken::new(0);
     for place in [1, 2] {
-        // More than the largest number is written ahead of.
+        // Issue more tokens than one step of the high-water mark covers.
         for turn in 0..75 {
             if turn == 5 && keeps_old_copy {
                 settled(&redlock);
@@ -187,14 +187,13 @@ async fn grows_after_losses(keeps_old_copy: bool) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_that_lost_their_counters_learn_from_the_others_before_they_vote() {
+async fn lost_counters_are_recovered_from_peers_before_voting() {
     for keeps_old_copy in [false, true] {
         grows_after_losses(keeps_old_copy).await;
     }
 }
 
-/// Freezes and kills one node after another, and at times two, none of which forgets anything. Until a
-/// round for which it is over.
+/// Freezes and kills one or two nodes per round, without data loss, until `is_over` returns true.
 fn trouble(fleet: &Fleet, mut is_over: impl FnMut(usize) -> bool) {
     for round in 0_usize.. {
         if is_over(round) {
@@ -213,7 +212,7 @@ fn trouble(fleet: &Fleet, mut is_over: impl FnMut(usize) -> bool) {
     }
 }
 
-/// How much trouble there is: about ten seconds.
+/// About ten seconds of fault injection.
 const ROUNDS: usize = 40;
 
 fn trusting() -> RedlockBuilder {
@@ -222,12 +221,12 @@ fn trusting() -> RedlockBuilder {
     builder.node_timeout(Duration::from_millis(100)).trust_durability()
 }
 
-/// Where a contender finds the log, and the nodes.
+/// Passes the URLs of the log server and the nodes to a child process.
 const URLS: &str = "QUORUMLOCK_TEST_CONTENDER_URLS";
 
-/// Not a test: what each process does that contends in the next test.
+/// The entry point of the next test's child processes.
 #[test]
-fn the_contender_in_a_process_of_its_own() {
+fn contender_child_process() {
     let Ok(urls) = env::var(URLS) else { return };
     let mut urls = urls.split(',');
     let mut log = Conn::open(urls.next().unwrap(), SOON).unwrap();
@@ -250,15 +249,15 @@ fn the_contender_in_a_process_of_its_own() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn of_processes_that_contend_each_has_a_larger_token_while_nodes_freeze_and_die() {
+async fn tokens_increase_across_processes_during_node_failures() {
     let (fleet, log) = (Fleet::with_args(3, &KEEPS_ALL), Server::start());
     let urls = format!("{},{}", log.addr(), fleet.urls().join(","));
-    let entry = "fencing::the_contender_in_a_process_of_its_own";
+    let entry = "fencing::contender_child_process";
     let start = || Twin::start(entry, (URLS, &urls));
     let mut twins: VecDeque<Twin> = (0..8).map(|_| start()).collect();
     let held = || log.command(&["LLEN", "tokens"]).into_int();
     eventually("the first of them", SOON, || held() > 50);
-    // `CONTENDED=100000` goes on until so many have had the lock.
+    // Set `CONTENDED=100000` to run for that many acquisitions.
     let enough = env::var("CONTENDED").map_or(200, |count| count.parse().expect("a number"));
     let mut stopped = None;
     trouble(&fleet, |round| {
@@ -266,12 +265,12 @@ async fn of_processes_that_contend_each_has_a_larger_token_while_nodes_freeze_an
             return true;
         }
         match round % 12 {
-            // Killed, wherever it is, and another one in its place.
+            // Kill a contender at an arbitrary point and replace it.
             3 | 9 => {
                 twins.pop_front();
                 twins.push_back(start());
             }
-            // Stopped for longer than its lock lives.
+            // Pause a contender for longer than the TTL.
             1 => {
                 stopped = twins.pop_front();
                 stopped.iter().for_each(Twin::freeze);
@@ -288,8 +287,8 @@ async fn of_processes_that_contend_each_has_a_larger_token_while_nodes_freeze_an
     });
     drop(twins);
 
-    // One server has put into an order what happened: whoever begins after another has its token gets a
-    // larger one.
+    // The log server orders all events. An acquisition that starts after another has completed must
+    // get a larger token.
     let (mut newest, mut began) = (0, BTreeMap::new());
     let mut tokens = BTreeSet::new();
     for entry in log.command(&["LRANGE", "log", "0", "-1"]).into_array() {

@@ -1,4 +1,4 @@
-//! How soon a program has its first lock, and what others on the same servers have to do with it.
+//! Time to the first lock, including on servers shared with other clients.
 
 use std::time::Duration;
 
@@ -11,15 +11,15 @@ use crate::support::{
     futures::eventually_async,
 };
 
-/// Bounds what is expected to happen.
+/// The timeout for expected events.
 const SOON: Duration = Duration::from_secs(10);
-/// What needs no wait takes less, also on a busy machine.
+/// An upper bound for an acquisition without quarantine, even on a busy machine.
 const AT_ONCE: Duration = Duration::from_millis(700);
-/// For so long the nodes of a fleet wait that nobody remembers.
+/// The bootstrap quarantine on empty servers.
 const FOUNDING: Duration = Duration::from_secs(1);
-/// A ttl that no test waits for: what is granted within [`SOON`] did not wait.
+/// A TTL so long that a grant within [`SOON`] cannot have waited for it.
 const LONG: Duration = Duration::from_secs(60);
-/// Connects, locks, releases and ends, as a short program does. How long it takes to the lock.
+/// Simulates a short-lived program that locks once. Returns the time to acquire.
 async fn program(builder: RedlockBuilder) -> Duration {
     let started = Instant::now();
     let redlock = builder.connect().await.expect("a connection");
@@ -34,9 +34,8 @@ fn ok(reply: &Reply) {
     assert_eq!(*reply, Reply::Text("OK".to_owned()));
 }
 
-// Field case 2: an error after 30 s, on every run.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_program_of_the_readme_works_on_servers_that_never_saw_the_library() {
+async fn readme_example_works_on_empty_servers() {
     let fleet = Fleet::start(3);
     let builder = || Redlock::builder().nodes(fleet.urls());
     let first = program(builder()).await;
@@ -45,9 +44,8 @@ async fn the_program_of_the_readme_works_on_servers_that_never_saw_the_library()
     assert!(next < AT_ONCE, "{next:?}");
 }
 
-// Field case 12: no lock for 61 s after a FLUSHDB between two tests.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_fleet_goes_on_at_once_each_time_that_all_its_data_is_deleted() {
+async fn new_fleet_skips_quarantine_after_each_flush() {
     let fleet = Fleet::start(3);
     let started = Instant::now();
     let redlock = Redlock::builder().new_fleet().nodes(fleet.urls()).connect().await.unwrap();
@@ -59,9 +57,8 @@ async fn a_new_fleet_goes_on_at_once_each_time_that_all_its_data_is_deleted() {
     assert!(started.elapsed() < AT_ONCE * 3, "{:?}", started.elapsed());
 }
 
-// Field case 10: the second service could not start after a restart.
 #[tokio::test(flavor = "multi_thread")]
-async fn services_with_different_longest_ttls_use_the_same_servers() {
+async fn clients_with_different_max_ttls_share_servers() {
     let fleet = Fleet::start(3);
     for max_ttl in [5, 15, 3_600, 5] {
         let builder = Redlock::builder().ttl(Duration::from_secs(4)).nodes(fleet.urls());
@@ -69,9 +66,8 @@ async fn services_with_different_longest_ttls_use_the_same_servers() {
     }
 }
 
-// Field case 14: 20 scripts a second from each client, never freed.
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_piles_up_on_a_node_that_refuses_writes_and_it_votes_soon_after() {
+async fn node_rejecting_writes_leaks_no_scripts_and_recovers() {
     let fleet = Fleet::start(3);
     let ttl = Duration::from_millis(500);
     let builder = || Redlock::builder().new_fleet().ttl(ttl).nodes(fleet.urls());
@@ -80,7 +76,7 @@ async fn nothing_piles_up_on_a_node_that_refuses_writes_and_it_votes_soon_after(
     fleet[1].command(&["CONFIG", "SET", "maxmemory", "1"]);
     let scripts = || fleet[1].info("memory")["number_of_cached_scripts"].parse::<u64>().unwrap();
     let refuses = || clients.iter().all(|client| node(client, 1).state.to_string().contains("OOM"));
-    eventually_async("the refusal to be told", SOON, refuses).await;
+    eventually_async("the refusal to be reported", SOON, refuses).await;
     let before = scripts();
     for _ in 0..30 {
         clients[0].acquire("r").await.unwrap().release().await.unwrap();
@@ -113,7 +109,7 @@ async fn all_clients_and_admissions_of_a_process_share_one_set_of_scripts() {
     assert_eq!(scripts(), first);
 }
 
-// Field case 6: the server had closed the idle connection, and each call failed.
+// Servers may close idle connections.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_connection_that_was_closed_is_opened_again_within_the_call() {
     let fleet = Fleet::start(3);
@@ -135,7 +131,7 @@ async fn a_connection_that_was_closed_is_opened_again_within_the_call() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_is_back_is_looked_at_before_a_new_client_could_take_it_for_new() {
+async fn restarted_node_is_inspected_before_a_new_client_can_bootstrap() {
     let fleet = Fleet::start(3);
     let redlock = Redlock::builder().ttl(LONG).new_fleet().nodes(fleet.urls()).connect().await;
     let redlock = redlock.unwrap();
@@ -143,7 +139,7 @@ async fn a_node_that_is_back_is_looked_at_before_a_new_client_could_take_it_for_
         fleet[1].kill();
         let is_down = || matches!(node(&redlock, 1).state, NodeState::Unreachable { .. });
         eventually_async("its end", SOON, is_down).await;
-        // So that the client has tried for long in vain.
+        // Let the reconnect backoff grow.
         sleep(Duration::from_secs(2)).await;
         fleet[1].restart();
         let back = Instant::now();

@@ -16,7 +16,7 @@ fn runtime() -> Runtime {
     Builder::new_multi_thread().enable_all().build().unwrap()
 }
 
-/// Takes some locks, and tells by which owner ids.
+/// Acquires several locks and reports their owner IDs to the parent test.
 fn work(url: &str) {
     runtime().block_on(async {
         let redlock = Redlock::single_node(url).await.unwrap();
@@ -45,9 +45,9 @@ fn the_forking_process() {
     say("forked");
 }
 
-// Field case 1: the children repeated owner ids, and two had the lock at once.
+// Duplicate owner IDs would let two children hold the same lock.
 #[test]
-fn processes_that_were_forked_have_owner_ids_of_their_own() {
+fn forked_processes_generate_distinct_owner_ids() {
     let (server, dir) = (Server::start(), tempfile::tempdir().unwrap());
     let shim = build("tests/support/fork_shim.c", dir.path()).expect("a C compiler, `cc`");
     let preload = ("LD_PRELOAD", shim.to_str().unwrap());
@@ -56,7 +56,7 @@ fn processes_that_were_forked_have_owner_ids_of_their_own() {
     while owners.len() < (WORKERS + 1) * LOCKS || forked == 0 {
         let said = twin.says("", Duration::from_secs(20));
         match said.strip_prefix("had it as ") {
-            // The first half is the time, which differs in most cases by itself.
+            // Compare only the random half, because the timestamps usually differ anyway.
             Some(owner) => assert!(owners.insert(owner[16..].to_owned()), "{owner} twice"),
             None => forked += 1,
         }

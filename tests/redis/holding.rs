@@ -1,4 +1,4 @@
-//! What becomes of a lock on real servers while it is held.
+//! Renewal and loss of held locks on real servers.
 
 use std::time::Duration;
 
@@ -11,12 +11,12 @@ use crate::support::{
     eventually,
 };
 
-/// Bounds what is expected to happen.
+/// The timeout for expected events.
 const SOON: Duration = Duration::from_secs(5);
 const NODE_TIMEOUT: Duration = Duration::from_millis(200);
-/// What a busy machine may add to a deadline.
+/// Deadline tolerance for a busy machine.
 const SLACK: Duration = Duration::from_millis(400);
-/// A ttl whose end a test can wait for, with a third of it between renewals.
+/// Short enough to wait for expiry. Locks are renewed every third of the TTL.
 const TTL: Duration = Duration::from_millis(1_500);
 const RENEW_EVERY: Duration = Duration::from_millis(500);
 
@@ -24,7 +24,7 @@ fn builder() -> RedlockBuilder {
     Redlock::builder().new_fleet().ttl(TTL).node_timeout(NODE_TIMEOUT)
 }
 
-/// Connects, and waits for the last node as well.
+/// Connects and waits for all nodes, not just a quorum.
 async fn connect(builder: RedlockBuilder, urls: Vec<String>) -> Redlock {
     let redlock = builder.nodes(urls).connect().await.unwrap();
     eventually("all nodes", SOON, || all_vote(&redlock));
@@ -36,7 +36,7 @@ fn renewals(server: &Server) -> u64 {
     server.calls("pexpire")
 }
 
-/// That whoever listens for the loss hears of it, each in his way.
+/// Asserts that every loss notification API reports the loss.
 async fn assert_lost(guard: &LockGuard) {
     timeout(SOON, guard.lost()).await.expect("lost resolves");
     timeout(SOON, guard.lost_token().cancelled()).await.expect("the token is cancelled");
@@ -72,7 +72,6 @@ async fn hundreds_of_locks_are_held_over_one_connection_per_node() {
     nothing_is_left(&redlock, &fleet, SOON);
 }
 
-// Field case 4.
 #[tokio::test(flavor = "multi_thread")]
 async fn with_a_majority_frozen_the_lock_is_lost_at_its_own_deadline_and_not_before() {
     let fleet = Fleet::start(3);
@@ -84,12 +83,12 @@ async fn with_a_majority_frozen_the_lock_is_lost_at_its_own_deadline_and_not_bef
     let (left, started) = (guard.remaining(), Instant::now());
     assert!(left + RENEW_EVERY + SLACK > TTL, "{left:?}");
     let risk = guard.at_risk().await;
-    assert!(risk > Duration::ZERO && !guard.is_lost(), "told of before");
+    assert!(risk > Duration::ZERO && !guard.is_lost(), "reported earlier");
     assert_lost(&guard).await;
     let took = started.elapsed();
     assert!(took + Duration::from_millis(1) >= left, "{took:?} of {left:?}");
     assert!(took < left + RENEW_EVERY + SLACK, "{took:?} of {left:?}");
-    // The keys are still there, so nobody else has it when its holder is told.
+    // The keys still exist, so the holder is notified before another client can acquire.
     fleet[0].thaw();
     fleet[1].thaw();
     nothing_is_left(&redlock, &fleet, SOON);

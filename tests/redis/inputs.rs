@@ -1,4 +1,4 @@
-//! What cannot work is refused with an error that names it, before anything is sent.
+//! Invalid input is rejected with a specific error before any request is sent.
 
 use std::{error::Error, time::Duration};
 
@@ -15,7 +15,7 @@ const MS: fn(u64) -> Duration = Duration::from_millis;
 const PASSWORD: &str = "hunter2";
 const URL_WITH_PASSWORD: &str = "redis://alice:hunter2@127.0.0.1";
 
-/// Everything an error says: `Display` and `Debug` of itself and of all its sources.
+/// Returns the `Display` and `Debug` output of an error and all its sources.
 fn all_text(error: &dyn Error) -> String {
     let mut text = format!("{error}\n{error:?}\n{error:#?}");
     if let Some(source) = error.source() {
@@ -30,16 +30,15 @@ fn assert_names(error: &OptionsError, names: &[&str]) {
     assert!(names.iter().all(|name| text.contains(name)), "{text:?} should name {names:?}");
 }
 
-// Field cases 23 and 33: a ttl of 0 or a fraction never locked or never expired.
 #[tokio::test(flavor = "multi_thread")]
-async fn names_and_options_that_cannot_work_are_refused_and_nothing_is_sent() {
+async fn invalid_names_and_options_send_no_request() {
     let fleet = Fleet::start(2);
     let redlock = Redlock::builder().nodes(fleet.urls()).new_fleet().node_timeout(MS(200));
     let redlock = redlock.connect().await.unwrap();
     let mut held = redlock.acquire("held").await.unwrap();
     let before: Vec<u64> = fleet.iter().map(Server::operations).collect();
     let ttl = |span| LockOptions::new().ttl(span);
-    // 1,024 bytes are the limit, however few characters they are.
+    // The limit is 1,024 bytes, not characters.
     let [long, accented] = ["x".repeat(1_025), "\u{e9}".repeat(513)];
     for (name, options, named) in [
         ("a", ttl(Duration::ZERO), &["ttl 0ns", "drift"][..]),
@@ -67,7 +66,7 @@ async fn names_and_options_that_cannot_work_are_refused_and_nothing_is_sent() {
 }
 
 #[tokio::test]
-async fn a_builder_whose_options_cannot_work_connects_to_nothing() {
+async fn invalid_builder_options_open_no_connection() {
     type Set = fn(RedlockBuilder) -> RedlockBuilder;
     let cases: [(Set, &[&str]); 6] = [
         (|builder| builder.node_timeout(Duration::ZERO), &["node_timeout", "zero"]),
@@ -122,7 +121,7 @@ async fn errors_do_not_show_passwords() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_connected_does_not_show_passwords() {
+async fn connected_client_does_not_show_passwords() {
     let server = Server::with_args(&["--requirepass", PASSWORD]);
     let url = format!("redis://:hunter2@{}", server.addr());
     let builder = Redlock::builder().new_fleet().single_node(&url);

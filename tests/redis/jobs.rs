@@ -22,7 +22,7 @@ async fn once(redlock: &Redlock) -> Result<Once<u32>, OnceError<u32, String>> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn work_is_done_once_while_a_node_is_frozen_which_learns_of_it() {
+async fn frozen_node_receives_the_completion_record() {
     let fleet = Fleet::start(3);
     let (a, b) = (connect(&fleet, "pod-7").await, connect(&fleet, "pod-8").await);
     fleet[2].freeze();
@@ -38,5 +38,5 @@ async fn work_is_done_once_while_a_node_is_frozen_which_learns_of_it() {
         assert!((3_500_000..=3_600_000).contains(&left), "{left}");
         server.del(DONE);
     }
-    assert_eq!(once(&b).await, Ok(Once::Ran(7)), "by hand it can be had done again");
+    assert_eq!(once(&b).await, Ok(Once::Ran(7)), "a manual reset lets the job run again");
 }

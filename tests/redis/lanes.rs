@@ -1,4 +1,4 @@
-//! Connections: how they are made again, and how they end.
+//! Reconnection and connection shutdown.
 
 use std::time::Duration;
 
@@ -15,15 +15,15 @@ use crate::support::{
 const SOON: Duration = Duration::from_secs(2);
 
 async fn patient(fleet: &Fleet) -> Redlock {
-    // So long that it does not end by itself what is tested here.
+    // Long enough that a timeout cannot mask the behaviour under test.
     let builder = Redlock::builder().new_fleet().node_timeout(Duration::from_secs(4));
     builder.nodes(fleet.urls()).connect().await.unwrap()
 }
 
-// Between two of the commands that set a connection up is the worst moment: nothing is on the way of
-// which the loss would be noticed. Many clients in different phases meet it sooner or later.
+// A disconnect between two handshake commands is the hardest to detect, because no request is in
+// flight. Many clients in different phases make it likely to occur.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_connection_lost_at_any_point_of_its_setup_is_soon_made_again() {
+async fn client_reconnects_after_a_disconnect_during_the_handshake() {
     let server = Server::start();
     let proxy = Proxy::start(server.port());
     let connects = join_all(
@@ -38,7 +38,7 @@ async fn a_connection_lost_at_any_point_of_its_setup_is_soon_made_again() {
         eventually("the first to reconnect", SOON, || proxy.connections() > connections);
         sleep(offset).await;
         proxy.cut_once();
-        // An attempt that goes on after the loss takes five seconds.
+        // An attempt that misses the disconnect takes five seconds to time out.
         eventually("all to vote", SOON.saturating_mul(2), || {
             proxy.open() == redlocks.len() && redlocks.iter().all(all_vote)
         });
@@ -46,13 +46,13 @@ async fn a_connection_lost_at_any_point_of_its_setup_is_soon_made_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn shutting_down_ends_what_is_owed_and_every_connection() {
+async fn shutdown_completes_pending_releases_and_closes_connections() {
     let fleet = Fleet::start(3);
     let redlock = patient(&fleet).await;
     let names: Vec<String> = (0..50).map(|number| format!("r{number}")).collect();
     drop(join_all(names.iter().map(|name| redlock.try_acquire(name))).await);
     assert_eq!(redlock.shutdown().await, Drained::default());
-    assert!(no_keys(&fleet), "what was owed is done when shutdown returns");
+    assert!(no_keys(&fleet), "shutdown completes pending releases");
     for server in &fleet {
         eventually("its connections to end", SOON, || server.clients() == 0);
     }

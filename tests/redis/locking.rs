@@ -13,17 +13,17 @@ use crate::support::{
     eventually,
 };
 
-/// Bounds what is expected to happen.
+/// The timeout for expected events.
 const SOON: Duration = Duration::from_secs(5);
 /// The builder's default.
 const TTL: Duration = Duration::from_secs(10);
 
-/// Generous to a busy machine, and still below every ttl of these tests that matters.
+/// Uses a node timeout that tolerates a busy machine but stays below the relevant TTLs.
 fn builder() -> RedlockBuilder {
     Redlock::builder().new_fleet().node_timeout(Duration::from_millis(400))
 }
 
-/// Connects, and waits for the last node as well.
+/// Connects and waits for all nodes, not just a quorum.
 async fn connect(fleet: &Fleet) -> Redlock {
     let redlock = builder().nodes(fleet.urls()).connect().await.unwrap();
     eventually("all nodes", SOON, || all_vote(&redlock));
@@ -44,7 +44,7 @@ const MISSING: NodeOutcome = NodeOutcome::Answered(Answer::Missing);
 const DONE: NodeOutcome = NodeOutcome::Answered(Answer::Done);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_key_is_named_after_the_resource_and_says_whose_it_is() {
+async fn key_names_the_resource_and_stores_the_owner() {
     let fleet = Fleet::start(3);
     let redlock = Redlock::builder().new_fleet().nodes(fleet.urls()).identity("pod-7");
     let redlock = redlock.connect().await.unwrap();
@@ -58,13 +58,13 @@ async fn the_key_is_named_after_the_resource_and_says_whose_it_is() {
         let ttl = server.pttl(&key("orders:42"));
         assert!(ttl > 5_000 && ttl <= 10_000, "{ttl} ms");
     }
-    // Who reads logs could else release it.
+    // Logging the full owner ID would let a reader of the logs release the lock.
     let (_, secret) = whose.split_at(16);
     assert!(!format!("{guard:?} {guard:#?}").contains(&secret[..16]));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_database_in_the_url_is_where_the_keys_are() {
+async fn url_selects_the_database() {
     let server = Server::start();
     let redlock = Redlock::builder()
         .single_node(format!("{}/3", server.url()))
@@ -80,7 +80,7 @@ async fn the_database_in_the_url_is_where_the_keys_are() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_guard_says_which_nodes_granted() {
+async fn guard_reports_granting_nodes() {
     let fleet = Fleet::start(3);
     fleet[1].set_raw(&key("a"), "someone else", None);
     let guard = connect(&fleet).await.acquire("a").await.unwrap();

@@ -1,4 +1,4 @@
-//! What operators see of a program: metrics, and spans.
+//! Metrics and tracing spans.
 
 use std::{
     collections::BTreeSet,
@@ -33,7 +33,7 @@ fn an_exporter_has_every_metric_of_the_dashboard() {
 
     let recorder = PrometheusBuilder::new().build_recorder();
     let exported = recorder.handle();
-    // One thread, of which the recorder hears all.
+    // Use one thread so that the thread-local recorder captures everything.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let held = metrics::with_local_recorder(&recorder, || runtime.block_on(hold_and_lose()));
     let text = exported.render();
@@ -67,7 +67,7 @@ async fn hold_and_lose() -> LockGuard {
     held
 }
 
-/// Keeps the names of spans, each behind that of the span which it says it is in.
+/// Records span names, each prefixed with the name of its parent.
 #[derive(Clone, Default)]
 struct Spans(Arc<Mutex<Vec<String>>>);
 
@@ -94,7 +94,7 @@ impl Subscriber for Spans {
 }
 
 #[tokio::test]
-async fn a_lock_has_spans_for_its_acquisition_its_time_and_its_release() {
+async fn acquire_hold_and_release_have_spans() {
     let spans = Spans::default();
     let _listens = tracing::subscriber::set_default(spans.clone());
     let fleet = Fleet::start(1);

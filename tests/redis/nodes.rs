@@ -1,4 +1,4 @@
-//! What is shown of the nodes, and told of them.
+//! Node status and warnings.
 
 use std::time::Duration;
 
@@ -15,10 +15,10 @@ use crate::{
     warnings::Warnings,
 };
 
-/// Bounds what is expected to happen.
+/// The timeout for expected events.
 const SOON: Duration = Duration::from_secs(10);
 
-/// With time to answer, also on a machine that is busy.
+/// Uses a node timeout that tolerates a busy machine.
 fn builder() -> RedlockBuilder {
     Redlock::builder().new_fleet().node_timeout(Duration::from_secs(2))
 }
@@ -28,7 +28,7 @@ fn ok(reply: &Reply) {
     assert_eq!(*reply, Reply::Text("OK".to_owned()));
 }
 
-/// Whether it is in quarantine for a reason that has these words in it.
+/// Whether the node's quarantine reason contains `words`.
 fn waits_because(redlock: &Redlock, place: usize, words: &str) -> bool {
     let state = node(redlock, place).state;
     matches!(state, NodeState::Quarantined { until: None, why } if why.contains(words))
@@ -36,22 +36,22 @@ fn waits_because(redlock: &Redlock, place: usize, words: &str) -> bool {
 
 // Replicas.
 
-/// Waits until so many are shown for each node, and all vote.
+/// Waits until all nodes vote and report the expected replica counts.
 async fn shows_replicas(redlock: &Redlock, fleet: &Fleet, expected: [u32; 3]) {
     let shown = || redlock.nodes().iter().map(|node| node.replicas).collect::<Vec<_>>();
     let called = Instant::now();
     while shown() != expected {
         assert!(called.elapsed() < SOON, "{:?}", shown());
-        // A node that has forgotten its scripts is looked at, which else it is every 5 s.
+        // Flushing scripts triggers an inspection, which otherwise runs every 5 s.
         fleet.iter().for_each(|server| ok(&server.command(&["SCRIPT", "FLUSH"])));
         drop(redlock.try_acquire("r").await);
     }
     eventually_async("all nodes to vote", SOON, || all_vote(redlock)).await;
 }
 
-// On one thread, so that all that is logged is logged here.
+// Use one thread so that the thread-local subscriber captures everything.
 #[tokio::test]
-async fn attached_replicas_are_shown_and_warned_of_once() {
+async fn attached_replicas_are_reported_with_one_warning() {
     let warnings = Warnings::default();
     let _log = tracing::subscriber::set_default(warnings.clone());
     let (fleet, replica) = (Fleet::start(3), Server::start());
@@ -60,12 +60,12 @@ async fn attached_replicas_are_shown_and_warned_of_once() {
     shows_replicas(&redlock, &fleet, [0, 0, 0]).await;
     let mut events = redlock.node_events();
     let port = fleet[1].port().to_string();
-    // More than once, and it is warned of once.
+    // Attaching a replica twice must only log one warning.
     for _ in 0..2 {
         ok(&replica.command(&["REPLICAOF", "127.0.0.1", &port]));
         shows_replicas(&redlock, &fleet, [0, 1, 0]).await;
         let is_told = async { while events.next().await.unwrap().replicas != 1 {} };
-        timeout(SOON, is_told).await.expect("it is told of");
+        timeout(SOON, is_told).await.expect("it is reported");
         ok(&replica.command(&["REPLICAOF", "NO", "ONE"]));
         shows_replicas(&redlock, &fleet, [0, 0, 0]).await;
     }
@@ -74,10 +74,10 @@ async fn attached_replicas_are_shown_and_warned_of_once() {
     assert!(warned[0].contains("replicas=1") && warned[0].contains(&fleet[1].addr()), "{warned:?}");
 }
 
-// Nodes that cannot be looked at or written to.
+// Nodes that reject inspection or writes.
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_whose_memory_is_full_cannot_be_admitted_and_says_so() {
+async fn out_of_memory_node_reports_failed_admission() {
     let server = Server::start();
     ok(&server.command(&["CONFIG", "SET", "maxmemory", "1"]));
     let redlock = builder().single_node(server.url()).connect().await.unwrap();
@@ -94,12 +94,12 @@ async fn a_node_whose_memory_is_full_cannot_be_admitted_and_says_so() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_is_busy_with_a_script_cannot_be_looked_at_and_says_so() {
+async fn busy_node_reports_failed_inspection() {
     let server = Server::with_args(&["--lua-time-limit", "50"]);
     let redlock = builder().single_node(server.url()).connect().await.unwrap();
     eventually("its vote", SOON, || all_vote(&redlock));
     let _busy = server.send(&["EVAL", "while true do end", "0"]);
-    // It looks every 5 s.
+    // Inspection runs every 5 s.
     let is_told = || waits_because(&redlock, 0, "cannot be inspected: server error: BUSY");
     eventually("the reason", SOON, is_told);
     eventually("an end", SOON, || {

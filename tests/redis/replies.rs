@@ -1,4 +1,4 @@
-//! Replies that come to the wrong question.
+//! Replies that are matched to the wrong request.
 
 use std::time::Duration;
 
@@ -16,9 +16,9 @@ fn acquire(key: &str) -> Operation {
     Operation::Acquire { key, owner, ttl_ms: 30_000, idle_ms: 0, number: 0 }
 }
 
-// RESP has no request ids: once a reply was lost, the next one comes to the question before.
+// RESP has no request IDs, so after a lost reply the next one is matched to the previous request.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_grant_to_another_question_is_no_vote() {
+async fn grant_for_another_request_is_not_a_vote() {
     let (server, held) = (Server::start(), "held");
     server.set_raw(held, "someone else", None);
     let proxy = Proxy::start(server.port());
@@ -38,7 +38,7 @@ async fn a_grant_to_another_question_is_no_vote() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_joint_reply_to_another_command_is_no_vote() {
+async fn reply_to_another_batch_is_not_a_vote() {
     let server = Server::start();
     server.set_raw("held", "someone else", None);
     let proxy = Proxy::start(server.port());

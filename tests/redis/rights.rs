@@ -1,4 +1,4 @@
-//! What a client is told whose user lacks a right.
+//! Behaviour when ACL permissions are missing.
 
 use std::{sync::Arc, time::Duration};
 
@@ -10,13 +10,13 @@ use crate::support::{
     futures::eventually_async,
 };
 
-/// Bounds what is expected to happen.
+/// The timeout for expected events.
 const SOON: Duration = Duration::from_secs(10);
-/// The user of `docs/operations.md`, before it is taken something away.
+/// The full ACL from `docs/operations.md`.
 const RIGHTS: &str = "on >pw resetkeys ~quorumlock:* resetchannels &quorumlock:* -@all +evalsha +eval \
      +script|load +ping +info +client|id +client|kill +exists +pttl +get +set +pexpire +del +incr \
      +subscribe +publish +time +zadd +zpopmin +zremrangebylex";
-/// What no node can do without, and what the error calls it.
+/// Rules that revoke a required permission, and its name in the error.
 const NEEDED: [(&str, &str); 11] = [
     ("-info", "'info'"),
     ("-script", "'script|load'"),
@@ -30,7 +30,7 @@ const NEEDED: [(&str, &str); 11] = [
     ("-del", "lacks ACL permissions for DEL on quorumlock:marker"),
     ("-incr", "lacks ACL permissions for INCR on quorumlock:marker"),
 ];
-/// What it can.
+/// Rules that revoke an optional permission.
 const DISPENSABLE: [&str; 9] = [
     "-publish",
     "-subscribe",
@@ -43,7 +43,7 @@ const DISPENSABLE: [&str; 9] = [
     "-zremrangebylex",
 ];
 
-/// Makes or changes a user.
+/// Creates or updates an ACL user.
 #[track_caller]
 pub(crate) fn set_user(server: &Server, name: &str, rules: &[&str]) {
     let command: Vec<&str> =
@@ -51,14 +51,14 @@ pub(crate) fn set_user(server: &Server, name: &str, rules: &[&str]) {
     assert_eq!(server.command(&command), Reply::Text("OK".to_owned()));
 }
 
-/// A node that this user reaches, with the rights of `docs/operations.md` and then these changes.
+/// Returns a single-node builder for a user with the documented ACL plus `changes`.
 pub(crate) fn as_user(server: &Server, name: &str, changes: &[&str]) -> RedlockBuilder {
     let url = user_url(server, name, changes);
-    // With time to answer, also on a machine that is busy.
+    // The node timeout tolerates a busy machine.
     Redlock::builder().new_fleet().node_timeout(Duration::from_secs(2)).single_node(url)
 }
 
-/// The URL of this user, with the rights of `docs/operations.md` and then these changes.
+/// Returns the URL for a user with the documented ACL plus `changes`.
 pub(crate) fn user_url(server: &Server, name: &str, changes: &[&str]) -> String {
     let rules: Vec<&str> = RIGHTS.split_whitespace().chain(changes.iter().copied()).collect();
     set_user(server, name, &rules);
@@ -66,7 +66,7 @@ pub(crate) fn user_url(server: &Server, name: &str, changes: &[&str]) -> String 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_lacks_a_right_that_a_node_needs_is_told_which_at_once() {
+async fn missing_required_permission_is_reported_immediately() {
     let server = Server::start();
     for (change, named) in NEEDED {
         let connected = as_user(&server, &format!("without{change}"), &[change]).connect().await;
@@ -74,7 +74,7 @@ async fn who_lacks_a_right_that_a_node_needs_is_told_which_at_once() {
         assert!(told.contains(named), "{change} {named}: {told}");
         assert!(!server.exists("quorumlock:marker"), "{change}");
     }
-    // And it is the same where another client has had the node admitted.
+    // The result is the same if another client has already admitted the node.
     let whole = as_user(&server, "whole", &[]).connect().await.unwrap();
     whole.try_acquire("r").await.unwrap().release().await.unwrap();
     for (change, named) in NEEDED {
@@ -85,7 +85,7 @@ async fn who_lacks_a_right_that_a_node_needs_is_told_which_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_lacks_several_is_told_all_of_them() {
+async fn all_missing_permissions_are_reported() {
     let server = Server::start();
     let told = |changes: &'static [&str]| {
         let builder = as_user(&server, "some", changes);
@@ -107,7 +107,7 @@ async fn who_lacks_several_is_told_all_of_them() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_lacks_a_right_that_is_not_needed_locks_all_the_same() {
+async fn locking_works_without_optional_permissions() {
     let server = Server::start();
     for change in [&[][..], &DISPENSABLE[..]].into_iter().chain(DISPENSABLE.chunks(1)) {
         let redlock = as_user(&server, "some", change).connect().await.unwrap();
@@ -121,7 +121,7 @@ async fn who_lacks_a_right_that_is_not_needed_locks_all_the_same() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_command_that_is_not_needed_and_forbidden_is_tried_once() {
+async fn denied_optional_command_is_tried_once() {
     let server = Server::start();
     let redlock = as_user(&server, "some", &["-client"]).connect().await.unwrap();
     let denied = || {
@@ -132,7 +132,7 @@ async fn a_command_that_is_not_needed_and_forbidden_is_tried_once() {
         });
         counts.sum::<i64>()
     };
-    // fred asks by itself on each connection, and this library on the first.
+    // fred sends the command on every connection, and this library only on the first.
     assert_eq!(denied(), 2);
     for reconnected in 1..=3 {
         let connected = server.total_connections();
@@ -145,12 +145,12 @@ async fn a_command_that_is_not_needed_and_forbidden_is_tried_once() {
     }
 }
 
-/// A right is taken away from a client while it is connected, and given back.
+/// Revokes a connected client's permission, then restores it.
 async fn taken_and_given_back(server: Arc<Server>, change: &'static str, named: &'static str) {
     let (user, resource) = (format!("user{change}"), format!("r{change}"));
     let redlock = as_user(&server, &user, &[]).connect().await.unwrap();
     eventually_async("its vote", SOON, || all_vote(&redlock)).await;
-    // One that is new, one that has to look at the largest number, and one that has not.
+    // Cover a new counter, one that must read the high-water mark, and one that need not.
     let counters = [("new", None), ("first", Some(64)), ("within", Some(70))]
         .map(|(name, counter)| (format!("{name}{change}"), counter));
     for (name, counter) in &counters {
@@ -164,8 +164,8 @@ async fn taken_and_given_back(server: Arc<Server>, change: &'static str, named: 
         let token = redlock.try_acquire_fenced(name).await.map(|guard| guard.token().get());
         granted.push(token.unwrap_or(0).max(counter.unwrap_or(LARGEST)));
     }
-    // What a vote needs shows at the vote, and the rest at the next look, after 5 s. Some are then owed a
-    // release, too.
+    // A vote detects the permissions it lacks, and the next inspection (within 5 s) detects the
+    // rest. Some cases also leave a pending release.
     drop(redlock.try_acquire(&resource).await);
     let is_told = || {
         let NodeState::Refused { why } = node(&redlock, 0).state else { return false };
@@ -187,11 +187,11 @@ async fn taken_and_given_back(server: Arc<Server>, change: &'static str, named: 
     }
 }
 
-/// What other resources were granted before.
+/// The high-water mark from earlier grants on other resources.
 const LARGEST: u64 = 640;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_takes_a_right_away_is_refused_by_name_and_votes_again_when_it_gives_it_back() {
+async fn revoked_permission_disables_the_node_until_restored() {
     let server = Arc::new(Server::start());
     server.set_raw("quorumlock:max", &LARGEST.to_string(), None);
     // Scripts are loaded at the next admission, and not before.
@@ -205,7 +205,7 @@ async fn a_node_that_takes_a_right_away_is_refused_by_name_and_votes_again_when_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_is_refused_is_not_asked_to_extend_before_it_has_answered_its_releases() {
+async fn refused_node_completes_releases_before_extending() {
     let server = Server::start();
     let redlock = as_user(&server, "some", &[]).connect().await.unwrap();
     let mut held = redlock.try_acquire("held").await.unwrap();
@@ -223,9 +223,9 @@ async fn a_node_that_is_refused_is_not_asked_to_extend_before_it_has_answered_it
     held.release().await.unwrap();
 }
 
-// A command that was renamed is none, and no right is needed to find that out.
+// A renamed command is detected as missing without any extra ACL permission.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_server_that_lacks_a_command_is_refused_by_its_name() {
+async fn missing_command_is_named_in_the_error() {
     let server = Server::with_args(&["--rename-command", "PEXPIRE", "hidden"]);
     let connected = Redlock::builder().new_fleet().single_node(server.url()).connect().await;
     let told = connected.expect_err("a refusal").to_string();

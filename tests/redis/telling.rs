@@ -1,4 +1,4 @@
-//! What errors and warnings tell of, so that something can be done about it.
+//! Errors and warnings give actionable causes.
 
 use std::{sync::LazyLock, thread, time::Duration};
 
@@ -20,12 +20,11 @@ fn runtime() -> Runtime {
     Builder::new_current_thread().enable_all().build().unwrap()
 }
 
-// Field case 7: "the Redlock was shut down", or tries for 30 s.
 #[test]
-fn a_client_whose_runtime_has_ended_says_so_at_once() {
+fn client_fails_fast_after_runtime_shutdown() {
     let server = Server::start();
     let quick = || Redlock::builder().new_fleet().single_node(server.url());
-    // One that votes, and one that waits when the runtime ends.
+    // Cover a voting node and a node that is quarantined when the runtime shuts down.
     for builder in [quick(), quick().key_prefix("new:").existing_fleet()] {
         let redlock = runtime().block_on(builder.connect()).unwrap();
         runtime().block_on(async {
@@ -38,9 +37,8 @@ fn a_client_whose_runtime_has_ended_says_so_at_once() {
     }
 }
 
-// Field case 25: after the runtime of the connections nothing can be sent, and nothing may hang.
 #[test]
-fn what_outlives_its_runtime_neither_panics_nor_hangs() {
+fn handles_outliving_the_runtime_neither_panic_nor_hang() {
     let fleet = Fleet::start(3);
     let first = Runtime::new().unwrap();
     let connecting = Redlock::builder().new_fleet().nodes(fleet.urls()).connect();
@@ -71,7 +69,7 @@ fn what_outlives_its_runtime_neither_panics_nor_hangs() {
 static FOR_ALL_TESTS: LazyLock<Runtime> = LazyLock::new(|| Runtime::new().unwrap());
 static SHARED: OnceCell<Redlock> = OnceCell::const_new();
 
-/// As docs/operations.md advises.
+/// Returns a shared client whose runtime outlives individual tests.
 async fn shared(url: &str) -> &'static Redlock {
     let connect = async || {
         let connecting = Redlock::builder().new_fleet().single_node(url).connect();
@@ -81,7 +79,7 @@ async fn shared(url: &str) -> &'static Redlock {
 }
 
 #[test]
-fn tests_with_runtimes_of_their_own_share_a_client_whose_runtime_stays() {
+fn client_can_be_shared_across_runtimes() {
     let server = Server::start();
     for _ in 0..3 {
         thread::scope(|scope| {
@@ -99,9 +97,8 @@ fn tests_with_runtimes_of_their_own_share_a_client_whose_runtime_stays() {
     }
 }
 
-// Field case 9: "invalid options", and "the lock was not acquired".
 #[tokio::test]
-async fn the_text_of_an_error_has_its_cause_once() {
+async fn error_message_includes_its_cause_once() {
     let server = Server::start();
     let builder = || Redlock::builder().new_fleet().single_node(server.url());
     let error = builder().ttl(Duration::ZERO).connect().await.unwrap_err().to_string();
@@ -121,9 +118,8 @@ async fn the_text_of_an_error_has_its_cause_once() {
     assert_eq!(error.to_string().matches("no such key").count(), 1, "{error}");
 }
 
-// Field case 16: "granted; granted".
 #[tokio::test(flavor = "multi_thread")]
-async fn a_release_of_a_lost_lock_tells_what_the_nodes_said_to_it() {
+async fn releasing_a_lost_lock_reports_node_replies() {
     let fleet = Fleet::start(3);
     let redlock = Redlock::builder().new_fleet().nodes(fleet.urls()).connect().await.unwrap();
     for lasts in [Duration::ZERO, SOON] {
@@ -133,9 +129,9 @@ async fn a_release_of_a_lost_lock_tells_what_the_nodes_said_to_it() {
             fleet.iter().all(|server| server.exists(&key("r")))
         });
         fleet.iter().for_each(|server| server.del(&key("r")));
-        // Known before the release, or only by it.
+        // The loss is detected either before the release or by it.
         timeout(lasts, guard.lost()).await.ok();
-        // What was on its way has arrived.
+        // Let in-flight requests arrive.
         sleep(Duration::from_millis(50)).await;
         assert!(fleet.iter().all(|server| !server.exists(&key("r"))), "set again, and lost");
         let error = guard.release().await.unwrap_err();
@@ -146,9 +142,9 @@ async fn a_release_of_a_lost_lock_tells_what_the_nodes_said_to_it() {
     }
 }
 
-// Field case 17: nothing in the log while no lock can be had. On one thread, so that all is logged here.
+// Use one thread so that the thread-local subscriber captures everything.
 #[tokio::test]
-async fn one_warning_says_why_no_lock_can_be_had() {
+async fn unavailable_quorum_logs_one_warning() {
     let fleet = Fleet::start(3);
     let warnings = Warnings::default();
     let _log = tracing::subscriber::set_default(warnings.clone());

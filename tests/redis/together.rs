@@ -1,4 +1,4 @@
-//! Operations that go to a node in one command.
+//! Batching of several operations into one command.
 
 use std::{
     cell::RefCell,
@@ -34,24 +34,24 @@ const SECOND: Duration = Duration::from_secs(1);
 const SEQUENCES: u32 = 150;
 const LONG_MS: u64 = 100_000;
 
-/// What is on the servers before.
+/// The initial server state.
 #[derive(Clone, Copy, Debug)]
 enum Before {
-    /// The key of a lock is no string.
+    /// The lock key has the wrong type.
     List(usize),
-    /// It has no ttl, and is nobody's.
+    /// The lock key has a foreign value and no TTL.
     Foreign(usize),
-    /// The counter is none.
+    /// The counter is not a number.
     Nonsense(usize),
-    /// It is as high as it may be.
+    /// The counter is at its maximum.
     Full(usize),
-    /// The marker is gone, and with it the admission.
+    /// The admission marker is missing.
     NoMarker,
-    /// The marker is no string.
+    /// The marker has the wrong type.
     NonsenseMarker,
 }
 
-/// What can go together with others.
+/// Generates requests that can be batched.
 fn any_joint_question() -> impl Strategy<Value = Question> {
     any_question().prop_filter("probes go alone", |question| !matches!(question, Question::Ping))
 }
@@ -103,13 +103,13 @@ impl Side {
         }
     }
 
-    /// What is left.
+    /// Describes the final state of the keys.
     fn found(&self) -> Vec<String> {
         let keys = KEYS.iter().chain(&NUMBERS).chain(&["test:wait:a", "test:wait:b"]);
         keys.map(|key| self.found_at(key)).collect()
     }
 
-    /// With its ttl in tens of seconds.
+    /// Describes a key, with its TTL in tens of seconds.
     fn found_at(&self, key: &str) -> String {
         let (value, left) = (self.server.command(&["GET", key]), self.server.pttl(key));
         format!(
@@ -119,7 +119,7 @@ impl Side {
     }
 }
 
-/// What each says, without what the server adds of which script and line it was.
+/// Formats an outcome without the script and line number that the server appends.
 fn told(outcome: &Outcome) -> String {
     match outcome {
         Ok(Answer::Taken { remaining: Some(_) }) => "taken for a time".to_owned(),
@@ -132,7 +132,7 @@ fn told(outcome: &Outcome) -> String {
 }
 
 #[test]
-fn what_goes_together_is_done_as_if_each_had_gone_alone() {
+fn batched_and_unbatched_requests_are_equivalent() {
     let runtime: Runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
     let sides = runtime.block_on(async { [Side::start().await, Side::start().await] });
     let sides = RefCell::new(sides);
@@ -157,7 +157,7 @@ fn what_goes_together_is_done_as_if_each_had_gone_alone() {
                 said_alone.push(alone.link.call(operation, LIMIT).await);
             }
             let said = together.link.call_together(operations, LIMIT).await;
-            (said_alone, said.expect("an answer"))
+            (said_alone, said.expect("a reply"))
         });
         let said_alone: Vec<String> = said_alone.iter().map(told).collect();
         let said_together: Vec<String> = said_together.iter().map(told).collect();
@@ -178,7 +178,7 @@ fn what_goes_together_is_done_as_if_each_had_gone_alone() {
 }
 
 #[tokio::test]
-async fn what_is_asked_at_the_same_time_goes_in_few_commands_and_each_gets_its_own_answer() {
+async fn concurrent_requests_are_batched_and_get_their_own_replies() {
     const LOCKS: usize = 100;
     let fleet = Fleet::start(3);
     let redlock =
@@ -186,7 +186,7 @@ async fn what_is_asked_at_the_same_time_goes_in_few_commands_and_each_gets_its_o
     let sent = || fleet.iter().map(|server| server.calls("evalsha")).sum::<u64>();
     let before = sent();
     let name = |number: usize| format!("r{number}");
-    // Every third is another's.
+    // Another owner holds every third lock.
     for server in &fleet {
         (0..LOCKS).step_by(3).for_each(|number| {
             server.set_raw(&format!("quorumlock:lock:{}", name(number)), "x", None);
@@ -210,13 +210,13 @@ async fn what_is_asked_at_the_same_time_goes_in_few_commands_and_each_gets_its_o
     assert!(fleet.iter().all(|server| !server.exists("quorumlock:lock:r1")));
 }
 
-/// The rights of a client that may touch locks of its own only.
+/// An ACL that restricts the client to its own locks.
 const OWN_ONLY: [&str; 4] =
     ["resetkeys", "~quorumlock:marker", "~quorumlock:max", "~quorumlock:*:mine*"];
 
-// A server looks at the keys of a whole command before it does anything of it.
+// The server checks the ACL for all keys of a command before executing any of it.
 #[tokio::test]
-async fn what_one_may_not_touch_costs_the_others_nothing_that_are_asked_at_the_same_time() {
+async fn denied_key_does_not_fail_the_rest_of_the_batch() {
     let fleet = Fleet::start(3);
     let rights: Vec<String> =
         fleet.iter().map(|server| user_url(server, "some", &OWN_ONLY)).collect();
@@ -240,8 +240,8 @@ async fn what_one_may_not_touch_costs_the_others_nothing_that_are_asked_at_the_s
             }
         }
     }
-    // Nothing is owed for what cannot have been set, and no node is kept from voting by it.
-    eventually_async("no release that is owed", SECOND, || {
+    // A denied request cannot have set a key, so no pending release may block the node.
+    eventually_async("pending releases to finish", SECOND, || {
         redlock.nodes().iter().all(|node| node.owed_releases == 0)
     })
     .await;
@@ -249,7 +249,7 @@ async fn what_one_may_not_touch_costs_the_others_nothing_that_are_asked_at_the_s
 }
 
 #[tokio::test]
-async fn what_was_refused_together_is_not_asked_again_behind_its_release() {
+async fn acquire_from_a_denied_batch_is_not_retried_after_its_release() {
     let server = Server::start();
     let redlock = as_user(&server, "some", &OWN_ONLY).connect().await.expect("its vote");
     server.freeze();
@@ -261,13 +261,13 @@ async fn what_was_refused_together_is_not_asked_again_behind_its_release() {
     server.thaw();
     let error = yours.await.expect_err("not allowed").to_string();
     assert!(error.contains("NOPERM"), "{error}");
-    // What was sent before this has been done when it is answered.
+    // Requests are ordered, so all earlier ones have run once this completes.
     redlock.try_acquire("mine-too").await.expect("a lock").release().await.expect("released");
     assert!(!server.exists("quorumlock:lock:mine"));
 }
 
 #[tokio::test]
-async fn a_release_that_may_not_touch_its_key_any_more_keeps_the_node_from_nothing_else() {
+async fn denied_release_does_not_block_the_node() {
     let server = Server::start();
     let redlock = as_user(&server, "some", &OWN_ONLY).connect().await.expect("its vote");
     let guard = redlock.try_acquire("mine").await.expect("a lock");
@@ -279,9 +279,10 @@ async fn a_release_that_may_not_touch_its_key_any_more_keeps_the_node_from_nothi
     assert!(redlock.nodes().iter().all(|node| node.owed_releases == 0));
 }
 
-// A proxy may take a reply for one on another connection: it is found out only if no two count alike.
+// A proxy may send a reply to the wrong connection. Detecting that requires distinct sequence
+// numbers.
 #[tokio::test]
-async fn no_two_connections_number_their_commands_alike() {
+async fn connections_use_distinct_sequence_numbers() {
     let server = Server::start();
     server.command(&["CONFIG", "SET", "slowlog-log-slower-than", "0"]);
     let node = RedisNode::from_url(&server.url(), LIMIT).expect("a good URL");
@@ -292,7 +293,7 @@ async fn no_two_connections_number_their_commands_alike() {
         let owner = OwnerId::random();
         let extend = |key: &str| Operation::Extend { key: Key::new(key), owner, ttl_ms: LONG_MS };
         let all = vec![extend("a"), extend("b")];
-        link.call_together(all, LIMIT).await.expect("an answer");
+        link.call_together(all, LIMIT).await.expect("a reply");
         let said = format!("{:?}", server.command(&["SLOWLOG", "GET", "1"]));
         let (_, arguments) = said.rsplit_once("\"b\"").expect("the last key");
         numbers.insert(arguments.split('"').nth(1).expect("the number").to_owned());

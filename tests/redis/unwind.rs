@@ -1,6 +1,6 @@
-//! What an attempt or a release leaves on nodes that did not answer is taken away when they do.
+//! Keys left on unresponsive nodes are removed when the nodes recover.
 //!
-//! The servers' own counts of SET and DEL tell a key that was released from one that expired or was
+//! The servers' `SET` and `DEL` counts distinguish a released key from one that expired or was
 //! never set.
 
 use std::time::Duration;
@@ -14,26 +14,26 @@ use crate::support::{
     eventually,
 };
 
-/// How soon after a thaw nothing may be left.
+/// The cleanup timeout after a thaw.
 const AFTER_THAW: Duration = Duration::from_secs(1);
-/// The same after a reconnect, before which there may be a pause of 600 ms.
+/// The cleanup timeout after a reconnect, which may back off for 600 ms.
 const AFTER_RECONNECT: Duration = Duration::from_secs(3);
-/// How long a lane waits for a silent connection, and more.
+/// Longer than the node driver keeps an unresponsive connection.
 const BEYOND_PATIENCE: Duration = Duration::from_secs(5);
 
 fn through(proxies: &[Proxy]) -> RedlockBuilder {
     Redlock::builder().new_fleet().trust_durability().nodes(proxies.iter().map(Proxy::url))
 }
 
-/// Fails to acquire because so many nodes did not answer that no quorum was possible.
+/// Asserts that unresponsive nodes prevented a quorum.
 #[track_caller]
 fn silent_at_quorum(error: &AcquireError) {
     assert!(error.is_no_quorum(), "{error}");
     assert!(error.nodes().unwrap().failed() >= 2, "{error}");
 }
 
-/// Waits until all nodes vote, and sees to it that none has any key then: voting starts only after
-/// everything that was missed is done.
+/// Waits until all nodes vote and asserts that no keys remain. A node only resumes voting after its
+/// pending releases complete.
 #[track_caller]
 fn all_are_back_and_clean(redlock: &Redlock, fleet: &Fleet, limit: Duration) {
     eventually("all nodes to vote", limit, || all_vote(redlock));
@@ -41,8 +41,8 @@ fn all_are_back_and_clean(redlock: &Redlock, fleet: &Fleet, limit: Duration) {
     assert!(is_idle(redlock), "{redlock:?}");
 }
 
-// Field case 14. The acquires are still on their way when the client is back on new connections and
-// has released there; they reach the servers afterwards, on connections that have to be dead by then.
+// The acquires are delayed until the client has reconnected and released. The servers must have
+// closed the old connections by then.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_acquire_that_arrives_after_its_release_is_never_executed() {
     let fleet = Fleet::start(3);
@@ -60,10 +60,10 @@ async fn an_acquire_that_arrives_after_its_release_is_never_executed() {
     all_are_back_and_clean(&redlock, &fleet, AFTER_RECONNECT);
 
     proxies.iter().for_each(Proxy::release_orphans);
-    eventually("what was on its way to arrive", AFTER_THAW, || {
+    eventually("in-flight requests to arrive", AFTER_THAW, || {
         proxies.iter().all(|proxy| proxy.orphans() == 0 && proxy.held_bytes() == 0)
     });
-    // A server that had the bytes executes them before it answers what came later.
+    // A server executes commands it has received before replying to later ones.
     for _ in 0..20 {
         assert!(no_keys(&fleet), "an acquire ran after its release");
     }
@@ -73,9 +73,8 @@ async fn an_acquire_that_arrives_after_its_release_is_never_executed() {
     }
 }
 
-// Field case 14. Nobody waits for ever on one connection; the next one finds everything in order.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_frozen_for_so_long_that_its_connection_is_given_up_comes_back_clean() {
+async fn node_frozen_past_the_connection_timeout_keeps_no_key() {
     let fleet = Fleet::start(3);
     let redlock = Redlock::builder().nodes(fleet.urls()).new_fleet().connect().await.unwrap();
     fleet[0].freeze();
@@ -88,14 +87,13 @@ async fn a_node_frozen_for_so_long_that_its_connection_is_given_up_comes_back_cl
     fleet[1].thaw();
     all_are_back_and_clean(&redlock, &fleet, AFTER_THAW);
     for server in [&fleet[0], &fleet[1]] {
-        assert_eq!(server.grants(), server.calls("del"), "what was set was released");
+        assert_eq!(server.grants(), server.calls("del"), "every key was released");
         assert!(server.calls("client|kill") > 0, "the old connection was closed first");
     }
     redlock.try_acquire("r").await.unwrap().release().await.unwrap();
     nothing_is_left(&redlock, &fleet, AFTER_THAW);
 }
 
-// A node that comes and goes while locks are taken: whatever it executed and when, nothing stays.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_keeps_losing_its_connection_keeps_no_key() {
     let fleet = Fleet::start(3);

@@ -1,4 +1,4 @@
-//! Servers on which clients of the first release were, and may still be.
+//! Compatibility with protocol v1 clients and their stored data.
 
 use std::time::Duration;
 
@@ -14,10 +14,10 @@ use crate::support::{
 const SOON: Duration = Duration::from_secs(10);
 const MARKER: &str = "quorumlock:marker";
 const ID: &str = "0123456789abcdef0123456789abcdef";
-/// Another's lock.
+/// The owner ID of another client.
 const HOLDER: &str = "00000000000000000000000000000007";
 
-/// How a client of version 1 asks for a lock.
+/// The v1 acquire script.
 const ACQUIRE: &str = "
 local to = ARGV[1]
 if string.sub(redis.call('GET', KEYS[2]) or '', 1, 32) ~= '@mark@' then
@@ -32,7 +32,7 @@ if set.err then
 end
 return '1 0 ' .. to";
 
-/// What it finds out of the marker: its id, and how large a ttl may be.
+/// Parses the marker ID and maximum TTL as a v1 client does.
 fn as_read_by_version_1(server: &Server) -> (String, u64) {
     let text = server.get(MARKER).expect("a marker");
     let mut lines = text.lines();
@@ -47,7 +47,7 @@ fn as_read_by_version_1(server: &Server) -> (String, u64) {
     (id, max_ttl_ms.parse().expect("a number"))
 }
 
-/// Whether it is granted the lock.
+/// Sends a v1 acquire and returns whether it was granted.
 fn asks(server: &Server, resource: &str) -> bool {
     let text = ACQUIRE.replace("@mark@", &as_read_by_version_1(server).0);
     let lock = key(resource);
@@ -55,7 +55,7 @@ fn asks(server: &Server, resource: &str) -> bool {
     asked == Reply::Text(format!("1 0 {HOLDER}"))
 }
 
-/// Leaves what its clients leave on a node.
+/// Writes the state that a v1 admission leaves on a node.
 fn admitted_by_version_1(fleet: &Fleet, server: &Server, run_id: &str) {
     let mut members: Vec<String> = fleet.iter().map(Server::addr).collect();
     members.sort_unstable();
@@ -70,7 +70,7 @@ fn admitted_by_version_1(fleet: &Fleet, server: &Server, run_id: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_fleet_of_version_1_goes_on_at_once_with_its_locks_and_with_larger_tokens() {
+async fn v1_fleet_upgrades_immediately_and_keeps_locks_and_token_order() {
     let fleet = Fleet::start(3);
     for server in &fleet {
         admitted_by_version_1(&fleet, server, &server.run_id());
@@ -83,7 +83,7 @@ async fn a_fleet_of_version_1_goes_on_at_once_with_its_locks_and_with_larger_tok
     assert!(guard.token().get() > 400_000_000_000_000, "{}", guard.token());
     assert!(redlock.try_acquire("held").await.unwrap_err().is_contended());
 
-    // They go on beside it.
+    // v1 clients keep working alongside the current client.
     eventually_async("all nodes to vote", SOON, || all_vote(&redlock)).await;
     let granted = fleet.iter().filter(|server| asks(server, "orders:42"));
     assert!(granted.count() < 2, "to a second holder");
@@ -94,7 +94,7 @@ async fn a_fleet_of_version_1_goes_on_at_once_with_its_locks_and_with_larger_tok
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_of_version_1_that_restarted_waits_for_the_largest_ttl_of_its_clients() {
+async fn restarted_v1_node_is_quarantined_for_its_max_ttl() {
     let fleet = Fleet::start(3);
     for server in &fleet {
         admitted_by_version_1(&fleet, server, &"0".repeat(40));
@@ -109,7 +109,7 @@ async fn a_node_of_version_1_that_restarted_waits_for_the_largest_ttl_of_its_cli
     }
 }
 
-/// Hears of releases as a client of version 1 does that waits, while this runs.
+/// Collects the release notifications that a v1 waiter receives during `while_this`.
 async fn calls(server: &Server, while_this: impl Future<Output = ()>) -> Vec<String> {
     let mut conn = server.send(&["SUBSCRIBE", "quorumlock:lock:r/---"]);
     while_this.await;
@@ -126,7 +126,7 @@ async fn calls(server: &Server, while_this: impl Future<Output = ()>) -> Vec<Str
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn clients_of_version_1_that_wait_are_called_by_one_release_in_eight() {
+async fn one_release_in_eight_notifies_v1_waiters() {
     const TURNS: usize = 400;
     let server = Server::start();
     let redlock = Redlock::builder().new_fleet().single_node(server.url());
@@ -138,7 +138,7 @@ async fn clients_of_version_1_that_wait_are_called_by_one_release_in_eight() {
     });
     let heard = heard.await;
     assert!((20..100).contains(&heard.len()), "{} of {TURNS}", heard.len());
-    // The rank, how many share the seat, and whose it was.
+    // The fields are the rank, the number of waiters sharing the position, and the previous owner.
     let is_call = |text: &String| text.len() == 4 + 32 && text.starts_with("0 0 ");
     assert!(heard.iter().all(is_call), "{heard:?}");
 }

@@ -1,4 +1,4 @@
-//! Those who wait for a lock: in which order, how soon, at what cost, and what they leave.
+//! Waiter ordering, hand-off latency, request counts and cleanup.
 #![expect(
     clippy::disallowed_methods,
     clippy::indexing_slicing,
@@ -26,12 +26,12 @@ use crate::{
     warnings::Warnings,
 };
 
-/// After 2 s a waiter asks again; the rest is for a busy machine.
+/// The 2 s retry interval, plus slack for a busy machine.
 const CAP: Duration = Duration::from_secs(3);
-/// A few round trips, and a lot for a busy machine.
+/// A few round trips, plus slack for a busy machine.
 const WOKEN: Duration = Duration::from_millis(250);
 const SOON: Duration = Duration::from_secs(3);
-/// So long that nothing is renewed during a test.
+/// A TTL long enough that no renewal occurs during a test.
 const LONG: Duration = Duration::from_secs(60);
 
 async fn connect(fleet: &Fleet) -> Redlock {
@@ -42,7 +42,7 @@ async fn hold(redlock: &Redlock) -> LockGuard {
     redlock.acquire_with("r", LockOptions::new().ttl(LONG)).await.unwrap()
 }
 
-/// Waits in a task of its own. When it got in.
+/// Spawns a waiter that returns its guard and acquisition time.
 fn wait(redlock: &Redlock) -> JoinHandle<(LockGuard, Instant)> {
     let redlock = redlock.clone();
     tokio::spawn(async move {
@@ -51,7 +51,7 @@ fn wait(redlock: &Redlock) -> JoinHandle<(LockGuard, Instant)> {
     })
 }
 
-/// Releases the lock. Then the waiter has it at once.
+/// Releases the lock and asserts that the waiter acquires it promptly.
 async fn hand_over(held: LockGuard, waiting: JoinHandle<(LockGuard, Instant)>) -> LockGuard {
     let released = Instant::now();
     held.release().await.unwrap();
@@ -61,7 +61,7 @@ async fn hand_over(held: LockGuard, waiting: JoinHandle<(LockGuard, Instant)>) -
     guard
 }
 
-/// Waits in a queue with others, and releases as soon as it got in.
+/// Spawns a waiter that records its turn and releases immediately.
 fn pass_on(redlock: &Redlock, number: usize, got_in: &Arc<Mutex<Vec<usize>>>) -> JoinHandle<()> {
     let (redlock, got_in) = (redlock.clone(), Arc::clone(got_in));
     tokio::spawn(async move {
@@ -75,19 +75,19 @@ fn queue_of(server: &Server) -> i64 {
     server.command(&["ZCARD", "quorumlock:wait:r"]).into_int()
 }
 
-/// So many stand in the queue of each node.
+/// Waits until each node has `count` queued waiters.
 async fn all_wait(fleet: &Fleet, count: i64) {
     let what = format!("{count} in each queue");
     eventually_async(&what, SOON, || fleet.iter().all(|server| queue_of(server) == count)).await;
 }
 
-/// The connections that may lock, which are all that there are.
+/// Counts the client connections on each node.
 fn connections(fleet: &Fleet) -> Vec<usize> {
     fleet.iter().map(Server::clients).collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_waits_has_one_connection_to_each_node_and_leaves_no_request() {
+async fn waiter_uses_one_connection_per_node_and_leaves_no_queue_entry() {
     let fleet = Fleet::start(3);
     let (holder, waiter) = (connect(&fleet).await, connect(&fleet).await);
     let held = hold(&holder).await;
@@ -99,9 +99,8 @@ async fn who_waits_has_one_connection_to_each_node_and_leaves_no_request() {
     nothing_is_left(&waiter, &fleet, SOON);
 }
 
-// Field case 26.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_waiter_whose_connections_are_cut_off_takes_his_place_again() {
+async fn disconnected_waiter_rejoins_the_queue() {
     let fleet = Fleet::start(3);
     let (holder, waiter) = (connect(&fleet).await, connect(&fleet).await);
     let held = hold(&holder).await;
@@ -111,16 +110,16 @@ async fn a_waiter_whose_connections_are_cut_off_takes_his_place_again() {
         server.command(&["CLIENT", "KILL", "TYPE", "pubsub"]).into_int();
     }
     eventually_async("new connections", SOON, || connections(&fleet) == [2; 3]).await;
-    // The holder's were cut off as well, and what he has is still his.
+    // The holder was also disconnected, but keeps its lock.
     sleep(WOKEN).await;
     let guard = hand_over(held, waiting).await;
     guard.release().await.unwrap();
     nothing_is_left(&waiter, &fleet, SOON);
 }
 
-// Field case 43: those who waited for the same lock tried in step, and storms followed.
+// Waiters for the same lock must not cause retry storms.
 #[tokio::test]
-async fn a_hundred_and_fifty_who_wait_in_one_process_get_in_by_arrival_at_two_operations_each() {
+async fn local_waiters_acquire_in_order_with_two_operations_each() {
     const WAITERS: usize = 150;
     let fleet = Fleet::start(3);
     let (holder, waiter) = (connect(&fleet).await, connect(&fleet).await);
@@ -128,7 +127,7 @@ async fn a_hundred_and_fifty_who_wait_in_one_process_get_in_by_arrival_at_two_op
     let got_in = Arc::default();
     let grants = || fleet.iter().map(|server| server.calls("zpopmin")).sum::<u64>();
     let waiting: Vec<_> = (0..WAITERS).map(|number| pass_on(&waiter, number, &got_in)).collect();
-    // The others wait in the process.
+    // The remaining waiters queue locally.
     all_wait(&fleet, 100).await;
     let before = grants();
     held.release().await.unwrap();
@@ -141,14 +140,14 @@ async fn a_hundred_and_fifty_who_wait_in_one_process_get_in_by_arrival_at_two_op
 }
 
 #[tokio::test]
-async fn the_turn_of_one_who_gives_up_passes_on() {
+async fn cancelled_waiter_does_not_block_the_queue() {
     let fleet = Fleet::start(3);
     let (holder, waiter) = (connect(&fleet).await, connect(&fleet).await);
     let held = hold(&holder).await;
     let got_in = Arc::default();
     let waiting: Vec<_> = (0..5).map(|number| pass_on(&waiter, number, &got_in)).collect();
     all_wait(&fleet, 5).await;
-    // The one whose turn it is, and one in the middle.
+    // Cancel the first waiter and one in the middle.
     waiting[0].abort();
     waiting[2].abort();
     all_wait(&fleet, 3).await;
@@ -164,7 +163,7 @@ async fn the_turn_of_one_who_gives_up_passes_on() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_wait_that_ends_in_the_queue_ends_in_time_with_the_reason() {
+async fn queued_waiter_times_out_with_the_cause() {
     let fleet = Fleet::start(3);
     let (holder, waiter) = (connect(&fleet).await, connect(&fleet).await);
     let _held = hold(&holder).await;
@@ -183,13 +182,13 @@ async fn a_wait_that_ends_in_the_queue_ends_in_time_with_the_reason() {
     first.abort();
 }
 
-/// Connects as a user with the rights of `docs/operations.md`, and then these changes.
+/// Connects as a user with the documented ACL plus `changes`.
 async fn with_rights(fleet: &Fleet, changes: &[&str]) -> Redlock {
     let urls = fleet.iter().map(|server| user_url(server, "locks", changes));
     Redlock::builder().new_fleet().nodes(urls).connect().await.unwrap()
 }
 
-/// Waits, and gets in so soon after the release.
+/// Asserts that a waiter acquires within `limit` of the release.
 async fn gets_in_within(limit: Duration, fleet: &Fleet, changes: &[&str]) {
     let (holder, waiter) = (with_rights(fleet, changes).await, with_rights(fleet, changes).await);
     let held = hold(&holder).await;
@@ -199,18 +198,18 @@ async fn gets_in_within(limit: Duration, fleet: &Fleet, changes: &[&str]) {
     held.release().await.unwrap();
     let (guard, got_in) = timeout(CAP, waiting).await.unwrap().unwrap();
     let took = got_in.saturating_duration_since(released);
-    assert!(took < limit, "{took:?}"); // whichever way he hears of it
+    assert!(took < limit, "{took:?}"); // by notification or polling
     guard.release().await.unwrap();
     let clean = || is_idle(&waiter) && no_keys(fleet);
     eventually_async("nothing to be left", SOON, clean).await;
 }
 
-/// What the first release did not need.
+/// Revokes the permissions that protocol v1 did not need.
 const NEW: [&str; 4] = ["-time", "-zadd", "-zpopmin", "-zremrangebylex"];
 
-// A user as the documentation of the first release made it.
+// Uses the ACL documented for protocol v1.
 #[tokio::test]
-async fn without_the_rights_to_queues_a_waiter_asks_again_and_a_warning_names_them() {
+async fn waiter_polls_and_warns_without_queue_permissions() {
     let fleet = Fleet::start(3);
     let warnings = Warnings::default();
     let _log = tracing::subscriber::set_default(warnings.clone());
@@ -221,7 +220,7 @@ async fn without_the_rights_to_queues_a_waiter_asks_again_and_a_warning_names_th
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_the_right_to_channels_a_waiter_asks_again() {
+async fn waiter_polls_without_channel_permissions() {
     let fleet = Fleet::start(3);
     gets_in_within(WOKEN * 2, &fleet, &["resetchannels"]).await;
     gets_in_within(WOKEN * 2, &fleet, &["-subscribe"]).await;

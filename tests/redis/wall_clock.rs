@@ -1,4 +1,4 @@
-//! Servers of which the wall clock is set while a node waits for its vote.
+//! Wall clock jumps on quarantined servers.
 
 use std::time::Duration;
 
@@ -11,42 +11,42 @@ use crate::support::{
     futures::eventually_async,
 };
 
-/// Bounds what is expected to happen.
+/// The timeout for expected events.
 const SOON: Duration = Duration::from_secs(10);
-/// For so long a node waits that may have forgotten,
+/// The maximum TTL, which determines the quarantine.
 const MAX_TTL: Duration = Duration::from_secs(2);
-/// with the drift over it.
+/// The quarantine, including the drift allowance.
 const WAIT: Duration = Duration::from_millis(2_022);
-/// Bounds the wait, whatever else the machine does.
+/// An upper bound for the quarantine on a busy machine.
 const LONGEST: Duration = Duration::from_secs(12);
 const HOUR_MS: i64 = 3_600_000;
-/// Until the servers say so, and until the next look.
+/// Time for the servers to report a change and the client to inspect them.
 const A_MOMENT: Duration = Duration::from_millis(500);
 
 fn builder() -> RedlockBuilder {
     Redlock::builder().ttl(MAX_TTL).max_ttl(MAX_TTL).node_timeout(Duration::from_millis(500))
 }
 
-/// When the wait of a node ends that waits.
+/// Returns the end of the node's quarantine, if any.
 fn until(redlock: &Redlock, place: usize) -> Option<Instant> {
     if let NodeState::Quarantined { until, .. } = node(redlock, place).state { until } else { None }
 }
 
-/// What a server takes for the time since its start, in seconds.
+/// Returns the server's reported uptime in seconds.
 fn uptime(server: &Server) -> i64 {
     server.info("server")["uptime_in_seconds"].parse().expect("a number")
 }
 
-/// Sets the clock of a server, and sees to it that the server believes it.
+/// Moves a server's clock and waits until its uptime reflects the jump.
 async fn set_clock(server: &Server, ms: i64) {
     let before = uptime(server);
     server.jump(ms);
-    // More than an hour before or after, less what has gone by.
+    // One hour in either direction, with a minute of tolerance.
     let is_told = || uptime(server).abs_diff(before) > 3_540;
     eventually_async("an uptime that is wrong by an hour", SOON, is_told).await;
 }
 
-/// A node comes back empty, and its clock is set while it waits.
+/// Restarts a node empty and moves its clock during the quarantine.
 async fn one_restarts(jump: i64) {
     let fleet = Fleet::with_clocks(3);
     let redlock = builder().new_fleet().nodes(fleet.urls()).connect().await.unwrap();
@@ -64,7 +64,7 @@ async fn one_restarts(jump: i64) {
         assert!(down.elapsed() >= WAIT, "{jump}: it ended after {:?}", down.elapsed());
     }
     while node(&redlock, 1).state != NodeState::Voting {
-        // Read first: it may begin to vote between the two.
+        // Read the key before the time, because the quarantine may end in between.
         let granted = fleet[1].exists(&key("r"));
         assert!(!granted || down.elapsed() >= WAIT, "{jump}: it voted at {:?}", down.elapsed());
         drop(redlock.acquire("r").await.unwrap());
@@ -74,7 +74,7 @@ async fn one_restarts(jump: i64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_wall_clock_that_is_set_changes_nothing_about_the_wait_of_a_node() {
+async fn wall_clock_jump_does_not_affect_quarantine() {
     let [forward, back] = [HOUR_MS, -HOUR_MS].map(|jump| tokio::spawn(one_restarts(jump)));
     forward.await.unwrap();
     back.await.unwrap();

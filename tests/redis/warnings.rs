@@ -1,4 +1,4 @@
-//! What the library warns of.
+//! Captures logged warnings.
 
 use std::{
     fmt::{Debug, Write},
@@ -7,12 +7,12 @@ use std::{
 
 use tracing::{Event, Level, Metadata, Subscriber, field, span};
 
-/// Keeps the library's warnings. As the default subscriber of a thread it hears those of this thread.
+/// Records the library's warnings on the thread where it is the default subscriber.
 #[derive(Clone, Default)]
 pub(crate) struct Warnings(Arc<Mutex<Vec<String>>>);
 
 impl Warnings {
-    /// All that was told by now, each with its fields.
+    /// Returns the warnings so far, with their fields.
     pub(crate) fn told(&self) -> Vec<String> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }

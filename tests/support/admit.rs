@@ -18,7 +18,7 @@ const LIMIT: Duration = Duration::from_secs(5);
 const PREFIX: &str = "test:";
 const LOAD: Wanted = Wanted { durability: false, scripts: true };
 
-/// A link, and what its votes are asked with.
+/// A link and the admission epoch for its requests.
 #[derive(Debug)]
 pub struct Admitted<L> {
     pub link: L,
@@ -26,26 +26,26 @@ pub struct Admitted<L> {
 }
 
 impl<L: Link> Admitted<L> {
-    /// Has the node admitted that this link leads to, unless it is, and makes the scripts known.
+    /// Loads the scripts and admits the node if necessary.
     pub async fn admit(link: L) -> Self {
         let ballot = ballot(&link, false).await.expect("admitted");
         Self { link, ballot }
     }
 
-    /// The same, for a client that is called like this.
+    /// Sets the client identity.
     #[must_use]
     pub fn called(mut self, identity: &str) -> Self {
         self.ballot.keys = self.ballot.keys.called(identity);
         self
     }
 
-    /// Has it admitted anew.
+    /// Admits the node with a new epoch.
     pub async fn admit_again(&mut self) {
         let Ballot { mark, .. } = ballot(&self.link, true).await.expect("admitted again");
         self.ballot.mark = mark;
     }
 
-    /// Makes the scripts known. That one of its keys is not a string does not matter.
+    /// Loads the scripts. Ignores inspection errors, such as a key of the wrong type.
     pub async fn load_scripts(&self) {
         Box::pin(self.link.look(&FleetKeys::with_prefix(PREFIX), LOAD, LIMIT)).await.ok();
     }
@@ -71,7 +71,7 @@ impl<L: Link> Admitted<L> {
     }
 }
 
-/// What was asked for, or a timeout.
+/// Awaits a request with a timeout.
 pub async fn within<T>(
     limit: Duration,
     asked: impl Future<Output = Result<T, NodeFailure>>,
@@ -89,14 +89,14 @@ async fn ballot(link: &impl Link, mut anew: bool) -> Result<Ballot, NodeFailure>
         if let Some(marker) = before.as_ref().filter(is_of_process).filter(|_| !anew) {
             return Ok(marker.ballot(&keys));
         }
-        // It never falls.
+        // The floor must never decrease.
         let floor = before.as_ref().map_or(0, |marker| marker.floor);
         let marker = Marker { floor, ..marker(&facts.run_id, MarkState::Admitted) };
         anew = !link.mark(&keys, facts.marker, marker, LIMIT).await?;
     }
 }
 
-/// A marker to write on the process with this id.
+/// Creates a marker for the server process with this run ID.
 pub fn marker(run_id: &str, state: MarkState) -> Marker {
     Marker {
         id: OwnerId::random().to_string(),

@@ -1,4 +1,4 @@
-//! What is left when a test is over: keys on servers, and releases that are owed to nodes.
+//! Checks for leftover keys and pending releases.
 
 use std::{array, time::Duration};
 
@@ -16,40 +16,39 @@ pub fn key(resource: &str) -> String {
     format!("quorumlock:lock:{resource}")
 }
 
-/// What is known of one node.
 #[track_caller]
 pub fn node(redlock: &Redlock, place: usize) -> NodeStatus {
     redlock.nodes().into_iter().nth(place).expect("a node of the lock")
 }
 
-/// Whether all nodes are asked for their votes.
+/// Whether all nodes are voting.
 pub fn all_vote(redlock: &Redlock) -> bool {
     redlock.nodes().iter().all(|node| node.state == NodeState::Voting)
 }
 
-/// Whether nothing is queued for, sent or owed to any node.
+/// Whether all nodes are free of outstanding requests and pending releases.
 pub fn is_idle(redlock: &Redlock) -> bool {
     redlock.nodes().iter().all(|node| node.in_flight == 0 && node.owed_releases == 0)
 }
 
-/// Whether no server that runs has any key.
+/// Whether all running servers are empty, apart from fleet metadata.
 pub fn no_keys<'a>(servers: impl IntoIterator<Item = &'a Server>) -> bool {
     servers.into_iter().filter(|server| server.is_running()).all(|server| server.keys().is_empty())
 }
 
-/// Waits until no key is left anywhere and nothing is owed or in flight.
+/// Waits until no keys, pending releases or in-flight requests remain.
 #[track_caller]
 pub fn nothing_is_left(redlock: &Redlock, fleet: &Fleet, limit: Duration) {
     eventually("nothing to be left", limit, || is_idle(redlock) && no_keys(fleet));
 }
 
-/// The nodes of which the outcome is such, by their places.
+/// Returns the indices of the nodes whose outcome matches.
 pub fn places(reports: &NodeReports, is_such: impl Fn(&NodeOutcome) -> bool) -> Vec<usize> {
     let reports = reports.iter().enumerate().filter(|(_, report)| is_such(&report.outcome));
     reports.map(|(place, _)| place).collect()
 }
 
-/// Whether the node gave no usable answer.
+/// Whether the node returned no usable reply.
 pub fn is_failure(outcome: &NodeOutcome) -> bool {
     matches!(outcome, NodeOutcome::Failed(_))
 }

@@ -1,4 +1,4 @@
-//! A cluster of etcd of one's own, of which members can be frozen, killed and started again.
+//! A test etcd cluster whose members can be frozen, killed and restarted.
 
 use std::{
     collections::BTreeSet,
@@ -30,7 +30,7 @@ const START_LIMIT: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub struct Etcds {
     members: Vec<Member>,
-    /// Of the URLs for clients.
+    /// The scheme of the client URLs.
     scheme: &'static str,
     _data: TempDir,
 }
@@ -44,7 +44,7 @@ struct Member {
 }
 
 impl Etcds {
-    /// Starts so many members, and waits until they have a leader. They do not wait for the disk: other tests use it.
+    /// Starts `count` members and waits for a leader. Disables fsync because tests share the disk.
     #[track_caller]
     pub fn start(count: usize) -> Self {
         Self::with_args(count, &["--unsafe-no-fsync"])
@@ -58,7 +58,7 @@ impl Etcds {
         etcds
     }
 
-    /// Starts one member with the certificate and the key in these files. It is not waited for.
+    /// Starts one member with these certificate and key files, without waiting for readiness.
     #[track_caller]
     pub fn with_tls([certificate, key]: &[String; 2]) -> Self {
         Self::launch(1, "https", &["--cert-file", certificate, "--key-file", key])
@@ -150,7 +150,7 @@ impl Etcds {
         line.rsplit(' ').next().and_then(|count| count.parse().ok()).expect("an integer")
     }
 
-    /// Stops a member in its tracks: its connections stay open, and nothing answers.
+    /// Pauses a member. Its connections stay open.
     #[track_caller]
     pub fn freeze(&self, place: usize) {
         let pid = self.members[place].signal(Signal::STOP);

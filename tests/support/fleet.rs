@@ -1,4 +1,4 @@
-//! Several servers at once, the nodes of one lock.
+//! Starts groups of test servers.
 
 use std::{
     ops::{Index, IndexMut},
@@ -7,7 +7,7 @@ use std::{
 
 use super::server::Server;
 
-/// Several servers, the nodes of one lock.
+/// Independent servers that serve as the nodes of a lock.
 #[derive(Debug)]
 pub struct Fleet {
     servers: Vec<Server>,
@@ -26,7 +26,7 @@ impl Fleet {
         Self::of(n, || Server::with_args(args))
     }
 
-    /// Starts `n` servers at the same time, of which the wall clocks can be set.
+    /// Starts `n` servers with adjustable wall clocks.
     #[track_caller]
     pub fn with_clocks(n: usize) -> Self {
         Self::of(n, Server::with_clock)
@@ -36,7 +36,7 @@ impl Fleet {
     fn of(n: usize, start: impl Fn() -> Server + Sync) -> Self {
         let servers = thread::scope(|scope| {
             let starts: Vec<_> = (0..n).map(|_| scope.spawn(&start)).collect();
-            // All are joined before any panic goes on, so that the others are dropped, not leaked.
+            // Join all threads before propagating a panic, so that no server is leaked.
             let servers: Vec<_> = starts.into_iter().map(thread::ScopedJoinHandle::join).collect();
             servers
                 .into_iter()
@@ -46,7 +46,7 @@ impl Fleet {
         Self { servers }
     }
 
-    /// The address of each as a URL, in order.
+    /// Returns the server URLs in order.
     pub fn urls(&self) -> Vec<String> {
         self.iter().map(Server::url).collect()
     }
@@ -56,12 +56,11 @@ impl Fleet {
         self.servers.iter()
     }
 
-    /// How many there are, whether they run or not.
+    /// Returns the number of servers, including killed ones.
     pub fn len(&self) -> usize {
         self.servers.len()
     }
 
-    /// Whether there are none.
     pub fn is_empty(&self) -> bool {
         self.servers.is_empty()
     }

@@ -1,4 +1,4 @@
-//! Futures that are given up half way, and waiting where blocking would stop the runtime.
+//! Helpers for cancelling futures and waiting without blocking the runtime.
 
 use std::{
     future::poll_fn,
@@ -7,13 +7,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long a condition is left alone between two looks at it.
 const POLL: Duration = Duration::from_millis(2);
 
-/// Polls `future` whenever it is woken, at most `polls` times, and then drops it. Its output, if it
-/// had one by then.
+/// Polls `future` at most `polls` times, then drops it. Returns its output if it completed.
 ///
-/// Given `future.as_mut()` of a pinned future it drops no more than the reference.
+/// Pass `future.as_mut()` to keep a pinned future alive afterwards.
 pub async fn give_up_after<F: Future>(polls: usize, future: F) -> Option<F::Output> {
     let mut future = pin!(future);
     let mut left = polls;
@@ -39,7 +37,7 @@ pub async fn eventually_async(what: &str, limit: Duration, mut cond: impl FnMut(
         if cond() {
             return;
         }
-        assert!(!is_last, "waited {limit:?} in vain for {what}");
+        assert!(!is_last, "timed out after {limit:?} waiting for {what}");
         tokio::time::sleep(POLL).await;
     }
 }

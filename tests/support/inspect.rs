@@ -1,8 +1,7 @@
-//! Looking at a server from outside the code under test.
+//! Inspects a server independently of the code under test.
 //!
-//! Each look is a connection of its own, which is gone when the method returns; none of them shows
-//! in [`Server::clients`] or [`Server::total_connections`].
-//! All panic if the server does not answer.
+//! Each query uses a temporary connection, which [`Server::clients`] and
+//! [`Server::total_connections`] exclude. Queries panic if the server does not reply.
 
 use std::{collections::BTreeMap, io, sync::atomic::Ordering, time::Duration};
 
@@ -11,8 +10,7 @@ use super::{
     server::Server,
 };
 
-/// How long a look waits for the server; longer than any healthy server takes, and short enough for
-/// a test that looks at a frozen one by mistake.
+/// The query timeout: ample for a healthy server, but a frozen one does not hang the test.
 const LOOK_LIMIT: Duration = Duration::from_secs(5);
 
 impl Server {
@@ -30,7 +28,7 @@ impl Server {
         Ok(reply)
     }
 
-    /// Sends one command and does not wait for its reply, which may be long in coming. On this connection.
+    /// Sends a command and returns its connection without waiting for the reply.
     pub fn send(&self, args: &[&str]) -> Conn {
         let sent = self.open(LOOK_LIMIT).and_then(|mut conn| conn.send(args).map(|()| conn));
         sent.unwrap_or_else(|error| panic!("{args:?} on {}: {error}", self.addr()))
@@ -52,7 +50,7 @@ impl Server {
         self.command(&["GET", key]).into_text()
     }
 
-    /// Sets `key`, whatever it holds, for `ttl` or for good.
+    /// Overwrites `key`, with an optional TTL.
     #[track_caller]
     pub fn set_raw(&self, key: &str, value: &str, ttl: Option<Duration>) {
         let reply = match ttl {
@@ -62,7 +60,7 @@ impl Server {
         assert_eq!(reply, Reply::Text("OK".to_owned()), "SET {key} on {}", self.addr());
     }
 
-    /// All keys but those that a fleet has on each node, sorted.
+    /// Returns all keys except fleet metadata, sorted.
     #[track_caller]
     pub fn keys(&self) -> Vec<String> {
         let keys = self.command(&["KEYS", "*"]).into_array();
@@ -73,7 +71,7 @@ impl Server {
         keys
     }
 
-    /// What is left of the key's ttl in milliseconds; -1 if it has none, -2 if there is no key.
+    /// Returns the remaining TTL in milliseconds, -1 without expiry, or -2 for a missing key.
     #[track_caller]
     pub fn pttl(&self, key: &str) -> i64 {
         self.command(&["PTTL", key]).into_int()
@@ -95,36 +93,35 @@ impl Server {
     #[track_caller]
     pub fn info(&self, section: &str) -> BTreeMap<String, String> {
         let info = ["INFO", section];
-        // Sentinels end all connections to a server that they give another master.
+        // Retry once: sentinels disconnect all clients of a server that they reconfigure.
         let info = self.try_command(&info).unwrap_or_else(|_| self.command(&info));
         let info = info.into_text().expect("INFO is never nil");
         let fields = info.lines().filter_map(|line| line.split_once(':'));
         fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
     }
 
-    /// The id of this run of the server; another one after a restart.
+    /// Returns the run ID, which changes on restart.
     #[track_caller]
     pub fn run_id(&self) -> String {
         self.info("server").remove("run_id").expect("INFO names the run")
     }
 
-    /// How many locks without tokens it has granted. Each vote tries to set, one that refuses then asks for
-    /// the ttl, and so does nothing else that succeeds. Markers are written by a script that is sent as text.
+    /// Counts unfenced grants from command statistics. Every vote calls `SET`, and only a refusal
+    /// then reads the TTL. Marker writes are distinguishable because they use `EVAL`.
     #[track_caller]
     pub fn grants(&self) -> u64 {
         self.votes().saturating_sub(self.calls("pttl"))
     }
 
-    /// How often it was asked for a lock without a token. The first admission of each fleet sets the largest number as
-    /// well.
+    /// Counts unfenced acquire requests. A fleet's first admission also calls `SET` for the
+    /// high-water mark.
     fn votes(&self) -> u64 {
         let keys = self.command(&["KEYS", "*:max"]).into_array();
         let admissions = u64::try_from(keys.len()).expect("a few");
         self.calls("set").saturating_sub(self.calls("eval").saturating_add(admissions))
     }
 
-    /// How often it was asked for a lock without a token, to let one live on, or to let one go that it had:
-    /// the looks of clients call none of these.
+    /// Counts unfenced acquires, extensions and successful releases, but not inspections.
     #[track_caller]
     pub fn operations(&self) -> u64 {
         [self.votes(), self.calls("pexpire"), self.calls("del")].iter().sum()
@@ -133,8 +130,8 @@ impl Server {
     /// How often a command was called since the server started, its subcommands included and also
     /// when a script called it.
     ///
-    /// The looks of this module count as well, among them the PING and INFO that waited for the
-    /// server to start: compare two readings for commands that these may send.
+    /// This module's own queries count too, including `PING` and `INFO` at startup. For those
+    /// commands, compare two readings.
     #[track_caller]
     pub fn calls(&self, command: &str) -> u64 {
         let name = format!("cmdstat_{}", command.to_lowercase());
@@ -146,14 +143,14 @@ impl Server {
         stats.filter_map(|(_, stat)| calls_in(stat)).sum()
     }
 
-    /// How many clients are connected, not counting this look.
+    /// Counts connected clients, excluding this query.
     #[track_caller]
     pub fn clients(&self) -> usize {
         let list = self.command(&["CLIENT", "LIST"]).into_text().expect("the list is never nil");
         list.lines().count().saturating_sub(1)
     }
 
-    /// How many connections the server accepted since it started, not counting looks.
+    /// Counts connections accepted since startup, excluding this module's queries.
     #[track_caller]
     pub fn total_connections(&self) -> u64 {
         let stats = self.info("stats");

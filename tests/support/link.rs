@@ -1,7 +1,6 @@
-//! One connection through the proxy: what is on its way in it, and the rules for that.
+//! The buffers and forwarding rules of one proxied connection.
 //!
-//! The rules decide about bytes when they would be delivered, not when they came in, so a new mode
-//! acts at once on what waits.
+//! Rules apply at delivery rather than on arrival, so a mode change affects buffered bytes.
 
 use std::{
     collections::VecDeque,
@@ -27,23 +26,23 @@ pub(super) enum Direction {
     Replies,
 }
 
-/// Whose rules a link follows.
+/// The state of a link, which selects its forwarding rules.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fate {
-    /// Those of the mode.
+    /// The proxy's mode applies.
     Connected,
-    /// Its client was sent away; its requests wait for their release.
+    /// The client was disconnected, and its requests are held.
     Orphaned,
-    /// Its client was sent away; its requests go on to the server.
+    /// The client was disconnected, and its requests are forwarded.
     Released,
 }
 
-/// One connection: a client, the server, and what is on its way between them.
+/// The client and server sockets, and the bytes buffered between them.
 #[derive(Debug)]
 pub(super) struct Link {
     sockets: Arc<Sockets>,
     pub(super) fate: Fate,
-    /// Whether the client has closed its side or was sent away.
+    /// Whether either the client or the proxy closed the client connection.
     pub(super) is_client_gone: bool,
     requests: VecDeque<Piece>,
     replies: VecDeque<Piece>,
@@ -62,14 +61,14 @@ struct Piece {
     bytes: Vec<u8>,
 }
 
-/// What becomes of the piece at the head of a queue.
+/// The action for the chunk at the head of a queue.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Verdict {
     Deliver,
     Swallow,
-    /// It waits for a change of the rules.
+    /// Hold it until the rules change.
     Hold,
-    /// It waits for its time.
+    /// Hold it for this duration.
     Delay(Duration),
 }
 
@@ -107,13 +106,13 @@ impl Link {
         }
     }
 
-    /// Ends both connections; see invariant 1.
+    /// Closes both sockets. See invariant 1 in `traffic.rs`.
     pub(super) fn close(&self) {
         self.sockets.client.shutdown(Shutdown::Both).ok();
         self.sockets.upstream.shutdown(Shutdown::Both).ok();
     }
 
-    /// Sends the client away and keeps the server.
+    /// Disconnects the client and keeps the server connection open.
     pub(super) fn orphan(&mut self) {
         self.fate = Fate::Orphaned;
         self.is_client_gone = true;
@@ -128,7 +127,7 @@ impl Link {
         Arc::clone(&self.sockets)
     }
 
-    /// Takes in what arrived, no bytes being the end of the stream.
+    /// Queues a chunk. An empty chunk marks EOF.
     pub(super) fn push(&mut self, direction: Direction, bytes: Vec<u8>) {
         self.is_client_gone |= bytes.is_empty() && direction == Direction::Requests;
         self.queue(direction).push_back(Piece { arrived: Instant::now(), bytes });
@@ -145,7 +144,7 @@ impl Link {
         }
     }
 
-    /// What becomes of the next piece; [`Verdict::Hold`] if there is none.
+    /// Returns the action for the next chunk, or [`Verdict::Hold`] if there is none.
     pub(super) fn verdict(&mut self, mode: Mode, direction: Direction) -> Verdict {
         let fate = self.fate;
         let Some(piece) = self.queue(direction).front() else {
@@ -158,7 +157,7 @@ impl Link {
             (Fate::Orphaned | Fate::Released, Direction::Replies) => Verdict::Swallow,
         };
         match verdict {
-            // Else nobody would learn that the other side has gone, and the link would stay for ever.
+            // Never drop EOF: the peer would miss the disconnect and the link would leak.
             Verdict::Swallow if piece.bytes.is_empty() => Verdict::Deliver,
             Verdict::Deliver | Verdict::Swallow | Verdict::Hold | Verdict::Delay(_) => verdict,
         }

@@ -1,9 +1,8 @@
-//! What the tests need around the library: real servers, a network that misbehaves on request, and
-//! a way to look at a server from outside.
+//! Test infrastructure: real servers, a fault-injecting proxy and server inspection.
 //!
-//! Everything here is plain threads and blocking sockets, so that it serves tests of any flavour:
-//! on a current-thread runtime, under a paused clock, or without a runtime.
-//! Everything listens on 127.0.0.1, on ports found at run time, and ends with its owner.
+//! Servers and proxies use threads and blocking sockets, so they work on a current-thread runtime,
+//! with a paused clock or without a runtime. They listen on 127.0.0.1, on ports chosen at run time,
+//! and stop when dropped.
 
 #![allow(
     dead_code,
@@ -11,11 +10,7 @@
     unused_macros,
     reason = "each test crate uses the part it needs"
 )]
-#![allow(
-    unreachable_pub,
-    unnameable_types,
-    reason = "public to the test crate around it, which nobody uses in turn"
-)]
+#![allow(unreachable_pub, unnameable_types, reason = "test crates have no external users")]
 #![allow(clippy::disallowed_methods, reason = "these threads are real and live in real time")]
 
 mod resp;
@@ -49,23 +44,21 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long a condition is left alone between two looks at it.
 const POLL: Duration = Duration::from_millis(2);
 
 /// Waits until `cond` holds, and panics if it does not within `limit`.
 ///
-/// `what` completes the sentence "waited in vain for ...".
+/// `what` describes the condition in the timeout message.
 #[track_caller]
 pub fn eventually(what: &str, limit: Duration, cond: impl FnMut() -> bool) {
-    assert!(holds_within(limit, cond), "waited {limit:?} in vain for {what}");
+    assert!(holds_within(limit, cond), "timed out after {limit:?} waiting for {what}");
 }
 
 /// Whether `cond` comes to hold within `limit`.
 fn holds_within(limit: Duration, mut cond: impl FnMut() -> bool) -> bool {
     let started = Instant::now();
     loop {
-        // The limit is read before the condition: a condition that blocks past the limit and then
-        // holds has held.
+        // Check the deadline first, so that the condition is evaluated once more after it passes.
         let is_last = started.elapsed() >= limit;
         if cond() {
             return true;

@@ -1,9 +1,9 @@
-//! A PostgreSQL of one's own: on a Unix socket in a directory of its own, and gone with its owner.
+//! A test PostgreSQL server on a Unix socket in a temporary directory.
 //!
 //! # Invariants
 //!
-//! 1. The process is ended and reaped by its [`Postgres`], also when the test panics; where `setpriv`
-//!    can see to it, also when the test process is killed.
+//! 1. [`Postgres`] stops and reaps its process, even if the test panics. With `setpriv`, the server
+//!    also stops if the test process is killed.
 //! 2. Nothing listens on a network address.
 
 use std::{
@@ -27,23 +27,23 @@ use super::process::{dies_with_us, find_on_path, spawn};
 
 /// Names the `postgres` binary to test against; without it, the one on the PATH or Debian's.
 const BINARY_VARIABLE: &str = "QUORUMLOCK_POSTGRES";
-/// Where Debian puts each major version, out of the way of the PATH.
+/// Debian installs each major version here, outside the PATH.
 const DEBIAN: &str = "/usr/lib/postgresql";
-/// PostgreSQL does not run as root. The first of these that exists is who it runs as instead.
+/// PostgreSQL refuses to run as root, so root uses the first of these users that exists.
 const USERS: [&str; 2] = ["postgres", "nobody"];
 
 const SUPERUSER: &str = "quorumlock";
 /// How long a server may take to be ready, on a machine that is busy with other tests.
 const START_LIMIT: Duration = Duration::from_secs(60);
-/// How long it may take to end by itself.
+/// The shutdown timeout.
 const STOP_LIMIT: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(5);
 
-/// A PostgreSQL of our own.
+/// A PostgreSQL server owned by one test.
 ///
 /// # Drop
 ///
-/// Ends and reaps the process, and removes its directory.
+/// Stops and reaps the process, and removes its directory.
 #[derive(Debug)]
 pub struct Postgres {
     child: Child,
@@ -51,7 +51,7 @@ pub struct Postgres {
 }
 
 impl Postgres {
-    /// Starts a server with the table of the fences in it.
+    /// Starts a server and waits until it is ready.
     #[track_caller]
     pub fn start() -> Self {
         let dir = tempfile::tempdir().expect("a temporary directory");
@@ -59,7 +59,7 @@ impl Postgres {
         user.give(dir.path());
         let data = dir.path().join("data");
         initialize(&user, &data);
-        // A file takes any amount of output, where a pipe that nobody reads would block the server.
+        // Log to a file, because an unread pipe would fill up and block the server.
         let log = File::create(dir.path().join("server.log")).expect("a log file");
         let mut command = user.command(&binary("postgres"), true);
         command
@@ -79,7 +79,7 @@ impl Postgres {
         server
     }
 
-    /// A connection; the task behind it ends with it.
+    /// Opens a connection. Its background task exits when the client is dropped.
     pub async fn connect(&self) -> Client {
         let mut config = Config::new();
         config.host_path(self.dir.path()).user(SUPERUSER).dbname("postgres");
@@ -88,7 +88,7 @@ impl Postgres {
         client
     }
 
-    /// A connection, after the migration.
+    /// Opens a connection and creates the fence table.
     pub async fn migrated(&self) -> Client {
         let client = self.connect().await;
         client.batch_execute(MIGRATION).await.expect("the migration");
@@ -106,7 +106,7 @@ impl Postgres {
         }
     }
 
-    /// The last line of its pid file says so.
+    /// Reads the server status from the last line of the PID file.
     fn is_ready(&self) -> bool {
         let file = fs::read_to_string(self.dir.path().join("data/postmaster.pid"));
         file.is_ok_and(|text| text.lines().nth(7).is_some_and(|state| state.trim() == "ready"))
@@ -120,7 +120,7 @@ impl Postgres {
 
 impl Drop for Postgres {
     fn drop(&mut self) {
-        // QUIT ends all its processes at once and gives its shared memory back, which KILL does not.
+        // Unlike SIGKILL, SIGQUIT stops all server processes and frees their shared memory.
         kill_process(Pid::from_child(&self.child), Signal::QUIT).ok();
         let started = Instant::now();
         while matches!(self.child.try_wait(), Ok(None)) && started.elapsed() < STOP_LIMIT {
@@ -131,7 +131,7 @@ impl Drop for Postgres {
     }
 }
 
-/// Who PostgreSQL runs as: we ourselves, or somebody else where we are root.
+/// The user that runs PostgreSQL, or `None` for the current user.
 struct Unprivileged(Option<User>);
 
 struct User {
@@ -161,9 +161,9 @@ impl Unprivileged {
         }
     }
 
-    /// A command that runs `program` as that user, and if `is_mortal` does not outlive us.
+    /// Builds a command that runs as this user. With `is_mortal`, it exits with the test process.
     fn command(&self, program: &Path, is_mortal: bool) -> Command {
-        // The signal is lost when the user changes, so one `setpriv` has to see to both, in its order.
+        // Changing user clears the parent-death signal, so a single `setpriv` must do both.
         let dies = ["--pdeathsig", "QUIT"];
         let dies: &[&str] = if is_mortal && dies_with_us() { &dies } else { &[] };
         let mut command = match &self.0 {
@@ -199,7 +199,8 @@ fn initialize(user: &Unprivileged, data: &Path) {
     assert!(output.status.success(), "initdb: {errors}");
 }
 
-/// A program of PostgreSQL. Panics if there is none: a skipped test would look like a passed one.
+/// Locates a PostgreSQL program. Panics if it is missing, since a skipped test would appear to
+/// pass.
 #[track_caller]
 fn binary(program: &str) -> PathBuf {
     let named = env::var_os(BINARY_VARIABLE).map(PathBuf::from);
@@ -211,7 +212,7 @@ fn binary(program: &str) -> PathBuf {
              of the `postgres` binary"
         )
     });
-    // What is on the PATH may be a link to one that has the others beside it.
+    // Resolve symlinks to find the directory that contains the other programs.
     let postgres = postgres.canonicalize().unwrap_or(postgres);
     postgres.with_file_name(program)
 }

@@ -23,13 +23,11 @@ const PORTS_FROM: u16 = 10_000;
 const PORTS: u64 = 22_000;
 const PORT_PROBES: u32 = 100;
 
-/// A port nobody listens on, and that no other test takes before its server does: until the end of the process, this
-/// keeps the UDP port of the same number.
+/// Returns a free TCP port. Reserves it against other tests by binding the same UDP port until this
+/// process exits.
 ///
-/// It lies below the range from which kernels give ports to outgoing connections and to listeners
-/// that ask for any (from 32768 on Linux). A port of that range could be gone when a killed server
-/// comes back to it, and a client that retries against a killed server there can even end up
-/// connected to itself.
+/// The port is below the ephemeral range (32768 and up on Linux). An ephemeral port could be
+/// reassigned while its server is down, and a retrying client could even connect to itself.
 pub fn free_port() -> u16 {
     (0..PORT_PROBES).map(random_port).find(|port| reserve(*port)).expect("a free port")
 }
@@ -52,7 +50,7 @@ fn reserve(port: u16) -> bool {
 }
 
 fn random_port(probe: u32) -> u16 {
-    // Every `RandomState` has other keys, which makes it a source of randomness that is in std.
+    // `RandomState` is randomly keyed, which provides randomness without a dependency.
     let offset = RandomState::new().hash_one(probe) % PORTS;
     u16::try_from(offset).map_or(PORTS_FROM, |offset| PORTS_FROM.saturating_add(offset))
 }
@@ -76,8 +74,8 @@ pub fn find_on_path(program: &str) -> Option<PathBuf> {
     env::split_paths(&path).map(|dir| dir.join(program)).find(|file| file.is_file())
 }
 
-/// A command that runs `program` and, where `setpriv` can see to it, lets the kernel kill it when
-/// the test process ends in a way that runs no destructors.
+/// Builds a command that, if `setpriv` is available, is killed when the test process exits, even if
+/// no destructors run.
 pub fn mortal_command(program: PathBuf) -> Command {
     if !dies_with_us() {
         return Command::new(program);
@@ -87,7 +85,7 @@ pub fn mortal_command(program: PathBuf) -> Command {
     command
 }
 
-/// Whether there is a `setpriv` that knows the option we need; the one of `BusyBox` does not.
+/// Whether `setpriv` exists and supports `--pdeathsig`. The `BusyBox` version does not.
 pub fn dies_with_us() -> bool {
     static DIES_WITH_US: OnceLock<bool> = OnceLock::new();
     *DIES_WITH_US.get_or_init(|| {
@@ -109,8 +107,8 @@ struct Spawn {
 
 /// Starts a process from a thread that lives as long as the test process.
 ///
-/// The kernel ties the signal that [`mortal_command`] asks for to the thread that starts the
-/// process, and the threads of tests come and go.
+/// The parent-death signal of [`mortal_command`] fires when the spawning thread exits, and test
+/// threads are short-lived.
 #[track_caller]
 pub fn spawn(command: Command) -> Child {
     static SPAWNER: OnceLock<mpsc::Sender<Spawn>> = OnceLock::new();
@@ -140,7 +138,7 @@ pub fn process_state(pid: u32) -> Option<char> {
     fields.trim_start().chars().next()
 }
 
-/// The same where there is no `/proc`, as on macOS.
+/// The fallback for systems without `/proc`, such as macOS.
 fn process_state_from_ps(pid: u32) -> Option<char> {
     let ps = Command::new("ps").args(["-o", "stat=", "-p", &pid.to_string()]).output();
     String::from_utf8_lossy(&ps.expect("ps").stdout).trim_start().chars().next()

@@ -1,6 +1,6 @@
-//! A network between a client and a server that fails on request: the switches.
+//! A fault-injecting TCP proxy.
 //!
-//! What a switch does to bytes is decided in `link.rs` and done in `traffic.rs`.
+//! `link.rs` defines the forwarding rules and `traffic.rs` performs the I/O.
 
 use std::{
     net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream},
@@ -14,20 +14,19 @@ use super::{
     traffic::{CONNECT_LIMIT, Locked, Shared, accept_all},
 };
 
-/// How long a switch waits for a write that has begun; one into a full buffer may never end.
+/// How long a mode change waits for writes in progress, which may block on a full buffer.
 const SWITCH_LIMIT: Duration = Duration::from_millis(200);
 /// How long the accept loop may take for the connections before a marker; it may be connecting to a
 /// server that does not accept.
 const ACCEPT_LIMIT: Duration = Duration::from_secs(2);
-/// How long the end of all threads is waited for.
+/// The timeout for all threads to exit.
 const END_LIMIT: Duration = Duration::from_secs(5);
 
 /// A proxy in front of one server, on a port of its own.
 ///
-/// It starts in the mode [`pass`](Self::pass). A method that sets a mode ends the mode before it and
-/// acts on live connections and on new ones; once it has returned, nothing passes that the new mode
-/// keeps back. The end of a connection passes with the bytes: modes that drop bytes let it pass,
-/// modes that keep bytes keep it too, behind them.
+/// The initial mode is [`pass`](Self::pass). Setting a mode replaces the previous one, for existing
+/// and new connections, and takes effect before the method returns. Modes that drop bytes still
+/// forward EOF. Modes that buffer bytes queue EOF after them.
 ///
 /// # Drop
 ///
@@ -69,30 +68,28 @@ impl Proxy {
         format!("redis://{}", self.addr)
     }
 
-    /// Everything passes, at once; what was held goes first.
+    /// Forwards all traffic immediately, starting with buffered bytes.
     pub fn pass(&self) {
         self.switch(Mode::Pass);
     }
 
-    /// Requests are executed, but their replies get lost.
+    /// Forwards requests and drops replies.
     pub fn drop_replies(&self) {
         self.switch(Mode::DropReplies);
     }
 
-    /// Requests get lost; replies to earlier ones pass.
+    /// Drops requests and forwards replies.
     pub fn drop_requests(&self) {
         self.switch(Mode::DropRequests);
     }
 
-    /// Closes all connections, and new ones as soon as they are accepted. What they held is lost.
-    /// Orphans stay.
+    /// Closes existing and new connections, except orphans, and discards their buffers.
     pub fn cut(&self) {
         self.switch(Mode::Cut);
         self.cut_once();
     }
 
-    /// Closes all connections there are; the mode stays, for new ones. What they held is lost.
-    /// Orphans stay.
+    /// Closes existing connections, except orphans, and discards their buffers. Keeps the mode.
     pub fn cut_once(&self) {
         self.settle_accepts();
         let mut state = self.shared.lock();
@@ -106,25 +103,25 @@ impl Proxy {
         self.shared.changed.notify_all();
     }
 
-    /// Nothing passes either way until the mode changes; then all of it arrives, in order.
+    /// Buffers traffic in both directions, in order, until the mode changes.
     pub fn hold(&self) {
         self.switch(Mode::Hold);
     }
 
-    /// As [`hold`](Self::hold), for requests alone; replies to earlier ones pass.
+    /// Buffers requests and forwards replies.
     pub fn hold_requests(&self) {
         self.switch(Mode::HoldRequests);
     }
 
-    /// Everything passes this long after it came in, in each direction.
+    /// Delays traffic in each direction.
     pub fn delay(&self, delay: Duration) {
         self.switch(Mode::Delay(delay));
     }
 
-    /// Closes all connections towards their clients, but not towards the server: requests that had
-    /// not been passed on wait for [`release_orphans`](Self::release_orphans), in whatever mode.
+    /// Disconnects all clients but keeps the server connections open. Buffered requests are held
+    /// until [`release_orphans`](Self::release_orphans), regardless of the mode.
     ///
-    /// So a command sits in the network and reaches the server after its client has gone.
+    /// This simulates a delayed command that arrives after its client has disconnected.
     pub fn orphan(&self) {
         self.settle_accepts();
         let mut state = self.shared.lock();
@@ -135,8 +132,8 @@ impl Proxy {
         self.settle_writes(state);
     }
 
-    /// Passes on what orphaned connections still held for the server, in whatever mode, and then
-    /// closes them. The replies get lost.
+    /// Forwards the requests of orphaned connections regardless of the mode, then closes the
+    /// connections. Replies are dropped.
     pub fn release_orphans(&self) {
         let mut state = self.shared.lock();
         for link in state.links.values_mut().filter(|link| link.fate == Fate::Orphaned) {
@@ -173,12 +170,12 @@ impl Proxy {
         state.links.values().filter(|link| link.fate == Fate::Orphaned).count()
     }
 
-    /// How many bytes came in and wait, in both directions and those of orphans included.
+    /// Counts buffered bytes in both directions, including those of orphans.
     pub fn held_bytes(&self) -> usize {
         self.shared.lock().links.values().map(Link::held_bytes).sum()
     }
 
-    /// How many bytes were lost so far to the modes that drop them, or as replies to orphans.
+    /// Counts dropped bytes, including replies to orphans.
     pub fn swallowed_bytes(&self) -> usize {
         self.shared.lock().swallowed
     }
@@ -200,7 +197,7 @@ impl Proxy {
     /// The kernel establishes connections before they are accepted and queues them in order, so it
     /// is enough to connect as well and wait for our turn.
     fn settle_accepts(&self) {
-        // Locked until the marker is noted: it must not be accepted before.
+        // Hold the lock so that the marker connection is recorded before it is accepted.
         let mut state = self.shared.lock();
         let Ok(marker) = TcpStream::connect_timeout(&self.addr, CONNECT_LIMIT) else {
             return;

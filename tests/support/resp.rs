@@ -1,5 +1,4 @@
-//! A RESP2 client of a page, so that what the tests see of a server does not pass through the code
-//! under test or its driver.
+//! A minimal RESP2 client, so that tests observe servers independently of the library and fred.
 
 use std::{
     io::{self, BufRead, BufReader, Read, Write},
@@ -7,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-/// What a server answered.
+/// A server reply.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Reply {
     /// A null bulk string or a null array.
@@ -68,7 +67,7 @@ impl Conn {
     ///
     /// # Errors
     ///
-    /// Whatever the connect failed with.
+    /// Returns the I/O error if connecting fails.
     pub fn open(addr: &str, timeout: Duration) -> io::Result<Self> {
         let addr: SocketAddr = addr.parse().map_err(|e| invalid(format!("{addr}: {e}")))?;
         let stream = TcpStream::connect_timeout(&addr, timeout)?;
@@ -78,7 +77,7 @@ impl Conn {
         Ok(Self { stream: BufReader::new(stream) })
     }
 
-    /// A connection that is there already.
+    /// Wraps an existing stream.
     pub fn over(stream: TcpStream) -> Self {
         Self { stream: BufReader::new(stream) }
     }
@@ -102,7 +101,7 @@ impl Conn {
     ///
     /// # Errors
     ///
-    /// The connection ended, or the peer does not take the bytes in time.
+    /// Fails if the connection is closed or the write times out.
     pub fn send(&mut self, args: &[&str]) -> io::Result<()> {
         // One write for the whole command, so that a proxy sees it as one piece.
         let mut wire = format!("*{}\r\n", args.len());
@@ -132,8 +131,7 @@ impl Conn {
         }
     }
 
-    /// Ends the connection and returns once the server has let go of it too, so that it no longer
-    /// shows in the server's list of clients.
+    /// Closes the connection and waits until the server has removed it from its client list.
     pub fn close(self) {
         let mut stream = self.stream.into_inner();
         stream.shutdown(Shutdown::Write).ok();
@@ -162,7 +160,7 @@ impl Conn {
     fn line(&mut self) -> io::Result<String> {
         let mut line = String::new();
         self.stream.read_line(&mut line)?;
-        // A line cut short must not pass for a whole one: ":12" could be the head of ":123".
+        // Reject a truncated line: ":12" could be a prefix of ":123".
         let Some(line) = line.strip_suffix("\r\n") else {
             return Err(io::ErrorKind::UnexpectedEof.into());
         };

@@ -1,11 +1,10 @@
-//! Real servers: started on a free port, frozen, thawed, killed and restarted at will, and gone with
-//! their owner.
+//! Real test servers that can be frozen, thawed, killed and restarted.
 //!
 //! # Invariants
 //!
 //! 1. A process started here is reaped by its [`Server`], also when the test panics.
-//! 2. All processes are children of one thread that lives as long as the test process: the signal
-//!    that lets them die with it is sent when the *thread* that started them ends.
+//! 2. All processes are spawned by one thread that lives as long as the test process, because the
+//!    parent-death signal fires when the spawning *thread* exits.
 //! 3. A server counts as started only if the process that answers on its port is the one we started.
 
 use std::{
@@ -36,7 +35,7 @@ const START_LIMIT: Duration = Duration::from_secs(10);
 /// How many ports are tried before a start is given up.
 const PORT_ATTEMPTS: usize = 10;
 
-/// A server of our own.
+/// A server owned by one test.
 ///
 /// # Drop
 ///
@@ -48,7 +47,7 @@ pub struct Server {
     dir: TempDir,
     /// The configuration file of a sentinel.
     sentinel: Option<String>,
-    /// The shim that moves its wall clock, and by how much.
+    /// The path of the clock shim, and its offset file.
     clock: Option<(PathBuf, WallClock)>,
     /// `None` while the server is killed.
     child: Mutex<Option<Child>>,
@@ -57,7 +56,7 @@ pub struct Server {
     pub(super) own_connections: AtomicU64,
 }
 
-/// What became of a process that was just started.
+/// The result of a launch attempt.
 enum Start {
     Ready,
     /// Something else has the port.
@@ -77,7 +76,7 @@ impl Server {
         Self::launch_one(|| Self::new(args))
     }
 
-    /// Starts a server of which the wall clock can be set.
+    /// Starts a server with an adjustable wall clock.
     #[track_caller]
     pub fn with_clock() -> Self {
         Self::launch_one(|| {
@@ -138,19 +137,19 @@ impl Server {
         format!("redis://{}", self.addr())
     }
 
-    /// The id of its process; panics while it is killed.
+    /// Returns the process ID. Panics if the server was killed.
     #[track_caller]
     pub fn pid(&self) -> u32 {
         self.child().as_ref().expect("the server is killed").id()
     }
 
-    /// Whether its process exists, be it frozen.
+    /// Whether the process exists, even if frozen.
     pub fn is_running(&self) -> bool {
         self.child().as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)))
     }
 
-    /// Stops the process in its tracks: connections stay open and new ones are accepted by the
-    /// kernel, but nothing answers. Returns once it has stopped.
+    /// Pauses the process and waits until it has stopped. Connections stay open, and the kernel
+    /// still accepts new ones.
     #[track_caller]
     pub fn freeze(&self) {
         self.signal(Signal::STOP);
@@ -162,14 +161,14 @@ impl Server {
         );
     }
 
-    /// Sets the wall clock forward by so many milliseconds, or back.
+    /// Moves the wall clock by `ms` milliseconds, which may be negative.
     #[track_caller]
     pub fn jump(&self, ms: i64) {
         let (_, clock) = self.clock.as_ref().expect("a server with a clock");
         clock.jump(ms);
     }
 
-    /// Lets a frozen process go on; it then answers what came in meanwhile.
+    /// Resumes a frozen process, which then handles buffered requests.
     #[track_caller]
     pub fn thaw(&self) {
         self.signal(Signal::CONT);
@@ -249,7 +248,7 @@ impl Server {
     }
 
     fn command_line(&self) -> Command {
-        // A file takes any amount of output, where a pipe that nobody reads would block the server.
+        // Log to a file, because an unread pipe would fill up and block the server.
         let log = File::create(self.log_path()).expect("a log file");
         let mut command = mortal_command(server_binary());
         if let Some((shim, clock)) = &self.clock {
@@ -257,7 +256,7 @@ impl Server {
         }
         if let Some(conf) = &self.sentinel {
             let file = self.sentinel_file();
-            // It writes into the file what it learns.
+            // Sentinel persists its state in this file.
             if !file.exists() {
                 fs::write(&file, conf).expect("a configuration file");
             }
@@ -335,13 +334,13 @@ fn port_for(args: &[impl AsRef<str>]) -> u16 {
 fn is_ready(pong: &Reply) -> bool {
     match pong {
         Reply::Text(text) => text == "PONG",
-        // A server whose password we do not know is nevertheless one that answers.
+        // An authentication error also shows that the server is serving commands.
         Reply::Error(error) => error.starts_with("NOAUTH") || error.starts_with("NOPERM"),
         Reply::Nil | Reply::Int(_) | Reply::Array(_) => false,
     }
 }
 
-/// Whether this reply to INFO fits the process; one that will not say is believed.
+/// Whether this `INFO` reply matches `pid`. Assumes a match if `INFO` is refused.
 fn may_come_from(pid: u32, info: &Reply) -> bool {
     let expected = format!("process_id:{pid}");
     match info {

@@ -1,9 +1,9 @@
 //! A simulated master as a [`World`], for the tests that real masters pass as well.
 //!
-//! What a cluster does not show, the connections that a master has open, is read from its trace: a
-//! connection opens with the master's greeting and ends with the master's word or one latency after
-//! the client's. At the end of a test the account is checked against the connections that break when
-//! the master crashes.
+//! The simulator does not expose a master's open connections, so they are derived from the trace. A
+//! connection opens with the master's greeting. It ends when the master closes it, or one network
+//! delay after the client does. After each test, the result is checked against the connections that
+//! break when the master crashes.
 
 use std::{
     collections::BTreeMap,
@@ -20,7 +20,7 @@ use quorumlock::{
 
 use super::conformance::World;
 
-/// The trace's name of the client whose connections are counted: the library's.
+/// The library's client in the trace. Only its connections are counted.
 const CLIENT: &str = "c0";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -28,7 +28,7 @@ pub struct SimWorld {
     cluster: SimCluster,
     client: SimClient,
     node: SimNode,
-    /// The same master as an operator reaches it.
+    /// An operator's handle to the same master.
     operators: SimNode,
     latency: Duration,
     connections: Mutex<BTreeMap<i64, Connection>>,
@@ -37,14 +37,14 @@ pub struct SimWorld {
 #[derive(Debug)]
 struct Connection {
     client: String,
-    /// What the master greeted with; none as long as it has not.
+    /// The run ID from the master's greeting, once sent.
     run_id: Option<String>,
     /// When the master reads that the client has closed it.
     ends: Option<Duration>,
 }
 
 impl SimWorld {
-    /// One master, 1 ms away. Has to be called in a runtime with a paused clock.
+    /// Starts a master with 1 ms of latency. Requires a runtime with a paused clock.
     pub fn start() -> Self {
         let cluster = SimCluster::new(1);
         cluster.start_trace();
@@ -60,7 +60,7 @@ impl SimWorld {
         }
     }
 
-    /// From now on messages take no time, and so nothing that is asked does.
+    /// Sets the network latency to zero.
     pub fn without_latency(mut self) -> Self {
         self.client.set_link(0, LinkFaults::latency(0, 0));
         self.latency = Duration::ZERO;
@@ -72,7 +72,7 @@ impl SimWorld {
         self.cluster.now()
     }
 
-    /// All connections by their ids, after what the trace tells.
+    /// Updates the connections from the trace and returns them by ID.
     fn connections(&self) -> MutexGuard<'_, BTreeMap<i64, Connection>> {
         let mut connections = self.connections.lock().unwrap_or_else(PoisonError::into_inner);
         let trace = self.cluster.take_trace();
@@ -84,7 +84,7 @@ impl SimWorld {
         connections
     }
 
-    /// Takes in a line like `[     0.001] n0 → c0 1#3 Hello(LinkId { run_id: "n0/1", … })`.
+    /// Applies a trace line like `[     0.001] n0 → c0 1#3 Hello(LinkId { run_id: "n0/1", … })`.
     fn note(&self, line: &str, connections: &mut BTreeMap<i64, Connection>) {
         let Some(Message { at, from, to, id, text }) = Message::read(line) else { return };
         if text.starts_with("Hello {") {
@@ -102,7 +102,7 @@ impl SimWorld {
     }
 }
 
-/// A line of the trace about something sent.
+/// A message parsed from the trace.
 struct Message<'a> {
     at: Duration,
     from: &'a str,
@@ -159,7 +159,7 @@ impl World for SimWorld {
         open.map(|(id, _)| *id).collect()
     }
 
-    /// An operator's connection does it with its first words, and needs no answer.
+    /// Uses the handshake of an operator connection, without waiting for the reply.
     fn kill_client(&self, client_id: i64) {
         let connections = self.connections();
         let run_id = connections.get(&client_id).and_then(|connection| connection.run_id.clone());

@@ -1,14 +1,13 @@
-//! The threads of the proxy, and the state they share with its switches.
+//! The proxy's I/O threads and shared state.
 //!
-//! Each [`Link`] is served by a reader and a writer for each direction. The reader puts into the
-//! queue whatever arrives, at once; the writer takes from it what the rules let pass.
+//! Each [`Link`] has a reader and a writer per direction. The reader queues incoming bytes
+//! immediately, and the writer applies the forwarding rules.
 //!
 //! # Invariants
 //!
-//! 1. A link lives while it is in [`State::links`]. Whoever takes it out closes it, which wakes its
-//!    readers, and notifies, which wakes its writers; they find it gone and end.
-//! 2. Bytes of one direction are delivered in the order in which they came, the end of the stream
-//!    last.
+//! 1. A link is alive while it is in [`State::links`]. Code that removes it must close it to wake
+//!    its readers, and notify to wake its writers, so that they exit.
+//! 2. Bytes in each direction are delivered in order, followed by EOF.
 //! 3. No lock is held during a read or a write.
 
 use std::{
@@ -30,7 +29,7 @@ pub(super) const CONNECT_LIMIT: Duration = Duration::from_secs(1);
 
 const READ_SIZE: usize = 16 * 1024;
 
-/// What the threads of a proxy share with its switches.
+/// State shared between the proxy handle and its threads.
 #[derive(Debug)]
 pub(super) struct Shared {
     target: SocketAddr,
@@ -50,7 +49,7 @@ pub(super) struct State {
     pub(super) links: BTreeMap<u64, Link>,
     /// Links whose threads have not ended yet.
     pub(super) threads: usize,
-    /// Pieces taken from a queue whose write has not ended yet.
+    /// The number of writes in progress.
     pub(super) writes: usize,
     /// Bytes dropped by a mode or because their client was orphaned.
     pub(super) swallowed: usize,
@@ -101,7 +100,7 @@ impl Shared {
         drop(waited.unwrap_or_else(PoisonError::into_inner));
     }
 
-    /// Puts what a reader got into its queue. Returns whether to read on.
+    /// Queues received bytes. Returns whether to keep reading.
     fn arrive(&self, id: u64, direction: Direction, mut bytes: Vec<u8>) -> bool {
         let mut state = self.lock();
         state.rewrite(&mut bytes);
@@ -155,14 +154,14 @@ impl Shared {
         self.changed.notify_all();
     }
 
-    /// Moves what goes in one direction from the socket into the queue until either ends.
+    /// Copies from the socket to the queue until either is closed.
     fn read_all(&self, id: u64, direction: Direction, mut from: &TcpStream) {
         let mut buffer = vec![0; READ_SIZE];
         loop {
             let bytes = match from.read(&mut buffer) {
                 Ok(count) => buffer.get(..count).unwrap_or_default().to_vec(),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-                // A reset ends the stream as well; the other side need not know the difference.
+                // Treat a reset as EOF.
                 Err(_) => Vec::new(),
             };
             if !self.arrive(id, direction, bytes) {
@@ -171,20 +170,20 @@ impl Shared {
         }
     }
 
-    /// Moves what goes in one direction from the queue into the socket until either ends.
+    /// Copies from the queue to the socket until either is closed.
     fn write_all(&self, id: u64, direction: Direction, mut to: &TcpStream) {
         let mut is_broken = false;
         while let Some(bytes) = self.next(id, direction) {
             let is_end = bytes.is_empty();
             match direction {
-                // A client may close its side behind its last request; the server gets both.
+                // Forward a half-close after the client's last request.
                 Direction::Requests if is_end => {
                     to.shutdown(Shutdown::Write).ok();
                 }
                 // A server that has closed takes no more requests either.
                 Direction::Replies if is_end => self.remove(id),
-                // After a failure the rest is lost, but the other direction goes on: the requests of
-                // a client that has gone still arrive.
+                // A write error only affects this direction, so the requests of a disconnected
+                // client still arrive.
                 Direction::Requests | Direction::Replies => {
                     is_broken = is_broken || to.write_all(&bytes).is_err();
                 }
@@ -201,7 +200,7 @@ impl Shared {
 pub(super) fn accept_all(listener: &TcpListener, shared: &Arc<Shared>) {
     loop {
         let Ok((client, peer)) = listener.accept() else {
-            // Out of file descriptors, most likely; they may come back.
+            // Probably a temporary shortage of file descriptors.
             thread::sleep(POLL);
             continue;
         };
@@ -217,7 +216,7 @@ pub(super) fn accept_all(listener: &TcpListener, shared: &Arc<Shared>) {
         let (id, mode) = (state.connections, state.mode);
         drop(state);
         if mode != Mode::Cut {
-            // A client whose connection cannot be passed on is closed as it is dropped here.
+            // If the server is unreachable, dropping the socket disconnects the client.
             connect(shared, id, client).ok();
         }
     }
@@ -247,7 +246,7 @@ fn connect(shared: &Arc<Shared>, id: u64, client: TcpStream) -> io::Result<()> {
                 shared.write_all(id, Direction::Replies, client);
             });
             shared.remove(id);
-            // Closed before the proxy may count us as ended.
+            // Close the sockets before reporting that this thread has exited.
             drop(sockets);
             let mut state = shared.lock();
             state.threads = state.threads.saturating_sub(1);

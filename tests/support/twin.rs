@@ -1,4 +1,4 @@
-//! Another process of the test binary, which a test can stop in its tracks.
+//! Runs the test binary as a child process that a test can pause.
 
 use std::{
     env,
@@ -16,11 +16,11 @@ use super::{
     process::{dies_with_us, mortal_command, process_state, spawn},
 };
 
-/// What the lines begin with that a twin says, among those of the test harness.
+/// The prefix that distinguishes the child's messages from test harness output.
 const MARK: &str = "twin: ";
 const STOP_LIMIT: Duration = Duration::from_secs(5);
 
-/// A process that runs one test of this binary. It ends with this value.
+/// A child process that runs one test of this binary. It is killed on drop.
 #[derive(Debug)]
 pub struct Twin {
     child: Child,
@@ -28,13 +28,13 @@ pub struct Twin {
 }
 
 impl Twin {
-    /// Starts the test `entry` of this binary, alone, in a process that has `variable`.
+    /// Runs the test `entry` in a child process with one extra environment variable.
     #[track_caller]
     pub fn start(entry: &str, variable: (&str, &str)) -> Self {
         Self::start_with(entry, &[variable])
     }
 
-    /// The same with several variables.
+    /// Like [`Self::start`], with several variables.
     #[track_caller]
     pub fn start_with(entry: &str, variables: &[(&str, &str)]) -> Self {
         let mut command = mortal_command(env::current_exe().expect("this binary has a path"));
@@ -57,21 +57,22 @@ impl Twin {
         Self { child, said }
     }
 
-    /// The rest of the next thing that it says, which has to begin with `what`.
+    /// Receives the next message and strips the required prefix `what`.
     #[track_caller]
     pub fn says(&self, what: &str, limit: Duration) -> String {
         let said = self.said.recv_timeout(limit);
-        let said = said.unwrap_or_else(|_| panic!("waited {limit:?} in vain for the twin: {what}"));
+        let said = said
+            .unwrap_or_else(|_| panic!("timed out after {limit:?} waiting for the twin: {what}"));
         let rest = said.strip_prefix(what).unwrap_or_else(|| panic!("{said}, and not {what}"));
         rest.trim().to_owned()
     }
 
-    /// Whether it has said nothing that was not heard.
+    /// Whether there are no unread messages.
     pub fn is_silent(&self) -> bool {
         self.said.try_recv().is_err()
     }
 
-    /// Stops the process in its tracks. Returns once it has stopped.
+    /// Pauses the process and waits until it has stopped.
     #[track_caller]
     pub fn freeze(&self) {
         self.signal(Signal::STOP);
@@ -79,7 +80,7 @@ impl Twin {
         assert!(holds_within(STOP_LIMIT, is_stopped), "the twin did not stop");
     }
 
-    /// Lets it go on.
+    /// Resumes the process.
     #[track_caller]
     pub fn thaw(&self) -> Instant {
         self.signal(Signal::CONT);
@@ -99,7 +100,7 @@ impl Drop for Twin {
     }
 }
 
-/// What a twin says to the test that started it.
+/// Sends a message from the child to the parent test.
 pub fn say(what: &str) {
     // The harness may be in the middle of a line.
     writeln!(stdout(), "\n{MARK}{what}").expect("the test listens");
@@ -120,7 +121,7 @@ fn a_process_with_a_server() {
 // Otherwise servers of broken runs would stay on the machine.
 #[test]
 fn a_server_ends_with_a_test_process_that_is_killed() {
-    // Only where the kernel helps.
+    // Requires support for the parent-death signal.
     if dies_with_us() {
         let twin = Twin::start("support::twin::a_process_with_a_server", (WITH_SERVER, "yes"));
         let pid = twin.says("", STOP_LIMIT * 4).parse().expect("the id of a process");

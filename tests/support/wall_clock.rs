@@ -1,7 +1,7 @@
 //! The wall clock of a server, which tests set forward and back.
 //!
-//! The server is started with the shim of `docker/clock_shim.c` preloaded, which adds what stands in a
-//! file to what the server reads. Works where the loader knows `LD_PRELOAD`.
+//! The server preloads `docker/clock_shim.c`, which adds an offset from a file to each clock
+//! reading. Requires `LD_PRELOAD`.
 
 use std::{
     fs::{self, File},
@@ -11,7 +11,7 @@ use std::{
     sync::atomic::{AtomicI64, Ordering},
 };
 
-/// The file by which the shim moves a server's wall clock.
+/// The offset file that the shim reads.
 #[derive(Debug)]
 pub struct WallClock {
     path: PathBuf,
@@ -20,25 +20,24 @@ pub struct WallClock {
 }
 
 impl WallClock {
-    /// A clock that is right, at this path.
+    /// Creates the file with an offset of zero.
     pub fn create(path: PathBuf) -> Self {
         fs::write(&path, 0_i64.to_ne_bytes()).expect("a clock's file");
         let file = File::options().write(true).open(&path).expect("a clock's file");
         Self { path, file, offset_ms: AtomicI64::new(0) }
     }
 
-    /// Its file.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Sets it forward, or back, from where it is.
+    /// Adds `ms` milliseconds to the offset.
     pub fn jump(&self, ms: i64) {
         let offset = self.offset_ms.fetch_add(ms, Ordering::Relaxed).saturating_add(ms);
         self.file.write_all_at(&offset.to_ne_bytes(), 0).expect("a clock's file");
     }
 
-    /// Lets a server that is started by this command go by it.
+    /// Configures `command` to use this clock.
     pub fn preload(&self, command: &mut Command, shim: &Path) {
         command.env("LD_PRELOAD", shim).env("QUORUMLOCK_CLOCK", &self.path);
     }
@@ -49,7 +48,7 @@ pub fn build_shim(dir: &Path) -> Option<PathBuf> {
     build("docker/clock_shim.c", dir)
 }
 
-/// Compiles something to be preloaded; `None` where there is no compiler.
+/// Compiles a preload library. Returns `None` if there is no compiler.
 pub fn build(source: &str, dir: &Path) -> Option<PathBuf> {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join(source);
     let shim = dir.join("shim.so");

@@ -1,4 +1,4 @@
-//! Sentinels that say what a test wants them to.
+//! Mock sentinels whose replies the test controls.
 
 use std::{
     io::{self, Read, Write},
@@ -13,7 +13,7 @@ use std::{
 
 use super::resp::{Conn, Reply};
 
-/// Three sentinels, each of which names a master by its port and the number of the failover, and lists the others.
+/// Three mock sentinels. Each reports a master port and failover epoch, and lists its peers.
 pub struct Witnesses {
     ports: Vec<u16>,
     all: Vec<Arc<Witness>>,
@@ -22,15 +22,15 @@ pub struct Witnesses {
 #[derive(Default)]
 struct Witness {
     named: AtomicU64,
-    /// How often it was asked for the master.
+    /// The number of `SENTINEL MASTER` requests received.
     asked: AtomicU64,
-    /// How long its answers are on their way, in ms.
+    /// The reply delay in milliseconds.
     delay: AtomicU64,
     connections: AtomicU64,
 }
 
 impl Witnesses {
-    /// All name this port.
+    /// Starts sentinels that report the master at `port`.
     pub fn start(port: u16) -> Self {
         let all: Vec<Arc<Witness>> = (0..3).map(|_| Arc::default()).collect();
         let listeners = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").expect("a port"));
@@ -39,7 +39,7 @@ impl Witnesses {
         for (place, (listener, witness)) in listeners.into_iter().zip(&all).enumerate() {
             let others = others(&ports, place);
             let witness = Arc::clone(witness);
-            // They end with the test process.
+            // These threads run until the test process exits.
             thread::spawn(move || {
                 for stream in listener.incoming().flatten() {
                     let (witness, others) = (Arc::clone(&witness), others.clone());
@@ -60,42 +60,42 @@ impl Witnesses {
         self.url_of(3)
     }
 
-    /// A URL that names so many of them.
+    /// Returns a URL with the first `count` sentinels as seeds.
     pub fn url_of(&self, count: usize) -> String {
         let others = self.ports[1..count].iter().map(|port| format!("&node=127.0.0.1:{port}"));
         let first = format!("redis-sentinel://127.0.0.1:{}", self.ports[0]);
         format!("{first}?sentinelServiceName=mymaster{}", others.collect::<String>())
     }
 
-    /// From now on this one leaves questions unanswered.
+    /// Makes one sentinel stop replying.
     pub fn silence(&self, place: usize) {
         self.all[place].named.store(SILENT, Ordering::SeqCst);
     }
 
-    /// From now on these name that master.
+    /// Sets the master and failover epoch that the given sentinels report.
     pub fn name(&self, places: impl IntoIterator<Item = usize>, port: u16, failover: u64) {
         for place in places {
             self.all[place].named.store(failover << 16 | u64::from(port), Ordering::SeqCst);
         }
     }
 
-    /// From now on their answers take so long. They say what was true when the question came.
+    /// Delays replies. Each reply reflects the state at the time its request arrived.
     pub fn delay(&self, delay: Duration) {
         let ms = u64::try_from(delay.as_millis()).expect("a short time");
         self.all.iter().for_each(|witness| witness.delay.store(ms, Ordering::SeqCst));
     }
 
-    /// How many of them have been asked for the master more than so often.
+    /// Counts the sentinels whose request count exceeds their entry in `times`.
     pub fn asked_more_than(&self, times: &[u64]) -> usize {
         self.asked().iter().zip(times).filter(|(now, before)| now > before).count()
     }
 
-    /// How many connections they have.
+    /// Returns the total number of open connections.
     pub fn connections(&self) -> u64 {
         self.all.iter().map(|witness| witness.connections.load(Ordering::SeqCst)).sum()
     }
 
-    /// How often each has been asked for the master.
+    /// Returns each sentinel's count of `SENTINEL MASTER` requests.
     pub fn asked(&self) -> Vec<u64> {
         self.all.iter().map(|witness| witness.asked.load(Ordering::SeqCst)).collect()
     }
@@ -103,7 +103,7 @@ impl Witnesses {
 
 const SILENT: u64 = u64::MAX;
 
-/// What one of them says of the others.
+/// Encodes one sentinel's peer list.
 fn others(ports: &[u16], place: usize) -> String {
     let others = ports.iter().enumerate().filter(|(other, _)| *other != place);
     let said = others.map(|(_, port)| array(&["ip", "127.0.0.1", "port", &port.to_string()]));

@@ -1,4 +1,4 @@
-//! `quorumlock status`, `who`, `free` and `doctor`: what people on call ask.
+//! The operator commands `status`, `who`, `free` and `doctor`.
 
 use std::fs;
 
@@ -19,7 +19,7 @@ fn json(fleet: &Fleet, args: &[&str]) -> (Value, i32) {
 }
 
 #[test]
-fn who_tells_the_holder_of_each_lock() {
+fn who_lists_the_holder_of_each_lock() {
     let fleet = Fleet::start(3);
     assert_eq!(run(&fleet, &["who"]).status.code(), Some(1));
     assert_eq!(run(&fleet, &["who", "job"]).status.code(), Some(1));
@@ -38,7 +38,7 @@ fn who_tells_the_holder_of_each_lock() {
 }
 
 #[test]
-fn free_takes_a_lock_away_only_when_it_is_told_to() {
+fn free_requires_confirmation() {
     let fleet = Fleet::start(3);
     assert_eq!(
         run(&fleet, &["free", "--yes", "job"]).status.code(),
@@ -50,7 +50,7 @@ fn free_takes_a_lock_away_only_when_it_is_told_to() {
     let asked = run(&fleet, &["free", "job"]);
     assert_eq!(asked.status.code(), Some(64), "there is no terminal to ask at");
     assert!(text(&asked.stderr).contains(&format!(":{}; pass --yes", held.quorumlock.id())));
-    assert_eq!(run(&fleet, &["who", "job"]).status.code(), Some(0), "it is as before");
+    assert_eq!(run(&fleet, &["who", "job"]).status.code(), Some(0), "the lock is still held");
 
     let freed = run(&fleet, &["free", "--yes", "job"]);
     assert!(freed.status.success(), "{freed:?}");
@@ -60,7 +60,7 @@ fn free_takes_a_lock_away_only_when_it_is_told_to() {
 }
 
 #[test]
-fn a_lock_in_a_cluster_can_be_taken_away() {
+fn free_releases_a_cluster_lock() {
     let cluster = Cluster::start();
     let quorumlock = |args: &[&str]| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_quorumlock"));
@@ -75,7 +75,7 @@ fn a_lock_in_a_cluster_can_be_taken_away() {
 }
 
 #[test]
-fn status_tells_which_nodes_vote() {
+fn status_lists_voting_nodes() {
     let fleet = Fleet::start(3);
     assert!(run(&fleet, &["run", "job", "true"]).status.success(), "the nodes are no strangers");
     let (all, status) = json(&fleet, &["status", "--json"]);
@@ -90,7 +90,7 @@ fn status_tells_which_nodes_vote() {
 }
 
 #[test]
-fn doctor_says_what_to_do_about_each_fault() {
+fn doctor_suggests_a_fix_for_each_fault() {
     let fleet = Fleet::start(3);
     let (well, status) = json(&fleet, &["doctor", "--json"]);
     assert_eq!((&well["is_well"], status), (&Value::Bool(true), 0), "{well:#}");
@@ -111,7 +111,7 @@ fn doctor_says_what_to_do_about_each_fault() {
 }
 
 #[test]
-fn servers_come_from_a_file_whose_secrets_stay_there() {
+fn server_file_is_read_without_leaking_secrets() {
     let server = Server::with_args(&["--requirepass", "hunter2"]);
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("servers.toml");
@@ -138,7 +138,7 @@ fn servers_come_from_a_file_whose_secrets_stay_there() {
 }
 
 #[test]
-fn completions_and_man_pages_know_every_action() {
+fn completions_and_man_pages_cover_every_subcommand() {
     let quorumlock =
         |args: &[&str]| Command::new(env!("CARGO_BIN_EXE_quorumlock")).args(args).output().unwrap();
     for shell in ["bash", "zsh", "fish"] {

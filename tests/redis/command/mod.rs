@@ -1,4 +1,4 @@
-//! The command `quorumlock`, as people and programs call it.
+//! End-to-end tests of the `quorumlock` CLI.
 
 mod run;
 mod look;
@@ -17,7 +17,7 @@ use tempfile::TempDir;
 
 use crate::support::{Fleet, eventually, process::process_state};
 
-/// Bounds what is expected to happen.
+/// The timeout for expected events.
 const SOON: Duration = Duration::from_secs(20);
 
 /// `quorumlock` with these servers.
@@ -75,7 +75,7 @@ impl Held {
 
 impl Drop for Held {
     fn drop(&mut self) {
-        // Its watcher ends the command then.
+        // The watcher process then terminates the command.
         self.quorumlock.kill().ok();
         self.quorumlock.wait().ok();
     }

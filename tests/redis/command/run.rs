@@ -1,4 +1,4 @@
-//! `quorumlock run`: nothing of a command runs when another can have its lock.
+//! `quorumlock run` stops the command before another client can acquire its lock.
 
 use std::{fs, io::Write, process::Stdio, time::Instant};
 
@@ -19,13 +19,13 @@ fn stubborn(fleet: &Fleet) -> Held {
 }
 
 fn delete_locks(fleet: &Fleet) {
-    // A slow node may get its key only now, and be a minority.
+    // A slow node may not have the key yet, so only require a majority.
     let delete = |server: &Server| server.command(&["DEL", "quorumlock:lock:job"]).into_int();
     assert!(fleet.iter().map(delete).sum::<i64>() >= 2);
 }
 
 #[test]
-fn the_exit_status_tells_how_it_went() {
+fn exit_status_reports_the_outcome() {
     let fleet = Fleet::start(1);
     let status = |args: &[&str]| run(&fleet, args).status.code().unwrap();
     let name_and_token = "test $QUORUMLOCK_NAME = a:b && test $QUORUMLOCK_TOKEN -gt 0 && exit 3";
@@ -51,7 +51,7 @@ fn the_exit_status_tells_how_it_went() {
 }
 
 #[test]
-fn so_many_commands_run_at_a_time_as_there_are_places() {
+fn permits_limit_concurrent_commands() {
     let fleet = Fleet::start(1);
     let held = || Held::start(&fleet, &["--permits", "2"], "echo $$ >pids; exec sleep 60", 1);
     let both = [held(), held()];
@@ -66,7 +66,7 @@ fn so_many_commands_run_at_a_time_as_there_are_places() {
 }
 
 #[test]
-fn a_loss_ends_the_command_and_its_children_at_once() {
+fn lock_loss_terminates_the_command_and_its_children() {
     let fleet = Fleet::start(3);
     let gentle = "
         sh -c 'echo $$ >>pids; exec sleep 60' &
@@ -85,7 +85,7 @@ fn a_loss_ends_the_command_and_its_children_at_once() {
 }
 
 #[test]
-fn a_command_ends_before_the_lock_that_silent_nodes_do_not_renew() {
+fn command_stops_before_expiry_when_nodes_are_unresponsive() {
     let fleet = Fleet::start(3);
     let mut held = stubborn(&fleet);
     fleet.iter().for_each(Server::freeze);
@@ -120,7 +120,7 @@ fn a_command_ends_with_its_watcher() {
 }
 
 #[test]
-fn a_loss_that_only_the_release_finds_is_told() {
+fn loss_detected_at_release_is_reported() {
     let fleet = Fleet::start(3);
     let waits = "echo $$ >pids; while ! test -e go; do sleep 0.01; done";
     let mut held = Held::start(&fleet, &["--ttl", "60s"], waits, 1);
@@ -153,7 +153,7 @@ fn signals_go_to_the_command_and_end_a_wait_for_the_lock() {
 }
 
 #[test]
-fn what_a_command_leaves_running_ends_before_the_lock_is_given_back() {
+fn background_processes_stop_before_the_release() {
     let fleet = Fleet::start(1);
     let leaves = "
         echo -n >pids
@@ -166,7 +166,7 @@ fn what_a_command_leaves_running_ends_before_the_lock_is_given_back() {
 }
 
 #[test]
-fn a_leader_that_lost_the_lead_runs_its_command_when_it_leads_again() {
+fn reelected_leader_restarts_its_command() {
     let fleet = Fleet::start(3);
     let script = "echo $$ >>pids; exec sleep 60";
     let mut leader = Held::begin(&fleet, &["lead", "--ttl", "4s"], script, 1);
@@ -199,10 +199,10 @@ fn a_command_runs_once_in_each_period_if_it_succeeds() {
     assert!(again.status.success() && again.stdout.is_empty() && again.stderr.is_empty());
 }
 
-/// By `script`, which gives a command a terminal of its own.
+/// Uses `script` to provide a pseudo-terminal.
 #[cfg(target_os = "linux")]
 #[test]
-fn a_command_reads_from_the_terminal_and_gives_it_back() {
+fn command_reads_from_the_terminal_and_restores_it() {
     let fleet = Fleet::start(1);
     let quorumlock = env!("CARGO_BIN_EXE_quorumlock");
     let reads = format!("{quorumlock} run job sh -c 'read a; echo one $a'; read b; echo two $b");

@@ -1,4 +1,4 @@
-//! Who may vote: markers, and the scripts of a process.
+//! Admission markers, inspection and script loading.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ use crate::support::admit::{marker, within};
 const PREFIX: &str = "test:";
 const LOOK: Wanted = Wanted { durability: false, scripts: false };
 
-pub async fn nothing_is_granted_but_by_an_admission(world: &impl World) {
+pub async fn grant_requires_admission(world: &impl World) {
     let (link, owner) = (connect(world).await, OwnerId::random());
     let none = Ballot::none(&FleetKeys::with_prefix(PREFIX));
     let asked = link.link.call(&acquire(owner, LONG), &none);
@@ -39,21 +39,21 @@ pub async fn a_node_that_lost_its_marker_grants_nothing_more(world: &impl World)
     assert_eq!(ask(&link, acquire(owner, LONG)).await, Ok(Answer::Done));
 }
 
-pub async fn an_admission_that_was_replaced_grants_nothing_more(world: &impl World) {
+pub async fn stale_admission_epoch_is_rejected(world: &impl World) {
     let (old, mut new) = (connect(world).await, connect(world).await);
     new.admit_again().await;
     assert_not_admitted(&ask(&old, acquire(OwnerId::random(), LONG)).await);
     assert_eq!(ask(&new, acquire(OwnerId::random(), LONG)).await, Ok(Answer::Done));
 }
 
-pub async fn a_node_that_waits_grants_nothing_with_the_id_of_its_admission(world: &impl World) {
+pub async fn quarantined_node_rejects_a_matching_admission_epoch(world: &impl World) {
     let link = connect(world).await;
     let admitted = world.get(MARKER).expect("a marker");
     world.set(MARKER, &admitted.replace("state: admitted", "state: waiting"), None);
     assert_not_admitted(&ask(&link, acquire(OwnerId::random(), LONG)).await);
 }
 
-pub async fn what_is_still_ours_lives_on_without_an_admission(world: &impl World) {
+pub async fn extend_and_release_need_no_admission(world: &impl World) {
     let (link, owner) = (connect(world).await, OwnerId::random());
     assert_eq!(ask(&link, acquire(owner, LONG)).await, Ok(Answer::Done));
     world.delete(MARKER);
@@ -61,44 +61,44 @@ pub async fn what_is_still_ours_lives_on_without_an_admission(world: &impl World
     assert_eq!(ask(&link, release(owner)).await, Ok(Answer::Done));
 }
 
-pub async fn a_marker_is_written_only_instead_of_the_one_that_was_seen(world: &impl World) {
+pub async fn marker_write_is_a_compare_and_swap(world: &impl World) {
     let link = world.node().connect(&[]).await.expect("a connection");
     let at = FleetKeys::with_prefix(PREFIX);
-    let facts = link.look(&at, LOOK, SOON).await.expect("an answer");
+    let facts = link.look(&at, LOOK, SOON).await.expect("a reply");
     assert_eq!(facts.marker, None);
     let first = marker(&facts.run_id, MarkState::Waiting);
     let seen = Some("another".to_owned());
     assert_eq!(link.mark(&at, seen, first.clone(), SOON).await, Ok(false));
     assert_eq!(link.mark(&at, None, first.clone(), SOON).await, Ok(true));
     assert_eq!(world.get(MARKER), Some(first.to_string()));
-    // The same wait, but not all of its text.
+    // The marker ID matches, but the rest of the marker does not.
     let raised = Marker { max_ttl_ms: 77, ..first.clone() };
     let seen = Some(raised.to_string());
     assert_eq!(link.mark(&at, seen, raised, SOON).await, Ok(false));
     let second = marker(&facts.run_id, MarkState::Waiting);
     assert_eq!(link.mark(&at, None, second.clone(), SOON).await, Ok(false));
     assert_eq!(link.mark(&at, Some(first.to_string()), second.clone(), SOON).await, Ok(true));
-    let facts = link.look(&at, LOOK, SOON).await.expect("an answer");
+    let facts = link.look(&at, LOOK, SOON).await.expect("a reply");
     assert_eq!(facts.marker, Some(second.to_string()));
     assert_eq!(world.pttl(MARKER), -1, "a marker does not expire");
 }
 
-pub async fn a_process_that_has_had_a_marker_says_so_when_it_is_gone(world: &impl World) {
+pub async fn inspection_detects_a_deleted_marker(world: &impl World) {
     let link = world.node().connect(&[]).await.expect("a connection");
     let at = FleetKeys::with_prefix(PREFIX);
-    // Looking does not make it one, and neither do the scripts of a client that comes first.
+    // Neither inspection nor script loading sets `had_marker`.
     for wanted in [LOOK, Wanted { scripts: true, ..LOOK }, LOOK] {
-        assert!(!link.look(&at, wanted, SOON).await.expect("an answer").had_marker);
+        assert!(!link.look(&at, wanted, SOON).await.expect("a reply").had_marker);
     }
     let first = marker(&link.id().run_id, MarkState::Waiting);
     assert_eq!(link.mark(&at, None, first, SOON).await, Ok(true));
     world.delete(MARKER);
-    assert!(link.look(&at, LOOK, SOON).await.expect("an answer").had_marker);
+    assert!(link.look(&at, LOOK, SOON).await.expect("a reply").had_marker);
     let other = FleetKeys::with_prefix("other:");
-    assert!(!link.look(&other, LOOK, SOON).await.expect("an answer").had_marker);
+    assert!(!link.look(&other, LOOK, SOON).await.expect("a reply").had_marker);
 }
 
-pub async fn a_node_keeps_how_long_it_has_waited_under_one_marker(world: &impl World) {
+pub async fn quarantine_progress_is_stored_per_marker(world: &impl World) {
     let link = world.node().connect(&[]).await.expect("a connection");
     let at = FleetKeys::with_prefix(PREFIX);
     let run_id = link.id().run_id.clone();
@@ -107,16 +107,16 @@ pub async fn a_node_keeps_how_long_it_has_waited_under_one_marker(world: &impl W
     let kept = format!("{} {run_id} 4321", waiting.id);
     let keep = Operation::Remember { key: at.waited.clone(), text: kept, ttl_ms: ms(LONG) };
     assert_eq!(link.call(&keep, &Ballot::none(&at)).await, Ok(Answer::Done));
-    let waited = async || link.look(&at, LOOK, SOON).await.expect("an answer").waited;
+    let waited = async || link.look(&at, LOOK, SOON).await.expect("a reply").waited;
     assert_eq!(waited().await, Duration::from_millis(4_321));
     let other = marker(&run_id, MarkState::Waiting);
     let seen = Some(waiting.to_string());
     assert_eq!(link.mark(&at, seen, other, SOON).await, Ok(true));
-    assert_eq!(waited().await, Duration::ZERO, "it is of another wait");
-    assert!(world.pttl("test:waited") > 0, "and goes by itself");
+    assert_eq!(waited().await, Duration::ZERO, "the record belongs to another quarantine");
+    assert!(world.pttl("test:waited") > 0, "the record expires");
 }
 
-pub async fn forgotten_scripts_execute_nothing_until_a_look_has_loaded_them(world: &impl World) {
+pub async fn flushed_scripts_fail_until_inspection_reloads_them(world: &impl World) {
     let (link, owner) = (connect(world).await, OwnerId::random());
     let admission = world.get(MARKER);
     for step in [acquire(owner, LONG), extend(owner, LONGER), release(owner)] {
@@ -131,12 +131,12 @@ pub async fn forgotten_scripts_execute_nothing_until_a_look_has_loaded_them(worl
     assert_eq!(world.get(MARKER), admission, "it is the same admission");
 }
 
-pub async fn a_look_tells_what_kind_of_server_it_is(world: &impl World) {
+pub async fn inspection_returns_server_info(world: &impl World) {
     let link = world.node().connect(&[]).await.expect("a connection");
     for durability in [false, true] {
         let wanted = Wanted { durability, ..LOOK };
         let facts =
-            link.look(&FleetKeys::with_prefix(PREFIX), wanted, SOON).await.expect("an answer");
+            link.look(&FleetKeys::with_prefix(PREFIX), wanted, SOON).await.expect("a reply");
         assert_eq!(facts.run_id, link.id().run_id);
         assert!(
             matches!(facts.server, Server::Redis(6.., _) | Server::Valkey(7.., _)),

@@ -1,4 +1,4 @@
-//! Grants with a number, and what goes together in one command.
+//! Fencing counters and batches.
 
 use quorumlock::{
     FencingToken, Key, OwnerId,
@@ -31,12 +31,12 @@ fn refill(owner: OwnerId, token: u64) -> Operation {
     Operation::Refill { key, owner, ttl_ms: ms(LONG), idle_ms: ms(LONGER), token }
 }
 
-#[expect(clippy::unnecessary_wraps, reason = "to be compared with what a node said")]
+#[expect(clippy::unnecessary_wraps, reason = "compared with node replies")]
 fn counted(number: u64) -> Outcome {
     Ok(Answer::Counted(FencingToken::new(number)))
 }
 
-/// The counter of the resource, and the largest of the node.
+/// Returns the resource's counter and the node's high-water mark.
 fn numbers(world: &impl World) -> [Option<String>; 2] {
     [FENCE, MAX].map(|key| world.get(key))
 }
@@ -46,7 +46,7 @@ fn assert_numbers(world: &impl World, expected: [Option<u64>; 2]) {
     assert_eq!(numbers(world), expected.map(|number| number.map(|n| n.to_string())));
 }
 
-pub async fn each_fenced_grant_has_a_larger_number(world: &impl World) {
+pub async fn each_fenced_grant_has_a_larger_token(world: &impl World) {
     let link = connect(world).await;
     for number in 1..=3 {
         let owner = OwnerId::random();
@@ -63,7 +63,7 @@ pub async fn each_fenced_grant_has_a_larger_number(world: &impl World) {
     }
 }
 
-pub async fn a_counter_that_went_goes_on_above_the_largest_number(world: &impl World) {
+pub async fn missing_counter_resumes_above_the_high_water_mark(world: &impl World) {
     let (link, owner) = (connect(world).await, OwnerId::random());
     world.set(MAX, "40", None);
     assert_eq!(ask(&link, acquire_fenced(owner)).await, counted(41));
@@ -74,7 +74,7 @@ pub async fn a_counter_that_went_goes_on_above_the_largest_number(world: &impl W
     assert_numbers(world, [Some(71), Some(128)]);
 }
 
-pub async fn a_resource_s_own_counter_is_below_the_largest_of_all(world: &impl World) {
+pub async fn resource_counter_stays_below_the_high_water_mark(world: &impl World) {
     let (link, owner) = (connect(world).await, OwnerId::random());
     world.set(MAX, "40", None);
     world.set(FENCE, "7", None);
@@ -82,7 +82,7 @@ pub async fn a_resource_s_own_counter_is_below_the_largest_of_all(world: &impl W
     assert_numbers(world, [Some(8), Some(40)]);
 }
 
-pub async fn the_largest_number_is_written_ahead_to_the_end_of_a_step(world: &impl World) {
+pub async fn high_water_mark_is_rounded_up_to_a_step(world: &impl World) {
     let (link, owner) = (connect(world).await, OwnerId::random());
     world.set(MAX, "64", None);
     world.set(FENCE, "62", Some(LONG));
@@ -92,7 +92,7 @@ pub async fn the_largest_number_is_written_ahead_to_the_end_of_a_step(world: &im
         assert_eq!(world.pttl(FENCE) > ms_i64(LONG), renews_ttl, "{number}");
         world.delete(KEY);
     }
-    // However far it stands in the step.
+    // This also holds in the middle of a step.
     world.set(FENCE, "69", None);
     world.set(MAX, "70", None);
     assert_eq!(ask(&link, refill(owner, 69)).await, Ok(Answer::Done));
@@ -104,7 +104,7 @@ pub async fn the_largest_number_is_written_ahead_to_the_end_of_a_step(world: &im
 
 pub async fn a_counter_is_raised_for_the_owner_only_and_never_lowered(world: &impl World) {
     let (link, owner) = (connect(world).await, OwnerId::random());
-    assert_eq!(ask(&link, raise(owner, 5)).await, Ok(Answer::Missing), "nobody has the lock");
+    assert_eq!(ask(&link, raise(owner, 5)).await, Ok(Answer::Missing), "the lock is free");
     assert_eq!(ask(&link, acquire_fenced(owner)).await, counted(1));
     assert_eq!(ask(&link, raise(OwnerId::random(), 5)).await, Ok(Answer::Missing));
     assert_numbers(world, [Some(1), Some(64)]);
@@ -118,7 +118,7 @@ pub async fn a_counter_is_raised_for_the_owner_only_and_never_lowered(world: &im
     assert_numbers(world, [None, Some(128)]);
 }
 
-pub async fn a_refill_brings_the_token_along_and_overwrites_nothing(world: &impl World) {
+pub async fn repair_restores_the_token_without_overwriting(world: &impl World) {
     let (link, owner) = (connect(world).await, OwnerId::random());
     assert_eq!(ask(&link, refill(owner, 9)).await, Ok(Answer::Done));
     assert_eq!(world.get(KEY), Some(owner.to_string()));
@@ -130,7 +130,7 @@ pub async fn a_refill_brings_the_token_along_and_overwrites_nothing(world: &impl
     assert_numbers(world, [Some(9), Some(64)]);
 }
 
-pub async fn numbers_are_exact_up_to_the_limit_and_end_there(world: &impl World) {
+pub async fn tokens_are_exact_and_stop_at_the_limit(world: &impl World) {
     let (link, owner) = (connect(world).await, OwnerId::random());
     let limit = FencingToken::MAX.get();
     world.set(MAX, &limit.saturating_sub(1).to_string(), None);
@@ -147,12 +147,12 @@ pub async fn numbers_are_exact_up_to_the_limit_and_end_there(world: &impl World)
     assert!(matches!(refused, Err(NodeFailure::Rejected { .. })), "{refused:?}");
     assert_eq!(world.get(KEY), None);
     assert_numbers(world, [None, Some(limit)]);
-    // One that is not as far goes on.
+    // A counter below the limit still increments.
     world.set(FENCE, "7", None);
     assert_eq!(ask(&link, acquire_fenced(owner)).await, counted(8));
 }
 
-pub async fn a_counter_that_is_no_number_grants_nothing(world: &impl World) {
+pub async fn corrupt_counter_prevents_a_grant(world: &impl World) {
     let (link, owner) = (connect(world).await, OwnerId::random());
     for at in [FENCE, MAX] {
         for garbage in ["", "x", "1x", "-1", "1.5", "9007199254740992", "inf", "nan"] {
@@ -173,24 +173,24 @@ pub async fn a_counter_that_is_no_number_grants_nothing(world: &impl World) {
     assert_eq!(ask(&link, acquire_fenced(owner)).await, counted(1));
 }
 
-pub async fn a_floor_comes_with_the_marker_and_is_learnt_by_others(world: &impl World) {
+pub async fn floor_is_stored_with_the_marker_and_visible_to_other_clients(world: &impl World) {
     let link = world.node().connect(&[]).await.expect("a connection");
     let at = FleetKeys::with_prefix("test:");
-    let facts = link.look(&at, Wanted::default(), SOON).await.expect("an answer");
+    let facts = link.look(&at, Wanted::default(), SOON).await.expect("a reply");
     assert_eq!(facts.max, Some(0));
     world.set(MAX, "x", None);
-    assert_eq!(link.look(&at, Wanted::default(), SOON).await.expect("an answer").max, None);
+    assert_eq!(link.look(&at, Wanted::default(), SOON).await.expect("a reply").max, None);
     world.delete(MAX);
     let above = |floor| Marker { floor, ..marker(&facts.run_id, MarkState::Admitted) };
     let (high, low) = (above(30), above(20));
     assert_eq!(link.mark(&at, None, high.clone(), SOON).await, Ok(true));
     assert_numbers(world, [None, Some(64)]);
-    // The largest number never falls.
+    // The high-water mark never decreases.
     let seen = Some(high.to_string());
     assert_eq!(link.mark(&at, seen, low.clone(), SOON).await, Ok(true));
     assert_numbers(world, [None, Some(64)]);
-    assert_eq!(link.look(&at, Wanted::default(), SOON).await.expect("an answer").max, Some(64));
-    // A counter that is older is passed over.
+    assert_eq!(link.look(&at, Wanted::default(), SOON).await.expect("a reply").max, Some(64));
+    // A stale counter is ignored.
     world.set(FENCE, "4", None);
     let seen = Some(low.to_string());
     assert_eq!(link.mark(&at, seen, above(30), SOON).await, Ok(true));
@@ -199,14 +199,14 @@ pub async fn a_floor_comes_with_the_marker_and_is_learnt_by_others(world: &impl 
     assert_numbers(world, [Some(31), Some(64)]);
 }
 
-pub async fn a_counter_goes_on_from_the_floor_and_not_from_below(world: &impl World) {
+pub async fn counter_resumes_from_the_floor(world: &impl World) {
     let link = connect(world).await.link;
     let at = FleetKeys::with_prefix("test:");
     for (counter, floor, number) in
         [(69, 68, 70), (70, 70, 71), (69, 70, 71), (63, 64, 65), (64, 64, 65), (0, 7, 8)]
     {
-        let facts = link.look(&at, Wanted::default(), SOON).await.expect("an answer");
-        // As the node before wrote it, which did not write ahead.
+        let facts = link.look(&at, Wanted::default(), SOON).await.expect("a reply");
+        // A high-water mark that was not rounded up to the end of a step.
         world.set(MAX, "70", None);
         world.set(FENCE, &counter.to_string(), None);
         let marker = Marker { floor, ..marker(&facts.run_id, MarkState::Admitted) };
@@ -220,7 +220,7 @@ pub async fn a_counter_goes_on_from_the_floor_and_not_from_below(world: &impl Wo
     }
 }
 
-pub async fn no_fenced_vote_is_given_but_by_an_admission(world: &impl World) {
+pub async fn fenced_vote_requires_admission(world: &impl World) {
     let (link, owner) = (connect(world).await, OwnerId::random());
     assert_eq!(ask(&link, acquire_fenced(owner)).await, counted(1));
     world.delete(MARKER);
@@ -230,7 +230,7 @@ pub async fn no_fenced_vote_is_given_but_by_an_admission(world: &impl World) {
     assert_numbers(world, [Some(1), Some(64)]);
 }
 
-pub async fn what_goes_together_is_done_in_order_and_each_for_itself(world: &impl World) {
+pub async fn batched_operations_run_in_order_and_fail_independently(world: &impl World) {
     let (link, [a, b]) = (connect(world).await, [(); 2].map(|()| OwnerId::random()));
     let all = vec![
         acquire_fenced(a),
@@ -241,7 +241,7 @@ pub async fn what_goes_together_is_done_in_order_and_each_for_itself(world: &imp
         extend(a, LONG),
         acquire_fenced(b),
     ];
-    let outcomes = link.call_together(all, SOON).await.expect("an answer");
+    let outcomes = link.call_together(all, SOON).await.expect("a reply");
     assert_taken_for_at_most(&outcomes[1], LONG);
     assert_taken_for_at_most(&outcomes[3], LONG);
     let others = [0, 2, 4, 5, 6].map(|place| outcomes[place].clone());
@@ -249,30 +249,30 @@ pub async fn what_goes_together_is_done_in_order_and_each_for_itself(world: &imp
     assert_eq!(others, [counted(1), done(), done(), Ok(Answer::Missing), counted(6)]);
     assert_eq!(world.get(KEY), Some(b.to_string()));
     assert_numbers(world, [Some(6), Some(64)]);
-    // What fails keeps nothing else from being done.
+    // A failed operation does not affect the rest of the batch.
     world.set(FENCE, "x", None);
     let all = vec![release(b), acquire_fenced(a), acquire(a, LONG)];
-    let outcomes = link.call_together(all, SOON).await.expect("an answer");
+    let outcomes = link.call_together(all, SOON).await.expect("a reply");
     assert!(matches!(outcomes[1], Err(NodeFailure::Rejected { .. })), "{outcomes:?}");
     assert_eq!([&outcomes[0], &outcomes[2]], [&done(), &done()]);
 }
 
-pub async fn sixty_four_go_together_also_if_all_are_of_different_kinds(world: &impl World) {
+pub async fn batch_holds_64_different_operations(world: &impl World) {
     let (link, owner) = (connect(world).await, OwnerId::random());
     let raises = (2..65).map(|token| raise(owner, token));
     let all = std::iter::once(acquire_fenced(owner)).chain(raises).collect();
-    let outcomes = link.call_together(all, SOON).await.expect("an answer");
+    let outcomes = link.call_together(all, SOON).await.expect("a reply");
     assert_eq!(outcomes[0], counted(1));
     assert_eq!(outcomes[1..], vec![Ok(Answer::Done); 63]);
     assert_numbers(world, [Some(64), Some(64)]);
 }
 
-pub async fn what_goes_together_needs_the_admission_for_votes_only(world: &impl World) {
+pub async fn batch_requires_admission_only_for_votes(world: &impl World) {
     let (mut link, owner) = (connect(world).await, OwnerId::random());
     assert_eq!(ask(&link, acquire(owner, LONG)).await, Ok(Answer::Done));
     world.delete(MARKER);
     let all = || vec![extend(owner, LONGER), acquire(owner, LONG), release(owner)];
-    let outcomes = link.call_together(all(), SOON).await.expect("an answer");
+    let outcomes = link.call_together(all(), SOON).await.expect("a reply");
     assert_not_admitted(&outcomes[1]);
     assert_eq!([&outcomes[0], &outcomes[2]], [&Ok(Answer::Done), &Ok(Answer::Done)]);
     assert_eq!(world.get(KEY), None);

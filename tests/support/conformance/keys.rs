@@ -1,4 +1,4 @@
-//! What becomes of a lock's key, and which scripts do it.
+//! The effect of acquire, extend and release on the lock key.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ pub async fn a_held_key_is_refused_and_left_alone(world: &impl World) {
     assert_lives_for(world, LONG);
 }
 
-pub async fn an_owner_that_asks_again_has_his_key_for_at_least_the_ttl(world: &impl World) {
+pub async fn repeated_acquire_keeps_the_key_for_at_least_the_ttl(world: &impl World) {
     let (link, owner) = (connect(world).await, OwnerId::random());
     for (ttl, lives_for) in [(LONG, LONG), (LONGER, LONGER), (LONG, LONGER)] {
         assert_eq!(ask(&link, acquire(owner, ttl)).await, Ok(Answer::Done));
@@ -34,7 +34,7 @@ pub async fn an_owner_that_asks_again_has_his_key_for_at_least_the_ttl(world: &i
     assert_taken_for_at_most(&ask(&link, acquire(OwnerId::random(), LONG)).await, LONGER);
 }
 
-pub async fn a_key_without_ttl_is_taken_for_good(world: &impl World) {
+pub async fn key_without_a_ttl_is_held_indefinitely(world: &impl World) {
     world.set(KEY, SOMEONE, None);
     let (link, owner) = (connect(world).await, OwnerId::random());
     let for_good = Ok(Answer::Taken { remaining: None });
@@ -64,7 +64,7 @@ pub async fn an_expired_key_is_free(world: &impl World) {
     assert_taken_for_at_most(&ask(&link, release(owner)).await, LONG);
 }
 
-pub async fn extending_ones_own_key_prolongs_it(world: &impl World) {
+pub async fn owner_can_extend_its_key(world: &impl World) {
     let (link, owner) = (connect(world).await, OwnerId::random());
     ask(&link, acquire(owner, LONG)).await.expect("granted");
     assert_eq!(ask(&link, extend(owner, LONGER)).await, Ok(Answer::Done));
@@ -94,26 +94,26 @@ pub async fn extending_a_missing_key_does_not_create_it(world: &impl World) {
     assert_eq!(world.get(KEY), None);
 }
 
-pub async fn extending_anothers_key_is_refused(world: &impl World) {
+pub async fn extend_rejects_another_owner(world: &impl World) {
     world.set(KEY, SOMEONE, Some(LONG));
     let link = connect(world).await;
     assert_taken_for_at_most(&ask(&link, extend(OwnerId::random(), LONGER)).await, LONG);
     assert_lives_for(world, LONG);
 }
 
-pub async fn releasing_ones_own_key_deletes_it(world: &impl World) {
+pub async fn release_deletes_the_owners_key(world: &impl World) {
     let (link, owner) = (connect(world).await, OwnerId::random());
     ask(&link, acquire(owner, LONG)).await.expect("granted");
     assert_eq!(ask(&link, release(owner)).await, Ok(Answer::Done));
     assert_eq!(world.get(KEY), None);
 }
 
-pub async fn releasing_a_missing_key_says_so(world: &impl World) {
+pub async fn release_reports_a_missing_key(world: &impl World) {
     let link = connect(world).await;
     assert_eq!(ask(&link, release(OwnerId::random())).await, Ok(Answer::Missing));
 }
 
-pub async fn releasing_anothers_key_leaves_it(world: &impl World) {
+pub async fn release_keeps_another_owners_key(world: &impl World) {
     world.set(KEY, SOMEONE, Some(LONG));
     let link = connect(world).await;
     assert_taken_for_at_most(&ask(&link, release(OwnerId::random())).await, LONG);

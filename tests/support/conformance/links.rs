@@ -1,4 +1,4 @@
-//! Connections: order, what is lost with them, and what they leave.
+//! Request ordering, connection loss and cleanup.
 
 use std::{future::poll_fn, task::Poll};
 
@@ -27,7 +27,7 @@ pub async fn operations_run_in_the_order_in_which_they_were_first_polled(world: 
         let owner = OwnerId::random();
         [acquire(owner, LONG), release(owner)]
     });
-    // Made in the opposite order: making a call sends nothing.
+    // Create the futures in reverse order: nothing is sent until they are polled.
     let operations: Vec<Operation> = operations.collect();
     let calls =
         operations.iter().rev().map(|operation| Box::pin(maybe_done(link.call(operation, SOON))));
@@ -35,7 +35,7 @@ pub async fn operations_run_in_the_order_in_which_they_were_first_polled(world: 
     calls.reverse();
     poll_fn(|context| {
         let ready = calls.iter_mut().map(|call| call.as_mut().poll(context).is_ready());
-        // All are polled in any case.
+        // Poll every future, without short-circuiting.
         let pending = ready.filter(|is_ready| !is_ready).count();
         if pending == 0 { Poll::Ready(()) } else { Poll::Pending }
     })
@@ -52,7 +52,7 @@ pub async fn an_operation_that_timed_out_may_still_run(world: &impl World) {
     let outcome = link.call(&acquire(owner, LONG), SHORT).await;
     assert_eq!(outcome, Err(NodeFailure::Timeout { after: SHORT }));
     world.thaw();
-    // Behind it on the same link: its answer proves that the acquire has run.
+    // Requests are ordered, so the reply to this ping proves that the acquire ran.
     assert_eq!(ask(&link, ping()).await, Ok(Answer::Done));
     assert_eq!(world.get(KEY), Some(owner.to_string()));
     assert_eq!(ask(&link, release(owner)).await, Ok(Answer::Done));
@@ -72,7 +72,7 @@ pub async fn a_link_to_a_crashed_server_ends(world: &impl World) {
     closes(&mut link).await;
 }
 
-pub async fn what_is_sent_on_a_dead_link_ends_in_time_and_is_not_answered(world: &impl World) {
+pub async fn request_on_a_dead_link_fails_promptly(world: &impl World) {
     let mut link = connect(world).await;
     world.kill_client(client_id(&link));
     closes(&mut link).await;
@@ -95,7 +95,7 @@ pub async fn connecting_closes_the_stale_links_to_the_same_process(world: &impl 
     let ids = stale.each_ref().map(|link| link.id().clone());
     let link = connect_after(world, &ids).await;
     assert_eq!(link.id().run_id, bystander.id().run_id, "the same process");
-    // It is done before the new link is handed out, so that nothing can run behind it.
+    // Stale links are closed before `connect` returns, so their requests cannot run later.
     let mut expected = vec![client_id(&bystander), client_id(&link)];
     expected.sort_unstable();
     let mut clients = world.clients();

@@ -1,4 +1,4 @@
-//! Who waits for a lock, and when it is his.
+//! Wait queues and hand-off.
 
 use std::time::Duration;
 
@@ -15,12 +15,12 @@ use crate::support::admit::Admitted;
 
 pub(super) const QUEUE: &str = "test:wait:lock:a";
 
-/// A client that is called something, as all are that wait.
+/// Connects with a client identity, which every waiter has.
 pub(super) async fn client<W: World>(world: &W) -> Admitted<LinkOf<W>> {
     connect(world).await.called("me")
 }
 
-/// Owners in the order in which they came.
+/// Returns owner IDs in arrival order.
 pub(super) fn owners<const N: usize>() -> [OwnerId; N] {
     let mut owners = [(); N].map(|()| OwnerId::random());
     owners.sort_unstable();
@@ -36,10 +36,10 @@ fn wait_fenced(owner: OwnerId, number: u32) -> Operation {
     Operation::Acquire { key: Key::new(KEY), owner, ttl_ms: ms(LONG), idle_ms, number }
 }
 
-/// What is handed over on this connection.
+/// Receives the next hand-off notification.
 pub(super) async fn hears(link: &mut Admitted<impl Link>) -> HandedOver {
     let news = tokio::time::timeout(SOON, link.next()).await;
-    let News::HandedOver(lock) = news.expect("waited in vain for the lock") else {
+    let News::HandedOver(lock) = news.expect("timed out waiting for the lock") else {
         panic!("the connection has ended")
     };
     lock
@@ -55,17 +55,17 @@ pub(super) fn assert_holds(world: &impl World, owner: OwnerId) {
     assert_eq!(world.get(KEY), Some(format!("{owner}@me")));
 }
 
-/// Whether the node will hand over what is asked for.
+/// Sends the operation and returns whether it was queued.
 pub(super) async fn waits(link: &Admitted<impl Link>, operation: Operation) -> bool {
     matches!(ask(link, operation).await, Ok(Answer::Queued { remaining: Some(_) }))
 }
 
-#[expect(clippy::unnecessary_wraps, reason = "to be compared with what a node said")]
+#[expect(clippy::unnecessary_wraps, reason = "compared with node replies")]
 pub(super) fn done() -> Outcome {
     Ok(Answer::Done)
 }
 
-pub async fn who_waits_is_handed_the_lock_by_its_release(world: &impl World) {
+pub async fn release_hands_off_to_the_waiter(world: &impl World) {
     let (holder, mut waiter) = (client(world).await, client(world).await);
     let [first, second] = owners();
     assert_eq!(ask(&holder, wait(first, 1)).await, done(), "a free lock is granted at once");
@@ -81,7 +81,7 @@ pub async fn who_waits_is_handed_the_lock_by_its_release(world: &impl World) {
     assert_eq!((world.get(KEY), world.pttl(QUEUE)), (None, -2), "nothing is left");
 }
 
-pub async fn the_lock_goes_to_those_who_wait_in_the_order_in_which_they_came(world: &impl World) {
+pub async fn hand_off_follows_arrival_order(world: &impl World) {
     let mut link = client(world).await;
     let [first, second, third, holder] = owners();
     assert_eq!(ask(&link, wait(holder, 1)).await, done());
@@ -97,14 +97,14 @@ pub async fn the_lock_goes_to_those_who_wait_in_the_order_in_which_they_came(wor
     assert_eq!((world.get(KEY), world.pttl(QUEUE)), (None, -2));
 }
 
-pub async fn who_asks_again_offers_what_he_has_to_whoever_came_before_him(world: &impl World) {
+pub async fn retry_yields_the_vote_to_an_older_waiter(world: &impl World) {
     let (mut link, [first, second]) = (client(world).await, owners());
     assert_eq!(ask(&link, wait(second, 1)).await, done());
     assert!(waits(&link, wait(first, 1)).await);
     assert!(waits(&link, wait(second, 2)).await, "the first has it now");
     assert_eq!(hears(&mut link).await.owner, first);
     assert_holds(world, first);
-    // The other way round he keeps it, for the whole ttl again.
+    // The older waiter keeps the key when it retries, and its TTL is reset.
     world.set(KEY, &format!("{first}@me"), Some(SHORT));
     assert_eq!(ask(&link, wait(first, 2)).await, done());
     assert_holds(world, first);
@@ -112,10 +112,10 @@ pub async fn who_asks_again_offers_what_he_has_to_whoever_came_before_him(world:
     hears_nothing(&mut link).await;
     assert_eq!(ask(&link, release(first)).await, done());
     let HandedOver { owner, number, .. } = hears(&mut link).await;
-    assert_eq!((owner, number), (second, 2), "it names the last question");
+    assert_eq!((owner, number), (second, 2), "the hand-off identifies the latest request");
 }
 
-pub async fn a_request_goes_with_its_release(world: &impl World) {
+pub async fn release_removes_the_queue_entry(world: &impl World) {
     let (mut link, [holder, first, second]) = (client(world).await, owners());
     assert_eq!(ask(&link, wait(holder, 1)).await, done());
     for owner in [first, second] {
@@ -127,7 +127,7 @@ pub async fn a_request_goes_with_its_release(world: &impl World) {
     hears_nothing(&mut link).await;
 }
 
-pub async fn who_got_the_lock_by_another_question_leaves_no_request(world: &impl World) {
+pub async fn direct_acquire_leaves_no_queue_entry(world: &impl World) {
     let (mut link, [first, second, holder]) = (client(world).await, owners());
     assert_eq!(ask(&link, wait(holder, 1)).await, done());
     assert!(waits(&link, wait(first, 1)).await && waits(&link, wait(second, 1)).await);
@@ -140,7 +140,7 @@ pub async fn who_got_the_lock_by_another_question_leaves_no_request(world: &impl
     assert_eq!((world.get(KEY), world.pttl(QUEUE)), (None, -2));
 }
 
-pub async fn who_is_gone_is_passed_over(world: &impl World) {
+pub async fn disconnected_waiter_is_skipped(world: &impl World) {
     let (mut link, gone) = (client(world).await, client(world).await);
     let [first, second, holder] = owners();
     assert_eq!(ask(&link, wait(holder, 1)).await, done());
@@ -153,7 +153,7 @@ pub async fn who_is_gone_is_passed_over(world: &impl World) {
     assert_holds(world, second);
 }
 
-pub async fn who_has_not_asked_again_for_five_seconds_is_passed_over(world: &impl World) {
+pub async fn waiter_is_skipped_after_five_seconds_without_a_retry(world: &impl World) {
     let (mut link, [frozen, second, holder]) = (client(world).await, owners());
     assert_eq!(ask(&link, wait(holder, 1)).await, done());
     assert!(waits(&link, wait(frozen, 1)).await);
@@ -163,10 +163,10 @@ pub async fn who_has_not_asked_again_for_five_seconds_is_passed_over(world: &imp
     assert_eq!(ask(&link, release(holder)).await, done());
     assert_eq!(hears(&mut link).await.owner, second);
     hears_nothing(&mut link).await;
-    assert_eq!(world.pttl(QUEUE), -2, "nobody is left");
+    assert_eq!(world.pttl(QUEUE), -2, "the queue is empty");
 }
 
-pub async fn a_node_that_is_not_admitted_hands_over_to_nobody(world: &impl World) {
+pub async fn quarantined_node_does_not_hand_off(world: &impl World) {
     let (mut link, [first, holder]) = (client(world).await, owners());
     assert_eq!(ask(&link, wait(holder, 1)).await, done());
     assert!(waits(&link, wait(first, 1)).await);
@@ -177,7 +177,7 @@ pub async fn a_node_that_is_not_admitted_hands_over_to_nobody(world: &impl World
     assert_eq!(world.get(KEY), None);
 }
 
-pub async fn a_lock_that_is_handed_over_comes_with_its_number(world: &impl World) {
+pub async fn hand_off_includes_the_fencing_token(world: &impl World) {
     let (mut link, [first, second, holder]) = (client(world).await, owners());
     assert_eq!(ask(&link, wait_fenced(holder, 1)).await, Ok(Answer::Counted(FencingToken::new(1))));
     assert!(waits(&link, wait_fenced(first, 1)).await);
@@ -186,16 +186,16 @@ pub async fn a_lock_that_is_handed_over_comes_with_its_number(world: &impl World
     let lock = hears(&mut link).await;
     assert_eq!((lock.owner, lock.token), (first, Some(FencingToken::new(2))));
     assert_eq!(world.get("test:fence:lock:a").as_deref(), Some("2"));
-    // What is offered and kept is counted as well.
+    // A vote that is offered but kept also gets a new token.
     assert_eq!(ask(&link, wait_fenced(first, 2)).await, Ok(Answer::Counted(FencingToken::new(3))));
     assert_eq!(ask(&link, release(first)).await, done());
     let lock = hears(&mut link).await;
     assert_eq!((lock.owner, lock.token), (second, None));
 }
 
-pub async fn who_waits_for_a_client_that_hands_over_to_nobody_asks_again(world: &impl World) {
+pub async fn waiter_polls_behind_a_v1_holder(world: &impl World) {
     let (link, [first]) = (client(world).await, owners());
-    // As a client of the first release has it.
+    // The holder is a protocol v1 client.
     world.set(KEY, SOMEONE, Some(LONG));
     assert!(waits(&link, wait(first, 1)).await);
     assert_taken_for_at_most(&ask(&link, wait(first, 2)).await, LONG);
@@ -205,17 +205,17 @@ pub async fn who_waits_for_a_client_that_hands_over_to_nobody_asks_again(world: 
     assert_eq!((world.get(KEY), world.pttl(QUEUE)), (None, -2));
 }
 
-pub async fn a_node_says_who_has_a_lock(world: &impl World) {
+pub async fn node_reports_the_holder(world: &impl World) {
     let (link, [owner]) = (client(world).await, owners());
-    let holder = async || link.holder(&Key::new(KEY)).await.expect("an answer");
+    let holder = async || link.holder(&Key::new(KEY)).await.expect("a reply");
     assert_eq!(holder().await, None);
     assert_eq!(ask(&link, acquire(owner, LONG)).await, done());
-    let (whose, left) = holder().await.expect("somebody");
+    let (whose, left) = holder().await.expect("a holder");
     assert_eq!(whose, format!("{owner}@me"));
     assert!(left <= LONG && left.saturating_mul(2) > LONG, "{left:?}");
 }
 
-pub async fn a_node_remembers_a_text_for_its_time(world: &impl World) {
+pub async fn record_is_stored_with_its_ttl(world: &impl World) {
     let link = client(world).await;
     for (text, ttl) in [("first", LONGER), ("second", LONG)] {
         let (key, ttl_ms) = (Key::new(KEY), ms(ttl));
@@ -226,11 +226,11 @@ pub async fn a_node_remembers_a_text_for_its_time(world: &impl World) {
     }
 }
 
-pub async fn what_goes_together_hands_over_in_order(world: &impl World) {
+pub async fn batch_hands_off_in_order(world: &impl World) {
     let (mut link, [first, second, holder]) = (client(world).await, owners());
     let all =
         vec![wait(holder, 1), wait(second, 1), wait(first, 1), release(holder), release(first)];
-    let outcomes = link.call_together(all, SOON).await.expect("an answer");
+    let outcomes = link.call_together(all, SOON).await.expect("a reply");
     let others = [0, 3, 4].map(|place| outcomes[place].clone());
     assert_eq!(others, [done(), done(), done()]);
     let are_queued = outcomes[1..3].iter().all(|o| matches!(o, Ok(Answer::Queued { .. })));

@@ -40,7 +40,7 @@ pub async fn released_reservation_is_handed_over_and_does_not_count_as_held(worl
     assert_eq!(hears(&mut link).await.owner, waiter);
 }
 
-pub async fn refill_and_release_remove_a_queued_reservation(world: &impl World) {
+pub async fn repair_and_release_remove_a_queued_reservation(world: &impl World) {
     let (link, [waiter, holder]) = (client(world).await, owners());
     let batch: Vec<Operation> = vec![wait(waiter, 1), refill(holder), release(holder)];
     link.call_together(batch, SOON).await.expect("a reply");
@@ -55,7 +55,7 @@ pub async fn refill_and_release_remove_a_queued_reservation(world: &impl World) 
     assert_eq!((world.get(KEY), world.pttl(QUEUE)), (None, -2));
 }
 
-pub async fn duplicate_acquire_keeps_a_refilled_vote(world: &impl World) {
+pub async fn duplicate_acquire_keeps_a_repaired_vote(world: &impl World) {
     let (link, [waiter, holder]) = (client(world).await, owners());
     assert_eq!(ask(&link, refill(holder)).await, done());
     assert!(waits(&link, wait(waiter, 1)).await);

@@ -1,4 +1,4 @@
-//! Which faults break what mutual exclusion rests on.
+//! Determines which faults break the assumptions of mutual exclusion.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -7,29 +7,29 @@ use crate::{
     fault::{Action, Done, Target},
 };
 
-/// What a master keeps through a crash.
+/// The data that survives a master's crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Persistence {
-    /// All that it has answered.
+    /// Every acknowledged write.
     Durable,
     /// Nothing.
     Volatile,
 }
 
-/// Whether an action breaks an assumption of `docs/guarantees.md`, "Mutual exclusion".
+/// Returns whether an action breaks a mutual exclusion assumption in `docs/guarantees.md`.
 ///
-/// Nothing else decides about that. A master that forgets breaks none: it does not vote before nothing
-/// that it forgot can be held.
+/// Data loss breaks none, because the master is quarantined until all locks that it lost have
+/// expired.
 pub(crate) fn breaks(action: Action) -> bool {
-    // A wall clock jumps forward, also back to where it was: keys end early.
+    // Any forward jump expires keys early, even one that undoes a backward jump.
     matches!(action, Action::Jump(ms) if ms > DRIFT_MS)
 }
 
-/// Whether two holders can come from this.
+/// Returns whether this action can explain two overlapping holders.
 ///
-/// A majority had the first one's key when the last round began that it was told of, `since`, and a
-/// majority had granted the second one's when that was `told`. Two majorities share a master, which must
-/// have forgotten in between.
+/// A majority had the first holder's key at `since`, the start of its last confirmed round. A
+/// majority had granted the second holder's by `told`. The two majorities share a master, which
+/// must have lost the key in between.
 pub(crate) fn explains(done: &Done, since: Duration, told: Duration) -> bool {
     breaks(done.action)
         && matches!(done.target, Target::Master(_) | Target::Clock(_))
@@ -37,7 +37,7 @@ pub(crate) fn explains(done: &Done, since: Duration, told: Duration) -> bool {
         && done.from <= told
 }
 
-/// The masters that forgot something, at any time.
+/// Returns the masters that lost data at any time.
 pub(crate) fn forgot(done: &[Done], persistence: Persistence) -> BTreeSet<usize> {
     let forgets = |action| {
         matches!(action, Action::Wipe | Action::Flush)

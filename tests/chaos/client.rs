@@ -1,4 +1,4 @@
-//! The client processes, as the nemesis and the judge see them.
+//! Controls client processes and reads their logs.
 
 use std::{
     env,
@@ -22,17 +22,17 @@ use crate::{
     worker::NEW_FLEET,
 };
 
-/// What all clients are started with.
+/// Startup settings shared by all clients.
 #[derive(Debug)]
 pub(crate) struct Setup {
     /// The subcommand and its arguments. The client ID, node URLs and log path are appended.
     pub(crate) args: Vec<String>,
-    /// For each side, where its masters are.
+    /// The master URLs for each side of a partition.
     pub(crate) urls: Vec<String>,
     pub(crate) dir: PathBuf,
 }
 
-/// The place of a client process: after a death another one takes it.
+/// A slot for a client process, reused after the process is killed.
 #[derive(Debug)]
 pub(crate) struct Slot {
     number: usize,
@@ -43,7 +43,7 @@ pub(crate) struct Slot {
 #[derive(Debug, Default)]
 struct State {
     running: Option<Running>,
-    /// All processes there were, in order.
+    /// Every process that has used this slot, oldest first.
     lives: Vec<Life>,
 }
 
@@ -59,11 +59,11 @@ struct Running {
 struct Life {
     log: PathBuf,
     read: u64,
-    /// No later than this it was killed.
+    /// When the process was killed.
     death: Option<Duration>,
 }
 
-/// What one process has written down since it was last asked.
+/// The events that one process has logged since the last read.
 #[derive(Debug)]
 pub(crate) struct Seen {
     pub(crate) client: usize,
@@ -88,7 +88,7 @@ impl Slot {
         }
     }
 
-    /// Undoes what was done to it.
+    /// Resumes or respawns the process.
     pub(crate) fn heal(&self) {
         self.signal(Signal::CONT);
         self.respawn();
@@ -103,7 +103,7 @@ impl Slot {
     fn kill(&self) {
         let mut state = self.state.lock().unwrap();
         if let Some(mut running) = state.running.take() {
-            // Read before: what it believed afterwards, it did not believe for long.
+            // Read before the kill, so that the recorded hold never outlasts the process.
             let death = clock::now();
             running.child.kill().ok();
             running.child.wait().ok();
@@ -116,7 +116,7 @@ impl Slot {
         if state.running.is_some() {
             return;
         }
-        // Unique over all slots and lives.
+        // Unique across slots and respawns.
         let client = self.number + 100 * state.lives.len();
         let log = self.setup.dir.join(format!("client-{client}"));
         let said = File::create(self.setup.dir.join(format!("client-{client}.err")));
@@ -129,7 +129,7 @@ impl Slot {
             .envs(state.lives.is_empty().then_some((NEW_FLEET, "yes")))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
-            .stderr(said.expect("a file for what it says"));
+            .stderr(said.expect("cannot create the stderr file"));
         let mut child = spawn(command);
         owner::note(&self.setup.dir, child.id());
         let commands = child.stdin.take().expect("piped");
@@ -142,43 +142,43 @@ impl Slot {
         state.lives.push(Life { log, read: 0, death: None });
     }
 
-    /// Tells the process what to do next.
+    /// Sends a command to the process.
     pub(crate) fn command(&self, command: &str) {
         if let Some(running) = &mut self.state.lock().unwrap().running {
             writeln!(running.commands, "{command}").ok();
         }
     }
 
-    /// Waits until the process has said so, or says why it does not.
+    /// Waits for the process to print `answer`. Fails if it exits or times out.
     pub(crate) fn wait_for(&self, answer: &str, until: Duration) -> Result<(), String> {
         let mut state = self.state.lock().unwrap();
         let number = self.number;
         let Some(running) = &mut state.running else {
-            return Err(format!("client {number} does not run"));
+            return Err(format!("client {number} is not running"));
         };
         loop {
             match running.answers.recv_timeout(until.saturating_sub(clock::now())) {
                 Ok(line) if line == answer => return Ok(()),
                 Ok(_) => {}
                 Err(mpsc::RecvTimeoutError::Timeout) => {
-                    return Err(format!("client {number} does not say {answer:?}: it hangs"));
+                    return Err(format!("timed out waiting for {answer:?} from client {number}"));
                 }
                 Err(mpsc::RecvTimeoutError::Disconnected) => {
                     let status = running.child.wait();
-                    return Err(format!("client {number} ended by itself: {status:?}"));
+                    return Err(format!("client {number} exited unexpectedly: {status:?}"));
                 }
             }
         }
     }
 
-    /// The numbers of those that were killed.
+    /// Returns the IDs of the killed processes.
     pub(crate) fn dead(&self) -> Vec<usize> {
         let state = self.state.lock().unwrap();
         let lives = state.lives.iter().enumerate().filter(|(_, life)| life.death.is_some());
         lives.map(|(life, _)| self.number + 100 * life).collect()
     }
 
-    /// What its processes have written down since the last time.
+    /// Returns the events logged since the last call.
     pub(crate) fn read(&self) -> Vec<Seen> {
         let mut state = self.state.lock().unwrap();
         let read = |(life, process): (usize, &mut Life)| {
@@ -209,7 +209,7 @@ impl Drop for Slot {
     }
 }
 
-/// What the processes said that is not in their logs: panics, mostly.
+/// Returns unexpected stderr output from the clients, such as panics.
 pub(crate) fn complaints(run: &Run) -> Vec<String> {
     let files = fs::read_dir(&run.dir).expect("the folder of the run").flatten();
     let errors =

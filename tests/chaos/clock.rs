@@ -1,10 +1,10 @@
-//! Stamps that can be compared between the processes of one machine.
+//! Timestamps that are comparable across processes on one machine.
 
 use std::{thread, time::Duration};
 
 use rustix::time::{ClockId, clock_gettime};
 
-/// The time since the machine was started, suspend included: the clock that validity goes by.
+/// Returns the time since boot, including suspend. Lock validity uses the same clock.
 pub(crate) fn now() -> Duration {
     let read = clock_gettime(ClockId::Boottime);
     Duration::new(read.tv_sec.try_into().unwrap(), read.tv_nsec.try_into().unwrap())

@@ -1,55 +1,54 @@
-//! What a client process writes down, one line for each thing that it sees.
+//! The client log format, with one event per line.
 //!
-//! A line is written by one call, so that a process that is killed leaves whole lines, the last one
-//! perhaps excepted.
+//! Each line is written in one call, so killing a process can truncate only its last line.
 
 use std::{fmt, str::FromStr, time::Duration};
 
-/// The longest ttl that a client asks for.
+/// The longest TTL that a client requests.
 pub(crate) const TTL_MAX: Duration = Duration::from_secs(3);
-/// What drift the library allows for at the shortest ttl; a jump of a clock by more breaks an assumption.
+/// The drift allowance at the shortest TTL. A larger clock jump breaks an assumption.
 pub(crate) const DRIFT_MS: i64 = 2;
 
 /// One line of a client's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Event {
-    /// By the clock that all processes of the machine share.
+    /// A timestamp from the machine-wide clock.
     pub(crate) at: Duration,
-    /// Which task of the process.
+    /// The task's index within its process.
     pub(crate) task: usize,
     pub(crate) what: What,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum What {
-    /// It begins to acquire.
+    /// An acquisition started.
     Try { resource: usize, is_last: bool },
-    /// It was told that it has the lock. `began` is when the attempt began, `until` the end of the
-    /// validity; both rather too early than too late.
+    /// The lock was granted. `began` is the start of the attempt and `until` the end of the
+    /// validity. Both err on the early side.
     Granted { resource: usize, began: Duration, until: Duration, token: Option<u64> },
-    /// It was told that it has not.
+    /// The acquisition failed.
     Refused { is_contended: bool },
-    /// It did not wait for the answer.
+    /// The acquisition was cancelled.
     GaveUp,
-    /// It looked, and has the lock until then.
+    /// A check found the lock valid until this time.
     Valid { until: Duration },
-    /// It looked, and has lost the lock.
+    /// A check found the lock lost.
     Lost,
-    /// It is about to give the lock back.
+    /// A release is about to start.
     Releasing,
-    /// The release is confirmed: the lock was its own until then.
+    /// The release confirmed that the task still owned the lock.
     Confirmed,
     /// The release was not confirmed, or not waited for.
     Unconfirmed,
-    /// It wrote to the resource that checks nothing: had somebody else written meanwhile?
+    /// The task wrote to the unfenced resource. `harmed` is set if it overwrote a concurrent write.
     Wrote { harmed: bool },
-    /// The resource that checks tokens refused it.
+    /// The fenced resource rejected a write.
     Fenced,
-    /// It took a lock that only it takes, or tried to.
+    /// The task acquired or tried to acquire a private lock.
     Littered,
     /// A call took longer than the promised limit.
     Slow { from: Duration, limit: Duration },
-    /// What must not be seen, whatever is broken.
+    /// A violation that no fault can excuse.
     Violation(String),
 }
 

@@ -1,4 +1,4 @@
-//! What the nemesis can do, and to what.
+//! Fault kinds and their targets.
 
 use std::{fmt, time::Duration};
 
@@ -7,13 +7,13 @@ use rand::{RngExt, rngs::StdRng};
 pub(crate) const MASTERS: usize = 5;
 /// Client processes, each with several tasks.
 pub(crate) const CLIENTS: usize = 4;
-/// Clients of one side reach a master over the same link; so partitions can have two sides.
+/// Clients on the same side share a link to each master, which allows two-sided partitions.
 pub(crate) const SIDES: usize = 2;
 
-/// No clock is moved by more at a time, in milliseconds.
+/// The largest single clock jump.
 pub(crate) const JUMP_MAX_MS: i64 = 3_000;
 
-/// What a fault is done to. While one lasts, no other is done to the same.
+/// The target of a fault. Faults on one target never overlap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Target {
     Master(usize),
@@ -32,40 +32,40 @@ pub(crate) enum Action {
     Kill,
     /// SIGTERM, as an operator would.
     Stop,
-    /// SIGKILL, and nothing is left on its disk.
+    /// SIGKILL, followed by deleting the data on disk.
     Wipe,
     Start,
     Pause,
     Unpause,
-    /// FLUSHALL: all keys are gone, and it goes on.
+    /// FLUSHALL, without a restart.
     Flush,
-    /// The wall clock moves by so many milliseconds.
+    /// Moves the wall clock by this many milliseconds.
     Jump(i64),
-    /// All connections end, and new ones at once.
+    /// Closes all connections and rejects new ones.
     Cut,
-    /// All connections end.
+    /// Closes all connections.
     Reset,
-    /// Each way.
+    /// Adds latency in each direction.
     Delay(u64),
     DropReplies,
     DropRequests,
-    /// Nothing passes, and nobody is told.
+    /// Blocks traffic without closing connections.
     Silence,
-    /// The client's half of each connection ends and the master's stays, with requests that had not
-    /// arrived yet; they arrive at the end.
+    /// Closes only the client's half of each connection. Requests in flight reach the master when
+    /// the link is healed.
     HalfOpen,
-    /// The link is well again.
+    /// Restores the link.
     Heal,
     /// SIGSTOP.
     PauseClient,
     ResumeClient,
     /// SIGKILL.
     KillClient,
-    /// Another process takes its place.
+    /// Starts a replacement process.
     Respawn,
 }
 
-/// A kind of fault: what is done to how many, and undone in the end.
+/// A kind of fault, which defines its action, targets and recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {
     Kill,
@@ -122,14 +122,14 @@ impl Kind {
         Self::KillClient,
     ];
 
-    /// Whether it needs masters whose clocks can be moved.
+    /// Returns whether the fault requires adjustable master clocks.
     pub(crate) fn moves_clocks(self) -> bool {
         matches!(self.onset(0), Action::Jump(_))
     }
 
-    /// What it begins with. `size` is from 0 to 99.
+    /// Returns the action that starts the fault. `size` ranges from 0 to 99.
     pub(crate) fn onset(self, size: u32) -> Action {
-        // At least a third, so that no jump is lost in what drift is allowed for.
+        // At least a third of the maximum, so that every jump exceeds the drift allowance.
         let ms = JUMP_MAX_MS / 3 + JUMP_MAX_MS * 2 / 3 * i64::from(size) / 99;
         match self {
             Self::Kill | Self::KillMajority => Action::Kill,
@@ -151,7 +151,7 @@ impl Kind {
         }
     }
 
-    /// What ends it, unless it is over at once.
+    /// Returns the action that ends the fault, or `None` if it is instantaneous.
     pub(crate) fn relief(self) -> Option<Action> {
         match self {
             Self::Kill | Self::KillMajority | Self::Stop | Self::Wipe | Self::WipeMajority => {
@@ -166,7 +166,7 @@ impl Kind {
         }
     }
 
-    /// How long it lasts, in milliseconds.
+    /// Picks a duration for the fault.
     pub(crate) fn lasts_ms(self, rng: &mut StdRng) -> u64 {
         let range = match self {
             Self::PauseClient => 50..=600,
@@ -180,7 +180,7 @@ impl Kind {
         rng.random_range(range)
     }
 
-    /// All that it could be done to: one of these, or a majority of them.
+    /// Returns the candidate targets. The fault affects one or a majority of them.
     pub(crate) fn targets(self, rng: &mut StdRng) -> Vec<Target> {
         let side = rng.random_range(0..SIDES);
         let of_masters = |target: fn(usize) -> Target| (0..MASTERS).map(target).collect();
@@ -194,12 +194,12 @@ impl Kind {
         }
     }
 
-    /// Whether nobody can get in while it lasts.
+    /// Returns whether the fault blocks all acquisitions.
     pub(crate) fn keeps_out(self) -> bool {
         self.relief().is_some() && self.hits() > 1
     }
 
-    /// How many of its targets are hit.
+    /// Returns the number of affected targets.
     pub(crate) fn hits(self) -> usize {
         match self {
             Self::KillMajority
@@ -225,13 +225,13 @@ impl fmt::Display for Target {
     }
 }
 
-/// What was done, when, and for what reason.
+/// A record of an applied action.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Done {
     pub(crate) kind: Option<Kind>,
     pub(crate) target: Target,
     pub(crate) action: Action,
-    /// Stamps from before and after it.
+    /// Timestamps taken before and after the action.
     pub(crate) from: Duration,
     pub(crate) until: Duration,
 }

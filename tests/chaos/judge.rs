@@ -1,4 +1,4 @@
-//! What must hold of what the clients saw. Pure.
+//! Pure invariant checks on the client logs.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -12,17 +12,17 @@ use crate::{
     worker::{PROGRESS_WITHIN, RESOURCES},
 };
 
-/// What came of a round.
+/// The outcome of a round.
 #[derive(Debug, Default)]
 pub(crate) struct Verdict {
-    /// What must never happen.
+    /// Invariant violations, which fail the run.
     pub(crate) violations: Vec<String>,
-    /// Two holders that come from a broken assumption: what may happen.
+    /// Overlapping holders explained by a broken assumption.
     pub(crate) excused: Vec<String>,
     pub(crate) counts: Counts,
 }
 
-/// Things counted, and the longest of those that are measured.
+/// Event counts and maximum durations.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Counts {
     pub(crate) attempts: usize,
@@ -30,31 +30,31 @@ pub(crate) struct Counts {
     pub(crate) contended: usize,
     pub(crate) no_quorum: usize,
     pub(crate) given_up: usize,
-    /// Locks that only one task takes, taken or tried for.
+    /// Attempts to acquire private locks.
     pub(crate) littered: usize,
     pub(crate) lost: usize,
     pub(crate) confirmed: usize,
-    /// Confirmed releases of locks that another had in between, after a master forgot.
+    /// Releases that were confirmed despite an intervening holder, after a master lost the key.
     pub(crate) wrongly_confirmed: usize,
     pub(crate) writes: usize,
-    /// Writes to the resource that checks nothing which undid one of another holder.
+    /// Unfenced writes that overwrote another holder's write.
     pub(crate) harmed: usize,
-    /// Writes that the resource with tokens refused.
+    /// Writes rejected by the fenced resource.
     pub(crate) fenced: usize,
     pub(crate) longest_wait: Duration,
-    /// Of an acquisition, from the end of all faults on.
+    /// The longest acquisition wait after all faults were healed.
     pub(crate) longest_wait_when_well: Duration,
 }
 
-/// One lock that one task had.
+/// One hold of a lock by one task.
 #[derive(Clone, Debug)]
 struct Held {
     hold: Hold,
-    /// When the attempt that got it began.
+    /// The start of the successful attempt.
     began: Duration,
-    /// How long it is valid from the beginning of a round that a majority answered.
+    /// The validity, measured from the start of a successful round.
     valid_for: Duration,
-    /// When it was seen to be valid, and when the last such round had begun by then.
+    /// The time of each validity check, and the start of the latest successful round before it.
     rounds: Vec<(Duration, Duration)>,
     token: Option<u64>,
     /// When it was last seen to be valid.
@@ -101,7 +101,7 @@ pub(crate) fn judge(
         }
     }
     let disordered = disordered_tokens(&held);
-    // With a majority of the masters that forgot there may be nobody who remembers the largest.
+    // If a majority lost data, the largest token may be lost too.
     if forgot(done, persistence).len() >= 3 {
         verdict.excused.extend(disordered);
     } else {
@@ -133,7 +133,7 @@ impl Counts {
 }
 
 impl Held {
-    /// What its task saw of it since it was granted.
+    /// Applies an event that the task logged after the grant.
     fn see(&mut self, at: Duration, what: &What) {
         match what {
             What::Valid { until } => {
@@ -141,7 +141,7 @@ impl Held {
                 self.rounds.push((at, until.saturating_sub(self.valid_for)));
                 self.looked = at;
             }
-            // Before the end of its validity: nobody knows when, after the last look.
+            // The lock was lost early, at an unknown time after the last check.
             What::Lost if at < self.hold.until => self.hold.until = self.looked,
             What::Releasing => self.hold.until = self.hold.until.min(at),
             What::Confirmed => self.is_confirmed = true,
@@ -149,7 +149,7 @@ impl Held {
         }
     }
 
-    /// When the last round began of which it was told by then that a majority still had its key.
+    /// Returns the start of the latest round that the holder knew had succeeded at time `by`.
     fn last_round(&self, by: Duration) -> Duration {
         let known = self.rounds.iter().take_while(|(looked, _)| *looked <= by);
         known.map(|(_, began)| *began).max().unwrap_or(self.began)
@@ -157,7 +157,7 @@ impl Held {
 }
 
 impl Verdict {
-    /// What one task had, and what was wrong with what it saw.
+    /// Reconstructs one task's holds and checks its events.
     fn follow(
         &mut self,
         seen: &Seen,
@@ -222,12 +222,12 @@ impl Verdict {
         counts.longest_wait_when_well = counts.longest_wait_when_well.max(when_well);
         if when_well > PROGRESS_WITHIN {
             let what =
-                format!("client {client} waited {when_well:?} for r{resource} while all was well");
+                format!("client {client} waited {when_well:?} for r{resource} without faults");
             self.violations.push(what);
         }
     }
 
-    /// A call that took longer than promised, by more than its process stood still.
+    /// Reports a call that exceeded its limit by more than the time its process was paused.
     fn slow(
         &mut self,
         client: usize,
@@ -256,8 +256,8 @@ impl Verdict {
     }
 }
 
-/// Whoever has its release confirmed was alone from its grant on: no other can have begun an attempt and
-/// been granted in between. Those who had, and those who were.
+/// Returns the pairs of holds where the second was requested and granted between the first's grant
+/// and its confirmed release.
 fn intruders(held: &[Held]) -> Vec<(&Held, &Held)> {
     let mut found = Vec::new();
     for resource in 0..RESOURCES {
@@ -268,7 +268,7 @@ fn intruders(held: &[Held]) -> Vec<(&Held, &Held)> {
             let later = held[place + 1..].iter();
             let beside = later.take_while(|second| second.hold.from < first.hold.until);
             let within = beside.filter(|second| second.began > first.hold.from);
-            // One whose validity had ended when it was told never had the lock.
+            // A grant that had already expired on arrival is not a hold.
             let within = within.filter(|second| second.hold.from < second.hold.until);
             found.extend(within.map(|second| (*first, *second)));
         }
@@ -276,8 +276,8 @@ fn intruders(held: &[Held]) -> Vec<(&Held, &Held)> {
     found
 }
 
-/// Tokens are unique, and who was granted before another began to try has the smaller one. On masters
-/// that keep what they have answered this rests on no clock.
+/// Checks that tokens are unique, and larger than any granted before their attempt began. On
+/// durable masters this does not depend on clocks.
 fn disordered_tokens(held: &[Held]) -> Vec<String> {
     let mut with_token: Vec<(&Held, u64)> =
         held.iter().filter_map(|held| Some((held, held.token?))).collect();

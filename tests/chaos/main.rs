@@ -1,21 +1,22 @@
-//! Real masters, real clients in processes of their own, and a nemesis that breaks both by a seed.
+//! Chaos tests: a nemesis injects seeded faults into real masters and client processes.
 //!
-//! `cargo test --test chaos` runs two minutes of it; `CHAOS_SECONDS=` sets how long and `SEED=` what
-//! happens. After each round of faults everything comes to rest, and then this must hold:
+//! `cargo test --test chaos` runs for two minutes. `CHAOS_SECONDS` sets the duration and `SEED`
+//! selects the faults. After each round, the system settles and these invariants are checked:
 //!
 //! 1. No two tasks believed at the same time that they held one lock, unless a clock jumped forward.
-//! 2. A client whose release was confirmed was alone from its grant to its release, with the same exception.
-//! 3. A lost lock stays lost, and its listeners are told.
+//! 2. A client whose release was confirmed was the only holder since its grant (same exception).
+//! 3. A lost lock stays lost, and its listeners are notified.
 //! 4. Every acquisition ends, every client gets every lock, and every node votes again, each within 15 s.
-//! 5. 2 s later no key is left, except for those of killed clients, which go with their ttl.
-//! 6. No call takes 3 s more than its limit, and no client ends by itself.
+//! 5. 2 s later no key is left, except for those of killed clients, which expire with their TTL.
+//! 6. No call takes 3 s more than its limit, and no client exits unexpectedly.
 //!
-//! One round of three breaks assumptions; then two holders are counted and are no failure.
+//! One round in three breaks assumptions. Overlapping holders caused by that are counted but do not
+//! fail the run.
 //!
 //! That is the safety scenario. The [`availability`] scenario follows it and runs about half as long.
 //! `CHAOS_SCENARIO=safety` or `CHAOS_SCENARIO=availability` runs one of them for all of `CHAOS_SECONDS`.
 //!
-//! This program is also each of the client processes, and the one that clears up after it.
+//! The same executable also runs as the client processes and the cleanup process.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -29,7 +30,7 @@
     clippy::as_conversions,
     clippy::cast_precision_loss,
     clippy::wildcard_enum_match_arm,
-    reason = "a program that tests may panic, and says what it does"
+    reason = "tests may panic and print progress"
 )]
 
 #[cfg(target_os = "linux")]
@@ -104,7 +105,7 @@ fn run_scenarios(settings: settings::Settings) -> ExitCode {
     }
 }
 
-/// Processes are told apart, stamped and frozen by what Linux has for that.
+/// Process identification, timestamps and pausing use Linux-specific interfaces.
 #[cfg(not(target_os = "linux"))]
 fn main() -> ExitCode {
     println!("chaos: runs on Linux only");

@@ -1,4 +1,4 @@
-//! Carries out the faults of a round, all targets at the same time, and heals them.
+//! Injects a round's faults into all targets concurrently, and heals them.
 
 use std::{sync::Mutex, thread, time::Duration};
 
@@ -11,10 +11,10 @@ use crate::{
     support::Proxy,
 };
 
-/// All that faults are done to.
+/// All fault targets.
 pub(crate) struct World {
     pub(crate) clients: Vec<Slot>,
-    /// By side and master.
+    /// Indexed by side, then by master.
     pub(crate) links: Vec<Vec<Proxy>>,
     pub(crate) masters: Masters,
 }
@@ -34,7 +34,7 @@ impl World {
         links.iter().map(join).collect()
     }
 
-    /// Carries out a round, and returns what was done and when.
+    /// Runs a round and returns the applied actions.
     pub(crate) fn suffer(&self, round: &Round) -> Vec<Done> {
         let journal = Mutex::new(Vec::new());
         let began = clock::now();
@@ -75,7 +75,7 @@ impl World {
         self.masters.wait_until_all_answer();
     }
 
-    /// The end of all faults.
+    /// Ends all faults.
     pub(crate) fn heal(&self) {
         self.heal_masters();
         for link in self.links.iter().flatten() {
@@ -94,7 +94,7 @@ fn switch(link: &Proxy, action: Action) {
         Action::DropRequests => link.drop_requests(),
         Action::Silence => link.hold(),
         Action::HalfOpen => {
-            // For a moment requests come in that are not passed on.
+            // Briefly buffers requests, so that some are in flight when the connection closes.
             link.hold_requests();
             thread::sleep(Duration::from_millis(20));
             link.orphan();

@@ -1,5 +1,5 @@
-//! Whose containers, processes and folders these are, so that those of a run that was killed can be
-//! told from those of one that goes on beside us.
+//! Tracks which run owns each container, process and directory, so that cleanup after a killed run
+//! does not affect concurrent runs.
 
 use std::{
     env, fs, io,
@@ -15,44 +15,44 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::{clock, masters::docker};
 
-/// On every container: which run it is of.
+/// The container label that identifies the run.
 pub(crate) const LABEL: &str = "quorumlock.chaos";
-/// On every container: among whose processes that run is to be looked for.
+/// The container label that identifies the run's host and PID namespace.
 pub(crate) const HOST_LABEL: &str = "quorumlock.chaos.host";
 
-/// In the folder of a run: its processes, and that a person may want to look at it.
+/// Files in the run directory: the process list, and a flag that preserves the directory.
 const PROCESSES: &str = "processes";
 const KEPT: &str = "kept";
 
 /// One run of the suite.
 #[derive(Debug)]
 pub(crate) struct Run {
-    /// Its process, when that started, and chance.
+    /// The process ID, its start time and a random suffix.
     pub(crate) id: String,
     pub(crate) dir: PathBuf,
     watcher: Child,
 }
 
 impl Run {
-    /// Clears up after runs that were killed, and begins one.
+    /// Cleans up after killed runs and starts a new run.
     pub(crate) fn begin() -> Self {
         sweep();
         let pid = process::id();
         let id = format!("{pid}-{}-{:04x}", started(pid).unwrap(), rand::random::<u16>());
         let dir = runs().join(&id);
         fs::create_dir_all(&dir).expect("a folder for the run");
-        // Should we be killed, its standard input ends. In a group of its own, so that what is sent to
-        // ours from a terminal leaves it alone.
+        // The watcher's stdin closes if this process is killed. A separate process group shields it
+        // from terminal signals.
         let watcher = Command::new(env::current_exe().expect("this program"))
             .args(["clear-up", &id])
             .stdin(Stdio::piped())
             .process_group(0)
             .spawn()
-            .expect("this program again");
+            .expect("cannot start the cleanup process");
         Self { id, dir, watcher }
     }
 
-    /// Leaves the folder to a person.
+    /// Preserves the run directory for debugging.
     pub(crate) fn keep(&self) {
         fs::write(self.dir.join(KEPT), "").expect("the folder of the run");
     }
@@ -73,7 +73,7 @@ impl Drop for Run {
     }
 }
 
-/// Notes a process of a run, so that it is found if we are killed.
+/// Records a child process, so that it can be cleaned up if the run is killed.
 pub(crate) fn note(dir: &Path, pid: u32) {
     use io::Write as _;
     let Some(started) = started(pid) else { return };
@@ -81,7 +81,7 @@ pub(crate) fn note(dir: &Path, pid: u32) {
     writeln!(file.expect("the folder of the run"), "{pid} {started}").expect("a line");
 }
 
-/// Waits until the run has ended in whatever way, and clears up after it.
+/// Waits for the run to exit, then cleans up.
 pub(crate) fn clear_up_after(run: &str) -> ExitCode {
     io::copy(&mut io::stdin(), &mut io::sink()).ok();
     let patience = clock::now() + Duration::from_secs(10);
@@ -92,7 +92,7 @@ pub(crate) fn clear_up_after(run: &str) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Removes what is left of runs that are over.
+/// Removes the leftovers of finished runs.
 fn sweep() {
     for entry in fs::read_dir(runs()).into_iter().flatten().flatten() {
         let (dir, name) = (entry.path(), entry.file_name());
@@ -114,12 +114,12 @@ fn sweep() {
     docker::sweep(&host(), is_alive);
 }
 
-/// Folders of runs. Shared by all runs of this working copy.
+/// Returns the parent directory of all runs in this working copy.
 fn runs() -> PathBuf {
     Path::new(env!("CARGO_TARGET_TMPDIR")).join("chaos")
 }
 
-/// The machine, since its last start, and the part of its processes that we see.
+/// Identifies the current boot and PID namespace.
 pub(crate) fn host() -> String {
     let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
     let part = fs::read_link("/proc/self/ns/pid").unwrap_or_default();
@@ -132,11 +132,11 @@ fn is_alive(run: &str) -> bool {
     pid.and_then(started).is_some_and(|since| parts.next() == Some(&since.to_string()))
 }
 
-/// When a process started, in ticks since the machine did; `None` if it has ended.
+/// Returns a process's start time in ticks since boot, or `None` if it has exited.
 fn started(pid: u32) -> Option<u64> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     let (_, fields) = stat.rsplit_once(')')?;
     let fields: Vec<&str> = fields.split_whitespace().collect();
-    // The state comes first here, third in the file; when it started is the 22nd there.
+    // `fields` starts at the state, which is field 3 of the file. The start time is field 22.
     if matches!(*fields.first()?, "Z" | "X") { None } else { fields.get(19)?.parse().ok() }
 }

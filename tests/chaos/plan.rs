@@ -1,4 +1,4 @@
-//! What is to happen when: a value that follows from the seed.
+//! The fault schedule, derived from the seed.
 
 use std::collections::BTreeMap;
 
@@ -9,24 +9,24 @@ use crate::{
     fault::{Action, Kind, Target},
 };
 
-/// How many seconds of faults a round has, at about.
+/// The approximate duration of a round's faults.
 const ROUND_S: u64 = 20;
-/// What a round needs besides: the masters and the clients come to rest.
+/// The time for masters and clients to settle after a round.
 const REST_S: u64 = 4;
-/// Between the end of a fault and the next on the same target.
+/// The minimum gap between faults on one target.
 const GAP_MS: u64 = 200;
-/// How often another place is tried for a fault that does not fit.
+/// The number of attempts to fit a fault into a round.
 const TRIES: usize = 40;
 
-/// Faults for a time, after which all is healed and looked at.
+/// A period of faults, followed by recovery and checks.
 #[derive(Clone, Debug)]
 pub(crate) struct Round {
-    /// Whether faults may break what mutual exclusion rests on.
+    /// Whether faults may break the assumptions of mutual exclusion.
     pub(crate) breaks_assumptions: bool,
-    /// Whether clients are killed, which leaves their keys to the ttl.
+    /// Whether clients are killed, leaving their keys to expire.
     pub(crate) kills_clients: bool,
     pub(crate) lasts_ms: u64,
-    /// For each target what is done to it, in order of time, in milliseconds from the beginning.
+    /// Each target's steps in chronological order, timed from the start of the round.
     pub(crate) tracks: BTreeMap<Target, Vec<Step>>,
 }
 
@@ -34,11 +34,11 @@ pub(crate) struct Round {
 pub(crate) struct Step {
     pub(crate) at_ms: u64,
     pub(crate) action: Action,
-    /// Of the fault that begins with this step.
+    /// The kind of fault that this step starts, if any.
     pub(crate) kind: Option<Kind>,
 }
 
-/// What the masters allow for.
+/// The capabilities of the masters.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Terms {
     pub(crate) has_clocks: bool,
@@ -51,7 +51,7 @@ impl Terms {
     }
 }
 
-/// The rounds of a run of so many seconds.
+/// Plans the rounds for a run of the given duration.
 pub(crate) fn rounds(seed: u64, seconds: u64, terms: Terms) -> Vec<Round> {
     let count = (seconds / (ROUND_S + REST_S)).max(1);
     let lasts_ms = (seconds * 1_000 / count).saturating_sub(REST_S * 1_000).max(2_000);
@@ -67,9 +67,9 @@ pub(crate) fn rounds(seed: u64, seconds: u64, terms: Terms) -> Vec<Round> {
 struct Planner {
     rng: StdRng,
     terms: Terms,
-    /// Kinds to come, so that each comes about as often as the others.
+    /// Upcoming fault kinds. Drawing from a deck keeps their frequencies even.
     deck: Vec<Kind>,
-    /// Kinds that no round has had yet: they come first.
+    /// Kinds that have not occurred yet, which take priority.
     unused: Vec<Kind>,
 }
 
@@ -81,7 +81,7 @@ impl Planner {
             lasts_ms,
             tracks: BTreeMap::new(),
         };
-        // Somewhat more than one in a second. Not all are allowed, and not all that are find a place.
+        // Slightly more than one per second, because some faults are disallowed or do not fit.
         let wanted = usize::try_from(lasts_ms / 800).unwrap();
         let mut placed = 0;
         for _ in 0..wanted * 5 {
@@ -98,11 +98,11 @@ impl Planner {
     }
 
     fn draw(&mut self, round: &Round) -> Kind {
-        // What breaks assumptions comes in few rounds, and then often.
+        // Few rounds may break assumptions, so those rounds do it often.
         if round.breaks_assumptions && self.rng.random_ratio(1, 2) {
             let mut breaking = self.terms.kinds();
             breaking.retain(|kind| breaks(kind.onset(99)));
-            // Those first that have not been there yet; then what lets others in at once.
+            // Prefers unused kinds, then those that immediately allow a second holder.
             if let Some(kind) = breaking.iter().find(|kind| self.unused.contains(kind)) {
                 return *kind;
             }
@@ -120,7 +120,7 @@ impl Planner {
         self.deck.pop().unwrap()
     }
 
-    /// Finds a time and targets that are free then.
+    /// Schedules the fault at a time when its targets are free.
     fn place(&mut self, kind: Kind, round: &mut Round) -> bool {
         let rng = &mut self.rng;
         for _ in 0..TRIES {
@@ -149,14 +149,14 @@ impl Planner {
 impl Round {
     fn allows(&self, kind: Kind) -> bool {
         let is_breaking = breaks(kind.onset(99));
-        // What keeps everybody out would keep out those as well who are to get in wrongly.
+        // A fault that blocks all acquisitions would also hide the expected overlapping holders.
         let fits =
             if self.breaks_assumptions { is_breaking || !kind.keeps_out() } else { !is_breaking };
         fits && (self.kills_clients || kind != Kind::KillClient)
     }
 
-    /// Whether nothing is done to the target in that time: steps come in pairs, but for those that are
-    /// over at once.
+    /// Returns whether the target has no fault in this interval. Steps come in pairs, except for
+    /// instantaneous faults.
     fn is_free(&self, target: Target, from: u64, until: u64) -> bool {
         let Some(track) = self.tracks.get(&target) else { return true };
         let mut steps = track.iter().peekable();

@@ -1,4 +1,4 @@
-//! What a run prints.
+//! Prints the results of a run.
 
 use std::{collections::BTreeMap, fmt::Write as _};
 
@@ -7,7 +7,7 @@ use crate::{
     judge::{Counts, Verdict},
 };
 
-/// What all rounds came to.
+/// Totals across all rounds.
 #[derive(Debug, Default)]
 pub(crate) struct Totals {
     pub(crate) rounds: usize,
@@ -30,7 +30,7 @@ impl Totals {
         }
     }
 
-    /// How often each kind of fault came: some hit several targets at the same time.
+    /// Counts faults by kind. A fault with several targets counts once.
     pub(crate) fn faults(&self) -> BTreeMap<Kind, usize> {
         self.hits.iter().map(|(kind, hits)| (*kind, hits / kind.hits())).collect()
     }

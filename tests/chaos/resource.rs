@@ -1,7 +1,7 @@
-//! What the locks are there for: a resource that believes every writer, and one that asks for tokens.
+//! The protected resources, each modelled with and without fencing.
 //!
-//! A line of a client is a command, and a line answers it:
-//! `read R` the version of resource R; `write R VERSION TOKEN` the next one, for who has read VERSION.
+//! The protocol is line-based. `read R` returns the version of resource R, and `write R VERSION
+//! TOKEN` writes the successor of the version that the client read.
 
 use std::{
     collections::BTreeMap,
@@ -17,7 +17,7 @@ struct State {
     largest_token: u64,
 }
 
-/// Serves the resources for as long as the program runs. Returns where.
+/// Starts the resource server and returns its address.
 pub(crate) fn serve() -> SocketAddr {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
     let addr = listener.local_addr().expect("an address");
@@ -52,8 +52,8 @@ fn serve_one(stream: &TcpStream, states: &Mutex<BTreeMap<usize, State>>) -> Opti
     Some(())
 }
 
-/// What both resources make of a write: whether it undid one that it had not read, and whether it was
-/// refused for its token.
+/// Applies a write. The reply states whether it overwrote an unread write, and whether fencing
+/// rejected it.
 fn write(state: &mut State, read: u64, token: Option<u64>) -> String {
     let harmed = state.version != read;
     state.version = read + 1;

@@ -1,4 +1,4 @@
-//! A run: rounds of faults, after each of which all comes to rest and is looked at.
+//! The safety scenario: rounds of faults, each followed by recovery and checks.
 
 use std::{fmt::Write as _, fs, process::ExitCode, sync::Arc, time::Duration};
 
@@ -19,11 +19,11 @@ use crate::{
     worker::{OWN, PROGRESS_WITHIN},
 };
 
-/// From so many seconds on, every kind of fault has to have been there.
+/// Runs of at least this duration must include every kind of fault.
 const SECONDS_FOR_ALL: u64 = 100;
-/// How long the clients may take to come to rest: an acquisition that is under way, and one of each.
+/// The time limit for clients to finish their current acquisition and acquire each lock once more.
 const RESTS_WITHIN: Duration = PROGRESS_WITHIN.saturating_mul(3);
-/// How soon nothing is left of clients that live.
+/// The time limit for live clients' keys to be removed.
 const CLEAN_WITHIN: Duration = Duration::from_secs(2);
 /// How many violations are printed.
 const PRINTED: usize = 10;
@@ -77,7 +77,7 @@ pub(crate) fn main(settings: Settings) -> ExitCode {
         let missing = terms.kinds().into_iter().filter(|kind| !faults.contains_key(kind));
         let missing: Vec<_> = missing.collect();
         if seconds >= SECONDS_FOR_ALL && !missing.is_empty() {
-            totals.violations.push(format!("faults that did not come: {missing:?}"));
+            totals.violations.push(format!("faults never injected: {missing:?}"));
         }
     }
     println!("\n{}", totals.print());
@@ -96,7 +96,7 @@ pub(crate) fn main(settings: Settings) -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// One round: faults, rest, and what came of it.
+/// Injects one round of faults, waits for recovery and checks the outcome.
 fn play(
     world: &World,
     round: &Round,
@@ -124,10 +124,10 @@ fn play(
     (verdict, done, left)
 }
 
-/// What is left on the masters when nobody holds anything, after as long as it may take.
+/// Returns the keys that remain after all locks are released and the cleanup time has passed.
 ///
-/// What clients leave that were killed goes with its ttl. Locks that only one task takes tell whose they
-/// are; of the others nobody knows.
+/// Keys of killed clients may remain for their TTL. Only private locks can be attributed to a
+/// client by name.
 fn residue(world: &World, were_killed: bool) -> Vec<String> {
     let began = clock::now();
     let dead: Vec<String> =
@@ -139,7 +139,7 @@ fn residue(world: &World, were_killed: bool) -> Vec<String> {
     let patience = |lock: &str| match (of_the_dead(lock), lock.starts_with(OWN) || !were_killed) {
         (true, _) => Duration::MAX,
         (false, true) => CLEAN_WITHIN,
-        // By the clocks of the masters, which may have been set back.
+        // Expiry follows the masters' clocks, which may have been set back.
         (false, false) => {
             TTL_MAX + Duration::from_millis(JUMP_MAX_MS.unsigned_abs()) + CLEAN_WITHIN
         }
@@ -156,7 +156,7 @@ fn residue(world: &World, were_killed: bool) -> Vec<String> {
     }
 }
 
-/// The clients end by themselves, and nothing is left of them.
+/// Checks that the clients exit cleanly and leave no keys.
 fn end(world: &World) -> Vec<String> {
     let patience = clock::now() + Duration::from_secs(10);
     world.clients.iter().for_each(|client| client.command("end"));
@@ -168,7 +168,7 @@ fn end(world: &World) -> Vec<String> {
     violations
 }
 
-/// For whoever looks into a run that failed.
+/// Saves the round's details for debugging.
 fn write_down(run: &Run, number: usize, round: &Round, done: &[Done], verdict: &Verdict) {
     let mut text = format!("{round:#?}\n");
     for done in done {

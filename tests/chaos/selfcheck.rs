@@ -1,4 +1,4 @@
-//! What the judge finds and what it lets pass, before it is believed. Takes no time.
+//! Quick self-tests for the checker and the planner.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -11,20 +11,20 @@ use crate::{
     plan::{Terms, rounds},
 };
 
-/// Panics if the judge is blind, or the plan is not what it should be.
+/// Runs all self-tests, and panics on failure.
 pub(crate) fn all() {
     two_holders_are_found();
     a_clock_that_jumped_excuses_two_holders_until_the_next_renewal();
-    what_a_master_forgot_excuses_nobody();
-    whoever_has_its_release_confirmed_was_alone();
+    data_loss_does_not_excuse_two_holders();
+    confirmed_release_implies_exclusive_hold();
     a_death_ends_a_hold();
     a_pause_excuses_a_slow_call();
-    a_wait_while_all_is_well_is_found();
+    long_wait_without_faults_is_detected();
     tokens_out_of_order_are_found();
     a_plan_follows_from_its_seed_and_has_all_kinds();
 }
 
-/// What a client wrote, in milliseconds: `at what`, by one task.
+/// Parses a single task's log from `<time> <event>` lines.
 fn seen(client: usize, lines: &[&str]) -> Seen {
     let event = |line: &&str| -> Event {
         let ms = |word: &str| {
@@ -66,7 +66,7 @@ fn two_holders_are_found() {
     check(&[seen(0, &FIRST), seen(1, &later)], &[], 0, 0);
 }
 
-/// The first one was told at 300 ms of a round that began at 250 ms.
+/// At 300 ms, the first holder observed a renewal that began at 250 ms.
 fn a_clock_that_jumped_excuses_two_holders_until_the_next_renewal() {
     let both = [seen(0, &FIRST), seen(1, &SECOND)];
     let jump = |at, ms| [done(Target::Clock(2), Action::Jump(ms), at)];
@@ -77,20 +77,20 @@ fn a_clock_that_jumped_excuses_two_holders_until_the_next_renewal() {
     check(&both, &jump(260, -1_000), 1, 0);
 }
 
-fn what_a_master_forgot_excuses_nobody() {
+fn data_loss_does_not_excuse_two_holders() {
     let both = [seen(0, &FIRST), seen(1, &SECOND)];
     for action in [Action::Wipe, Action::Flush, Action::Kill] {
         check(&both, &[done(Target::Master(2), action, 260)], 1, 0);
     }
 }
 
-fn whoever_has_its_release_confirmed_was_alone() {
+fn confirmed_release_implies_exclusive_hold() {
     let first: Vec<&str> = FIRST.into_iter().chain(["510ms confirmed"]).collect();
     let jumped = [done(Target::Clock(2), Action::Jump(1_000), 260)];
     check(&[seen(0, &first), seen(1, &SECOND)], &jumped, 0, 2);
-    // Two violations: two holders, and a confirmation that is not true.
+    // Two violations: overlapping holders and a wrongly confirmed release.
     check(&[seen(0, &first), seen(1, &SECOND)], &[], 2, 0);
-    // Its attempt began before: it was there first.
+    // This attempt began earlier, so it may have held the lock first.
     let earlier = ["80ms try 0 false", "350ms granted 0 80ms 840ms -", "400ms releasing"];
     check(&[seen(0, &first), seen(1, &earlier)], &jumped, 0, 1);
 }
@@ -114,7 +114,7 @@ fn a_pause_excuses_a_slow_call() {
     check(&slow, &pause(2, 500), 1, 0);
 }
 
-fn a_wait_while_all_is_well_is_found() {
+fn long_wait_without_faults_is_detected() {
     let lines = ["1000ms try 0 false", "20000ms refused true"];
     let judged_at =
         |well| judge(&[seen(0, &lines)], &[], Persistence::Durable, well).violations.len();
@@ -134,7 +134,7 @@ fn tokens_out_of_order_are_found() {
     check(&holds(1, 2), &[], 0, 0);
     check(&holds(2, 1), &[], 1, 0);
     check(&holds(2, 2), &[], 1, 0);
-    // A majority has to have forgotten.
+    // Only data loss on a majority excuses the violation.
     let wiped =
         |n: usize| (0..n).map(|m| done(Target::Master(m), Action::Wipe, 5)).collect::<Vec<_>>();
     check(&holds(2, 1), &wiped(2), 1, 0);

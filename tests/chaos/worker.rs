@@ -1,4 +1,4 @@
-//! A client process: tasks that take locks, hold them, write to a resource, and note what they see.
+//! A client process whose tasks acquire locks, write to resources and log their observations.
 
 use std::{
     env,
@@ -24,36 +24,35 @@ use crate::{
     event::{Event, TTL_MAX, What},
 };
 
-/// In the environment of the client processes that are the first of the fleet.
+/// An environment variable set for the clients that bootstrap the fleet.
 pub(crate) const NEW_FLEET: &str = "CHAOS_NEW_FLEET";
 
 /// Tasks of one process, which share a `Redlock`.
 const TASKS: usize = 3;
-/// What they lock and write to.
+/// The number of shared resources.
 pub(crate) const RESOURCES: usize = 5;
-/// One of them is mostly held for long, and renewed, while others look in: what happens to a holder whose
-/// keys are gone shows there.
+/// This resource is mostly held across renewals while other tasks contend for it, which exercises
+/// holders that lose their keys.
 const CAMP: usize = RESOURCES - 1;
-/// When all is well, how long an acquisition may wait, whatever had happened before.
+/// The time limit for an acquisition after all faults have ended.
 ///
-/// A key of a client that died lives for its ttl, longer by what the clock was set back meanwhile, and
-/// is waited for a quarter longer than is left of it; an unheard release costs 2.5 s; and all clients
-/// want all locks.
+/// It covers a dead client's TTL plus backward clock jumps, a further quarter for retry delay, 2.5
+/// s for a missed release notification, and contention from all clients.
 pub(crate) const PROGRESS_WITHIN: Duration = Duration::from_secs(15);
-/// How soon the nodes have to vote again, and to be rid of what they were owed.
+/// The time limit for all nodes to vote again and complete their pending releases.
 const RECOVERED_WITHIN: Duration = Duration::from_secs(15);
-/// How much longer than promised a call may take on a busy machine.
+/// Slack on time limits, for busy machines.
 const A_LITTLE: Duration = Duration::from_secs(3);
-/// What locks begin with that only one task takes; its client's number follows.
+/// The name prefix of private locks, which only one task uses. The client ID follows it.
 pub(crate) const OWN: &str = "own-";
 const OWN_TTL: Duration = Duration::from_secs(5);
-/// Between two looks of a holder.
+/// The interval between a holder's validity checks.
 const LOOK: Duration = Duration::from_millis(25);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     Go,
-    /// End what was begun, take each lock once more, and rest.
+    /// Finish the current operation, acquire each lock once more, then idle.
     Rest(u64),
     End,
 }
@@ -82,20 +81,21 @@ pub(crate) fn main(client: &str, seed: &str, urls: &str, resource: &str, log: &s
     let log = File::options().create(true).append(true).open(log).unwrap();
     let (set_phase, phase) = watch::channel(Phase::Go);
     thread::spawn(move || obey(&set_phase));
-    // Two threads: what goes wrong only between two of them is to be seen.
+    // Two threads, to expose races.
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
     runtime.unwrap().block_on(async {
         let urls: Vec<&str> = urls.split(',').collect();
         let redlock = loop {
-            // Each client reaches the masters by addresses of its own, but they are the same.
+            // Clients reach the same masters through different proxies, so the nodes need explicit
+            // names.
             let nodes = urls.iter().enumerate().map(|(place, url)| (format!("n{place}"), url));
             let builder = Redlock::builder().named_nodes(nodes).max_ttl(OWN_TTL).ttl(OWN_TTL);
             let is_first = env::var_os(NEW_FLEET).is_some();
             let builder = if is_first { builder.new_fleet() } else { builder };
             match builder.connect().await {
                 Ok(redlock) => break redlock,
-                // Masters that are down; they come back.
+                // Masters may be down temporarily.
                 Err(error) => eprintln!("(connecting) {error}"),
             }
         };
@@ -107,7 +107,7 @@ pub(crate) fn main(client: &str, seed: &str, urls: &str, resource: &str, log: &s
     ExitCode::SUCCESS
 }
 
-/// Reads commands from the nemesis. Without it there is nothing to live for.
+/// Reads commands from the nemesis, and exits when stdin closes.
 fn obey(phase: &watch::Sender<Phase>) {
     for line in io::stdin().lines().map_while(Result::ok) {
         let next = match line.split_once(' ') {
@@ -163,7 +163,7 @@ impl Life {
         say("ended");
     }
 
-    /// All is well by now: every node votes, and none is owed anything.
+    /// Checks that every node votes and has no pending releases.
     async fn check_recovered(&self) {
         let started = now();
         loop {
@@ -183,7 +183,7 @@ impl Life {
 
     fn note(&self, task: usize, at: Duration, what: What) {
         let line = format!("{}\n", Event { at, task, what });
-        // In one piece: nothing of it is kept back when the process is killed.
+        // A single unbuffered write, so that a kill loses nothing.
         (&self.log).write_all(line.as_bytes()).expect("the log");
     }
 
@@ -192,14 +192,14 @@ impl Life {
     }
 }
 
-/// How a lock is taken and given back.
+/// The parameters of one acquire-release cycle.
 #[derive(Debug)]
 struct Operation {
     resource: usize,
     ttl: Duration,
     wait: Duration,
     is_renewed: bool,
-    /// The caller gives up after so long.
+    /// The caller cancels the acquire after this time.
     patience: Option<Duration>,
     hold: Duration,
     extends: bool,
@@ -211,12 +211,12 @@ struct Operation {
 enum End {
     Release,
     Drop,
-    /// It is not waited for the answer.
+    /// The release future is dropped after this time.
     AbandonedRelease(Duration),
 }
 
 impl Operation {
-    /// What a task does next. The last of each client is the one that stays for long.
+    /// Picks a task's next operation. Each client's last task performs the long holds.
     fn next(rng: &mut StdRng, task: usize) -> Self {
         let operation = Self::random(rng);
         let ms = Duration::from_millis;
@@ -267,7 +267,7 @@ impl Operation {
         }
     }
 
-    /// When all is well: this lock, once more.
+    /// Returns the final acquisition of a resource, made after the faults have ended.
     fn last(resource: usize) -> Self {
         Self {
             resource,
@@ -287,7 +287,7 @@ impl Operation {
         if self.is_renewed { options } else { options.without_renewal() }
     }
 
-    /// The default of the library.
+    /// Returns the library's default node timeout.
     fn node_timeout(&self) -> Duration {
         (self.ttl / 10).min(Duration::from_millis(200))
     }
@@ -310,14 +310,14 @@ impl Task {
                     sleep(Duration::from_millis(pause)).await;
                 }
                 Phase::Rest(round) if round > rested => {
-                    // Each begins elsewhere, so that not all want the same.
+                    // Tasks start at different resources to reduce contention.
                     for place in 0..RESOURCES {
                         self.operate(&Operation::last((place + self.number) % RESOURCES)).await;
                     }
                     rested = round;
-                    self.life.resting.send(round).expect("somebody counts");
+                    self.life.resting.send(round).expect("the receiver is alive");
                 }
-                Phase::Rest(_) => self.phase.changed().await.expect("the process goes on"),
+                Phase::Rest(_) => self.phase.changed().await.expect("the sender is alive"),
                 Phase::End => return,
             }
         }
@@ -334,12 +334,12 @@ impl Task {
     async fn operate(&mut self, operation: &Operation) {
         let Some(mut guard) = self.acquire(operation).await else { return };
         let at = now();
-        // Read after the clock: so the end is rather too early than too late.
+        // `remaining` is read after the clock, so `until` errs on the early side.
         let until = at + guard.remaining();
         let drift = operation.ttl / 100 + Duration::from_millis(2);
         let began = until.saturating_sub(operation.ttl.saturating_sub(drift));
         let Operation { resource, .. } = *operation;
-        // The resource and the judge ask for it.
+        // Both the resource and the checker need the token.
         let token = Some(guard.token().get());
         self.life.note(self.number, at, What::Granted { resource, began, until, token });
         let version = self.ask(&format!("read {resource}")).await;
@@ -348,13 +348,13 @@ impl Task {
             let limit = operation.node_timeout();
             if let Err(error) = self.within(limit, extending).await {
                 if error.is_lost() && !guard.remaining().is_zero() {
-                    self.violation(&format!("lost what is still valid: {error}"));
+                    self.violation(&format!("lost a lock whose guard is still valid: {error}"));
                 }
             }
         }
         if self.hold(&guard, operation.hold / 2).await {
             if let Some(version) = version {
-                // It puts together what it is to write, and does not look again.
+                // Simulates preparing the write without rechecking the lock.
                 let preparing = self.rng.random_range(0..=30);
                 sleep(Duration::from_millis(preparing)).await;
                 self.write(operation, &version, token).await;
@@ -363,8 +363,8 @@ impl Task {
         self.give_back(guard, operation).await;
     }
 
-    /// Takes a lock that nobody else wants, in ways that leave the library something to clear up. Its
-    /// keys would live for long; by its name they are seen to be of a client that lives, or not.
+    /// Uses a private lock in ways that require background cleanup. The TTL is long, and the name
+    /// identifies the client, so leaked keys can be detected.
     async fn litter(&mut self) {
         let name = format!("{OWN}{}-{}", self.life.client, self.number);
         let ms = |ms| Duration::from_millis(ms);
@@ -395,7 +395,7 @@ impl Task {
         let name = format!("r{resource}");
         let life = Arc::clone(&self.life);
         let acquiring = life.redlock.acquire_fenced_with(&name, operation.options());
-        // Where somebody was in the way, one node is asked first and then the others.
+        // Allows for probing one node before the others under contention.
         let limit = operation.wait + 2 * operation.node_timeout();
         let acquiring = self.within(limit, acquiring);
         let acquired = match operation.patience {
@@ -416,7 +416,7 @@ impl Task {
         None
     }
 
-    /// Holds for so long, and looks every now and then. Whether the lock is valid at the end.
+    /// Holds the lock for `span`, checking it periodically. Returns whether it is still valid.
     async fn hold(&mut self, guard: &LockGuard, span: Duration) -> bool {
         let end = now() + span;
         loop {
@@ -428,7 +428,7 @@ impl Task {
             }
             self.life.note(self.number, at, What::Valid { until: at + remaining });
             let left = end.saturating_sub(now());
-            // When all is to come to rest, nobody holds on.
+            // Stops holding when the round ends.
             if left.is_zero() || !matches!(*self.phase.borrow(), Phase::Go) {
                 return true;
             }
@@ -436,20 +436,20 @@ impl Task {
         }
     }
 
-    /// Lost is for ever, and whoever only listens is told.
+    /// Checks that a loss is permanent and that listeners are notified.
     async fn check_lost(&self, guard: &LockGuard) -> bool {
         let told = timeout(A_LITTLE, guard.lost_token().cancelled()).await;
         if told.is_err() {
-            self.violation("not told of a loss");
+            self.violation("not notified of a loss");
         }
         sleep(Duration::from_millis(2)).await;
         if !guard.remaining().is_zero() || !guard.is_lost() {
-            self.violation("has a lost lock back");
+            self.violation("regained a lost lock");
         }
         false
     }
 
-    /// What a careful holder does: it looks, and then writes. In between any time may pass.
+    /// Writes after a validity check. An arbitrary delay can separate the two.
     async fn write(&mut self, operation: &Operation, version: &str, token: Option<u64>) {
         let token = token.map_or("-".to_owned(), |token| token.to_string());
         let Operation { resource, .. } = operation;
@@ -487,8 +487,7 @@ impl Task {
         self.note(if confirmed { What::Confirmed } else { What::Unconfirmed });
     }
 
-    /// Notes a call that takes longer than promised. A process that stood still has an excuse, of which
-    /// it does not know.
+    /// Logs a call that exceeds its limit. The checker accounts for process pauses later.
     async fn within<T>(&self, limit: Duration, call: impl Future<Output = T>) -> T {
         let from = now();
         let result = call.await;
@@ -498,7 +497,7 @@ impl Task {
         result
     }
 
-    /// A line to the resource, and its answer; `None` if it does not come.
+    /// Sends a command to the resource server and returns the reply, if any.
     async fn ask(&mut self, line: &str) -> Option<String> {
         if self.connection.is_none() {
             let stream = TcpStream::connect(&self.life.resource).await.ok()?;

@@ -1,7 +1,6 @@
-//! What happens when an assumption of the lock's safety is broken: two hold one lock, and it shows.
+//! Breaking a safety assumption produces two holders, and the simulation detects them.
 //!
-//! A simulation in which nothing ever goes wrong proves nothing. So here are the violations that the
-//! textbooks have, each beside the same run without its cause.
+//! These textbook violations show that the checks can fail. Control runs omit the cause.
 
 use std::time::Duration;
 
@@ -15,14 +14,13 @@ use quorumlock::{
 use tokio::time::sleep;
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
-/// The ttl of all locks here.
 const TTL: Duration = Duration::from_secs(10);
 const KEY: &str = "quorumlock:lock:r";
-/// The node on which something happens.
+/// The node that faults are injected into.
 const N1: usize = 1;
 
 async fn connect(client: &SimClient) -> Redlock {
-    // A renewal would set a key again that a node lost, and hide what a bare quorum comes to.
+    // A renewal would repair the lost key and hide the weakness of a bare quorum.
     let builder = Redlock::builder()
         .new_fleet()
         .without_quarantine()
@@ -32,7 +30,7 @@ async fn connect(client: &SimClient) -> Redlock {
     builder.connect().await.unwrap()
 }
 
-/// Three masters, a lock, and a second client that will try for it.
+/// Three masters, a held lock and a competing client.
 struct Scene {
     cluster: SimCluster,
     clients: [SimClient; 2],
@@ -46,7 +44,7 @@ impl Scene {
         Self::new(|cluster| cluster.crash(2)).await
     }
 
-    /// All three granted.
+    /// All three nodes granted the lock.
     async fn all_granted() -> Self {
         Self::new(|_| {}).await
     }
@@ -65,12 +63,12 @@ impl Scene {
         Self { cluster, clients, first, held_since }
     }
 
-    /// The second client tries. What it got, if it got it.
+    /// Tries to acquire the lock as the second client.
     async fn second(&self) -> Option<LockGuard> {
         connect(&self.clients[1]).await.try_acquire("r").await.ok()
     }
 
-    /// How many pairs of holders there are once the second has tried.
+    /// Counts the pairs of overlapping holders after the second client's attempt.
     async fn double_holders(&self) -> usize {
         let Some(second) = self.second().await else { return 0 };
         let now = self.cluster.now();
@@ -97,7 +95,7 @@ async fn without_a_fault_a_bare_quorum_is_enough() {
     assert_eq!(scene.broken(), []);
 }
 
-/// What breaks an assumption on n1, and what that is written down as.
+/// A fault that breaks an assumption on n1, and the label that the simulator records for it.
 type Fault = (fn(&SimCluster), &'static str);
 
 const FAULTS: [Fault; 5] = [
@@ -115,7 +113,7 @@ const FAULTS: [Fault; 5] = [
 ];
 
 #[tokio::test(start_paused = true)]
-async fn each_broken_assumption_gives_a_bare_quorum_away_and_is_written_down() {
+async fn broken_assumptions_allow_two_holders_and_are_recorded() {
     for (fault, what) in FAULTS {
         for (scene, double_holders) in
             [(Scene::bare_quorum().await, 1), (Scene::all_granted().await, 0)]
@@ -128,9 +126,9 @@ async fn each_broken_assumption_gives_a_bare_quorum_away_and_is_written_down() {
     }
 }
 
-// Whether a rate is within bounds depends on what the clients allow for, so none is written down.
+// The permitted clock rate is a client setting, so the simulator records no broken assumption.
 #[tokio::test(start_paused = true)]
-async fn a_clock_that_runs_faster_than_is_allowed_for_gives_a_bare_quorum_away() {
+async fn excessive_drift_allows_two_holders() {
     for (ppm, double_holders) in [(10_000, 0), (500_000, 1)] {
         let scene = Scene::bare_quorum().await;
         scene.cluster.set_clock_rate(N1, ppm);

@@ -1,4 +1,4 @@
-//! Field cases in virtual time: what each costs, to the millisecond.
+//! Common failure scenarios and their exact latency in virtual time.
 //!
 //! Messages take 1 ms one way, unless a test says otherwise.
 
@@ -35,33 +35,33 @@ async fn connect(cluster: &SimCluster) -> Redlock {
     builder(&cluster.client()).connect().await.unwrap()
 }
 
-/// What comes of a future, and how much time it takes.
+/// Returns the future's output and the elapsed time.
 pub(crate) async fn timed<F: Future>(future: F) -> (F::Output, Duration) {
     let started = Instant::now();
     (future.await, started.elapsed())
 }
 
-/// Lets time go by, and all that is due by its end happen.
+/// Advances time by `span` and runs everything that is due by then.
 pub(crate) async fn pass(span: Duration) {
     sleep(span).await;
-    // The network delivers at most once in a moment, and whoever hears of it comes after that.
+    // The network delivers at most once per instant, and the receivers run afterwards.
     for _ in 0..10 {
         yield_now().await;
     }
 }
 
-/// How much time goes by until `holds`.
+/// Waits until `holds` returns true, and returns the elapsed time.
 pub(crate) async fn until(what: &str, mut holds: impl FnMut() -> bool) -> Duration {
     let started = Instant::now();
     pass(Duration::ZERO).await;
     while !holds() {
-        assert!(started.elapsed() < Duration::from_secs(5), "waited in vain for {what}");
+        assert!(started.elapsed() < Duration::from_secs(5), "timed out waiting for {what}");
         pass(MS(1)).await;
     }
     started.elapsed()
 }
 
-/// How much time goes by until no node has a key.
+/// Waits until no node has a key, and returns the elapsed time.
 pub(crate) async fn until_clean(cluster: &SimCluster) -> Duration {
     until("no key", || holders(cluster) == [0; 0]).await
 }
@@ -73,14 +73,14 @@ pub(crate) fn holders(cluster: &SimCluster) -> Vec<usize> {
 }
 
 pub(crate) fn owner_on(cluster: &SimCluster, node: usize) -> Option<String> {
-    // Behind it stands what he is called.
+    // The holder's identity follows the owner ID.
     cluster
         .keys(node)
         .remove(KEY)
         .map(|whose| whose.split('@').next().unwrap_or_default().to_owned())
 }
 
-/// The nodes that gave this failure.
+/// Returns the nodes that reported `failure`.
 fn failed(nodes: &NodeReports, failure: &NodeFailure) -> Vec<usize> {
     let failed = NodeOutcome::Failed(failure.clone());
     (0..).zip(nodes).filter(|(_, report)| report.outcome == failed).map(|(node, _)| node).collect()
@@ -90,7 +90,7 @@ fn timed_out(nodes: &NodeReports) -> Vec<usize> {
     failed(nodes, &NodeFailure::Timeout { after: NODE_TIMEOUT })
 }
 
-/// Whether these nodes are known not to answer.
+/// Returns whether these nodes are marked unresponsive.
 fn is_silent(redlock: &Redlock, nodes: Range<usize>) -> bool {
     redlock.nodes()[nodes].iter().all(|node| node.state == NodeState::Unresponsive)
 }
@@ -101,7 +101,7 @@ fn no_quorum(error: &AcquireError) -> &NodeReports {
     error.nodes().unwrap()
 }
 
-/// How long acquiring and releasing take, ten times.
+/// Measures ten acquire-release cycles.
 async fn ten_pairs(redlock: &Redlock) -> Vec<Duration> {
     let mut took = Vec::new();
     for _ in 0..10 {
@@ -111,7 +111,6 @@ async fn ten_pairs(redlock: &Redlock) -> Vec<Duration> {
     took
 }
 
-// Field case 7: validity was counted from the first attempt.
 #[tokio::test(start_paused = true)]
 async fn validity_is_counted_from_the_attempt_that_succeeded() {
     let cluster = SimCluster::new(3);
@@ -126,9 +125,9 @@ async fn validity_is_counted_from_the_attempt_that_succeeded() {
     assert_eq!(guard.unwrap().remaining() + ROUND_TRIP + drift, ttl);
 }
 
-// The grants come in time; it is the caller that does not run for too long.
+// The grants arrive in time, but the caller is not polled until too late.
 #[tokio::test(start_paused = true)]
-async fn a_lock_that_is_seen_too_late_has_its_validity_used_up() {
+async fn grant_polled_too_late_has_no_validity() {
     let cluster = SimCluster::new(3);
     let drift = ClockDrift::new(0, MS(500));
     let builder = builder(&cluster.client()).ttl(MS(1_000)).clock_drift(drift);
@@ -142,7 +141,7 @@ async fn a_lock_that_is_seen_too_late_has_its_validity_used_up() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_holder_has_a_larger_token_than_the_last_after_one_round_trip() {
+async fn tokens_increase_and_take_one_round_trip() {
     for nodes in [1, 3, 5] {
         let cluster = SimCluster::new(nodes);
         let clients = [connect(&cluster).await, connect(&cluster).await];
@@ -159,20 +158,18 @@ async fn each_holder_has_a_larger_token_than_the_last_after_one_round_trip() {
     }
 }
 
-// Field case 11: one dead node slowed every lock and unlock.
 #[tokio::test(start_paused = true)]
-async fn one_frozen_node_of_five_costs_exactly_nothing() {
+async fn frozen_minority_adds_no_latency() {
     let cluster = SimCluster::new(5);
     let redlock = connect(&cluster).await;
     let healthy = ten_pairs(&redlock).await;
     cluster.freeze(3);
-    assert_eq!(ten_pairs(&redlock).await, healthy, "when it is not yet known");
-    until("n3 to be known as frozen", || is_silent(&redlock, 3..4)).await;
-    assert_eq!(ten_pairs(&redlock).await, healthy, "when it is known");
+    assert_eq!(ten_pairs(&redlock).await, healthy, "before the freeze is detected");
+    until("n3 to be marked unresponsive", || is_silent(&redlock, 3..4)).await;
+    assert_eq!(ten_pairs(&redlock).await, healthy, "after the freeze is detected");
     assert_eq!(healthy, [ROUND_TRIP * 2; 10]);
 }
 
-// Field cases 11 and 14.
 #[tokio::test(start_paused = true)]
 async fn three_frozen_nodes_of_five_cost_one_node_timeout_once() {
     let cluster = SimCluster::new(5);
@@ -187,15 +184,16 @@ async fn three_frozen_nodes_of_five_cost_one_node_timeout_once() {
     assert_eq!(failed(no_quorum(&error), &NodeFailure::Unresponsive), [0, 1, 2]);
     assert_eq!(took, Duration::ZERO);
 
-    assert_eq!(until_clean(&cluster).await, ONE_WAY, "n3 and n4 are told at once");
+    assert_eq!(until_clean(&cluster).await, ONE_WAY, "n3 and n4 are released immediately");
     (0..3).for_each(|node| cluster.thaw(node));
-    assert_eq!(holders(&cluster), [0, 1, 2], "they execute what was in their buffers");
+    assert_eq!(holders(&cluster), [0, 1, 2], "the nodes execute buffered requests");
     assert_eq!(until_clean(&cluster).await, ROUND_TRIP);
 }
 
-// Field case 14. With a short timeout the release is sent behind the acquire, and nothing shows.
+// With a short timeout, the release would directly follow the acquire and the key would never be
+// visible.
 #[tokio::test(start_paused = true)]
-async fn an_acquire_that_is_executed_after_its_timeout_is_taken_back_within_a_round_trip() {
+async fn late_acquire_is_rolled_back_within_a_round_trip() {
     for (node_timeout, ghost) in [(MS(50), Duration::ZERO), (NODE_TIMEOUT, ROUND_TRIP)] {
         let cluster = SimCluster::new(3);
         let redlock =
@@ -207,16 +205,15 @@ async fn an_acquire_that_is_executed_after_its_timeout_is_taken_back_within_a_ro
         assert_eq!(took, node_timeout);
 
         pass(MS(20)).await;
-        assert_eq!(holders(&cluster), [0; 0], "n2 is told at once");
+        assert_eq!(holders(&cluster), [0; 0], "n2 is released immediately");
         cluster.thaw(0);
         cluster.thaw(1);
         assert_eq!(until_clean(&cluster).await, ghost);
     }
 }
 
-// Field case 14: a connection takes what was sent on it with it.
 #[tokio::test(start_paused = true)]
-async fn a_release_that_died_with_its_connection_is_sent_again_on_the_next() {
+async fn lost_release_is_resent_after_reconnect() {
     let cluster = SimCluster::new(3);
     cluster.set_persistence(0, Persistence::Always);
     let redlock = connect(&cluster).await;
@@ -227,20 +224,20 @@ async fn a_release_that_died_with_its_connection_is_sent_again_on_the_next() {
 
     cluster.crash(0);
     cluster.restart(0);
-    assert_eq!(holders(&cluster), [0], "it lost what was in its buffers, and not its key");
-    // It is connected to again after at most 75 ms; greeting and release take three ways.
+    assert_eq!(holders(&cluster), [0], "n0 lost its buffered requests but kept its key");
+    // Reconnecting starts within 75 ms. The handshake and release take three one-way trips.
     let gone = until_clean(&cluster).await;
     assert!(gone <= ONE_WAY + MS(75) + ONE_WAY * 3, "{gone:?}");
 }
 
-/// A client to which the nodes answer one after another, so that each answer is a poll of its own.
+/// Staggers the node latencies so that each reply causes a separate poll.
 pub(crate) fn spread(client: &SimClient, nodes: usize) {
     for (node, ms) in (0..nodes).zip(1..) {
         client.set_link(node, LinkFaults::latency(ms, ms));
     }
 }
 
-/// Drops an attempt after so many polls. Whether it had its lock by then.
+/// Drops an attempt after `polls` polls, and returns whether it had acquired the lock.
 async fn acquired_within(polls: usize) -> bool {
     let cluster = SimCluster::new(5);
     let client = cluster.client();
@@ -250,7 +247,7 @@ async fn acquired_within(polls: usize) -> bool {
     let acquired = guard.is_some();
     drop(guard);
 
-    // What is on its way to the farthest node takes 5 ms, and the release is right behind it.
+    // The acquire takes 5 ms to reach the farthest node, and the release directly follows it.
     pass(MS(5)).await;
     assert_eq!(holders(&cluster), [0; 0], "after {polls} polls");
     pass(MS(5)).await;
@@ -260,20 +257,18 @@ async fn acquired_within(polls: usize) -> bool {
     acquired
 }
 
-// Field cases 15, 25 and 41: a cancelled request left the lock behind.
 #[tokio::test(start_paused = true)]
-async fn acquiring_that_is_dropped_at_any_poll_leaves_nothing() {
+async fn acquire_cancelled_at_any_poll_leaves_no_key() {
     let mut acquired = Vec::new();
     for polls in 0..6 {
         acquired.push(acquired_within(polls).await);
     }
-    // The first poll asks, each of the next three reads an answer.
+    // The first poll sends the requests, and each of the next three reads a reply.
     assert_eq!(acquired, [false, false, false, false, true, true]);
 }
 
-// Field case 41: a pending acquire could not be cancelled.
 #[tokio::test(start_paused = true)]
-async fn waiting_that_is_dropped_at_any_poll_leaves_nothing() {
+async fn wait_cancelled_at_any_poll_leaves_no_key() {
     for polls in 0..40 {
         let cluster = SimCluster::with_seed(3, 7);
         let client = cluster.client();
@@ -282,16 +277,15 @@ async fn waiting_that_is_dropped_at_any_poll_leaves_nothing() {
         cluster.set_key(1, KEY, ANOTHER, None);
         cluster.set_key(2, KEY, ANOTHER, None);
         let guard = give_up_after(polls, redlock.acquire("r")).await;
-        assert!(guard.is_none(), "two of three are another's");
+        assert!(guard.is_none(), "another owner holds two of three nodes");
         pass(ONE_WAY).await;
         assert_eq!(holders(&cluster), [1, 2], "after {polls} polls");
-        assert_eq!(owner_on(&cluster, 1).as_deref(), ANOTHER, "what is another's stays");
+        assert_eq!(owner_on(&cluster, 1).as_deref(), ANOTHER, "the other owner's key remains");
     }
 }
 
-// Field case 41: there was no way to try once.
 #[tokio::test(start_paused = true)]
-async fn trying_once_takes_one_round_trip_and_asks_each_node_once() {
+async fn try_acquire_sends_one_request_per_node() {
     let cluster = SimCluster::new(5);
     let (holder, redlock) = (connect(&cluster).await, connect(&cluster).await);
     let _guard = holder.acquire("r").await.unwrap();
@@ -314,9 +308,8 @@ async fn trying_once_takes_one_round_trip_and_asks_each_node_once() {
     }
 }
 
-// Field case 12: one node's error aborted everything and left keys.
 #[tokio::test(start_paused = true)]
-async fn an_error_of_one_node_is_one_vote_less_and_no_more() {
+async fn node_error_costs_only_one_vote() {
     let cluster = SimCluster::new(3);
     let redlock = connect(&cluster).await;
     cluster.crash(2);
@@ -327,14 +320,13 @@ async fn an_error_of_one_node_is_one_vote_less_and_no_more() {
     cluster.crash(1);
     let (error, took) = timed(redlock.try_acquire("r")).await;
     assert_eq!(no_quorum(&error.unwrap_err()).failed(), 2);
-    // It is tried to connect to n1 again.
+    // The client tries to reconnect to n1.
     assert!(took <= ROUND_TRIP * 2, "{took:?}");
     assert!(until_clean(&cluster).await <= ROUND_TRIP);
 }
 
-// Field case 20: only the nodes that said yes were unwound.
 #[tokio::test(start_paused = true)]
-async fn a_node_whose_yes_got_lost_is_released_as_well() {
+async fn grant_with_a_lost_reply_is_released() {
     let cluster = SimCluster::new(3);
     let client = cluster.client();
     let redlock = builder(&client).connect().await.unwrap();
@@ -348,15 +340,14 @@ async fn a_node_whose_yes_got_lost_is_released_as_well() {
     assert_eq!(took, NODE_TIMEOUT);
     assert_eq!(holders(&cluster), [0, 1], "n1 had granted");
     client.set_link(1, LinkFaults::default());
-    // The answers are out of step by the lost one, which shows at the second probe, 250 ms later. The
-    // next connection is made after at most 75 ms; greeting and release take three ways.
+    // The lost reply desynchronizes the connection, which the second probe detects 250 ms later.
+    // Reconnecting starts within 75 ms. The handshake and release take three one-way trips.
     let gone = until_clean(&cluster).await;
     assert!(gone <= MS(250) + ROUND_TRIP + MS(75) + ONE_WAY * 3, "{gone:?}");
 }
 
-// Field case 25: dropping a guard blocked the runtime.
 #[tokio::test(start_paused = true)]
-async fn dropping_a_guard_takes_no_time_even_if_no_node_answers() {
+async fn guard_drop_does_not_block_on_frozen_nodes() {
     let cluster = SimCluster::new(3);
     let redlock = connect(&cluster).await;
     let guard = redlock.acquire("r").await.unwrap();
@@ -371,9 +362,9 @@ async fn dropping_a_guard_takes_no_time_even_if_no_node_answers() {
     assert_eq!(until_clean(&cluster).await, Duration::ZERO, "the release was in their buffers");
 }
 
-// Field case 25: dropping a guard outside a runtime panicked. An acquire future is a guard as well.
+// This covers acquire futures as well as guards.
 #[tokio::test(start_paused = true)]
-async fn what_is_dropped_outside_any_runtime_is_released_one_way_later() {
+async fn drop_outside_a_runtime_releases_the_lock() {
     for polls in [1, 9] {
         let cluster = SimCluster::new(3);
         let redlock = connect(&cluster).await;
@@ -390,9 +381,8 @@ async fn what_is_dropped_outside_any_runtime_is_released_one_way_later() {
     }
 }
 
-// Field case 28: a tie never resolved.
 #[tokio::test(start_paused = true)]
-async fn a_split_of_four_is_contention_after_one_round_trip() {
+async fn tied_vote_reports_contention_after_one_round_trip() {
     let cluster = SimCluster::new(4);
     let redlock = connect(&cluster).await;
     cluster.set_key(1, KEY, ANOTHER, None);
@@ -401,13 +391,12 @@ async fn a_split_of_four_is_contention_after_one_round_trip() {
     let error = error.unwrap_err();
     assert!(error.is_contended(), "{error}");
     assert_eq!((took, error.attempt().unwrap().quorum), (ROUND_TRIP, 3));
-    let split = until("our half to be given back", || holders(&cluster) == [1, 3]).await;
+    let split = until("the rollback", || holders(&cluster) == [1, 3]).await;
     assert_eq!(split, ONE_WAY);
 }
 
-// Field case 28.
 #[tokio::test(start_paused = true)]
-async fn one_silent_node_of_two_costs_one_node_timeout_once() {
+async fn unresponsive_node_of_two_costs_one_timeout() {
     let cluster = SimCluster::new(2);
     let redlock = connect(&cluster).await;
     cluster.freeze(0);
@@ -418,13 +407,12 @@ async fn one_silent_node_of_two_costs_one_node_timeout_once() {
     }
 }
 
-// Field case 28.
 #[tokio::test(start_paused = true)]
-async fn one_dead_node_of_two_is_an_outage_once_it_cannot_be_connected_again() {
+async fn dead_node_of_two_is_an_outage_after_reconnect_fails() {
     let cluster = SimCluster::new(2);
     let redlock = connect(&cluster).await;
     cluster.crash(1);
-    // At first it is tried to connect again.
+    // The first attempt also tries to reconnect.
     for (attempt, expected) in [ONE_WAY + ROUND_TRIP, ONE_WAY].into_iter().enumerate() {
         let (error, took) = timed(redlock.try_acquire("r")).await;
         assert_eq!(no_quorum(&error.unwrap_err()).failed(), 1);
@@ -433,9 +421,8 @@ async fn one_dead_node_of_two_is_an_outage_once_it_cannot_be_connected_again() {
     }
 }
 
-// Field case 29: own partial keys blocked own retries.
 #[tokio::test(start_paused = true)]
-async fn own_partial_keys_do_not_stand_in_the_way_of_the_next_attempt() {
+async fn partial_grant_does_not_block_the_next_attempt() {
     let cluster = SimCluster::new(3);
     let redlock = connect(&cluster).await;
     cluster.set_key(1, KEY, ANOTHER, None);
@@ -443,7 +430,7 @@ async fn own_partial_keys_do_not_stand_in_the_way_of_the_next_attempt() {
     let error = redlock.try_acquire("r").await.unwrap_err();
     assert!(error.is_contended(), "{error}");
     let first = owner_on(&cluster, 0);
-    assert!(first.is_some(), "n0 had granted, and has not yet heard of the release");
+    assert!(first.is_some(), "n0 granted and has not received the release yet");
 
     cluster.delete_key(1, KEY);
     cluster.crash(2);
@@ -451,12 +438,11 @@ async fn own_partial_keys_do_not_stand_in_the_way_of_the_next_attempt() {
     let owner = Some(guard.as_ref().unwrap().owner_id().to_string());
     assert_eq!(took, ROUND_TRIP);
     assert_eq!([owner_on(&cluster, 0), owner_on(&cluster, 1)], [owner.clone(), owner.clone()]);
-    assert_ne!(owner, first, "each attempt has an id of its own");
+    assert_ne!(owner, first, "each attempt has a new owner ID");
 }
 
-// Field case 30: the quorum shrank to the servers that the client could see.
 #[tokio::test(start_paused = true)]
-async fn a_quorum_is_three_of_five_configured_nodes_whichever_can_be_reached() {
+async fn quorum_is_based_on_configured_nodes() {
     let cluster = SimCluster::new(5);
     let client = cluster.client();
     let redlock = builder(&client).connect().await.unwrap();
@@ -466,7 +452,7 @@ async fn a_quorum_is_three_of_five_configured_nodes_whichever_can_be_reached() {
     let mut guard = guard.unwrap();
     assert_eq!(took, ROUND_TRIP);
     let (extended, took) = timed(guard.extend(Duration::from_secs(20))).await;
-    // That a longer ttl is asked for is written into the markers first.
+    // The longer TTL is first recorded in the markers.
     assert_eq!((extended, took), (Ok(()), ROUND_TRIP * 2));
 
     client.set_link(2, LinkFaults::partitioned());
@@ -476,7 +462,7 @@ async fn a_quorum_is_three_of_five_configured_nodes_whichever_can_be_reached() {
         panic!("two of five decided: {error:?}");
     };
     assert_eq!((took, nodes.failed()), (NODE_TIMEOUT, 3));
-    assert_eq!(remaining, guard.remaining(), "what was not confirmed is not relied on");
+    assert_eq!(remaining, guard.remaining(), "an unconfirmed extension adds no validity");
     assert_eq!(remaining + took, before);
 
     let (error, took) = timed(redlock.try_acquire("another")).await;
@@ -484,9 +470,8 @@ async fn a_quorum_is_three_of_five_configured_nodes_whichever_can_be_reached() {
     assert_eq!(took, Duration::ZERO);
 }
 
-// Field case 36: a release waited on frozen nodes and threw.
 #[tokio::test(start_paused = true)]
-async fn a_release_with_most_nodes_frozen_ends_in_time_and_is_made_up_for() {
+async fn release_on_a_frozen_majority_times_out_and_completes_later() {
     let cluster = SimCluster::new(5);
     let redlock = connect(&cluster).await;
     let (guard, other) = (redlock.acquire("r").await.unwrap(), redlock.acquire("s").await.unwrap());
@@ -497,10 +482,10 @@ async fn a_release_with_most_nodes_frozen_ends_in_time_and_is_made_up_for() {
     assert!(matches!(error, ReleaseError::Unconfirmed { .. }), "{error}");
     assert_eq!(timed_out(error.nodes()), [0, 1, 2]);
     assert_eq!(took, NODE_TIMEOUT);
-    until("the frozen to be known", || is_silent(&redlock, 0..3)).await;
+    until("the freeze to be detected", || is_silent(&redlock, 0..3)).await;
     let (error, took) = timed(other.release()).await;
     assert!(matches!(error, Err(ReleaseError::Unconfirmed { .. })), "{error:?}");
-    assert_eq!(took, Duration::ZERO, "three are known not to answer");
+    assert_eq!(took, Duration::ZERO, "three nodes are marked unresponsive");
     assert!(redlock.nodes()[..3].iter().all(|node| node.owed_releases == 2));
 
     pass(MS(20)).await;
@@ -508,18 +493,19 @@ async fn a_release_with_most_nodes_frozen_ends_in_time_and_is_made_up_for() {
     assert_eq!(until_clean(&cluster).await, ROUND_TRIP);
 }
 
-// Otherwise the books would grow for as long as a node is down.
+// Otherwise pending releases would accumulate for as long as a node is down.
 #[tokio::test(start_paused = true)]
-async fn nothing_is_owed_to_a_node_that_was_never_asked() {
+async fn uncontacted_node_has_no_pending_releases() {
     let cluster = SimCluster::new(3);
     let redlock = connect(&cluster).await;
     cluster.crash(2);
     let is_down = || matches!(redlock.nodes()[2].state, NodeState::Unreachable { .. });
     until("n2 to be down", is_down).await;
-    // It is tried at once to connect again, and whoever asks waits for that.
+    // Requests wait for the first reconnect attempt, which starts immediately.
     pass(MS(200)).await;
     for number in 0..30 {
-        // Given up before the lane could say that it did not ask, dropped, and released.
+        // Three cases: cancelled before the driver reports the request as unsent, dropped, and
+        // released.
         let resource = format!("r{number}");
         let polls = if number % 3 == 0 { 1 } else { 9 };
         let guard = give_up_after(polls, redlock.try_acquire(&resource)).await;
@@ -533,7 +519,7 @@ async fn nothing_is_owed_to_a_node_that_was_never_asked() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_in_flight_to_a_frozen_node_is_bounded_and_the_next_is_told_at_once() {
+async fn requests_beyond_the_in_flight_limit_fail_immediately() {
     let cluster = SimCluster::new(3);
     let redlock = builder(&cluster.client()).max_in_flight(4).connect().await.unwrap();
     (0..3).for_each(|node| cluster.freeze(node));
@@ -550,7 +536,7 @@ async fn what_is_in_flight_to_a_frozen_node_is_bounded_and_the_next_is_told_at_o
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_shutdown_waits_for_a_frozen_node_for_two_seconds_and_says_what_is_left() {
+async fn shutdown_times_out_and_reports_pending_releases() {
     let cluster = SimCluster::new(3);
     let redlock = connect(&cluster).await;
     let guard = redlock.acquire("r").await.unwrap();
@@ -564,7 +550,7 @@ async fn a_shutdown_waits_for_a_frozen_node_for_two_seconds_and_says_what_is_lef
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_shutdown_that_is_dropped_goes_on() {
+async fn cancelled_shutdown_continues() {
     let cluster = SimCluster::new(3);
     let redlock = connect(&cluster).await;
     let _guard = redlock.acquire("r").await.unwrap();

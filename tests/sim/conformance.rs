@@ -1,4 +1,4 @@
-//! The simulated node does what every node has to do.
+//! Runs the node conformance suite against the simulated node.
 
 use crate::support::{conformance::conformance_tests, sim_world::SimWorld};
 

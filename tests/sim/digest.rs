@@ -1,4 +1,4 @@
-//! What the first schedules did, in one line: for comparing one build with another.
+//! A digest of the first schedules' traces, used to compare builds.
 
 use crate::{plan::Plan, run::run};
 
@@ -20,6 +20,6 @@ fn digest() -> u64 {
 fn the_same_seeds_give_the_same_digest() {
     let digest = (digest(), digest());
     assert_eq!(digest.0, digest.1);
-    // On a line of its own, whatever the test runner has printed before.
+    // The leading newline separates the digest from the test runner's output.
     println!("\ndigest of seeds 0..{SEEDS}: {:016x}", digest.0);
 }

@@ -1,4 +1,4 @@
-//! Masters that are far away, as those in other regions are.
+//! High-latency masters, such as those in other regions.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
 
-/// A process from which a message to each node takes so long, one way.
+/// Connects a client with the given one-way latency to every node.
 async fn process(cluster: &SimCluster, one_way: u64) -> Redlock {
     let client = cluster.client();
     (0..cluster.len())
@@ -18,23 +18,23 @@ async fn process(cluster: &SimCluster, one_way: u64) -> Redlock {
     Redlock::builder().new_fleet().sim_client(&client).connect().await.unwrap()
 }
 
-// The probe that follows has not been answered either by then.
+// The probe sent after the timeout is still unanswered when the next acquire starts.
 #[tokio::test(start_paused = true)]
-async fn one_short_timeout_does_not_keep_the_others_from_a_far_node() {
+async fn short_timeout_does_not_disable_a_distant_node() {
     let cluster = SimCluster::new(5);
     let redlock = process(&cluster, 75).await;
     for round in 0..50 {
         let (a, b) = (format!("a{round}"), format!("b{round}"));
-        // A tenth of it is the node timeout.
+        // The node timeout is a tenth of the TTL.
         let short = redlock.acquire_with(&a, LockOptions::new().ttl(MS(200)).wait_timeout(MS(20)));
         let (short, long) = tokio::join!(short, redlock.try_acquire(&b));
-        assert!(short.is_err(), "a node answered sooner than it can");
+        assert!(short.is_err(), "a node replied faster than its latency allows");
         long.unwrap().release().await.unwrap();
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_waits_for_many_locks_far_away_is_handed_each() {
+async fn distant_waiter_receives_every_hand_off() {
     let cluster = SimCluster::new(5);
     let (near, far) = (process(&cluster, 1).await, process(&cluster, 50).await);
     let names: Vec<String> = (0..300).map(|number| format!("r{number}")).collect();
@@ -56,7 +56,7 @@ async fn who_waits_for_many_locks_far_away_is_handed_each() {
     }
     for task in waiting {
         let (_guard, took) = task.await.unwrap();
-        // The releases, and the way of the last push.
+        // The releases, plus the latency of the last notification.
         assert!(took < MS(200 + 600 + 50 + 20), "{took:?}");
     }
 }

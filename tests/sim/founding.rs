@@ -1,4 +1,4 @@
-//! Fleets that nobody remembers: the first time, and after all nodes have lost their data.
+//! Fleet bootstrap, on first use and after all nodes have lost their data.
 
 use std::time::Duration;
 
@@ -11,13 +11,13 @@ use tokio::time::timeout;
 const MS: fn(u64) -> Duration = Duration::from_millis;
 const NODES: usize = 3;
 const SECOND: Duration = Duration::from_secs(1);
-/// With the default ttl, and with the drift over it.
+/// The quarantine for the default TTL, including drift.
 const LONGEST: Duration = Duration::from_millis(10_102);
-/// For looks and round trips.
+/// Slack for inspections and round trips.
 const A_MOMENT: Duration = Duration::from_millis(300);
 
-/// All nodes come back empty while a lock is held, whose holder may be cut off from them. How long a client waits for it
-/// that starts then, and for how long the holder still relies on it.
+/// Restarts all nodes empty while a lock is held, optionally partitioning the holder. Returns how
+/// long a new client waits for the lock, and the holder's remaining validity.
 async fn all_is_lost(builder: fn() -> RedlockBuilder, is_cut_off: bool) -> (Duration, Duration) {
     let cluster = SimCluster::new(NODES);
     let (holder, other) = (cluster.client(), cluster.client());
@@ -38,10 +38,10 @@ async fn all_is_lost(builder: fn() -> RedlockBuilder, is_cut_off: bool) -> (Dura
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_is_new_after_all_is_lost_waits_for_a_second_unless_the_fleet_is_said_to_exist() {
+async fn total_data_loss_causes_bootstrap_unless_existing_fleet_is_set() {
     let (waited, left) = all_is_lost(Redlock::builder, true).await;
     assert!(waited >= SECOND && waited < SECOND + A_MOMENT, "{waited:?}");
-    assert!(!left.is_zero(), "two hold it, as docs/guarantees.md says");
+    assert!(!left.is_zero(), "expected two holders, as documented in docs/guarantees.md");
 
     let (waited, left) = all_is_lost(|| Redlock::builder().new_fleet(), true).await;
     assert!(waited < A_MOMENT && !left.is_zero(), "{waited:?} {left:?}");
@@ -52,14 +52,14 @@ async fn who_is_new_after_all_is_lost_waits_for_a_second_unless_the_fleet_is_sai
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_client_that_knows_the_fleet_is_enough_to_have_all_wait() {
+async fn one_existing_client_enforces_the_full_quarantine() {
     let (waited, left) = all_is_lost(Redlock::builder, false).await;
     assert!(waited >= LONGEST && waited < LONGEST + A_MOMENT, "{waited:?}");
     assert!(left.is_zero(), "{left:?}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn clients_that_start_together_found_one_fleet() {
+async fn concurrent_clients_bootstrap_one_fleet() {
     for apart in [0, 1, 100, 700, 1_100] {
         let cluster = SimCluster::new(NODES);
         let start = async |after: u64| {
@@ -74,9 +74,8 @@ async fn clients_that_start_together_found_one_fleet() {
     }
 }
 
-// Field case 3: 30 of 30 runs failed.
 #[tokio::test(start_paused = true)]
-async fn of_jobs_that_live_for_two_seconds_on_a_restarted_server_all_but_six_get_the_lock() {
+async fn short_lived_clients_eventually_acquire_after_a_restart() {
     let cluster = SimCluster::new(1);
     cluster.set_persistence(0, Persistence::Always);
     let job = async || {

@@ -1,7 +1,7 @@
-//! What becomes of a lock while it is held, to the millisecond.
+//! Renewal, repair and loss of held locks, with exact timing.
 //!
-//! Messages take 1 ms one way, unless a test says otherwise. All locks are asked for 100 ms after the
-//! world began, so that a renewal is due at 1,100 ms.
+//! One-way latency is 1 ms unless a test changes it. Locks are requested 100 ms into the
+//! simulation, so the first renewal is due at 1,100 ms.
 
 use std::{
     ops::Range,
@@ -34,9 +34,9 @@ const ROUND_TRIP: Duration = Duration::from_millis(2);
 const NODE_TIMEOUT: Duration = Duration::from_millis(200);
 const TTL: Duration = Duration::from_secs(3);
 const RENEW_EVERY: Duration = Duration::from_secs(1);
-/// What the drift leaves of the ttl.
+/// The TTL minus the drift allowance.
 const VALIDITY: Duration = Duration::from_millis(2_968);
-/// When the locks are asked for.
+/// When the locks are requested.
 const ASKED: Duration = Duration::from_millis(100);
 /// When the first renewal is due.
 const FIRST_RENEWAL: Duration = Duration::from_millis(1_100);
@@ -46,7 +46,7 @@ fn builder(client: &SimClient) -> RedlockBuilder {
     Redlock::builder().new_fleet().sim_client(client).ttl(TTL).node_timeout(NODE_TIMEOUT)
 }
 
-/// A lock on "r", asked for 100 ms after the world began.
+/// Acquires "r" 100 ms into the simulation.
 async fn hold_by(
     cluster: &SimCluster,
     builder: RedlockBuilder,
@@ -65,12 +65,12 @@ async fn hold(cluster: &SimCluster) -> (SimClient, Redlock, LockGuard) {
     (client, redlock, guard)
 }
 
-/// Waits until so long after the world began. What is due then has not happened yet.
+/// Sleeps until the simulation time `moment`. Events due at that instant have not run yet.
 async fn at(cluster: &SimCluster, moment: Duration) {
-    sleep(moment.checked_sub(cluster.now()).expect("it is still to come")).await;
+    sleep(moment.checked_sub(cluster.now()).expect("a time in the future")).await;
 }
 
-/// When the client sent such operations to the node, in milliseconds.
+/// Returns the times, in milliseconds, at which the client sent `operation` to the node.
 fn sent(trace: &str, client: usize, node: usize, operation: &str) -> Vec<u64> {
     let (way, operation) = (format!("c{client} → n{node} "), format!(" {operation} {{"));
     let lines = trace.lines().filter(|line| line.contains(&way) && line.contains(&operation));
@@ -103,7 +103,7 @@ async fn is_not_lost(guard: &LockGuard) -> bool {
 // Renewals.
 
 #[tokio::test(start_paused = true)]
-async fn a_held_lock_is_renewed_every_third_of_its_ttl_with_one_operation_per_node() {
+async fn renewal_sends_one_request_per_node_every_third_of_the_ttl() {
     let cluster = SimCluster::new(3);
     let (_, _redlock, guard) = hold(&cluster).await;
     cluster.start_trace();
@@ -121,7 +121,7 @@ async fn a_held_lock_is_renewed_every_third_of_its_ttl_with_one_operation_per_no
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lock_is_renewed_when_its_options_or_its_builder_say_and_not_if_they_say_never() {
+async fn renewal_follows_lock_and_builder_options() {
     let (options, every) = (LockOptions::new(), MS(400));
     let count = async |change: fn(RedlockBuilder) -> RedlockBuilder, options: LockOptions| {
         let cluster = SimCluster::new(3);
@@ -141,7 +141,7 @@ async fn a_lock_is_renewed_when_its_options_or_its_builder_say_and_not_if_they_s
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lock_that_is_not_renewed_is_lost_at_the_end_of_its_validity() {
+async fn unrenewed_lock_is_lost_at_expiry() {
     let cluster = SimCluster::new(3);
     let options = LockOptions::new().without_renewal();
     let (_redlock, guard) = hold_by(&cluster, builder(&cluster.client()), options).await;
@@ -149,14 +149,13 @@ async fn a_lock_that_is_not_renewed_is_lost_at_the_end_of_its_validity() {
     assert_eq!(took, VALIDITY - ROUND_TRIP);
     pass(Duration::ZERO).await;
     assert!(guard.is_lost() && has_token(&guard));
-    assert_eq!(holders(&cluster), [0, 1, 2], "the release is on its way");
+    assert_eq!(holders(&cluster), [0, 1, 2], "the release is in flight");
     pass(MS(1)).await;
-    assert_eq!(holders(&cluster), [0; 0], "and comes 31 ms before the keys would have gone");
+    assert_eq!(holders(&cluster), [0; 0], "the release arrives 31 ms before the keys expire");
 }
 
-// Field case 10: a stuck holder renewed for ever.
 #[tokio::test(start_paused = true)]
-async fn renewals_end_with_the_longest_hold_and_so_does_the_lock() {
+async fn max_hold_ends_renewal_and_the_lock() {
     let cluster = SimCluster::new(3);
     let options = LockOptions::new().max_hold(TTL * 3);
     let client = cluster.client();
@@ -168,18 +167,18 @@ async fn renewals_end_with_the_longest_hold_and_so_does_the_lock() {
     assert!(has_token(&guard));
     assert_eq!(holders(&cluster), [0; 0]);
     pass(TTL).await;
-    // That of 7,100 ms gave it validity until 9,100 ms, which is the end.
+    // The renewal at 7,100 ms extends the validity to the `max_hold` limit of 9,100 ms.
     let expected: Vec<u64> = (1..=7).map(|n| 100 + n * 1_000).collect();
     assert_eq!(sent(&cluster.take_trace(), 0, 0, "Extend"), expected);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_hold_that_is_shorter_than_the_validity_cuts_it_down_and_no_extension_lengthens_it() {
+async fn max_hold_caps_validity_and_extensions() {
     let cluster = SimCluster::new(3);
     let options = LockOptions::new().max_hold(MS(500));
     let (_redlock, mut guard) = hold_by(&cluster, builder(&cluster.client()), options).await;
     assert_eq!(guard.remaining(), MS(500) - ROUND_TRIP);
-    // That a longer ttl is asked for is written into the markers first.
+    // The longer TTL is first recorded in the markers.
     guard.extend(TTL * 2).await.unwrap();
     assert_eq!(guard.remaining(), MS(500) - ROUND_TRIP * 3);
     let ((), took) = timed(guard.lost()).await;
@@ -187,7 +186,7 @@ async fn a_hold_that_is_shorter_than_the_validity_cuts_it_down_and_no_extension_
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_longer_extension_stands_and_renewals_wait_until_they_can_add_to_it() {
+async fn long_extension_postpones_renewal() {
     let cluster = SimCluster::new(3);
     let (_, _redlock, mut guard) = hold(&cluster).await;
     guard.extend(TTL * 4).await.unwrap();
@@ -201,25 +200,24 @@ async fn a_longer_extension_stands_and_renewals_wait_until_they_can_add_to_it() 
     assert_eq!(guard.remaining(), long - MS(9_000));
     assert_eq!(sent(&cluster.take_trace(), 0, 0, "Extend"), [0; 0]);
     pass(TTL).await;
-    assert!(is_not_lost(&guard).await, "then they go on");
+    assert!(is_not_lost(&guard).await, "renewals resume");
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_extension_that_is_cancelled_leaves_the_guard_as_it_was() {
+async fn cancelled_extend_leaves_the_guard_unchanged() {
     let cluster = SimCluster::new(3);
     let (_, _redlock, mut guard) = hold(&cluster).await;
     assert!(give_up_after(1, guard.extend(TTL * 4)).await.is_none());
     pass(ROUND_TRIP).await;
-    assert!(guard.remaining() < VALIDITY, "what was not confirmed is not relied on");
+    assert!(guard.remaining() < VALIDITY, "an unconfirmed extension adds no validity");
     guard.extend(TTL * 4).await.unwrap();
     assert!(guard.remaining() > TTL * 3);
 }
 
 // Loss.
 
-// Field cases 2, 8 and 48: one answer for never held, expired and held by another, or tries for ever.
 #[tokio::test(start_paused = true)]
-async fn a_release_is_asked_for_once_and_tells_whether_the_key_is_gone_or_anothers() {
+async fn release_is_sent_once_and_distinguishes_missing_from_taken() {
     for another in [None, Some("another")] {
         let cluster = SimCluster::new(3);
         let options = LockOptions::new().without_renewal();
@@ -242,9 +240,8 @@ async fn a_release_is_asked_for_once_and_tells_whether_the_key_is_gone_or_anothe
     }
 }
 
-// Field case 4: no way to know that the lock is gone.
 #[tokio::test(start_paused = true)]
-async fn with_a_majority_frozen_the_lock_is_lost_at_the_end_of_its_validity_by_its_own_clock() {
+async fn frozen_majority_causes_loss_at_expiry() {
     for ppm in [0, 5_000, -5_000] {
         let cluster = SimCluster::new(3);
         let client = cluster.client_with_clock(ppm);
@@ -259,18 +256,17 @@ async fn with_a_majority_frozen_the_lock_is_lost_at_the_end_of_its_validity_by_i
         }
         pass(MS(1)).await;
         assert!(guard.is_lost() && has_token(&guard));
-        assert_eq!(holders(&cluster), [0, 1], "n2 is told at once");
+        assert_eq!(holders(&cluster), [0, 1], "n2 is released immediately");
         cluster.thaw(0);
         cluster.thaw(1);
-        until("the others to be told", || holders(&cluster) == [0; 0]).await;
+        until("the remaining releases", || holders(&cluster) == [0; 0]).await;
         pass(TTL).await;
         assert_eq!(holders(&cluster), [0; 0], "nothing is renewed or set again");
     }
 }
 
-// Field case 4.
 #[tokio::test(start_paused = true)]
-async fn keys_that_are_gone_on_a_majority_are_a_loss_at_the_answers_to_the_next_renewal() {
+async fn renewal_detects_keys_missing_on_a_majority() {
     for another in [None, Some("another")] {
         let cluster = SimCluster::new(3);
         let (_, redlock, guard) = hold(&cluster).await;
@@ -285,24 +281,25 @@ async fn keys_that_are_gone_on_a_majority_are_a_loss_at_the_answers_to_the_next_
         assert!(guard.is_lost() && has_token(&guard));
         assert_eq!(guard.at_risk().await, Duration::ZERO);
         pass(MS(10)).await;
-        assert_eq!(owner_on(&cluster, 2), Some(guard.owner_id().to_string()), "not given back");
+        assert_eq!(owner_on(&cluster, 2), Some(guard.owner_id().to_string()), "not released");
         assert!(guard.release().await.unwrap_err().is_lost());
         let left = if another.is_some() { vec![0, 1] } else { vec![] };
-        assert_eq!(holders(&cluster), left, "nothing of ours");
+        assert_eq!(holders(&cluster), left, "the holder left no key");
         assert_eq!(owner_on(&cluster, 0).as_deref(), another);
         assert!(redlock.nodes().iter().all(|node| node.owed_releases == 0));
     }
 }
 
-/// A lock that is lost since one of the three nodes that granted it was flushed: two were away then, and another
-/// has them at the renewal. When it was told of the loss.
+/// Loses a lock by flushing one of the three nodes that granted it. The other two nodes were
+/// unreachable at acquisition and have another owner's key at renewal. Returns once the holder
+/// detects the loss.
 async fn lost_by_a_flush(cluster: &SimCluster) -> (Redlock, LockGuard, Redlock) {
     let other = builder(&cluster.client()).connect().await.unwrap();
     let redlock = builder(&cluster.client()).connect().await.unwrap();
     (0..2).for_each(|node| cluster.freeze(node));
     at(cluster, ASKED).await;
     let guard = redlock.acquire("r").await.unwrap();
-    // What they were asked for before is not executed any more.
+    // Ensures that earlier requests to these nodes are no longer executed.
     pass(MS(600)).await;
     for node in 0..2 {
         cluster.thaw(node);
@@ -310,25 +307,28 @@ async fn lost_by_a_flush(cluster: &SimCluster) -> (Redlock, LockGuard, Redlock) 
         cluster.set_key(node, KEY, Some("another"), None);
     }
     cluster.flush_all(2);
-    assert!(timeout(RENEW_EVERY, guard.lost()).await.is_ok(), "three of five say no");
+    assert!(timeout(RENEW_EVERY, guard.lost()).await.is_ok(), "three of five nodes refuse");
     (0..2).for_each(|node| cluster.delete_key(node, KEY));
     (redlock, guard, other)
 }
 
-// Found by the chaos suite: whoever had looked just before could rely on the lock no longer, since the
-// loss gave it to the next at once.
+// The holder may rely on a validity that it read just before the loss, so the remaining keys must
+// not be released early.
 #[tokio::test(start_paused = true)]
-async fn nobody_else_is_let_in_after_a_loss_before_the_end_of_what_the_holder_was_told() {
+async fn lost_lock_excludes_others_until_its_validity_ends() {
     let cluster = SimCluster::new(5);
     let (redlock, guard, other) = lost_by_a_flush(&cluster).await;
     let end = ASKED + VALIDITY;
     assert!(cluster.now() < end - MS(500), "long before the end: {:?}", cluster.now());
     while cluster.now() < end - MS(50) {
-        other.try_acquire("r").await.expect_err("the holder may still believe what it was told");
+        other
+            .try_acquire("r")
+            .await
+            .expect_err("the holder may still rely on its reported validity");
         pass(MS(20)).await;
     }
     assert!(guard.is_lost() && has_token(&guard));
-    // At the end what is left is given back, though nobody gave the guard back.
+    // The remaining keys are released when the validity ends, even though the guard still exists.
     at(&cluster, end + ROUND_TRIP).await;
     assert_eq!(holders(&cluster), [0; 0]);
     other.try_acquire("r").await.unwrap().release().await.unwrap();
@@ -337,7 +337,7 @@ async fn nobody_else_is_let_in_after_a_loss_before_the_end_of_what_the_holder_wa
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lock_that_is_lost_before_its_end_is_free_once_its_holder_gives_it_back() {
+async fn releasing_a_lost_lock_frees_it_early() {
     for released in [true, false] {
         let cluster = SimCluster::new(5);
         let (_redlock, guard, other) = lost_by_a_flush(&cluster).await;
@@ -352,10 +352,9 @@ async fn a_lock_that_is_lost_before_its_end_is_free_once_its_holder_gives_it_bac
     }
 }
 
-// Field case 9: after a pause the renewal re-created the key.
 #[tokio::test(start_paused = true)]
-async fn a_client_that_was_paused_for_too_long_has_lost_and_sets_nothing_again() {
-    // Before the renewal, while it is on its way there, and while its answers are on their way back.
+async fn long_pause_loses_the_lock_and_recreates_no_key() {
+    // Pause before the renewal, while its requests are in flight, and while its replies are.
     for paused_ms in [500, 1_099, 1_100, 1_101, 1_102, 1_103] {
         for yields in 0..3 {
             let cluster = SimCluster::new(3);
@@ -369,7 +368,10 @@ async fn a_client_that_was_paused_for_too_long_has_lost_and_sets_nothing_again()
             assert_eq!(holders(&cluster), [0; 0], "expired");
             let other = builder(&cluster.client()).connect().await.unwrap();
             other.try_acquire("r").await.unwrap().release().await.unwrap();
-            assert!(guard.is_lost() && !has_token(&guard), "nobody was there to tell of it");
+            assert!(
+                guard.is_lost() && !has_token(&guard),
+                "a paused client cannot signal the loss"
+            );
 
             cluster.start_trace();
             client.resume();
@@ -388,9 +390,9 @@ async fn a_client_that_was_paused_for_too_long_has_lost_and_sets_nothing_again()
     }
 }
 
-// The same where the renewal becomes a refill: what was not sent before the pause is not sent after it.
+// A repair that was not sent before the pause must not be sent after it.
 #[tokio::test(start_paused = true)]
-async fn a_client_that_was_paused_in_a_refill_sets_nothing_again_when_it_goes_on() {
+async fn pause_during_repair_recreates_no_key() {
     for yields in 0..8 {
         let cluster = SimCluster::new(3);
         let (client, _redlock, guard) = hold(&cluster).await;
@@ -412,9 +414,8 @@ async fn a_client_that_was_paused_in_a_refill_sets_nothing_again_when_it_goes_on
     }
 }
 
-// Field case 39: declared lost on one failed poll.
 #[tokio::test(start_paused = true)]
-async fn one_renewal_that_fails_is_a_risk_and_no_loss() {
+async fn failed_renewal_signals_risk_but_not_loss() {
     let cluster = SimCluster::new(3);
     let (client, _redlock, guard) = hold(&cluster).await;
     assert!(give_up_after(1, guard.at_risk()).await.is_none());
@@ -425,7 +426,7 @@ async fn one_renewal_that_fails_is_a_risk_and_no_loss() {
     let (left, took) = timed(guard.at_risk()).await;
     assert_eq!(took, MS(50) + NODE_TIMEOUT);
     assert_eq!(left, ASKED + VALIDITY - FIRST_RENEWAL - NODE_TIMEOUT);
-    assert_eq!(guard.at_risk().await, left, "at once, as long as it is so");
+    assert_eq!(guard.at_risk().await, left, "resolves immediately while at risk");
     assert!(is_not_lost(&guard).await);
 
     heal(&client, 0);
@@ -433,13 +434,13 @@ async fn one_renewal_that_fails_is_a_risk_and_no_loss() {
     pass(RENEW_EVERY).await;
     assert!(is_not_lost(&guard).await);
     assert!(guard.remaining() > VALIDITY - RENEW_EVERY - MS(50), "{:?}", guard.remaining());
-    assert!(give_up_after(1, guard.at_risk()).await.is_none(), "it is over");
+    assert!(give_up_after(1, guard.at_risk()).await.is_none(), "no longer at risk");
     pass(TTL * 5).await;
     assert!(is_not_lost(&guard).await);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_renewal_that_fails_is_tried_again_sooner_and_sooner_until_the_end() {
+async fn renewal_retries_accelerate_until_expiry() {
     let cluster = SimCluster::new(3);
     let (client, _redlock, guard) = hold(&cluster).await;
     partition(&client, 0);
@@ -449,17 +450,17 @@ async fn a_renewal_that_fails_is_tried_again_sooner_and_sooner_until_the_end() {
     let tries = sent(&cluster.take_trace(), 0, 2, "Extend");
     assert_eq!(tries.first(), Some(&1_100));
     let gaps: Vec<u64> = tries.windows(2).map(|pair| pair[1] - pair[0]).collect();
-    // The first had to wait for its node timeout. 1,768 ms are left, and a quarter of it goes by.
+    // The first attempt waits for the node timeout. The retry delay is a quarter of the remaining
+    // 1,768 ms.
     assert_eq!(gaps.first(), Some(&(200 + 442)));
     assert!(gaps.windows(2).all(|pair| pair[1] <= pair[0]), "{gaps:?}");
     assert!(gaps.iter().all(|gap| *gap >= 200 + 20), "{gaps:?}");
-    let end = tries.last().expect("it was tried");
-    assert!((3_068 - 220..3_068).contains(end), "up to the end, and not beyond it: {end}");
+    let end = tries.last().expect("at least one attempt");
+    assert!((3_068 - 220..3_068).contains(end), "retries must last until expiry: {end}");
 }
 
-// Field case 3: renewal stopped after one timeout or reconnect.
 #[tokio::test(start_paused = true)]
-async fn a_reconnect_in_the_middle_of_a_renewal_is_made_up_for() {
+async fn renewal_survives_a_reconnect() {
     for ms in 1_099..1_104 {
         let cluster = SimCluster::new(3);
         let (client, _redlock, guard) = hold(&cluster).await;
@@ -472,9 +473,9 @@ async fn a_reconnect_in_the_middle_of_a_renewal_is_made_up_for() {
     }
 }
 
-// An answer belongs to the renewal that asked for it: its key lives from then and not from later.
+// A reply only proves that the key lives for one TTL from its own request.
 #[tokio::test(start_paused = true)]
-async fn an_answer_to_an_earlier_renewal_does_not_count_for_a_later_one() {
+async fn stale_reply_does_not_count_for_a_later_renewal() {
     let cluster = SimCluster::new(3);
     cluster.set_persistence(1, Persistence::Always);
     let client = cluster.client();
@@ -483,7 +484,7 @@ async fn an_answer_to_an_earlier_renewal_does_not_count_for_a_later_one() {
     let options = LockOptions::new().ttl(MS(1_000)).renew_every(MS(300));
     let (_redlock, guard) = hold_by(&cluster, builder, options).await;
 
-    // The renewal of 400 ms is executed by all; n2's answer is late.
+    // All nodes execute the renewal at 400 ms, but n2 replies late.
     at(&cluster, MS(350)).await;
     let mut late = LinkFaults::default();
     late.block_replies = true;
@@ -491,7 +492,7 @@ async fn an_answer_to_an_earlier_renewal_does_not_count_for_a_later_one() {
     at(&cluster, MS(650)).await;
     assert_eq!(guard.remaining(), MS(400 + 988 - 650));
 
-    // The renewal of 700 ms reaches n0 alone, and n2's late answer arrives.
+    // The renewal at 700 ms reaches only n0, and n2's late reply arrives.
     cluster.crash(1);
     let mut one_way = LinkFaults::default();
     one_way.block_requests = true;
@@ -510,38 +511,36 @@ async fn an_answer_to_an_earlier_renewal_does_not_count_for_a_later_one() {
     at(&cluster, MS(1_420)).await;
     let other = self::builder(&cluster.client()).connect().await.unwrap();
     let second = other.try_acquire("r").await;
-    assert!(guard.is_lost() || second.is_err(), "two hold it");
+    assert!(guard.is_lost() || second.is_err(), "two holders");
     assert!(cluster.broken_assumptions().is_empty());
 }
 
-// The same from the other side: that an earlier renewal was not answered says nothing of a later one.
 #[tokio::test(start_paused = true)]
-async fn a_timeout_of_an_earlier_renewal_is_no_failure_of_a_later_one() {
+async fn stale_timeout_does_not_fail_a_later_renewal() {
     let cluster = SimCluster::new(5);
     let client = cluster.client();
     let builder = builder(&client).node_timeout(MS(400));
     let options = LockOptions::new().ttl(MS(1_000)).renew_every(MS(300));
     let (_redlock, guard) = hold_by(&cluster, builder, options).await;
-    // The renewal of 400 ms gets its majority. What was sent to n3 and n4 takes until 900 ms, and is
-    // waited for until 800 ms.
+    // The renewal at 400 ms reaches a majority. Its requests to n3 and n4 time out at 800 ms and
+    // arrive at 900 ms.
     at(&cluster, MS(350)).await;
     (3..5).for_each(|node| client.set_link(node, LinkFaults::latency(500, 500)));
-    // That of 700 ms needs n3 or n4, which answer at 901 ms.
+    // The renewal at 700 ms needs n3 or n4, which reply at 901 ms.
     at(&cluster, MS(650)).await;
     cluster.crash(2);
     (3..5).for_each(|node| heal(&client, node));
     at(&cluster, MS(790)).await;
     assert_eq!(guard.remaining(), MS(400 + 988 - 790));
     pass(MS(120)).await;
-    assert!(give_up_after(1, guard.at_risk()).await.is_none(), "four of five said yes in time");
+    assert!(give_up_after(1, guard.at_risk()).await.is_none(), "four of five renewed in time");
     assert_eq!(guard.remaining(), MS(700 + 988 - 910));
 }
 
-// Refill.
+// Repair.
 
-// Field case 13: a restarted node never got the key back.
 #[tokio::test(start_paused = true)]
-async fn a_node_without_the_key_gets_it_back_with_the_next_renewal_and_another_s_key_stays() {
+async fn renewal_repairs_missing_keys_and_preserves_foreign_keys() {
     let cluster = SimCluster::new(5);
     let (_, _redlock, guard) = hold(&cluster).await;
     cluster.delete_key(0, KEY);
@@ -549,20 +548,20 @@ async fn a_node_without_the_key_gets_it_back_with_the_next_renewal_and_another_s
     cluster.set_key(1, KEY, Some("another"), Some(TTL * 3));
     at(&cluster, FIRST_RENEWAL + ROUND_TRIP).await;
     pass(Duration::ZERO).await;
-    assert_eq!(owner_on(&cluster, 0), None, "the refill is on its way");
+    assert_eq!(owner_on(&cluster, 0), None, "the repair is in flight");
     pass(MS(1)).await;
     assert_eq!(owner_on(&cluster, 0), Some(guard.owner_id().to_string()));
     assert_eq!(cluster.pttl(0, KEY), 3_000);
     pass(TTL).await;
     assert_eq!(owner_on(&cluster, 1).as_deref(), Some("another"));
-    assert!(cluster.pttl(1, KEY) < 5_000, "nor is it prolonged");
+    assert!(cluster.pttl(1, KEY) < 5_000, "the other owner's key is not extended");
     guard.release().await.unwrap();
     pass(MS(1)).await;
     assert_eq!(holders(&cluster), [1]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_refilled_node_counts_from_the_next_renewal_on() {
+async fn repaired_node_counts_from_the_next_renewal() {
     let cluster = SimCluster::new(3);
     let (_, _redlock, guard) = hold(&cluster).await;
     cluster.delete_key(0, KEY);
@@ -571,14 +570,14 @@ async fn a_refilled_node_counts_from_the_next_renewal_on() {
     assert_eq!(took, RENEW_EVERY - ROUND_TRIP + NODE_TIMEOUT, "only n2 had it");
     assert_eq!(left, ASKED + VALIDITY - cluster.now(), "n0 was not counted");
     pass(ROUND_TRIP).await;
-    assert_eq!(owner_on(&cluster, 0), Some(guard.owner_id().to_string()), "and has it by now");
+    assert_eq!(owner_on(&cluster, 0), Some(guard.owner_id().to_string()), "n0 is repaired");
     pass(left / 4).await;
     assert_eq!(guard.remaining(), VALIDITY - ROUND_TRIP, "with n0 and n2");
     assert!(give_up_after(1, guard.at_risk()).await.is_none());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_was_away_when_the_lock_was_acquired_is_filled_and_released() {
+async fn node_down_at_acquisition_is_repaired_and_released() {
     let cluster = SimCluster::new(3);
     let redlock = builder(&cluster.client()).connect().await.unwrap();
     cluster.freeze(2);
@@ -593,9 +592,10 @@ async fn a_node_that_was_away_when_the_lock_was_acquired_is_filled_and_released(
     assert_eq!(holders(&cluster), [0; 0]);
 }
 
-// It may have granted it to another meanwhile, and have our key from an older copy of its data.
+// The node may have granted the lock to another client and then restored our key from an older copy
+// of its data.
 #[tokio::test(start_paused = true)]
-async fn a_node_that_was_silent_for_the_whole_validity_is_asked_to_grant_and_not_to_extend() {
+async fn expired_vote_is_reacquired_instead_of_extended() {
     let cluster = SimCluster::new(3);
     let (client, _redlock, guard) = hold(&cluster).await;
     let (owner, whose) = (guard.owner_id().to_string(), cluster.keys(2).remove(KEY));
@@ -606,9 +606,9 @@ async fn a_node_that_was_silent_for_the_whole_validity_is_asked_to_grant_and_not
     cluster.set_key(2, KEY, whose.as_deref(), Some(MS(2_500)));
     heal(&client, 2);
     pass(MS(2_800)).await;
-    assert_eq!(owner_on(&cluster, 2), None, "it waits, and has prolonged nothing");
+    assert_eq!(owner_on(&cluster, 2), None, "the quarantined node extended nothing");
     pass(TTL).await;
-    assert_eq!(owner_on(&cluster, 2), Some(owner), "it votes, and has granted");
+    assert_eq!(owner_on(&cluster, 2), Some(owner), "the admitted node granted the lock");
 }
 
 // Renewal and release.
@@ -623,13 +623,13 @@ enum End {
 #[derive(Clone, Copy, Debug)]
 enum Trouble {
     None,
-    /// The renewal becomes a refill.
+    /// The renewal triggers a repair.
     KeyGone,
-    /// What is sent for the renewal is sent twice.
+    /// The renewal is resent after the scripts are reloaded.
     ScriptsGone,
 }
 
-/// Ends a lock at some point of its first renewal.
+/// Releases or drops a lock at a given point in its first renewal.
 async fn ended_at(ms: u64, yields: usize, end: End, trouble: Trouble) {
     let cluster = SimCluster::new(3);
     let (client, redlock, guard) = hold(&cluster).await;
@@ -650,7 +650,7 @@ async fn ended_at(ms: u64, yields: usize, end: End, trouble: Trouble) {
         End::AbandonedRelease => assert!(give_up_after(1, guard.release()).await.is_none()),
     }
     let when = format!("{end:?} {ms} ms and {yields} yields after, {trouble:?}");
-    // The farthest node is 3 ms away; where it has forgotten the scripts, it is looked at in between.
+    // The farthest node is 3 ms away, and needs an extra inspection if its scripts were flushed.
     pass(MS(15)).await;
     assert_eq!(holders(&cluster), [0; 0], "{when}");
     pass(TTL).await;
@@ -659,7 +659,6 @@ async fn ended_at(ms: u64, yields: usize, end: End, trouble: Trouble) {
     assert!(is_idle, "{when}");
 }
 
-// Field case 19: a renewal raced the release, and the key came back.
 #[tokio::test(start_paused = true)]
 async fn a_release_at_any_point_of_a_renewal_leaves_no_key() {
     for trouble in [Trouble::None, Trouble::KeyGone, Trouble::ScriptsGone] {
@@ -679,7 +678,7 @@ async fn handed_over_while_frozen(seed: u64, released_after: Duration, refill: b
     let (_, _redlock, first) = hold(&cluster).await;
     let other = builder(&cluster.client()).connect().await.unwrap();
     if refill {
-        // n0's answer is that there is no key; the refill finds it frozen.
+        // n0 reports the key as missing, and freezes before the repair arrives.
         cluster.delete_key(0, KEY);
         at(&cluster, FIRST_RENEWAL + ROUND_TRIP).await;
     } else {
@@ -712,9 +711,9 @@ async fn handed_over_while_frozen(seed: u64, released_after: Duration, refill: b
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_renewal_that_runs_after_the_lock_changed_hands_does_not_touch_the_new_holder_s_keys() {
+async fn stale_renewal_does_not_affect_the_next_holder() {
     for seed in 0..20 {
-        // Before and after n0 is seen to be silent, and after its connection is given up.
+        // Before and after n0 is marked unresponsive, and after its connection is closed.
         for released_after in [Duration::ZERO, MS(600), MS(2_600)] {
             for refill in [false, true] {
                 handed_over_while_frozen(seed, released_after, refill).await;
@@ -723,7 +722,7 @@ async fn a_renewal_that_runs_after_the_lock_changed_hands_does_not_touch_the_new
     }
 }
 
-// `with_lock` and the end of it all.
+// `with_lock` and shutdown.
 
 /// Sets a flag when it is dropped.
 struct Dropped(Arc<AtomicBool>);
@@ -735,7 +734,7 @@ impl Drop for Dropped {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_work_under_a_lock_ends_at_the_moment_of_its_loss() {
+async fn with_lock_cancels_work_on_loss() {
     let cluster = SimCluster::new(3);
     let redlock = builder(&cluster.client()).connect().await.unwrap();
     at(&cluster, ASKED).await;
@@ -751,14 +750,14 @@ async fn the_work_under_a_lock_ends_at_the_moment_of_its_loss() {
     let (result, took) = timed(work).await;
     assert_eq!(result, Err(WithLockError::Lost));
     assert!(dropped.load(Ordering::Relaxed));
-    // Field case 48: the frozen nodes are known to be so, and not waited for.
+    // The release does not wait for nodes that are marked unresponsive.
     assert!(took >= VALIDITY && took <= VALIDITY + NODE_TIMEOUT, "{took:?}");
     pass(MS(1)).await;
     assert_eq!(holders(&cluster), [0, 1]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_lock_is_held_for_as_long_as_the_work_takes_and_its_value_is_returned() {
+async fn with_lock_holds_until_completion_and_returns_the_value() {
     let cluster = SimCluster::new(3);
     let redlock = builder(&cluster.client()).connect().await.unwrap();
     let working = redlock.clone();
@@ -779,7 +778,6 @@ async fn the_lock_is_held_for_as_long_as_the_work_takes_and_its_value_is_returne
     assert_eq!(holders(&cluster), [0; 0]);
 }
 
-// Field case 15: a cancelled request left the lock behind.
 #[tokio::test(start_paused = true)]
 async fn work_that_panics_or_is_cancelled_at_any_point_leaves_no_key() {
     let cluster = SimCluster::new(3);
@@ -788,7 +786,7 @@ async fn work_that_panics_or_is_cancelled_at_any_point_leaves_no_key() {
     let redlock = builder(&client).connect().await.unwrap();
     let working = redlock.clone();
     let panics = tokio::spawn(async move {
-        let work = async |_: &mut LockGuard| panic!("as it is meant to");
+        let work = async |_: &mut LockGuard| panic!("intentional panic");
         working.with_lock::<(), _>("r", LockOptions::new(), work).await
     });
     assert!(panics.await.unwrap_err().is_panic());
@@ -806,11 +804,11 @@ async fn work_that_panics_or_is_cancelled_at_any_point_leaves_no_key() {
         pass(MS(10)).await;
         assert_eq!(holders(&cluster), [0; 0], "after {polls} polls");
     }
-    assert!(ended > 0 && ended < 40, "{ended} came to their end");
+    assert!(ended > 0 && ended < 40, "{ended} completed");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_release_that_fails_carries_the_value_of_the_work() {
+async fn with_lock_release_error_carries_the_value() {
     let cluster = SimCluster::new(3);
     let redlock = builder(&cluster.client()).connect().await.unwrap();
     let options = LockOptions::new().without_renewal();
@@ -820,7 +818,7 @@ async fn a_release_that_fails_carries_the_value_of_the_work() {
         7
     });
     let Err(error @ WithLockError::Release { value: 7, .. }) = deleted.await else { panic!() };
-    assert!(error.is_lost(), "nobody had noticed before the release: {error}");
+    assert!(error.is_lost(), "the release must detect the loss: {error}");
     let frozen = redlock.with_lock("r", options, async |_| {
         cluster.freeze(0);
         cluster.freeze(1);
@@ -850,7 +848,7 @@ async fn work_that_is_ready_only_after_the_loss_does_not_count() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_shutdown_takes_back_what_is_held_and_says_so() {
+async fn shutdown_releases_held_locks_and_signals_loss() {
     let cluster = SimCluster::new(3);
     let (_, redlock, mut guard) = hold(&cluster).await;
     let other = redlock.acquire_with("s", LockOptions::new().without_renewal()).await.unwrap();
@@ -866,7 +864,7 @@ async fn a_shutdown_takes_back_what_is_held_and_says_so() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_thousand_locks_are_renewed_together_and_not_one_by_one() {
+async fn many_locks_are_renewed_concurrently() {
     let cluster = SimCluster::new(3);
     let redlock = builder(&cluster.client()).connect().await.unwrap();
     let mut guards = Vec::new();
@@ -887,7 +885,7 @@ async fn a_thousand_locks_are_renewed_together_and_not_one_by_one() {
     }
 }
 
-/// Holds so many locks while these nodes are this far away, and no renewal fails.
+/// Holds `locks` locks with added latency to the `far` nodes, and asserts that no renewal fails.
 async fn no_renewal_fails(locks: usize, far: Range<usize>, one_way: u64) {
     let cluster = SimCluster::new(far.end);
     let client = cluster.client();
@@ -905,13 +903,13 @@ async fn no_renewal_fails(locks: usize, far: Range<usize>, one_way: u64) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn renewals_that_are_due_together_wait_for_each_other_and_none_fails_for_want_of_room() {
+async fn simultaneous_renewals_queue_for_capacity() {
     no_renewal_fails(40, 0..5, 20).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn one_slow_node_does_not_hold_up_the_renewals_of_the_others() {
-    // Four at a time would be 26 a second, and 200 are wanted.
+    // Four concurrent renewals would achieve 26 per second, but 200 are needed.
     no_renewal_fails(200, 2..3, 75).await;
 }
 

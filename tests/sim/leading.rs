@@ -1,4 +1,4 @@
-//! One leader at a time, in virtual time, whatever happens to it.
+//! Leader election under faults, in virtual time.
 
 use std::{
     ops::ControlFlow,
@@ -18,10 +18,10 @@ use crate::warnings::Warnings;
 const MS: fn(u64) -> Duration = Duration::from_millis;
 const TTL: Duration = Duration::from_secs(10);
 
-/// What leaders did: when, who, in which term.
+/// The time, replica and fencing token of each step taken by a leader.
 type Steps = Arc<Mutex<Vec<(Instant, usize, FencingToken)>>>;
 
-/// A replica that leads whenever it can. A term has so many steps, one each 50 ms.
+/// Starts a replica that campaigns continuously. Each term has `term` steps of 50 ms.
 async fn replica(cluster: &SimCluster, name: usize, term: u32, steps: &Steps) -> SimClient {
     let (client, steps) = (cluster.client(), Arc::clone(steps));
     let redlock = Redlock::builder().new_fleet().sim_client(&client).connect().await.unwrap();
@@ -39,7 +39,7 @@ async fn replica(cluster: &SimCluster, name: usize, term: u32, steps: &Steps) ->
     client
 }
 
-/// If the tokens of all steps only grow, no two terms overlap.
+/// Asserts that tokens never decrease, which implies that terms do not overlap.
 fn assert_one_at_a_time(steps: &Steps) {
     for pair in steps.lock().unwrap().windows(2) {
         let ((_, before, earlier), (_, after, later)) = (pair[0], pair[1]);
@@ -48,7 +48,7 @@ fn assert_one_at_a_time(steps: &Steps) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_dies_freezes_or_is_cut_off_is_followed_after_the_ttl_at_the_latest() {
+async fn failed_leader_is_replaced_within_the_ttl() {
     for seed in 0..60 {
         let (cluster, mut rng) = (SimCluster::with_seed(3, seed), StdRng::seed_from_u64(seed));
         let steps = Steps::default();
@@ -66,7 +66,7 @@ async fn a_leader_that_dies_freezes_or_is_cut_off_is_followed_after_the_ttl_at_t
         }
         sleep(TTL + MS(50)).await;
         let (_, next, _) = *steps.lock().unwrap().last().unwrap();
-        assert_ne!(next, leader, "seed {seed}: nobody followed within {:?}", broken.elapsed());
+        assert_ne!(next, leader, "seed {seed}: no successor within {:?}", broken.elapsed());
         process.resume();
         (0..3).for_each(|node| process.set_link(node, LinkFaults::default()));
         sleep(MS(500)).await;
@@ -76,7 +76,7 @@ async fn a_leader_that_dies_freezes_or_is_cut_off_is_followed_after_the_ttl_at_t
 }
 
 #[tokio::test(start_paused = true)]
-async fn after_an_orderly_end_the_next_one_leads_at_once() {
+async fn successor_leads_immediately_after_a_clean_exit() {
     let (cluster, steps) = (SimCluster::new(3), Steps::default());
     for name in 0..3 {
         replica(&cluster, name, 20, &steps).await;
@@ -94,18 +94,19 @@ async fn after_an_orderly_end_the_next_one_leads_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_unreachable_quorum_is_waited_for_with_one_warning() {
+async fn election_waits_for_a_quorum_and_warns_once() {
     let warnings = Warnings::default();
     let _heard = tracing::subscriber::set_default(warnings.clone());
     let (cluster, steps) = (SimCluster::new(3), Steps::default());
     let client = replica(&cluster, 0, u32::MAX, &steps).await;
     sleep(MS(1_000)).await;
-    // A test on another thread may have come to the warning at the moment in which we began to listen.
+    // A test on another thread may have registered the warning's callsite while our subscriber was
+    // being installed.
     tracing::callsite::rebuild_interest_cache();
     (0..2).for_each(|node| client.set_link(node, LinkFaults::partitioned()));
     sleep(Duration::from_secs(600)).await;
     let stopped = Instant::now() - steps.lock().unwrap().last().unwrap().0;
-    assert!(stopped > Duration::from_secs(589), "it went on after the loss: {stopped:?}");
+    assert!(stopped > Duration::from_secs(589), "the leader continued after the loss: {stopped:?}");
     let told = warnings.told();
     let told_of_nodes =
         told.iter().filter(|told| told.contains("too few nodes are voting")).count();
@@ -117,7 +118,7 @@ async fn an_unreachable_quorum_is_waited_for_with_one_warning() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_leaves_with_a_value_and_the_lock_is_free() {
+async fn leader_returns_a_value_and_releases_the_lock() {
     let cluster = SimCluster::new(3);
     let redlock = Redlock::builder().new_fleet().sim(&cluster).connect().await.unwrap();
     let (mut terms, mut last) = (0, None);
@@ -131,7 +132,7 @@ async fn a_leader_leaves_with_a_value_and_the_lock_is_free() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_what_can_never_succeed_ends_the_waiting_for_the_lead() {
+async fn only_permanent_errors_end_a_campaign() {
     let cluster = SimCluster::new(3);
     let redlock = Redlock::builder().new_fleet().sim(&cluster).connect().await.unwrap();
     let term = async |_: &mut FencedGuard| -> ControlFlow<()> { std::future::pending().await };

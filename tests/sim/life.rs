@@ -1,4 +1,4 @@
-//! What one client does, and what it checks of every call.
+//! A simulated client's workload and its checks on every call.
 
 use std::{
     ops::{Deref, DerefMut},
@@ -19,17 +19,16 @@ use crate::{
     seen::{Issued, RestsOn, Seen},
 };
 
-/// How much longer than promised a call may take: timers go by milliseconds, clocks at rates of their
-/// own.
+/// Slack on time limits, for millisecond timer resolution and clock drift.
 const A_LITTLE: Duration = Duration::from_millis(5);
-/// What rounding makes of one moment on two clocks.
+/// The rounding error between two clocks.
 const ONE_MOMENT: Duration = Duration::from_micros(1);
-/// How long a newcomer lets others go first.
+/// How long a new caller yields to existing waiters.
 const IN_LINE: Duration = Duration::from_millis(10);
 /// How long a shutdown waits for the nodes.
 const DRAIN: Duration = Duration::from_secs(2);
 
-/// The life of one client process.
+/// One client process.
 pub(crate) struct Life {
     pub(crate) number: usize,
     pub(crate) plan: ClientPlan,
@@ -42,7 +41,7 @@ pub(crate) struct Life {
 }
 
 impl Life {
-    /// Its `Redlock`, unless it has shut that down.
+    /// Runs the workload. Returns the `Redlock` unless it was shut down.
     pub(crate) async fn live(self) -> Option<Redlock> {
         let redlock = Redlock::builder()
             .sim_client(&self.client)
@@ -104,8 +103,8 @@ impl Life {
             self.seen.log(|log| log.tokens.push(issued));
             Ok::<_, AcquireError>(Held::Fenced(guard))
         };
-        // Where somebody was in the way, one node is asked first and then the others; a token may have to
-        // be confirmed.
+        // Allows for probing one node before the others under contention, and for confirming the
+        // token.
         let limit = wait + 3 * self.node_timeout() + IN_LINE;
         let acquiring = self.within(limit, "an acquisition", acquiring);
         match operation.patience_ms {
@@ -121,7 +120,7 @@ impl Life {
             let stall = self.stall(operation, true);
             let ttl = Duration::from_millis(extension.ttl_ms);
             self.extend(&mut guard, operation.renewed, ttl).await;
-            // A validity that had ended is not brought back by looking at it now.
+            // An expired guard must not extend the recorded hold.
             if guard.remaining().is_zero() {
                 self.believes_no_more(hold);
             } else {
@@ -142,17 +141,17 @@ impl Life {
         }
     }
 
-    /// It was told now that the lock is lost, if it did not know before.
+    /// Ends the recorded hold, if it has not ended yet, because the client detected the loss.
     fn believes_no_more(&self, hold: usize) {
         let now = self.cluster.now();
         self.seen.log(|log| log.holds[hold].until = log.holds[hold].until.min(now));
     }
 
-    /// Has the process stand still in the round that begins now, if that is planned.
+    /// Pauses the process during the next round if the plan requires it.
     fn stall(&self, operation: &Operation, in_extension: bool) -> Option<JoinHandle<()>> {
         let stall = operation.stall.filter(|stall| stall.in_extension == in_extension)?;
         let (number, client, seen) = (self.number, self.client.clone(), self.seen.clone());
-        // Not a task of the process: it has to go on meanwhile.
+        // Spawned outside the process, so that it keeps running during the pause.
         Some(tokio::spawn(async move {
             sleep(Duration::from_millis(stall.after_ms)).await;
             seen.pause(number, &client);
@@ -161,7 +160,7 @@ impl Life {
         }))
     }
 
-    /// Holds for so long, and looks at it every now and then as its holder would.
+    /// Holds the lock and checks its validity periodically.
     async fn hold(&self, guard: &LockGuard, hold: usize, operation: &Operation, ms: u64) {
         let end = Instant::now() + Duration::from_millis(ms);
         if !operation.renewed {
@@ -170,7 +169,7 @@ impl Life {
         if operation.relies && !guard.is_lost() {
             let valid = self.client.true_span(guard.remaining());
             self.seen.log(|log| log.holds[hold].until = self.cluster.now() + valid);
-            // It works for as long as it was told that it may, and does not look meanwhile.
+            // Relies on the reported validity without checking again.
             sleep_until(end.min(Instant::now() + valid)).await;
         }
         while Instant::now() < end && !guard.is_lost() {
@@ -181,22 +180,22 @@ impl Life {
         }
         if guard.is_lost() {
             self.believes_no_more(hold);
-            // Whoever only listens is told as well, as soon as the watchdog has had its turn.
+            // Listeners must be notified as soon as the watchdog has run.
             sleep(Duration::from_millis(2)).await;
             if !guard.lost_token().is_cancelled() {
-                self.broken_promise(format!("c{} was not told of a loss", self.number));
+                self.broken_promise(format!("c{} was not notified of a loss", self.number));
             }
             if !guard.is_lost() {
-                self.broken_promise(format!("c{} has a lost lock back", self.number));
+                self.broken_promise(format!("c{} regained a lost lock", self.number));
             }
         }
         sleep_until(end).await;
     }
 
-    /// At the last moment at which the lock is valid it shows if validity is too long.
+    /// Checks the lock just before it expires, which reveals an overestimated validity.
     async fn look_at_the_last_moment(&self, guard: &LockGuard, ms: u64) {
         let valid = self.believes_until(guard).saturating_sub(self.cluster.now());
-        // To the millisecond before: timers are no finer.
+        // Rounded down to the timer resolution of one millisecond.
         sleep(Duration::from_millis(u64::try_from(valid.as_millis()).unwrap_or(ms).min(ms))).await;
         if !guard.remaining().is_zero() {
             self.check_majority(guard, "held");
@@ -212,7 +211,7 @@ impl Life {
                 self.check_majority(guard, "extended");
                 // A renewal may have come in between.
                 if now > before + ONE_MOMENT && !renewed {
-                    self.broken_promise(format!("c{number} extended what had ended"));
+                    self.broken_promise(format!("c{number} extended an expired lock"));
                 }
                 if until + ONE_MOMENT < before {
                     self.broken_promise(format!("c{number} extended to less than before"));
@@ -220,7 +219,9 @@ impl Life {
             }
             Err(error) => {
                 if error.is_lost() && !guard.remaining().is_zero() {
-                    self.broken_promise(format!("c{number} lost what is still valid"));
+                    self.broken_promise(format!(
+                        "c{number} lost a lock whose guard is still valid"
+                    ));
                 }
             }
         }
@@ -233,7 +234,7 @@ impl Life {
         match self.within(self.node_timeout(), "a release", guard.release()).await {
             Ok(()) => {
                 if was_gone {
-                    self.violation(format!("c{number} released what it did not have"));
+                    self.violation(format!("c{number} released a lock that it did not hold"));
                 }
                 let held = self.held(&key);
                 if held * 2 >= self.masters {
@@ -253,8 +254,8 @@ impl Life {
         Duration::from_millis(self.plan.node_timeout_ms)
     }
 
-    /// No call takes longer than promised, whatever is wrong with the nodes. Only a process that stood
-    /// still meanwhile has an excuse.
+    /// Checks that a call meets its time limit regardless of node faults, unless the process was
+    /// paused.
     async fn within<T>(&self, limit: Duration, what: &str, call: impl Future<Output = T>) -> T {
         let pauses = || self.seen.log(|log| log.pauses.get(&self.number).copied());
         let (started, pauses_before) = (self.cluster.now(), pauses());
@@ -285,7 +286,7 @@ impl Life {
         })
     }
 
-    /// Whoever believes that it holds has its key on a majority of the masters at that moment.
+    /// Checks that a valid guard has its key on a majority of the masters.
     fn check_majority(&self, guard: &LockGuard, when: &str) {
         if guard.remaining().is_zero() {
             return self.violation(format!("{when} without validity"));
@@ -354,7 +355,7 @@ async fn over(stall: Option<JoinHandle<()>>) {
     }
 }
 
-/// A key on the masters, and whose it is.
+/// A lock key and its owner.
 struct KeyOf {
     key: String,
     owner: String,

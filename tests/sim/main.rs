@@ -1,7 +1,7 @@
 //! Thousands of schedules in virtual time, each a function of its seed.
 //!
-//! `SEED=123 cargo test --features sim --test sim replay -- --nocapture` replays one and prints what
-//! happened, node by node. `RUNS=100000` sets how many a run takes, from seed `FROM=`.
+//! `SEED=123 cargo test --features sim --test sim replay -- --nocapture` replays one schedule and
+//! prints its trace. `RUNS` sets the number of schedules and `FROM` the first seed.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -13,10 +13,10 @@
     clippy::print_stdout,
     clippy::as_conversions,
     clippy::cast_precision_loss,
-    reason = "a failing test may panic, and says what happened"
+    reason = "tests may panic and print diagnostics"
 )]
 
-/// What needs no server: the rest of it does not exist on all systems.
+/// Only the helpers that need no server, because the others are not portable.
 #[path = "../support"]
 #[allow(dead_code, unreachable_pub, reason = "as in `support/mod.rs`")]
 mod support {
@@ -26,7 +26,7 @@ mod support {
     pub mod sim_world;
 }
 
-/// What the tests on real servers hear warnings with.
+/// Warning capture, shared with the Redis tests.
 #[path = "../redis/warnings.rs"]
 mod warnings;
 

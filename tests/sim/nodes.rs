@@ -1,4 +1,4 @@
-//! What is shown of the nodes, and when, in virtual time.
+//! Node status and events, in virtual time.
 
 use std::time::Duration;
 
@@ -12,9 +12,9 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::behaviours::{pass, until};
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
-/// For so long a node waits that may have forgotten, with the drift over it.
+/// The quarantine duration, including drift.
 const WAIT: Duration = Duration::from_millis(1_012);
-/// Longer than a client takes to connect again, and shorter than anything waits.
+/// Longer than a reconnect and shorter than any quarantine.
 const A_MOMENT: Duration = Duration::from_millis(600);
 
 fn builder(cluster: &SimCluster) -> RedlockBuilder {
@@ -33,7 +33,7 @@ fn node(redlock: &Redlock, place: usize) -> NodeStatus {
     redlock.nodes().swap_remove(place)
 }
 
-/// A word for the state.
+/// Returns the name of the state.
 fn word(status: &NodeStatus) -> &'static str {
     match status.state {
         NodeState::Connecting => "connecting",
@@ -49,7 +49,7 @@ fn word(status: &NodeStatus) -> &'static str {
     }
 }
 
-/// What is told without waiting.
+/// Returns the events that are available without waiting.
 fn told(events: &mut NodeEvents) -> Vec<NodeStatus> {
     let mut told = Vec::new();
     while let Some(Some(status)) = events.next().now_or_never() {
@@ -59,15 +59,15 @@ fn told(events: &mut NodeEvents) -> Vec<NodeStatus> {
     told
 }
 
-/// Which node it is told of, and what.
+/// Returns the node and state name of each event.
 fn words(told: &[NodeStatus]) -> Vec<(&str, &'static str)> {
     told.iter().map(|status| (status.node.as_str(), word(status))).collect()
 }
 
-// Since when.
+// State timestamps.
 
 #[tokio::test(start_paused = true)]
-async fn a_node_is_in_its_state_since_it_came_into_it() {
+async fn since_is_the_time_of_the_last_state_change() {
     let cluster = SimCluster::new(3);
     let redlock = connect(&cluster).await;
     let began = node(&redlock, 1).since;
@@ -82,7 +82,7 @@ async fn a_node_is_in_its_state_since_it_came_into_it() {
     assert_eq!(word(&status), "unreachable");
     let after = status.since.duration_since(crashed);
     assert!(after <= MS(10), "{after:?}");
-    // Attempts to connect fail for more than one reason, and that begins nothing anew.
+    // Reconnects fail for different reasons, which must not reset `since`.
     pass(MS(5_000)).await;
     assert_eq!((word(&node(&redlock, 1)), node(&redlock, 1).since), ("unreachable", status.since));
 
@@ -97,11 +97,11 @@ async fn a_node_is_in_its_state_since_it_came_into_it() {
     let votes = node(&redlock, 1);
     assert_eq!(word(&votes), "voting");
     assert!(votes.since >= end && votes.since <= end + MS(300), "{votes:?}");
-    assert!(node(&redlock, 0).since < crashed, "the others are as they were");
+    assert!(node(&redlock, 0).since < crashed, "other nodes are unchanged");
 }
 
 #[tokio::test(start_paused = true)]
-async fn another_reason_for_the_same_state_does_not_begin_it_anew() {
+async fn new_reason_for_the_same_state_keeps_since() {
     let cluster = SimCluster::new(3);
     let redlock = connect(&cluster).await;
     cluster.crash(0);
@@ -122,13 +122,13 @@ async fn another_reason_for_the_same_state_does_not_begin_it_anew() {
     let status = node(&redlock, 0);
     assert_eq!((word(&status), status.since), ("quarantined", began));
     let told = told(&mut events);
-    assert!(told.iter().any(|told| told.state == status.state), "it is told of: {told:?}");
+    assert!(told.iter().any(|told| told.state == status.state), "missing event: {told:?}");
 }
 
 // Events.
 
 #[tokio::test(start_paused = true)]
-async fn events_begin_with_each_node_as_it_is_and_go_on_with_what_changes() {
+async fn events_report_initial_states_then_changes() {
     let cluster = SimCluster::new(3);
     let redlock = connect(&cluster).await;
     let mut events = redlock.node_events();
@@ -151,28 +151,28 @@ async fn events_begin_with_each_node_as_it_is_and_go_on_with_what_changes() {
         }
     }
     let wait = seen.iter().position(|word| *word == "quarantined");
-    assert!(wait.is_some(), "one who reads at once misses nothing: {seen:?}");
-    // Everyone is told, also who comes later.
+    assert!(wait.is_some(), "a prompt reader misses no event: {seen:?}");
+    // Later subscribers also receive the current states.
     let mut other = redlock.node_events();
     assert_eq!(words(&told(&mut other)), all_vote);
 }
 
 #[tokio::test(start_paused = true)]
-async fn events_tell_also_of_a_node_of_which_nothing_is_known() {
+async fn events_include_nodes_that_never_connected() {
     let cluster = SimCluster::new(3);
     cluster.freeze(2);
     let redlock = builder(&cluster).connect().await.unwrap();
     let mut events = redlock.node_events();
     let told = told(&mut events);
     assert_eq!(words(&told)[2], ("n2", "connecting"));
-    assert!(told[2].since.elapsed() >= MS(200), "since it was begun");
+    assert!(told[2].since.elapsed() >= MS(200), "measured from client startup");
     cluster.thaw(2);
     let next = timeout(MS(5_000), events.next()).await.unwrap().unwrap();
     assert_eq!(next.node.as_str(), "n2");
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_reads_slowly_misses_what_was_between_and_never_what_came_last() {
+async fn slow_reader_receives_the_latest_state() {
     let cluster = SimCluster::new(3);
     let redlock = connect(&cluster).await;
     let mut events = redlock.node_events();
@@ -195,7 +195,7 @@ async fn who_reads_slowly_misses_what_was_between_and_never_what_came_last() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_changes_all_the_time_does_not_hide_the_others() {
+async fn flapping_node_does_not_starve_other_events() {
     let cluster = SimCluster::new(3);
     let redlock = connect(&cluster).await;
     for (flaps, fails) in [(0, 2), (2, 0)] {
@@ -219,7 +219,7 @@ async fn a_node_that_changes_all_the_time_does_not_hide_the_others() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_event_that_was_not_returned_is_told_by_the_next_call() {
+async fn cancelled_next_loses_no_event() {
     let cluster = SimCluster::new(3);
     let redlock = connect(&cluster).await;
     let mut events = redlock.node_events();
@@ -234,7 +234,7 @@ async fn an_event_that_was_not_returned_is_told_by_the_next_call() {
     assert_eq!(words(&told(&mut events)), [("n0", "unreachable")]);
 }
 
-// Who reads events keeps nothing connected.
+// An event stream does not keep the client connected.
 #[tokio::test(start_paused = true)]
 async fn events_end_when_the_client_is_shut_down_or_dropped() {
     let all = [("n0", "shut down"), ("n1", "shut down"), ("n2", "shut down")];
@@ -256,12 +256,12 @@ async fn events_end_when_the_client_is_shut_down_or_dropped() {
             last.push(status);
         }
         assert_eq!(words(&last), all);
-        assert!(events.next().await.is_none(), "and stay so");
+        assert!(events.next().await.is_none(), "the stream stays closed");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn clients_that_found_a_fleet_together_all_see_soon_that_it_votes() {
+async fn bootstrapping_clients_all_observe_admission_promptly() {
     for seed in 0..100 {
         let cluster = SimCluster::with_seed(5, seed);
         let started = Instant::now();
@@ -269,7 +269,7 @@ async fn clients_that_found_a_fleet_together_all_see_soon_that_it_votes() {
             let client = cluster.client();
             (0..5).for_each(|node| client.set_link(node, LinkFaults::latency(1, 6)));
             async move {
-                // Some come when others have just begun.
+                // Some clients start while others are bootstrapping.
                 sleep(Duration::from_millis(number * 5)).await;
                 let redlock = Redlock::builder().new_fleet().sim_client(&client).connect().await;
                 let redlock = redlock.expect("masters");

@@ -1,4 +1,4 @@
-//! A number of places instead of one lock, in virtual time.
+//! Semaphores, in virtual time.
 
 use std::{
     sync::{Arc, Mutex},
@@ -17,17 +17,17 @@ use crate::several::{left_behind, process};
 const MS: fn(u64) -> Duration = Duration::from_millis;
 const TTL: Duration = Duration::from_secs(10);
 
-/// How many are in, and what was seen of it.
+/// Statistics on permit usage.
 #[derive(Clone, Copy, Debug, Default)]
 struct Seen {
     inside: usize,
     most: usize,
-    /// The time that all spent inside.
+    /// The total time for which permits were held.
     used: Duration,
     slowest: Duration,
 }
 
-/// Somebody inside. A process that is killed drops it.
+/// Counts one permit holder until dropped, which includes its process being killed.
 struct Inside<'a>(&'a Mutex<Seen>, Instant);
 
 impl<'a> Inside<'a> {
@@ -49,7 +49,7 @@ impl Drop for Inside<'_> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn twenty_clients_use_five_places_all_the_time_and_wait_two_fair_shares_at_most() {
+async fn contended_permits_are_fully_used_and_fair() {
     const MINUTE: Duration = Duration::from_secs(60);
     let (cluster, seen) = (SimCluster::new(3), Arc::new(Mutex::new(Seen::default())));
     let (began, mut clients) = (Instant::now(), Vec::new());
@@ -81,7 +81,7 @@ async fn twenty_clients_use_five_places_all_the_time_and_wait_two_fair_shares_at
 }
 
 #[tokio::test(start_paused = true)]
-async fn there_are_never_more_holders_than_places_while_some_give_up_or_die() {
+async fn permit_limit_holds_under_cancellations_and_crashes() {
     for seed in 0..3 {
         let (cluster, seen) = (SimCluster::with_seed(3, seed), Arc::new(Mutex::default()));
         let (began, mut clients) = (Instant::now(), Vec::new());
@@ -121,7 +121,7 @@ async fn there_are_never_more_holders_than_places_while_some_give_up_or_die() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_free_place_is_found_in_three_rounds_wherever_it_is() {
+async fn free_slot_is_found_within_three_rounds() {
     for free in 1..=9 {
         let cluster = SimCluster::new(3);
         let ((_, a), (_, b)) = (process(&cluster).await, process(&cluster).await);
@@ -144,7 +144,7 @@ async fn a_free_place_is_found_in_three_rounds_wherever_it_is() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_waiter_takes_the_first_place_that_comes_and_leaves_the_others_free() {
+async fn waiter_takes_only_the_first_available_slot() {
     let cluster = SimCluster::new(3);
     let ((_, a), (_, b)) = (process(&cluster).await, process(&cluster).await);
     let mut held = Vec::new();
@@ -167,7 +167,7 @@ async fn a_waiter_takes_the_first_place_that_comes_and_leaves_the_others_free() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_says_a_smaller_number_uses_the_first_places() {
+async fn smaller_limit_uses_the_first_slots() {
     let cluster = SimCluster::new(3);
     let (_, redlock) = process(&cluster).await;
     let mut few = Vec::new();
@@ -180,7 +180,7 @@ async fn who_says_a_smaller_number_uses_the_first_places() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn waiting_for_a_place_ends_with_the_wait_and_with_the_client() {
+async fn permit_wait_ends_on_timeout_or_shutdown() {
     let cluster = SimCluster::new(3);
     let ((_, a), (_, b)) = (process(&cluster).await, process(&cluster).await);
     let _held = [b.permit("mail", 2).await.unwrap(), b.permit("mail", 2).await.unwrap()];
@@ -198,7 +198,7 @@ async fn waiting_for_a_place_ends_with_the_wait_and_with_the_client() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_number_of_places_that_cannot_work_is_refused() {
+async fn invalid_semaphore_arguments_are_rejected() {
     let cluster = SimCluster::new(3);
     let (_, redlock) = process(&cluster).await;
     let before = cluster.operations();

@@ -1,9 +1,9 @@
-//! What is to happen in one schedule: a value that follows from its seed and that can be made smaller.
+//! Shrinkable schedules of operations and faults, derived from a seed.
 
 use quorumlock::sim::{LinkFaults, Persistence};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
-/// From this seed on, what is asked of a master at the same time goes in one command.
+/// Seeds from this value upwards enable request batching.
 pub(crate) const TOGETHER: u64 = 1 << 32;
 
 /// One schedule.
@@ -12,62 +12,62 @@ pub(crate) struct Plan {
     pub(crate) seed: u64,
     pub(crate) masters: usize,
     pub(crate) persistence: Persistence,
-    /// The fleet's `max_ttl`: how long nodes wait that may have forgotten.
+    /// The fleet's `max_ttl`, which determines the quarantine duration.
     pub(crate) max_ttl_ms: u64,
-    /// How long a resource's counter stays, from the beginning of a step on.
+    /// How long a fencing counter is retained, measured from the start of a counter step.
     pub(crate) fence_idle_ms: u64,
-    /// Whether the fleet is in use when the schedule begins. Otherwise nobody knows of it.
+    /// Whether the fleet is bootstrapped before the schedule starts.
     pub(crate) is_founded: bool,
     pub(crate) clients: Vec<ClientPlan>,
-    /// When, in milliseconds, and what. In order of time.
+    /// The faults and their times in milliseconds, in chronological order.
     pub(crate) faults: Vec<(u64, Fault)>,
 }
 
 #[derive(Clone, Debug)]
 pub(crate) struct ClientPlan {
-    /// How much faster than true time its clock runs.
+    /// The client's clock drift, in parts per million.
     pub(crate) ppm: i32,
-    /// How far it is from every master while nothing is wrong.
+    /// The latency range to every master in the absence of faults.
     pub(crate) latency_ms: (u64, u64),
     pub(crate) connect_timeout_ms: u64,
     pub(crate) node_timeout_ms: u64,
     pub(crate) operations: Vec<Operation>,
-    /// Whether it then shuts its `Redlock` down.
+    /// Whether the client shuts down after its operations.
     pub(crate) shuts_down: bool,
 }
 
-/// One lock that a client takes and gives back.
+/// One acquire-release cycle.
 #[derive(Clone, Debug)]
 pub(crate) struct Operation {
     pub(crate) pause_ms: u64,
     pub(crate) resource: u8,
     pub(crate) ttl_ms: u64,
     pub(crate) wait_ms: u64,
-    /// The caller gives up after so long, whatever the library says.
+    /// The caller cancels the acquire after this time.
     pub(crate) patience_ms: Option<u64>,
     pub(crate) hold_ms: u64,
-    /// Whether it looks only once, and then relies on what it was told, without listening for the loss.
+    /// Whether the holder reads the validity once and relies on it, without listening for a loss.
     pub(crate) relies: bool,
     pub(crate) extend: Option<Extension>,
     pub(crate) stall: Option<Stall>,
     pub(crate) renewed: bool,
-    /// Whether it asks for a fencing token.
+    /// Whether to request a fencing token.
     pub(crate) fenced: bool,
     pub(crate) max_hold_ms: Option<u64>,
     pub(crate) end: End,
 }
 
-/// The lock is extended, and held on.
+/// A manual extension, followed by a further hold.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Extension {
     pub(crate) ttl_ms: u64,
     pub(crate) hold_ms: u64,
 }
 
-/// The process stands still, mostly in the middle of a round.
+/// A process pause, usually in the middle of a round.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Stall {
-    /// Of extending the lock; otherwise of acquiring it.
+    /// Whether the pause interrupts the extension instead of the acquisition.
     pub(crate) in_extension: bool,
     pub(crate) after_ms: u64,
     pub(crate) for_ms: u64,
@@ -77,7 +77,7 @@ pub(crate) struct Stall {
 pub(crate) enum End {
     Release,
     Drop,
-    /// The release is begun and its future dropped after so long.
+    /// The release future is dropped after this many milliseconds.
     AbandonedRelease(u64),
 }
 
@@ -103,20 +103,20 @@ pub(crate) enum Fault {
 const LAST_FAULT_MS: u64 = 4_000;
 
 impl Plan {
-    /// Whether clients may end their lost connections. Otherwise what these had sent can run late, and leave keys.
+    /// Returns whether clients may kill their stale connections. If not, stale requests can run
+    /// late and leave keys.
     pub(crate) fn may_kill(&self) -> bool {
         self.seed / 4 % 4 != 3
     }
 
-    /// The schedule of a seed. Two of three keep all assumptions of the lock's safety.
+    /// Derives a schedule from a seed. Two in three preserve all safety assumptions.
     pub(crate) fn of_seed(seed: u64) -> Self {
         let rng = &mut StdRng::seed_from_u64(seed);
         let breaks_assumptions = rng.random_ratio(1, 3);
         let masters = *pick(rng, &[5, 5, 5, 5, 3, 3, 4, 2, 1, 7]);
         let persistence =
             *pick(rng, &[Persistence::None, Persistence::EverySec, Persistence::Always]);
-        // Short, so that nodes come back to their votes within the schedule; or long, so that there are
-        // locks that live for longer than it.
+        // A short value lets quarantines end within the schedule. A long one lets locks outlive it.
         let max_ttl_ms = *pick(rng, &[1_500, 1_500, MAX_TTL_MS]);
         let fence_idle_ms = *pick(rng, &[100, 1_000, 86_400_000]);
         let is_founded = !rng.random_ratio(1, 10);
@@ -131,7 +131,7 @@ impl Plan {
         Self { seed, masters, persistence, max_ttl_ms, fence_idle_ms, is_founded, clients, faults }
     }
 
-    /// The same without the faults and operations whose place is not in the lists.
+    /// Returns a copy with only the faults and operations at the given indices.
     pub(crate) fn only(&self, faults: &[usize], operations: &[usize]) -> Self {
         let mut plan = self.clone();
         plan.faults = faults.iter().map(|place| self.faults[*place].clone()).collect();
@@ -145,7 +145,7 @@ impl Plan {
         plan
     }
 
-    /// Whether requests to this master are doubled on the way at times.
+    /// Returns whether the network may duplicate requests to this master.
     pub(crate) fn doubles(&self, master: usize) -> bool {
         self.faults.iter().any(|(_, fault)| {
             matches!(fault, Fault::Link { node, faults, .. }
@@ -183,7 +183,7 @@ impl Operation {
         Self {
             pause_ms: rng.random_range(0..=200),
             resource: rng.random_range(0..2),
-            // A short one ends while it is held; a long one shows what nobody took back.
+            // A short TTL expires while the lock is held. A long one exposes leaked keys.
             ttl_ms: if rng.random_ratio(1, 4) { max_ttl_ms } else { rng.random_range(100..=1_500) },
             wait_ms: *pick(rng, &[0, 0, 50, 300, 1_000]),
             patience_ms: rng.random_ratio(1, 5).then(|| rng.random_range(0..=40)),
@@ -210,7 +210,7 @@ impl Operation {
     }
 }
 
-/// A fault and, mostly, its end.
+/// Generates a fault and, in most cases, its recovery.
 fn fault_and_end(
     rng: &mut StdRng,
     masters: usize,
@@ -257,8 +257,8 @@ fn fault_and_end(
     }
 }
 
-/// Connections that end twice, while a client is far from the masters: what was sent on the old ones
-/// may arrive after what is sent on the new ones.
+/// Resets high-latency connections twice, so that requests on old connections may arrive after
+/// those on new ones.
 fn slow_resets(
     rng: &mut StdRng,
     from: u64,
@@ -276,7 +276,7 @@ fn slow_resets(
     (0..masters).flat_map(of_master).collect()
 }
 
-/// Scripts that are flushed again and again, while a client is slow to hear of it.
+/// Flushes the scripts repeatedly while replies to a client are delayed.
 fn flushes(
     rng: &mut StdRng,
     from: u64,
@@ -305,7 +305,7 @@ fn link_faults(rng: &mut StdRng) -> LinkFaults {
         3 => faults.lose_reply = *pick(rng, &[20, 60, 100]),
         4 => faults.lose_request = *pick(rng, &[20, 40, 100]),
         5 => faults.duplicate_request = *pick(rng, &[20, 100]),
-        // No more than slow.
+        // Latency only.
         _ => {}
     }
     faults
@@ -315,5 +315,5 @@ pub(crate) fn pick<'a, T>(rng: &mut StdRng, of: &'a [T]) -> &'a T {
     &of[rng.random_range(0..of.len())]
 }
 
-/// The longest ttl that any operation asks for, extensions included.
+/// The longest TTL of any operation, including extensions.
 const MAX_TTL_MS: u64 = 8_000;

@@ -2,28 +2,20 @@
 
 use crate::{plan::Plan, volume::check};
 
-/// Seed, and what was wrong.
+/// Each seed and the bug that it exposed.
 const FOUND: &[(u64, &str)] = &[
-    (
-        12_426,
-        "a lock that was lost by nodes that forgot was given to the next before the end of the validity \
-         that its holder had been told",
-    ),
+    (12_426, "a lock lost through data loss was handed off before its reported validity ended"),
     (
         1_641_776,
-        "a node that had answered looks and nothing else was as slow to be connected again as one that \
-         had not answered at all, so that its key was not given back in time",
+        "a node that replied only to inspections was reconnected too slowly, delaying a release",
     ),
-    (
-        1_558,
-        "who got a lock by another question than the one that waited was handed it again when he was gone",
-    ),
+    (1_558, "a stale queue entry caused a hand-off to a client that had already released the lock"),
     (24_777, "a duplicated acquire handed away a vote that the client still counted"),
     (18_048, "mismatched replies to expired requests were ignored, which delayed the reconnect"),
 ];
 
 #[test]
-fn what_was_mended_stays_mended() {
+fn regression_seeds_pass() {
     for (seed, what) in FOUND {
         println!("{seed}: {what}");
         check(&Plan::of_seed(*seed));

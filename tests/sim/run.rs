@@ -1,4 +1,4 @@
-//! Carries out a plan and checks what came of it.
+//! Runs a schedule and checks the outcome.
 
 use std::{fmt::Write as _, time::Duration};
 
@@ -14,12 +14,12 @@ use crate::{
     seen::{RestsOn, Seen, Violation, disorder},
 };
 
-/// What came of a schedule.
+/// The outcome of a schedule.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Report {
-    /// What must never happen.
+    /// Invariant violations, which fail the test.
     pub(crate) violations: Vec<String>,
-    /// What may happen, since an assumption had been broken before.
+    /// Violations explained by a previously broken assumption.
     pub(crate) expected: Vec<String>,
     pub(crate) broken: Vec<BrokenAssumption>,
     pub(crate) acquired: usize,
@@ -29,11 +29,11 @@ pub(crate) struct Report {
     pub(crate) trace: String,
 }
 
-/// After the last fault, how long a healthy cluster may take to be rid of what nobody holds.
+/// The time limit for removing unowned keys after the last fault.
 const CLEAN_WITHIN: Duration = Duration::from_secs(1);
-/// How long it can take until it is seen that a node has forgotten which nobody asks for anything.
+/// The maximum time to detect data loss on an idle node.
 const MOST_LOOKS_APART: Duration = Duration::from_secs(6);
-/// No operation takes longer than this, whatever is wrong.
+/// An upper bound on any operation, regardless of faults.
 const NEVER_LONGER: Duration = Duration::from_secs(60);
 
 pub(crate) fn run(plan: &Plan, with_trace: bool) -> Report {
@@ -59,7 +59,7 @@ impl<'a> Schedule<'a> {
         if plan.seed >= TOGETHER {
             cluster.send_together(8);
         }
-        // Mostly steps that end at once or soon: where the numbers stay small, 64 would hide what is lost.
+        // Prefer small counter steps: with few tokens issued, a step of 64 would mask data loss.
         cluster.count_in_steps(match plan.seed % 4 {
             0 | 1 => 1,
             2 => 3,
@@ -113,7 +113,7 @@ impl<'a> Schedule<'a> {
                 Err(_) => self.violation(format!("c{number} hangs")),
             }
         }
-        // What is left of a dead process does nothing any more.
+        // Excludes the clients of killed processes.
         let redlocks: Vec<Redlock> = redlocks
             .into_iter()
             .filter(|(client, _)| self.killed[*client].is_none())
@@ -124,7 +124,7 @@ impl<'a> Schedule<'a> {
         self.report()
     }
 
-    /// The fleet is used for the first time, by a client that then goes away.
+    /// Bootstraps the fleet with a temporary client.
     async fn found(&self) {
         let builder = match self.plan.seed % 3 {
             0 => Redlock::builder(),
@@ -136,7 +136,7 @@ impl<'a> Schedule<'a> {
         let founder = builder.connect().await.expect("a new fleet");
         founder.acquire("founding").await.expect("a lock").release().await.expect("released");
         founder.shutdown().await;
-        // What was just written is on the disk.
+        // Waits for the markers to be persisted.
         sleep(Duration::from_secs(2)).await;
     }
 
@@ -167,7 +167,7 @@ impl<'a> Schedule<'a> {
         }
     }
 
-    /// The end of all faults.
+    /// Ends all faults.
     fn heal(&self) {
         self.cluster.note(|| "everything is healed".to_owned());
         for node in 0..self.plan.masters {
@@ -180,8 +180,8 @@ impl<'a> Schedule<'a> {
         self.clients.iter().for_each(SimClient::resume);
     }
 
-    /// Nobody holds anything any more: within a second nothing is left of those who live, and within
-    /// the ttl nothing of those who died.
+    /// Checks that live clients' keys are gone within a second, and dead clients' keys within the
+    /// TTL.
     async fn check_residue(&self, living: &[Redlock]) {
         sleep(CLEAN_WITHIN).await;
         for redlock in living {
@@ -193,7 +193,7 @@ impl<'a> Schedule<'a> {
         }
         let undone = self.seen.log(|log| log.left_undone);
         if self.killed.iter().all(Option::is_none) && !undone && self.plan.may_kill() {
-            // An acquire that the network doubles can be refused, and granted after that: nobody knows.
+            // A duplicated acquire can be refused and then granted without the client knowing.
             let told_of_all = (0..self.plan.masters).filter(|node| !self.plan.doubles(*node));
             told_of_all.for_each(|node| {
                 self.check_empty(node, "a second after the end", RestsOn::Memory(node));
@@ -219,7 +219,7 @@ impl<'a> Schedule<'a> {
         }
     }
 
-    /// Everything is healthy and nobody contends: one attempt is enough.
+    /// Checks that a single attempt succeeds on a healthy, uncontended fleet.
     async fn check_progress(&self, living: &[Redlock]) {
         for redlock in living {
             match redlock.try_acquire_fenced("progress").await {

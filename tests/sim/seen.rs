@@ -1,4 +1,4 @@
-//! What clients saw, and what must not be seen.
+//! Client observations and the invariants that they must satisfy.
 
 use std::{
     collections::BTreeMap,
@@ -11,7 +11,7 @@ use quorumlock::{
     sim::{BrokenAssumption, SimClient, SimCluster, history::Hold},
 };
 
-/// What the clients saw.
+/// The observations of all clients.
 #[derive(Clone, Default)]
 pub(crate) struct Seen(Arc<Mutex<Log>>);
 
@@ -20,24 +20,24 @@ pub(crate) struct Log {
     pub(crate) holds: Vec<Hold>,
     pub(crate) tokens: Vec<Issued>,
     pub(crate) violations: Vec<Violation>,
-    /// Whether a shutdown said that it left something undone.
+    /// Whether a shutdown reported unfinished work.
     pub(crate) left_undone: bool,
-    /// How often each client has begun to stand still.
+    /// How many times each client has been paused.
     pub(crate) pauses: BTreeMap<usize, usize>,
 }
 
-/// A fencing token, as the client got it.
+/// A fencing token received by a client.
 #[derive(Clone, Debug)]
 pub(crate) struct Issued {
     pub(crate) resource: String,
     pub(crate) token: FencingToken,
-    /// When it was asked for, and when it was there.
+    /// The start and end of the acquisition.
     pub(crate) began: Duration,
     pub(crate) returned: Duration,
 }
 
-/// The pairs of tokens of one resource that are not as they were issued: equal, or smaller though the other
-/// was there before this one was asked for. Whatever was held for how long, and by which clock.
+/// Returns the pairs of tokens for one resource that are equal, or where the smaller was requested
+/// after the larger was received. The check is independent of hold times and node clocks.
 pub(crate) fn disorder(tokens: &[Issued]) -> Vec<(Issued, Issued)> {
     let mut found = Vec::new();
     for (place, second) in tokens.iter().enumerate() {
@@ -64,21 +64,20 @@ pub(crate) struct Violation {
     pub(crate) rests_on: RestsOn,
 }
 
-/// Which assumptions a promise rests on.
+/// The assumptions that a guarantee depends on.
 #[derive(Clone, Copy)]
 pub(crate) enum RestsOn {
-    /// None at all: no hang, no panic, progress.
+    /// Progress and the absence of hangs and panics need no assumptions.
     Nothing,
-    /// That no clock jumps and nobody touches keys: who holds what.
+    /// Mutual exclusion assumes no clock jumps and no external changes to keys.
     AllAssumptions,
-    /// That in addition no node forgets: where the keys of a lock are.
+    /// Key placement also assumes that no node loses data.
     Keys,
-    /// That no node forgot; or, where one did, that no clock jumped and nobody touched keys: the order of
-    /// tokens.
+    /// Token order assumes either no data loss, or no clock jumps and no external changes to keys.
     NoForgetting,
-    /// That this node did not forget a release that it had answered, as `everysec` can.
+    /// This node did not lose an acknowledged release, as it can with `everysec`.
     Memory(usize),
-    /// That this node's clock was not set back: how long the ttl of a dead client's key is.
+    /// This node's clock was not set back, which would delay the expiry of a dead client's keys.
     Clock(usize),
 }
 
@@ -86,7 +85,7 @@ impl RestsOn {
     pub(crate) fn is_broken_by(self, broken: &BrokenAssumption) -> bool {
         match self {
             Self::Nothing => false,
-            // A node that forgot does not vote until it does not matter.
+            // Quarantine makes data loss harmless.
             Self::AllAssumptions => broken.what != "a node forgot",
             // Both have to be broken: see `run.rs`.
             Self::Keys | Self::NoForgetting => true,

@@ -25,13 +25,13 @@ pub(crate) async fn process(cluster: &SimCluster) -> (SimClient, Redlock) {
     (client, redlock)
 }
 
-/// Locks and requests for them that are on any node.
+/// Returns the locks and queue entries left on any node.
 pub(crate) fn left_behind(cluster: &SimCluster) -> Vec<String> {
     let keys = (0..cluster.len()).flat_map(|node| cluster.keys(node).into_keys());
     keys.filter(|key| key.contains(":lock:") || key.contains(":wait:")).collect()
 }
 
-/// Five neighbours with a fork between each two.
+/// Five dining philosophers.
 #[derive(Default)]
 struct Table {
     in_use: Mutex<BTreeSet<usize>>,
@@ -39,7 +39,7 @@ struct Table {
     is_over: AtomicBool,
 }
 
-/// What a neighbour has in his hands. A process that is killed drops it.
+/// Marks two forks as used until dropped, which includes the process being killed.
 struct Forks<'a>(&'a Table, [usize; 2]);
 
 impl<'a> Forks<'a> {
@@ -56,7 +56,7 @@ impl Drop for Forks<'_> {
     }
 }
 
-/// Eats again and again, and sometimes gives up early.
+/// Acquires both forks in a loop, and sometimes cancels early.
 async fn sit_down(redlock: Redlock, seat: usize, seed: u64, table: Arc<Table>) {
     let mut rng = StdRng::seed_from_u64(seed);
     let forks = [seat, (seat + 1) % 5];
@@ -76,7 +76,7 @@ async fn sit_down(redlock: Redlock, seat: usize, seed: u64, table: Arc<Table>) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn neighbours_who_want_two_of_five_locks_all_go_on_while_some_give_up_or_die() {
+async fn dining_philosophers_progress_under_cancellations_and_crashes() {
     for seed in 0..3 {
         let (cluster, table) = (SimCluster::with_seed(3, seed), Arc::new(Table::default()));
         let start = async |seat| {
@@ -112,7 +112,7 @@ async fn neighbours_who_want_two_of_five_locks_all_go_on_while_some_give_up_or_d
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_guard_has_all_locks_and_gives_them_back_together() {
+async fn one_guard_holds_and_releases_all_locks() {
     let cluster = SimCluster::new(3);
     let (_, redlock) = process(&cluster).await;
     for is_dropped in [false, true] {
@@ -134,7 +134,7 @@ async fn one_guard_has_all_locks_and_gives_them_back_together() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn all_are_lost_with_any_one() {
+async fn losing_one_lock_loses_the_set() {
     for name in ["a", "b", "c"] {
         let cluster = SimCluster::new(3);
         let (_, redlock) = process(&cluster).await;
@@ -151,7 +151,7 @@ async fn all_are_lost_with_any_one() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn none_is_held_if_one_cannot_be_had() {
+async fn failure_on_one_lock_releases_the_others() {
     let cluster = SimCluster::new(3);
     let ((_, a), (_, b)) = (process(&cluster).await, process(&cluster).await);
     let held = b.acquire("b").await.unwrap();
@@ -167,7 +167,7 @@ async fn none_is_held_if_one_cannot_be_had() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_time_is_for_all_together() {
+async fn wait_timeout_covers_the_whole_set() {
     let cluster = SimCluster::new(3);
     let ((_, a), (_, b)) = (process(&cluster).await, process(&cluster).await);
     let _for_long = b.acquire("b").await.unwrap();
@@ -184,7 +184,7 @@ async fn the_time_is_for_all_together() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lock_that_is_lost_while_another_is_waited_for_is_waited_for_again() {
+async fn lock_lost_while_waiting_for_another_is_reacquired() {
     let cluster = SimCluster::new(3);
     let ((_, a), (_, b)) = (process(&cluster).await, process(&cluster).await);
     let second = b.acquire("b").await.unwrap();
@@ -204,7 +204,7 @@ async fn a_lock_that_is_lost_while_another_is_waited_for_is_waited_for_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn locks_that_end_before_all_are_taken_are_an_error() {
+async fn expiry_before_the_set_is_complete_is_an_error() {
     let cluster = SimCluster::new(3);
     let builder = Redlock::builder().new_fleet().sim(&cluster).wait(MS(1_000));
     let redlock = builder.max_hold(MS(5)).connect().await.unwrap();
@@ -237,7 +237,7 @@ async fn each_lock_has_a_token_of_its_own() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn names_that_cannot_work_are_refused_before_anything_is_asked() {
+async fn invalid_names_are_rejected_before_any_request() {
     let cluster = SimCluster::new(3);
     let (_, redlock) = process(&cluster).await;
     let _held = redlock.acquire_with("a", LockOptions::new().ttl(6 * TTL)).await.unwrap();

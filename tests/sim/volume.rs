@@ -1,4 +1,4 @@
-//! Many schedules, and what to do about one that fails.
+//! Runs many schedules, and shrinks and replays failures.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering},
@@ -65,7 +65,7 @@ pub(crate) fn for_each_seed(from: u64, runs: u64, check: impl Fn(u64) + Sync) {
     });
 }
 
-/// Checks so many schedules, from this seed on.
+/// Checks `runs` schedules, starting at seed `from`.
 fn check_all(from: u64, runs: u64) {
     let started = Instant::now();
     let [acquired, tokens, expected, operations] = [const { AtomicU64::new(0) }; 4];
@@ -85,7 +85,7 @@ fn check_all(from: u64, runs: u64) {
         tokens.into_inner(),
         operations.into_inner(),
     );
-    // Otherwise the schedules would not be about locks, or the checker would not see anything.
+    // Guards against schedules that acquire nothing and a checker that detects nothing.
     assert!(acquired > runs, "too few locks: {acquired}");
     assert!(runs < 1_000 || expected > 0, "broken assumptions showed no violation");
 }
@@ -95,16 +95,16 @@ pub(crate) fn from_and_runs() -> (u64, u64) {
     (number("FROM").unwrap_or(0), number("RUNS").unwrap_or(runs))
 }
 
-// 20,000 of them in CI; `RUNS=` for more.
+// `RUNS` sets the number of schedules.
 #[test]
 fn no_schedule_breaks_a_promise() {
     let (from, runs) = from_and_runs();
     check_all(from, runs);
 }
 
-// A quarter as many.
+// Runs a quarter as many schedules.
 #[test]
-fn no_schedule_breaks_a_promise_where_operations_go_together() {
+fn no_schedule_breaks_a_promise_with_batching() {
     let (from, runs) = from_and_runs();
     check_all(TOGETHER + from, runs / 4);
 }

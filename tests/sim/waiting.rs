@@ -1,4 +1,4 @@
-//! Waiting in virtual time: in which order, and what it costs, to the millisecond.
+//! Waiter ordering, latency and request counts, in virtual time.
 //!
 //! Messages take 1 ms one way.
 
@@ -18,10 +18,10 @@ use tokio::{
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
 const ROUND_TRIP: Duration = Duration::from_millis(2);
-/// At the latest then a waiter asks again, and then has it.
+/// The longest polling interval plus the time to acquire.
 const CAP: Duration = Duration::from_millis(2_010);
 const KEY: &str = "quorumlock:lock:r";
-/// So long that nothing is renewed during a test.
+/// Long enough that no renewal occurs during a test.
 const LONG: Duration = Duration::from_secs(60);
 
 async fn process(cluster: &SimCluster) -> (SimClient, Redlock) {
@@ -39,7 +39,7 @@ fn wait(redlock: &Redlock) -> JoinHandle<(LockGuard, Instant)> {
     tokio::spawn(async move { (hold(&redlock).await, Instant::now()) })
 }
 
-/// Many who wait in one process, and release as soon as they got in. The order in which they did.
+/// Starts waiters in one process that release immediately, and returns their acquisition order.
 async fn pass_on(redlock: &Redlock, held: LockGuard, waiters: usize) -> Vec<usize> {
     let got_in = Arc::new(Mutex::new(Vec::new()));
     let tasks: Vec<_> = (0..waiters)
@@ -61,9 +61,8 @@ async fn pass_on(redlock: &Redlock, held: LockGuard, waiters: usize) -> Vec<usiz
     got_in.lock().unwrap().clone()
 }
 
-// Field case 43.
 #[tokio::test(start_paused = true)]
-async fn a_thousand_who_wait_in_one_process_get_in_by_arrival_at_the_cost_of_one_each() {
+async fn local_waiters_acquire_in_order_at_constant_cost() {
     let mut costs = Vec::new();
     for waiters in [1, 1_000] {
         let cluster = SimCluster::new(3);
@@ -74,7 +73,7 @@ async fn a_thousand_who_wait_in_one_process_get_in_by_arrival_at_the_cost_of_one
         assert_eq!(order, (0..waiters).collect::<Vec<_>>());
         costs.push((cluster.operations() - before) / waiters as u64);
     }
-    assert!(costs[1] <= costs[0], "{costs:?} operations for each of one and of many");
+    assert!(costs[1] <= costs[0], "operations per waiter, for one waiter and for many: {costs:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -87,13 +86,12 @@ async fn a_waiter_holds_the_lock_a_round_trip_after_its_release() {
     let released = Instant::now();
     held.release().await.unwrap();
     let (_guard, got_in) = waiting.await.unwrap();
-    // The release, and what the nodes tell the next.
+    // One trip for the release and one for the hand-off notification.
     assert_eq!(got_in - released, ROUND_TRIP);
 }
 
-// Field case 26: what was not heard costs time, and never the lock.
 #[tokio::test(start_paused = true)]
-async fn a_vote_that_was_not_heard_of_costs_at_most_the_cap() {
+async fn missed_notification_costs_at_most_one_poll_interval() {
     for reset in [false, true] {
         let cluster = SimCluster::new(3);
         let ((_, holder), (client, waiter)) = (process(&cluster).await, process(&cluster).await);
@@ -114,13 +112,13 @@ async fn a_vote_that_was_not_heard_of_costs_at_most_the_cap() {
         (0..3).for_each(|node| client.set_link(node, LinkFaults::default()));
         let (_guard, got_in) = waiting.await.unwrap();
         let took = got_in - released;
-        assert!(took > ROUND_TRIP, "it was heard: {took:?}");
+        assert!(took > ROUND_TRIP, "the notification was not lost: {took:?}");
         assert!(took <= CAP, "{took:?}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_who_waits_for_a_dead_client_tries_when_a_quorum_is_free() {
+async fn waiter_retries_when_a_dead_holders_quorum_expires() {
     let cluster = SimCluster::new(3);
     let ((dead, holder), (_, waiter)) = (process(&cluster).await, process(&cluster).await);
     let ttl = MS(1_000);
@@ -137,7 +135,7 @@ async fn one_who_waits_for_a_dead_client_tries_when_a_quorum_is_free() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_key_that_is_left_over_on_any_one_node_keeps_nobody_out() {
+async fn leftover_key_on_one_node_blocks_no_waiter() {
     let ttl = MS(5_000);
     for (node, waiters, dies) in (0..3).flat_map(|n| [(n, 1, false), (n, 1, true), (n, 3, true)]) {
         let cluster = SimCluster::new(3);
@@ -150,7 +148,7 @@ async fn a_key_that_is_left_over_on_any_one_node_keeps_nobody_out() {
         }
         sleep(MS(1_000)).await;
         let ended = Instant::now();
-        // Of the dead nothing is handed over.
+        // A dead holder's keys expire without a hand-off.
         let most = if dies { ttl + 2 * CAP } else { CAP };
         if dies {
             client.kill();
@@ -163,7 +161,7 @@ async fn a_key_that_is_left_over_on_any_one_node_keeps_nobody_out() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_who_waits_for_long_asks_little() {
+async fn long_wait_polls_infrequently() {
     let cluster = SimCluster::new(3);
     let ((_, holder), (_, waiter)) = (process(&cluster).await, process(&cluster).await);
     let _held = hold(&holder).await;
@@ -171,7 +169,7 @@ async fn one_who_waits_for_long_asks_little() {
     sleep(MS(1_900)).await;
     let before = cluster.operations();
     sleep(MS(17_500)).await;
-    // Each node once in 1.6 to 2 s.
+    // Each node is polled every 1.6 to 2 s.
     assert!(
         cluster.operations() - before <= 3 * 11,
         "{} operations",
@@ -181,7 +179,7 @@ async fn one_who_waits_for_long_asks_little() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_crowd_of_which_each_comes_once_does_not_stand_before_a_free_lock() {
+async fn one_time_waiters_do_not_leave_the_lock_idle() {
     let cluster = SimCluster::with_seed(5, 7);
     let mut clients = Vec::new();
     for _ in 0..20 {
@@ -205,7 +203,7 @@ async fn a_crowd_of_which_each_comes_once_does_not_stand_before_a_free_lock() {
     assert!(longest < MS(1_000), "{longest:?}");
 }
 
-/// Comes back at once, so many times. What was waited in the worst case.
+/// Acquires and releases in a loop, and returns the longest wait.
 async fn turns(
     number: usize,
     redlock: Redlock,
@@ -224,7 +222,7 @@ async fn turns(
     longest
 }
 
-/// The second one gets its turns beside the first one, which takes the lock again and again.
+/// Checks that `other` gets the lock while `greedy` reacquires it continuously.
 async fn gets_in_beside(greedy: Redlock, other: &Redlock, is_dropped: bool) {
     let greedy = tokio::spawn(async move {
         loop {
@@ -250,7 +248,7 @@ async fn gets_in_beside(greedy: Redlock, other: &Redlock, is_dropped: bool) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_who_is_nearer_to_the_nodes_does_not_keep_a_lock_for_itself() {
+async fn low_latency_client_does_not_starve_others() {
     for is_dropped in [false, true] {
         let cluster = SimCluster::with_seed(5, 1);
         let ((_, near), (client, far)) = (process(&cluster).await, process(&cluster).await);
@@ -260,7 +258,7 @@ async fn one_who_is_nearer_to_the_nodes_does_not_keep_a_lock_for_itself() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lock_that_nobody_else_wants_any_more_is_had_in_a_round_trip() {
+async fn acquire_takes_one_round_trip_after_contention_ends() {
     for is_dropped in [false, true] {
         let cluster = SimCluster::new(5);
         let ((_, one), (_, other)) = (process(&cluster).await, process(&cluster).await);
@@ -284,7 +282,7 @@ async fn a_lock_that_nobody_else_wants_any_more_is_had_in_a_round_trip() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn those_who_always_come_back_take_turns_at_the_cost_of_a_question_and_a_release_each() {
+async fn contenders_alternate_with_one_request_and_release_per_turn() {
     let cluster = SimCluster::new(5);
     let had = Arc::new(Mutex::new(Vec::new()));
     let mut processes = Vec::new();
@@ -314,8 +312,8 @@ async fn those_who_always_come_back_take_turns_at_the_cost_of_a_question_and_a_r
 }
 
 #[tokio::test(start_paused = true)]
-async fn those_who_pause_between_their_turns_are_not_held_up() {
-    // A turn takes 5 ms, so these come back before their turn, and after it.
+async fn intermittent_contenders_are_not_delayed() {
+    // A turn takes 5 ms, so some pauses are shorter than a full rotation and some are longer.
     let many = [1, 5, 10, 20, 30, 40, 60].map(|pause| (8, pause));
     let few = [6, 8, 10, 12, 14, 16, 18].map(|pause| (3, pause));
     for (count, pause) in many.into_iter().chain(few) {
@@ -342,12 +340,12 @@ async fn those_who_pause_between_their_turns_are_not_held_up() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_who_comes_last_gets_in_when_those_before_him_have_left() {
+async fn last_waiter_acquires_after_earlier_waiters_leave() {
     for seed in 0..30 {
         let cluster = SimCluster::with_seed(5, seed);
         let (_, first) = process(&cluster).await;
         let held = hold(&first).await;
-        // They stay, and hear for a while.
+        // These clients stay connected, and remain subscribed for a while.
         let others = [process(&cluster).await.1, process(&cluster).await.1];
         let waiting: Vec<_> = others.iter().map(wait).collect();
         sleep(MS(100)).await;
@@ -365,9 +363,10 @@ async fn one_who_comes_last_gets_in_when_those_before_him_have_left() {
     }
 }
 
-// What was sent on a connection that is gone may still be read, and would offer what its owner has by then.
+// A request from a closed connection can still be executed, and would offer a vote that its owner
+// has gained since.
 #[tokio::test(start_paused = true)]
-async fn a_question_that_is_read_late_gives_away_no_lock() {
+async fn request_read_late_does_not_hand_off_a_held_lock() {
     for may_kill in [true, false] {
         let cluster = SimCluster::new(1);
         cluster.allow_client_kill(0, may_kill);
@@ -375,7 +374,7 @@ async fn a_question_that_is_read_late_gives_away_no_lock() {
         let held = hold(&holder).await;
         let (client, first) = process(&cluster).await;
         let first = wait(&first);
-        // His next question takes long, and his connection ends meanwhile.
+        // The waiter's next request is delayed, and its connection is reset in the meantime.
         sleep(MS(1_300)).await;
         client.set_link(0, LinkFaults::latency(1_000, 1_000));
         sleep(MS(750)).await;
@@ -385,7 +384,7 @@ async fn a_question_that_is_read_late_gives_away_no_lock() {
         held.release().await.unwrap();
         sleep(MS(300)).await;
         assert!(first.is_finished(), "{may_kill}");
-        // By the node's clock the next one came before him.
+        // By the node's clock, the second waiter arrived first.
         cluster.jump_clock(0, -10_000);
         let second = wait(&process(&cluster).await.1);
         sleep(MS(2_000)).await;
@@ -394,9 +393,10 @@ async fn a_question_that_is_read_late_gives_away_no_lock() {
     }
 }
 
-// The holder has the lock by two other nodes. Then the first node may not give it a vote that an old question could offer.
+// Two other nodes granted the lock. The holder must not count a vote from the first node that a
+// stale request could offer to a waiter.
 #[tokio::test(start_paused = true)]
-async fn a_question_that_is_read_late_gives_away_no_renewed_lock() {
+async fn request_read_late_does_not_hand_off_a_renewed_lock() {
     for (may_kill, still_waits) in [(true, false), (false, false), (false, true)] {
         let cluster = SimCluster::new(3);
         cluster.allow_client_kill(0, may_kill);
@@ -404,7 +404,8 @@ async fn a_question_that_is_read_late_gives_away_no_renewed_lock() {
         let (client, first) = process(&cluster).await;
         let options = LockOptions::new().ttl(MS(1_000));
         let first = tokio::spawn(async move { first.acquire_with("r", options).await.unwrap() });
-        // The next question to the first node takes long, and the connection ends meanwhile.
+        // The next request to the first node is delayed, and the connection is reset in the
+        // meantime.
         sleep(MS(700)).await;
         client.set_link(0, LinkFaults::latency(6_000, 6_000));
         sleep(MS(350)).await;
@@ -434,12 +435,12 @@ async fn a_question_that_is_read_late_gives_away_no_renewed_lock() {
     }
 }
 
-// The node refused the question, since it had lost the scripts. Asked again behind a later one, it would offer what
-// that one got.
+// The node rejects a request because its scripts were flushed. Resending it after a later request
+// would offer the vote that the later one obtained.
 #[tokio::test(start_paused = true)]
-async fn a_question_that_is_repeated_gives_away_no_lock() {
-    // When the last question but one is asked depends on chance. The later one waits for the scripts as well, or finds
-    // those that another client has loaded.
+async fn resent_request_does_not_hand_off_a_held_lock() {
+    // The timing of the penultimate request is random. The last request either also waits for the
+    // scripts or finds them loaded by another client.
     for (end, are_loaded) in (800..1_050).step_by(10).flat_map(|end| [(end, false), (end, true)]) {
         let cluster = SimCluster::new(1);
         let held = hold(&process(&cluster).await.1).await;
@@ -477,7 +478,7 @@ async fn a_question_that_is_repeated_gives_away_no_lock() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lock_that_is_heard_of_late_is_valid_for_the_rest_of_its_time() {
+async fn late_notification_grants_only_the_remaining_validity() {
     let cluster = SimCluster::new(3);
     let ((_, holder), (client, waiter)) = (process(&cluster).await, process(&cluster).await);
     let held = hold(&holder).await;
@@ -498,9 +499,9 @@ async fn a_lock_that_is_heard_of_late_is_valid_for_the_rest_of_its_time() {
     assert!(guard.remaining() > Duration::ZERO && released.elapsed() + guard.remaining() <= ttl);
 }
 
-// He has given back everything meanwhile, and still came before the other.
+// The first waiter releases all its votes during the outage, but still precedes the second.
 #[tokio::test(start_paused = true)]
-async fn who_reaches_too_few_nodes_for_a_while_keeps_his_place() {
+async fn waiter_keeps_its_position_through_a_quorum_outage() {
     let cluster = SimCluster::new(3);
     let (_, holder) = process(&cluster).await;
     let held = hold(&holder).await;
@@ -522,7 +523,7 @@ async fn who_reaches_too_few_nodes_for_a_while_keeps_his_place() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn waiters_that_died_cost_nothing_and_ten_that_stand_still_cost_one_ttl() {
+async fn dead_waiters_cost_nothing_and_paused_waiters_one_ttl() {
     for is_killed in [true, false] {
         let cluster = SimCluster::new(3);
         let (_, holder) = process(&cluster).await;
@@ -552,7 +553,7 @@ async fn waiters_that_died_cost_nothing_and_ten_that_stand_still_cost_one_ttl() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn nobody_is_let_in_before_those_who_wait() {
+async fn new_caller_does_not_overtake_waiters() {
     let cluster = SimCluster::new(3);
     let ((_, holder), (_, waiter)) = (process(&cluster).await, process(&cluster).await);
     let (_, newcomer) = process(&cluster).await;
@@ -561,7 +562,7 @@ async fn nobody_is_let_in_before_those_who_wait() {
         let waiting = wait(&waiter);
         sleep(MS(50)).await;
         let release = tokio::spawn(held.release());
-        // In the middle of the hand-over, and a moment later.
+        // During the hand-off, and shortly after it.
         assert!(newcomer.try_acquire("r").await.is_err());
         release.await.unwrap().unwrap();
         drop(waiting.await.unwrap());
@@ -571,7 +572,7 @@ async fn nobody_is_let_in_before_those_who_wait() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn it_can_be_asked_who_has_a_lock() {
+async fn current_holder_can_be_queried() {
     let cluster = SimCluster::new(3);
     let client = cluster.client();
     let builder = Redlock::builder().new_fleet().sim_client(&client).identity("pod-7");
@@ -589,7 +590,7 @@ async fn it_can_be_asked_who_has_a_lock() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn shutting_down_ends_those_who_wait_at_once() {
+async fn shutdown_fails_waiters_immediately() {
     let cluster = SimCluster::new(3);
     let ((_, holder), (_, waiter)) = (process(&cluster).await, process(&cluster).await);
     let _held = hold(&holder).await;

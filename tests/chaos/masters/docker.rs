@@ -13,32 +13,32 @@ use crate::{
     support::process::free_port,
 };
 
-/// What `docker/build-images` makes, and what those take who have a registry.
+/// The image built by `docker/build-images`, and the public fallback.
 const IMAGES: [&str; 2] = ["quorumlock/redis:8.0", "redis:8"];
-/// In the image of `docker/build-images`: where the shim is.
+/// The image label that holds the path of the clock shim.
 const SHIM_LABEL: &str = "quorumlock.clock_shim";
-/// Where the container has the file of its clock.
+/// The path of the clock offset file in the container.
 const CLOCK: &str = "/etc/quorumlock/clock";
 const CONFIG: &str = "/etc/quorumlock/node.conf";
-/// How often a start is tried: a connection of before may still have the port.
+/// Attempts to start a container. An earlier connection may still occupy the port.
 const STARTS: u64 = 20;
-/// How often anything else is.
+/// Attempts for other Docker commands.
 const ATTEMPTS: u64 = 10;
 
 pub(crate) struct Image {
     pub(crate) name: String,
-    /// Where in it there is a shim that moves the clock.
+    /// The path of the clock shim, if the image has one.
     pub(crate) shim: Option<String>,
 }
 
-/// The image to take, or why there is none.
+/// Selects an image, or returns the reason why containers cannot be used.
 ///
-/// `CHAOS_MASTERS=processes` forbids containers, `CHAOS_MASTERS=docker` insists on them, and
-/// `QUORUMLOCK_IMAGE=` names the image.
+/// `CHAOS_MASTERS=processes` disables containers, `CHAOS_MASTERS=docker` requires them, and
+/// `QUORUMLOCK_IMAGE` selects the image.
 pub(crate) fn image() -> Result<Image, String> {
     let wish = env::var("CHAOS_MASTERS").unwrap_or_default();
     if wish == "processes" {
-        return Err("CHAOS_MASTERS asks for them".to_owned());
+        return Err("requested by CHAOS_MASTERS".to_owned());
     }
     let found = find_image();
     if let Err(why) = &found {
@@ -49,7 +49,7 @@ pub(crate) fn image() -> Result<Image, String> {
 
 fn find_image() -> Result<Image, String> {
     docker(&["version", "--format", "{{.Server.Version}}"])
-        .map_err(|_| "Docker does not answer".to_owned())?;
+        .map_err(|_| "Docker is unavailable".to_owned())?;
     let wanted = env::var("QUORUMLOCK_IMAGE").map(|name| vec![name]);
     let names = wanted.unwrap_or_else(|_| IMAGES.map(str::to_owned).to_vec());
     let is_here = |name: &&String| docker(&["image", "inspect", name]).is_ok();
@@ -69,7 +69,7 @@ fn find_image() -> Result<Image, String> {
 pub(crate) struct Container {
     pub(crate) port: u16,
     name: String,
-    /// What makes it, but for the port.
+    /// The arguments that create the container, excluding the port.
     run: Vec<String>,
     command: Vec<String>,
     state: State,
@@ -79,9 +79,9 @@ pub(crate) struct Container {
 enum State {
     Up,
     Paused,
-    /// Its process is stopped by a signal.
+    /// The server process is paused by a signal.
     Stopped,
-    /// It has its data.
+    /// The container has exited but retains its data.
     Down,
     Gone,
 }
@@ -121,7 +121,7 @@ impl Container {
         panic!("no container could be started: {last}");
     }
 
-    /// Makes a new one, without data.
+    /// Creates an empty container.
     fn create(&mut self) -> Result<(), String> {
         let publish = format!("--publish=127.0.0.1:{}:6379", self.port);
         let args = self.run.iter().chain([&publish]).chain(&self.command).map(String::as_str);
@@ -173,8 +173,7 @@ impl Container {
         if self.state != State::Up {
             return;
         }
-        // On a busy machine the kernel may give up on freezing the container; its process can always
-        // be stopped.
+        // Freezing a container can fail on a busy machine, so fall back to a signal.
         self.state = if docker(&["pause", &self.name]).is_ok() {
             State::Paused
         } else {
@@ -208,7 +207,7 @@ impl Drop for Container {
     }
 }
 
-/// Removes the containers of runs of this host that are over.
+/// Removes the containers of finished runs on this host.
 pub(crate) fn sweep(host: &str, is_alive: impl Fn(&str) -> bool) {
     let format = format!("{{{{.ID}}}}\t{{{{.Label {LABEL:?}}}}}\t{{{{.Label {HOST_LABEL:?}}}}}");
     let filter = format!("label={LABEL}");
@@ -222,7 +221,7 @@ pub(crate) fn sweep(host: &str, is_alive: impl Fn(&str) -> bool) {
     }
 }
 
-/// A command that is to succeed; Docker is not always up to it at once.
+/// Runs a Docker command, retrying on failure.
 fn insist(args: &[&str]) {
     let mut last = String::new();
     for _ in 0..ATTEMPTS {
@@ -235,7 +234,7 @@ fn insist(args: &[&str]) {
     panic!("docker {}: {last}", args.join(" "));
 }
 
-/// What a command prints, or what it complains about.
+/// Runs a Docker command and returns its stdout, or its stderr on failure.
 fn docker(args: &[&str]) -> Result<String, String> {
     let output = Command::new("docker").args(args).stdin(Stdio::null()).output();
     let output = output.map_err(|error| error.to_string())?;

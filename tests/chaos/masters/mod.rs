@@ -1,4 +1,4 @@
-//! The masters, in containers or as plain processes, and what is seen of them from outside.
+//! Controls and inspects the masters, which run as containers or processes.
 
 pub(crate) mod docker;
 mod process;
@@ -29,7 +29,7 @@ use crate::{
 const ANSWERS_WITHIN: Duration = Duration::from_secs(20);
 
 pub(crate) struct Masters {
-    /// What they are.
+    /// A description for the report.
     pub(crate) what: String,
     pub(crate) has_clocks: bool,
     all: Vec<Master>,
@@ -47,7 +47,7 @@ enum Backing {
 }
 
 impl Masters {
-    /// Starts them, in containers if Docker answers and there is an image.
+    /// Starts the masters, in containers if Docker and an image are available.
     pub(crate) fn start(run: &Run, count: usize, persistence: Persistence) -> Self {
         let config = match persistence {
             Persistence::Durable => "docker/durable.conf",
@@ -99,8 +99,8 @@ impl Masters {
         self.all[master].apply(action);
     }
 
-    /// Undoes what was done to a master, whatever it is. Its clock stays as it is: setting it right
-    /// would be a jump.
+    /// Resumes or restarts a master. Its clock is left unchanged, because correcting it would be
+    /// another jump.
     pub(crate) fn heal(&self, master: usize) {
         self.apply(master, Action::Unpause);
         self.apply(master, Action::Start);
@@ -111,23 +111,23 @@ impl Masters {
         for (number, master) in self.all.iter().enumerate() {
             while master.ask(&["PING"]) != Some(Reply::Text("PONG".to_owned())) {
                 assert!(clock::now() < end, "n{number} does not answer:\n{}", master.log());
-                // One that found its port taken has ended again.
+                // The server exits if its port is in use, so retry the start.
                 master.apply(Action::Start);
                 clock::sleep_until(clock::now() + Duration::from_millis(10));
             }
         }
     }
 
-    /// The locks that have keys, each with where and for how many milliseconds more.
+    /// Returns each lock key with its node and remaining TTL.
     pub(crate) fn locked(&self) -> Vec<(String, String)> {
         let mut found = Vec::new();
         for (number, master) in self.all.iter().enumerate() {
             let Some(Reply::Array(keys)) = master.ask(&["KEYS", "quorumlock:lock:*"]) else {
-                found.push((String::new(), format!("n{number} does not say")));
+                found.push((String::new(), format!("n{number} did not reply")));
                 continue;
             };
             for key in keys.into_iter().filter_map(Reply::into_text) {
-                // It may end between the two looks.
+                // The key may expire between the two reads.
                 if let Some(Reply::Int(left @ (-1 | 0..))) = master.ask(&["PTTL", &key]) {
                     let name = key.trim_start_matches("quorumlock:lock:").to_owned();
                     found.push((name, format!("{key} on n{number} for {left} ms")));
@@ -142,7 +142,7 @@ impl Masters {
         self.all[master].ask(&["GET", &format!("quorumlock:lock:{lock}")])
     }
 
-    /// What they have written to their logs.
+    /// Saves the server logs.
     pub(crate) fn logs(&self, to: &Path) {
         for (number, master) in self.all.iter().enumerate() {
             fs::write(to.join(format!("n{number}.log")), master.log()).ok();
@@ -175,7 +175,7 @@ impl Master {
         }
     }
 
-    /// One command on a connection of its own; `None` if it does not answer.
+    /// Sends a command on a new connection, and returns the reply, if any.
     fn ask(&self, command: &[&str]) -> Option<Reply> {
         let addr = format!("127.0.0.1:{}", self.port);
         let mut conn = Conn::open(&addr, Duration::from_secs(2)).ok()?;

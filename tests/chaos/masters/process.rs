@@ -1,4 +1,4 @@
-//! Masters as plain processes, where there are no containers.
+//! Masters as plain processes, used when containers are unavailable.
 
 use std::{
     fs::{self, File},
@@ -19,7 +19,7 @@ use crate::{
     },
 };
 
-/// How long a server may take to end by itself.
+/// The time limit for a graceful shutdown.
 const ENDS_WITHIN: Duration = Duration::from_secs(3);
 
 #[derive(Debug)]
@@ -28,10 +28,9 @@ pub(crate) struct Process {
     config: PathBuf,
     shim: Option<PathBuf>,
     clock: Arc<WallClock>,
-    /// Where it keeps its data.
     data: PathBuf,
     log: PathBuf,
-    /// Where processes are noted.
+    /// The run directory, where process IDs are recorded.
     dir: PathBuf,
     child: Option<Child>,
 }

@@ -1,4 +1,4 @@
-//! How a node is, as users see it: at one moment, and from one moment to the next.
+//! Node status snapshots and change events.
 
 use std::{
     collections::VecDeque,
@@ -15,37 +15,39 @@ use tokio::{sync::watch, time::Instant};
 use super::capacity::{Class, InFlight};
 use crate::types::node::{NodeFailure, NodeName};
 
-/// Whether a node is asked for its vote, and why not.
+/// The state of a node as seen by this client.
+///
+/// Only nodes in the [`Voting`](Self::Voting) state can grant locks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum NodeState {
-    /// No attempt to connect has ended yet.
+    /// The first connection attempt is in progress.
     Connecting,
-    /// Connected, and looked at to see whether it may vote. Not asked yet.
+    /// The node is connected, and the client is checking whether it is safe to use.
     Joining,
-    /// Connected and answering: it is asked.
+    /// The node is healthy and takes part in acquisitions.
     Voting,
-    /// Connected, but first the releases that it missed have to be answered. Not asked.
+    /// The node is connected, but must first acknowledge the releases that it missed.
     CatchingUp,
-    /// Connected, but it may have forgotten what it granted: it is not asked for a vote until nothing
-    /// that it can have forgotten is held any more.
+    /// The node is connected, but may have lost data. It cannot vote until any locks that it lost
+    /// would have expired.
     Quarantined {
-        /// The end of its wait; `None` when it waits for other nodes, or for an end to what keeps the
-        /// node from being looked at or written to.
+        /// When the quarantine ends. `None` if that depends on other nodes, or if the client cannot
+        /// currently inspect or write to the node.
         until: Option<Instant>,
-        /// Why it has to wait.
+        /// The reason for the quarantine.
         why: String,
     },
-    /// Connected, but it cannot be a node. Not asked for a vote; it is looked at again and again.
+    /// The node is connected, but unsuitable for locking. The client rechecks it periodically.
     Refused {
-        /// Why not.
+        /// The reason the node is unsuitable.
         why: String,
     },
-    /// A command was not answered in time: the node seems frozen. Not asked until it answers.
+    /// A request timed out. The node is excluded from acquisitions until it replies again.
     Unresponsive,
-    /// There is no connection; attempts go on. Not asked.
+    /// The node is disconnected, and the client is trying to reconnect.
     Unreachable {
-        /// What the last attempt or the last connection ended with.
+        /// The error that ended the last connection or connection attempt.
         cause: NodeFailure,
     },
     /// The `Locker` was shut down.
@@ -53,16 +55,17 @@ pub enum NodeState {
 }
 
 impl NodeState {
-    /// Why a node in this state is not asked for this; `None` if it is.
+    /// Returns the reason this state rejects a request, if any.
     ///
-    /// A grant needs a node that has been admitted; that a key is still ours every node can say.
+    /// Only grants require admission. Any node can confirm that an existing key still belongs to
+    /// its owner.
     pub(super) fn unavailable(&self, is_grant: bool) -> Option<NodeFailure> {
         let is_unadmitted: bool =
             matches!(self, Self::Joining | Self::Quarantined { .. } | Self::Refused { .. });
         if is_unadmitted && !is_grant { None } else { self.grant_failure() }
     }
 
-    /// Why a node in this state cannot grant a lock; `None` if it can.
+    /// Returns the reason a node in this state cannot grant locks, if any.
     pub(crate) fn grant_failure(&self) -> Option<NodeFailure> {
         let unreachable = |cause: &str| NodeFailure::Unreachable { cause: cause.to_owned() };
         match self {
@@ -102,38 +105,43 @@ impl fmt::Display for NodeState {
     }
 }
 
-/// What is known of one node, at one moment.
+/// A snapshot of one node's state and load.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct NodeStatus {
-    /// The node: `host:port`.
+    /// The node's name, usually `host:port`.
     pub node: NodeName,
-    /// Whether it is asked for its vote.
+    /// The node's current state.
     pub state: NodeState,
-    /// Since when it is in a state of this kind. Another reason or another cause does not begin it anew:
-    /// a node that is [`Unreachable`](NodeState::Unreachable) for one cause after the other is so since
-    /// its connection ended. Read from tokio's clock, which stands still while the machine is suspended.
+    /// When the node entered this [`NodeState`] variant.
+    ///
+    /// A change of reason or cause within the same variant does not reset it. It is read from
+    /// tokio's clock, which may not advance while the machine is suspended.
     pub since: Instant,
-    /// How many replicas were attached to it when it was last looked at, which is every 5 s at the
-    /// latest while it is connected; 0 before the first look. None should be one that may be promoted:
-    /// it lacks the last locks.
+    /// The number of attached replicas at the last inspection, or 0 before the first. Connected
+    /// nodes are inspected at least every 5 s.
+    ///
+    /// Replicas of an independent master should never be promoted, because they may lack the most
+    /// recent locks.
     pub replicas: u32,
-    /// Requests that are queued for it or awaiting its reply. Acquisitions, background renewals and other requests of
-    /// holders are limited separately; this is the largest of the three counts.
+    /// The number of requests that are queued or awaiting a reply. Acquisitions, background
+    /// renewals and other requests from holders are limited separately; this is the largest of the
+    /// three counts.
     pub in_flight: usize,
-    /// The bound on `in_flight`; above it a vote is *unknown: overloaded* at once.
+    /// The limit on `in_flight`. Requests over the limit fail immediately with
+    /// [`NodeFailure::Overloaded`].
     pub max_in_flight: usize,
-    /// Releases that it has not answered yet.
+    /// The number of releases that the node has not acknowledged yet.
     pub owed_releases: usize,
 }
 
-/// What a lane shows of its node, at one moment.
+/// The state that a node driver publishes.
 #[derive(Clone, Debug)]
 pub(super) struct Snapshot {
     pub(super) state: NodeState,
     pub(super) since: Instant,
     pub(super) replicas: u32,
-    /// It can be asked soon, and whoever asks may wait for that.
+    /// Whether the node is about to become available, so that requests may queue for it.
     is_opening: bool,
 }
 
@@ -143,7 +151,7 @@ impl Snapshot {
         Self { state, since, replicas: 0, is_opening: false }
     }
 
-    /// Why a node is not even to be queued for; `None` if it is.
+    /// Returns the reason to reject a request without queueing it, if any.
     pub(super) fn unavailable(&self, is_grant: bool, class: Class) -> Option<NodeFailure> {
         let is_slow: bool = matches!(self.state, NodeState::Unresponsive | NodeState::CatchingUp);
         if is_slow && class == Class::Renewal {
@@ -152,7 +160,7 @@ impl Snapshot {
         self.state.unavailable(is_grant).filter(|_| !self.is_opening)
     }
 
-    /// What comes after this; `None` if it is the same.
+    /// Returns the updated snapshot, or `None` if nothing changed.
     pub(super) fn then(&self, state: &NodeState, replicas: u32, is_opening: bool) -> Option<Self> {
         if self.state == *state && self.replicas == replicas && self.is_opening == is_opening {
             return None;
@@ -163,7 +171,7 @@ impl Snapshot {
     }
 }
 
-/// Where a lane can be looked at. It goes on without anybody who looks, and ends all the same.
+/// Observes a node driver without affecting its lifetime.
 #[derive(Clone, Debug)]
 pub(crate) struct StatusReceiver {
     pub(super) name: NodeName,
@@ -189,7 +197,7 @@ impl StatusReceiver {
         matches!(state, NodeState::Joining | NodeState::CatchingUp | NodeState::Quarantined { .. })
     }
 
-    /// The status, which then counts as seen.
+    /// Returns the current status and marks it as seen.
     fn next_status(&mut self) -> NodeStatus {
         let snapshot = self.snapshot.borrow_and_update().clone();
         self.status_with(snapshot)
@@ -209,17 +217,17 @@ impl StatusReceiver {
     }
 }
 
-/// The states of the nodes, one after the other as they change. By
+/// A stream of node status changes, returned by
 /// [`Locker::node_events`](crate::Locker::node_events).
 ///
-/// It keeps no history, only what it has last told of each node: so it takes no memory while nobody
-/// reads, and whoever reads slowly misses what came in between and never what came last.
-/// It does not keep a [`Locker`](crate::Locker) connected.
+/// Events are not buffered, so memory use is constant. A slow reader may miss intermediate states,
+/// but always receives the latest state of each node. The stream does not keep the
+/// [`Locker`](crate::Locker) connected.
 #[derive(Debug)]
 #[must_use = "events are only delivered when you call `next`"]
 pub struct NodeEvents {
-    /// Those that may still change; first the one of which nothing was told for the longest time, so
-    /// that one which changes all the time does not hide the others.
+    /// The open receivers, least recently reported first, so that a flapping node cannot starve the
+    /// others.
     views: VecDeque<StatusReceiver>,
 }
 
@@ -232,23 +240,25 @@ impl NodeEvents {
         Self { views }
     }
 
-    /// The next node of which something has changed, as it is now: its state, the reason or the cause
-    /// of it, or how many replicas are attached. In the beginning each node once, as it is.
+    /// Waits for a node to change and returns its current status.
     ///
-    /// `None` after the end of the `Locker`: it was [shut down](crate::Locker::shutdown), or it and all
-    /// its guards are gone. The last that is told of each node is then
-    /// [`ShutDown`](NodeState::ShutDown), unless its tokio runtime ended before.
+    /// The first calls return the status of each node once. After that, a node is reported when its
+    /// state, the reason for that state, or its replica count changes.
+    ///
+    /// Returns `None` once the `Locker` has been [shut down](crate::Locker::shutdown), or all its
+    /// clones and guards have been dropped. The last event for each node is
+    /// [`ShutDown`](NodeState::ShutDown), unless the tokio runtime shut down first.
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe: what was not returned is told by the next call.
+    /// Cancel safe: a change that was not returned remains available to the next call.
     pub async fn next(&mut self) -> Option<NodeStatus> {
         while !self.views.is_empty() {
             let changes = self.views.iter_mut().map(|view| view.snapshot.changed().boxed());
-            // In their order: of several that have changed it is the first.
+            // If several receivers are ready, `select_all` picks the first.
             let (change, index, _) = select_all(changes).await;
             let mut view = self.views.remove(index)?;
-            // One that has ended says so only after its last change was told.
+            // A closed channel returns an error only after its last change has been seen.
             if change.is_ok() {
                 let status = view.next_status();
                 self.views.push_back(view);

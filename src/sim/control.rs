@@ -1,4 +1,4 @@
-//! Faults of the simulated nodes and links, and what a test sees of them.
+//! Fault injection and state inspection for simulated nodes and links.
 
 use std::{fmt::Write as _, time::Duration};
 
@@ -58,7 +58,7 @@ impl State {
         self.links.insert((client, node), faults);
         for direction in [Direction::ToServer, Direction::ToClient] {
             if !faults.is_blocked(direction) {
-                // TCP sends what was stuck again.
+                // TCP retransmits the blocked messages.
                 for delivery in self.held.remove(&(client, node, direction)).unwrap_or_default() {
                     self.transport(delivery);
                 }
@@ -82,7 +82,8 @@ impl State {
         }
     }
 
-    /// The server goes on, and reads what has arrived. Each connection keeps its order; the connections mix.
+    /// Resumes the server and executes buffered requests. Connections are interleaved, but each
+    /// stays in order.
     pub(super) fn thaw(&mut self, node: usize) {
         self.note(|state| format!("{} thaws", state.name(node)));
         if let Some(server) = self.servers.get_mut(node) {
@@ -104,7 +105,7 @@ impl State {
         }
     }
 
-    /// The process ends at once, and its connections break.
+    /// Kills the server process and closes its connections.
     pub(super) fn crash(&mut self, node: usize) {
         let now = self.now();
         let Some(server) = self.servers.get_mut(node).filter(|server| server.up) else { return };
@@ -161,7 +162,7 @@ impl State {
         self.trace.take().unwrap_or_default()
     }
 
-    /// Writes a line of the trace. Without a trace, the line is not made.
+    /// Appends a line to the trace. Calls `line` only if tracing is enabled.
     pub(super) fn note(&mut self, line: impl FnOnce(&Self) -> String) {
         if self.trace.is_some() {
             let (now, line) = (self.now(), line(self));

@@ -1,4 +1,5 @@
-//! How a simulated node counts fencing tokens: [`fencing::counters`](crate::backend::redis::protocol::fencing::counters) on its keys.
+//! Applies the fencing [`counters`](crate::backend::redis::protocol::fencing::counters) logic to a
+//! simulated node's keys.
 
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use crate::{
     },
 };
 
-/// The counter of a resource, and for how long it stays.
+/// The key and TTL of a resource's fencing counter.
 pub(super) struct Fence {
     pub(super) key: Key,
     pub(super) idle_ms: u64,
@@ -29,7 +30,7 @@ impl Fence {
 }
 
 impl Master {
-    /// The number at a key. `None`: no such key. An error: the key holds no number.
+    /// Reads a counter. Returns `None` if the key is missing, and an error if its value is invalid.
     pub(super) fn number(&self, key: &Key, now: Duration) -> Result<Option<u64>, NodeFailure> {
         if self.pttl(key.as_str(), now) == -2 {
             return Ok(None);
@@ -39,7 +40,7 @@ impl Master {
         fencing_token::number(&text).map(Some).ok_or_else(none)
     }
 
-    /// The next number of a resource, above the floor.
+    /// Issues the resource's next token, which is above the floor.
     pub(super) fn next_number(
         &mut self,
         fence: &Fence,
@@ -65,7 +66,7 @@ impl Master {
         Ok(number)
     }
 
-    /// Runs an operation that sets a counter, above the floor.
+    /// Executes an operation that updates a counter, respecting the floor.
     pub(super) fn count(
         &mut self,
         operation: &Operation,
@@ -116,7 +117,7 @@ impl Master {
     ) -> Result<Counters<String>, NodeFailure> {
         let lock = lock.filter(|key| self.pttl(key.as_str(), now) != -2);
         Ok(Counters {
-            // A key that holds no string has an owner as well.
+            // A key of a non-string type also counts as a held lock.
             lock: lock.map(|key| self.text(key, now).unwrap_or_default()),
             max: self.number(max, now)?.unwrap_or(0),
             fence: self.number(&fence.key, now)?,
@@ -125,7 +126,8 @@ impl Master {
         })
     }
 
-    /// The counters for a grant within a step, which reads the counter and the floor only.
+    /// Returns the counters if the next token is already reserved. This fast path needs only the
+    /// counter and the floor.
     fn goes_on(&self, fence: &Fence, floor: u64, now: Duration) -> Option<Counters<String>> {
         let number = self.number(&fence.key, now).ok()?;
         let (max, step) = (0, self.step);

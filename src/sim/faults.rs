@@ -1,30 +1,29 @@
-//! Faults of the network between one client and one node.
+//! Network faults between one client and one node.
 
-/// Which way a message goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Direction {
     ToServer,
     ToClient,
 }
 
-/// The network between one client and one node.
+/// The latency and faults of the link between one client and one node.
 ///
 /// Defaults to 1 ms each way and no faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LinkFaults {
-    /// The least and the largest latency of one way, in milliseconds. Each message draws its own. Messages of
-    /// one connection keep their order.
+    /// The minimum and maximum one-way latency in milliseconds. Latency is sampled per message, but
+    /// messages on one connection stay in order.
     pub latency_ms: (u64, u64),
-    /// Of 100 requests, how many are lost on the way to the node.
+    /// The percentage of requests that are lost before reaching the node.
     pub lose_request: u8,
-    /// Of 100 replies, how many are lost on the way back. The node has executed the request then.
+    /// The percentage of replies that are lost after the node has executed the request.
     pub lose_reply: u8,
-    /// Of 100 requests, how many reach the node twice.
+    /// The percentage of requests that are delivered twice.
     pub duplicate_request: u8,
-    /// Holds requests back. They arrive when this ends.
+    /// Buffers requests until this flag is cleared.
     pub block_requests: bool,
-    /// Holds replies back. They arrive when this ends.
+    /// Buffers replies until this flag is cleared.
     pub block_replies: bool,
 }
 
@@ -42,13 +41,13 @@ impl Default for LinkFaults {
 }
 
 impl LinkFaults {
-    /// No faults, and a latency of `least..=most` milliseconds each way.
+    /// Returns a fault-free link with a one-way latency of `min..=max` milliseconds.
     #[must_use]
     pub fn latency(min: u64, max: u64) -> Self {
         Self { latency_ms: (min, max), ..Self::default() }
     }
 
-    /// Nothing passes either way.
+    /// Returns a link that is blocked in both directions.
     #[must_use]
     pub fn partitioned() -> Self {
         Self { block_requests: true, block_replies: true, ..Self::default() }

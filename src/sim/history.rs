@@ -1,17 +1,19 @@
-//! Finds clients that held one lock at the same time. It is pure, and serves simulated and real runs.
+//! Detects mutual exclusion violations in the history of a simulated or real run.
 
 use std::time::Duration;
 
-/// The time in which one client relied on a lock. All times are true times since the run began.
+/// An interval during which one client relied on a lock.
+///
+/// All times are measured from the start of the run on one reference clock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hold {
-    /// Which client.
+    /// The client's index.
     pub client: usize,
-    /// Which resource.
+    /// The name of the lock.
     pub resource: String,
-    /// When it acquired the lock.
+    /// When the client acquired the lock.
     pub from: Duration,
-    /// When it released the lock, heard of the loss, or the validity ended.
+    /// When the client released the lock, detected its loss, or reached the end of its validity.
     pub until: Duration,
 }
 
@@ -24,9 +26,11 @@ pub struct DoubleHold {
     pub second: Hold,
 }
 
-/// Every pair of holds of one resource that overlap. The order of `holds` does not matter.
+/// Returns each hold that overlaps an earlier hold of the same resource, paired with the earlier
+/// hold that ends last.
 ///
-/// A hold may begin at the instant at which another ends.
+/// The order of `holds` does not matter. A hold that starts exactly when another ends does not
+/// overlap it.
 #[must_use]
 pub fn double_holds(holds: &[Hold]) -> Vec<DoubleHold> {
     let mut sorted: Vec<&Hold> = holds.iter().filter(|hold| hold.from < hold.until).collect();

@@ -1,8 +1,8 @@
-//! Simulated nodes, to test *your* code when a lock is refused, lost or slow.
+//! Simulated nodes for testing how your code handles contended, lost and slow locks.
 //!
-//! A [`SimCluster`] takes the place of the servers and the network. All else is the code that runs in production.
-//! Time is tokio's. Under a paused clock (`#[tokio::test(start_paused = true)]`) hours pass in milliseconds, and a run
-//! follows from its seed.
+//! A [`SimCluster`] replaces the servers and the network; the rest of the client is the production
+//! code. The simulation uses tokio's clock. With time paused (`#[tokio::test(start_paused =
+//! true)]`), hours pass in milliseconds and runs are deterministic for a given seed.
 //!
 //! ```
 //! use quorumlock::{LockOptions, Locker, sim::SimCluster};
@@ -14,7 +14,7 @@
 //! let locker = Locker::builder().sim_client(&process).new_fleet().connect().await?;
 //! let guard = locker.acquire("nightly-report").await?;
 //!
-//! // The holder's process stands still for longer than the ttl, and another client gets the lock.
+//! // Pause the holder for longer than the TTL, so that another client acquires the lock.
 //! process.pause();
 //! let other = Locker::builder().sim(&cluster).new_fleet().connect().await?;
 //! let options = LockOptions::new().wait_timeout(Duration::from_secs(15));
@@ -29,11 +29,11 @@
 //!
 //! # What is simulated
 //!
-//! - A node answers as a real server does; the tests of this library compare the two.
-//! - A node has its own wall clock, which can drift and jump. Keys expire by it.
-//! - A crash loses what the node's [`Persistence`] does not keep.
-//! - Connections are ordered, and both sides hear of the end, as with TCP.
-//! - Messages take a random time. They can be lost, doubled or held back.
+//! - Nodes reply like real servers, which this crate verifies with differential tests.
+//! - Each node expires keys by its own wall clock, which can drift and jump.
+//! - A crash loses data according to the node's [`Persistence`].
+//! - As with TCP, connections preserve order and both ends detect a close.
+//! - Messages have random latency and can be lost, duplicated or blocked.
 //!
 //! Memory limits, TLS, authentication and the Redis protocol are not simulated.
 
@@ -76,10 +76,12 @@ use crate::{
 use deployment::Deployment;
 use world::World;
 
-/// The identity of clients without a name. Tests see and set the owner id alone.
+/// The default identity. `keys` strips it and `set_key` adds it, so tests only handle owner IDs.
 const UNNAMED: &str = "sim";
 
-/// Simulated nodes and the network to them. Cheap to clone.
+/// A set of simulated nodes and their network.
+///
+/// Nodes are identified by zero-based index. Clones are cheap and share the same cluster.
 #[derive(Clone, Debug)]
 pub struct SimCluster {
     world: World,
@@ -87,32 +89,33 @@ pub struct SimCluster {
 }
 
 impl SimCluster {
-    /// A cluster of `nodes` healthy nodes, with a fixed seed.
+    /// Creates a cluster of `nodes` healthy nodes with a fixed seed.
     ///
     /// # Panics
     ///
-    /// Outside a tokio runtime with time enabled.
+    /// Panics if called outside a tokio runtime. The runtime must have timers enabled.
     #[must_use]
     pub fn new(nodes: usize) -> Self {
         Self::with_seed(nodes, 0)
     }
 
-    /// A cluster of `nodes` healthy nodes. All chance in it follows from `seed`.
+    /// Creates a cluster of `nodes` healthy nodes that derives all randomness from `seed`.
     ///
     /// # Panics
     ///
-    /// Outside a tokio runtime with time enabled.
+    /// Panics if called outside a tokio runtime. The runtime must have timers enabled.
     #[must_use]
     pub fn with_seed(nodes: usize, seed: u64) -> Self {
         let origin = Instant::now();
         let names = (0..nodes).map(|node| format!("n{node}")).collect();
         let world = World::new(names, seed, origin);
-        // The driver ends with the last handle to the cluster.
+        // The driver exits when the last handle to the cluster is dropped.
         drop(Spawner::new(Handle::current()).spawn(world.driver()));
         Self { world, origin }
     }
 
-    /// A Sentinel or Cluster deployment, which clients use as a single node. Server 0 is the first master.
+    /// Creates a Sentinel or Cluster deployment, which clients use as a single node. Server 0 is
+    /// the initial master.
     #[doc(hidden)]
     #[must_use]
     pub fn deployment(servers: usize, seed: u64) -> Self {
@@ -133,31 +136,33 @@ impl SimCluster {
         self.world.with(|state| state.fail_over(node));
     }
 
-    /// How many nodes there are.
+    /// Returns the number of nodes.
     #[must_use]
     pub fn len(&self) -> usize {
         self.world.with(|state| state.nodes().len())
     }
 
-    /// Whether there are no nodes.
+    /// Returns `true` if the cluster has no nodes.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// True time since the cluster was made.
+    /// Returns the simulation time since the cluster was created, unaffected by clock drift or
+    /// jumps.
     #[must_use]
     pub fn now(&self) -> Duration {
         self.world.with(|state| state.now())
     }
 
-    /// A new client process, whose clock keeps true time.
+    /// Creates a client process with an accurate clock.
     #[must_use]
     pub fn client(&self) -> SimClient {
         self.client_with_clock(0)
     }
 
-    /// A new client process, whose clock runs `ppm` millionths faster than true time.
+    /// Creates a client process whose clock runs fast by `ppm` parts per million, or slow if
+    /// negative.
     #[must_use]
     pub fn client_with_clock(&self, ppm: i32) -> SimClient {
         let (id, seed) = self.world.with(world::State::new_client);
@@ -171,33 +176,34 @@ impl SimCluster {
         }
     }
 
-    /// The node stops, as with `SIGSTOP`. Requests to it wait.
+    /// Freezes the node, like `SIGSTOP`. Requests are buffered until [`thaw`](Self::thaw) is
+    /// called.
     pub fn freeze(&self, node: usize) {
         self.world.with(|state| state.freeze(node));
     }
 
-    /// The node goes on, and executes the requests that waited.
+    /// Resumes a frozen node, which then executes its buffered requests.
     pub fn thaw(&self, node: usize) {
         self.world.with(|state| state.thaw(node));
     }
 
-    /// The node's process ends at once.
+    /// Kills the node's process and closes its connections.
     pub fn crash(&self, node: usize) {
         self.world.with(|state| state.crash(node));
     }
 
-    /// The node's process starts again, with the keys that its persistence kept.
+    /// Restarts the node with the keys that it persisted.
     pub fn restart(&self, node: usize) {
         self.world.with(|state| state.restart(node));
     }
 
-    /// Which keys the node still has after a crash. Defaults to none.
+    /// Sets which writes survive a crash of the node. Defaults to [`Persistence::None`].
     pub fn set_persistence(&self, node: usize, persistence: Persistence) {
         self.world
             .with(|state| state.master(node, |master, _| master.set_persistence(persistence)));
     }
 
-    /// The node's wall clock jumps by so many milliseconds, forwards or back.
+    /// Moves the node's wall clock forward by `ms` milliseconds, or backward if negative.
     pub fn jump_clock(&self, node: usize, ms: i64) {
         self.world.with(|state| {
             state.master(node, |master, now| master.jump_clock(ms, now));
@@ -205,20 +211,20 @@ impl SimCluster {
         });
     }
 
-    /// From now on, the node's wall clock runs `ppm` millionths faster than true time.
+    /// Makes the node's wall clock run fast by `ppm` parts per million, or slow if negative.
     ///
-    /// This is none of the [broken assumptions](Self::broken_assumptions): clients allow for some drift
-    /// ([`ClockDrift`](crate::ClockDrift)).
+    /// This is not recorded as a [broken assumption](Self::broken_assumptions), because clients
+    /// tolerate drift up to their [`ClockDrift`](crate::ClockDrift).
     pub fn set_clock_rate(&self, node: usize, ppm: i32) {
         self.world.with(|state| state.master(node, |master, now| master.set_clock_rate(ppm, now)));
     }
 
-    /// `SCRIPT FLUSH` on the node.
+    /// Runs `SCRIPT FLUSH` on the node.
     pub fn flush_scripts(&self, node: usize) {
         self.world.with(|state| state.master(node, |master, _| master.flush_scripts()));
     }
 
-    /// `FLUSHALL` on the node.
+    /// Runs `FLUSHALL` on the node.
     pub fn flush_all(&self, node: usize) {
         self.world.with(|state| {
             if state.master(node, master::Master::flush_all) == Some(true) {
@@ -227,12 +233,13 @@ impl SimCluster {
         });
     }
 
-    /// Whether clients may use `CLIENT KILL`. Defaults to `true`.
+    /// Sets whether clients may use `CLIENT KILL`. Defaults to `true`.
     pub fn allow_client_kill(&self, node: usize, allowed: bool) {
         self.world.with(|state| state.allow_kill(node, allowed));
     }
 
-    /// Sets a key from outside. Without a `value` it becomes something other than a string.
+    /// Sets a key directly, bypassing the lock protocol. A `value` of `None` creates a key of a
+    /// non-string type.
     pub fn set_key(&self, node: usize, key: &str, value: Option<&str>, ttl: Option<Duration>) {
         let ttl_ms = ttl.map(crate::types::options::millis);
         let lock_value = value.filter(|value| OwnerId::parse(value).is_some());
@@ -250,7 +257,7 @@ impl SimCluster {
         });
     }
 
-    /// Deletes a key from outside.
+    /// Deletes a key directly, bypassing the lock protocol.
     pub fn delete_key(&self, node: usize, key: &str) {
         self.world.with(|state| {
             if state.master(node, |master, now| master.delete(key, now)) == Some(true) {
@@ -259,7 +266,7 @@ impl SimCluster {
         });
     }
 
-    /// The node's live keys and their values, even while the node does not answer.
+    /// Returns the node's unexpired keys and their values, even if the node is unresponsive.
     #[must_use]
     pub fn keys(&self, node: usize) -> BTreeMap<String, String> {
         let keys = self.world.with(|state| state.master(node, |master, now| master.keys(now)));
@@ -270,7 +277,8 @@ impl SimCluster {
         keys.into_iter().flatten().map(snapshot).collect()
     }
 
-    /// As `PTTL` on the node: milliseconds, -1 without a ttl, -2 without the key.
+    /// Returns a key's remaining TTL in milliseconds, like `PTTL`: -1 if it has no TTL, and -2 if
+    /// it does not exist.
     #[must_use]
     pub fn pttl(&self, node: usize, key: &str) -> i64 {
         self.world
@@ -278,50 +286,52 @@ impl SimCluster {
             .unwrap_or(-2)
     }
 
-    /// Whether the node's process runs.
+    /// Returns `true` unless the node has crashed and not been restarted.
     #[must_use]
     pub fn is_up(&self, node: usize) -> bool {
         self.world.with(|state| state.is_up(node))
     }
 
-    /// Whether the node is frozen.
+    /// Returns `true` if the node is frozen.
     #[must_use]
     pub fn is_frozen(&self, node: usize) -> bool {
         self.world.with(|state| state.is_frozen(node))
     }
 
-    /// The faults that broke an assumption of the lock's safety so far.
+    /// Returns the faults so far that violated a safety assumption, such as clock jumps and data
+    /// loss.
     #[must_use]
     pub fn broken_assumptions(&self) -> Vec<BrokenAssumption> {
         self.world.with(|state| state.broken().to_vec())
     }
 
-    /// On new connections, a client sends up to so many operations in one command, as it does to real nodes.
-    /// Defaults to one.
+    /// Sets the maximum number of operations per batch on new connections. Defaults to 1, which
+    /// disables the batching used with real nodes.
     pub fn send_together(&self, max_count: usize) {
         self.world.with(|state| state.max_batch = max_count.max(1));
     }
 
-    /// How many fencing tokens a node writes ahead. Defaults to 64, as on real nodes. Smaller steps show faults of the
-    /// counting sooner. Call it before the first lock.
+    /// Sets how many fencing tokens a node reserves at a time. Defaults to 64, as on real nodes.
+    ///
+    /// Smaller steps expose counter bugs sooner. Call this before acquiring the first lock.
     pub fn count_in_steps(&self, step: u64) {
         for node in 0..self.len() {
             self.world.with(|state| state.master(node, |master, _| master.step = step.max(1)));
         }
     }
 
-    /// How many operations all nodes have executed.
+    /// Returns the total number of operations executed by all nodes.
     #[must_use]
     pub fn operations(&self) -> u64 {
         self.world.with(|state| state.operations())
     }
 
-    /// Writes down all events from now on.
+    /// Starts recording a trace of all events.
     pub fn start_trace(&self) {
         self.world.with(world::State::start_trace);
     }
 
-    /// The events since the trace was started, one line each, with the true time in seconds.
+    /// Takes the recorded trace. Each line is one event, with its simulation time in seconds.
     #[must_use]
     pub fn take_trace(&self) -> String {
         self.world.with(world::State::take_trace)
@@ -333,7 +343,7 @@ impl SimCluster {
     }
 }
 
-/// A simulated client process. It runs the tasks of its [`Locker`](crate::Locker)s.
+/// A simulated client process, which runs the background tasks of its [`Locker`](crate::Locker)s.
 #[derive(Clone, Debug)]
 pub struct SimClient {
     id: usize,
@@ -345,31 +355,33 @@ pub struct SimClient {
 }
 
 impl SimClient {
-    /// The process stops while time goes on, as with `SIGSTOP`. That stops the tasks of its `Locker`s and all that
-    /// [`run`](Self::run) started.
+    /// Pauses the process, like `SIGSTOP`, while time keeps advancing.
+    ///
+    /// This suspends the tasks of its `Locker`s and all futures passed to [`run`](Self::run).
     pub fn pause(&self) {
         self.world.with(|state| state.note(|_| format!("c{} pauses", self.id)));
         self.gate.close();
     }
 
-    /// The process goes on.
+    /// Resumes a paused process.
     pub fn resume(&self) {
         self.world.with(|state| state.note(|_| format!("c{} resumes", self.id)));
         self.gate.open();
     }
 
-    /// The process ends at once, as with `SIGKILL`. It releases no lock.
+    /// Kills the process, like `SIGKILL`, without releasing its locks.
     pub fn kill(&self) {
         self.world.with(|state| state.note(|_| format!("c{} dies", self.id)));
         self.gate.kill();
     }
 
-    /// Runs a task in this process. `None`: the process was killed before the task ended.
+    /// Runs a future in this process. Returns `None` if the process is killed before the future
+    /// completes.
     pub async fn run<F: Future>(&self, task: F) -> Option<F::Output> {
         self.gate.guard(task).await
     }
 
-    /// Changes the network between this client and one node.
+    /// Sets the latency and faults of the link between this client and one node.
     pub fn set_link(&self, node: usize, faults: LinkFaults) {
         self.world.with(|state| state.set_faults(self.id, node, faults));
     }
@@ -380,12 +392,12 @@ impl SimClient {
         self.world.with(|state| state.deployment.as_mut()?.latencies.insert(self.id, latency));
     }
 
-    /// Breaks the connections to one node. The node still gets what was sent before.
+    /// Closes this client's connections to one node. Requests already sent still reach the node.
     pub fn reset_link(&self, node: usize) {
         self.world.with(|state| state.reset_link(self.id, node));
     }
 
-    /// How much true time passes while the clock of this process shows `span`.
+    /// Converts a duration on this process's clock to simulation time.
     #[must_use]
     pub fn true_span(&self, span: Duration) -> Duration {
         let parts = u128::from(1_000_000_u32.saturating_add_signed(self.ppm)).max(1);
@@ -393,7 +405,7 @@ impl SimClient {
         u64::try_from(nanos).map_or(Duration::MAX, Duration::from_nanos)
     }
 
-    /// The nodes, as this client reaches them.
+    /// Returns this client's handles to the nodes.
     #[must_use]
     pub fn nodes(&self, connect_timeout: Duration) -> Vec<SimNode> {
         let names: Vec<String> = self.world.with(|state| {

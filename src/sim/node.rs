@@ -1,4 +1,4 @@
-//! The [`Node`] by which a client reaches a simulated server.
+//! The [`Node`] implementation for simulated servers.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ use crate::{
     },
 };
 
-/// A simulated node, as one client reaches it.
+/// One client's handle to a simulated node.
 #[derive(Debug)]
 pub struct SimNode {
     pub(super) name: NodeName,
@@ -51,7 +51,7 @@ impl Node for SimNode {
         let node: usize = master.map_or(self.node, |master| master.node);
         let Opened { id, answer, closed, notifications } =
             self.world.connect(self.client, node, stale);
-        // Closes the connection, however this future ends.
+        // Closes the connection if this future fails or is cancelled.
         let open = OpenConnection { world: self.world.clone(), id };
         match timeout(self.connect_timeout, answer).await {
             Ok(Ok(Ok((id, has_ended_stale)))) => {

@@ -1,4 +1,4 @@
-//! How a simulated server reads requests and answers them.
+//! Request handling in a simulated server.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ impl Server {
         format!("{}/{}", self.name, self.master.run)
     }
 
-    /// The answer to a look.
+    /// Builds the reply to an inspection.
     fn info(&self, keys: &FleetKeys, now: Duration) -> Facts {
         let (marker, run_id) = (self.master.text(&keys.marker, now), self.run_id());
         let (parsed, kept) =
@@ -123,7 +123,7 @@ impl State {
         }
     }
 
-    /// Runs one operation, and tells the waiters that got a lock by it.
+    /// Executes one operation and sends the resulting hand-off notifications.
     fn execute(
         &mut self,
         id: u64,
@@ -147,7 +147,8 @@ impl State {
         outcome
     }
 
-    /// Answers a request, but not its copy: the server executes a doubled request twice and answers once.
+    /// Replies unless the request is a duplicate: duplicated requests execute twice but get one
+    /// reply.
     fn reply_once(&mut self, id: u64, number: u64, reply: Reply) {
         if number > 0 {
             self.reply(id, number, reply);
@@ -156,7 +157,7 @@ impl State {
         }
     }
 
-    /// `CLIENT KILL ID`: the server never reads what is left on the killed connections.
+    /// Simulates `CLIENT KILL ID`, which discards unread requests on the killed connections.
     fn kill(&mut self, stale: &[LinkId], run_id: &str) {
         let ids = stale.iter().filter(|old| old.run_id == run_id).filter_map(|old| old.client_id);
         for id in ids.filter_map(|id| u64::try_from(id).ok()) {

@@ -17,7 +17,6 @@ use crate::{
     },
 };
 
-/// What a client sends on a connection.
 #[derive(Clone, Debug)]
 pub(super) enum Request {
     Hello { stale: Vec<LinkId> },
@@ -29,10 +28,9 @@ pub(super) enum Request {
     Close,
 }
 
-/// What a server sends on a connection.
 #[derive(Clone, Debug)]
 pub(super) enum Reply {
-    /// The flag says whether the server has ended all stale connections.
+    /// The flag is `true` if the server closed all stale connections.
     Hello(LinkId, bool),
     Answer(Outcome),
     Answers(Result<Vec<Outcome>, NodeFailure>),
@@ -43,17 +41,17 @@ pub(super) enum Reply {
     Closed(&'static str),
 }
 
-/// The value of a lock's key, and its ttl.
+/// The value and TTL of a lock key.
 pub(super) type Holder = Option<(String, Duration)>;
 
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "they are few, and live for milliseconds")]
+#[expect(clippy::large_enum_variant, reason = "deliveries are few and short-lived")]
 pub(super) enum Delivery {
     ToServer { connection: u64, request: Request, number: u64 },
     ToClient { connection: u64, reply: Reply, number: u64 },
 }
 
-/// A client's question that waits for its reply.
+/// A request that is awaiting its reply.
 #[derive(Debug)]
 pub(super) enum PendingReply {
     Hello(oneshot::Sender<Result<(LinkId, bool), NodeFailure>>),
@@ -70,19 +68,19 @@ pub(super) struct Connection {
     pub(super) node: usize,
     /// Whether the server has accepted the connection and not closed it.
     pub(super) open_at_server: bool,
-    /// Requests that wait at a frozen server.
+    /// Requests buffered while the server is frozen.
     pub(super) unread: VecDeque<(u64, Request)>,
-    /// The client's unanswered questions, in order.
+    /// The client's pending requests, in send order.
     pub(super) requested: VecDeque<(u64, PendingReply)>,
     pub(super) closed: Option<oneshot::Sender<String>>,
-    /// Tells the client of locks that were handed over to it.
+    /// Delivers hand-off notifications to the client.
     pub(super) is_subscribed: mpsc::UnboundedSender<HandedOver>,
     pub(super) open_at_client: bool,
     pub(super) next_number: u64,
     pub(super) last_arrival: [Instant; 2],
 }
 
-/// A server's answer to a question.
+/// The result that completes a pending request.
 #[derive(Debug)]
 pub(super) enum Answer {
     Call(Outcome),
@@ -93,7 +91,7 @@ pub(super) enum Answer {
 }
 
 impl PendingReply {
-    /// Passes the answer on. A reply to another question ends the wait with a failure.
+    /// Completes the request. It fails if the reply belongs to a different request.
     pub(super) fn answer(self, is_in_step: bool, answer: Answer) {
         match (self, answer) {
             (Self::Call(requested), Answer::Call(outcome)) if is_in_step => {

@@ -1,12 +1,12 @@
-//! The network between simulated clients and nodes, and the order of all events.
+//! The simulated network and its event scheduler.
 //!
 //! # Invariants
 //!
-//! 1. A run follows from its seed. All messages under way are in one queue, by due time and then by the order of
-//!    sending. One task delivers them, and one generator is the only source of chance.
-//! 2. A connection is as good as TCP: each direction keeps its order, and both sides hear of the end.
-//! 3. A client matches replies to requests by their order alone, as with RESP. A lost reply puts all later ones out
-//!    of step.
+//! 1. Runs are deterministic for a given seed. One task delivers all messages from one queue,
+//!    ordered by due time and then by send order. All randomness comes from one generator.
+//! 2. As with TCP, each direction of a connection preserves order, and both ends detect a close.
+//! 3. As with RESP, clients match replies to requests by order alone, so a lost reply
+//!    desynchronizes all later ones.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -42,13 +42,13 @@ pub(super) struct Server {
     pub(super) may_kill_clients: bool,
 }
 
-/// A fault that broke an assumption of the lock's safety.
+/// A fault that violated one of the lock's safety assumptions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct BrokenAssumption {
-    /// The true time since the cluster was made.
+    /// The simulation time of the fault, measured from the creation of the cluster.
     pub at: Duration,
-    /// Which node.
+    /// The index of the affected node.
     pub node: usize,
     /// The fault, such as "a clock jumped".
     pub what: &'static str,
@@ -64,13 +64,13 @@ pub(super) struct State {
     pub(super) last_connection: u64,
     pub(super) queue: BTreeMap<(Instant, u64), Delivery>,
     pub(super) last_delivery: u64,
-    /// When the driver next wakes by itself.
+    /// The driver's next scheduled wake-up.
     driver_wakes: Option<Instant>,
     pub(super) clients: usize,
     pub(super) trace: Option<String>,
     pub(super) broken: Vec<BrokenAssumption>,
     pub(super) operations: u64,
-    /// How many operations go in one command on new connections.
+    /// The maximum number of operations per batch on new connections.
     pub(super) max_batch: usize,
     /// `None` if the servers are independent nodes.
     pub(super) deployment: Option<Deployment>,
@@ -153,7 +153,8 @@ impl World {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Reads or changes the state. Wakes the driver if a message is due before it would wake by itself.
+    /// Runs `change` on the state, and wakes the driver if a message is now due before its
+    /// scheduled wake-up.
     pub(super) fn with<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let mut state = self.lock();
         let changed = change(&mut state);
@@ -177,7 +178,7 @@ impl World {
         Opened { id, answer, closed: was_closed, notifications }
     }
 
-    /// Asks a question. The answer comes through the receiver.
+    /// Sends a request and returns a receiver for the reply.
     pub(super) fn send<T>(
         &self,
         connection: u64,

@@ -1,10 +1,10 @@
-//! The docs lead somewhere: their links, and the pages that sources name.
+//! Checks links in the docs, and references to the docs from source files.
 
 use std::path::PathBuf;
 
 use crate::{files_under, prose, read, root};
 
-/// What a user gets with the crate, besides the sources.
+/// The documentation included in the published crate.
 const PACKAGED: [&str; 5] = ["docs", "README.md", "CHANGELOG.md", "LICENSE-MIT", "LICENSE-APACHE"];
 
 fn pages() -> Vec<PathBuf> {
@@ -15,13 +15,13 @@ fn pages() -> Vec<PathBuf> {
     pages
 }
 
-/// The targets of links like `[text](target)` that lead to files.
+/// Returns the local targets of `[text](target)` links.
 fn links(prose: &str) -> Vec<&str> {
     let targets = prose.split("](").skip(1).filter_map(|rest| rest.split(')').next());
     targets.filter(|target| !target.starts_with("http")).collect()
 }
 
-/// The names of the places on a page: its headings without punctuation.
+/// Returns the anchors generated from a page's headings.
 fn anchors(prose: &str) -> Vec<String> {
     let headings = prose.lines().filter(|line| line.starts_with('#'));
     let name = |heading: &str| -> String {
@@ -32,7 +32,7 @@ fn anchors(prose: &str) -> Vec<String> {
 }
 
 #[test]
-fn every_link_leads_to_a_file_and_a_heading_that_exist() {
+fn doc_links_resolve() {
     let (mut found, top) = (0_usize, root().canonicalize().expect("a path"));
     for page in pages() {
         let text = prose(&read(&page));
@@ -50,11 +50,11 @@ fn every_link_leads_to_a_file_and_a_heading_that_exist() {
             found = found.saturating_add(1);
         }
     }
-    assert!(found >= 20, "{found} links are found in the docs");
+    assert!(found >= 20, "only {found} links found in the docs");
 }
 
 #[test]
-fn every_page_that_a_source_names_exists() {
+fn pages_referenced_in_source_exist() {
     let sources =
         ["src", "tests", "examples", "benches/suite/src"].into_iter().flat_map(files_under);
     for source in sources.chain([PathBuf::from("Cargo.toml")]) {

@@ -1,4 +1,4 @@
-//! What can be said about the crate without a server: its shape, its types and its manifest.
+//! Tests that need no server: crate structure, public types, docs and the manifest.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -21,12 +21,12 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Where `Cargo.toml` is.
+/// Returns the directory that contains `Cargo.toml`.
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-/// All files below a folder of the repository, as paths from its root, sorted.
+/// Lists a directory recursively, returning sorted paths relative to the repository root.
 fn files_under(folder: &str) -> Vec<PathBuf> {
     let mut files = Vec::new();
     let mut folders = vec![PathBuf::from(folder)];
@@ -46,14 +46,14 @@ fn files_under(folder: &str) -> Vec<PathBuf> {
     files
 }
 
-/// The text of a file of the repository.
+/// Reads a file relative to the repository root.
 #[track_caller]
 fn read(path: impl AsRef<Path>) -> String {
     let path = root().join(path);
     fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
-/// A page without its blocks of code.
+/// Strips code blocks from Markdown.
 fn prose(text: &str) -> String {
     text.split("```").step_by(2).collect()
 }

@@ -1,12 +1,12 @@
-//! Every dependency and feature says why it is there, and the rules of the house are in force.
+//! Enforces conventions for the manifest and for source file length.
 
 use crate::{files_under, read};
 
-/// Beyond this a file has more than one responsibility.
+/// A longer file probably has more than one responsibility.
 const LINES: usize = 450;
 
 #[test]
-fn every_dependency_and_feature_says_why_and_none_is_on_by_default() {
+fn manifest_entries_are_documented_and_features_are_opt_in() {
     let manifest = read("Cargo.toml");
     let (mut section, mut above, mut found) = ("", "", 0_usize);
     for line in manifest.lines() {
@@ -14,19 +14,19 @@ fn every_dependency_and_feature_says_why_and_none_is_on_by_default() {
             section = line;
         }
         let is_explained = section.ends_with("dependencies]") || section == "[features]";
-        // What is indented or closes a list belongs to the entry above.
+        // Indented lines and closing brackets continue the previous entry.
         if is_explained && line.starts_with(|c: char| c.is_ascii_alphanumeric()) {
-            assert!(above.starts_with("# ") || line == "default = []", "{line}: why?");
+            assert!(above.starts_with("# ") || line == "default = []", "{line}: missing comment");
             found = found.saturating_add(1);
         }
         above = line;
     }
-    assert!(found > 5, "the manifest is no longer understood");
+    assert!(found > 5, "failed to parse the manifest");
     assert!(manifest.contains("\nunsafe_code = \"forbid\"\n"));
 }
 
 #[test]
-fn no_source_file_is_too_long_to_be_read_in_one_go() {
+fn source_files_respect_line_limit() {
     let long: Vec<String> = files_under("src")
         .into_iter()
         .map(|path| (read(&path).lines().count(), path))

@@ -1,11 +1,12 @@
-//! Every order of every step of the queues, in two small models. Each rule that is taken away shows what it is for.
+//! Two exhaustive models of the wait queue. Removing any rule must produce a violation.
 //!
-//! One node with all its messages: at any time at most one client counts a vote of this node. Two quorums share a node,
-//! so no two clients hold a lock at once, however many nodes there are. The clients are free: they ask, offer, release,
-//! vanish and come back whenever they like.
+//! The safety model has one node and all its messages. It checks that at most one client counts the
+//! node's vote at a time. Any two quorums share a node, so this implies mutual exclusion for any
+//! number of nodes. Clients can request, yield, release, disconnect and reconnect at any time.
 //!
-//! Three nodes whose scripts run at once, with lost votes and dead clients: from every state that can be reached everybody
-//! can still get the lock without a further fault, and at the end nothing is left.
+//! The liveness model has three nodes with instant script execution, lost votes and crashed
+//! clients. It checks that, from every reachable state, all clients can finish without a further
+//! fault and leave no lock behind.
 #![expect(
     clippy::arithmetic_side_effects,
     clippy::indexing_slicing,
@@ -25,40 +26,40 @@ fn with<C: Clone>(clients: &Clients<C>, place: usize, change: impl FnOnce(&mut C
     clients
 }
 
-/// One node.
+/// The single-node safety model.
 mod node {
     use super::*;
 
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub(super) enum Rule {
-        /// A grant counts only if it names the last question.
+        /// A grant counts only if it carries the latest sequence number.
         Numbers,
-        /// A vote that is offered does not count any more.
+        /// A client stops counting a vote when it offers to yield it.
         Offering,
-        /// Nothing counts after the release.
+        /// No grant counts after the release.
         EndByRelease,
-        /// A vote that is kept gets its whole ttl again.
+        /// A retained vote has its TTL reset.
         NewTtl,
-        /// A vote that was published counts from the hand-over at the latest.
+        /// The validity of a published vote starts no later than the hand-off.
         TimeOfHandOver,
-        /// A release is owed to every node that was asked.
+        /// Every node that was sent a request must be sent a release.
         OwedRelease,
-        /// Where old questions may still be read, a node counts no more.
+        /// A node is excluded while it may still execute requests from an old connection.
         LeavingOut,
-        /// A node that is not admitted hands over to nobody.
+        /// A node performs no hand-offs until it is admitted.
         Marker,
     }
 
-    /// Numbers of questions count up from 1; 0 releases, or stands for none.
+    /// Sequence numbers start at 1. Zero means a release, or no request.
     #[derive(Clone, Default, PartialEq, Eq, Hash)]
     pub(super) struct Client {
         last: u8,
-        /// The number of the grant that counts.
+        /// The sequence number of the grant that the client counts.
         vote: u8,
-        /// On the way, in order, and the same on a connection that was lost.
+        /// Requests in flight, in order. `old` holds those on a lost connection.
         out: Vec<u8>,
         old: Vec<u8>,
-        /// Grants on the way, in any order.
+        /// Grants in flight, which can arrive in any order.
         grants: Vec<u8>,
         is_away: bool,
         is_done: bool,
@@ -67,7 +68,7 @@ mod node {
     #[derive(Clone, PartialEq, Eq, Hash)]
     pub(super) struct Node {
         lock: Option<usize>,
-        /// The question that the lock was set for.
+        /// The sequence number of the request that set the lock.
         set_for: u8,
         queue: Vec<u8>,
         is_admitted: bool,
@@ -102,7 +103,7 @@ mod node {
             clients.iter().filter(|c| c.vote > 0).count() > 1 || leaves
         }
 
-        /// What the script does with a question or a release, and who is told.
+        /// Models the script's handling of a request or release, including notifications.
         fn execute(
             &self,
             node: &Node,
@@ -146,7 +147,7 @@ mod node {
                     (node.lock, node.set_for) = (Some(other), asked);
                     let told = tell(clients, other, asked, other != client || is_heard);
                     next.push((node.clone(), told));
-                    // One that is away is skipped, or still seems to listen.
+                    // A disconnected client is either skipped or still appears subscribed.
                     if !clients[other].is_away || other == client {
                         return;
                     }
@@ -225,7 +226,8 @@ mod node {
             next
         }
 
-        /// Keys expire at any moment, by which every grant has ended that they were set for; and the node restarts.
+        /// Adds key expiry and node restarts. A key can expire at any time, but never before the
+        /// grants that it backs.
         fn time_goes_by(&self, node: &Node, clients: &Clients<Client>, next: &mut Vec<State>) {
             let end = |c: &mut Client, up_to: u8| {
                 if c.vote <= up_to {
@@ -254,7 +256,7 @@ mod node {
                     ..*c
                 });
                 let cut_off: Clients<Client> = cut_off.collect();
-                // With any older state.
+                // The node can restart with any older state.
                 let all = clients.iter().map(|c| c.last).collect();
                 for lock in std::iter::once(None).chain((0..self.clients).map(Some)) {
                     for queue in [&node.queue, &vec![0; self.clients], &all] {
@@ -266,7 +268,7 @@ mod node {
             }
         }
 
-        /// How many states there are; none if a bad one can be reached.
+        /// Returns the number of states, or `None` if an unsafe state is reachable.
         pub(super) fn search(&self) -> Option<usize> {
             let start = self.start();
             let (mut seen, mut todo) = (HashSet::from([start.clone()]), VecDeque::from([start]));
@@ -285,19 +287,19 @@ mod node {
     }
 }
 
-/// Three nodes.
+/// The three-node liveness model.
 mod fleet {
     use super::*;
 
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub(super) enum Rule {
-        /// Who has votes but no quorum offers them.
+        /// A client with votes but no quorum offers to yield them.
         Offers,
-        /// The order is the same on all nodes.
+        /// All nodes order their queues identically.
         OneOrder,
-        /// Who has no vote asks again.
+        /// A client without a vote retries.
         AskingAgain,
-        /// Who cannot reach a quorum gives up.
+        /// A client that cannot reach a quorum gives up.
         GivingUp,
     }
 
@@ -313,7 +315,7 @@ mod fleet {
     #[derive(Clone, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
     struct Node {
         lock: Option<usize>,
-        /// Whether its owner knows.
+        /// Whether the owner has been notified of the grant.
         is_known: bool,
         queue: Vec<usize>,
     }
@@ -368,7 +370,7 @@ mod fleet {
             node
         }
 
-        /// What can happen next, and whether it is a fault.
+        /// Returns each successor state and whether the transition is a fault.
         fn next(&self, (nodes, clients, faults): &State) -> Vec<(State, bool)> {
             let mut next = Vec::new();
             let at = |place: usize, node: Node, used: u8| {
@@ -437,14 +439,14 @@ mod fleet {
             next
         }
 
-        /// Everybody who can have it had it or is gone, and no lock is left.
+        /// Returns `true` if every client has finished or crashed, and no lock is left behind.
         fn is_good((nodes, clients, _): &State) -> bool {
             let is_over = |client: usize| clients[client] == Phase::Gone;
             clients.iter().all(|phase| matches!(phase, Phase::Gone | Phase::Dead))
                 && nodes.iter().all(|n| n.lock.is_none() && !n.queue.iter().any(|c| is_over(*c)))
         }
 
-        /// How many states there are; none if two have the lock, or nobody gets on.
+        /// Returns the number of states, or `None` if there can be two holders or a deadlock.
         pub(super) fn search(&self) -> Option<usize> {
             let clients = self.reach.len();
             let start: State = (vec![Node::default(); 3], vec![Phase::Waits; clients], self.faults);
@@ -468,7 +470,7 @@ mod fleet {
                 }
                 place += 1;
             }
-            // From where a good end can be reached.
+            // Find the states from which a good final state is reachable.
             let good = (0..states.len()).filter(|place| Self::is_good(&states[*place]));
             let mut todo: Vec<usize> = good.collect();
             let mut live: HashSet<usize> = todo.iter().copied().collect();
@@ -498,7 +500,7 @@ fn at_most_one_client_counts_a_vote_of_a_node() {
 }
 
 #[test]
-fn each_rule_of_a_node_is_needed() {
+fn every_safety_rule_is_necessary() {
     use node::{Model, Rule};
     let usual = [
         Rule::Numbers,
@@ -521,7 +523,8 @@ fn each_rule_of_a_node_is_needed() {
     assert_eq!(model.search(), None, "{without:?}");
 }
 
-/// Three clients: all reach all nodes, each reaches another two, and one reaches a single node.
+/// Returns topologies for three clients: fully connected, a different pair of nodes per client, and
+/// one client limited to a single node.
 fn reaches() -> [(Vec<Vec<usize>>, u8); 3] {
     [
         (vec![vec![0, 1, 2]; 3], 1),
@@ -531,7 +534,7 @@ fn reaches() -> [(Vec<Vec<usize>>, u8); 3] {
 }
 
 #[test]
-fn everybody_gets_the_lock_in_the_end_and_nothing_is_left() {
+fn all_waiters_can_finish_without_leaking_locks() {
     for (reach, faults) in reaches() {
         let states = fleet::Model { reach, faults, without: None }.search();
         assert!(states.is_some_and(|states| states > 1_000), "{states:?}");
@@ -539,7 +542,7 @@ fn everybody_gets_the_lock_in_the_end_and_nothing_is_left() {
 }
 
 #[test]
-fn each_rule_of_those_who_wait_is_needed() {
+fn every_liveness_rule_is_necessary() {
     use fleet::{Model, Rule};
     let [(all, _), _, (parted, _)] = reaches();
     for (rule, reach) in [

@@ -1,5 +1,5 @@
-//! What the first release offered its users, used as they may use it: types are written out, and matches name every
-//! variant and field. That it compiles is most of the test.
+//! Checks source compatibility with the first release, mostly at compile time. Types are explicit,
+//! and matches name every variant and field.
 #![allow(
     deprecated,
     unused_qualifications,
@@ -7,7 +7,7 @@
     clippy::arithmetic_side_effects,
     clippy::wildcard_enum_match_arm,
     clippy::match_same_arms,
-    reason = "users write as they like"
+    reason = "mimics downstream code"
 )]
 
 use std::{
@@ -34,7 +34,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 const SECOND: Duration = Duration::from_secs(1);
-/// Options are made in constants, too.
+/// Options must remain usable in constants.
 const OPTIONS: LockOptions = LockOptions::new()
     .ttl(Duration::from_secs(9))
     .wait_timeout(SECOND)
@@ -48,7 +48,7 @@ fn comes_from<T: From<S>, S>() {}
 fn has_default<T: Default>() {}
 
 #[test]
-fn types_can_do_what_they_could() {
+fn released_types_keep_their_traits() {
     is_value::<AcquireError>();
     is_value::<ExtendError>();
     is_value::<ReleaseError>();
@@ -233,7 +233,7 @@ fn checking(error: &CheckError) -> bool {
     }
 }
 
-/// Never called: that it compiles is the test.
+/// A compile-time check that is never called.
 async fn fences(client: &Client, token: FencingToken) -> Result<(), WriteError> {
     let fence: Fence = Fence::of("account:7");
     fence.claim(client, token).await?;
@@ -247,7 +247,7 @@ async fn fences(client: &Client, token: FencingToken) -> Result<(), WriteError> 
 }
 
 #[test]
-fn values_are_read_and_made_as_they_were() {
+fn released_constructors_and_accessors_are_unchanged() {
     let _: fn(&[String], Config) -> [RedlockBuilder; 4] = builders;
     let _: fn(&ConnectError) -> String = connecting;
     let _: fn(&WriteError) -> Option<&StaleToken> = writing;
@@ -267,7 +267,7 @@ fn values_are_read_and_made_as_they_were() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_program_of_then_does_what_it_did() {
+async fn first_release_program_behaves_the_same() {
     let cluster = SimCluster::with_seed(3, 7);
     cluster.set_persistence(0, Persistence::Always);
     let process: SimClient = cluster.client();

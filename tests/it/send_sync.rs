@@ -1,4 +1,4 @@
-//! Everything can move between tasks and threads, and nothing shows what it should not.
+//! Checks the auto traits of public types and futures, and the redaction of owner IDs.
 
 use std::{ops::ControlFlow, time::Duration};
 
@@ -58,7 +58,7 @@ fn all_errors_can_be_boxed_and_sent() {
     is_error::<quorumlock::fenced::postgres::CheckError>();
 }
 
-/// Never called: that it compiles is the test.
+/// A compile-time check that is never called.
 fn every_future_is_send(redlock: &Redlock, builder: RedlockBuilder, mut guard: LockGuard) {
     is_send(redlock.acquire("a"));
     is_send(redlock.try_acquire("a"));
@@ -77,7 +77,7 @@ fn every_future_is_send(redlock: &Redlock, builder: RedlockBuilder, mut guard: L
     is_send(guard.release());
 }
 
-/// Never called, as above: tasks that work under a lock, with what they borrow, or own.
+/// A compile-time check of scoped locks with borrowed and owned data.
 fn every_scope_is_send(redlock: Redlock) {
     is_send(async move {
         let owned = String::new();
@@ -100,7 +100,7 @@ fn every_scope_is_send(redlock: Redlock) {
     });
 }
 
-/// Never called, as above.
+/// A compile-time check that is never called.
 fn every_fenced_future_is_send(fence: &Fence, client: &Client, script: &FencedScript) {
     is_send(fence.claim(client, FencingToken::MAX));
     is_send(fence.set(client, "a", "x", FencingToken::MAX));
@@ -108,7 +108,7 @@ fn every_fenced_future_is_send(fence: &Fence, client: &Client, script: &FencedSc
     is_send(fence.run(client, script, &["a"], &[b"x"], FencingToken::MAX));
 }
 
-/// Never called, as above.
+/// A compile-time check that is never called.
 #[cfg(feature = "postgres")]
 fn every_check_is_send(transaction: &tokio_postgres::Transaction<'_>) {
     is_send(quorumlock::fenced::postgres::check(transaction, "a", FencingToken::MAX));
@@ -124,7 +124,7 @@ fn all_futures_can_move_between_threads() {
 }
 
 #[test]
-fn an_owner_id_is_shown_only_in_part() {
+fn owner_id_is_redacted() {
     let owner = OwnerId::random();
     let whole = owner.to_string();
     let (_, secret) = whole.split_at(whole.len() / 2);

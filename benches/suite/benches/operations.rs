@@ -1,7 +1,8 @@
-//! One operation at a time, on servers of its own: `cargo bench --manifest-path benches/suite/Cargo.toml`.
+//! Microbenchmarks of single operations on dedicated servers. Run them with `cargo bench
+//! --manifest-path benches/suite/Cargo.toml`.
 //!
-//! For a change to the library: `criterion` keeps the last run, and says what is faster or slower than it.
-//! How it compares with other locks is what `benches/run` measures.
+//! Use these to evaluate a change: `criterion` compares each run with the previous one. Use
+//! `benches/run` to compare with other libraries.
 
 use std::{
     hint::black_box,
@@ -12,13 +13,13 @@ use criterion::{BenchmarkId, Criterion, criterion_group, criterion_main};
 use quorumlock::{LockOptions, Redlock};
 use tokio::runtime::Runtime;
 
-/// The servers of the library's tests.
+/// Server fixtures shared with the library's tests.
 #[path = "../../../tests/support/mod.rs"]
 mod support;
 
 use support::{Fleet, aftermath::all_vote, eventually};
 
-/// Those of one server, and of a quorum.
+/// The fleet sizes to measure.
 const MASTERS: [usize; 3] = [1, 3, 5];
 
 fn connect(runtime: &Runtime, fleet: &Fleet) -> Redlock {
@@ -83,7 +84,7 @@ fn operations(criterion: &mut Criterion) {
 
 type Group<'a> = criterion::BenchmarkGroup<'a, criterion::measurement::WallTime>;
 
-/// What it takes to be told that somebody else has the lock.
+/// Measures a failed attempt to acquire a held lock.
 fn refused(group: &mut Group<'_>, runtime: &Runtime, redlock: &Redlock) {
     let ttl = LockOptions::new().ttl(Duration::from_secs(30));
     let held = runtime.block_on(redlock.acquire_with("held", ttl)).expect("free");

@@ -1,13 +1,13 @@
-//! What was measured: every figure with all its repetitions.
+//! Benchmark results and their statistics.
 
 use std::fmt::Write as _;
 
 use crate::{locker::Kind, quiet::Gauge};
 
-/// The name by which ours is known among the subjects.
+/// The subject name of this library.
 pub const OURS: &str = "quorumlock";
 
-/// What a number is.
+/// The name and unit of a measurement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Metric {
     pub name: &'static str,
@@ -20,7 +20,7 @@ impl Metric {
     }
 }
 
-/// One figure of one subject, with one number for each repetition.
+/// One metric for one subject, with a sample per repetition.
 #[derive(Debug)]
 pub struct Figure {
     pub scenario: &'static str,
@@ -46,7 +46,7 @@ pub struct Book {
 }
 
 impl Book {
-    /// Adds what is measured, and measures again if others used the machine meanwhile.
+    /// Records a measurement, repeating it if background load interfered.
     pub fn undisturbed(&mut self, mut measure: impl FnMut(&mut Self)) {
         let seen = self.gauge.undisturbed(|| {
             let mut seen = Self::default();
@@ -60,7 +60,7 @@ impl Book {
         }
     }
 
-    /// Adds the number of one repetition.
+    /// Records the sample from one repetition.
     pub fn add(
         &mut self,
         scenario: &'static str,
@@ -92,7 +92,8 @@ impl Book {
         self.position(scenario, setting, metric, subject).map(|at| &self.figures[at])
     }
 
-    /// The median of ours over that of another, each pair from the same repetition. None if one is over nothing.
+    /// Returns the spread of the per-repetition ratios of this library to a peer, or `None` if a
+    /// ratio is undefined.
     pub fn ratio(&self, figure: &Figure) -> Option<Spread> {
         let ours = self.get(figure.scenario, &figure.setting, figure.metric.name, OURS)?;
         let pairs = ours.samples.iter().zip(&figure.samples);
@@ -105,8 +106,8 @@ impl Book {
         self.figures.iter().filter(move |figure| figure.scenario == scenario)
     }
 
-    /// `scenario/setting/metric ours peer ratio`, one line for each figure of a peer; those that only we
-    /// have, or only others, have a line with what there is.
+    /// Formats each peer figure as `scenario/setting/metric ours peer ratio`. Figures without a
+    /// counterpart show only the available value.
     pub fn lines(&self, scenario: &str) -> String {
         let mut lines = String::new();
         for figure in self.of(scenario) {
@@ -156,7 +157,7 @@ impl Figure {
         spread(&self.samples)
     }
 
-    /// The median with its unit.
+    /// Formats the median with its unit.
     pub fn text(&self) -> String {
         with_unit(self.spread().median, self.metric.unit)
     }
@@ -168,7 +169,7 @@ impl From<Kind> for String {
     }
 }
 
-/// A number with as many digits as say something, and its unit.
+/// Formats a number and its unit, with a precision that suits its magnitude.
 pub fn with_unit(number: f64, unit: &str) -> String {
     let digits = match number.abs() {
         n if n >= 100.0 || n == 0.0 => 0,
@@ -180,7 +181,7 @@ pub fn with_unit(number: f64, unit: &str) -> String {
     format!("{number:.digits$}{space}{unit}")
 }
 
-/// The value at this share of a sorted list.
+/// Returns the given quantile of a sorted list.
 pub fn quantile<T: Copy>(sorted: &[T], share: f64) -> Option<T> {
     let last = sorted.len().checked_sub(1)?;
     sorted.get((last as f64 * share).round() as usize).copied()
@@ -190,7 +191,7 @@ fn spread(samples: &[f64]) -> Spread {
     let mut sorted = samples.to_vec();
     sorted.sort_by(f64::total_cmp);
     let last = sorted.len().saturating_sub(1);
-    // Outwards where they lie between two numbers, so that few of them do not look like one.
+    // Round quartiles outwards so that small samples do not understate the spread.
     let at = |index: usize| sorted.get(index).copied().unwrap_or(f64::NAN);
     let middle = sorted.len() / 2;
     let median = match sorted.len() {

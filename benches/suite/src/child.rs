@@ -1,6 +1,7 @@
-//! Clients in processes of their own: this program again, told what to do by its arguments.
+//! Runs clients in child processes by re-executing this program.
 //!
-//! A child says `ready`, waits for a line, does its part, and prints what it measured, a line for each.
+//! A child prints `ready`, waits for a line on stdin, runs its workload and prints one line per
+//! result.
 
 use std::{
     env,
@@ -10,10 +11,10 @@ use std::{
 
 use crate::support::process::{mortal_command, spawn};
 
-/// The first argument of a child.
+/// The first argument, which selects child mode.
 pub const ARGUMENT: &str = "--child";
 
-/// A child that runs. Killed when dropped, if it has not ended.
+/// A child process that is killed on drop.
 pub struct Running {
     process: Child,
     lines: Lines<BufReader<ChildStdout>>,
@@ -28,23 +29,23 @@ impl Running {
         Self { process, lines }
     }
 
-    /// The next line it prints.
+    /// Reads the next line of output.
     pub fn line(&mut self) -> String {
         self.lines.next().expect("a child that goes on").expect("text")
     }
 
-    /// Waits until it is ready.
+    /// Waits until the child is ready.
     pub fn ready(&mut self) {
         assert_eq!(self.line(), "ready");
     }
 
-    /// Lets it begin.
+    /// Signals the child to start.
     pub fn go(&mut self) {
         let stdin = self.process.stdin.as_mut().expect("piped");
         stdin.write_all(b"go\n").expect("a child that listens");
     }
 
-    /// All lines until it ends.
+    /// Reads all remaining output.
     pub fn rest(mut self) -> Vec<String> {
         self.lines.by_ref().map(|line| line.expect("text")).collect()
     }
@@ -57,7 +58,7 @@ impl Drop for Running {
     }
 }
 
-/// In a child: says that it is ready and waits to be told to begin.
+/// Reports readiness to the parent and waits for the start signal.
 pub fn ready() {
     println!("ready");
     io::stdout().flush().ok();

@@ -1,4 +1,4 @@
-//! One lock that many want: how fast it changes hands, and how long each has to wait.
+//! Measures hand-off rate and wait times for a contended lock.
 
 use std::{
     hint, thread,
@@ -26,9 +26,10 @@ pub const COMMANDS: Metric = Metric::new("commands for each node and handoff", "
 
 const MASTERS: usize = 5;
 const HOLD: Duration = Duration::from_millis(1);
-/// Processes, and tasks in each.
+/// Pairs of process count and tasks per process.
 pub const CELLS: [(usize, usize); 4] = [(2, 1), (10, 1), (50, 1), (1, 1_000)];
-/// `distributed-lock-redis` does not wait, and nobody gets the lock after a split vote.
+/// `distributed-lock-redis` has no built-in waiting, and no client gets its lock after a split
+/// vote.
 const KINDS: &[Kind] = &[
     Kind::Ours,
     Kind::Rslock,
@@ -50,7 +51,7 @@ pub fn run(plan: Plan, book: &mut Book) {
     for (processes, tasks) in plan.settings(&CELLS).iter().copied() {
         for repetition in 0..plan.pick(3, 1) {
             for kind in in_turn(KINDS, repetition) {
-                // All wait at the beginning: it goes on for longer than once round.
+                // All contenders start at once, so the warm-up must outlast one full round.
                 let once_round = Duration::from_millis(2 * (processes * tasks) as u64);
                 let (warm_up, time) = (plan.ms(500, 200).max(once_round), plan.ms(2_500, 700));
                 let contest = Contest { kind, processes, tasks, warm_up, time };
@@ -70,7 +71,7 @@ struct Contest {
     kind: Kind,
     processes: usize,
     tasks: usize,
-    /// How long they contend before it counts: until all have their connections, and have had it once.
+    /// Unmeasured time in which every contender connects and acquires the lock once.
     warm_up: Duration,
     time: Duration,
 }
@@ -102,7 +103,7 @@ impl Contest {
         let mut add = |metric, sample| book.add(NAME, &setting, metric, *kind, sample);
         let got: Vec<f64> = contenders.iter().map(|waits| waits.got.len() as f64).collect();
         let handoffs: f64 = got.iter().sum();
-        // Who still waited at the end would have had to wait for longer.
+        // Waits cut short by the end of the run are included as lower bounds.
         let mut waits: Vec<u64> = contenders.iter().flat_map(Waits::all).collect();
         waits.sort_unstable();
         let ms = |share| quantile(&waits, share).map_or(f64::NAN, |us| us as f64 / 1_000.0);
@@ -114,7 +115,7 @@ impl Contest {
         if handoffs > 0.0 && !kind.commands().is_empty() {
             add(COMMANDS, used as f64 / MASTERS as f64 / handoffs);
         }
-        // Where not everybody can have had two turns, these say nothing.
+        // Fairness metrics are only meaningful if every contender had time for two turns.
         if fair * 2.0 < time.as_secs_f64() * 1_000.0 {
             let squares: f64 = got.iter().map(|got| got * got).sum();
             add(OVER_FAIR, ms(0.99) / fair);
@@ -123,14 +124,14 @@ impl Contest {
     }
 }
 
-/// How many commands clients of this kind have sent. What scripts call does not count.
+/// Returns the number of commands sent by clients of this kind, excluding calls within scripts.
 pub fn commands(fleet: &Fleet, kind: Kind) -> u64 {
     let calls =
         |server: &Server| kind.commands().iter().map(|name| server.calls(name)).sum::<u64>();
     fleet.iter().map(calls).sum()
 }
 
-/// How long one contender waited each time, in microseconds.
+/// One contender's wait times in microseconds.
 struct Waits {
     got: Vec<u64>,
     /// The wait that the end of the run cut short.
@@ -156,7 +157,7 @@ impl Waits {
     }
 }
 
-/// What a child does: its tasks want the lock again and again until the time is up.
+/// Child entry point: each task repeatedly acquires the lock until the deadline.
 pub fn contend(arguments: &[&str]) {
     let [kind, urls, resource, rest @ ..] = arguments else { panic!("{arguments:?}") };
     let numbers: Vec<u64> = rest.iter().map(|text| text.parse().expect("a number")).collect();
@@ -184,7 +185,7 @@ pub fn contend(arguments: &[&str]) {
     });
 }
 
-/// How often a second one lock changes hands among so many tasks of this process.
+/// Returns the hand-offs per second among `tasks` tasks in this process.
 #[cfg(feature = "etcd")]
 pub async fn handovers(locker: &Locker, resource: &str, tasks: usize, time: Duration) -> f64 {
     let begin = Instant::now() + time / 4;
@@ -222,8 +223,8 @@ async fn want(locker: Locker, resource: String, begin: Instant, end: Instant) ->
         if acquired >= begin {
             waits.got.push(took);
         }
-        // A timer of the runtime would take up to twice as long, and a thread sleeps up to a tenth longer; to
-        // come back from one takes some hundredths.
+        // Spin for accuracy. A runtime timer can overshoot by 100% and a thread sleep by 10%, and
+        // waking up adds a few percent.
         let spin = move |until| {
             while acquired.elapsed() < until {
                 hint::spin_loop();

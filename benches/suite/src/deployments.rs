@@ -1,4 +1,4 @@
-//! A lock that nobody else wants, behind sentinels and in a Cluster, beside one on a plain server.
+//! Compares uncontended locks on Sentinel and Cluster with a standalone server.
 
 use crate::{
     book::{Book, OURS},
@@ -26,7 +26,7 @@ pub fn run(plan: Plan, book: &mut Book) {
             "Sentinel" => (Box::new(Sentinels::start()), 2),
             _ => (Box::new(Cluster::start()), 1),
         };
-        // With as many replicas: they use the same cores.
+        // Give the baseline the same number of replicas, since they compete for CPU.
         let server = Server::start();
         let replicas: Vec<Server> = (0..replicas).map(|_| Server::start()).collect();
         for replica in &replicas {

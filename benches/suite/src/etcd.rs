@@ -1,4 +1,4 @@
-//! Locks on etcd: ours, and those of its lock service.
+//! Compares this library's etcd backend with etcd's lock service.
 
 use std::time::{Duration, Instant};
 
@@ -74,7 +74,7 @@ impl Session {
         Box::pin(insist(on)).await
     }
 
-    /// A lease of its own on the same connection.
+    /// Creates a session with a new lease on the same connection.
     pub async fn another(&self) -> Result<Self, Failure> {
         insist(async || Self::on(self.client.clone(), self.ttl).await).await
     }
@@ -94,7 +94,7 @@ impl Session {
         Ok(Self { client, ttl, lease, _alive: Alive(alive) })
     }
 
-    /// Waits until the lock is had.
+    /// Waits until the lock is acquired.
     pub async fn lock(&self, resource: &str) -> Result<Vec<u8>, Failure> {
         let options = LockOptions::new().with_lease(self.lease);
         Ok(self.client.lock_client().lock(resource, Some(options)).await?.key().to_vec())
@@ -106,8 +106,8 @@ impl Session {
     }
 }
 
-/// Tries until it is done, or for as long as a start may take: a cluster that has stood still may have to choose a
-/// leader, and has leases to end that ran out meanwhile.
+/// Retries until success or the startup timeout. A resumed cluster may first need to elect a leader
+/// and revoke expired leases.
 async fn insist<T>(attempt: impl AsyncFn() -> Result<T, Failure>) -> Result<T, Failure> {
     let started = Instant::now();
     loop {

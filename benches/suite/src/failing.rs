@@ -1,4 +1,4 @@
-//! One and two of five masters that fail, beside a fleet that is well.
+//! Compares a healthy fleet with one in which one or two of five masters fail.
 
 use std::time::{Duration, Instant};
 
@@ -19,12 +19,12 @@ pub const P99_OVER_HEALTHY: Metric = Metric::new("p99 over healthy", "");
 
 const KINDS: [Kind; 3] = [Kind::Ours, Kind::Rslock, Kind::Distributed];
 const MASTERS: usize = 5;
-/// What a slow master adds to a round trip.
+/// The round-trip latency that a slow master adds.
 const SLOW: Duration = Duration::from_millis(20);
-/// How many pairs are done on one fleet before the other has its turn.
+/// The number of acquire/release pairs to run before switching fleets.
 const BURST: usize = 16;
 
-/// What is wrong with the first masters of a fleet.
+/// A fault and the number of masters that it affects.
 #[derive(Clone, Copy, Debug)]
 enum Fault {
     Frozen(usize),
@@ -35,7 +35,7 @@ enum Fault {
 const FAULTS: [Fault; 5] =
     [Fault::Frozen(1), Fault::Frozen(2), Fault::Dead(1), Fault::Dead(2), Fault::Slow(1)];
 
-/// What was wrong, as the figures name it.
+/// Returns the label of each fault.
 pub fn settings() -> Vec<String> {
     FAULTS.into_iter().map(Fault::setting).collect()
 }
@@ -51,7 +51,7 @@ impl Fault {
     }
 }
 
-/// A fleet of which some masters are not well, once [`break_down`](Self::break_down) was called.
+/// A fleet whose fault is injected by [`break_down`](Self::break_down).
 struct Broken {
     fault: Fault,
     fleet: Fleet,
@@ -75,7 +75,7 @@ impl Broken {
         match self.fault {
             Fault::Frozen(count) => self.fleet.iter().take(count).for_each(Server::freeze),
             Fault::Dead(count) => self.fleet.iter().take(count).for_each(Server::kill),
-            // It delays each direction.
+            // The proxy applies the delay in each direction.
             Fault::Slow(_) => self.proxies.iter().for_each(|proxy| proxy.delay(SLOW / 2)),
         }
     }
@@ -93,7 +93,7 @@ fn of_fault(plan: Plan, book: &mut Book, runtime: &Runtime, healthy: &Fleet, fau
     let mut subjects = runtime.block_on(connect(healthy, &broken));
     broken.break_down();
     runtime.block_on(async {
-        // Each failure is noticed once; what it costs from then on is measured.
+        // Let clients detect the failure first, to measure only its steady-state cost.
         for (_, workers) in &mut subjects {
             workers[1].work(1, far(), &mut Pairs::default()).await;
         }
@@ -108,20 +108,20 @@ fn of_fault(plan: Plan, book: &mut Book, runtime: &Runtime, healthy: &Fleet, fau
         }
     }
     for worker in subjects.into_iter().flat_map(|(_, workers)| workers) {
-        // A frozen node would be waited for.
+        // Shutdown would otherwise wait for frozen nodes.
         let ended = async { timeout(Duration::from_millis(100), worker.end()).await };
         drop(runtime.block_on(ended));
     }
 }
 
-/// Of each kind, one on the healthy fleet and one on the other.
+/// Connects two workers of each kind, one per fleet.
 async fn connect(healthy: &Fleet, broken: &Broken) -> Vec<(Kind, [Worker; 2])> {
     let mut subjects = Vec::new();
     for kind in KINDS {
         let worker = async |urls: Vec<String>| {
             let locker = Locker::connect(kind, &urls, TTL).await.expect("connected");
             let mut worker = Worker::new(locker, setting_name(broken.fault));
-            // Connections are open and scripts known before anything breaks.
+            // Open connections and load scripts before injecting the fault.
             worker.work(8, far(), &mut Pairs::default()).await;
             worker
         };
@@ -130,7 +130,8 @@ async fn connect(healthy: &Fleet, broken: &Broken) -> Vec<(Kind, [Worker; 2])> {
     subjects
 }
 
-/// Pairs on both fleets in turn for twice this time, so that whatever else the machine does falls on both.
+/// Alternates between the fleets for twice the given time, so that background load affects both
+/// equally.
 async fn alternate(
     book: &mut Book,
     setting: &str,

@@ -1,8 +1,7 @@
-//! What no lock can be faster than here: its commands, sent by the same client, with nothing around.
+//! A baseline that sends only the lock's raw commands, using the same Redis client.
 //!
-//! Each pair sends the acquire script to all servers, waits for the answers of a quorum, sends the
-//! release script to all and waits for a quorum again: the slowest of the three fastest of five. There
-//! is no owner of what did not answer in time, no validity, no renewal.
+//! Each pair sends the acquire script to all servers and waits for a quorum, then does the same for
+//! the release. There is no tracking of late replies, validity or renewal.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering},
@@ -25,7 +24,7 @@ use quorumlock::{
 use crate::locker::Failure;
 
 const MARKER: &str = "floor:marker";
-/// How a marker begins that lets a node vote.
+/// The prefix of an admitted node's marker.
 const MARK: &str = "00000000000000000000000000000000\nstate: admitted";
 
 pub struct Floor {
@@ -59,7 +58,7 @@ impl Floor {
         let owner = format!("{:032x}", self.owners.fetch_add(1, Ordering::Relaxed));
         let taken = Taken { key: format!("floor:lock:{resource}"), owner };
         let ttl = ttl.as_millis().to_string();
-        // Without a token, and without waiting.
+        // No fencing token and no queueing.
         let numbers = [ttl.as_str(), "0", "0", "-"];
         self.quorum(arguments(&self.acquire, &taken, &numbers)).await?;
         Ok(taken)
@@ -71,7 +70,8 @@ impl Floor {
 
     async fn quorum(&self, args: Vec<Value>) -> Result<(), Failure> {
         let calls = self.clients.iter().map(|client| call(client, "EVALSHA", args.clone()));
-        // The set has its task run again for nothing once it has polled all its futures: one stays.
+        // `FuturesUnordered` wakes its task again after polling all its futures. An extra pending
+        // future avoids that.
         let calls = calls.map(FutureExt::left_future).chain([pending().right_future()]);
         let mut calls: FuturesUnordered<_> = calls.collect();
         let mut missing = self.clients.len() / 2 + 1;
@@ -86,14 +86,13 @@ impl Floor {
     }
 }
 
-/// The arguments of a script.
 fn arguments(digest: &str, taken: &Taken, numbers: &[&str]) -> Vec<Value> {
     let keys = ["5", &taken.key, MARKER, "floor:fence", "floor:max", "floor:wait", &taken.owner];
     let all = [digest].into_iter().chain(keys).chain(numbers.iter().copied()).chain([MARK]);
     all.map(Value::from).collect()
 }
 
-/// Connected as the library has it.
+/// Connects with the same settings as the library.
 async fn client(url: &str) -> Result<Client, Failure> {
     let connection = ConnectionConfig {
         tcp: TcpConfig { nodelay: Some(true), ..TcpConfig::default() },

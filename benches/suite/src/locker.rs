@@ -1,4 +1,4 @@
-//! The locks that are compared, behind one interface: take a lock, give it back.
+//! A common acquire/release interface for the compared lock implementations.
 
 use std::{error::Error, fmt, sync::Arc, time::Duration};
 
@@ -12,20 +12,19 @@ use crate::floor::{Floor, Taken};
 
 pub type Failure = Box<dyn Error + Send + Sync>;
 
-/// The ttl of all locks, unless a scenario says otherwise.
+/// The default TTL for all scenarios.
 pub const TTL: Duration = Duration::from_secs(10);
-/// How long one waits at most between two tries with a peer that has no waiting of its own; the
-/// default of `rslock`.
+/// The maximum retry delay for peers without built-in waiting. Matches the `rslock` default.
 const RETRY: Duration = Duration::from_millis(200);
 
-/// What is compared.
+/// A lock implementation under test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     /// This library.
     Ours,
     /// This library, with fencing tokens.
     Fenced,
-    /// The same commands without a lock around them.
+    /// The raw-command baseline.
     Floor,
     Rslock,
     Distributed,
@@ -65,7 +64,8 @@ impl Kind {
         Self::ALL.iter().copied().find(|kind| kind.name() == name)
     }
 
-    /// The commands that clients send, as Redis counts them: it counts those of scripts as well.
+    /// Returns the commands that clients send directly. Redis statistics also count calls within
+    /// scripts.
     pub fn commands(self) -> &'static [&'static str] {
         match self {
             Self::Ours | Self::Fenced | Self::Floor => {
@@ -85,7 +85,7 @@ impl fmt::Display for Kind {
     }
 }
 
-/// One lock service as a process uses it. Cheap to clone.
+/// A client of one lock implementation. Cheap to clone.
 #[derive(Clone)]
 pub enum Locker {
     Ours(Redlock),
@@ -99,7 +99,7 @@ pub enum Locker {
     OnEtcd(quorumlock::etcd::Etcd),
 }
 
-/// A lock that is held. Boxed, so that ours takes no room for a peer's: the memory of many is measured.
+/// A held lock. Large variants are boxed so that they do not inflate this library's memory figures.
 pub enum Held {
     Ours(LockGuard),
     Fenced(Box<FencedGuard>),
@@ -113,7 +113,7 @@ pub enum Held {
 }
 
 impl Locker {
-    /// Connects to all of these servers; the address of one makes a single-node lock.
+    /// Connects to the servers. One URL selects single-node mode.
     pub async fn connect(kind: Kind, urls: &[String], ttl: Duration) -> Result<Self, Failure> {
         Ok(match kind {
             Kind::Ours => Self::Ours(redlock(urls, ttl).await?),
@@ -122,7 +122,7 @@ impl Locker {
             Kind::Rslock => Self::Rslock(LockManager::new(urls.to_vec())),
             Kind::Distributed => {
                 let builder = RedisLockProvider::builder().urls(urls).expiry(ttl);
-                // The same shares of the ttl as its defaults have, which are for 30 s.
+                // Scale the peer's defaults, which assume a 30 s TTL.
                 let builder = builder.extension_cadence(ttl / 3).min_validity(ttl * 9 / 10);
                 Self::Distributed(Arc::new(builder.build().await?))
             }
@@ -133,10 +133,11 @@ impl Locker {
         })
     }
 
-    /// The same service for another contender of this process.
+    /// Returns a client for another contender in this process.
     ///
-    /// etcd's lock belongs to a lease, so that each contender needs one; the others tell attempts apart.
-    #[cfg_attr(not(feature = "etcd"), expect(clippy::unused_async, reason = "etcd's awaits"))]
+    /// etcd identifies owners by lease, so each contender needs its own. The other implementations
+    /// use an ID per attempt.
+    #[cfg_attr(not(feature = "etcd"), expect(clippy::unused_async, reason = "only etcd awaits"))]
     pub async fn contender(&self) -> Result<Self, Failure> {
         match self {
             #[cfg(feature = "etcd")]
@@ -145,7 +146,7 @@ impl Locker {
         }
     }
 
-    /// One attempt on a lock that should be free.
+    /// Makes one attempt to acquire a lock that is expected to be free.
     pub async fn try_acquire(&self, resource: &str) -> Result<Held, Failure> {
         Ok(match self {
             Self::Ours(redlock) => Held::Ours(redlock.try_acquire(resource).await?),
@@ -167,7 +168,7 @@ impl Locker {
         })
     }
 
-    /// Waits until the lock is had, however long that takes.
+    /// Waits until the lock is acquired.
     pub async fn acquire(&self, resource: &str) -> Result<Held, Failure> {
         let for_ever = LockOptions::new().wait_timeout(Duration::from_secs(3_600));
         match self {
@@ -178,7 +179,7 @@ impl Locker {
             Self::Rslock(manager) => {
                 Ok(Held::Rslock(manager.acquire_no_guard(resource.as_bytes(), TTL).await?.into()))
             }
-            // Its `acquire` makes one attempt as well.
+            // This peer's `acquire` also makes only one attempt.
             Self::Distributed(_) => loop {
                 if let Ok(held) = self.try_acquire(resource).await {
                     return Ok(held);
@@ -196,7 +197,7 @@ impl Locker {
         }
     }
 
-    /// Ends what runs in the background.
+    /// Stops background tasks.
     pub async fn shutdown(self) {
         match self {
             Self::Ours(redlock) | Self::Fenced(redlock) => {
@@ -206,7 +207,6 @@ impl Locker {
         }
     }
 
-    /// Gives the lock back.
     pub async fn release(&self, held: Held) -> Result<(), Failure> {
         match (self, held) {
             (_, Held::Ours(guard)) => guard.release().await?,
@@ -225,7 +225,7 @@ impl Locker {
 }
 
 impl Held {
-    /// Whether it says of itself that it is lost; `rslock` cannot.
+    /// Returns `true` if the guard reports the lock as lost. `rslock` cannot detect loss.
     pub fn is_lost(&self) -> bool {
         match self {
             Self::Ours(guard) => guard.is_lost(),

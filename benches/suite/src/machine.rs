@@ -1,8 +1,8 @@
-//! What was measured on, and with what.
+//! Describes the hardware and software used for a run.
 
 use std::{fs, process::Command, thread};
 
-/// Cores, processor, memory and kernel.
+/// Describes the CPU, memory and kernel.
 pub fn describe() -> String {
     let cores = thread::available_parallelism().map_or(0, usize::from);
     let model = field("/proc/cpuinfo", "model name").unwrap_or_else(|| "unknown".to_owned());
@@ -10,7 +10,7 @@ pub fn describe() -> String {
         .and_then(|size| size.split(' ').next()?.parse::<f64>().ok())
         .map_or(0.0, |kib| kib / 1_048_576.0);
     let kernel = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
-    // Behind the first dash is how it was built.
+    // Strip the build suffix.
     let kernel = kernel.trim().split('-').next().unwrap_or_default().to_owned();
     let hypervisor =
         fs::read_to_string("/proc/cpuinfo").unwrap_or_default().contains(" hypervisor");
@@ -18,7 +18,7 @@ pub fn describe() -> String {
     format!("{kind} with {cores} cores ({model}), {memory:.0} GiB, Linux {kernel}")
 }
 
-/// Servers and libraries with their versions.
+/// Returns the server and library versions.
 pub fn versions() -> Vec<String> {
     let server = crate::support::process::server_binary();
     let server = output(server.to_str().unwrap_or("redis-server"), "--version");
@@ -38,7 +38,7 @@ pub fn versions() -> Vec<String> {
     versions
 }
 
-/// The versions of this library in the lock file.
+/// Returns the versions of the named crate in `Cargo.lock`.
 fn locked(name: &str) -> String {
     let lock = include_str!("../Cargo.lock");
     let packages = lock

@@ -1,11 +1,13 @@
-//! Measures quorumlock beside other locks, and writes what was seen.
+//! Benchmarks quorumlock against other lock libraries and writes a report.
 //!
-//! `benches/run [--quick | --smoke] [--out DIR] [SCENARIO…]`, or this program with the same arguments.
-//! The scenarios are `uncontended`, `profile`, `deployments`, `failing`, `contention`, `renewals` and `wide-area`; all of them
-//! without a name. It prints a line for each figure: `scenario/setting/metric ours peer ratio`.
-//! A full run of all writes `docs/benchmarks.md`; other runs do so only with `--out`.
+//! Usage: `benches/run [--quick | --smoke] [--out DIR] [SCENARIO…]`.
 //!
-//! All servers and clients are processes of this run on 127.0.0.1, and end with it.
+//! The scenarios are `uncontended`, `profile`, `deployments`, `failing`, `contention`, `renewals`
+//! and `wide-area`; all run by default. Each result is printed as `scenario/setting/metric ours
+//! peer ratio`. A full run of all scenarios writes `docs/benchmarks.md`. Other runs write a report
+//! only with `--out`.
+//!
+//! The run starts its own servers and clients on 127.0.0.1 and stops them on exit.
 
 use std::{
     env, fs,
@@ -35,14 +37,14 @@ mod servers;
 mod targets;
 mod uncontended;
 mod wide_area;
-/// The servers and the proxy of the library's tests.
+/// Server and proxy fixtures shared with the library's tests.
 #[path = "../../../tests/support/mod.rs"]
 mod support;
 
 use book::Book;
 use plan::Plan;
 
-/// How much longer each scenario of a full run may take because others use the machine.
+/// The extra time that each scenario of a full run may spend avoiding background load.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 type Scenario = fn(Plan, &mut Book);
@@ -78,11 +80,11 @@ fn main() -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// What the caller asks for.
+/// The parsed command-line arguments.
 struct Wish {
     plan: Plan,
     scenarios: Vec<(&'static str, Scenario)>,
-    /// Where the report goes.
+    /// The output directory for the report.
     out: Option<PathBuf>,
 }
 

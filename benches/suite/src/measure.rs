@@ -1,4 +1,4 @@
-//! Pairs of acquire and release, one after another, for a while.
+//! Measures consecutive acquire/release pairs for a fixed duration.
 
 use std::time::{Duration, Instant};
 
@@ -8,7 +8,7 @@ use crate::{
     locker::{Failure, Kind, Locker},
 };
 
-/// How long one pair may take. What takes longer is given up and counted.
+/// The timeout after which a pair counts as failed.
 pub const LIMIT: Duration = Duration::from_secs(3);
 
 pub const P50: Metric = Metric::new("p50", "µs");
@@ -19,16 +19,16 @@ pub const CLIENT_CPU: Metric = Metric::new("client CPU for a pair", "µs");
 pub const SERVER_CPU: Metric = Metric::new("server CPU for a pair", "µs");
 pub const FAILED: Metric = Metric::new("failed or given up", "%");
 
-/// Pairs that one task has done.
+/// One task's measurements.
 #[derive(Debug, Default)]
 pub struct Pairs {
     pub took: Vec<Duration>,
-    /// How much of it the acquisitions took.
+    /// The acquisition time of each successful pair.
     pub acquiring: Vec<Duration>,
     pub failed: usize,
 }
 
-/// Pairs on one lock that nobody else wants.
+/// Runs pairs on an uncontended lock.
 pub struct Worker {
     locker: Locker,
     name: String,
@@ -44,18 +44,18 @@ impl Worker {
         self.locker.shutdown().await;
     }
 
-    /// Does up to `count` pairs, one at least, and starts none after `end`.
+    /// Runs between one and `count` pairs, stopping once `end` has passed.
     pub async fn work(&mut self, count: usize, end: Instant, pairs: &mut Pairs) {
         for _ in 0..count {
             let started = Instant::now();
             let done = tokio::time::timeout(LIMIT, self.pair()).await;
-            // What was given up took at least so long.
+            // For a pair that timed out, this is a lower bound.
             pairs.took.push(started.elapsed());
             if let Ok(Ok(acquired)) = done {
                 pairs.acquiring.push(acquired - started);
             } else {
                 pairs.failed += 1;
-                // The key may be left, and would be in the way of the next.
+                // Switch to a new name, since a leftover key would block the next pair.
                 self.generation += 1;
             }
             if Instant::now() >= end {
@@ -64,7 +64,7 @@ impl Worker {
         }
     }
 
-    /// When it had the lock.
+    /// Runs one pair and returns the time of acquisition.
     async fn pair(&self) -> Result<Instant, Failure> {
         let held = self.locker.try_acquire(&format!("{}-{}", self.name, self.generation)).await?;
         let acquired = Instant::now();
@@ -73,7 +73,7 @@ impl Worker {
     }
 }
 
-/// What a process saw of its pairs.
+/// Summary statistics for one process.
 pub struct Seen {
     p50: f64,
     acquire: f64,
@@ -110,7 +110,7 @@ impl Seen {
         Self { p50, acquire, p99, rate, client_cpu, failed, good }
     }
 
-    /// Adds it to the book, with the time that the servers' processors needed.
+    /// Records these statistics and the servers' CPU time.
     pub fn note(
         &self,
         book: &mut Book,
@@ -130,7 +130,7 @@ impl Seen {
     }
 }
 
-/// All tasks for this time, each with its own lock.
+/// Runs `tasks` tasks for `time`, each with its own lock.
 pub async fn pairs(locker: &Locker, tasks: usize, time: Duration) -> Seen {
     let (client_cpu, process) = (cpu::of_self(), std::process::id());
     let started = Instant::now();

@@ -1,4 +1,4 @@
-//! Where the client's processor time goes that a lock and its release take. By `perf`.
+//! Profiles the client's CPU time for acquire and release with `perf`.
 
 use std::{
     env, fs,
@@ -18,7 +18,7 @@ pub const NAME: &str = "profile";
 pub const TIME: Metric = Metric::new("client CPU for a pair", "µs");
 pub const KINDS: [Kind; 3] = [Kind::Ours, Kind::Floor, Kind::Rslock];
 
-/// What functions belong to, by the crates that their names say. The first that fits counts.
+/// Categories and the symbol patterns that select them. The first match wins.
 pub const PARTS: [(&str, &[&str]); 6] = [
     ("system calls", &["[k]"]),
     ("memory, clocks", &["libc", "libm", "vdso", "ld-linux"]),
@@ -31,7 +31,7 @@ pub const PARTS: [(&str, &[&str]); 6] = [
     ("the rest", &[""]),
 ];
 
-/// Whether this machine lets us look into the kernel, too.
+/// Returns `true` if `perf` is permitted to profile the kernel.
 pub fn is_possible() -> bool {
     let mut perf = Command::new("perf");
     perf.args(["stat", "-e", "cpu-clock:k", "true"]).stdout(Stdio::null()).stderr(Stdio::null());

@@ -1,8 +1,7 @@
-//! Whether others use the machine meanwhile.
+//! Detects background load during measurements.
 //!
-//! On a machine that is shared this changes within seconds, and what is measured then says more of them than of a
-//! lock. So a measurement stands between two looks at how fast the machine is, in which no lock has a part, and is
-//! made again if it was slow at one of them.
+//! Load on a shared machine changes within seconds and can dominate the results. A lock-independent
+//! speed probe runs before and after each measurement, which is repeated if either probe is slow.
 
 use std::{
     io::{Read, Write},
@@ -11,27 +10,27 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long a look takes.
+/// The duration of one probe.
 const LOOK: Duration = Duration::from_millis(40);
-/// Slower than this share of what is usual, others use it. By itself it varies by a tenth.
+/// A probe below this fraction of the usual speed indicates load. Normal variation is about 10%.
 const SLOW: f64 = 0.87;
 const PAUSE: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Default)]
 pub struct Gauge {
-    /// Round trips a second at each look.
+    /// The round trips per second of each probe.
     seen: Vec<f64>,
-    /// How much time may still go into waiting and measuring again. Who never has any measures everything once, and
-    /// does not look.
+    /// The remaining time budget for waiting and repeating. If it is always zero, probing is
+    /// disabled.
     pub patience: Duration,
-    /// How many measurements were made once more.
+    /// The number of repeated measurements.
     repeated: usize,
-    /// How many count although the machine was slow, as patience had ended.
+    /// The number of measurements accepted under load because the budget ran out.
     disturbed: usize,
 }
 
 impl Gauge {
-    /// How it went.
+    /// Returns a summary for the report.
     pub fn text(&self) -> String {
         if self.seen.is_empty() {
             return "not looked whether others used the machine".to_owned();
@@ -42,7 +41,7 @@ impl Gauge {
         )
     }
 
-    /// Measures, and again if others used the machine, as long as patience lasts.
+    /// Runs `measure`, repeating it after background load while the budget lasts.
     pub fn undisturbed<T>(&mut self, mut measure: impl FnMut() -> T) -> T {
         if self.seen.is_empty() && self.patience.is_zero() {
             return measure();
@@ -63,7 +62,7 @@ impl Gauge {
         }
     }
 
-    /// Until it is quiet, or patience ends. Whether it is.
+    /// Waits for the machine to be idle. Returns `false` if the budget runs out.
     fn wait(&mut self) -> bool {
         while !self.is_quiet() {
             if self.patience.is_zero() {
@@ -79,12 +78,13 @@ impl Gauge {
         let now = round_trips_a_second();
         let place = self.seen.partition_point(|before| *before < now);
         self.seen.insert(place, now);
-        // The upper quartile: it is usual also where others use the machine for half of the time.
+        // The upper quartile reflects idle speed even if the machine is loaded half of the time.
         now >= SLOW * self.seen[self.seen.len() * 3 / 4]
     }
 }
 
-/// Of one byte over loopback, by as many pairs of threads as there are cores: what every lock needs of a machine.
+/// Measures one-byte loopback round trips with one thread pair per core, which approximates lock
+/// traffic.
 fn round_trips_a_second() -> f64 {
     let (started, pairs) = (Instant::now(), thread::available_parallelism().map_or(1, usize::from));
     let count: u32 = thread::scope(|scope| {

@@ -1,6 +1,6 @@
-//! Many locks that are held at once, and many tasks that wait for one.
+//! Measures the cost of many held locks, and of many tasks waiting for one lock.
 //!
-//! Each number of locks is held by a process of its own, so that its memory is its own.
+//! Each setting runs in a separate process to isolate its memory use.
 
 use std::{
     collections::HashMap,
@@ -30,7 +30,7 @@ pub const LOST: Metric = Metric::new("locks that say they are lost", "");
 pub const KEPT: Metric = Metric::new("locks with their key on a majority at the end", "%");
 
 const MASTERS: usize = 5;
-/// How many tasks take the locks that are then held.
+/// The number of tasks that acquire the locks.
 const TAKERS: usize = 64;
 
 struct Cell {
@@ -48,7 +48,7 @@ pub fn waiting(tasks: usize) -> String {
     format!("{} tasks wait for one lock", grouped(tasks))
 }
 
-/// Digits in threes.
+/// Formats a number with thousands separators.
 pub fn grouped(number: usize) -> String {
     let digits = number.to_string();
     let mut text = String::new();
@@ -116,7 +116,7 @@ fn hold(book: &mut Book, cell: &Cell, kind: Kind) {
     add(KEPT, on_majority(&fleet) as f64 / cell.locks as f64 * 100.0);
 }
 
-/// How many of the held locks have their key on a majority of the servers.
+/// Counts the locks whose key exists on a majority of the servers.
 fn on_majority(fleet: &Fleet) -> usize {
     let mut servers_with = HashMap::<String, usize>::new();
     for server in fleet {
@@ -135,8 +135,8 @@ fn wait(book: &mut Book, tasks: usize) {
     book.add(NAME, &waiting(tasks), WAITER_MEMORY, Kind::Ours, memory / tasks as f64);
 }
 
-/// What a child does that holds: takes all locks, and prints its CPU seconds, the memory that the locks
-/// took and how many were lost.
+/// Child entry point: holds the locks, then prints CPU seconds, memory use and the number of lost
+/// locks.
 pub fn child_holds(arguments: &[&str]) {
     let [kind, urls, locks, ttl, time] = arguments else { panic!("{arguments:?}") };
     let kind = Kind::named(kind).expect("a kind");
@@ -144,20 +144,20 @@ pub fn child_holds(arguments: &[&str]) {
     let ms = |text: &str| Duration::from_millis(text.parse().expect("milliseconds"));
     let (locks, ttl, time): (usize, _, _) = (locks.parse().expect("locks"), ms(ttl), ms(time));
     if kind == Kind::Distributed {
-        // Its renewing tasks panic when they look again at an answer that they have had. What becomes of
-        // the locks is measured.
+        // This peer's renewal tasks panic by polling a completed future. Silence the panics and
+        // measure their effect on the locks.
         panic::set_hook(Box::new(|_| {}));
     }
     runtime().block_on(async {
         let locker = Locker::connect(kind, &urls, ttl).await.expect("connected");
-        // What the first locks need of buffers is needed once.
+        // Warm up to exclude one-time buffer allocations.
         for held in take(&locker, "first", TAKERS * 4).await.into_iter().flatten() {
             locker.release(held).await.expect("released");
         }
         let before = cpu::resident();
         let held = take(&locker, "held", locks).await;
         let memory = cpu::resident().saturating_sub(before);
-        // The first renewals are over by then, and go on evenly.
+        // Wait for renewals to reach a steady state.
         tokio::time::sleep(ttl / 3).await;
         child::ready();
         let (cpu, started) = (cpu::of_self(), Instant::now());
@@ -165,12 +165,12 @@ pub fn child_holds(arguments: &[&str]) {
         let cpu = cpu::of_self().saturating_sub(cpu);
         let lost = held.iter().flatten().filter(|held| held.is_lost()).count();
         println!("{} {memory} {lost}", cpu.as_secs_f64());
-        // At once: what is dropped is released, and the servers are asked for it yet.
+        // Exit without dropping the guards, because the parent still has to count their keys.
         std::process::exit(0)
     });
 }
 
-/// The locks, by who took them.
+/// Acquires the locks and returns them grouped by task.
 async fn take(locker: &Locker, name: &'static str, locks: usize) -> Vec<Vec<Held>> {
     let takers: Vec<_> = (0..TAKERS)
         .map(|taker| {
@@ -191,13 +191,13 @@ async fn take(locker: &Locker, name: &'static str, locks: usize) -> Vec<Vec<Held
     held
 }
 
-/// What a child does that waits: prints the memory that its waiting tasks take, the tasks included.
+/// Child entry point: prints the memory used by waiters, including their tasks.
 pub fn child_waits(arguments: &[&str]) {
     let [urls, tasks] = arguments else { panic!("{arguments:?}") };
     let urls: Vec<String> = urls.split(',').map(str::to_owned).collect();
     let tasks: usize = tasks.parse().expect("tasks");
     runtime().block_on(async {
-        // Not by `Locker`, whose futures have room for those of all peers.
+        // Bypass the `Locker` wrapper, whose futures are as large as the largest peer's.
         let redlock =
             Redlock::builder().nodes(urls).new_fleet().connect().await.expect("connected");
         let _held = redlock.try_acquire("wanted").await.expect("free");

@@ -1,4 +1,4 @@
-//! `benchmarks.md`, from what was measured: one small table for each scenario.
+//! Generates `benchmarks.md`, with one table per scenario.
 
 use std::{error::Error, fmt::Write as _, fs, path::Path, time::Duration};
 
@@ -42,7 +42,7 @@ struct Column {
 enum Shows {
     /// The figure of one subject.
     Of(&'static str),
-    /// Ours over that of another.
+    /// The ratio of this library's figure to another subject's.
     OursOver(&'static str),
 }
 
@@ -71,7 +71,7 @@ impl Table {
         let command = scenario.replace(' ', "-");
         writeln!(text, "\n## {title}\n\n`benches/run {command}`: {about}\n")?;
         let cell = |row: &str, column: &Column| column.cell(book, scenario, row);
-        // What was not measured, as etcd where there is none, has no column.
+        // Omit columns without measurements, for example when etcd is unavailable.
         let is_there = |column: &&Column| rows.iter().any(|row| !cell(row, column).is_empty());
         let columns: Vec<&Column> = columns.iter().filter(is_there).collect();
         let heads: Vec<&str> = columns.iter().map(|column| column.head).collect();

@@ -1,4 +1,4 @@
-//! The servers of all kinds of locks. Those that are not idle when nobody uses them stand still then.
+//! Manages the Redis and etcd servers for a benchmark.
 
 #[cfg(feature = "etcd")]
 use crate::support::etcd::Etcds;
@@ -15,7 +15,7 @@ pub struct Servers {
 }
 
 impl Servers {
-    /// So many of each kind.
+    /// Starts `count` servers of each kind.
     pub fn start(count: usize) -> Self {
         let fleet = Fleet::start(count);
         let pids = fleet.iter().map(Server::pid).collect();
@@ -31,15 +31,15 @@ impl Servers {
         }
     }
 
-    /// Those that speak Redis' protocol.
+    /// Returns the Redis servers.
     pub fn fleet(&self) -> &Fleet {
         &self.fleet
     }
 
-    /// Uses those of this kind, by their addresses and processes.
+    /// Calls `used` with the addresses and process IDs of the servers for `kind`.
     ///
-    /// etcd talks to itself and to the disk also when nobody wants anything of it: it stands still while others
-    /// are measured.
+    /// etcd generates network and disk traffic even when idle, so it is paused during other
+    /// measurements.
     pub fn of<T>(&self, kind: Kind, used: impl FnOnce(&[String], &[u32]) -> T) -> T {
         match kind {
             #[cfg(feature = "etcd")]

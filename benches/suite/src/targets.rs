@@ -1,4 +1,4 @@
-//! What was set out to be reached, and whether it is.
+//! Checks results against the performance targets.
 
 use std::time::Duration;
 
@@ -9,10 +9,10 @@ use crate::{
     measure, renewals, uncontended,
 };
 
-/// How much longer than the bare commands may take what is done with them.
+/// The maximum latency relative to the raw-command baseline.
 const OVER_BARE: f64 = 1.15;
 
-/// One number and its limit.
+/// A measured value and its limit.
 pub struct Target {
     pub text: String,
     /// `None` if this run has not measured it.
@@ -28,7 +28,7 @@ enum Limit {
 }
 
 impl Target {
-    /// `None` if it was not measured.
+    /// Returns whether the target is met, or `None` if it was not measured.
     pub fn is_met(&self) -> Option<bool> {
         let seen = self.seen?;
         Some(match self.limit {

@@ -1,4 +1,4 @@
-//! A lock that nobody else wants, taken and given back.
+//! Measures acquiring and releasing an uncontended lock.
 
 use std::{process::Command, time::Duration};
 
@@ -32,7 +32,7 @@ pub fn run(plan: Plan, book: &mut Book) {
         let servers = Servers::start(masters);
         for tasks in plan.settings(&TASKS).iter().copied() {
             let setting = setting(masters, tasks);
-            // The targets are about five, and one repetition says little on a machine that is shared.
+            // The targets apply to five masters, so take more samples there to reduce noise.
             let repetitions = if masters == 5 { 5 } else { 3 };
             for repetition in 0..plan.pick(repetitions, 2) {
                 for kind in in_turn(KINDS, repetition) {
@@ -48,7 +48,7 @@ pub fn run(plan: Plan, book: &mut Book) {
     }
 }
 
-/// One process alone, as most that use a lock use one kind.
+/// Measures one implementation in its own process, as an application would use it.
 fn measure(
     plan: Plan,
     book: &mut Book,
@@ -56,7 +56,7 @@ fn measure(
     (setting, tasks): (&str, usize),
     kind: Kind,
 ) {
-    // Before it counts, so that connections are open, scripts known and buffers grown.
+    // The warm-up opens connections, loads scripts and grows buffers.
     let warm_up = plan.ms(250, 50).as_millis().to_string();
     let time = plan.ms(400, 50).as_millis().to_string();
     servers.of(kind, |urls, pids| {
@@ -69,12 +69,12 @@ fn measure(
         let seen = Seen::read(&child.line());
         let server_cpu = cpu::of(pids).saturating_sub(before);
         seen.note(book, NAME, setting, kind, server_cpu);
-        // Until it has given back what it had.
+        // Wait for the child to release its resources.
         child.rest();
     });
 }
 
-/// What a child does. Instead of addresses it takes a number of servers to start, for a profiler.
+/// Child entry point. For profiling, it also accepts a number of servers to start instead of URLs.
 pub fn child_pairs(arguments: &[&str]) {
     let [kind, urls, tasks, warm_up, time] = arguments else { panic!("{arguments:?}") };
     let kind = Kind::named(kind).expect("a kind");
@@ -95,7 +95,7 @@ pub fn child_pairs(arguments: &[&str]) {
     });
 }
 
-/// What the server does at best: `redis-benchmark` on a `SET` such as a lock makes.
+/// Measures the server's peak performance by running `redis-benchmark` with a lock-style `SET`.
 fn raw(plan: Plan, book: &mut Book, fleet: &Fleet, setting: &str, tasks: usize) {
     let commands = plan.pick(10_000, 2_000) * if tasks == 1 { 1 } else { 3 };
     let port = fleet[0].port().to_string();
@@ -106,8 +106,8 @@ fn raw(plan: Plan, book: &mut Book, fleet: &Fleet, setting: &str, tasks: usize) 
         .args(["SET", "raw:__rand_int__", "owner", "NX", "PX", "1000"]);
     let Ok(output) = command.output() else { return };
     let output = String::from_utf8_lossy(&output.stdout);
-    // The name of the test is in quotes, and the numbers are behind it: commands a second, then the mean,
-    // the least and the median latency in milliseconds.
+    // The quoted test name is followed by commands per second, then the mean, minimum and median
+    // latency in milliseconds.
     let Some(line) = output.lines().last() else { return };
     let fields: Vec<f64> =
         line.split(',').filter_map(|field| field.trim_matches('"').parse().ok()).collect();

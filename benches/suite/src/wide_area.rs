@@ -1,7 +1,7 @@
-//! Masters in several regions, simulated: how long an acquisition takes, and what is left of the ttl.
+//! Measures acquisition latency and remaining validity with masters in several regions.
 //!
-//! The library is the one that runs in production; the network and time are simulated, so that
-//! thousands of clients need no machine of their own and a run is a function of its seed.
+//! The production client runs on a simulated network and clock, so thousands of clients fit on one
+//! machine and runs are deterministic.
 
 use std::time::Duration;
 
@@ -24,21 +24,21 @@ pub const WAIT_P50: Metric = Metric::new("wait p50", "ms");
 pub const WAIT_P99: Metric = Metric::new("wait p99", "ms");
 
 const TTL: Duration = Duration::from_secs(10);
-/// How long a lock is held that others wait for.
+/// The hold time of a contended lock.
 const HOLD: Duration = Duration::from_millis(20);
-/// How many clients want each lock.
+/// The number of clients contending for each lock.
 const FOR_EACH_LOCK: usize = 10;
 
-/// Where the latencies are from.
+/// The source of the latency data.
 pub const SOURCE: &str = "Microsoft, [Azure network round-trip latency statistics]\
     (https://learn.microsoft.com/azure/networking/azure-network-latency), the 95th percentiles of the 30 \
     days to 30 July 2026";
 
-/// Regions with a master and clients in each, and the round trips between them in milliseconds.
+/// A set of regions, each with one master and some clients.
 pub struct Map {
     pub name: &'static str,
     pub regions: &'static [&'static str],
-    /// For each region those to the regions before it.
+    /// Round-trip times in milliseconds from each region to those listed before it.
     pub round_trips: &'static [&'static [u64]],
 }
 
@@ -70,12 +70,12 @@ impl Map {
         }
     }
 
-    /// A client in this region, with its own way to each master.
+    /// Creates a client with this region's latency to each master.
     fn client(&self, cluster: &SimCluster, region: usize) -> SimClient {
         let client = cluster.client();
         for master in 0..self.regions.len() {
             let one_way = self.round_trip(region, master).div_ceil(2);
-            // A 95th percentile is about the most there is.
+            // Treat the 95th percentile as the maximum latency.
             client.set_link(master, LinkFaults::latency(one_way * 9 / 10, one_way));
         }
         client
@@ -107,7 +107,7 @@ async fn connect(client: &SimClient) -> Redlock {
     builder.connect().await.expect("connected")
 }
 
-/// Clients in all regions, ten of which want the same lock, with the default node timeout.
+/// Measures clients in all regions, with ten per lock and the default node timeout.
 async fn of_clients(book: &mut Book, map: &Map, clients: usize, seed: u64, turns: usize) {
     let cluster = SimCluster::with_seed(map.regions.len(), seed);
     let mut redlocks = Vec::new();
@@ -116,7 +116,7 @@ async fn of_clients(book: &mut Book, map: &Map, clients: usize, seed: u64, turns
     }
     let tasks: Vec<_> = (0..clients)
         .map(|client| {
-            // By tens, so that each lock is wanted in all regions.
+            // Consecutive clients share a lock, so each lock has contenders in all regions.
             let redlock = redlocks[client % redlocks.len()].clone();
             tokio::spawn(turns_of(redlock, format!("lock-{}", client / FOR_EACH_LOCK), turns))
         })
@@ -135,7 +135,7 @@ async fn of_clients(book: &mut Book, map: &Map, clients: usize, seed: u64, turns
     add(VALIDITY, ms(least));
 }
 
-/// How long each turn was waited for, and the least validity that was left then.
+/// Returns the wait time of each acquisition and the minimum remaining validity.
 async fn turns_of(redlock: Redlock, lock: String, turns: usize) -> (Vec<Duration>, Duration) {
     let (mut waits, mut least) = (Vec::new(), Duration::MAX);
     for _ in 0..turns {

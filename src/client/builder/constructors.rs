@@ -1,4 +1,4 @@
-//! How a program comes to a `Locker`: by URLs, or by a builder.
+//! Constructors for `Locker`.
 
 use super::LockerBuilder;
 use crate::{client::locker::Locker, types::error::ConnectError};
@@ -28,47 +28,51 @@ impl Locker {
         Self::builder().urls(urls).connect().await
     }
 
-    /// Connects to independent masters, given by their URLs, with default options.
+    /// Connects to independent Redis masters with default options.
     ///
-    /// See [`LockerBuilder::connect`] for how long it waits and for what.
+    /// See [`LockerBuilder::nodes`] for the URL format and [`LockerBuilder::connect`] for startup
+    /// behaviour.
     ///
     /// # Errors
     ///
-    /// [`ConnectError`]: URLs that cannot be used, servers that cannot serve, or fewer than a quorum
-    /// within 5 s.
+    /// Returns a [`ConnectError`] if a URL is invalid, a server is unsuitable for locking, or no
+    /// quorum is reachable within 5 s.
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe: dropping the future closes what was opened.
+    /// Cancel safe: dropping the future closes its connections.
     pub async fn connect<U: AsRef<str>>(
         urls: impl IntoIterator<Item = U>,
     ) -> Result<Self, ConnectError> {
         Self::builder().nodes(urls).connect().await
     }
 
-    /// Connects to one server, or to a deployment that has one master at a time: the same algorithm with one node.
+    /// Connects to a single server, Sentinel deployment or Cluster with default options.
     ///
-    /// | URL | leads to |
+    /// The client runs the same algorithm as with several masters, with a quorum of one.
+    ///
+    /// | URL | Server used |
     /// |---|---|
     /// | `redis://host:6379` | one server |
-    /// | `redis-sentinel://host:26379?sentinelServiceName=mymaster` | the master that the sentinels name |
-    /// | `redis-cluster://host:6379` | the master that has the locks' slot |
+    /// | `redis-sentinel://host:26379?sentinelServiceName=mymaster` | the master reported by the sentinels |
+    /// | `redis-cluster://host:6379` | the master that owns the locks' hash slot |
     ///
-    /// While that server is away nothing can be locked. After it has restarted with its data, failed over or was
-    /// restored, it does not vote for the longest ttl, 10 s by default.
+    /// No locks can be acquired while the master is unavailable. After a restart with persisted
+    /// data, a failover or a restore, the master is quarantined: it grants no locks for the longest
+    /// TTL in use, 10 s by default.
     ///
     /// # Errors
     ///
-    /// As for [`connect`](Self::connect).
+    /// See [`connect`](Self::connect).
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe: dropping the future closes what was opened.
+    /// Cancel safe: dropping the future closes its connections.
     pub async fn single_node(url: impl AsRef<str>) -> Result<Self, ConnectError> {
         Self::builder().single_node(url).connect().await
     }
 
-    /// For everything that is not the default.
+    /// Returns a builder for configuring the TTL, timeouts, TLS and other options.
     pub fn builder() -> LockerBuilder {
         LockerBuilder::new()
     }

@@ -1,4 +1,4 @@
-//! The options of a `Locker`.
+//! The builder that configures a `Locker`.
 
 mod connection;
 mod scheme;
@@ -30,38 +30,51 @@ use crate::{
     },
 };
 
-/// No counter is kept for longer without use: servers refuse times that are too long.
+/// Upper bound for `fence_idle_ttl`, because servers reject very large expiry times.
 const LONGEST_IDLE: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
 const DEFAULT_MAX_IN_FLIGHT: usize = 1024;
 
-/// Sets up a [`Locker`].
+/// Configures and connects a [`Locker`].
 ///
-/// | option | default |
+/// Create a builder with [`Locker::builder`], set the servers with [`urls`](Self::urls), and call
+/// [`connect`](Self::connect). All other settings are optional. Use
+/// [`LockOptions`](crate::LockOptions) to override defaults such as the TTL for a single lock.
+///
+/// | Option | Default |
 /// |---|---|
-/// | `ttl` | 10 s |
-/// | `max_ttl` | 60 s |
-/// | `wait` | 30 s |
-/// | `node_timeout` | a tenth of the ttl, 1 ms to 200 ms |
-/// | `renew_every` | a third of the ttl |
-/// | `max_hold` | no limit |
-/// | `fence_idle_ttl` | 24 h |
-/// | `clock_drift` | 1 % of the ttl + 2 ms |
-/// | `connect_timeout` | 5 s |
-/// | `key_prefix` | `quorumlock:`, or `quorumlock/` on etcd |
-/// | `max_in_flight` | 1024 |
-/// | `new_fleet` | no: nodes that know of no fleet wait for a second |
-/// | `existing_fleet` | no |
-/// | `trust_durability` | no |
-/// | `allow_eviction` | no |
-/// | `identity` | the host's name and the process id |
-/// | `dedicated_thread`, `runtime` | a dedicated thread, except on a current-thread runtime |
+/// | [`ttl`](Self::ttl) | 10 s |
+/// | [`max_ttl`](Self::max_ttl) | 60 s |
+/// | [`wait`](Self::wait) | 30 s |
+/// | [`node_timeout`](Self::node_timeout) | a tenth of the TTL, 1 ms to 200 ms |
+/// | [`renew_every`](Self::renew_every) | a third of the TTL |
+/// | [`max_hold`](Self::max_hold) | no limit |
+/// | [`fence_idle_ttl`](Self::fence_idle_ttl) | 24 h |
+/// | [`clock_drift`](Self::clock_drift) | 1% of the TTL + 2 ms |
+/// | [`connect_timeout`](Self::connect_timeout) | 5 s |
+/// | [`key_prefix`](Self::key_prefix) | `quorumlock:`, or `quorumlock/` on etcd |
+/// | [`max_in_flight`](Self::max_in_flight) | 1024 |
+/// | [`new_fleet`](Self::new_fleet) | disabled: empty servers are quarantined for 1 s |
+/// | [`existing_fleet`](Self::existing_fleet) | disabled |
+/// | [`trust_durability`](Self::trust_durability) | disabled |
+/// | [`allow_eviction`](Self::allow_eviction) | disabled |
+/// | [`identity`](Self::identity) | hostname and process ID |
+/// | [`dedicated_thread`](Self::dedicated_thread), [`runtime`](Self::runtime) | a dedicated thread, except on a current-thread runtime |
 ///
-/// On etcd, `node_timeout`, `fence_idle_ttl` and `new_fleet` have no effect. `existing_fleet`, `trust_durability`,
-/// `allow_eviction`, `serverless`, `credentials`, `named_nodes` and `max_in_flight` fail with
+/// On etcd, `node_timeout`, `fence_idle_ttl` and `new_fleet` have no effect. Setting
+/// `existing_fleet`, `trust_durability`, `allow_eviction`, `serverless`, `credentials`,
+/// `named_nodes` or a non-default `max_in_flight` makes `connect` fail with
 /// [`OptionsError::Unsupported`](crate::OptionsError::Unsupported).
 ///
-/// `Debug` does not show the nodes, whose URLs may contain passwords.
+/// The `Debug` output omits the URLs, because they may contain passwords.
+///
+/// # Fleets and quarantine
+///
+/// A *fleet* is the set of Redis nodes that clients share under one key prefix. A node that may
+/// have lost data, for example in a restart, could grant a lock that is still held. The client
+/// therefore *quarantines* the node: it acquires no locks there until the lost ones would have
+/// expired. See [`max_ttl`](Self::max_ttl) and [`existing_fleet`](Self::existing_fleet) for the
+/// settings that control how long this takes.
 ///
 /// # Examples
 ///
@@ -84,7 +97,7 @@ const DEFAULT_MAX_IN_FLIGHT: usize = 1024;
 /// # }
 /// ```
 #[must_use = "a builder does nothing until it is connected"]
-#[expect(clippy::struct_excessive_bools, reason = "each is a choice of its own")]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are separate options")]
 pub struct LockerBuilder {
     servers: Vec<Server>,
     single_node: bool,
@@ -149,20 +162,26 @@ impl LockerBuilder {
         self
     }
 
-    /// The servers, by URL: `redis://[[user]:password@]host[:port][/database]`, or `rediss://` for TLS with the
-    /// feature `rustls`. Three tolerate one failure, five two.
+    /// Sets the URLs of the independent Redis masters to run Redlock on.
     ///
-    /// Every client of the same locks needs the same list: two lists can have majorities without a common server.
+    /// Each URL has the form `redis://[[user]:password@]host[:port][/database]`. For TLS, use
+    /// `rediss://` and enable the `rustls` feature. A lock requires a majority of the nodes, so
+    /// three nodes tolerate one failure and five tolerate two.
+    ///
+    /// All clients that share locks must use the same nodes. Majorities of different lists might
+    /// not overlap, which would allow two holders.
     pub fn nodes<U: AsRef<str>>(mut self, urls: impl IntoIterator<Item = U>) -> Self {
         self.single_node = false;
         self.servers = urls.into_iter().map(|url| Server::Url(url.as_ref().to_owned())).collect();
         self
     }
 
-    /// The servers by URL, each with a name of its own.
+    /// Sets the independent masters as `(name, URL)` pairs.
     ///
-    /// For servers that clients reach by different addresses, or that move. Clients compare these names instead of
-    /// `host:port`, so all of them have to give the same. A name has no comma and no control character.
+    /// Clients normally verify that they use the same nodes by comparing `host:port`. With this
+    /// method they compare names instead, which is useful when addresses change or differ between
+    /// clients. All clients must use the same names. A name must not contain commas or control
+    /// characters.
     pub fn named_nodes<N: AsRef<str>, U: AsRef<str>>(
         mut self,
         nodes: impl IntoIterator<Item = (N, U)>,
@@ -174,17 +193,21 @@ impl LockerBuilder {
         self
     }
 
-    /// One server alone; see [`Locker::single_node`].
+    /// Sets the URL of a single server, Sentinel deployment or Cluster.
+    ///
+    /// See [`Locker::single_node`] for the URL formats and the effect on availability.
     pub fn single_node(mut self, url: impl AsRef<str>) -> Self {
         self = self.nodes([url]);
         self.single_node = true;
         self
     }
 
-    /// The independent masters, by [fred] configurations: for what a URL cannot say.
+    /// Sets the independent masters from [fred] configurations, for settings that a URL cannot
+    /// express.
     ///
-    /// Server, credentials, database, protocol version and TLS are taken from them. Everything that
-    /// the protocol depends on (timeouts, attempts, reconnecting) is set by this library.
+    /// The client uses the address, credentials, database, protocol version and TLS settings of
+    /// each configuration. It manages timeouts, retries and reconnection itself, because the lock
+    /// protocol depends on them.
     pub fn fred_configs(mut self, configs: impl IntoIterator<Item = Config>) -> Self {
         self.single_node = false;
         let configs = configs.into_iter().map(|config| Server::Config(Box::new(config)));
@@ -192,14 +215,15 @@ impl LockerBuilder {
         self
     }
 
-    /// Simulated masters, in the place of servers; see [`sim`](crate::sim).
+    /// Uses a simulated cluster instead of real servers. See the [`sim`](crate::sim) module.
     #[cfg(feature = "sim")]
     #[cfg_attr(docsrs, doc(cfg(feature = "sim")))]
     pub fn sim(self, cluster: &SimCluster) -> Self {
         self.sim_client(&cluster.client())
     }
 
-    /// Simulated masters, for a client process that the test can stop.
+    /// Runs the client in a simulated process, which a test can pause, kill or partition from its
+    /// cluster.
     #[cfg(feature = "sim")]
     #[cfg_attr(docsrs, doc(cfg(feature = "sim")))]
     pub fn sim_client(mut self, client: &SimClient) -> Self {
@@ -207,37 +231,45 @@ impl LockerBuilder {
         self
     }
 
-    /// One server alone, by a fred configuration; see [`Locker::single_node`].
+    /// Sets a single node from a [fred] configuration. See [`Locker::single_node`].
     pub fn single_fred_config(mut self, config: Config) -> Self {
         self = self.fred_configs([config]);
         self.single_node = true;
         self
     }
 
-    /// How long a lock's keys live unless an acquisition says otherwise. Defaults to 10 s.
+    /// Sets the default time to live (TTL) of locks. Defaults to 10 s.
+    ///
+    /// Held locks are renewed automatically, so the TTL does not need to cover the work done under
+    /// the lock. A shorter TTL frees a crashed holder's lock sooner, while a longer one tolerates
+    /// longer pauses and outages. It must not exceed [`max_ttl`](Self::max_ttl).
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.defaults.ttl = ttl;
         self
     }
 
-    /// The largest ttl that this client may ask for. Defaults to 60 s.
+    /// Sets the longest TTL that this client may request. Defaults to 60 s.
     ///
-    /// Unless all programs and locks use the same TTL, set this to the longest one in **every** program,
-    /// including the CLI. Otherwise a restart can allow two holders. Once it is set, a restarted node is quarantined for
-    /// at least this long. Held locks are renewed, so long TTLs are rarely needed.
+    /// Unless all programs and locks use the same TTL, set this to the longest TTL in use, and do
+    /// so in **every** program, including the CLI. Otherwise a node restart can allow two holders.
+    ///
+    /// When this option is set explicitly, a restarted node is quarantined for at least this long.
+    /// Held locks are renewed, so long TTLs are rarely needed.
     pub fn max_ttl(mut self, max_ttl: Duration) -> Self {
         self.defaults.max_ttl = max_ttl;
         self.max_ttl = Some(max_ttl);
         self
     }
 
-    /// How long [`Locker::acquire`] goes on trying, measured from the call. Defaults to 30 s.
+    /// Sets how long [`Locker::acquire`] waits for a lock, measured from the call. Defaults to 30
+    /// s.
     pub fn wait(mut self, wait: Duration) -> Self {
         self.defaults.wait = wait;
         self
     }
 
-    /// How long a caller waits for one node's reply. Defaults to a tenth of the TTL, between 1 ms and 200 ms.
+    /// Sets the timeout for one node's reply. Defaults to a tenth of the TTL, clamped to between 1
+    /// ms and 200 ms.
     ///
     /// A node that does not reply within this timeout or 100 ms, whichever is longer, receives only renewals until it
     /// replies to a probe. Late replies to background renewals still count.
@@ -249,56 +281,69 @@ impl LockerBuilder {
         self
     }
 
-    /// When held locks are renewed, counted from their last renewal. Defaults to a third of the ttl.
+    /// Sets the interval between automatic renewals of a held lock. Defaults to a third of the TTL.
     pub fn renew_every(mut self, renew_every: Duration) -> Self {
         self.defaults.renewal = Renewal::Every(renew_every);
         self
     }
 
-    /// Locks are not renewed: each is lost at the end of its validity, unless it is extended.
+    /// Disables automatic renewal.
+    ///
+    /// A lock is then lost when its validity ends, unless the holder calls
+    /// [`extend`](crate::LockGuard::extend) first.
     pub fn without_renewal(mut self) -> Self {
         self.defaults.renewal = Renewal::Never;
         self
     }
 
-    /// The longest time for which renewals keep a lock, measured from the start of the attempt that
-    /// acquired it. Defaults to no limit, so a hung process keeps its locks.
+    /// Limits how long automatic renewal keeps a lock, measured from the start of the attempt that
+    /// acquired it.
+    ///
+    /// By default there is no limit, so a hung task keeps its locks for as long as the client can
+    /// renew them.
     pub fn max_hold(mut self, max_hold: Duration) -> Self {
         self.defaults.max_hold = Some(max_hold);
         self
     }
 
-    /// How long the counter of an idle resource's fencing tokens stays on the nodes. Defaults to 24 h, and is at most
-    /// 100 years.
+    /// Sets the TTL of each lock's fencing counter, so that unused counters expire. Defaults to 24
+    /// h and is capped at 100 years.
     ///
-    /// Tokens do not go back when it goes: a missing counter begins above the largest number of all resources. Its time
-    /// begins anew whenever the token reaches a multiple of 64.
+    /// Tokens keep increasing after a counter expires, because a new counter starts above the
+    /// node's highest token for any lock. The TTL is refreshed whenever the token reaches a
+    /// multiple of 64.
     pub fn fence_idle_ttl(mut self, fence_idle_ttl: Duration) -> Self {
         self.defaults.fence_idle_ttl = fence_idle_ttl.min(LONGEST_IDLE);
         self
     }
 
-    /// What is allowed for clocks that run at different rates. Defaults to 1 % of the ttl + 2 ms.
+    /// Sets the allowance for clock drift between the client and the servers. Defaults to 1% of the
+    /// TTL plus 2 ms.
+    ///
+    /// The allowance is subtracted from a lock's validity, so that the holder stops relying on the
+    /// lock before a server with a faster clock expires it.
     pub fn clock_drift(mut self, drift: ClockDrift) -> Self {
         self.defaults.drift = drift;
         self
     }
 
-    /// How long [`connect`](Self::connect) waits for a quorum, and how long any later attempt to
-    /// connect to a node may take. Defaults to 5 s.
+    /// Sets how long [`connect`](Self::connect) waits for a quorum. Defaults to 5 s.
+    ///
+    /// The same timeout applies to each later attempt to reconnect to a node.
     pub fn connect_timeout(mut self, connect_timeout: Duration) -> Self {
         self.connection.timeout = connect_timeout;
         self
     }
 
-    /// What the names of all keys begin with. Fleets of locks with different prefixes do not see each
-    /// other. Defaults to `quorumlock:`, or `quorumlock/` on etcd.
+    /// Sets the prefix of all keys. Defaults to `quorumlock:`, or `quorumlock/` on etcd.
+    ///
+    /// The prefix is a namespace: clients with different prefixes do not share locks.
     pub fn key_prefix(mut self, key_prefix: impl Into<String>) -> Self {
         self.key_prefix = Some(key_prefix.into());
         self
     }
 
-    /// How many acquire requests may be in flight to one node. Defaults to 1024.
+    /// Sets the maximum number of acquire requests in flight to one node. Defaults to 1024.
     ///
     /// Waiting acquisitions send a quarter of this number at a time, and queue in the client beyond that. A
     /// `try_acquire` over the limit fails with [`NodeFailure::Overloaded`](crate::NodeFailure::Overloaded). Renewals and
@@ -308,44 +353,58 @@ impl LockerBuilder {
         self
     }
 
-    /// Says that no lock is held if no node knows of one: then the nodes vote at once, and not after a second.
+    /// Skips the one-second startup quarantine when all nodes are empty. Intended for tests.
     ///
-    /// Right for tests, also after a `FLUSHALL` of all nodes. Production does not need it: left in a program, it gives
-    /// away the locks that are held when all nodes lose their data.
+    /// This also applies after a `FLUSHALL` on all nodes. **Do not leave it enabled in
+    /// production:** if all nodes lose their data, locks that are still held can be granted again
+    /// immediately.
     ///
-    /// It also takes over servers from clients with another list of nodes. Stop these for their longest ttl before.
+    /// This option also takes over servers that were used with a different node list. Stop the
+    /// clients that use the old list, and wait for their longest TTL first.
+    ///
+    /// Overrides an earlier call to [`existing_fleet`](Self::existing_fleet).
     pub fn new_fleet(mut self) -> Self {
         (self.new_fleet, self.existing_fleet) = (true, false);
         self
     }
 
-    /// Says that locks may be held that no node knows of: after all nodes have lost their data, they wait for the
-    /// longest ttl, and not for a second.
+    /// Extends the startup quarantine from one second to the longest TTL when all nodes are empty.
     ///
-    /// It protects if all programs say so. The price is that the first lock on new servers waits as long.
+    /// The client cannot distinguish new servers from servers that have all lost their data. With
+    /// this option it assumes that locks may still be held, and waits for them to expire. The
+    /// protection is only effective if every client enables it, and it delays the first lock on new
+    /// servers by the same amount.
+    ///
+    /// Overrides an earlier call to [`new_fleet`](Self::new_fleet).
     pub fn existing_fleet(mut self) -> Self {
         (self.new_fleet, self.existing_fleet) = (false, true);
         self
     }
 
-    /// Lets a node with `appendonly yes` and `appendfsync always` vote at once after a restart.
+    /// Skips the restart quarantine for nodes configured with `appendonly yes` and `appendfsync
+    /// always`.
     ///
-    /// That is how it is configured *now*. A lock can be granted twice if it was not so when the server stopped, if its
-    /// disk lost writes, or if it was given an older copy of its data.
+    /// The client can only check the *current* configuration. **Two clients can hold the same
+    /// lock** if the server had different settings before the restart, if its disk lost writes, or
+    /// if it was restored from a backup.
     pub fn trust_durability(mut self) -> Self {
         self.trust_durability = true;
         self
     }
 
-    /// Lets nodes vote on after they evicted keys. An evicted key is a lock given away.
+    /// Keeps using nodes that have evicted keys.
     ///
-    /// Without it, a node that has evicted keys waits like one that was flushed.
+    /// By default, such a node is quarantined as if it had been flushed. With this option, **two
+    /// clients can hold the same lock** if its key is evicted.
     pub fn allow_eviction(mut self) -> Self {
         self.allow_eviction = true;
         self
     }
 
-    /// What this client is called in the keys of its locks, for [`holder`](Locker::holder): one word, as `pod-7`.
+    /// Sets the name that [`Locker::holder`] reports for this client's locks, such as `pod-7`.
+    /// Defaults to the hostname and process ID.
+    ///
+    /// The identity must be 1 to 128 bytes long and contain no whitespace or control characters.
     pub fn identity(mut self, identity: impl Into<String>) -> Self {
         self.identity = Some(identity.into());
         self
@@ -372,7 +431,10 @@ impl LockerBuilder {
         self
     }
 
-    /// Lets nodes vote at once that may have forgotten locks. Only to show in a test what the wait is good for.
+    /// Disables quarantine, so that nodes can grant locks immediately after losing data.
+    ///
+    /// **This breaks mutual exclusion.** Use it only in tests that demonstrate why quarantine is
+    /// needed.
     #[cfg(feature = "sim")]
     #[cfg_attr(docsrs, doc(cfg(feature = "sim")))]
     pub fn without_quarantine(mut self) -> Self {

@@ -31,23 +31,29 @@ use crate::{
 };
 
 impl LockerBuilder {
-    /// Connects to all nodes at once.
+    /// Connects to all nodes concurrently and returns the client.
     ///
-    /// Returns when all are connected, or 200 ms after a quorum is: a minority that is down is picked
-    /// up when it comes. The first time that a fleet is used it takes a second longer.
-    /// It does not wait for the quarantine of restarted servers; see [`Locker::wait_until_ready`].
+    /// Returns when all nodes are connected, or 200 ms after a quorum is. The client keeps retrying
+    /// the remaining nodes in the background. The first connection to empty Redis servers takes one
+    /// second longer by default.
+    ///
+    /// This method does not wait for restarted servers to leave quarantine. Use
+    /// [`Locker::wait_until_ready`] for that.
     ///
     /// # Errors
     ///
-    /// [`ConnectError`]. Options, URLs and configurations that cannot work, before anything is sent;
-    /// [`Unfit`](ConnectError::Unfit) as soon as any server says that it cannot serve, or after the timeout
-    /// if an address still leads to a replica;
-    /// [`NoQuorum`](ConnectError::NoQuorum) when fewer than a quorum could be reached within
-    /// [`connect_timeout`](Self::connect_timeout), with the reason for each.
+    /// Returns a [`ConnectError`] before sending any request if an option, URL or configuration is
+    /// invalid.
+    ///
+    /// Returns [`Unfit`](ConnectError::Unfit) as soon as a server is found to be unsuitable for
+    /// locking, or after the timeout if an address still points to a replica.
+    ///
+    /// Returns [`NoQuorum`](ConnectError::NoQuorum), with the cause for each node, if no quorum is
+    /// reachable within [`connect_timeout`](Self::connect_timeout).
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe: dropping the future closes what was opened.
+    /// Cancel safe: dropping the future closes its connections.
     pub async fn connect(self) -> Result<Locker, ConnectError> {
         let limit: Duration = self.connection.timeout;
         wait_until_connected(self.connect_lazy()?, limit).await
@@ -65,7 +71,7 @@ impl LockerBuilder {
         wait_until_connected(locker, self.connection.timeout).await
     }
 
-    /// Validates the configuration and returns at once. The client connects in the background.
+    /// Validates the configuration and returns immediately. The client connects in the background.
     ///
     /// Connection failures appear in [`Locker::nodes`] and in the errors of later calls.
     ///

@@ -4,7 +4,7 @@
 //!
 //! 1. A script declares every key that it touches in `KEYS`.
 //! 2. It checks before it writes, because Redis does not roll back after an error.
-//! 3. It writes the fence first. An error after that leaves a fence that is large enough for the value.
+//! 3. It writes the fence first, so a later error cannot leave data that is newer than the fence.
 
 use std::sync::LazyLock;
 
@@ -17,14 +17,15 @@ pub(super) static SET: LazyLock<FencedScript> =
 pub(super) static HSET: LazyLock<FencedScript> =
     LazyLock::new(|| FencedScript::of([COMPARE, include_str!("lua/hset.lua")]));
 
-/// A Lua script that runs only if the fencing token is not stale. Make it once, and use it for every
-/// [`Fence::run`](super::Fence::run).
+/// A Lua script that runs only if the fencing token is not stale.
 ///
-/// The server checks the fence, raises it and runs the script in one step. An error in the script does not undo earlier
-/// writes.
+/// Create it once and reuse it for every call to [`Fence::run`](super::Fence::run).
 ///
-/// The script has its keys in `KEYS` and its arguments in `ARGV`, from 1 on, as if there were no fence. It can return
-/// any value. It must not touch the fence, and cannot begin with a line of flags (`#!lua`).
+/// The server atomically checks the token, raises the fence and runs the script. An error in the
+/// script does not roll back earlier writes.
+///
+/// The script's own keys and arguments start at `KEYS[1]` and `ARGV[1]`, as usual, and it can
+/// return any value. It must not access the fence key or start with a shebang line (`#!lua`).
 ///
 /// ```no_run
 /// use quorumlock::{
@@ -51,7 +52,7 @@ pub struct FencedScript {
 }
 
 impl FencedScript {
-    /// The script `lua` behind a fence.
+    /// Wraps the Lua source `lua` in a fencing token check.
     #[must_use]
     pub fn new(lua: &str) -> Self {
         let (begin, end) =
@@ -65,16 +66,17 @@ impl FencedScript {
         Self { text, digest }
     }
 
-    /// The whole text, for other clients of the same resource.
+    /// Returns the complete Lua source, including the token check, for use with other Redis
+    /// clients.
     ///
-    /// The first of `KEYS` is the fence, the first of `ARGV` the token in decimal digits. The script returns
-    /// `{1, result}`, `{0, newest}` for a stale token, or a negative number and what is wrong.
+    /// Pass the fence key as `KEYS[1]` and the decimal token as `ARGV[1]`. The script returns `{1,
+    /// result}` on success, `{0, newest}` for a stale token, or a negative code with error details.
     #[must_use]
     pub fn text(&self) -> &str {
         &self.text
     }
 
-    /// The SHA-1 of the text, by which the server calls it.
+    /// Returns the SHA-1 digest that `EVALSHA` expects.
     pub(super) fn digest(&self) -> &str {
         &self.digest
     }
@@ -93,7 +95,7 @@ mod tests {
         lines.map(|line| line.split("--").next().unwrap_or_default()).collect()
     }
 
-    // Field case 60: scripts that touch keys which are not in KEYS break on clusters and proxies.
+    // Scripts that access keys outside `KEYS` fail on clusters and proxies.
     #[test]
     fn every_key_of_every_script_is_declared() {
         for script in scripts() {
@@ -109,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn the_fence_is_the_first_that_is_written_and_all_is_read_before() {
+    fn fence_is_written_after_reads_and_before_data() {
         for script in scripts() {
             let code = code(&script).join("\n");
             let calls = code.split("call('").skip(1);
@@ -131,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_comment_in_the_last_line_of_a_script_does_not_swallow_the_rest() {
+    fn trailing_comment_does_not_break_wrapper() {
         let script = FencedScript::new("return 1 -- the one");
         assert!(code(&script).contains(&"end)()"), "{}", script.text());
     }

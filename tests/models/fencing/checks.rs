@@ -1,9 +1,9 @@
-//! The searches. Each broken variant is found, and the protocol as it is holds.
+//! Checks that the production protocol is safe and that each broken variant has a counterexample.
 //!
-//! A release build searches further: `.ci/run` does. `cargo test --release --lib fencing::model --
-//! --nocapture` prints how many states there were, and the counterexamples.
+//! Release builds search a larger state space. Run `cargo test --release --lib fencing::model --
+//! --nocapture` to print state counts and counterexamples.
 
-#![allow(clippy::print_stdout, reason = "the states are counted to be read")]
+#![allow(clippy::print_stdout, reason = "reports state counts and counterexamples")]
 
 use stateright::{Checker, HasDiscoveries, Model};
 
@@ -16,7 +16,8 @@ use crate::types::{fencing_token::FencingToken, majority::quorum};
 /// Whether the build is fast enough for three attempts.
 const FAR: bool = !cfg!(debug_assertions);
 
-/// Searches until a property fails, or to the end. The story of the failure, if there is one.
+/// Runs the model checker. Returns the steps of a counterexample, or nothing if all properties
+/// hold.
 fn search<const N: usize, const K: usize>(
     variant: Variant,
     counters: u64,
@@ -32,7 +33,7 @@ fn search<const N: usize, const K: usize>(
     let states = checker.unique_state_count();
     println!("{verdict:8} N={N} K={K} 0..={counters} {states:9} states  {}", variant.name);
     let Some((_, path)) = failed else {
-        assert!(checker.discovery("all acquire").is_some(), "{}: nobody acquires", variant.name);
+        assert!(checker.discovery("all acquire").is_some(), "{}: vacuous search", variant.name);
         return Vec::new();
     };
     story(path)
@@ -46,19 +47,19 @@ fn holds<const N: usize, const K: usize>(variant: Variant, counters: u64) {
 
 #[track_caller]
 fn breaks<const N: usize, const K: usize>(variant: Variant, counters: u64) {
-    // With the nodes in their places the story is easier to follow, if there is time for it.
+    // Counterexamples are easier to read without symmetry reduction, so skip it where affordable.
     let story = search::<N, K>(variant, counters, !FAR || K > 2, false);
-    assert!(!story.is_empty(), "{}: not found", variant.name);
+    assert!(!story.is_empty(), "{}: no counterexample", variant.name);
     println!("    {}", story.join("\n    "));
 }
 
-/// With as many attempts as there is time for.
+/// Checks three attempts in release builds and two in debug builds.
 #[track_caller]
 fn holds_as_far_as_there_is_time(variant: Variant, counters: u64) {
     if FAR { holds::<3, 3>(variant, counters) } else { holds::<3, 2>(variant, counters) }
 }
 
-/// A raise that does not ask whether something larger was granted.
+/// A protocol whose raise does not check for a larger granted token.
 const RAISE_UNCHECKED: Protocol = Protocol {
     raise: |node, (owner, token)| {
         let is_ours = node.lock == Some(owner);
@@ -71,19 +72,19 @@ const RAISE_UNCHECKED: Protocol = Protocol {
     ..PRODUCTION
 };
 
-/// The step with a missing counter read as 0.
+/// Runs `step`, treating a missing counter as 0.
 fn missing_is_0<A>(node: &mut super::Node, step: impl FnOnce(&mut super::Node) -> A) -> A {
     node.fence = node.fence.or(Some(0));
     step(node)
 }
 
 #[test]
-fn tokens_hold_when_messages_and_locks_come_and_go_as_they_like() {
+fn tokens_survive_message_loss_and_lock_expiry() {
     holds_as_far_as_there_is_time(Variant::production("Hn"), 1);
 }
 
 #[test]
-fn tokens_hold_on_two_on_four_and_on_five_nodes() {
+fn tokens_are_safe_on_two_four_and_five_nodes() {
     holds::<2, 3>(Variant::production("Hn"), 1);
     holds::<4, 2>(Variant::production("Hn"), 1);
     if FAR {
@@ -92,19 +93,19 @@ fn tokens_hold_on_two_on_four_and_on_five_nodes() {
 }
 
 #[test]
-fn tokens_hold_when_an_acquire_is_sent_twice() {
+fn tokens_survive_duplicate_acquire() {
     let variant = Variant { resent: true, ..Variant::production("Hd acquire sent twice") };
     holds::<3, 2>(variant, u64::from(FAR));
 }
 
 #[test]
-fn with_a_checked_raise_any_number_at_hand_would_do_as_a_token() {
+fn checked_raise_allows_any_granted_token() {
     let tokens = |grants: &[_]| any_number(grants);
     holds::<3, 2>(Variant::with("Ha any number as token", Protocol { tokens, ..PRODUCTION }), 1);
 }
 
 #[test]
-fn tokens_hold_when_idle_counters_vanish_and_holders_refill() {
+fn tokens_survive_counter_expiry_and_repair() {
     let refills = Variant { refills: true, faults: 2, ..Variant::production("") };
     let vanish = Variant { name: "X3f vanishing counters", counters_vanish: true, ..refills };
     let others = Variant { name: "X3f and other resources", other_resources: true, ..vanish };
@@ -112,9 +113,9 @@ fn tokens_hold_when_idle_counters_vanish_and_holders_refill() {
     holds::<3, 2>(others, 0);
 }
 
-// Real steps are longer; one of two numbers has all that a step has: an end, and a number before it.
+// A step of 2 covers both cases: a token inside the reserved range and one at its end.
 #[test]
-fn tokens_hold_when_the_max_is_written_ahead() {
+fn tokens_are_safe_with_reserved_ranges() {
     let ahead = |variant| Variant { step: 2, ..variant };
     holds_as_far_as_there_is_time(ahead(Variant::production("Hn max written ahead")), 1);
     let vanish = Variant {
@@ -134,8 +135,8 @@ fn tokens_hold_when_the_max_is_written_ahead() {
 }
 
 #[test]
-fn a_grant_that_passes_over_the_max_needs_it_to_be_ahead() {
-    // The number and not the end of its step.
+fn fast_path_requires_reserved_range() {
+    // Stores the token in `max` instead of the end of its reserved range.
     fn acquire(node: &mut super::Node, owner: u8) -> Result<Option<FencingToken>, AtLimit> {
         let (goes_on, max) = (node.goes_on(), node.max);
         let granted = node.acquire(owner);
@@ -149,14 +150,14 @@ fn a_grant_that_passes_over_the_max_needs_it_to_be_ahead() {
 }
 
 #[test]
-fn tokens_hold_when_durable_nodes_crash() {
+fn tokens_survive_durable_crashes() {
     let variant =
         Variant { faults: 2, ..Variant::crash("F5 durable crash", Disk::Durable, Back::AtOnce) };
     holds::<3, 2>(variant, 1);
 }
 
 #[test]
-fn tokens_hold_when_nodes_forget_and_wait_and_then_read_the_others() {
+fn tokens_survive_data_loss_with_quarantine_and_floor() {
     let f8 = |disk| Variant::crash("F8 waits, then reads", disk, Back::WaitsThenReads);
     holds::<3, 2>(f8(Disk::Stale), u64::from(FAR));
     holds::<2, 2>(f8(Disk::Empty), 1);
@@ -173,7 +174,7 @@ fn any_number(grants: &[Option<FencingToken>]) -> Vec<FencingToken> {
 }
 
 #[test]
-fn v0_no_raise() {
+fn skipping_raise_is_unsafe() {
     let protocol = Protocol {
         to_raise: |_, _| Vec::new(),
         is_confirmed: |node_tokens, _| {
@@ -185,7 +186,7 @@ fn v0_no_raise() {
 }
 
 #[test]
-fn v1m_a_token_that_is_not_the_largest() {
+fn unchecked_raise_of_smaller_token_is_unsafe() {
     let protocol = Protocol {
         tokens: any_number,
         to_raise: |node_tokens, token| {
@@ -199,18 +200,18 @@ fn v1m_a_token_that_is_not_the_largest() {
 }
 
 #[test]
-fn v1n_an_unchecked_raise_holds_for_the_largest_of_the_first_quorum() {
+fn unchecked_raise_is_safe_within_first_quorum() {
     let variant = Variant::with("V1n raise unchecked, first quorum only", RAISE_UNCHECKED);
     holds_as_far_as_there_is_time(Variant { asks_first_quorum_only: true, ..variant }, 1);
 }
 
 #[test]
-fn v2_an_unchecked_raise_of_grants_that_came_late() {
+fn unchecked_raise_of_late_grants_is_unsafe() {
     breaks::<3, 2>(Variant::with("V2 raise unchecked", RAISE_UNCHECKED), 1);
 }
 
 #[test]
-fn v3_a_raise_for_whoever_asks() {
+fn raise_without_ownership_is_unsafe() {
     let protocol = Protocol {
         raise: |node, (_, token)| {
             let is_larger = node.counter() <= token.get();
@@ -226,18 +227,18 @@ fn v3_a_raise_for_whoever_asks() {
 }
 
 #[test]
-fn v1a_lock_and_counter_not_in_one_script() {
+fn non_atomic_acquire_is_unsafe() {
     breaks::<3, 2>(Variant { torn: true, ..Variant::production("V1a torn acquire") }, 1);
 }
 
 #[test]
-fn v1d_an_acquire_sent_twice_and_an_unchecked_raise() {
+fn duplicate_acquire_with_unchecked_raise_is_unsafe() {
     let variant = Variant::with("V1d acquire sent twice, raise unchecked", RAISE_UNCHECKED);
     breaks::<3, 2>(Variant { asks_first_quorum_only: true, resent: true, ..variant }, 1);
 }
 
 #[test]
-fn f2_a_counter_that_vanishes_without_a_max() {
+fn counter_expiry_without_max_is_unsafe() {
     let protocol =
         Protocol { acquire: |node, k| missing_is_0(node, |node| node.acquire(k)), ..PRODUCTION };
     let variant = Variant::with("F2 missing read as 0 in acquire", protocol);
@@ -245,7 +246,7 @@ fn f2_a_counter_that_vanishes_without_a_max() {
 }
 
 #[test]
-fn x3_a_missing_counter_read_as_0_in_raise_or_refill() {
+fn missing_counter_as_zero_is_unsafe_in_raise_and_repair() {
     let raise = |node: &mut _, (owner, token)| {
         missing_is_0(node, |node: &mut super::Node| node.raise(&owner, token))
     };
@@ -267,30 +268,30 @@ fn x3_a_missing_counter_read_as_0_in_raise_or_refill() {
 }
 
 #[test]
-fn f1_f3_a_node_that_forgets_and_votes_at_once() {
+fn immediate_readmission_is_unsafe() {
     breaks::<3, 2>(Variant::crash("F1 empty, votes at once", Disk::Empty, Back::AtOnce), 1);
     breaks::<3, 2>(Variant::crash("F3 stale, votes at once", Disk::Stale, Back::AtOnce), 1);
 }
 
 #[test]
-fn f6_x2_a_node_that_forgets_and_only_waits() {
+fn quarantine_without_floor_is_unsafe() {
     breaks::<3, 2>(Variant::crash("F6 empty, waits", Disk::Empty, Back::Waits), 1);
     breaks::<3, 2>(Variant::crash("X2 stale, waits", Disk::Stale, Back::Waits), 1);
 }
 
 #[test]
-fn f7_a_node_that_forgets_and_reads_without_waiting() {
+fn floor_without_quarantine_is_unsafe() {
     breaks::<3, 2>(Variant::crash("F7 empty, reads", Disk::Empty, Back::Reads), 1);
 }
 
 #[test]
-fn x1_a_node_that_reads_before_it_waits() {
+fn reading_floor_before_quarantine_is_unsafe() {
     let back = Back::ReadsThenWaits;
     breaks::<3, 2>(Variant::crash("X1 empty, reads, then waits", Disk::Empty, back), 1);
 }
 
 #[test]
-fn f9_a_node_that_reads_too_few_others() {
+fn floor_from_too_few_nodes_is_unsafe() {
     let one_is_enough = Protocol {
         floor: |own, others| others.iter().flatten().max().map(|max| own.max(*max)),
         ..PRODUCTION
@@ -298,7 +299,7 @@ fn f9_a_node_that_reads_too_few_others() {
     let crash = Some(Crash { disk: Disk::Empty, back: Back::WaitsThenReads });
     let variant = Variant { crash, faults: 1, ..Variant::with("F9 reads too few", one_is_enough) };
     breaks::<3, 2>(variant, 1);
-    // Of 4 nodes two quorums share two, so one that forgot does no harm yet.
+    // With 4 nodes, any two quorums share two nodes, so one data loss is harmless.
     holds::<4, 2>(variant, 0);
     if FAR {
         breaks::<4, 2>(Variant { faults: 2, ..variant }, 0);
@@ -306,7 +307,7 @@ fn f9_a_node_that_reads_too_few_others() {
 }
 
 #[test]
-fn a_floor_that_is_not_passed_on() {
+fn omitting_floor_from_max_is_unsafe() {
     let protocol =
         Protocol { admit: |node: &mut Counters<u8>, floor| node.floor = floor, ..PRODUCTION };
     let crash = Some(Crash { disk: Disk::Empty, back: Back::WaitsThenReads });

@@ -1,38 +1,41 @@
-//! A model of the fencing tokens that is searched in full: every order of every step.
+//! An exhaustive model check of the fencing protocol over all interleavings.
 //!
-//! The nodes' steps and the clients' decisions are the functions of [`super`] and [`super::counters`],
-//! as the [`Protocol`] names them. A broken variant replaces one of them, or takes an assumption away.
+//! The model calls the production functions in [`super`] and [`super::counters`] through
+//! [`Protocol`]. Each broken variant replaces one function or removes one assumption.
 //!
 //! # Why the order holds
 //!
-//! Let attempt X have acquired with token t. Then each node of a quorum W vouched for t while its lock
-//! was X's. From then on its counter is at least t, and if the counter vanishes, its max is.
+//! Suppose attempt X acquired the lock with token t. Then every node in some quorum W confirmed t
+//! while X held its lock key. From then on, that node's counter is at least t; if the counter
+//! expires, its `max` still is.
 //!
-//! *Order.* Let Y begin after X had acquired. Y takes its token from a quorum of grants. That quorum
-//! shares a node with W, which granted more than t. The token is the largest number, so it is above t.
+//! *Order.* Suppose Y starts after X acquired. Y's token is the largest number in a quorum of
+//! grants. That quorum shares a node with W, whose grant exceeds t, so Y's token exceeds t.
 //!
-//! *Uniqueness.* Let X and Y both have acquired with t. Their quorums share a node, whose lock was X's
-//! and Y's in turn. When the later of them was granted there, the node had already vouched for t. So the
-//! grant was above t, and a raise to t was refused: the node did not vouch for the later one.
+//! *Uniqueness.* Suppose X and Y both acquired with t. Their quorums share a node, which they
+//! locked in turn. That node had already confirmed t when it granted the later attempt, so it
+//! granted a number above t and rejected a raise to t. It therefore cannot have confirmed t for
+//! both.
 //!
-//! *A node that forgot* waits until every attempt that it granted to has acquired or never will. That is
-//! the only assumption about time. Then it reads the max of others, and grants only above the largest.
-//! To meet a node that knows a held token it has to read as many others as block a quorum of all nodes.
-//! What it learned is part of its own max: else two nodes that forget in turn would lose a token.
+//! *Data loss.* A node that lost state is quarantined until every attempt that it granted has
+//! succeeded or can no longer succeed. This is the only timing assumption. Its floor is then set to
+//! the largest `max` among enough other nodes to intersect every quorum, and it grants only above
+//! that floor. The floor is included in its own `max`; otherwise two successive data losses could
+//! lose a token.
 //!
 //! # What is modelled
 //!
-//! - A request is executed at any time after it was sent, or never. Its reply is at hand at any time
-//!   after, or never. One connection keeps the order between one attempt and one node.
-//! - A lock's key may vanish at any instant. So there is no step for it: whoever sets a lock may find it
-//!   gone.
-//! - An attempt has acquired as soon as a quorum vouches, before its client hears of it. That is the
-//!   hardest moment for attempts that begin later.
-//! - Holders refill at any time, counters vanish, other resources raise the max, and nodes crash with
-//!   nothing, with an older state, or with all that they acknowledged.
+//! - Requests and replies can be delayed arbitrarily or lost. Messages between one attempt and one
+//!   node stay in order.
+//! - A lock key can expire at any time. This needs no separate step: any acquire may find the lock
+//!   free.
+//! - An attempt succeeds as soon as a quorum confirms, before the client receives the replies. This
+//!   is the strictest choice for ordering later attempts.
+//! - Holders repair keys at any time, counters expire, and other resources raise `max`. A crash
+//!   loses all, some or none of a node's acknowledged writes.
 //!
-//! Not modelled: time, the admission itself, the limit of the numbers, more than 3 attempts or 2 faults,
-//! and the floor that comes from the clock. `tests/redis/differential.rs` compares the scripts.
+//! Not modelled: time, the admission protocol, counter overflow, more than 3 attempts or 2 faults,
+//! and the clock-derived floor. `tests/redis/differential.rs` covers the Lua scripts.
 
 mod state;
 mod steps;
@@ -42,19 +45,19 @@ mod checks;
 use super::counters::{AtLimit, Counters};
 use crate::types::fencing_token::FencingToken;
 
-/// An attempt, by its place; the owner of a lock.
+/// The index of an attempt, which also serves as its owner ID.
 type Attempt = u8;
 type Node = Counters<Attempt>;
 type Step<Arguments, Answer> = fn(&mut Node, Arguments) -> Result<Answer, AtLimit>;
 
-/// What decides: in production, and here.
+/// The protocol functions that a variant can replace.
 #[derive(Clone, Copy, Debug)]
 struct Protocol {
     acquire: Step<Attempt, Option<FencingToken>>,
     raise: Step<(Attempt, FencingToken), bool>,
     repair: Step<(Attempt, FencingToken), bool>,
     admit: fn(&mut Node, u64),
-    /// The token, or all that it may be; empty if it is too early.
+    /// Returns the candidate tokens, or none if there are too few grants.
     tokens: fn(&[Option<FencingToken>]) -> Vec<FencingToken>,
     to_raise: fn(&[Option<FencingToken>], FencingToken) -> Vec<usize>,
     is_confirmed: fn(&[Option<FencingToken>], FencingToken) -> bool,
@@ -72,68 +75,66 @@ const PRODUCTION: Protocol = Protocol {
     floor: super::floor,
 };
 
-/// What is searched: a protocol and what may go wrong around it.
+/// A protocol and the faults to check it under.
 #[derive(Clone, Copy, Debug)]
-#[expect(clippy::struct_excessive_bools, reason = "each is a thing that may go wrong by itself")]
+#[expect(clippy::struct_excessive_bools, reason = "each flag enables an independent fault")]
 struct Variant {
     name: &'static str,
     protocol: Protocol,
-    /// Only nodes whose grants were at hand when the token was taken are asked to raise.
+    /// Raises are sent only to nodes whose grants arrived before the token was chosen.
     asks_first_quorum_only: bool,
     /// An acquire may be executed a second time, with the same owner.
     resent: bool,
-    /// Between setting the lock and counting, other requests are executed.
+    /// Other requests can execute between setting the lock and incrementing the counter.
     torn: bool,
-    /// Holders set their lock again, at any time, as often as they like.
+    /// Holders can repair their lock keys at any time, repeatedly.
     refills: bool,
-    /// Counters vanish while the node keeps its `max`.
+    /// Counters can expire while the node keeps its `max`.
     counters_vanish: bool,
     /// Other resources of the node are acquired, which raises its `max`.
     other_resources: bool,
     crash: Option<Crash>,
-    /// In steps of how many numbers the max is written ahead.
+    /// The number of tokens that `max` reserves at a time.
     step: u64,
-    /// How many faults there are: vanished counters, other resources' grants and crashes.
+    /// The total budget for expired counters, grants for other resources, and crashes.
     faults: u8,
 }
 
-/// How a node crashes and comes back.
+/// How a node crashes and recovers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Crash {
     disk: Disk,
     back: Back,
 }
 
-/// What of a node is there after a crash.
+/// The state that survives a crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Disk {
-    /// Nothing.
     Empty,
-    /// An older state (`everysec`, snapshots): what was there when it was last written out.
+    /// The state at the last disk sync (`everysec` or snapshots).
     Stale,
-    /// Either of them.
     EmptyOrStale,
-    /// All that was acknowledged (`always`): nothing is answered before it is written out.
+    /// All acknowledged writes (`always`). Replies wait for the disk sync.
     Durable,
 }
 
-/// When and as what a node votes again.
+/// When a crashed node is readmitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Back {
-    /// At once, as it is.
+    /// Immediately.
     AtOnce,
-    /// As soon as the others were read.
+    /// After reading a floor from other nodes, without quarantine.
     Reads,
-    /// After all attempts that it granted to are over or have acquired.
+    /// After a quarantine that outlasts all attempts it granted.
     Waits,
-    /// After these, and the others were read before.
+    /// After reading a floor and then completing the quarantine.
     ReadsThenWaits,
-    /// After these, and the others were read after them.
+    /// After completing the quarantine and then reading a floor.
     WaitsThenReads,
 }
 
 impl Variant {
-    /// The protocol as it is, with messages late and lost and locks vanishing.
+    /// Returns the production protocol with message delay, message loss and lock expiry.
     const fn production(name: &'static str) -> Self {
         Self {
             name,
@@ -150,12 +151,12 @@ impl Variant {
         }
     }
 
-    /// Other functions than those of production.
+    /// Returns a variant with a modified protocol.
     const fn with(name: &'static str, protocol: Protocol) -> Self {
         Self { protocol, ..Self::production(name) }
     }
 
-    /// One crash.
+    /// Returns the production protocol with one crash.
     const fn crash(name: &'static str, disk: Disk, back: Back) -> Self {
         Self { crash: Some(Crash { disk, back }), faults: 1, ..Self::production(name) }
     }

@@ -1,9 +1,9 @@
-//! One moment: what is on the nodes, what was sent, what each attempt has.
+//! The model's state: nodes, messages and the progress of each attempt.
 
 use super::{Attempt, Node};
 use crate::backend::redis::protocol::fencing::counters::ahead;
 
-/// All there is. The nodes are interchangeable: sorted, they stand for all their orders.
+/// The global state. Nodes are interchangeable, so one sorted state represents all permutations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct State<const N: usize, const K: usize> {
     pub(super) nodes: [Server<K>; N],
@@ -11,33 +11,33 @@ pub(super) struct State<const N: usize, const K: usize> {
     pub(super) faults: u8,
 }
 
-/// One node, and what passed between it and each attempt.
+/// One node and its message exchange with each attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Server<const K: usize> {
     pub(super) node: Node,
-    /// What a crash leaves.
+    /// The state that survives a crash.
     pub(super) disk: Node,
-    /// It came back from a crash and does not vote yet.
+    /// The node has crashed and has not been readmitted.
     pub(super) is_down: bool,
     pub(super) with: [Exchange; K],
 }
 
-/// What passed between a node and an attempt. A number of 0 is none.
+/// The messages between one node and one attempt. A token of 0 means none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Exchange {
-    /// How often the acquire may still be executed.
+    /// How many more times the acquire may execute.
     pub(super) acquires: u8,
-    /// The lock is set and nothing counted yet.
+    /// The lock is set, but the counter has not been incremented.
     pub(super) is_torn: bool,
-    /// The grants that were answered.
+    /// The grants that the node has replied with.
     pub(super) granted: [u64; 2],
-    /// A grant that is not answered yet.
+    /// A grant whose reply has not been sent.
     pub(super) unanswered_grant: u64,
-    /// The client asks the node to raise, at any time and as often as it likes.
+    /// The client may send raises to this node at any time, repeatedly.
     pub(super) is_requested: bool,
-    /// A raise that is not answered yet.
+    /// A raise whose reply has not been sent.
     pub(super) unanswered_raise: bool,
-    /// What the node vouches for.
+    /// The token that the node has confirmed.
     pub(super) node_tokens: u64,
 }
 
@@ -56,7 +56,7 @@ pub(super) enum Phase {
     Asking,
     Raising,
     Acquired,
-    /// It will not acquire. What it sent may still be executed.
+    /// The attempt has failed, but its requests may still execute.
     Over,
 }
 
@@ -72,7 +72,7 @@ impl<const N: usize, const K: usize> State<N, K> {
         Self { nodes, attempts: [Progress::default(); K], faults }
     }
 
-    /// The same with the nodes in a fixed order.
+    /// Returns the state with its nodes in canonical order.
     pub(super) fn sorted(mut self) -> Self {
         self.nodes.sort_unstable();
         self
@@ -86,19 +86,19 @@ impl<const N: usize, const K: usize> State<N, K> {
         &mut self.nodes[n].with[usize::from(k)]
     }
 
-    /// No two attempts acquired with one token.
+    /// Checks that no two successful attempts share a token.
     pub(super) fn is_unique(&self) -> bool {
         let mut tokens: Vec<u64> = self.acquired().map(|attempt| attempt.token).collect();
         tokens.sort_unstable();
         tokens.windows(2).all(|pair| pair[0] < pair[1])
     }
 
-    /// Whoever began after another had acquired has a larger token.
+    /// Checks that each token exceeds all tokens acquired before its attempt started.
     pub(super) fn is_ordered(&self) -> bool {
         self.acquired().all(|attempt| attempt.token > attempt.before)
     }
 
-    /// On every node the max is written ahead of the counter.
+    /// Checks that each node's `max` covers its counter's reserved range.
     pub(super) fn is_ahead(&self) -> bool {
         let mut nodes = self.nodes.iter().flat_map(|server| [server.node, server.disk]);
         nodes.all(|node| node.fence.is_none_or(|fence| node.max >= ahead(fence, node.step)))

@@ -1,4 +1,4 @@
-//! All that can happen next, and what comes of it.
+//! The model's actions and state transitions.
 
 use stateright::{Model, Property};
 
@@ -8,15 +8,15 @@ use super::{
 };
 use crate::types::fencing_token::FencingToken;
 
-/// A search: a variant, and where it begins.
+/// A variant and its search parameters.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Search<const N: usize, const K: usize> {
     pub(super) variant: Variant,
-    /// It begins with every combination of counters from 0 to this.
+    /// The initial states cover every combination of counters from 0 to this value.
     pub(super) counters: u64,
-    /// States that differ in the order of the nodes only are one. Stories are easier without.
+    /// Enables symmetry reduction over nodes, which makes counterexamples harder to read.
     pub(super) nodes_are_alike: bool,
-    /// Whether the max has to be ahead, from which the other properties follow.
+    /// Whether to check that `max` stays ahead of the counter, which the other properties rely on.
     pub(super) has_to_be_ahead: bool,
 }
 
@@ -30,12 +30,12 @@ pub(super) enum Action<const N: usize> {
         n: usize,
         k: Attempt,
     },
-    /// The second half of an acquire that is torn.
+    /// The second half of a non-atomic acquire.
     Count {
         n: usize,
         k: Attempt,
     },
-    /// The client takes its token from the grants that are at hand.
+    /// The client chooses a token from the grants received so far.
     Decide {
         k: Attempt,
         grants: [u64; N],
@@ -154,7 +154,7 @@ impl<const N: usize, const K: usize> Model for Search<N, K> {
             Property::always("ahead", |search: &Self, state: &State<N, K>| {
                 !search.has_to_be_ahead || state.is_ahead()
             }),
-            // A search in which nobody gets there would show nothing.
+            // Prevents the safety properties from holding vacuously.
             Property::sometimes("all acquire", |_, state: &State<N, K>| {
                 state.acquired().count() == K
             }),
@@ -166,7 +166,7 @@ fn some(number: u64) -> Option<FencingToken> {
     (number > 0).then_some(FencingToken::new(number))
 }
 
-/// One fault fewer is left, if this one may happen at all.
+/// Consumes one fault from the budget. Returns `None` if the fault is not allowed.
 fn fault(left: &mut u8, may_happen: bool) -> Option<()> {
     *left = left.checked_sub(1).filter(|_| may_happen)?;
     Some(())
@@ -177,7 +177,7 @@ impl<const N: usize, const K: usize> Search<N, K> {
         if self.nodes_are_alike { state.sorted() } else { state }
     }
 
-    /// Every quorum of the grants that were answered, and every token that may be taken from it.
+    /// Adds an action for each quorum of grants and each token that it allows.
     fn decisions(&self, state: &State<N, K>, k: Attempt, actions: &mut Vec<Action<N>>) {
         if state.attempts[usize::from(k)].phase != Phase::Asking {
             return;
@@ -266,8 +266,8 @@ impl<const N: usize, const K: usize> Search<N, K> {
             (self.variant.protocol.to_raise)(&grants.map(some), FencingToken::new(token));
         for (n, number) in grants.iter().enumerate() {
             let exchange = state.exchange(n, k);
-            // A node whose grant comes later is asked then. Whether it grants is its own affair:
-            // it does not raise for whom it did not grant to.
+            // Nodes whose grants arrive late also receive a raise. A node rejects it unless it
+            // granted the lock to this attempt.
             let comes_later = *number == 0 && !self.variant.asks_first_quorum_only;
             exchange.is_requested = requested.contains(&n) || comes_later;
             exchange.node_tokens = if exchange.is_requested { 0 } else { *number };
@@ -299,7 +299,7 @@ impl<const N: usize, const K: usize> Search<N, K> {
         (self.variant.protocol.repair)(&mut server.node, (k, token)).ok()?.then_some(())
     }
 
-    /// What was executed is answered: at once, unless it has to be written out first.
+    /// Replies to executed requests, unless the node must sync to disk first.
     fn answer(&self, state: &mut State<N, K>, n: usize) {
         if self.variant.crash.is_some_and(|crash| crash.disk == Disk::Durable) {
             return;
@@ -360,8 +360,8 @@ impl<const N: usize, const K: usize> Search<N, K> {
     fn come_back(&self, state: &mut State<N, K>, n: usize, read: u8) -> Option<()> {
         let back = self.variant.crash?.back;
         if back != Back::Reads {
-            // The only assumption about time: an attempt that had a grant of this node before its
-            // crash has acquired by now, or never will.
+            // The only timing assumption: any attempt that this node granted before crashing has
+            // succeeded by now, or never will.
             for (attempt, exchange) in state.attempts.iter_mut().zip(state.nodes[n].with) {
                 let is_open = matches!(attempt.phase, Phase::Asking | Phase::Raising);
                 if is_open && exchange.grants().count() > 0 {

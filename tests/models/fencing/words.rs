@@ -1,4 +1,4 @@
-//! A counterexample in words, one line for each step.
+//! Formats counterexamples.
 
 use stateright::Path;
 
@@ -8,7 +8,7 @@ use super::{
     steps::Action,
 };
 
-/// The lines of a path. Attempts are counted from 1, nodes from A.
+/// Returns one line per step. Attempts are numbered from 1 and nodes are lettered from A.
 pub(super) fn story<const N: usize, const K: usize>(
     path: Path<State<N, K>, Action<N>>,
 ) -> Vec<String> {

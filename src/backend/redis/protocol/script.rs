@@ -18,35 +18,35 @@ use crate::types::{fencing_token::FencingToken, node::Answer};
 
 use std::time::Duration;
 
-/// What an acquire says that finds no marker, or another one than its own.
+/// Reply code: the marker is missing or does not match the request's admission epoch.
 pub(crate) const NOT_ADMITTED: u8 = 3;
-/// What only the script says that looks for rights.
+/// Reply code: the result of the ACL permission check.
 pub(crate) const ACL_REPORT: u8 = 4;
 
-/// What is said of an operation that failed among others.
+/// Reply code: one operation in a batch failed.
 pub(crate) const FAILED: u8 = 5;
 
-/// What one is told who waits.
+/// Reply code: the request is in the wait queue.
 const QUEUED: u8 = 7;
 
 /// One of the library's scripts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Script {
-    /// Sets a free key on an admitted node, or keeps the request for it.
+    /// Acquires a free lock on an admitted node, or queues the request.
     Acquire,
-    /// Raises a counter.
+    /// Raises a fencing counter.
     Raise,
-    /// Sets a key again, with its token.
+    /// Restores a holder's missing lock key and its fencing token.
     Refill,
-    /// Says which commands are forbidden.
+    /// Reports the required commands that the ACL denies.
     Rights,
     /// Writes the marker.
     Mark,
-    /// Lets one's own key live on.
+    /// Extends the TTL of a lock that the caller owns.
     Extend,
-    /// Gives one's own key to the next who waits, or deletes it.
+    /// Hands the caller's lock to the next waiter, or deletes it.
     Release,
-    /// Several of all these but two: `Rights` and `Mark`.
+    /// Executes a batch of operations other than `Rights` and `Mark`.
     Together,
 }
 
@@ -64,11 +64,11 @@ macro_rules! single {
 }
 
 impl Script {
-    /// Those of a node's work, which are loaded together, by [`text_for`](Self::text_for).
+    /// The lock scripts, which are loaded together using [`text_for`](Self::text_for).
     pub const WORK: [Self; 6] =
         [Self::Acquire, Self::Raise, Self::Refill, Self::Extend, Self::Release, Self::Together];
 
-    /// Its text.
+    /// Returns the Lua source.
     #[must_use]
     pub const fn text(self) -> &'static str {
         match self {
@@ -83,36 +83,37 @@ impl Script {
         }
     }
 
-    /// Its text for the process with this `run_id`, or for the fleet with this key prefix where it writes the marker.
+    /// Returns the Lua source tagged with `scope`: the key prefix for `Mark`, and the server's
+    /// `run_id` otherwise.
     #[must_use]
     pub fn text_for(self, scope: &str) -> String {
-        // In a comment. A prefix may be any text, and its digest cannot end the line.
+        // Hash the prefix, because a newline in it would escape the Lua comment.
         let scope = if self == Self::Mark { digest(scope) } else { scope.to_owned() };
         format!("-- {scope}\n{}", self.text())
     }
 }
 
-/// As the server computes it.
+/// Returns the SHA-1 digest that `EVALSHA` expects.
 pub(crate) fn digest(text: &str) -> String {
     sha1_smol::Sha1::from(text).digest().to_string()
 }
 
-/// The script by which clients of version 1 write the marker.
+/// The digest of the marker script used by protocol v1 clients.
 pub(crate) const V1_MARK_DIGEST: &str = "3e42ee32286952a72dd69a625f8ecb401fd47ed3";
 
-/// What all scripts reply: `code number owner`, and more behind it in some. Those of several operations that went
-/// together name no owner.
+/// A script reply of the form `code number owner`, optionally followed by more text. Replies within
+/// a batch omit the owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Response<'a> {
     pub(crate) code: u8,
     number: i64,
-    /// Whom it was said to.
+    /// The echoed ID that identifies the request.
     pub(crate) to: &'a str,
     pub(crate) more: &'a str,
 }
 
 impl<'a> Response<'a> {
-    /// `None` if it is something else.
+    /// Parses a reply. Returns `None` if it is malformed.
     pub(crate) fn read(reply: &'a str) -> Option<Self> {
         let (code, rest) = first_word(reply)?;
         let (number, rest) = first_word(rest)?;
@@ -120,13 +121,13 @@ impl<'a> Response<'a> {
         Some(Self { code: code.parse().ok()?, number: number.parse().ok()?, to, more })
     }
 
-    /// What it means to whoever asked; `None` if it means nothing.
+    /// Interprets the reply. Returns `None` if it is invalid for the operation.
     pub(crate) fn answer(self, requested: &Operation) -> Option<Answer> {
         let number = u64::try_from(self.number).ok();
         match self.code {
             1 if requested.is_fenced() => token(number?).map(Answer::Counted),
             0 => Some(Answer::Missing),
-            // A number is for one who counts.
+            // Only fenced operations return a token.
             1 if self.number == 0 => Some(Answer::Done),
             1 if matches!(requested, Operation::Release { .. }) => number.map(|_| Answer::PassedOn),
             2 => Some(Answer::Taken { remaining: number.map(Duration::from_millis) }),
@@ -136,13 +137,12 @@ impl<'a> Response<'a> {
     }
 }
 
-/// A number that a node may have granted.
+/// Converts `number` to a token if it is in the range that nodes can issue.
 pub(crate) fn token(number: u64) -> Option<FencingToken> {
     (1..=FencingToken::MAX.get()).contains(&number).then(|| FencingToken::new(number))
 }
 
-/// What is before the first blank, and what behind it. As `split_once`, which takes three times as long for
-/// words as short as these.
+/// Splits at the first space. `split_once` takes three times as long on words this short.
 fn first_word(text: &str) -> Option<(&str, &str)> {
     let blank = text.bytes().position(|byte| byte == b' ')?;
     Some((text.get(..blank)?, text.get(blank.checked_add(1)?..)?))
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn replies_are_read_as_documented_in_the_scripts() {
+    fn replies_parse_as_documented() {
         let answer = |reply, requested| Response::read(reply).unwrap().answer(requested);
         let ping = Operation::Ping { nonce: 1 };
         assert_eq!(answer("0 0 x", &ping), Some(Answer::Missing));
@@ -191,7 +191,7 @@ mod tests {
         }
     }
 
-    // Field case 60: scripts that touch keys which are not in KEYS break on clusters and proxies.
+    // Scripts that access keys outside `KEYS` fail on clusters and proxies.
     #[test]
     fn every_key_of_every_script_is_declared() {
         for script in all() {
@@ -214,7 +214,7 @@ mod tests {
             let keyed = calls("redis.call(");
             assert_eq!(keyed.is_empty(), script == Script::Rights, "{script:?}");
             let caught = calls("redis.pcall(").into_iter();
-            // A channel is no key, and time has none.
+            // `PUBLISH` and `TIME` take no key.
             let has_key = |(command, _): &(String, String)| {
                 !["'PUBLISH'", "'TIME'"].contains(&command.as_str())
             };
@@ -226,7 +226,7 @@ mod tests {
                 let is_declared: bool = names.contains(&key.as_str())
                     || ["KEYS[", "keys[", "unpack(KEYS"].iter().any(|start| key.starts_with(start));
                 assert!(is_declared, "{script:?}: {command} on {key}");
-                // A number that is joined to a string is rounded.
+                // Lua rounds numbers when it concatenates them.
                 assert!(!key.contains(".."), "{script:?}: {command} on {key}");
             }
             assert!(!script.text().starts_with("#!"), "{script:?} has a shebang");
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn every_command_that_a_script_needs_is_one_of_which_the_rights_are_checked() {
+    fn acl_check_covers_every_script_command() {
         for script in all() {
             let text = script.text();
             let caught =
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn each_process_has_scripts_of_its_own_and_each_fleet_one_that_marks() {
+    fn scripts_are_scoped_by_run_id_or_prefix() {
         for script in Script::WORK {
             let [a, b] = ["7f3", "7f4"].map(|run_id| script.text_for(run_id));
             assert_ne!(digest(&a), digest(&b), "{script:?}");
@@ -256,7 +256,7 @@ mod tests {
         }
         let [a, b] = ["quorumlock:", "x\nredis.call('FLUSHALL')"].map(|p| Script::Mark.text_for(p));
         assert!(!b.contains("FLUSHALL"));
-        // Servers remember it: another text would be another's.
+        // Clients look this script up in the server's cache, so its digest must never change.
         assert_eq!(digest(&a), "158b22afe3ae53b39a1a431a66f848db1e8a5749");
     }
 }

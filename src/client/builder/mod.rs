@@ -193,9 +193,7 @@ impl LockerBuilder {
         self
     }
 
-    /// Sets the URL of a single server, Sentinel deployment or Cluster.
-    ///
-    /// See [`Locker::single_node`] for the URL formats and the effect on availability.
+    /// Sets the URL of one server, Sentinel deployment or Cluster. See [`Locker::single_node`].
     pub fn single_node(mut self, url: impl AsRef<str>) -> Self {
         self = self.nodes([url]);
         self.single_node = true;
@@ -222,8 +220,7 @@ impl LockerBuilder {
         self.sim_client(&cluster.client())
     }
 
-    /// Runs the client in a simulated process, which a test can pause, kill or partition from its
-    /// cluster.
+    /// Runs the client in a simulated process, which a test can pause, kill or partition.
     #[cfg(feature = "sim")]
     #[cfg_attr(docsrs, doc(cfg(feature = "sim")))]
     pub fn sim_client(mut self, client: &SimClient) -> Self {
@@ -268,8 +265,7 @@ impl LockerBuilder {
         self
     }
 
-    /// Sets the timeout for one node's reply. Defaults to a tenth of the TTL, clamped to between 1
-    /// ms and 200 ms.
+    /// Sets the timeout for a node's reply. Defaults to a tenth of the TTL, from 1 ms to 200 ms.
     ///
     /// A node that does not reply within this timeout or 100 ms, whichever is longer, receives only renewals until it
     /// replies to a probe. Late replies to background renewals still count.

@@ -103,7 +103,7 @@ impl State {
             }
             Request::Inspect { keys, wanted } => {
                 let info = server.info(&keys, now);
-                server.master.inspected_at(&keys, wanted, info.marker.is_some());
+                server.master.record_inspection(&keys, wanted, info.marker.is_some());
                 self.reply(id, number, Reply::Inspected(Box::new(info)));
             }
             Request::Mark { keys, observed, marker } => {

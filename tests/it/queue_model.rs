@@ -78,7 +78,7 @@ mod node {
 
     pub(super) struct Model {
         pub(super) clients: usize,
-        pub(super) questions: u8,
+        pub(super) max_requests: u8,
         pub(super) restarts: bool,
         pub(super) kills: bool,
         pub(super) without: Option<Rule>,
@@ -163,7 +163,7 @@ mod node {
                 let to =
                     |change: &dyn Fn(&mut Client)| (node.clone(), with(clients, place, change));
                 if !client.is_away && !client.is_done {
-                    if client.last < self.questions && client.out.len() < 2 {
+                    if client.last < self.max_requests && client.out.len() < 2 {
                         next.push(to(&|c| {
                             c.last += 1;
                             c.out.push(c.last);
@@ -222,13 +222,13 @@ mod node {
                     }));
                 }
             }
-            self.time_goes_by(node, clients, &mut next);
+            self.expire_or_restart(node, clients, &mut next);
             next
         }
 
         /// Adds key expiry and node restarts. A key can expire at any time, but never before the
         /// grants that it backs.
-        fn time_goes_by(&self, node: &Node, clients: &Clients<Client>, next: &mut Vec<State>) {
+        fn expire_or_restart(&self, node: &Node, clients: &Clients<Client>, next: &mut Vec<State>) {
             let end = |c: &mut Client, up_to: u8| {
                 if c.vote <= up_to {
                     c.vote = 0;
@@ -488,14 +488,17 @@ mod fleet {
 
 #[test]
 fn at_most_one_client_counts_a_vote_of_a_node() {
-    let whole = |clients, questions, restarts, kills| {
-        node::Model { clients, questions, restarts, kills, without: None }.search()
+    let whole = |clients, max_requests, restarts, kills| {
+        node::Model { clients, max_requests, restarts, kills, without: None }.search()
     };
-    for (clients, questions, restarts, kills) in
+    for (clients, max_requests, restarts, kills) in
         [(2, 3, false, true), (2, 2, true, true), (2, 3, false, false), (3, 1, false, true)]
     {
-        let states = whole(clients, questions, restarts, kills);
-        assert!(states.is_some_and(|states| states > 1_000), "{clients}, {questions}: {states:?}");
+        let states = whole(clients, max_requests, restarts, kills);
+        assert!(
+            states.is_some_and(|states| states > 1_000),
+            "{clients}, {max_requests}: {states:?}"
+        );
     }
 }
 
@@ -512,14 +515,14 @@ fn every_safety_rule_is_necessary() {
     ];
     for rule in usual {
         let without = Some(rule);
-        let model = Model { clients: 2, questions: 2, restarts: false, kills: true, without };
+        let model = Model { clients: 2, max_requests: 2, restarts: false, kills: true, without };
         assert_eq!(model.search(), None, "{rule:?}");
     }
     let without = Some(Rule::LeavingOut);
-    let model = Model { clients: 2, questions: 3, restarts: false, kills: false, without };
+    let model = Model { clients: 2, max_requests: 3, restarts: false, kills: false, without };
     assert_eq!(model.search(), None, "{without:?}");
     let without = Some(Rule::Marker);
-    let model = Model { clients: 3, questions: 1, restarts: true, kills: true, without };
+    let model = Model { clients: 3, max_requests: 1, restarts: true, kills: true, without };
     assert_eq!(model.search(), None, "{without:?}");
 }
 

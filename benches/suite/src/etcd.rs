@@ -71,12 +71,12 @@ impl Drop for Alive {
 impl Session {
     pub async fn connect(urls: &[String], ttl: Duration) -> Result<Self, Failure> {
         let on = async || Self::on(Client::connect(urls, None).await?, ttl).await;
-        Box::pin(insist(on)).await
+        Box::pin(retry(on)).await
     }
 
     /// Creates a session with a new lease on the same connection.
     pub async fn another(&self) -> Result<Self, Failure> {
-        insist(async || Self::on(self.client.clone(), self.ttl).await).await
+        retry(async || Self::on(self.client.clone(), self.ttl).await).await
     }
 
     async fn on(client: Client, ttl: Duration) -> Result<Self, Failure> {
@@ -108,7 +108,7 @@ impl Session {
 
 /// Retries until success or the startup timeout. A resumed cluster may first need to elect a leader
 /// and revoke expired leases.
-async fn insist<T>(attempt: impl AsyncFn() -> Result<T, Failure>) -> Result<T, Failure> {
+async fn retry<T>(attempt: impl AsyncFn() -> Result<T, Failure>) -> Result<T, Failure> {
     let started = Instant::now();
     loop {
         match attempt().await {

@@ -69,7 +69,7 @@ fn main() -> ExitCode {
         [child::ARGUMENT, "contend", ref rest @ ..] => contention::contend(rest),
         [child::ARGUMENT, "hold", ref rest @ ..] => renewals::child_holds(rest),
         [child::ARGUMENT, "wait", ref rest @ ..] => renewals::child_waits(rest),
-        _ => match Wish::read(&arguments) {
+        _ => match Arguments::read(&arguments) {
             Ok(wish) => return wish.fulfil(),
             Err(what) => {
                 eprintln!("{what}\n\nbenches/run [--quick | --smoke] [--out DIR] [SCENARIO…]");
@@ -81,14 +81,14 @@ fn main() -> ExitCode {
 }
 
 /// The parsed command-line arguments.
-struct Wish {
+struct Arguments {
     plan: Plan,
     scenarios: Vec<(&'static str, Scenario)>,
     /// The output directory for the report.
     out: Option<PathBuf>,
 }
 
-impl Wish {
+impl Arguments {
     fn read(arguments: &[&str]) -> Result<Self, String> {
         let (mut plan, mut out, mut scenarios) = (Plan::Full, None, Vec::new());
         let mut arguments = arguments.iter();

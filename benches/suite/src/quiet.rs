@@ -11,7 +11,7 @@ use std::{
 };
 
 /// The duration of one probe.
-const LOOK: Duration = Duration::from_millis(40);
+const PROBE_DURATION: Duration = Duration::from_millis(40);
 /// A probe below this fraction of the usual speed indicates load. Normal variation is about 10%.
 const SLOW: f64 = 0.87;
 const PAUSE: Duration = Duration::from_millis(250);
@@ -69,7 +69,7 @@ impl Gauge {
                 return false;
             }
             thread::sleep(PAUSE);
-            self.patience = self.patience.saturating_sub(PAUSE + LOOK);
+            self.patience = self.patience.saturating_sub(PAUSE + PROBE_DURATION);
         }
         true
     }
@@ -97,7 +97,7 @@ fn round_trips_a_second() -> f64 {
                 });
                 scope.spawn(move || {
                     let mut count = 0;
-                    while started.elapsed() < LOOK {
+                    while started.elapsed() < PROBE_DURATION {
                         near.write_all(&[0]).expect("sent");
                         near.read_exact(&mut [0]).expect("an echo");
                         count += 1;

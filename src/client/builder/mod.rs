@@ -31,7 +31,7 @@ use crate::{
 };
 
 /// Upper bound for `fence_idle_ttl`, because servers reject very large expiry times.
-const LONGEST_IDLE: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
+const MAX_FENCE_IDLE_TTL: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
 const DEFAULT_MAX_IN_FLIGHT: usize = 1024;
 
@@ -110,7 +110,7 @@ pub struct LockerBuilder {
     existing_fleet: bool,
     trust_durability: bool,
     allow_eviction: bool,
-    make_wait: bool,
+    quarantine_enabled: bool,
     identity: Option<String>,
     placement: Placement,
     #[cfg(feature = "sim")]
@@ -138,7 +138,7 @@ impl LockerBuilder {
             existing_fleet: false,
             trust_durability: false,
             allow_eviction: false,
-            make_wait: true,
+            quarantine_enabled: true,
             identity: None,
             placement: Placement::Auto,
             #[cfg(feature = "sim")]
@@ -309,7 +309,7 @@ impl LockerBuilder {
     /// node's highest token for any lock. The TTL is refreshed whenever the token reaches a
     /// multiple of 64.
     pub fn fence_idle_ttl(mut self, fence_idle_ttl: Duration) -> Self {
-        self.defaults.fence_idle_ttl = fence_idle_ttl.min(LONGEST_IDLE);
+        self.defaults.fence_idle_ttl = fence_idle_ttl.min(MAX_FENCE_IDLE_TTL);
         self
     }
 
@@ -434,7 +434,7 @@ impl LockerBuilder {
     #[cfg(feature = "sim")]
     #[cfg_attr(docsrs, doc(cfg(feature = "sim")))]
     pub fn without_quarantine(mut self) -> Self {
-        self.make_wait = false;
+        self.quarantine_enabled = false;
         self
     }
 }

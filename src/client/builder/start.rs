@@ -149,7 +149,7 @@ impl LockerBuilder {
             is_existing: self.existing_fleet || self.connection.is_serverless,
             trusts_durability: self.trust_durability,
             allows_eviction: self.allow_eviction,
-            makes_wait: self.make_wait,
+            makes_wait: self.quarantine_enabled,
         };
         let backend = RedisBackend::start(nodes, fleet, params, self.max_in_flight, &environment);
         Locker::new(Arc::new(backend), self.defaults, environment)

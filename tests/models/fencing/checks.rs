@@ -9,12 +9,12 @@ use stateright::{Checker, HasDiscoveries, Model};
 
 use super::{
     AtLimit, Back, Counters, Crash, Disk, PRODUCTION, Protocol, Variant, steps::Search,
-    words::story,
+    words::counterexample,
 };
 use crate::types::{fencing_token::FencingToken, majority::quorum};
 
 /// Whether the build is fast enough for three attempts.
-const FAR: bool = !cfg!(debug_assertions);
+const DEEP_SEARCH: bool = !cfg!(debug_assertions);
 
 /// Runs the model checker. Returns the steps of a counterexample, or nothing if all properties
 /// hold.
@@ -25,7 +25,7 @@ fn search<const N: usize, const K: usize>(
     is_to_hold: bool,
 ) -> Vec<String> {
     let search =
-        Search::<N, K> { variant, counters, nodes_are_alike: alike, has_to_be_ahead: is_to_hold };
+        Search::<N, K> { variant, counters, reduce_symmetry: alike, has_to_be_ahead: is_to_hold };
     let checker = search.checker().finish_when(HasDiscoveries::AnyFailures).spawn_bfs().join();
     let failed =
         ["unique", "order", "ahead"].iter().find_map(|name| Some((name, checker.discovery(name)?)));
@@ -36,27 +36,27 @@ fn search<const N: usize, const K: usize>(
         assert!(checker.discovery("all acquire").is_some(), "{}: vacuous search", variant.name);
         return Vec::new();
     };
-    story(path)
+    counterexample(path)
 }
 
 #[track_caller]
 fn holds<const N: usize, const K: usize>(variant: Variant, counters: u64) {
-    let story = search::<N, K>(variant, counters, true, true);
-    assert!(story.is_empty(), "{}:\n{}", variant.name, story.join("\n"));
+    let counterexample = search::<N, K>(variant, counters, true, true);
+    assert!(counterexample.is_empty(), "{}:\n{}", variant.name, counterexample.join("\n"));
 }
 
 #[track_caller]
 fn breaks<const N: usize, const K: usize>(variant: Variant, counters: u64) {
     // Counterexamples are easier to read without symmetry reduction, so skip it where affordable.
-    let story = search::<N, K>(variant, counters, !FAR || K > 2, false);
-    assert!(!story.is_empty(), "{}: no counterexample", variant.name);
-    println!("    {}", story.join("\n    "));
+    let counterexample = search::<N, K>(variant, counters, !DEEP_SEARCH || K > 2, false);
+    assert!(!counterexample.is_empty(), "{}: no counterexample", variant.name);
+    println!("    {}", counterexample.join("\n    "));
 }
 
 /// Checks three attempts in release builds and two in debug builds.
 #[track_caller]
-fn holds_as_far_as_there_is_time(variant: Variant, counters: u64) {
-    if FAR { holds::<3, 3>(variant, counters) } else { holds::<3, 2>(variant, counters) }
+fn holds_at_max_depth(variant: Variant, counters: u64) {
+    if DEEP_SEARCH { holds::<3, 3>(variant, counters) } else { holds::<3, 2>(variant, counters) }
 }
 
 /// A protocol whose raise does not check for a larger granted token.
@@ -80,14 +80,14 @@ fn missing_is_0<A>(node: &mut super::Node, step: impl FnOnce(&mut super::Node) -
 
 #[test]
 fn tokens_survive_message_loss_and_lock_expiry() {
-    holds_as_far_as_there_is_time(Variant::production("Hn"), 1);
+    holds_at_max_depth(Variant::production("Hn"), 1);
 }
 
 #[test]
 fn tokens_are_safe_on_two_four_and_five_nodes() {
     holds::<2, 3>(Variant::production("Hn"), 1);
     holds::<4, 2>(Variant::production("Hn"), 1);
-    if FAR {
+    if DEEP_SEARCH {
         holds::<5, 2>(Variant::production("Hn"), 1);
     }
 }
@@ -95,7 +95,7 @@ fn tokens_are_safe_on_two_four_and_five_nodes() {
 #[test]
 fn tokens_survive_duplicate_acquire() {
     let variant = Variant { resent: true, ..Variant::production("Hd acquire sent twice") };
-    holds::<3, 2>(variant, u64::from(FAR));
+    holds::<3, 2>(variant, u64::from(DEEP_SEARCH));
 }
 
 #[test]
@@ -109,7 +109,7 @@ fn tokens_survive_counter_expiry_and_repair() {
     let refills = Variant { refills: true, faults: 2, ..Variant::production("") };
     let vanish = Variant { name: "X3f vanishing counters", counters_vanish: true, ..refills };
     let others = Variant { name: "X3f and other resources", other_resources: true, ..vanish };
-    holds::<3, 2>(vanish, u64::from(FAR));
+    holds::<3, 2>(vanish, u64::from(DEEP_SEARCH));
     holds::<3, 2>(others, 0);
 }
 
@@ -117,18 +117,18 @@ fn tokens_survive_counter_expiry_and_repair() {
 #[test]
 fn tokens_are_safe_with_reserved_ranges() {
     let ahead = |variant| Variant { step: 2, ..variant };
-    holds_as_far_as_there_is_time(ahead(Variant::production("Hn max written ahead")), 1);
+    holds_at_max_depth(ahead(Variant::production("Hn max written ahead")), 1);
     let vanish = Variant {
         refills: true,
         counters_vanish: true,
         faults: 2,
         ..ahead(Variant::production("X3f max written ahead"))
     };
-    holds::<3, 2>(vanish, u64::from(FAR));
+    holds::<3, 2>(vanish, u64::from(DEEP_SEARCH));
     let f8 = |disk| Variant::crash("F8 max written ahead", disk, Back::WaitsThenReads);
     holds::<3, 2>(ahead(f8(Disk::Empty)), 1);
-    holds::<3, 2>(ahead(f8(Disk::Stale)), u64::from(FAR));
-    if FAR {
+    holds::<3, 2>(ahead(f8(Disk::Stale)), u64::from(DEEP_SEARCH));
+    if DEEP_SEARCH {
         let both = Variant { counters_vanish: true, faults: 2, ..f8(Disk::Stale) };
         holds::<3, 2>(ahead(Variant { name: "F8, X3f max written ahead", ..both }), 0);
     }
@@ -159,9 +159,9 @@ fn tokens_survive_durable_crashes() {
 #[test]
 fn tokens_survive_data_loss_with_quarantine_and_floor() {
     let f8 = |disk| Variant::crash("F8 waits, then reads", disk, Back::WaitsThenReads);
-    holds::<3, 2>(f8(Disk::Stale), u64::from(FAR));
+    holds::<3, 2>(f8(Disk::Stale), u64::from(DEEP_SEARCH));
     holds::<2, 2>(f8(Disk::Empty), 1);
-    if FAR {
+    if DEEP_SEARCH {
         holds::<3, 3>(f8(Disk::Empty), 0);
         holds::<3, 2>(Variant { faults: 2, ..f8(Disk::EmptyOrStale) }, 0);
         holds::<4, 2>(Variant { faults: 2, ..f8(Disk::Empty) }, 0);
@@ -202,7 +202,7 @@ fn unchecked_raise_of_smaller_token_is_unsafe() {
 #[test]
 fn unchecked_raise_is_safe_within_first_quorum() {
     let variant = Variant::with("V1n raise unchecked, first quorum only", RAISE_UNCHECKED);
-    holds_as_far_as_there_is_time(Variant { asks_first_quorum_only: true, ..variant }, 1);
+    holds_at_max_depth(Variant { asks_first_quorum_only: true, ..variant }, 1);
 }
 
 #[test]
@@ -262,7 +262,7 @@ fn missing_counter_as_zero_is_unsafe_in_raise_and_repair() {
     let in_raise = Protocol { raise, ..PRODUCTION };
     breaks::<3, 2>(vanishing("X3r missing read as 0 in raise", in_raise, false), 1);
     let in_repair = Protocol { repair, ..PRODUCTION };
-    if FAR {
+    if DEEP_SEARCH {
         breaks::<3, 3>(vanishing("X4 missing read as 0 in refill", in_repair, true), 0);
     }
 }
@@ -301,7 +301,7 @@ fn floor_from_too_few_nodes_is_unsafe() {
     breaks::<3, 2>(variant, 1);
     // With 4 nodes, any two quorums share two nodes, so one data loss is harmless.
     holds::<4, 2>(variant, 0);
-    if FAR {
+    if DEEP_SEARCH {
         breaks::<4, 2>(Variant { faults: 2, ..variant }, 0);
     }
 }

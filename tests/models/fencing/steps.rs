@@ -15,7 +15,7 @@ pub(super) struct Search<const N: usize, const K: usize> {
     /// The initial states cover every combination of counters from 0 to this value.
     pub(super) counters: u64,
     /// Enables symmetry reduction over nodes, which makes counterexamples harder to read.
-    pub(super) nodes_are_alike: bool,
+    pub(super) reduce_symmetry: bool,
     /// Whether to check that `max` stays ahead of the counter, which the other properties rely on.
     pub(super) has_to_be_ahead: bool,
 }
@@ -174,7 +174,7 @@ fn fault(left: &mut u8, may_happen: bool) -> Option<()> {
 
 impl<const N: usize, const K: usize> Search<N, K> {
     fn alike(&self, state: State<N, K>) -> State<N, K> {
-        if self.nodes_are_alike { state.sorted() } else { state }
+        if self.reduce_symmetry { state.sorted() } else { state }
     }
 
     /// Adds an action for each quorum of grants and each token that it allows.

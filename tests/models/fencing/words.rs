@@ -9,7 +9,7 @@ use super::{
 };
 
 /// Returns one line per step. Attempts are numbered from 1 and nodes are lettered from A.
-pub(super) fn story<const N: usize, const K: usize>(
+pub(super) fn counterexample<const N: usize, const K: usize>(
     path: Path<State<N, K>, Action<N>>,
 ) -> Vec<String> {
     let steps = path.into_vec();

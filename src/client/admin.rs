@@ -42,6 +42,7 @@ impl Locker {
     /// ```
     pub async fn holder(&self, name: &str) -> Result<Option<Holder>, AcquireError> {
         check_name(name)?;
+        self.check_open()?;
         self.backend.holder(name).await.map_err(|error| error.context("read the holder of", name))
     }
 

@@ -100,12 +100,12 @@ async fn shutdown_releases_locks_and_fails_waiters(cx: &Context) {
     let mut waiter = pin!(a.acquire("theirs"));
     assert_waits(&mut waiter).await;
 
-    let (drained, waited) = tokio::join!(a.shutdown(), waiter);
+    let (drained, result) = tokio::join!(a.shutdown(), waiter);
     assert_eq!(drained.unanswered, []);
-    assert_eq!(waited.unwrap_err(), AcquireError::ShutDown);
+    assert_eq!(result.unwrap_err(), AcquireError::ShutDown);
     assert!(ours.is_lost() && ours.lost_token().is_cancelled());
     assert_eq!(a.acquire("new").await.unwrap_err(), AcquireError::ShutDown);
-    assert!(a.holder("ours").await.is_err());
+    assert_eq!(a.holder("ours").await, Err(AcquireError::ShutDown));
     assert_eq!(a.holders().await, Err(AcquireError::ShutDown));
     assert!(!a.is_ready());
     assert!(a.nodes().iter().all(|node| node.state == NodeState::ShutDown), "{a:?}");

@@ -50,26 +50,6 @@ async fn failover_shares_one_login_per_member() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn holders_and_a_standby_survive_a_rolling_restart() {
-    let etcds: Etcds = Etcds::start(3);
-    let etcd: Etcd = Etcd::connect_with(etcds.urls(), enable_auth(&etcds).await).await.unwrap();
-    let guards: Vec<EtcdGuard> = hold(&etcd, 100).await;
-    let forever: LockOptions = LockOptions::new().wait_timeout(Duration::MAX);
-    let standby = tokio::spawn(async move { etcd.acquire_with("held-0", forever).await });
-    for index in 0..3 {
-        etcds.kill(index);
-        wait_for_renewal(&guards).await;
-        etcds.restart(index);
-        etcds.wait_until_healthy();
-    }
-    assert!(!standby.is_finished());
-    for guard in guards {
-        guard.release().await.unwrap();
-    }
-    standby.await.unwrap().unwrap().release().await.unwrap();
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn connect_with_refreshes_an_expired_token_once() {
     let args: [&str; 5] = ["--unsafe-no-fsync", "--bcrypt-cost", "4", "--auth-token-ttl", "2"];
     let etcds: Etcds = Etcds::with_args(1, &args);

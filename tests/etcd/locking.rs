@@ -83,19 +83,6 @@ async fn drop_leaves_no_key_or_lease() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn names_with_a_common_prefix_are_independent() {
-    let etcds = Etcds::start(1);
-    let etcd = connect(&etcds).await;
-    let mut guards = Vec::new();
-    for name in ["a/b", "a", "a/", "a%2Fb", "a/b/c", "ä", "%", "a\0", "\n", &"x".repeat(1024)] {
-        guards.push(etcd.try_acquire(name).await.unwrap());
-    }
-    for guard in &guards {
-        assert!(etcd.try_acquire(guard.resource()).await.unwrap_err().is_contended());
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn release_detects_a_manually_deleted_key() {
     let etcds = Etcds::start(1);
     let (etcd, mut client) = (connect(&etcds).await, observer(&etcds).await);

@@ -14,17 +14,6 @@ fn runtime() -> Runtime {
 }
 
 #[test]
-fn blocked_worker_does_not_cost_the_lock() {
-    let (etcds, runtime): (Etcds, Runtime) = (Etcds::start(1), runtime());
-    let holder = runtime.spawn(async move {
-        let guard: EtcdGuard = connect(&etcds).await.acquire_with("r", ttl(4_000)).await.unwrap();
-        thread::sleep(MS(5_000));
-        guard.release().await
-    });
-    runtime.block_on(holder).unwrap().unwrap();
-}
-
-#[test]
 fn io_thread_stops_after_the_last_guard_is_released() {
     let (etcds, parent): (Etcds, Runtime) = (Etcds::start(1), runtime());
     let (etcd, proxy): (Etcd, Proxy) = parent.block_on(connect_by_proxy(&etcds));

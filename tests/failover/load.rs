@@ -15,7 +15,7 @@ use tokio::{
 use crate::client::{LIMIT, POLL};
 
 const TASKS_PER_CLIENT: usize = 2;
-const HOLD: Duration = Duration::from_millis(20);
+const HOLD: Duration = Duration::from_millis(40);
 /// How long a grant from the previous master may take to reach its worker.
 const IN_FLIGHT: Duration = Duration::from_secs(1);
 
@@ -104,7 +104,8 @@ impl Load {
         let matches = |grant: &&Grant| {
             grant.client == client && (grant.requested > since || grant.granted > since + IN_FLIGHT)
         };
-        history.grants.iter().find(matches).map(|grant| grant.granted)
+        let start: usize = history.grants.partition_point(|grant| grant.granted < since);
+        history.grants[start..].iter().find(matches).map(|grant| grant.granted)
     }
 }
 

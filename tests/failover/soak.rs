@@ -156,7 +156,11 @@ async fn survives<D: Deployment>(kind: &str, deployment: &D, events: &[Event<D>]
         // The old master's return or a SENTINEL RESET could interrupt the clients again.
         let settled: Instant = Instant::now();
         let recovery: Duration = recovery.max(load.all_acquire_after(settled).await - settled);
-        println!("{kind} {}/{count}, {name}: all clients recovered in {recovery:.2?}", index + 1);
+        println!(
+            "{kind} {}/{count}, {name}: all clients recovered in {recovery:.2?}, the peers agreed after {:.2?}",
+            index + 1,
+            change.agreed - change.reachable
+        );
         worst = worst.max((recovery, name));
     }
     println!("{kind}: worst recovery in {count} events: {:.2?} ({})", worst.0, worst.1);

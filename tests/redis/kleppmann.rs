@@ -154,7 +154,6 @@ async fn tokens_increase_despite_diverged_counters() {
     let fleet = Fleet::start(3);
     for (server, counter) in fleet.iter().zip(["10", "5", "5"]) {
         server.set_raw("counter", counter, None);
-        server.set_raw("quorumlock:fence:r", counter, None);
     }
     let grants = |places: [usize; 2]| {
         places.map(|place| fleet[place].command(&["INCR", "counter"]).into_int()).into_iter().max()
@@ -163,10 +162,16 @@ async fn tokens_increase_despite_diverged_counters() {
 
     let servers: Vec<&Server> = fleet.iter().collect();
     let ([one, two], _proxies) = partitioned_clients(&servers, [&[2], &[0]]).await;
+    // Above the token floor, which would otherwise override the counters.
+    let base: u64 = 1 << 52;
+    for (server, counter) in fleet.iter().zip([10, 5, 5]) {
+        server.set_raw("quorumlock:max", &(base + 64).to_string(), None);
+        server.set_raw("quorumlock:fence:r", &(base + counter).to_string(), None);
+    }
     // Retries on a loaded machine can skip tokens, so exact values are not checked.
     let first = one.acquire_fenced("r").await.unwrap();
     let newest = first.token();
-    assert!(newest.get() >= 11, "{newest}");
+    assert!(newest.get() >= base + 11, "{newest}");
     first.release().await.unwrap();
     let second = two.acquire_fenced("r").await.unwrap();
     assert!(second.token() > newest, "{} after {newest}", second.token());

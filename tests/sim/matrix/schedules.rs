@@ -94,7 +94,9 @@ async fn paused_holder(scene: &mut Scene, with_fault: bool) {
 
 async fn counters_out_of_step(scene: &mut Scene, with_fault: bool) {
     for node in 0..scene.cluster.len() {
-        let counter = if with_fault && node == 0 { "10" } else { "5" };
+        // Above the token floor, which would otherwise override the counters.
+        let counter = if with_fault && node == 0 { "4000000000000010" } else { "4000000000000005" };
+        scene.cluster.set_key(node, "quorumlock:max", Some("4000000000000064"), None);
         scene.cluster.set_key(node, "quorumlock:fence:r", Some(counter), None);
     }
     scene.partition().await;

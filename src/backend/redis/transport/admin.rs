@@ -38,8 +38,11 @@ impl RedisNode {
 
     async fn check(&self, keys: &FleetKeys) -> Result<Diagnosis, NodeFailure> {
         let (commands, _link) = self.admin_connection().await?;
+        let sent_ms: u64 = Clock::System.unix_ms();
         let info: String = commands.send("INFO", &[]).await?.into_string().unwrap_or_default();
-        let unix_ms: u64 = Clock::System.unix_ms();
+        // The server read its clock at some point during the round trip, so take the closest one.
+        let server_ms: u64 = Facts::parse(&info, None).unix_ms.unwrap_or(0);
+        let unix_ms: u64 = server_ms.max(sent_ms).min(Clock::System.unix_ms());
         let script: [&str; 3] = [include_str!("lua/permissions.lua"), "1", keys.marker.as_str()];
         let missing: String = match commands.send("EVAL", &script).await {
             Err(failure) if failure.is_forbidden_key() => format!("~{}*", keys.prefix.as_str()),

@@ -101,7 +101,7 @@
 //!
 //! | Task | API |
 //! |---|---|
-//! | Run a job on one replica, once or periodically | [`Locker::once`], [`Locker::once_per`] |
+//! | Run a job on one replica, on a schedule or once | [`Locker::schedule`], [`Locker::once`] |
 //! | Elect a leader | [`Locker::lead`] |
 //! | Limit concurrency with a semaphore | [`Locker::permit`] |
 //! | Acquire multiple locks without deadlock | [`Locker::acquire_all`] |
@@ -130,6 +130,7 @@
 //! | `etcd` | The etcd backend; requires `protoc` to build |
 //! | `postgres` | `fenced::postgres`, which checks fencing tokens in PostgreSQL transactions |
 //! | `serde` | Serialization of [`FencingToken`] as a number |
+//! | `cron` | `Schedule::cron`, for cron expressions with time zones |
 //! | `metrics` | Wait times, hold times, lost locks and node states, through the `metrics` crate |
 //! | `cli` | The `quorumlock` command-line tool |
 //! | `sim` | Simulated Redis servers in virtual time (`sim`), and Martin Kleppmann's critique of Redlock as runnable scenarios (`kleppmann`) |
@@ -162,7 +163,7 @@ pub mod kleppmann;
 #[doc = include_str!("../README.md")]
 struct Readme;
 
-#[cfg(all(doctest, feature = "postgres", feature = "sim"))]
+#[cfg(all(doctest, feature = "cron", feature = "postgres", feature = "sim"))]
 #[doc = include_str!("../docs/guide.md")]
 struct Guide;
 
@@ -171,6 +172,9 @@ pub use fred;
 #[cfg(feature = "etcd")]
 #[cfg_attr(docsrs, doc(cfg(feature = "etcd")))]
 pub use crate::client::etcd;
+#[cfg(feature = "cron")]
+#[cfg_attr(docsrs, doc(cfg(feature = "cron")))]
+pub use crate::types::cron::ScheduleError;
 #[cfg(feature = "rustls")]
 #[cfg_attr(docsrs, doc(cfg(feature = "rustls")))]
 pub use crate::types::tls::TlsOptions;
@@ -205,6 +209,7 @@ pub use crate::{
         options::{LockOptions, OptionsError},
         owner_id::OwnerId,
         report::{Drained, NodeOutcome, NodeReport, NodeReports},
+        schedule::Schedule,
         validity::ClockDrift,
     },
 };

@@ -36,10 +36,67 @@ pub(crate) struct Grant {
     pub(crate) was_raised: bool,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RecordKind {
     Lock,
     Completion,
+    /// Marks the first attempt of a `once_per` period.
+    FirstAttempt,
+    /// The latest occurrence of a scheduled job that was started or skipped.
+    History,
+}
+
+impl RecordKind {
+    /// The part of a stored key that follows the prefix.
+    pub(crate) fn namespace(self) -> &'static str {
+        match self {
+            Self::Lock => "lock",
+            Self::Completion => "done",
+            Self::FirstAttempt => "started",
+            Self::History => "job",
+        }
+    }
+}
+
+/// A stored job record. Newer records compare greater.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Record {
+    /// The time in the record's value, if any.
+    pub(crate) unix_ms: Option<u64>,
+    pub(crate) remaining: Duration,
+}
+
+impl Record {
+    /// Parses `<writer>[ <unix_ms>]`.
+    pub(crate) fn parse(value: &str, remaining: Duration) -> Self {
+        Self { unix_ms: value.split_once(' ').and_then(|(_, time)| time.parse().ok()), remaining }
+    }
+}
+
+/// A job record to write.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum NewRecord {
+    /// `elapsed` is the time since the job's first attempt.
+    Completion {
+        retention: Retention,
+        elapsed: Duration,
+    },
+    FirstAttempt {
+        ttl: Duration,
+    },
+    History {
+        unix_ms: u64,
+    },
+}
+
+impl NewRecord {
+    pub(crate) fn kind(self) -> RecordKind {
+        match self {
+            Self::Completion { .. } => RecordKind::Completion,
+            Self::FirstAttempt { .. } => RecordKind::FirstAttempt,
+            Self::History { .. } => RecordKind::History,
+        }
+    }
 }
 
 pub(crate) trait Backend: Send + Sync {
@@ -63,6 +120,11 @@ pub(crate) trait Backend: Send + Sync {
     /// Rejects a retention that the store cannot represent.
     fn check_retention(&self, retention: Retention) -> Result<(), OptionsError> {
         retention.check()
+    }
+
+    /// The servers' wall-clock time in milliseconds, if they report one.
+    fn unix_ms(&self) -> Option<u64> {
+        None
     }
 
     fn nodes(&self) -> Vec<&StatusReceiver>;
@@ -105,14 +167,16 @@ pub(crate) trait Lease: Expiring + Send + Sync {
     /// Is idempotent, never blocks, and works outside a runtime.
     fn release_in_background(&self);
 
-    /// Reads a completion record. All clients must use the same lock for one `key`.
-    fn is_completed<'a>(&'a self, key: &'a str) -> Pending<'a, bool>;
-
-    /// Writes the completion record of a job that ran for `elapsed`.
-    fn mark_completed<'a>(
+    /// Reads a job record. All clients must use the same lock for one `key`.
+    ///
+    /// The record cannot be older than `max_age`, so any earlier data loss is irrelevant.
+    fn read<'a>(
         &'a self,
+        kind: RecordKind,
         key: &'a str,
-        retention: Retention,
-        elapsed: Duration,
-    ) -> Pending<'a, (), NodeReports>;
+        max_age: Duration,
+    ) -> Pending<'a, Option<Record>>;
+
+    /// Writes a job record. A failed write can be repeated.
+    fn write<'a>(&'a self, key: &'a str, record: NewRecord) -> Pending<'a, (), NodeReports>;
 }

@@ -1,7 +1,9 @@
 //! Reports to the `metrics` crate. Without the `metrics` feature, every call is a no-op.
 //! `docs/operations.md` describes the metrics.
 
-pub(crate) use recorder::{Held, Waiting, describe, node};
+pub(crate) use recorder::{
+    Held, Waiting, describe, job_ran, job_registered, job_skipped, job_succeeded, node,
+};
 
 /// Why a lock was lost.
 #[derive(Clone, Copy, Debug)]
@@ -16,7 +18,10 @@ pub(crate) enum Reason {
 
 #[cfg(feature = "metrics")]
 mod recorder {
-    use std::sync::atomic::{AtomicU8, Ordering};
+    use std::{
+        sync::atomic::{AtomicU8, Ordering},
+        time::Duration,
+    };
 
     use metrics::{
         Unit, counter, describe_counter, describe_gauge, describe_histogram, gauge, histogram,
@@ -32,6 +37,9 @@ mod recorder {
     const HELD_SECONDS: &str = "quorumlock_held_seconds";
     const LOST: &str = "quorumlock_lost_total";
     const NODE: &str = "quorumlock_node";
+    const JOB_RUNS: &str = "quorumlock_job_runs_total";
+    const JOB_SECONDS: &str = "quorumlock_job_seconds";
+    const JOB_LAST_SUCCESS: &str = "quorumlock_job_last_success_timestamp_seconds";
 
     pub(crate) fn describe() {
         describe_histogram!(ACQUIRE_SECONDS, Unit::Seconds, "Duration of lock acquisitions");
@@ -40,6 +48,38 @@ mod recorder {
         describe_histogram!(HELD_SECONDS, Unit::Seconds, "How long locks were held");
         describe_counter!(LOST, "Locks that were lost");
         describe_gauge!(NODE, "How many clients see the node in this state");
+        describe_counter!(JOB_RUNS, "Attempts and skipped occurrences of scheduled jobs");
+        describe_histogram!(JOB_SECONDS, Unit::Seconds, "Duration of scheduled jobs");
+        describe_gauge!(
+            JOB_LAST_SUCCESS,
+            Unit::Seconds,
+            "Unix time of a job's last success on this replica"
+        );
+    }
+
+    /// The label is `name`, because Prometheus reserves `job` for the scrape target.
+    fn job_runs(name: &str, outcome: &'static str, count: u64) {
+        counter!(JOB_RUNS, "name" => name.to_owned(), "outcome" => outcome).increment(count);
+    }
+
+    /// Starts the counters at zero, so that `increase` detects the first failure.
+    pub(crate) fn job_registered(name: &str) {
+        for outcome in ["succeeded", "unconfirmed", "failed", "lost", "skipped"] {
+            job_runs(name, outcome, 0);
+        }
+    }
+
+    pub(crate) fn job_skipped(name: &str, count: u64) {
+        job_runs(name, "skipped", count);
+    }
+
+    pub(crate) fn job_ran(name: &str, outcome: &'static str, took: Duration) {
+        job_runs(name, outcome, 1);
+        histogram!(JOB_SECONDS, "name" => name.to_owned()).record(took);
+    }
+
+    pub(crate) fn job_succeeded(name: &str, unix_ms: u64) {
+        gauge!(JOB_LAST_SUCCESS, "name" => name.to_owned()).set(Duration::from_millis(unix_ms));
     }
 
     /// Returns the lock name up to the first `:`. Full names would make label cardinality
@@ -156,6 +196,10 @@ mod recorder {
     use crate::types::error::AcquireError;
 
     pub(crate) fn describe() {}
+    pub(crate) fn job_registered(_: &str) {}
+    pub(crate) fn job_skipped(_: &str, _: u64) {}
+    pub(crate) fn job_ran(_: &str, _: &str, _: std::time::Duration) {}
+    pub(crate) fn job_succeeded(_: &str, _: u64) {}
     pub(crate) fn node<T>(_: &str, _: &T, _: &T) {}
 
     pub(crate) struct Waiting;

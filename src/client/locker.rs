@@ -10,6 +10,7 @@ use std::{
 use tracing::Instrument;
 
 use super::{
+    background::Background,
     fenced_guard::FencedGuard,
     guard::{Guard, LockGuard},
 };
@@ -55,6 +56,7 @@ use crate::{
 #[derive(Clone)]
 pub struct Locker {
     pub(super) backend: Arc<dyn Backend>,
+    pub(super) background: Arc<Background>,
     defaults: Arc<Defaults>,
     pub(super) clock: Clock,
     pub(super) random: RandomSource,
@@ -71,8 +73,14 @@ impl Locker {
         environment: Environment,
     ) -> Self {
         metrics::describe();
-        let Environment { clock, random, .. } = environment;
-        Self { backend, defaults: Arc::new(defaults), clock, random }
+        let Environment { spawner, clock, random, .. } = environment;
+        Self {
+            backend,
+            background: Arc::new(Background::new(spawner)),
+            defaults: Arc::new(defaults),
+            clock,
+            random,
+        }
     }
 
     /// Acquires the lock named `resource`, waiting until it is free.
@@ -246,7 +254,7 @@ impl Locker {
     ///
     /// Cancel safe: the shutdown continues in the background.
     pub async fn shutdown(&self) -> Drained {
-        self.backend.shutdown().await
+        self.background.shut_down(&self.backend).await
     }
 }
 

@@ -2,11 +2,14 @@
 
 pub(crate) mod guard;
 pub(crate) mod fenced_guard;
+mod background;
 pub(crate) mod locker;
 pub(crate) mod readiness;
 pub(crate) mod admin;
 pub(crate) mod with_lock;
+mod completion;
 pub(crate) mod once;
+mod scheduler;
 pub(crate) mod election;
 pub(crate) mod multi;
 pub(crate) mod semaphore;

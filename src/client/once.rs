@@ -1,18 +1,30 @@
 //! Jobs that run once across all replicas, guarded by a lock and a completion record.
 
-use std::{pin::pin, time::Duration};
+use std::{mem, pin::pin, sync::Arc, time::Duration};
+
+use tokio::time::sleep;
 
 use super::{
+    completion::{RETRY_DELAY, Unconfirmed},
     guard::{Guard, LockGuard},
     locker::Locker,
     with_lock::while_held,
 };
-use crate::types::{
-    error::{AcquireError, ReleaseError},
-    options::LockOptions,
-    report::{NodeReports, remembered},
-    retention::Retention,
+use crate::{
+    backend::interface::{Lease, NewRecord, RecordKind},
+    runtime::clock::Moment,
+    types::{
+        error::{AcquireError, ReleaseError},
+        options::{LockOptions, LockParams},
+        report::{NodeReports, remembered},
+        retention::Retention,
+    },
 };
+
+/// How often a lock that is contended but has no visible holder is retried.
+const TIE_BREAKS: u32 = 3;
+/// After an outage, a call queues for at most this long before it checks for a running job.
+const MAX_QUEUE_TIME: Duration = Duration::from_secs(2);
 
 /// The outcome of [`Locker::once`] or [`Locker::once_per`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,7 +48,7 @@ pub enum OnceError<T, E> {
     #[error("the operation was cancelled because the lock was lost")]
     Lost,
     /// The job returned an error. The next call retries it.
-    #[error("the job failed: {0}")]
+    #[error("the job failed: {0:#}")]
     Body(E),
     /// The job completed, but its completion record was not confirmed, so it may run again.
     #[error("the job succeeded, but may run again because too few nodes stored its completion record [{}]", remembered(.nodes))]
@@ -68,8 +80,10 @@ impl Locker {
     /// If another caller holds the lock, this returns [`Once::Running`] without waiting for it.
     ///
     /// Completion records survive application restarts. On Redis, they also survive data loss as
-    /// long as one node keeps a copy. If a quarantine prevents a quorum, the call first waits like
-    /// [`wait_until_ready`](Self::wait_until_ready).
+    /// long as one node keeps a copy.
+    ///
+    /// If too few nodes are available, the call retries for the builder's
+    /// [`wait`](crate::LockerBuilder::wait), and for at least the rest of a quarantine.
     ///
     /// # Errors
     ///
@@ -78,7 +92,8 @@ impl Locker {
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe: dropping the future cancels `body` and releases the lock in the background.
+    /// Cancel safe: dropping the future cancels `body` and releases the lock in the background. If
+    /// `body` has already succeeded, its completion record is still written first.
     ///
     /// # Examples
     ///
@@ -115,11 +130,14 @@ impl Locker {
         self.once_as(name, Retention::After(remember), body).await
     }
 
-    /// Runs a periodic job on one replica per `period`.
+    /// Runs a job unless any replica has run it recently, as a cooldown of about one `period`.
     ///
-    /// This does not schedule the job: every replica calls it from its own timer with that period.
+    /// **Prefer [`schedule`](Self::schedule) for periodic jobs.** This method depends on the callers'
+    /// timers: replicas that started at different times run the job too often, and frequent
+    /// redeployments skip periods.
+    ///
     /// It works like [`once`](Self::once), but the completion record expires 90% of a period after
-    /// the job started. This tolerates timer jitter of 10% of the period, and keeps a newly started
+    /// the first attempt. This tolerates timer jitter of 10% of the period, and keeps a newly started
     /// replica from repeating a recent run.
     ///
     /// On etcd, `period` must be at least 5 s.
@@ -165,67 +183,121 @@ impl Locker {
         retention: Retention,
         body: impl AsyncFnOnce(&mut G) -> Result<T, E>,
     ) -> Result<Once<T>, OnceError<T, E>> {
-        self.backend
-            .check_retention(retention)
-            .map_err(|error| OnceError::Acquire(error.into()))?;
-        let Some(mut guard) = self.acquire_unless_held(name).await.map_err(OnceError::Acquire)?
-        else {
-            return Ok(Once::Running);
-        };
-        let result = self.run_unless_completed(&mut guard, name, retention, body).await;
-        match (result, guard.into().release().await) {
-            (Ok(Once::Ran(value)), Err(error)) if error.is_lost() => {
-                Err(OnceError::Release { value, error })
-            }
-            (result, _) => result,
-        }
+        let invalid = |error| OnceError::Acquire(AcquireError::Options(error));
+        self.backend.check_retention(retention).map_err(invalid)?;
+        let deadline: Moment = self.clock.now().plus(self.default_params().map_err(invalid)?.wait);
+        let acquired: Option<G> =
+            self.acquire_unless_held(name, deadline).await.map_err(OnceError::Acquire)?;
+        let Some(mut guard) = acquired else { return Ok(Once::Running) };
+        let lease: Arc<dyn Lease> = guard.borrow().lease();
+        let result: Result<Once<T>, OnceError<T, E>> =
+            match self.is_completed(&*lease, retention, deadline).await {
+                Err(error) => {
+                    Err(OnceError::Acquire(error.context("read the completion record of", name)))
+                }
+                Ok(true) => Ok(Once::AlreadyRan),
+                Ok(false) => {
+                    let (retention, earlier) = first_attempt(&*lease, retention).await;
+                    let began: Moment = self.clock.now();
+                    let ended = while_held(&lease, pin!(body(&mut guard))).await;
+                    match ended {
+                        Some(Ok(value)) => {
+                            let elapsed: Duration =
+                                earlier.saturating_add(self.clock.now().since(began));
+                            return match self
+                                .complete(guard.into(), name.to_owned(), retention, elapsed)
+                                .await
+                            {
+                                Ok(()) => Ok(Once::Ran(value)),
+                                Err(Unconfirmed::Record(nodes)) => {
+                                    Err(OnceError::NotRemembered { value, nodes })
+                                }
+                                Err(Unconfirmed::Ownership(error)) => {
+                                    Err(OnceError::Release { value, error })
+                                }
+                            };
+                        }
+                        Some(Err(error)) => Err(OnceError::Body(error)),
+                        None => Err(OnceError::Lost),
+                    }
+                }
+            };
+        guard.into().release().await.ok();
+        result
     }
 
-    async fn acquire_unless_held<G: Guard>(&self, name: &str) -> Result<Option<G>, AcquireError> {
-        let no_wait: LockOptions = LockOptions::new().wait_timeout(Duration::ZERO);
-        let mut tried: Result<G, AcquireError> = self.acquire_as(name, &no_wait).await;
-        // Check admission after the attempt, which may be the first request to reveal that a node
-        // has lost its data.
-        if tried.as_ref().is_err_and(AcquireError::is_retryable)
-            && self.wait_for_admission().await?
-        {
-            tried = self.acquire_as(name, &no_wait).await;
-        }
-        match tried {
-            Err(error) if error.is_retryable() && self.backend.can_split_votes() => {}
-            Err(error) if error.is_contended() => return Ok(None),
-            acquired => return acquired.map(Some),
-        }
-        if self.backend.holder(name).await.is_ok_and(|holder| holder.is_some()) {
-            return Ok(None);
-        }
-        // Replicas that started together may have split the votes. Queueing breaks the tie.
-        let options: LockOptions =
-            LockOptions::new().wait_timeout(self.default_params()?.node_timeout);
-        match self.acquire_as(name, &options).await {
-            Err(error) if error.is_contended() => Ok(None),
-            acquired => acquired.map(Some),
-        }
-    }
-
-    /// Runs the job under a held lock, unless the completion record `key` exists.
-    async fn run_unless_completed<G: Guard, T, E>(
+    /// Returns `None` if another caller holds the lock. Outages are retried until `deadline`.
+    async fn acquire_unless_held<G: Guard>(
         &self,
-        guard: &mut G,
-        key: &str,
-        retention: Retention,
-        body: impl AsyncFnOnce(&mut G) -> Result<T, E>,
-    ) -> Result<Once<T>, OnceError<T, E>> {
-        let lease = G::borrow(guard).lease();
-        if lease.is_completed(key).await.map_err(OnceError::Acquire)? {
-            return Ok(Once::AlreadyRan);
-        }
-        let began = self.clock.now();
-        let ended = while_held(&lease, pin!(body(guard))).await;
-        let value: T = ended.ok_or(OnceError::Lost)?.map_err(OnceError::Body)?;
-        match lease.mark_completed(key, retention, self.clock.now().since(began)).await {
-            Ok(()) => Ok(Once::Ran(value)),
-            Err(nodes) => Err(OnceError::NotRemembered { value, nodes }),
+        name: &str,
+        deadline: Moment,
+    ) -> Result<Option<G>, AcquireError> {
+        let LockParams { node_timeout, .. } = self.default_params()?;
+        let mut tie_breaks: u32 = if self.backend.can_split_votes() { TIE_BREAKS } else { 0 };
+        let (mut wait, mut is_first): (Duration, bool) = (Duration::ZERO, true);
+        loop {
+            let error: AcquireError =
+                match self.acquire_as(name, &LockOptions::new().wait_timeout(wait)).await {
+                    Err(error) if error.is_retryable() => error,
+                    acquired => return acquired.map(Some),
+                };
+            // Only after an attempt, which may be the first request to reveal a node's data loss.
+            if mem::take(&mut is_first) && self.wait_for_admission().await == Ok(true) {
+                continue;
+            }
+            let left: Duration = deadline.since(self.clock.now());
+            wait = if error.is_contended() {
+                if tie_breaks == 0
+                    || self.backend.holder(name).await.is_ok_and(|holder| holder.is_some())
+                {
+                    return Ok(None);
+                }
+                // Replicas that started together may have split the votes. Queueing breaks the tie.
+                tie_breaks = tie_breaks.saturating_sub(1);
+                node_timeout
+            } else if left.is_zero() && (!wait.is_zero() || tie_breaks == 0) {
+                return Err(error);
+            } else {
+                sleep(RETRY_DELAY).await;
+                left.min(MAX_QUEUE_TIME).max(node_timeout)
+            };
         }
     }
+
+    async fn is_completed(
+        &self,
+        lease: &dyn Lease,
+        retention: Retention,
+        deadline: Moment,
+    ) -> Result<bool, AcquireError> {
+        let max_age: Duration = retention.ttl(Duration::ZERO).unwrap_or_default();
+        loop {
+            match lease.read(RecordKind::Completion, lease.name(), max_age).await {
+                Err(error)
+                    if error.is_retryable()
+                        && !lease.remaining().is_zero()
+                        && self.clock.now() < deadline =>
+                {
+                    sleep(RETRY_DELAY).await;
+                }
+                read => return read.map(|record| record.is_some()),
+            }
+        }
+    }
+}
+
+/// Records the first attempt of a period. Returns the retention to use, and the time since that attempt.
+///
+/// This is best effort: if it fails, the period counts from the current attempt.
+async fn first_attempt(lease: &dyn Lease, retention: Retention) -> (Retention, Duration) {
+    if let (Retention::Period(period), Some(ttl)) = (retention, retention.ttl(Duration::ZERO)) {
+        let first =
+            lease.read(RecordKind::FirstAttempt, lease.name(), Duration::ZERO).await.ok().flatten();
+        // A record from a longer period is replaced.
+        if let Some(elapsed) = first.and_then(|first| ttl.checked_sub(first.remaining)) {
+            return (Retention::Retry(period), elapsed);
+        }
+        lease.write(lease.name(), NewRecord::FirstAttempt { ttl }).await.ok();
+    }
+    (retention, Duration::ZERO)
 }

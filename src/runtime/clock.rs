@@ -73,7 +73,7 @@ impl Clock {
         let since = match self {
             Self::System => SystemTime::now().duration_since(SystemTime::UNIX_EPOCH),
             #[cfg(feature = "sim")]
-            Self::Simulated(clock) => Ok(SIM_EPOCH.saturating_add(clock.since_origin())),
+            Self::Simulated(clock) => Ok(clock.epoch.saturating_add(clock.since_origin())),
         };
         since.map_or(0, |since| u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
     }
@@ -89,13 +89,25 @@ pub(crate) const SIM_EPOCH: Duration = Duration::from_secs(1_800_000_000);
 pub(crate) struct SimClock {
     origin: tokio::time::Instant,
     ppm: i32,
+    /// The wall-clock time at `origin`.
+    epoch: Duration,
 }
 
 #[cfg(feature = "sim")]
 impl SimClock {
     /// Creates a clock that starts at `origin` and runs fast by `ppm` parts per million.
     pub(crate) fn new(origin: tokio::time::Instant, ppm: i32) -> Self {
-        Self { origin, ppm }
+        Self { origin, ppm, epoch: SIM_EPOCH }
+    }
+
+    pub(crate) fn with_wall_offset(self, ms: i64) -> Self {
+        let offset: Duration = Duration::from_millis(ms.unsigned_abs());
+        let epoch = if ms < 0 {
+            SIM_EPOCH.saturating_sub(offset)
+        } else {
+            SIM_EPOCH.saturating_add(offset)
+        };
+        Self { epoch, ..self }
     }
 
     /// Returns the elapsed time, including drift.

@@ -169,11 +169,18 @@ impl SimCluster {
         SimClient {
             id,
             ppm,
+            wall_offset_ms: 0,
             world: self.world.clone(),
             origin: self.origin,
             gate: Gate::default(),
             random: RandomSource::Seeded(Arc::new(Mutex::new(StdRng::seed_from_u64(seed)))),
         }
+    }
+
+    /// Creates a client process whose wall clock is `offset_ms` ahead, or behind if negative.
+    #[must_use]
+    pub fn client_with_wall_clock(&self, offset_ms: i64) -> SimClient {
+        SimClient { wall_offset_ms: offset_ms, ..self.client() }
     }
 
     /// Freezes the node, like `SIGSTOP`. Requests are buffered until [`thaw`](Self::thaw) is
@@ -348,6 +355,7 @@ impl SimCluster {
 pub struct SimClient {
     id: usize,
     ppm: i32,
+    wall_offset_ms: i64,
     world: World,
     origin: Instant,
     gate: Gate,
@@ -424,7 +432,9 @@ impl SimClient {
     pub(crate) fn environment(&self, runtime: Handle) -> Environment {
         Environment {
             spawner: Spawner::gated(runtime, self.gate.clone()),
-            clock: Clock::Simulated(SimClock::new(self.origin, self.ppm)),
+            clock: Clock::Simulated(
+                SimClock::new(self.origin, self.ppm).with_wall_offset(self.wall_offset_ms),
+            ),
             random: self.random.clone(),
             identity: UNNAMED.to_owned(),
         }

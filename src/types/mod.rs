@@ -18,3 +18,6 @@ pub(crate) mod error;
 pub(crate) mod retention;
 pub(crate) mod holder;
 pub(crate) mod diagnosis;
+#[cfg(feature = "cron")]
+pub(crate) mod cron;
+pub(crate) mod schedule;

@@ -145,7 +145,7 @@ impl NodeFailure {
             || matches!(self, Self::Rejected { message } if is_migration(message))
     }
 
-    fn is_rejection(&self, beginning: &str) -> bool {
+    pub(crate) fn is_rejection(&self, beginning: &str) -> bool {
         matches!(self, Self::Rejected { message } if message.starts_with(beginning))
     }
 }

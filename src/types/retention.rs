@@ -13,6 +13,8 @@ pub(crate) enum Retention {
     After(Duration),
     /// For nine tenths of this period, from the start of the job.
     Period(Duration),
+    /// Like `Period`, after a failed attempt: for at least a tenth of the period, but never past its end.
+    Retry(Duration),
 }
 
 impl Retention {
@@ -28,9 +30,27 @@ impl Retention {
             Self::Period(period) => {
                 period.saturating_sub(period.checked_div(10)?).saturating_sub(elapsed)
             }
+            Self::Retry(period) => {
+                let (tenth, rest) = (period.checked_div(10)?, period.saturating_sub(elapsed));
+                rest.saturating_sub(tenth).max(tenth).min(rest)
+            }
         };
         (ttl >= Duration::from_millis(1)).then_some(ttl.min(MAX_RETENTION))
     }
+}
+
+/// Separates a scheduled job's name from the time of an occurrence.
+const OCCURRENCE: &str = "@occurrence:";
+
+/// Returns the completion key of one occurrence of a scheduled job.
+pub(crate) fn occurrence_key(job: &str, unix_ms: u64) -> String {
+    format!("{job}{OCCURRENCE}{unix_ms}")
+}
+
+/// Returns the name of the lock that guards a completion key.
+pub(crate) fn lock_of(key: &str) -> &str {
+    let parts = key.rsplit_once(OCCURRENCE).filter(|(_, time)| time.parse::<u64>().is_ok());
+    parts.map_or(key, |(job, _)| job)
 }
 
 #[cfg(test)]
@@ -39,6 +59,16 @@ mod tests {
         Retention::{After, Period},
         *,
     };
+
+    #[test]
+    fn retry_is_kept_for_a_tenth_but_never_past_the_period() {
+        let ttl = |elapsed: u64| {
+            Retention::Retry(Duration::from_secs(100)).ttl(Duration::from_secs(elapsed))
+        };
+        let seconds: [Option<u64>; 4] =
+            [12, 85, 96, 100].map(|elapsed| Some(ttl(elapsed)?.as_secs()));
+        assert_eq!(seconds, [Some(78), Some(10), Some(4), None]);
+    }
 
     #[test]
     fn only_a_period_counts_from_the_start_of_the_job() {

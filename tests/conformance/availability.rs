@@ -1,9 +1,16 @@
 //! Healthy holders keep their locks through routine events, and clients recover from outages.
 
-use std::{thread, time::Duration};
+use std::{
+    env, thread,
+    time::{Duration, SystemTime},
+};
 
-use quorumlock::{AcquireError, Diagnosis, FencedGuard, LockGuard, Locker};
-use tokio::{task::JoinSet, time::sleep};
+use quorumlock::{AcquireError, Diagnosis, FencedGuard, LockGuard, Locker, Schedule};
+use tokio::{
+    sync::mpsc,
+    task::{JoinHandle, JoinSet},
+    time::sleep,
+};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -17,6 +24,7 @@ use crate::{
 
 pub(crate) const CASES: &[Case] = cases![
     lock_survives_a_one_second_stall,
+    scheduled_job_survives_stalls_and_redeployments,
     lock_survives_a_blocked_worker,
     clients_recover_after_an_outage,
     holder_and_waiters_survive_maintenance,
@@ -118,4 +126,32 @@ async fn holder_and_waiters_survive_maintenance(cx: &Context) {
     assert!(waiters.try_join_next().is_none(), "a waiter stopped waiting");
     guard.release().await.unwrap();
     waiters.join_all().await;
+}
+
+/// `OCCURRENCES=n` makes the run longer and adds rolling restarts.
+async fn scheduled_job_survives_stalls_and_redeployments(cx: &Context) {
+    let count: usize = env::var("OCCURRENCES").map_or(1, |count| count.parse().unwrap());
+    let (sender, mut starts) = mpsc::unbounded_channel::<SystemTime>();
+    let deploy = async || -> JoinHandle<_> {
+        let (locker, sender) = (cx.builder().connect().await.unwrap(), sender.clone());
+        tokio::spawn(async move {
+            locker.schedule("job", Schedule::every(TTL), async |_, at| sender.send(at)).await
+        })
+    };
+    let mut replicas: Vec<JoinHandle<_>> = vec![deploy().await, deploy().await, deploy().await];
+    let mut expected: SystemTime = starts.recv().await.unwrap();
+    for index in 1..=count {
+        // Coincides with writing the completion record.
+        cx.apply_to_all(Action::Freeze);
+        sleep(SECOND).await;
+        cx.apply_to_all(Action::Thaw);
+        replicas.remove(0).abort();
+        replicas.push(deploy().await);
+        if index % 3 == 0 && cx.store.nodes() > 1 {
+            cx.store.maintain(index / 3 % cx.store.nodes());
+        }
+        expected += TTL;
+        assert_eq!(starts.recv().await, Some(expected));
+    }
+    replicas.iter().for_each(JoinHandle::abort);
 }

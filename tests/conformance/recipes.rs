@@ -1,10 +1,16 @@
 //! The recipes that the client builds on top of locks.
 
-use std::{cell::Cell, future::pending, ops::ControlFlow, pin::pin, time::Duration};
+use std::{
+    cell::{Cell, RefCell},
+    future::pending,
+    ops::ControlFlow,
+    pin::pin,
+    time::{Duration, SystemTime},
+};
 
 use futures::future::join_all;
 use quorumlock::{
-    FencedGuard, FencingToken, Holder, LockGuard, LockOptions, Locker, Once, OnceError,
+    FencedGuard, FencingToken, Holder, LockGuard, LockOptions, Locker, Once, OnceError, Schedule,
     WithLockError,
 };
 use tokio::time::{Instant, sleep};
@@ -24,6 +30,7 @@ pub(crate) const CASES: &[Case] = cases![
     once_records_nothing_after_a_loss,
     once_runs_again_after_its_record_expires,
     once_per_runs_again_in_the_next_period,
+    scheduled_occurrences_run_once_despite_a_failure,
     leaders_take_turns,
     deposed_leader_campaigns_again,
     permits_are_limited,
@@ -179,4 +186,20 @@ async fn calls_work_inside_a_spawned_task(cx: &Context) {
         locker.shutdown().await;
     });
     task.await.unwrap();
+}
+
+async fn scheduled_occurrences_run_once_despite_a_failure(cx: &Context) {
+    let (a, b) = cx.pair().await;
+    let starts: RefCell<Vec<SystemTime>> = RefCell::default();
+    let job = async |_: &FencedGuard, at: SystemTime| {
+        starts.borrow_mut().push(at);
+        if starts.borrow().len() == 1 { Err("first attempt") } else { Ok(()) }
+    };
+    tokio::select! {
+        result = a.schedule("job", Schedule::every(TTL), job) => panic!("{result:?}"),
+        result = b.schedule("job", Schedule::every(TTL), job) => panic!("{result:?}"),
+        () = eventually("three starts", async || starts.borrow().len() >= 3) => {}
+    }
+    let first: SystemTime = starts.borrow()[0];
+    assert_eq!(starts.take(), [first, first, first + TTL]);
 }

@@ -60,27 +60,34 @@ async fn job_that_lost_its_lock_leaves_no_completion_record() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn periodic_job_runs_once_per_period() {
-    let etcds = Etcds::start(1);
-    let period = Duration::from_secs(5);
-    let replicas = [connect(&etcds).await, connect(&etcds).await, connect(&etcds).await];
-    let mut runs = Vec::new();
-    for replica in replicas {
-        runs.push(tokio::spawn(async move {
-            let (mut timer, mut ran) = (tokio::time::interval(period), 0);
-            for _ in 0..3 {
-                timer.tick().await;
-                let done = replica.once_per("r", period, async |_| Ok::<_, ()>(())).await.unwrap();
-                ran += u32::from(done == Once::Ran(()));
-            }
-            ran
-        }));
-    }
-    let mut ran = 0;
-    for run in runs {
-        ran += run.await.unwrap();
-    }
-    assert_eq!(ran, 3);
+async fn periodic_record_ends_at_its_deadline_even_if_its_lease_is_renewed() {
+    const DONE: &str = "quorumlock/done/r";
+    let etcds: Etcds = Etcds::start(1);
+    let (etcd, mut client) = (connect(&etcds).await, observer(&etcds).await);
+    let run = async || etcd.once_per("r", MS(5_000), async |_| Ok::<(), ()>(())).await;
+    assert_eq!(run().await, Ok(Once::Ran(())));
+    assert_eq!(keys(&mut client).await, [DONE]);
+    // Removes the lease, as if leader elections kept restarting it.
+    let value: Vec<u8> = client.get(DONE, None).await.unwrap().kvs()[0].value().to_vec();
+    client.put(DONE, value, None).await.unwrap();
+    sleep(MS(4_600)).await;
+    assert_eq!(run().await, Ok(Once::Ran(())));
+    client.put(DONE, "client-without-deadline", None).await.unwrap();
+    assert_eq!(run().await, Ok(Once::AlreadyRan));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn job_does_not_start_if_the_ownership_check_fails() {
+    let etcds: Etcds = Etcds::start(1);
+    let ((etcd, proxy), mut client) = (connect_by_proxy(&etcds).await, observer(&etcds).await);
+    // Leaves time to delete the key between the grant and the read of the record.
+    proxy.delay(MS(300));
+    let delete = async {
+        wait_for_keys(&mut client, 1).await;
+        delete_key(&mut client).await;
+    };
+    let (result, ()) = tokio::join!(etcd.once("r", HOUR, async |_| Ok::<(), ()>(())), delete);
+    assert!(matches!(result, Err(OnceError::Acquire(_))), "{result:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use quorumlock::{Once, OnceError, Redlock};
 
-use crate::support::{Fleet, aftermath::all_vote, eventually};
+use crate::{
+    support::{Fleet, Proxy, aftermath::all_vote, eventually},
+    warnings::Warnings,
+};
 
 const SOON: Duration = Duration::from_secs(10);
 const HOUR: Duration = Duration::from_secs(3600);
@@ -39,4 +42,41 @@ async fn frozen_node_receives_the_completion_record() {
         server.del(DONE);
     }
     assert_eq!(once(&b).await, Ok(Once::Ran(7)), "a manual reset lets the job run again");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn job_runs_over_a_110_ms_round_trip() {
+    let fleet: Fleet = Fleet::start(1);
+    let proxy: Proxy = Proxy::start(fleet[0].port());
+    let locker: Redlock =
+        Redlock::builder().new_fleet().urls(&proxy.url()).connect().await.unwrap();
+    proxy.delay(Duration::from_millis(55));
+    assert_eq!(
+        [once(&locker).await, once(&locker).await],
+        [Ok(Once::Ran(7)), Ok(Once::AlreadyRan)]
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn record_is_copied_to_restarted_nodes_or_one_warning_names_the_permission() {
+    let warnings: Warnings = Warnings::default();
+    let _subscriber = tracing::subscriber::set_default(warnings.clone());
+    let fleet: Fleet = Fleet::start(3);
+    let builder = Redlock::builder().new_fleet().nodes(fleet.urls()).ttl(Duration::from_secs(1));
+    let locker: Redlock = builder.connect().await.unwrap();
+    assert_eq!(once(&locker).await, Ok(Once::Ran(7)));
+    for server in &fleet {
+        server.kill();
+        server.restart();
+        eventually("the copy", SOON, || server.exists(DONE));
+    }
+    fleet[0].command(&["ACL", "SETUSER", "default", "-scan"]);
+    for _ in 0..2 {
+        fleet[1].kill();
+        fleet[1].restart();
+        eventually("the readmission", SOON, || fleet[1].calls("scan") > 0 && all_vote(&locker));
+    }
+    let count = || warnings.told().iter().filter(|text| text.contains("+scan")).count();
+    eventually("the warning", SOON, || count() > 0);
+    assert_eq!(count(), 1);
 }

@@ -50,6 +50,12 @@ fn an_exporter_has_every_metric_of_the_dashboard() {
     ] {
         assert!(text.lines().any(|had| had == line), "{line}:\n{text}");
     }
+    for outcome in ["succeeded", "skipped"] {
+        let series: String =
+            format!("quorumlock_job_runs_total{{name=\"jobs:billing\",outcome=\"{outcome}\"}} ");
+        let count: Option<&str> = text.lines().find_map(|line| line.strip_prefix(&series));
+        assert!(count.is_some_and(|count| count != "0"), "{series}:\n{text}");
+    }
     assert!(!text.contains("forty-two") && !text.contains("nightly"), "whole names:\n{text}");
 }
 
@@ -64,6 +70,16 @@ async fn hold_and_lose() -> LockGuard {
         server.command(&["DEL", "quorumlock:lock:nightly"]);
     }
     lost.lost().await;
+    let (sender, mut runs) = tokio::sync::mpsc::unbounded_channel::<()>();
+    let schedule = quorumlock::Schedule::every(Duration::from_millis(100));
+    let slow_job = redlock.schedule("jobs:billing", schedule, async |_, _| {
+        tokio::time::sleep(Duration::from_millis(250)).await;
+        sender.send(())
+    });
+    tokio::select! {
+        result = slow_job => panic!("{result:?}"),
+        _ = async { (runs.recv().await, runs.recv().await) } => {}
+    }
     held
 }
 

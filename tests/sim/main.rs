@@ -42,6 +42,8 @@ mod late_renewals;
 mod confirmation;
 mod quarantine;
 mod jobs;
+mod job_faults;
+mod scheduler;
 mod messages;
 mod leading;
 mod several;

@@ -102,7 +102,7 @@ impl Session {
     }
 
     pub(super) async fn delete_completion(&self, key: &str) -> Result<bool, NodeReports> {
-        let read: TxnOp = TxnOp::get(self.keys.completion(key), None);
+        let read: TxnOp = TxnOp::get(self.keys.record(RecordKind::Completion, key), None);
         let Some(record) = self.read_keys(read).await?.pop() else { return Ok(false) };
         self.delete(&record).await.map(|_| true)
     }

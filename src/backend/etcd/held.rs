@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
-use etcd_client::{PutOptions, TxnOp, TxnResponse};
+use etcd_client::TxnOp;
+use futures::TryFutureExt;
 
 use super::{
     lease::Lease,
-    members::{Class, HEDGE_DELAY, RETRY_TIMEOUT, Response, unavailable},
-    queue::{Claim, found},
-    rounding::record_ttl,
-    session::Session,
+    members::{Class, HEDGE_DELAY, unavailable},
+    queue::Claim,
+    records,
 };
 use crate::{
     backend::{
-        interface::{self, Pending},
+        interface::{self, NewRecord, Pending, Record, RecordKind},
         loss::{Expiring, LossSignal},
         metrics::Reason,
     },
@@ -23,7 +23,6 @@ use crate::{
         options::{LockParams, OptionsError},
         owner_id::OwnerId,
         report::NodeReports,
-        retention::Retention,
     },
 };
 
@@ -103,40 +102,20 @@ impl interface::Lease for HeldLock {
         self.claim.lease.revoke_in_background();
     }
 
-    fn is_completed<'a>(&'a self, key: &'a str) -> Pending<'a, bool> {
-        Box::pin(self.claim.session.while_open(async move {
-            let read: TxnOp = TxnOp::get(self.claim.session.keys.completion(key), None);
-            let read = self.claim.if_present(Class::Release, RETRY_TIMEOUT, read);
-            let reply: TxnResponse = read.await.map_err(unavailable)?.value;
-            // The record was not read, so the job must not start.
-            if !reply.succeeded() {
-                self.claim.lease.lose(Reason::Gone);
-            }
-            Ok(found(&reply).next().is_some())
-        }))
+    fn read<'a>(
+        &'a self,
+        kind: RecordKind,
+        key: &'a str,
+        _: Duration,
+    ) -> Pending<'a, Option<Record>> {
+        Box::pin(
+            self.claim
+                .session
+                .while_open(records::read(&self.claim, kind, key).map_err(unavailable)),
+        )
     }
 
-    fn mark_completed<'a>(
-        &'a self,
-        key: &'a str,
-        retention: Retention,
-        elapsed: Duration,
-    ) -> Pending<'a, (), NodeReports> {
-        Box::pin(async move {
-            let Some(ttl) = record_ttl(retention, elapsed) else { return Ok(()) };
-            let Session { leases, keys, identity, .. } = &*self.claim.session;
-            let params: LockParams =
-                LockParams { ttl, renew_every: None, ..self.claim.lease.params };
-            let lease: Lease = Lease::grant(leases, params, Class::Release, RETRY_TIMEOUT).await?;
-            let options: PutOptions = PutOptions::new().with_lease(lease.id);
-            let put: TxnOp = TxnOp::put(keys.completion(key), &**identity, Some(options));
-            let written: Response<TxnResponse> =
-                self.claim.if_present(Class::Release, RETRY_TIMEOUT, put).await?;
-            if !written.value.succeeded() {
-                return Err(written.report(Answer::Missing));
-            }
-            lease.detach();
-            Ok(())
-        })
+    fn write<'a>(&'a self, key: &'a str, record: NewRecord) -> Pending<'a, (), NodeReports> {
+        Box::pin(records::write(&self.claim, key, record))
     }
 }

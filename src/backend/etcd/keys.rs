@@ -9,10 +9,7 @@ pub(super) struct Keys {
 impl Keys {
     /// The common prefix of all keys of this kind.
     pub(super) fn directory(&self, kind: RecordKind) -> String {
-        match kind {
-            RecordKind::Lock => format!("{}lock/", self.prefix),
-            RecordKind::Completion => format!("{}done/", self.prefix),
-        }
+        format!("{}{}/", self.prefix, kind.namespace())
     }
 
     /// The prefix of a lock's queue. Slashes are escaped so that the queue of `a` does not contain that of `a/b`.
@@ -21,8 +18,8 @@ impl Keys {
         format!("{}{escaped}/", self.directory(RecordKind::Lock))
     }
 
-    pub(super) fn completion(&self, key: &str) -> String {
-        format!("{}{key}", self.directory(RecordKind::Completion))
+    pub(super) fn record(&self, kind: RecordKind, key: &str) -> String {
+        format!("{}{key}", self.directory(kind))
     }
 
     /// Extracts the lock name or completion key from a stored key.
@@ -30,7 +27,9 @@ impl Keys {
         let rest: &str = key.strip_prefix(&self.directory(kind))?;
         Some(match kind {
             RecordKind::Lock => rest.split_once('/')?.0.replace("%2F", "/").replace("%25", "%"),
-            RecordKind::Completion => rest.to_owned(),
+            RecordKind::Completion | RecordKind::FirstAttempt | RecordKind::History => {
+                rest.to_owned()
+            }
         })
     }
 }

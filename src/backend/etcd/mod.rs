@@ -11,6 +11,7 @@ mod renewal;
 mod session;
 mod queue;
 mod rounding;
+mod records;
 mod held;
 mod admin;
 pub(crate) mod store;

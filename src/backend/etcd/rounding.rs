@@ -11,7 +11,7 @@ const MIN_LEASE_TTL: Duration = Duration::from_secs(2);
 /// etcd removes expired keys up to a second late.
 const MIN_PERIOD: Duration = Duration::from_secs(5);
 
-fn round_up(duration: Duration) -> Duration {
+pub(super) fn round_up(duration: Duration) -> Duration {
     Duration::from_secs(duration.as_secs().saturating_add(u64::from(duration.subsec_nanos() > 0)))
 }
 
@@ -25,7 +25,7 @@ pub(super) fn check_retention(retention: Retention) -> Result<(), OptionsError> 
         Retention::Period(period) if period < MIN_PERIOD => {
             Err(OptionsError::TooShort { name: "period", least: MIN_PERIOD })
         }
-        Retention::Period(_) => Ok(()),
+        Retention::Period(_) | Retention::Retry(_) => Ok(()),
     }
 }
 
@@ -34,5 +34,7 @@ pub(super) fn record_ttl(retention: Retention, elapsed: Duration) -> Option<Dura
     match retention {
         Retention::After(ttl) => Retention::After(round_up(ttl)).ttl(elapsed),
         Retention::Period(_) => retention.ttl(elapsed).filter(|ttl| *ttl >= MIN_LEASE_TTL),
+        // The deadline in the value ends the record, so the lease may be slightly longer.
+        Retention::Retry(_) => retention.ttl(elapsed).map(round_up),
     }
 }

@@ -6,4 +6,5 @@ pub(crate) mod admission;
 pub(crate) mod driver;
 pub(crate) mod quorum;
 pub(crate) mod connect;
+mod restore;
 pub(crate) mod store;

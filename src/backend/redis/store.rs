@@ -23,11 +23,12 @@ use super::{
         lease::Lease,
         renewal::Watchdog,
     },
+    restore::Restorer,
 };
 use crate::{
     backend::{
         interface::{Backend, Grant, Pending, RecordKind},
-        status::StatusReceiver,
+        status::{NodeEvents, StatusReceiver},
     },
     runtime::spawn::Environment,
     types::{
@@ -64,7 +65,7 @@ impl RedisBackend {
         defaults: LockParams,
         max_in_flight: usize,
         environment: &Environment,
-    ) -> Self {
+    ) -> Arc<Self> {
         let Environment { spawner, clock, random, .. } = environment;
         let LockParams { ttl, node_timeout, drift, .. } = defaults;
         let needs_persistence: bool = nodes.len() == 1 && !fleet.is_existing;
@@ -82,7 +83,7 @@ impl RedisBackend {
         tasks.push(spawner.spawn(renewals));
         let quorum =
             Quorum::new(drivers, *clock, random.clone(), registry, legacy_yield, max_in_flight);
-        Self {
+        let backend: Arc<Self> = Arc::new(Self {
             quorum: Arc::new(quorum),
             admins: nodes.into_iter().map(|node| -> Arc<dyn Admin> { node }).collect(),
             watchdog,
@@ -90,7 +91,19 @@ impl RedisBackend {
             last_params: Mutex::new(Arc::new(defaults)),
             node_timeout,
             needs_persistence,
+        });
+        if backend.admins.len() > 1 {
+            let restorer: Restorer = Restorer {
+                backend: Arc::<Self>::downgrade(&backend),
+                nodes: backend.admins.clone(),
+                keys: backend.quorum.registry.keys().clone(),
+                params: defaults,
+                random: random.clone(),
+            };
+            let task = spawner.spawn(restorer.run(NodeEvents::new(backend.nodes().into_iter())));
+            backend.tasks.lock().unwrap_or_else(PoisonError::into_inner).push(task);
         }
+        backend
     }
 
     fn hold(&self, granted: Granted, params: &LockParams, resource: Resource) -> Grant {
@@ -145,6 +158,10 @@ impl Backend for RedisBackend {
     fn holder<'a>(&'a self, name: &'a str) -> Pending<'a, Option<Holder>> {
         let key: Key = self.key(RecordKind::Lock, name);
         Box::pin(async move { holder(&self.quorum, &key, self.node_timeout).await })
+    }
+
+    fn unix_ms(&self) -> Option<u64> {
+        Some(self.quorum.registry.server_unix_ms())
     }
 
     fn nodes(&self) -> Vec<&StatusReceiver> {

@@ -1,6 +1,6 @@
 //! Validates the options, starts the client's tasks and connects.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use tokio::runtime::Handle;
 
@@ -152,7 +152,7 @@ impl LockerBuilder {
             makes_wait: self.quarantine_enabled,
         };
         let backend = RedisBackend::start(nodes, fleet, params, self.max_in_flight, &environment);
-        Locker::new(Arc::new(backend), self.defaults, environment)
+        Locker::new(backend, self.defaults, environment)
     }
 
     /// Returns the parameters of a lock with default options.

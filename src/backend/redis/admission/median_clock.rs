@@ -42,9 +42,16 @@ impl FleetTime {
 
     /// Records the time that a node returned for a request sent at `requested_at`.
     pub(crate) fn note(&self, index: usize, unix_ms: u64, requested_at: Moment) {
+        self.note_between(index, unix_ms, requested_at, requested_at);
+    }
+
+    /// Records a time that a node read between two moments. The estimate only changes as far as the
+    /// reading contradicts it, so a slow reply does not shift it.
+    pub(crate) fn note_between(&self, index: usize, unix_ms: u64, sent: Moment, received: Moment) {
         let mut all = self.ahead.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(slot) = all.get_mut(index) {
-            *slot = Some(ahead(unix_ms, requested_at));
+            let estimate: i64 = slot.unwrap_or_else(|| self.median.load(Ordering::Relaxed));
+            *slot = Some(estimate.max(ahead(unix_ms, received)).min(ahead(unix_ms, sent)));
         }
         let mut known: Vec<i64> = all.iter().flatten().copied().collect();
         known.sort_unstable();

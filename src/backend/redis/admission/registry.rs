@@ -11,14 +11,17 @@ use std::{
 
 use futures::task::AtomicWaker;
 
-use super::{At, Fleet, FleetView, Observation, Verdict, median_clock::FleetTime};
+use super::{
+    At, FLOORS_PER_MS, FLOORS_SINCE_MS, Fleet, FleetView, Observation, Verdict,
+    median_clock::FleetTime,
+};
 use crate::{
-    backend::redis::protocol::{Ballot, Facts, FleetKeys, Marker, marker::waited},
+    backend::redis::protocol::{Ballot, Facts, FleetKeys, MarkState, Marker, marker::waited},
     runtime::{
         clock::{Clock, Moment},
         rng::RandomSource,
     },
-    types::options::DEFAULT_TTL,
+    types::{options::DEFAULT_TTL, owner_id::PARTS},
 };
 
 /// Wakes one driver when any node changes. Drivers poll this on every iteration, where a `Notify`
@@ -54,6 +57,8 @@ pub(crate) struct NodeRegistry {
     random: RandomSource,
     view: Mutex<FleetView>,
     time: FleetTime,
+    /// The same time for the scheduler, which must not run early after a slow reply.
+    steady_time: FleetTime,
     /// One notifier per driver.
     changes: Vec<Arc<Notifier>>,
     warned_of_long_ttl: AtomicBool,
@@ -77,6 +82,7 @@ impl NodeRegistry {
             random,
             view: Mutex::new(view),
             time,
+            steady_time: FleetTime::new(nodes, clock.unix_ms(), clock.now()),
             changes,
             warned_of_long_ttl: AtomicBool::new(false),
         }
@@ -141,6 +147,22 @@ impl NodeRegistry {
         self.changes.get(index).map(Arc::clone).unwrap_or_default()
     }
 
+    /// Returns the median of the nodes' wall clocks.
+    pub(crate) fn server_unix_ms(&self) -> u64 {
+        self.steady_time.read(self.now()).div_euclid(PARTS)
+    }
+
+    /// Returns each node's admission time, which its token floor encodes, as last observed.
+    pub(crate) fn admission_times(&self) -> Vec<Option<u64>> {
+        let time = |node: &Option<Observation>| {
+            let Observation { marker, info, .. } = node.as_ref()?;
+            let marker: &Marker = marker.as_ref()?;
+            (marker.state == MarkState::Admitted && marker.run_id == info.run_id)
+                .then(|| marker.floor.div_euclid(FLOORS_PER_MS).saturating_add(FLOORS_SINCE_MS))
+        };
+        self.view().nodes.iter().map(time).collect()
+    }
+
     fn notify_all(&self) {
         self.changes.iter().for_each(|changes| changes.notify());
     }
@@ -149,6 +171,7 @@ impl NodeRegistry {
     pub(crate) fn note(&self, index: usize, mut info: Facts, requested_at: Moment) {
         if let Some(unix_ms) = info.unix_ms {
             self.time.note(index, unix_ms, requested_at);
+            self.steady_time.note_between(index, unix_ms, requested_at, self.now());
         }
         let now = self.now();
         let mut view = self.view();

@@ -68,10 +68,7 @@ impl FleetKeys {
 
     /// The key of a lock or completion record.
     pub(crate) fn key(&self, kind: RecordKind, name: &str) -> Key {
-        let kind: &str = match kind {
-            RecordKind::Lock => "lock",
-            RecordKind::Completion => "done",
-        };
+        let kind: &str = kind.namespace();
         Key::new(&format!("{}{kind}:{name}", self.prefix.as_str()))
     }
 

@@ -1,70 +1,119 @@
-//! Completion records: one expiring key on each node.
+//! Job records: one expiring key on each node.
 //!
 //! A record is written to a quorum before the lock is released, and read from a quorum after the
-//! lock is granted. The next holder therefore finds it on at least one node, without comparing
-//! clocks.
+//! lock is granted. The next holder therefore finds it on at least one node, unless that node has
+//! lost its data.
 
 use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::{Quorum, round::Round, tally::Tally};
 use crate::{
-    backend::redis::protocol::Operation,
+    backend::{
+        interface::{Record, RecordKind},
+        redis::protocol::Operation,
+    },
+    runtime::clock::Moment,
     types::{
         error::AcquireError,
+        majority::blocking,
         node::{Answer, NodeFailure},
         options::millis,
-        owner_id::OwnerId,
         report::{NodeOutcome, NodeReports},
         resource::Key,
     },
 };
 
+/// How long to wait for a slow node whose reply is needed.
+const MAX_WAIT: Duration = Duration::from_secs(2);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+
 /// The value and remaining TTL of a key, if it exists.
 type Stored = Option<(String, Duration)>;
 
-/// Must only be accessed while holding the job's lock.
-pub(super) struct Record {
+/// The copies of one record. They must only be accessed while holding the job's lock.
+pub(super) struct Copies {
     pub(super) quorum: Arc<Quorum>,
+    pub(super) kind: RecordKind,
     pub(super) key: Key,
     pub(super) timeout: Duration,
 }
 
-impl Record {
-    /// Returns whether any node has the record. If so, repairs it on the nodes that lack it.
-    pub(super) async fn exists(self) -> Result<bool, AcquireError> {
-        let started = self.quorum.clock.now();
-        let reads = self
-            .quorum
-            .drivers
+impl Copies {
+    /// Returns the record if any node has it, and repairs it on the nodes that lack it.
+    pub(super) async fn read(self, max_age: Duration) -> Result<Option<Record>, AcquireError> {
+        let started: Moment = self.quorum.clock.now();
+        let replies: Vec<Option<Stored>> = self.collect(started, max_age).await;
+        let copies = replies
             .iter()
-            .map(|driver| timeout(self.timeout, driver.holder(self.key.clone())));
-        let replies: Vec<Option<Stored>> =
-            join_all(reads).await.into_iter().map(|reply| reply.ok()?.ok()).collect();
-        if let Some((value, ttl)) = replies.iter().flatten().flatten().max_by_key(|(_, ttl)| *ttl) {
+            .flatten()
+            .flatten()
+            .map(|(value, ttl)| (Record::parse(value, *ttl), value));
+        if self.kind == RecordKind::FirstAttempt {
+            // A late or repaired copy could outlive the completion record.
+            return Ok(copies.min().map(|(record, _)| record));
+        }
+        if let Some((record, value)) = copies.max() {
             // The drivers send this before the lock's release, so there is no need to wait.
-            drop(self.send(value, *ttl, |index| replies.get(index) == Some(&Some(None))));
-            return Ok(true);
+            drop(
+                self.send(value, record.remaining, |index| replies.get(index) == Some(&Some(None))),
+            );
+            return Ok(Some(record));
         }
         if replies.iter().flatten().count() >= self.quorum.size() {
-            return Ok(false);
+            return Ok(None);
         }
-        let timed_out = NodeOutcome::Failed(NodeFailure::Timeout { after: self.timeout });
+        let timed_out = NodeOutcome::Failed(NodeFailure::Timeout { after: MAX_WAIT });
         let missing = NodeOutcome::Answered(Answer::Missing);
         let outcomes =
             replies.iter().map(|reply| if reply.is_some() { &missing } else { &timed_out });
         Err(AcquireError::NoQuorum(self.quorum.attempt(outcomes, started)))
     }
 
+    /// Reads every node, and retries those that fail until the replies are conclusive.
+    async fn collect(&self, started: Moment, max_age: Duration) -> Vec<Option<Stored>> {
+        let Quorum { drivers, registry, clock, .. } = &*self.quorum;
+        let since_ms: u64 = registry.server_unix_ms().saturating_sub(millis(max_age));
+        let mut replies: Vec<Option<Stored>> = vec![None; drivers.len()];
+        let mut limit: Duration = self.timeout;
+        loop {
+            let mut reads = Vec::new();
+            for (reply, driver) in
+                replies.iter_mut().zip(drivers).filter(|(reply, _)| reply.is_none())
+            {
+                let read = timeout(limit, driver.holder(self.key.clone()));
+                reads.push(async move { *reply = read.await.ok().and_then(Result::ok) });
+            }
+            join_all(reads).await;
+            let replied: Vec<bool> = replies.iter().map(Option::is_some).collect();
+            let left: Duration = MAX_WAIT.saturating_sub(clock.now().since(started));
+            let is_found: bool = replies.iter().flatten().any(Option::is_some);
+            if is_found
+                || left.is_zero()
+                || self.kind == RecordKind::FirstAttempt
+                || proves_absence(&replied, &registry.admission_times(), since_ms)
+            {
+                return replies;
+            }
+            sleep(RETRY_DELAY).await;
+            limit = limit.saturating_mul(2).min(left);
+        }
+    }
+
     /// Writes the record to all nodes. Fails unless a quorum confirms it.
-    pub(super) async fn write(self, owner: OwnerId, ttl: Duration) -> Result<(), NodeReports> {
-        let value: String = self.quorum.registry.keys().lock_value(owner);
-        let mut round: Round = self.send(&value, ttl, |_| true);
-        let is_complete =
-            |outcomes: &[NodeOutcome]| Tally::of(outcomes).is_complete().then_some(());
-        round.decided(self.timeout, is_complete).await;
+    pub(super) async fn write(self, value: &str, ttl: Duration) -> Result<(), NodeReports> {
+        let mut round: Round = self.send(value, ttl, |_| true);
+        let confirmed_by = |needed: usize| {
+            move |outcomes: &[NodeOutcome]| {
+                let done: usize = outcomes.iter().filter(|outcome| outcome.is_done()).count();
+                (done >= needed || Tally::of(outcomes).is_complete()).then_some(())
+            }
+        };
+        // Every copy helps, but only a quorum is worth more than a node timeout.
+        timeout(self.timeout, round.decided(Duration::MAX, confirmed_by(usize::MAX))).await.ok();
+        round.decided(MAX_WAIT, confirmed_by(self.quorum.size())).await;
         let nodes: NodeReports = self.quorum.reports(round.outcomes());
         if nodes.done() < self.quorum.size() { Err(nodes) } else { Ok(()) }
     }
@@ -80,8 +129,47 @@ impl Record {
         Round::start((0..self.quorum.drivers.len()).map(initial).collect(), |reply_to| {
             if let Some(driver) = self.quorum.drivers.get(reply_to.index) {
                 let (key, text, ttl_ms) = (self.key.clone(), value.to_owned(), millis(ttl));
-                driver.request(Operation::Remember { key, text, ttl_ms }, self.timeout, reply_to);
+                driver.request(
+                    Operation::Remember { key, text, ttl_ms },
+                    MAX_WAIT.max(self.timeout),
+                    reply_to,
+                );
             }
         })
+    }
+}
+
+/// Whether the nodes that `replied` would have any record written since `since_ms`.
+///
+/// A node has lost nothing relevant if it was admitted before then, or together with all nodes that
+/// have not replied, as in a bootstrap.
+fn proves_absence(replied: &[bool], admitted_ms: &[Option<u64>], since_ms: u64) -> bool {
+    let times = |wanted: bool| {
+        admitted_ms
+            .iter()
+            .zip(replied)
+            .filter(move |(_, replied)| **replied == wanted)
+            .map(|(time, _)| *time)
+    };
+    let is_intact =
+        |time: &u64| *time <= since_ms || times(false).all(|other| other == Some(*time));
+    times(false).next().is_none()
+        || times(true).count() > times(false).count()
+            && times(true).flatten().filter(is_intact).count() >= blocking(replied.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_intact_nodes_prove_that_a_record_is_absent() {
+        let two: [bool; 3] = [true, true, false];
+        assert!(proves_absence(&two, &[Some(5), Some(5), Some(5)], 0));
+        assert!(proves_absence(&two, &[Some(5), Some(6), None], 6));
+        assert!(!proves_absence(&two, &[Some(5), Some(7), Some(5)], 6));
+        assert!(!proves_absence(&two, &[Some(5), None, Some(5)], 6));
+        assert!(!proves_absence(&[true, false, false], &[Some(5); 3], 6));
+        assert!(proves_absence(&[true; 3], &[None; 3], 0));
     }
 }

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use super::{completion::Record, renewal::Watched};
+use super::{completion::Copies, renewal::Watched};
 use crate::{
     backend::{
-        interface::{Lease, Pending, RecordKind},
+        interface::{Lease, NewRecord, Pending, Record, RecordKind},
         loss::{Expiring, LossSignal},
     },
     types::{
@@ -14,9 +14,11 @@ use crate::{
         owner_id::OwnerId,
         report::NodeReports,
         resource::{Key, Resource},
-        retention::Retention,
     },
 };
+
+/// Outlasts the period of a yearly job.
+const HISTORY_TTL: Duration = Duration::from_secs(400 * 24 * 3600);
 
 pub(crate) struct HeldLock {
     pub(crate) watched: Watched,
@@ -24,10 +26,10 @@ pub(crate) struct HeldLock {
 }
 
 impl HeldLock {
-    fn record(&self, key: &str) -> Record {
+    fn copies(&self, kind: RecordKind, key: &str) -> Copies {
         let quorum = self.watched.lease().quorum();
-        let key: Key = quorum.registry.keys().key(RecordKind::Completion, key);
-        Record { quorum, key, timeout: self.watched.lease().params.node_timeout }
+        let key: Key = quorum.registry.keys().key(kind, key);
+        Copies { quorum, kind, key, timeout: self.watched.lease().params.node_timeout }
     }
 }
 
@@ -70,19 +72,26 @@ impl Lease for HeldLock {
         self.watched.lease().release_in_background();
     }
 
-    fn is_completed<'a>(&'a self, key: &'a str) -> Pending<'a, bool> {
-        Box::pin(self.record(key).exists())
+    fn read<'a>(
+        &'a self,
+        kind: RecordKind,
+        key: &'a str,
+        max_age: Duration,
+    ) -> Pending<'a, Option<Record>> {
+        Box::pin(self.copies(kind, key).read(max_age))
     }
 
-    fn mark_completed<'a>(
-        &'a self,
-        key: &'a str,
-        retention: Retention,
-        elapsed: Duration,
-    ) -> Pending<'a, (), NodeReports> {
+    fn write<'a>(&'a self, key: &'a str, record: NewRecord) -> Pending<'a, (), NodeReports> {
+        let copies: Copies = self.copies(record.kind(), key);
+        let writer: String = copies.quorum.registry.keys().lock_value(self.owner());
+        let (value, ttl): (String, Option<Duration>) = match record {
+            NewRecord::Completion { retention, elapsed } => (writer, retention.ttl(elapsed)),
+            NewRecord::FirstAttempt { ttl } => (writer, Some(ttl)),
+            NewRecord::History { unix_ms } => (format!("{writer} {unix_ms}"), Some(HISTORY_TTL)),
+        };
         Box::pin(async move {
-            let Some(ttl) = retention.ttl(elapsed) else { return Ok(()) };
-            self.record(key).write(self.owner(), ttl).await
+            let Some(ttl) = ttl else { return Ok(()) };
+            copies.write(&value, ttl).await
         })
     }
 }

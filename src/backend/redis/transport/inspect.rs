@@ -152,9 +152,9 @@ impl Commands {
     /// Returns a key's value and remaining TTL.
     pub(super) async fn holder(self, key: Key) -> Result<Option<(String, Duration)>, NodeFailure> {
         // Read the TTL first, so that an owner is never reported with its successor's TTL.
-        let left = self.send("PTTL", &[key.as_str()]).await?;
+        let args: [&str; 1] = [key.as_str()];
+        let (left, lock_value) = futures::try_join!(self.send("PTTL", &args), self.get(&key))?;
         let left = left.as_i64().and_then(|ms| u64::try_from(ms).ok());
-        let lock_value = self.get(&key).await?;
         Ok(lock_value.zip(left.map(Duration::from_millis)))
     }
 

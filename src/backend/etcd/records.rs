@@ -1,0 +1,92 @@
+//! Job records, accessed in transactions that check the job's lock.
+//!
+//! A leader election restarts every lease's TTL. Records that must end on time therefore also carry
+//! a deadline, which readers compare with their own wall clock.
+
+use std::time::Duration;
+
+use etcd_client::{PutOptions, Txn, TxnOp, TxnResponse};
+
+use super::{
+    lease::Lease,
+    members::{Class, RETRY_TIMEOUT, Response},
+    queue::{Claim, found},
+    rounding::{record_ttl, round_up},
+    session::Session,
+};
+use crate::{
+    backend::{
+        interface::{NewRecord, Record, RecordKind},
+        metrics::Reason,
+    },
+    types::{
+        node::Answer,
+        options::{LockParams, millis},
+        report::NodeReports,
+        retention::Retention,
+    },
+};
+
+pub(super) async fn read(
+    claim: &Claim,
+    kind: RecordKind,
+    key: &str,
+) -> Result<Option<Record>, NodeReports> {
+    let reply: TxnResponse =
+        as_holder(claim, TxnOp::get(claim.session.keys.record(kind, key), None)).await?;
+    let Some(stored) = found(&reply).next() else { return Ok(None) };
+    let record: Record = Record::parse(stored.value_str().unwrap_or_default(), Duration::MAX);
+    let Some(deadline) = record.unix_ms.filter(|_| kind != RecordKind::History) else {
+        return Ok(Some(record));
+    };
+    let remaining_ms: Option<u64> = deadline.checked_sub(claim.session.clock.unix_ms());
+    Ok(remaining_ms.map(|ms| Record { remaining: Duration::from_millis(ms), ..record }))
+}
+
+pub(super) async fn write(claim: &Claim, key: &str, record: NewRecord) -> Result<(), NodeReports> {
+    let Session { leases, keys, identity, clock, .. } = &*claim.session;
+    let deadline = |ttl: Duration| clock.unix_ms().saturating_add(millis(ttl));
+    let mut operations: Vec<TxnOp> = Vec::new();
+    let (ttl, unix_ms): (Option<Duration>, Option<u64>) = match record {
+        NewRecord::Completion { retention: retention @ Retention::After(_), elapsed } => {
+            (record_ttl(retention, elapsed), None)
+        }
+        NewRecord::Completion { retention, elapsed } => {
+            // It would outlive the completion record, whose TTL is rounded down.
+            operations.push(TxnOp::delete(keys.record(RecordKind::FirstAttempt, key), None));
+            (record_ttl(retention, elapsed), retention.ttl(elapsed).map(deadline))
+        }
+        NewRecord::FirstAttempt { ttl } => (Some(round_up(ttl)), Some(deadline(ttl))),
+        // Without a lease, because every occurrence would leave a long one behind.
+        NewRecord::History { unix_ms } => (None, Some(unix_ms)),
+    };
+    let mut lease: Option<Lease> = None;
+    if let Some(ttl) = ttl {
+        let params: LockParams = LockParams { ttl, renew_every: None, ..claim.lease.params };
+        lease = Some(Lease::grant(leases, params, Class::Release, RETRY_TIMEOUT).await?);
+    }
+    if lease.is_some() || record.kind() == RecordKind::History {
+        let value: String =
+            unix_ms.map_or_else(|| identity.clone(), |time| format!("{identity} {time}"));
+        let options: Option<PutOptions> =
+            lease.as_ref().map(|lease| PutOptions::new().with_lease(lease.id));
+        operations.push(TxnOp::put(keys.record(record.kind(), key), value, options));
+    }
+    let written = as_holder(claim, TxnOp::txn(Txn::new().and_then(operations))).await;
+    // A write without a reply may have been applied, and revoking its lease would delete the record.
+    if written.as_ref().err().is_none_or(|nodes| nodes.failed() > 0) {
+        lease.inspect(Lease::detach);
+    }
+    written.map(drop)
+}
+
+/// Applies an operation if the lock's key still exists. Otherwise signals the loss and fails.
+async fn as_holder(claim: &Claim, operation: TxnOp) -> Result<TxnResponse, NodeReports> {
+    let reply: Response<TxnResponse> =
+        claim.if_present(Class::Release, RETRY_TIMEOUT, operation).await?;
+    if !reply.value.succeeded() {
+        claim.lease.lose(Reason::Gone);
+        return Err(reply.report(Answer::Missing));
+    }
+    Ok(reply.value)
+}

@@ -1,0 +1,68 @@
+//! Client tasks that must finish even if their caller is cancelled.
+
+use std::{
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use futures::FutureExt;
+use tokio::{sync::oneshot, time::timeout};
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
+
+use crate::{backend::interface::Backend, runtime::spawn::Spawner, types::report::Drained};
+
+/// How long a shutdown waits for the tasks before it releases their locks.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(super) struct Background {
+    /// Dropped on shutdown, because it keeps the I/O thread running.
+    spawner: Mutex<Option<Spawner>>,
+    tasks: TaskTracker,
+    /// Cancelled when the shutdown begins.
+    pub(super) closing: CancellationToken,
+}
+
+impl Background {
+    pub(super) fn new(spawner: Spawner) -> Self {
+        Self {
+            spawner: Mutex::new(Some(spawner)),
+            tasks: TaskTracker::new(),
+            closing: CancellationToken::new(),
+        }
+    }
+
+    fn spawner(&self) -> MutexGuard<'_, Option<Spawner>> {
+        self.spawner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Starts a task on the client's runtime. The receiver fails if the client has stopped.
+    pub(super) fn spawn<T: Send + 'static>(
+        &self,
+        task: impl Future<Output = T> + Send + 'static,
+    ) -> oneshot::Receiver<T> {
+        let (sender, receiver) = oneshot::channel();
+        if let Some(spawner) = &*self.spawner() {
+            spawner.spawn(self.tasks.track_future(task).map(|output| drop(sender.send(output))));
+        }
+        receiver
+    }
+
+    /// Lets the tasks finish, then shuts the backend down. Continues if the caller is cancelled.
+    pub(super) async fn shut_down(&self, backend: &Arc<dyn Backend>) -> Drained {
+        self.closing.cancel();
+        self.tasks.close();
+        let (tasks, backend) = (self.tasks.clone(), Arc::clone(backend));
+        let shut_down = async move {
+            if !tasks.is_empty() {
+                timeout(DRAIN_TIMEOUT, tasks.wait()).await.ok();
+            }
+            backend.shutdown().await
+        }
+        .boxed()
+        .shared();
+        if let Some(spawner) = self.spawner().take().filter(|_| !self.tasks.is_empty()) {
+            spawner.spawn(shut_down.clone().map(drop));
+        }
+        shut_down.await
+    }
+}

@@ -1,0 +1,261 @@
+//! Runs each occurrence of a job on one replica.
+//!
+//! When an occurrence is due, every replica queues for the job's lock and checks that occurrence's
+//! completion record. The first runs the job, and the others stand by in case it fails.
+
+use std::{
+    convert::Infallible,
+    fmt::Display,
+    pin::pin,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+use futures::TryFutureExt;
+use tokio::time::timeout;
+
+use super::{
+    completion::{RETRY_DELAY, Unconfirmed},
+    fenced_guard::FencedGuard,
+    locker::Locker,
+    with_lock::while_held,
+};
+use crate::{
+    backend::{
+        interface::{Lease, NewRecord, RecordKind},
+        metrics,
+    },
+    runtime::clock::Moment,
+    types::{
+        error::AcquireError,
+        options::{LockOptions, millis},
+        resource::check_name,
+        retention::{Retention, occurrence_key},
+        schedule::{Decision, Occurrence, Schedule},
+    },
+};
+
+/// A completion record outlasts its occurrence by this much, for replicas whose clocks are behind.
+const MAX_SKEW: Duration = Duration::from_secs(300);
+/// Timers do not follow the wall clock, so a long sleep rereads it this often.
+const MAX_SLEEP: Duration = Duration::from_secs(5);
+
+impl Locker {
+    /// Runs `job` at each time in `schedule`, on one of the replicas that call this with the same `name`.
+    ///
+    /// The job receives the guard of the lock `name` and its scheduled time. Runs never overlap, and a
+    /// run is cancelled only if the lock is lost. If the job fails or its replica crashes, another
+    /// replica retries it, up to [`Schedule::attempts`] times each, until the next occurrence is due.
+    /// After downtime, the latest missed occurrence runs if it is within the
+    /// [catch-up window](Schedule::catch_up), unless the job has never been started.
+    ///
+    /// **A crash between finishing the job and recording its completion repeats the occurrence.** Use
+    /// the scheduled time as an idempotency key to make that harmless. `docs/jobs.md` has the details.
+    ///
+    /// # Errors
+    ///
+    /// Returns only if the name or schedule is invalid, or when the client or its runtime shuts down.
+    /// Errors from `job` are logged and counted. A panic in `job` releases the lock and propagates.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: dropping the future cancels a running job, and another replica takes over.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn bill(_: std::time::SystemTime, _: quorumlock::FencingToken) -> std::io::Result<()> { Ok(()) }
+    /// # async fn example(locker: quorumlock::Locker) -> Result<(), quorumlock::AcquireError> {
+    /// use quorumlock::Schedule;
+    /// use std::time::Duration;
+    ///
+    /// let hourly = Schedule::every(Duration::from_secs(3600));
+    /// locker.schedule("billing", hourly, async |guard, at| bill(at, guard.token()).await).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn schedule<E: Display>(
+        &self,
+        name: &str,
+        schedule: Schedule,
+        job: impl AsyncFnOnce(&FencedGuard, SystemTime) -> Result<(), E> + Clone,
+    ) -> Result<Infallible, AcquireError> {
+        check_name(name)?;
+        check_name(&occurrence_key(name, u64::MAX))?;
+        schedule.check()?;
+        metrics::job_registered(name);
+        let scheduler: Scheduler<'_> =
+            Scheduler { locker: self, name, schedule, started: self.clock.now() };
+        loop {
+            // Until then, the client may not have read the servers' clocks.
+            while !self.is_ready() {
+                scheduler.pause(RETRY_DELAY).await?;
+            }
+            let occurrence: Occurrence = scheduler.schedule.current(scheduler.now());
+            for failures in 0..scheduler.schedule.attempts {
+                let Some(guard) = scheduler.claim(occurrence).await? else { break };
+                if scheduler.attempt(guard, occurrence, failures, job.clone()).await? {
+                    break;
+                }
+            }
+            scheduler.wait_for_next(occurrence).await?;
+        }
+    }
+}
+
+struct Scheduler<'a> {
+    locker: &'a Locker,
+    name: &'a str,
+    schedule: Schedule,
+    started: Moment,
+}
+
+impl Scheduler<'_> {
+    fn now(&self) -> u64 {
+        self.locker.backend.unix_ms().unwrap_or_else(|| self.locker.clock.unix_ms())
+    }
+
+    /// Sleeps, unless the client stops.
+    async fn pause(&self, duration: Duration) -> Result<(), AcquireError> {
+        match timeout(duration, self.locker.background.closing.cancelled()).await {
+            Ok(()) => Err(AcquireError::ShutDown),
+            Err(_) => self.locker.backend.closed().map_or(Ok(()), Err),
+        }
+    }
+
+    async fn wait_for_next(&self, mut occurrence: Occurrence) -> Result<(), AcquireError> {
+        loop {
+            let now: u64 = self.now();
+            if now >= occurrence.next {
+                return Ok(());
+            }
+            // The clock was far ahead and has been corrected.
+            if occurrence.at.saturating_sub(now) > millis(MAX_SKEW) {
+                occurrence = self.schedule.current(now);
+            }
+            self.pause(occurrence.left(now).min(MAX_SLEEP)).await?;
+        }
+    }
+
+    /// Returns the job's lock if this replica should run the occurrence.
+    async fn claim(&self, occurrence: Occurrence) -> Result<Option<FencedGuard>, AcquireError> {
+        while self.now() < occurrence.next {
+            let claimed = async {
+                let options: LockOptions =
+                    LockOptions::new().wait_timeout(occurrence.left(self.now()));
+                let guard: FencedGuard =
+                    self.locker.acquire_fenced_with(self.name, options).await?;
+                Ok::<_, AcquireError>(
+                    self.should_run(&*guard.lease(), occurrence).await?.then_some(guard),
+                )
+            };
+            match claimed.await {
+                Err(error) if !error.is_retryable() => return Err(error),
+                Ok(guard) if !guard.as_ref().is_some_and(|guard| guard.is_lost()) => {
+                    return Ok(guard);
+                }
+                Ok(_) | Err(_) => {}
+            }
+            self.pause(RETRY_DELAY).await?;
+        }
+        Ok(None)
+    }
+
+    /// Checks the records under the lock, and reports the occurrences that no replica started.
+    async fn should_run(
+        &self,
+        lease: &dyn Lease,
+        occurrence: Occurrence,
+    ) -> Result<bool, AcquireError> {
+        let key: String = occurrence_key(self.name, occurrence.at);
+        let age: Duration = Duration::from_millis(self.now().saturating_sub(occurrence.at));
+        if lease.read(RecordKind::Completion, &key, age).await?.is_some() {
+            return Ok(false);
+        }
+        let history = lease.read(RecordKind::History, self.name, Duration::ZERO).await?;
+        let history: Option<u64> = history.and_then(|history| history.unix_ms);
+        // Read after the record, so that an expired record implies a superseded occurrence.
+        let now: u64 = self.now();
+        let running_since: u64 =
+            now.saturating_sub(millis(self.locker.clock.now().since(self.started)));
+        let decision: Decision = self.schedule.decide(occurrence, history, running_since, now);
+        let unix_ms: u64 = match decision {
+            Decision::Ignore => return Ok(false),
+            Decision::Run => occurrence.at,
+            Decision::Skip => occurrence.skipped(),
+        };
+        let skipped: u64 = self.schedule.count_between(history.unwrap_or(running_since), unix_ms);
+        if skipped > 0 {
+            tracing::warn!(
+                job = self.name,
+                skipped,
+                "skipped occurrences that could not start in time"
+            );
+            metrics::job_skipped(self.name, skipped);
+        }
+        // The history only affects catching up and reporting, so a failure need not delay the job.
+        if let Err(nodes) = lease.write(self.name, NewRecord::History { unix_ms }).await {
+            tracing::warn!(job = self.name, %nodes, "cannot store the job's history");
+        }
+        Ok(decision == Decision::Run)
+    }
+
+    /// Runs the job once, and returns whether it succeeded.
+    async fn attempt<E: Display>(
+        &self,
+        guard: FencedGuard,
+        occurrence: Occurrence,
+        failures: u32,
+        job: impl AsyncFnOnce(&FencedGuard, SystemTime) -> Result<(), E>,
+    ) -> Result<bool, AcquireError> {
+        let Self { locker, name, .. } = *self;
+        let (at_ms, epoch): (u64, SystemTime) = (occurrence.at, SystemTime::UNIX_EPOCH);
+        let at: SystemTime = epoch.checked_add(Duration::from_millis(at_ms)).unwrap_or(epoch);
+        let (lease, began): (Arc<dyn Lease>, Moment) = (guard.lease(), locker.clock.now());
+        let ended: Option<Result<(), String>> =
+            while_held(&lease, pin!(job(&guard, at).map_err(|error| format!("{error:#}")))).await;
+        let (took, attempt): (Duration, u32) =
+            (locker.clock.now().since(began), failures.saturating_add(1));
+        match ended {
+            None => {
+                tracing::warn!(
+                    job = name,
+                    at_ms,
+                    attempt,
+                    "job cancelled because its lock was lost"
+                );
+                metrics::job_ran(name, "lost", took);
+            }
+            Some(Err(error)) => {
+                tracing::warn!(job = name, at_ms, attempt, error, "job failed");
+                metrics::job_ran(name, "failed", took);
+                // Holding the lock makes the waiting replicas back off too.
+                self.pause(occurrence.backoff(failures).min(occurrence.left(self.now()))).await?;
+            }
+            Some(Ok(())) => {
+                tracing::info!(job = name, at_ms, attempt, "job succeeded");
+                metrics::job_succeeded(name, self.now());
+                let retention =
+                    Retention::After(occurrence.left(self.now()).saturating_add(MAX_SKEW));
+                let recorded = locker
+                    .complete(guard.into(), occurrence_key(name, at_ms), retention, took)
+                    .await;
+                metrics::job_ran(
+                    name,
+                    if recorded.is_ok() { "succeeded" } else { "unconfirmed" },
+                    took,
+                );
+                let cause: String = match recorded {
+                    Ok(()) => return Ok(true),
+                    Err(Unconfirmed::Record(nodes)) => {
+                        format!("its completion was not recorded [{nodes}]")
+                    }
+                    Err(Unconfirmed::Ownership(error)) => error.to_string(),
+                };
+                tracing::warn!(job = name, at_ms, cause, "the occurrence may run twice");
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}

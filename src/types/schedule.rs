@@ -1,0 +1,206 @@
+//! When a scheduled job runs. Times are milliseconds since the Unix epoch.
+
+use std::{iter, time::Duration};
+
+#[cfg(feature = "cron")]
+use super::cron::{ScheduleError, ZonedCron};
+use super::options::{OptionsError, millis};
+
+const MIN_PERIOD: Duration = Duration::from_millis(100);
+/// Even a punctual run needs some time to acquire its lock.
+const MIN_CATCH_UP: Duration = Duration::from_secs(5);
+const FIRST_BACKOFF: Duration = Duration::from_secs(5);
+const MAX_BACKOFF: Duration = Duration::from_secs(300);
+/// Bounds the work of counting skipped occurrences after a long downtime.
+const MAX_COUNTED: usize = 10_000;
+
+/// The times at which [`Locker::schedule`](crate::Locker::schedule) runs a job, and its retry policy.
+///
+/// # Examples
+///
+/// ```
+/// use quorumlock::Schedule;
+/// use std::time::Duration;
+///
+/// // On the hour, unless that is more than ten minutes ago.
+/// let hourly = Schedule::every(Duration::from_secs(3600)).catch_up(Duration::from_secs(600));
+/// ```
+#[derive(Clone, Debug)]
+#[must_use]
+pub struct Schedule {
+    times: Times,
+    catch_up: Duration,
+    pub(crate) attempts: u32,
+}
+
+#[derive(Clone, Debug)]
+enum Times {
+    Every(Duration),
+    #[cfg(feature = "cron")]
+    Cron(Box<ZonedCron>),
+}
+
+/// One scheduled time, and the one that supersedes it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Occurrence {
+    pub(crate) at: u64,
+    pub(crate) next: u64,
+}
+
+/// What to do with an occurrence that has no completion record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Decision {
+    Run,
+    /// Report it as skipped, because the catch-up window has passed.
+    Skip,
+    /// It is superseded, predates the job, or was already reported.
+    Ignore,
+}
+
+impl Schedule {
+    /// Runs at every multiple of `period` since the Unix epoch, so a period of one day means midnight UTC.
+    ///
+    /// The period is rounded down to whole milliseconds, and must be at least 100 ms.
+    pub fn every(period: Duration) -> Self {
+        Self::new(Times::Every(period))
+    }
+
+    /// Runs whenever a cron expression matches in an IANA time zone, such as `Europe/Berlin` or `UTC`.
+    ///
+    /// The expression has five fields, or six with leading seconds, or is a shorthand such as `@daily`.
+    /// When daylight saving time skips a fixed time, the job runs right after the gap. When a fixed
+    /// time occurs twice, the job runs only the first time.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error that names the invalid field or time zone.
+    #[cfg(feature = "cron")]
+    #[cfg_attr(docsrs, doc(cfg(feature = "cron")))]
+    pub fn cron(expression: &str, time_zone: &str) -> Result<Self, ScheduleError> {
+        Ok(Self::new(Times::Cron(Box::new(ZonedCron::parse(expression, time_zone)?))))
+    }
+
+    fn new(times: Times) -> Self {
+        Self { times, catch_up: Duration::from_secs(3600), attempts: 3 }
+    }
+
+    /// Sets how late an occurrence's first attempt may start. Defaults to one hour.
+    ///
+    /// The window is at least 5 s, and always ends when the next occurrence is due.
+    pub fn catch_up(mut self, window: Duration) -> Self {
+        self.catch_up = window.max(MIN_CATCH_UP);
+        self
+    }
+
+    /// Sets how often each replica attempts one occurrence. Defaults to 3, and must not be zero.
+    pub fn attempts(mut self, per_replica: u32) -> Self {
+        self.attempts = per_replica;
+        self
+    }
+
+    pub(crate) fn check(&self) -> Result<(), OptionsError> {
+        if matches!(self.times, Times::Every(period) if period < MIN_PERIOD) {
+            return Err(OptionsError::TooShort { name: "period", least: MIN_PERIOD });
+        }
+        if self.attempts == 0 { Err(OptionsError::Zero { name: "attempts" }) } else { Ok(()) }
+    }
+
+    /// Returns the latest occurrence that is due at `now`.
+    pub(crate) fn current(&self, now: u64) -> Occurrence {
+        let at: Option<u64> = match &self.times {
+            Times::Every(period) => {
+                now.checked_rem(millis(*period)).map(|late| now.saturating_sub(late))
+            }
+            #[cfg(feature = "cron")]
+            Times::Cron(cron) => cron.latest(now),
+        };
+        Occurrence { at: at.unwrap_or(0), next: self.after(now).unwrap_or(u64::MAX) }
+    }
+
+    fn after(&self, time: u64) -> Option<u64> {
+        match &self.times {
+            Times::Every(period) => time.checked_add(1)?.checked_next_multiple_of(millis(*period)),
+            #[cfg(feature = "cron")]
+            Times::Cron(cron) => cron.after(time),
+        }
+    }
+
+    /// Counts the occurrences strictly between two times.
+    pub(crate) fn count_between(&self, start: u64, end: u64) -> u64 {
+        let times = iter::successors(self.after(start), |time| self.after(*time));
+        times.take(MAX_COUNTED).take_while(|time| *time < end).map(|_| 1).sum()
+    }
+
+    /// `history` is the latest occurrence that was started, or its [`skipped`](Occurrence::skipped)
+    /// time. `running_since` is when this replica began to schedule the job.
+    pub(crate) fn decide(
+        &self,
+        occurrence: Occurrence,
+        history: Option<u64>,
+        running_since: u64,
+        now: u64,
+    ) -> Decision {
+        let Occurrence { at, next } = occurrence;
+        let predates_job: bool = history.is_none() && at < running_since;
+        if now >= next || predates_job {
+            Decision::Ignore
+        } else if history == Some(at) || now.saturating_sub(at) <= millis(self.catch_up) {
+            Decision::Run
+        } else if history == Some(occurrence.skipped()) {
+            Decision::Ignore
+        } else {
+            Decision::Skip
+        }
+    }
+}
+
+impl Occurrence {
+    /// The value of a job's history once this occurrence has been skipped.
+    pub(crate) fn skipped(self) -> u64 {
+        self.at.saturating_add(1)
+    }
+
+    /// The time until the next occurrence is due.
+    pub(crate) fn left(self, now: u64) -> Duration {
+        Duration::from_millis(self.next.saturating_sub(now))
+    }
+
+    /// The pause after a failure, for a replica with this many earlier failures.
+    pub(crate) fn backoff(self, failures: u32) -> Duration {
+        let first: Duration = self.left(self.at).div_f64(20.0).min(FIRST_BACKOFF);
+        first.saturating_mul(2_u32.saturating_pow(failures)).min(MAX_BACKOFF)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        Decision::{Ignore, Run, Skip},
+        *,
+    };
+
+    #[test]
+    fn occurrence_starts_within_its_window_and_retries_until_the_next() {
+        let schedule: Schedule =
+            Schedule::every(Duration::from_secs(100)).catch_up(Duration::from_secs(10));
+        let occurrence: Occurrence = schedule.current(299_999);
+        assert_eq!(occurrence, Occurrence { at: 200_000, next: 300_000 });
+        assert_eq!(schedule.count_between(0, 300_000), 2);
+        for (history, running_since, now, expected) in [
+            (None, 0, 200_000, Run),
+            (None, 200_001, 200_001, Ignore),
+            (Some(0), 210_000, 210_000, Run),
+            (Some(0), 0, 210_001, Skip),
+            (Some(200_001), 0, 210_001, Ignore),
+            (Some(200_000), 0, 299_999, Run),
+            (Some(200_000), 0, 300_000, Ignore),
+            (Some(u64::MAX), 0, 200_000, Run),
+        ] {
+            assert_eq!(
+                schedule.decide(occurrence, history, running_since, now),
+                expected,
+                "{history:?} {now}"
+            );
+        }
+    }
+}

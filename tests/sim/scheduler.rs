@@ -1,0 +1,201 @@
+//! Scheduled jobs in virtual time.
+
+use std::{
+    convert::Infallible,
+    sync::{Arc, Mutex},
+    time::{Duration, SystemTime},
+};
+
+use quorumlock::{
+    AcquireError, Locker, Schedule,
+    sim::{SimClient, SimCluster},
+};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
+use tokio::{task::JoinHandle, time::sleep};
+
+use crate::volume::number;
+
+const S: fn(u64) -> Duration = Duration::from_secs;
+/// The Unix time at which a simulation starts.
+const START: u64 = 1_800_000_000;
+
+#[derive(Clone)]
+struct Job {
+    cluster: SimCluster,
+    schedule: Schedule,
+    /// The duration and result of each run, by its index.
+    behaviour: fn(usize) -> (Duration, Result<(), &'static str>),
+    /// The scheduled and actual second of each start.
+    starts: Arc<Mutex<Vec<(u64, u64)>>>,
+}
+
+struct Replica {
+    client: SimClient,
+    locker: Locker,
+    task: JoinHandle<Option<Result<Infallible, AcquireError>>>,
+}
+
+impl Job {
+    async fn new(schedule: Schedule) -> Self {
+        let cluster: SimCluster = SimCluster::new(3);
+        // Starts the replicas between two occurrences.
+        sleep(S(3)).await;
+        Self { cluster, schedule, behaviour: |_| (S(1), Ok(())), starts: Arc::default() }
+    }
+
+    async fn replica(&self, clock_offset_ms: i64) -> Replica {
+        let client: SimClient = self.cluster.client_with_wall_clock(clock_offset_ms);
+        let locker: Locker = Locker::builder().sim_client(&client).connect().await.unwrap();
+        let (job, process, scheduler) = (self.clone(), client.clone(), locker.clone());
+        let task = tokio::spawn(async move {
+            process
+                .run(
+                    scheduler
+                        .schedule("job", job.schedule.clone(), async |_, at| job.run(at).await),
+                )
+                .await
+        });
+        Replica { client, locker, task }
+    }
+
+    async fn run(&self, at: SystemTime) -> Result<(), &'static str> {
+        let at: u64 = at.duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs() - START;
+        let (duration, result) = (self.behaviour)(self.starts.lock().unwrap().len());
+        self.starts.lock().unwrap().push((at, (self.cluster.now() + S(1) / 10).as_secs()));
+        sleep(duration).await;
+        result
+    }
+
+    async fn until(&self, second: u64) {
+        sleep(S(second).saturating_sub(self.cluster.now())).await;
+    }
+
+    async fn starts_by(&self, second: u64) -> Vec<(u64, u64)> {
+        self.until(second).await;
+        self.starts.lock().unwrap().clone()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn wrong_client_clocks_are_ignored_and_a_new_job_does_not_catch_up() {
+    let job: Job = Job::new(Schedule::every(S(100))).await;
+    for offset_ms in [86_400_000, -86_400_000, 30_000] {
+        job.replica(offset_ms).await;
+    }
+    assert_eq!(job.starts_by(250).await, [(100, 100), (200, 200)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn failures_back_off_and_attempts_are_bounded() {
+    let job: Job = Job::new(Schedule::every(S(100)).attempts(2).catch_up(S(0))).await;
+    let job: Job = Job { behaviour: |_| (S(1), Err("failed")), ..job };
+    tokio::join!(job.replica(0), job.replica(0));
+    assert_eq!(
+        job.starts_by(201).await,
+        [(100, 100), (100, 106), (100, 112), (100, 123), (200, 200)]
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn standby_takes_over_from_a_crashed_replica() {
+    let job: Job = Job { behaviour: |_| (S(3), Ok(())), ..Job::new(Schedule::every(S(100))).await };
+    let first: Replica = job.replica(0).await;
+    job.until(101).await;
+    job.replica(0).await;
+    first.client.kill();
+    assert_eq!(job.starts_by(201).await, [(100, 100), (100, 110), (200, 200)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn long_run_is_neither_cancelled_nor_overlapped() {
+    let job: Job = Job::new(Schedule::every(S(20))).await;
+    let job: Job = Job { behaviour: |run| (S(if run == 0 { 50 } else { 1 }), Ok(())), ..job };
+    tokio::join!(job.replica(0), job.replica(0));
+    assert_eq!(job.starts_by(81).await, [(20, 20), (60, 70), (80, 80)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_latest_occurrence_within_the_window_catches_up() {
+    let job: Job = Job::new(Schedule::every(S(100)).catch_up(S(30))).await;
+    for (start, stop) in [(5, 110), (120, 130), (320, 330), (440, 510)] {
+        job.until(start).await;
+        let replica: Replica = job.replica(0).await;
+        job.until(stop).await;
+        replica.locker.shutdown().await;
+        assert_eq!(replica.task.await.unwrap(), Some(Err(AcquireError::ShutDown)));
+    }
+    assert_eq!(job.starts_by(0).await, [(100, 100), (300, 320), (500, 500)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn record_outlasts_its_occurrence_by_the_skew_bound() {
+    let job: Job = Job::new(Schedule::every(S(100))).await;
+    job.replica(0).await;
+    job.until(150).await;
+    let ttl_ms: i64 = job.cluster.pttl(0, "quorumlock:done:job@occurrence:1800000100000");
+    assert!((349_900..350_100).contains(&ttl_ms), "{ttl_ms}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn corrected_server_clocks_do_not_suppress_later_runs() {
+    let job: Job = Job::new(Schedule::every(S(100))).await;
+    job.replica(0).await;
+    for (jump_ms, until) in [(86_400_000, 150), (-86_400_000, 160)] {
+        (0..3).for_each(|node| job.cluster.jump_clock(node, jump_ms));
+        job.until(until).await;
+    }
+    assert!(job.starts_by(350).await.ends_with(&[(200, 200), (300, 300)]));
+}
+
+#[cfg(feature = "cron")]
+#[tokio::test(start_paused = true)]
+async fn cron_schedule_follows_its_time_zone() {
+    // The simulation starts at 08:00 UTC in January.
+    let job: Job = Job::new(Schedule::cron("2,3 9 * * *", "Europe/Berlin").unwrap()).await;
+    job.replica(0).await;
+    assert_eq!(job.starts_by(300).await, [(120, 120), (180, 180)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn invalid_schedule_is_rejected() {
+    for schedule in [Schedule::every(S(0)), Schedule::every(S(1)).attempts(0)] {
+        let result = Job::new(schedule).await.replica(0).await.task.await.unwrap();
+        assert!(matches!(result, Some(Err(AcquireError::Options(_)))), "{result:?}");
+    }
+}
+
+/// Twelve replicas with skewed clocks, under stalls, redeployments and rolling restarts.
+#[tokio::test(start_paused = true)]
+async fn no_occurrence_is_skipped_or_repeated() {
+    const PERIOD: u64 = 20;
+    let count: u64 =
+        number("OCCURRENCES").unwrap_or(if cfg!(debug_assertions) { 100 } else { 10_000 });
+    let mut rng: StdRng = StdRng::seed_from_u64(number("SEED").unwrap_or(0));
+    let job: Job = Job::new(Schedule::every(S(PERIOD))).await;
+    job.cluster.jump_clock(0, 2_500);
+    job.cluster.jump_clock(1, -2_500);
+    let mut replicas: Vec<Replica> = Vec::new();
+    for _ in 0..12 {
+        replicas.push(job.replica(rng.random_range(-2_500..=2_500)).await);
+    }
+    for index in 1..=count {
+        job.until(index * PERIOD - 1).await;
+        sleep(Duration::from_millis(rng.random_range(0..2_500))).await;
+        if let Ok(node @ 0..3) = usize::try_from(index % 30 / 2) {
+            if index % 2 == 0 {
+                job.cluster.crash(node);
+                job.cluster.restart(node);
+            }
+        }
+        (0..3).filter(|_| rng.random_bool(0.4)).for_each(|node| job.cluster.freeze(node));
+        sleep(Duration::from_millis(rng.random_range(0..1_500))).await;
+        (0..3).for_each(|node| job.cluster.thaw(node));
+        job.until(index * PERIOD + 12).await;
+        for _ in 0..if rng.random_bool(0.05) { 12 } else { 1 } {
+            replicas.remove(0).locker.shutdown().await;
+            replicas.push(job.replica(rng.random_range(-2_500..=2_500)).await);
+        }
+        let ran: Vec<u64> = job.starts.lock().unwrap().drain(..).map(|(at, _)| at).collect();
+        assert_eq!(ran, [index * PERIOD], "occurrence {index}");
+    }
+}

@@ -42,7 +42,7 @@ impl Locker {
                     NewRecord::Completion { retention, elapsed: elapsed.saturating_add(delay) };
                 match lease.write(&key, record).await {
                     Err(_) if lease.remaining() > RETRY_DELAY && delay < limit => {
-                        sleep(RETRY_DELAY).await
+                        sleep(RETRY_DELAY).await;
                     }
                     result => break result,
                 }

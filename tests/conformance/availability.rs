@@ -8,7 +8,7 @@ use std::{
 use quorumlock::{AcquireError, Diagnosis, FencedGuard, LockGuard, Locker, Schedule};
 use tokio::{
     sync::mpsc,
-    task::{JoinHandle, JoinSet},
+    task::{AbortHandle, JoinSet},
     time::sleep,
 };
 use tokio_util::sync::CancellationToken;
@@ -132,13 +132,14 @@ async fn holder_and_waiters_survive_maintenance(cx: &Context) {
 async fn scheduled_job_survives_stalls_and_redeployments(cx: &Context) {
     let count: usize = env::var("OCCURRENCES").map_or(1, |count| count.parse().unwrap());
     let (sender, mut starts) = mpsc::unbounded_channel::<SystemTime>();
-    let deploy = async || -> JoinHandle<_> {
+    let deploy = async || -> AbortHandle {
         let (locker, sender) = (cx.builder().connect().await.unwrap(), sender.clone());
         tokio::spawn(async move {
             locker.schedule("job", Schedule::every(TTL), async |_, at| sender.send(at)).await
         })
+        .abort_handle()
     };
-    let mut replicas: Vec<JoinHandle<_>> = vec![deploy().await, deploy().await, deploy().await];
+    let mut replicas: Vec<AbortHandle> = vec![deploy().await, deploy().await, deploy().await];
     let mut expected: SystemTime = starts.recv().await.unwrap();
     for index in 1..=count {
         // Coincides with writing the completion record.
@@ -153,5 +154,5 @@ async fn scheduled_job_survives_stalls_and_redeployments(cx: &Context) {
         expected += TTL;
         assert_eq!(starts.recv().await, Some(expected));
     }
-    replicas.iter().for_each(JoinHandle::abort);
+    replicas.iter().for_each(AbortHandle::abort);
 }

@@ -1,7 +1,5 @@
 //! The I/O thread, and runtimes that block or shut down.
 
-use std::thread;
-
 use quorumlock::AcquireError;
 use tokio::runtime::{Builder, Runtime};
 use tokio_util::sync::CancellationToken;

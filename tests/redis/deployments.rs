@@ -8,7 +8,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use crate::support::{Server, futures::eventually_async, witness::Witnesses};
+use crate::support::{Server, futures::eventually_async, mock_sentinel::MockSentinels};
 
 const TTL: Duration = Duration::from_secs(2);
 const LIMIT: Duration = Duration::from_secs(30);
@@ -21,21 +21,21 @@ async fn connect(url: &str, ttl: Duration) -> Redlock {
 }
 
 /// Starts two servers, mock sentinels that report the first as master, and a client.
-async fn master_and_next(ttl: Duration) -> (Server, Server, Witnesses, Redlock) {
+async fn master_and_next(ttl: Duration) -> (Server, Server, MockSentinels, Redlock) {
     let [master, next] = [Server::start(), Server::start()];
-    let witnesses = Witnesses::start(master.port());
-    let redlock = connect(&witnesses.url(), ttl).await;
+    let sentinels = MockSentinels::start(master.port());
+    let redlock = connect(&sentinels.url(), ttl).await;
     redlock.acquire("r").await.unwrap().release().await.unwrap();
-    (master, next, witnesses, redlock)
+    (master, next, sentinels, redlock)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn grant_from_a_deposed_master_is_rejected() {
-    let (master, next, witnesses, redlock) = master_and_next(TTL).await;
-    witnesses.name([0], next.port(), 1);
+    let (master, next, sentinels, redlock) = master_and_next(TTL).await;
+    sentinels.name([0], next.port(), 1);
     redlock.try_acquire("r").await.unwrap().release().await.unwrap();
 
-    witnesses.name([1], next.port(), 1);
+    sentinels.name([1], next.port(), 1);
     let error = redlock.try_acquire("r").await.unwrap_err();
     assert!(error.to_string().contains(&next.port().to_string()), "{error}");
     eventually_async("the vote to be released", LIMIT, || master.keys().is_empty()).await;
@@ -46,8 +46,8 @@ async fn grant_from_a_deposed_master_is_rejected() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unresponsive_sentinel_does_not_block_concurrent_acquires() {
-    let (_master, _next, witnesses, redlock) = master_and_next(TTL).await;
-    witnesses.silence(0);
+    let (_master, _next, sentinels, redlock) = master_and_next(TTL).await;
+    sentinels.silence(0);
     let mut tasks = JoinSet::new();
     for task in 0..100 {
         let redlock = redlock.clone();
@@ -62,10 +62,10 @@ async fn unresponsive_sentinel_does_not_block_concurrent_acquires() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_sentinel_replaces_an_unresponsive_one() {
-    let (_master, _next, witnesses, redlock) = master_and_next(TTL).await;
+    let (_master, _next, sentinels, redlock) = master_and_next(TTL).await;
     // Make connecting take longer than the node timeout.
-    witnesses.delay(Duration::from_millis(70));
-    witnesses.silence(0);
+    sentinels.delay(Duration::from_millis(70));
+    sentinels.silence(0);
     let since = Instant::now();
     while redlock.try_acquire("r").await.is_err() {
         assert!(since.elapsed() < TTL, "no vote counts any more");
@@ -74,42 +74,42 @@ async fn slow_sentinel_replaces_an_unresponsive_one() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unanswered_discovery_requests_leak_no_connection() {
-    let (master, _next, witnesses, redlock) = master_and_next(TTL).await;
-    (0..3).for_each(|place| witnesses.silence(place));
+    let (master, _next, sentinels, redlock) = master_and_next(TTL).await;
+    (0..3).for_each(|place| sentinels.silence(place));
     for _ in 0..20 {
         redlock.try_acquire("r").await.unwrap_err();
         sleep(Duration::from_millis(50)).await;
     }
-    let most = witnesses.connections();
-    witnesses.name(0..3, master.port(), 0);
+    let most = sentinels.connections();
+    sentinels.name(0..3, master.port(), 0);
     // Exceed the discovery timeout.
     sleep(TTL + TTL / 4).await;
     let is_rid = async || {
         redlock.acquire("r").await.unwrap().release().await.unwrap();
-        witnesses.connections() <= 6
+        sentinels.connections() <= 6
     };
     let since = Instant::now();
     while !is_rid().await {
-        assert!(since.elapsed() < LIMIT, "{} of {most} are left", witnesses.connections());
+        assert!(since.elapsed() < LIMIT, "{} of {most} are left", sentinels.connections());
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn discovered_sentinel_is_queried_immediately() {
-    let (_master, _next, witnesses, _first) = master_and_next(TTL).await;
-    witnesses.silence(0);
+    let (_master, _next, sentinels, _first) = master_and_next(TTL).await;
+    sentinels.silence(0);
     let since = Instant::now();
-    let guard = connect(&witnesses.url_of(2), TTL).await.try_acquire("r").await.unwrap();
+    let guard = connect(&sentinels.url_of(2), TTL).await.try_acquire("r").await.unwrap();
     // Waiting for the unresponsive sentinel would take two seconds.
     assert!(since.elapsed() < Duration::from_secs(1), "{:?}", since.elapsed());
     guard.release().await.unwrap();
 }
 
 /// Spawns an acquisition and waits until its master query reaches the sentinels.
-async fn while_asked(redlock: &Redlock, witnesses: &Witnesses, name: &str) -> JoinHandle<bool> {
-    let (redlock, name, before) = (redlock.clone(), name.to_owned(), witnesses.asked());
+async fn while_asked(redlock: &Redlock, sentinels: &MockSentinels, name: &str) -> JoinHandle<bool> {
+    let (redlock, name, before) = (redlock.clone(), name.to_owned(), sentinels.asked());
     let asks = tokio::spawn(async move { redlock.try_acquire(&name).await.is_ok() });
-    eventually_async("a request", LIMIT, || witnesses.asked_more_than(&before) >= 2).await;
+    eventually_async("a request", LIMIT, || sentinels.asked_more_than(&before) >= 2).await;
     asks
 }
 
@@ -118,14 +118,14 @@ const DELAY: Duration = Duration::from_millis(200);
 #[tokio::test(flavor = "multi_thread")]
 async fn vote_is_confirmed_by_the_first_master_query_sent_after_it() {
     let [master, next] = [Server::start(), Server::start()];
-    let witnesses = Witnesses::start(master.port());
-    let builder = Redlock::builder().single_node(witnesses.url()).ttl(10 * TTL);
+    let sentinels = MockSentinels::start(master.port());
+    let builder = Redlock::builder().single_node(sentinels.url()).ttl(10 * TTL);
     let redlock = builder.node_timeout(TTL).connect().await.unwrap();
     redlock.acquire("r").await.unwrap().release().await.unwrap();
-    witnesses.delay(DELAY);
+    sentinels.delay(DELAY);
     let mut took = Vec::new();
     for round in ["a", "b", "c", "d", "e"] {
-        let first = while_asked(&redlock, &witnesses, round).await;
+        let first = while_asked(&redlock, &sentinels, round).await;
         let asked = Instant::now();
         redlock.try_acquire("second").await.unwrap().release().await.unwrap();
         took.push(asked.elapsed());
@@ -134,8 +134,8 @@ async fn vote_is_confirmed_by_the_first_master_query_sent_after_it() {
     // Use the fastest sample, because the machine may be busy.
     assert!(took.iter().min() < Some(&(DELAY * 3 / 2)), "{took:?}");
 
-    let first = while_asked(&redlock, &witnesses, "f").await;
-    witnesses.name(0..3, next.port(), 1);
+    let first = while_asked(&redlock, &sentinels, "f").await;
+    sentinels.name(0..3, next.port(), 1);
     let error = redlock.try_acquire("second").await.unwrap_err();
     assert!(error.to_string().contains(&next.port().to_string()), "{error}");
     assert!(first.await.unwrap(), "the report was current at the time of the request");
@@ -143,8 +143,8 @@ async fn vote_is_confirmed_by_the_first_master_query_sent_after_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn same_master_is_quarantined_in_a_new_failover_epoch() {
-    let (master, _, witnesses, redlock) = master_and_next(TTL).await;
-    witnesses.name(0..3, master.port(), 2);
+    let (master, _, sentinels, redlock) = master_and_next(TTL).await;
+    sentinels.name(0..3, master.port(), 2);
     let replaced = Instant::now();
     redlock.acquire("r").await.unwrap().release().await.unwrap();
     assert!(replaced.elapsed() > TTL, "{:?}", replaced.elapsed());
@@ -152,14 +152,14 @@ async fn same_master_is_quarantined_in_a_new_failover_epoch() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn hand_off_from_a_deposed_master_is_rejected() {
-    let (master, next, witnesses, redlock) = master_and_next(TTL).await;
+    let (master, next, sentinels, redlock) = master_and_next(TTL).await;
     let plain = connect(&master.url(), TTL).await;
     let held = plain.acquire("r").await.unwrap();
     let waiting = tokio::spawn(async move { redlock.acquire("r").await.unwrap() });
     let is_queued = || master.command(&["ZCARD", "quorumlock:wait:r"]).into_int() == 1;
     eventually_async("a waiter", LIMIT, is_queued).await;
 
-    witnesses.name(0..3, next.port(), 1);
+    sentinels.name(0..3, next.port(), 1);
     held.release().await.unwrap();
     let guard = waiting.await.unwrap();
     assert!(next.exists("quorumlock:lock:r"), "it is not the old master's");
@@ -168,9 +168,9 @@ async fn hand_off_from_a_deposed_master_is_rejected() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn completion_record_on_a_deposed_master_does_not_count() {
-    let (_master, next, witnesses, redlock) = master_and_next(TTL).await;
+    let (_master, next, sentinels, redlock) = master_and_next(TTL).await;
     let work = async |_: &mut LockGuard| {
-        witnesses.name(0..3, next.port(), 1);
+        sentinels.name(0..3, next.port(), 1);
         Ok::<_, ()>(())
     };
     let error = redlock.once("work", LIMIT, work).await.unwrap_err();
@@ -179,9 +179,9 @@ async fn completion_record_on_a_deposed_master_does_not_count() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lock_that_only_an_old_master_renews_is_lost_in_time() {
-    let (_master, next, witnesses, redlock) = master_and_next(TTL).await;
+    let (_master, next, sentinels, redlock) = master_and_next(TTL).await;
     let held = redlock.acquire("r").await.unwrap();
-    witnesses.name(0..3, next.port(), 1);
+    sentinels.name(0..3, next.port(), 1);
     timeout(TTL + AFTER_FAILOVER, held.lost()).await.unwrap();
     // The new master is quarantined until the old lock has expired.
     let new = redlock.acquire("r").await.unwrap();
@@ -195,12 +195,12 @@ async fn deposed_master_grants_locks_only_without_sentinel() {
     let docs = include_str!("../../docs/kleppmann/5-forgetting.md");
     for asks_sentinels in [false, true] {
         let [old, new] = [Server::start(), Server::start()];
-        let witnesses = Witnesses::start(old.port());
-        let url = |server: &Server| if asks_sentinels { witnesses.url() } else { server.url() };
+        let sentinels = MockSentinels::start(old.port());
+        let url = |server: &Server| if asks_sentinels { sentinels.url() } else { server.url() };
         let one = connect(&url(&old), TTL).await;
         one.acquire("r").await.unwrap().release().await.unwrap();
 
-        witnesses.name(0..3, new.port(), 1);
+        sentinels.name(0..3, new.port(), 1);
         let two = connect(&url(&new), TTL).await;
         let second = two.acquire("r").await.unwrap();
         let first = one.try_acquire("r").await;

@@ -73,7 +73,7 @@ const TTLS_MS: [u64; 3] = [20_000, 40_000, 60_000];
 
 #[derive(Clone, Debug)]
 enum Step {
-    Ask(Question),
+    Ask(TestOperation),
     /// Sets a key directly, to an owner's value or a foreign one.
     Set(&'static str, Option<usize>, Option<Duration>),
     SetList(&'static str),
@@ -89,7 +89,7 @@ enum Step {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Question {
+pub(crate) enum TestOperation {
     Acquire { key: &'static str, owner: usize, ttl_ms: u64, idle_ms: u64, number: u32 },
     Extend { key: &'static str, owner: usize, ttl_ms: u64 },
     Release { key: &'static str, owner: usize },
@@ -98,26 +98,26 @@ pub(crate) enum Question {
     Ping,
 }
 
-pub(crate) fn any_question() -> impl Strategy<Value = Question> {
+pub(crate) fn any_operation() -> impl Strategy<Value = TestOperation> {
     let (key, owner) = (|| prop::sample::select(&KEYS[..]), || 0..OWNERS);
     let ttl = || prop::sample::select(&TTLS_MS[..]);
     // Two out of three requests are fenced.
     let idle = || prop::sample::select(vec![0, TTLS_MS[2], TTLS_MS[2]]);
     // Shrinking prefers earlier alternatives.
     prop_oneof![
-        1 => Just(Question::Ping),
+        1 => Just(TestOperation::Ping),
         28 => (key(), owner(), ttl(), idle(), 0..3_u32).prop_map(
             |(key, owner, ttl_ms, idle_ms, number)| {
-                Question::Acquire { key, owner, ttl_ms, idle_ms, number }
+                TestOperation::Acquire { key, owner, ttl_ms, idle_ms, number }
             },
         ),
         4 => (key(), owner(), ttl())
-            .prop_map(|(key, owner, ttl_ms)| Question::Extend { key, owner, ttl_ms }),
-        4 => (key(), owner()).prop_map(|(key, owner)| Question::Release { key, owner }),
+            .prop_map(|(key, owner, ttl_ms)| TestOperation::Extend { key, owner, ttl_ms }),
+        4 => (key(), owner()).prop_map(|(key, owner)| TestOperation::Release { key, owner }),
         2 => (key(), owner(), any_token())
-            .prop_map(|(key, owner, token)| Question::Raise { key, owner, token }),
+            .prop_map(|(key, owner, token)| TestOperation::Raise { key, owner, token }),
         2 => (key(), owner(), any_token())
-            .prop_map(|(key, owner, token)| Question::Refill { key, owner, token }),
+            .prop_map(|(key, owner, token)| TestOperation::Refill { key, owner, token }),
     ]
 }
 
@@ -131,7 +131,7 @@ fn any_step() -> impl Strategy<Value = Step> {
     let number = || prop::sample::select(&NUMBERS[..]);
     let keys = || prop_oneof![key(), number()];
     prop_oneof![
-        60 => any_question().prop_map(Step::Ask),
+        60 => any_operation().prop_map(Step::Ask),
         12 => (key(), prop::option::of(0..OWNERS), prop::option::of(ttl()))
             .prop_map(|(key, owner, ttl)| Step::Set(key, owner, ttl)),
         16 => (number(), prop::sample::select(&TEXTS[..]), prop::option::of(ttl()))
@@ -244,12 +244,12 @@ impl<W: World> Side<W> {
 }
 
 impl Step {
-    fn question(&mut self) -> Option<&mut Question> {
+    fn question(&mut self) -> Option<&mut TestOperation> {
         if let Self::Ask(question) = self { Some(question) } else { None }
     }
 }
 
-impl Question {
+impl TestOperation {
     pub(crate) fn operation(self, owners: &[OwnerId]) -> Operation {
         let (key, idle_ms) = (Key::new, TTLS_MS[2]);
         match self {
@@ -359,10 +359,10 @@ fn kind(outcome: &Outcome) -> &'static str {
 
 /// Ensures that each owner sends its first request only once. Nodes rely on this to skip the search
 /// for an earlier queue entry.
-pub(crate) fn first_questions_first<'a>(questions: impl Iterator<Item = &'a mut Question>) {
+pub(crate) fn order_first_requests<'a>(questions: impl Iterator<Item = &'a mut TestOperation>) {
     let mut asked = BTreeSet::new();
     for question in questions {
-        if let Question::Acquire { key, owner, number, .. } = question {
+        if let TestOperation::Acquire { key, owner, number, .. } = question {
             if *number > 0 && !asked.insert((*key, *owner)) {
                 *number = 2;
             }
@@ -383,7 +383,7 @@ fn simulated_master_matches_a_real_server() {
         ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(SEQUENCES) };
     let sequences = prop::collection::vec(any_step(), STEPS);
     let tested = TestRunner::new(config).run(&sequences, |mut steps| {
-        first_questions_first(steps.iter_mut().filter_map(Step::question));
+        order_first_requests(steps.iter_mut().filter_map(Step::question));
         let owners: Vec<OwnerId> = (0..OWNERS).map(|_| OwnerId::random()).collect();
         let real = real.borrow_mut().run(&steps, &owners, |_| origin.elapsed());
         let simulated = simulated.borrow_mut().run(&steps, &owners, SimWorld::now);
@@ -399,7 +399,7 @@ fn simulated_master_matches_a_real_server() {
     match tested {
         Ok(()) => {}
         Err(TestError::Fail(reason, steps)) => {
-            let steps = steps.iter().filter(|step| !matches!(step, Step::Ask(Question::Ping)));
+            let steps = steps.iter().filter(|step| !matches!(step, Step::Ask(TestOperation::Ping)));
             let steps: Vec<String> = steps.map(|step| format!("\n  {step:?}")).collect();
             panic!("{reason}, after all scripts were sent:{}", steps.concat());
         }

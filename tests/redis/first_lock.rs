@@ -16,7 +16,7 @@ const SOON: Duration = Duration::from_secs(10);
 /// An upper bound for an acquisition without quarantine, even on a busy machine.
 const AT_ONCE: Duration = Duration::from_millis(700);
 /// The bootstrap quarantine on empty servers.
-const FOUNDING: Duration = Duration::from_secs(1);
+const BOOTSTRAP_WAIT: Duration = Duration::from_secs(1);
 /// A TTL so long that a grant within [`SOON`] cannot have waited for it.
 const LONG: Duration = Duration::from_secs(60);
 /// Simulates a short-lived program that locks once. Returns the time to acquire.
@@ -39,7 +39,7 @@ async fn readme_example_works_on_empty_servers() {
     let fleet = Fleet::start(3);
     let builder = || Redlock::builder().nodes(fleet.urls());
     let first = program(builder()).await;
-    assert!(first >= FOUNDING && first < FOUNDING * 2, "{first:?}");
+    assert!(first >= BOOTSTRAP_WAIT && first < BOOTSTRAP_WAIT * 2, "{first:?}");
     let next = program(builder()).await;
     assert!(next < AT_ONCE, "{next:?}");
 }
@@ -86,7 +86,7 @@ async fn node_rejecting_writes_leaks_no_scripts_and_recovers() {
     ok(&fleet[1].command(&["CONFIG", "SET", "maxmemory", "0"]));
     let again = Instant::now();
     eventually_async("its vote", SOON, || clients.iter().all(all_vote)).await;
-    assert!(again.elapsed() < ttl + FOUNDING, "{:?}", again.elapsed());
+    assert!(again.elapsed() < ttl + BOOTSTRAP_WAIT, "{:?}", again.elapsed());
 }
 
 #[tokio::test(flavor = "multi_thread")]

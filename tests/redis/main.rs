@@ -12,11 +12,11 @@
 mod support;
 
 mod failures;
-mod unwind;
-mod lanes;
+mod cleanup;
+mod reconnect;
 mod conformance;
 mod replies;
-mod together;
+mod batching;
 mod fenced;
 #[cfg(feature = "sim")]
 mod differential;
@@ -30,15 +30,15 @@ mod inputs;
 mod connecting;
 mod admission;
 mod nodes;
-mod rights;
+mod acl;
 mod recovery;
 #[cfg(target_os = "linux")]
 mod wall_clock;
 mod fencing;
 mod first_lock;
 mod warnings;
-mod telling;
-mod version_1;
+mod diagnostics;
+mod protocol_v1;
 #[cfg(target_os = "linux")]
 mod forking;
 mod deployments;
@@ -46,4 +46,4 @@ mod kleppmann;
 #[cfg(feature = "cli")]
 mod command;
 #[cfg(feature = "metrics")]
-mod measuring;
+mod telemetry;

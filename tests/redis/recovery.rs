@@ -11,7 +11,7 @@ use quorumlock::{
 };
 
 use crate::{
-    rights::{as_user, set_user, user_url},
+    acl::{as_user, set_user, user_url},
     support::{Conn, Proxy, Reply, Server, aftermath::all_vote, futures::eventually_async},
 };
 

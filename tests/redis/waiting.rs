@@ -17,7 +17,7 @@ use tokio::{
 };
 
 use crate::{
-    rights::user_url,
+    acl::user_url,
     support::{
         Fleet, Server,
         aftermath::{is_idle, no_keys, nothing_is_left},

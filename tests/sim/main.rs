@@ -32,7 +32,7 @@ mod warnings;
 
 mod conformance;
 mod behaviours;
-mod founding;
+mod bootstrap;
 mod holding;
 mod assumptions;
 mod waiting;

@@ -4,7 +4,7 @@ use quorumlock::sim::{LinkFaults, Persistence};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 /// Seeds from this value upwards enable request batching.
-pub(crate) const TOGETHER: u64 = 1 << 32;
+pub(crate) const BATCHED_SEEDS: u64 = 1 << 32;
 
 /// One schedule.
 #[derive(Clone, Debug)]

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::{
     life::Life,
-    plan::{Fault, Plan, TOGETHER},
+    plan::{BATCHED_SEEDS, Fault, Plan},
     seen::{RestsOn, Seen, Violation, disorder},
 };
 
@@ -56,7 +56,7 @@ struct Schedule<'a> {
 impl<'a> Schedule<'a> {
     fn new(plan: &'a Plan, with_trace: bool) -> Self {
         let cluster = SimCluster::with_seed(plan.masters, plan.seed);
-        if plan.seed >= TOGETHER {
+        if plan.seed >= BATCHED_SEEDS {
             cluster.send_together(8);
         }
         // Prefer small counter steps: with few tokens issued, a step of 64 would mask data loss.

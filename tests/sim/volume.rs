@@ -8,7 +8,7 @@ use std::{
 use proptest::{prelude::*, sample::subsequence};
 
 use crate::{
-    plan::{Plan, TOGETHER},
+    plan::{BATCHED_SEEDS, Plan},
     run::{Report, run},
 };
 
@@ -106,7 +106,7 @@ fn no_schedule_breaks_a_promise() {
 #[test]
 fn no_schedule_breaks_a_promise_with_batching() {
     let (from, runs) = from_and_runs();
-    check_all(TOGETHER + from, runs / 4);
+    check_all(BATCHED_SEEDS + from, runs / 4);
 }
 
 proptest! {

@@ -24,7 +24,7 @@ mod traffic;
 mod proxy;
 pub mod deployment;
 pub mod etcd;
-pub mod witness;
+pub mod mock_sentinel;
 pub mod futures;
 pub mod aftermath;
 pub mod twin;

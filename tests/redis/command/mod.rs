@@ -1,7 +1,7 @@
 //! End-to-end tests of the `quorumlock` CLI.
 
 mod run;
-mod look;
+mod inspect;
 mod availability;
 mod deployments;
 

@@ -87,13 +87,13 @@ impl Copies {
                 reads.push(async move { *reply = read.await.ok().and_then(Result::ok) });
             }
             join_all(reads).await;
-            let replied: Vec<bool> = replies.iter().map(Option::is_some).collect();
+            let has_replied: Vec<bool> = replies.iter().map(Option::is_some).collect();
             let left: Duration = MAX_WAIT.saturating_sub(clock.now().since(started));
             let is_found: bool = replies.iter().flatten().any(Option::is_some);
             if is_found
                 || left.is_zero()
                 || self.kind == RecordKind::FirstAttempt
-                || proves_absence(&replied, &registry.admission_times(), since_ms)
+                || proves_absence(&has_replied, &registry.admission_times(), since_ms)
             {
                 return replies;
             }

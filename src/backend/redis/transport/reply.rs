@@ -254,6 +254,13 @@ mod tests {
     use crate::types::{owner_id::OwnerId, resource::Key};
 
     #[test]
+    fn echoed_password_is_omitted() {
+        let sent: Credentials = Credentials::password("hunter2");
+        assert!(!without_password("ERR bad token hunt...", Some(&sent)).contains("hunt"));
+        assert_eq!(without_password("DENIED", Some(&sent)), "DENIED");
+    }
+
+    #[test]
     fn only_valid_hand_off_notifications_parse() {
         let owner = OwnerId::random();
         let read = |rest: &str| handed_over(&format!("{owner}{rest}"));

@@ -13,7 +13,7 @@ use crate::support::{
 /// The timeout for expected events.
 const SOON: Duration = Duration::from_secs(10);
 /// The full ACL from `docs/operations.md`.
-const RIGHTS: &str = "on >pw resetkeys ~quorumlock:* resetchannels &quorumlock:* -@all +evalsha +eval \
+const PERMISSIONS: &str = "on >pw resetkeys ~quorumlock:* resetchannels &quorumlock:* -@all +evalsha +eval \
      +script|load +ping +info +client|id +client|kill +exists +pttl +get +set +pexpire +del +incr \
      +subscribe +publish +time +zadd +zpopmin +zremrangebylex";
 /// Rules that revoke a required permission, and its name in the error.
@@ -60,7 +60,7 @@ pub(crate) fn as_user(server: &Server, name: &str, changes: &[&str]) -> RedlockB
 
 /// Returns the URL for a user with the documented ACL plus `changes`.
 pub(crate) fn user_url(server: &Server, name: &str, changes: &[&str]) -> String {
-    let rules: Vec<&str> = RIGHTS.split_whitespace().chain(changes.iter().copied()).collect();
+    let rules: Vec<&str> = PERMISSIONS.split_whitespace().chain(changes.iter().copied()).collect();
     set_user(server, name, &rules);
     format!("redis://{name}:pw@{}", server.addr())
 }

@@ -24,8 +24,8 @@ use tokio::{
 };
 
 use crate::{
-    differential::{KEYS, NUMBERS, OWNERS, Question, any_question, first_questions_first},
-    rights::{as_user, user_url},
+    acl::{as_user, user_url},
+    differential::{KEYS, NUMBERS, OWNERS, TestOperation, any_operation, order_first_requests},
     support::{Fleet, Server, admit::Admitted, futures::eventually_async},
 };
 
@@ -52,8 +52,9 @@ enum Before {
 }
 
 /// Generates requests that can be batched.
-fn any_joint_question() -> impl Strategy<Value = Question> {
-    any_question().prop_filter("probes go alone", |question| !matches!(question, Question::Ping))
+fn any_batchable_operation() -> impl Strategy<Value = TestOperation> {
+    any_operation()
+        .prop_filter("probes go alone", |question| !matches!(question, TestOperation::Ping))
 }
 
 fn any_before() -> impl Strategy<Value = Before> {
@@ -141,10 +142,10 @@ fn batched_and_unbatched_requests_are_equivalent() {
         ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(SEQUENCES) };
     let sequences = (
         prop::collection::vec(any_before(), 0..3),
-        prop::collection::vec(any_joint_question(), 2..40),
+        prop::collection::vec(any_batchable_operation(), 2..40),
     );
     let tested = TestRunner::new(config).run(&sequences, |(before, mut asked)| {
-        first_questions_first(asked.iter_mut());
+        order_first_requests(asked.iter_mut());
         let owners: Vec<OwnerId> = (0..OWNERS).map(|_| OwnerId::random()).collect();
         let operations: Vec<Operation> =
             asked.iter().map(|asked| asked.operation(&owners)).collect();

@@ -14,13 +14,13 @@ use std::{
 use super::resp::{Conn, Reply};
 
 /// Three mock sentinels. Each reports a master port and failover epoch, and lists its peers.
-pub struct Witnesses {
+pub struct MockSentinels {
     ports: Vec<u16>,
-    all: Vec<Arc<Witness>>,
+    all: Vec<Arc<MockSentinel>>,
 }
 
 #[derive(Default)]
-struct Witness {
+struct MockSentinel {
     named: AtomicU64,
     /// The number of `SENTINEL MASTER` requests received.
     asked: AtomicU64,
@@ -29,24 +29,24 @@ struct Witness {
     connections: AtomicU64,
 }
 
-impl Witnesses {
+impl MockSentinels {
     /// Starts sentinels that report the master at `port`.
     pub fn start(port: u16) -> Self {
-        let all: Vec<Arc<Witness>> = (0..3).map(|_| Arc::default()).collect();
+        let all: Vec<Arc<MockSentinel>> = (0..3).map(|_| Arc::default()).collect();
         let listeners = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").expect("a port"));
         let port_of = |listener: &TcpListener| listener.local_addr().expect("an address").port();
         let ports: Vec<u16> = listeners.iter().map(port_of).collect();
-        for (place, (listener, witness)) in listeners.into_iter().zip(&all).enumerate() {
+        for (place, (listener, sentinel)) in listeners.into_iter().zip(&all).enumerate() {
             let others = others(&ports, place);
-            let witness = Arc::clone(witness);
+            let sentinel = Arc::clone(sentinel);
             // These threads run until the test process exits.
             thread::spawn(move || {
                 for stream in listener.incoming().flatten() {
-                    let (witness, others) = (Arc::clone(&witness), others.clone());
+                    let (sentinel, others) = (Arc::clone(&sentinel), others.clone());
                     thread::spawn(move || {
-                        witness.connections.fetch_add(1, Ordering::SeqCst);
-                        serve(stream, place, &witness, &others);
-                        witness.connections.fetch_sub(1, Ordering::SeqCst);
+                        sentinel.connections.fetch_add(1, Ordering::SeqCst);
+                        serve(stream, place, &sentinel, &others);
+                        sentinel.connections.fetch_sub(1, Ordering::SeqCst);
                     });
                 }
             });
@@ -82,7 +82,7 @@ impl Witnesses {
     /// Delays replies. Each reply reflects the state at the time its request arrived.
     pub fn delay(&self, delay: Duration) {
         let ms = u64::try_from(delay.as_millis()).expect("a short time");
-        self.all.iter().for_each(|witness| witness.delay.store(ms, Ordering::SeqCst));
+        self.all.iter().for_each(|sentinel| sentinel.delay.store(ms, Ordering::SeqCst));
     }
 
     /// Counts the sentinels whose request count exceeds their entry in `times`.
@@ -92,12 +92,12 @@ impl Witnesses {
 
     /// Returns the total number of open connections.
     pub fn connections(&self) -> u64 {
-        self.all.iter().map(|witness| witness.connections.load(Ordering::SeqCst)).sum()
+        self.all.iter().map(|sentinel| sentinel.connections.load(Ordering::SeqCst)).sum()
     }
 
     /// Returns each sentinel's count of `SENTINEL MASTER` requests.
     pub fn asked(&self) -> Vec<u64> {
-        self.all.iter().map(|witness| witness.asked.load(Ordering::SeqCst)).collect()
+        self.all.iter().map(|sentinel| sentinel.asked.load(Ordering::SeqCst)).collect()
     }
 }
 
@@ -113,7 +113,7 @@ fn others(ports: &[u16], place: usize) -> String {
 fn serve(
     mut stream: TcpStream,
     place: usize,
-    witness: &Witness,
+    sentinel: &MockSentinel,
     others: &str,
 ) -> Option<io::Error> {
     // The client begins with an inline command, which `Conn` cannot parse.
@@ -126,7 +126,7 @@ fn serve(
             Err(ended) => return Some(ended),
         };
         let words: Vec<String> = command.into_iter().filter_map(Reply::into_text).collect();
-        let named = witness.named.load(Ordering::SeqCst);
+        let named = sentinel.named.load(Ordering::SeqCst);
         if named == SILENT {
             continue;
         }
@@ -145,9 +145,9 @@ fn serve(
             _ => "+OK\r\n".to_owned(),
         };
         if let ["SENTINEL", "MASTER", _] = *words {
-            witness.asked.fetch_add(1, Ordering::SeqCst);
+            sentinel.asked.fetch_add(1, Ordering::SeqCst);
         }
-        thread::sleep(Duration::from_millis(witness.delay.load(Ordering::SeqCst)));
+        thread::sleep(Duration::from_millis(sentinel.delay.load(Ordering::SeqCst)));
         if let Err(ended) = conn.stream().write_all(reply.as_bytes()) {
             return Some(ended);
         }

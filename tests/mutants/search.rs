@@ -12,7 +12,7 @@ pub(crate) const IN_PROCESS: [&str; 2] = ["lib", "sim"];
 /// Searched only for mutants without a recorded target.
 pub(crate) const WITH_SERVERS: [&str; 4] = ["redis", "hosted", "failover", "etcd"];
 /// Tests that are slow, or that fail on any change in behaviour.
-const EXCLUDED: [&str; 5] = ["fence::model", "volume::", "routine_faults", "soak::", "digest::"];
+const EXCLUDED: [&str; 5] = ["fencing::model", "volume::", "routine_faults", "soak::", "digest::"];
 /// The tests that replay the schedule `SEED`.
 const REPLAYS: [&str; 2] = ["volume::replay", "routine::trace"];
 /// A failure is preferred to a hang, until this many tests have hung.

@@ -4,7 +4,7 @@ use super::*;
 use crate::{
     backend::redis::{
         admission::{Fleet, registry::NodeRegistry},
-        driver::{Inbox, Permit, Release, ReplyTo},
+        driver::{Class, Inbox, Permit, Release, ReplyTo},
         protocol::FleetKeys,
     },
     runtime::spawn::Environment,
@@ -60,8 +60,7 @@ async fn shutdown_completes_queued_requests() {
         timeout: SECOND,
         deadline: due_after(SECOND),
         reply_to: reply_to(0),
-        permit: Permit::take(&Arc::default(), crate::backend::redis::driver::Class::Acquire, 1)
-            .unwrap(),
+        permit: Permit::take(&Arc::default(), Class::Acquire, 1).unwrap(),
     };
     requests.send(request).unwrap();
     let release = Request::Release { release: release(owner), reply_to: Some(reply_to(1)) };
@@ -102,8 +101,7 @@ async fn refused_request_is_not_retried_after_release() {
             timeout: SECOND,
             deadline: due_after(SECOND),
             reply_to: ReplyTo { round: 0, index: 0, to: Arc::clone(&inbox) },
-            permit: Permit::take(&Arc::default(), crate::backend::redis::driver::Class::Acquire, 1)
-                .unwrap(),
+            permit: Permit::take(&Arc::default(), Class::Acquire, 1).unwrap(),
             overdue: None,
             superseded: false,
             may_have_run: false,
@@ -115,4 +113,39 @@ async fn refused_request_is_not_retried_after_release() {
         let answers: Vec<Outcome> = inbox.take().into_iter().map(|reply| reply.outcome).collect();
         assert_eq!(answers, if is_released { vec![Err(refused.clone())] } else { Vec::new() });
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiters_request_is_superseded_by_one_in_flight_or_deferred() {
+    let owner: OwnerId = OwnerId::random();
+    let request = |number: u32| LockRequest {
+        operation: Operation::Acquire { key: Key::new("k"), owner, ttl_ms: 1, idle_ms: 0, number },
+        epoch: None,
+        timeout: SECOND,
+        deadline: due_after(SECOND),
+        reply_to: ReplyTo { round: 0, index: 0, to: Arc::default() },
+        permit: Permit::take(&Arc::default(), Class::Acquire, 1).unwrap(),
+        overdue: None,
+        superseded: false,
+        may_have_run: false,
+    };
+    let (_cluster, _requests, mut worker) = worker();
+    assert!(!worker.is_superseded(&request(1)));
+    worker.deferred.push(request(2));
+    assert!(worker.is_superseded(&request(1)));
+    worker.deferred.clear();
+    worker.calls.send(Call::LockRequest(request(2)), request(2).operation);
+    assert!(worker.is_superseded(&request(1)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn lost_connection_is_still_killed_after_a_failed_reconnect() {
+    let (cluster, _requests, mut worker) = worker();
+    worker.connected(worker.node.connect(&[]).await.unwrap());
+    worker.lose_link("reset");
+    worker.not_connected(NodeFailure::Unresponsive);
+    // The refusal shows that the next attempt sends `CLIENT KILL`.
+    cluster.allow_client_kill(0, false);
+    let Change::Connected(link) = worker.connection.changed().await else { panic!("no attempt") };
+    assert!(!link.unwrap().has_ended_stale());
 }

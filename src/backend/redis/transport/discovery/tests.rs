@@ -174,3 +174,10 @@ fn moved_single_shard_master_is_reached_where_it_replies() {
     let master = peers.with_working_address(stale.master.clone());
     assert_eq!((&master.address, &master), (&at(9), &stale.master));
 }
+
+#[test]
+fn listed_peer_is_queried_before_a_quorum_needs_it() {
+    let mut peers: Peers = sentinels();
+    let round: u64 = peers.begin_round();
+    assert!(peers.dispatch(round, &[], tokio::time::Instant::now()).contains(&(at(3), round)));
+}

@@ -82,8 +82,8 @@ impl Locker {
     /// Completion records survive application restarts. On Redis, they also survive data loss as
     /// long as one node keeps a copy.
     ///
-    /// If too few nodes are available, the call retries for the builder's
-    /// [`wait`](crate::LockerBuilder::wait), and for at least the rest of a quarantine.
+    /// If too few nodes are available, the call retries until the client's
+    /// [`wait`](crate::LockerBuilder::wait) timeout elapses or any quarantine ends, whichever is later.
     ///
     /// # Errors
     ///

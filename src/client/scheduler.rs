@@ -37,7 +37,7 @@ use crate::{
 
 /// A completion record outlasts its occurrence by this much, for replicas whose clocks are behind.
 const MAX_SKEW: Duration = Duration::from_secs(300);
-/// Timers do not follow the wall clock, so a long sleep rereads it this often.
+/// Timers do not follow the wall clock, so the scheduler rereads it at this interval.
 const MAX_SLEEP: Duration = Duration::from_secs(5);
 
 impl Locker {
@@ -45,7 +45,8 @@ impl Locker {
     ///
     /// The job receives the guard of the lock `name` and its scheduled time. Runs never overlap, and a
     /// run is cancelled only if the lock is lost. If the job fails or its replica crashes, another
-    /// replica retries it, up to [`Schedule::attempts`] times each, until the next occurrence is due.
+    /// replica retries it until the next occurrence is due. Each replica makes at most
+    /// [`Schedule::attempts`] attempts.
     /// After downtime, the latest missed occurrence runs if it is within the
     /// [catch-up window](Schedule::catch_up), unless the job has never been started.
     ///
@@ -87,7 +88,7 @@ impl Locker {
         let scheduler: Scheduler<'_> =
             Scheduler { locker: self, name, schedule, started: self.clock.now() };
         loop {
-            // Until then, the client may not have read the servers' clocks.
+            // The servers' clocks may be unknown until the client is ready.
             while !self.is_ready() {
                 scheduler.pause(RETRY_DELAY).await?;
             }
@@ -115,7 +116,7 @@ impl Scheduler<'_> {
         self.locker.backend.unix_ms().unwrap_or_else(|| self.locker.clock.unix_ms())
     }
 
-    /// Sleeps, unless the client stops.
+    /// Sleeps for `duration`. Fails if the client shuts down.
     async fn pause(&self, duration: Duration) -> Result<(), AcquireError> {
         match timeout(duration, self.locker.background.closing.cancelled()).await {
             Ok(()) => Err(AcquireError::ShutDown),
@@ -174,7 +175,8 @@ impl Scheduler<'_> {
         }
         let history = lease.read(RecordKind::History, self.name, Duration::ZERO).await?;
         let history: Option<u64> = history.and_then(|history| history.unix_ms);
-        // Read after the record, so that an expired record implies a superseded occurrence.
+        // Read the clock after the record: if the record has expired, `now` is past
+        // `occurrence.next`, so the job does not run again.
         let now: u64 = self.now();
         let running_since: u64 =
             now.saturating_sub(millis(self.locker.clock.now().since(self.started)));

@@ -36,7 +36,7 @@ impl FailedAttempt {
                 || why.is_caused_by(NodeFailure::CATCHING_UP)
         };
         if any(|why| matches!(why, NodeFailure::NotAdmitted { .. })) {
-            "; a quarantine only elapses while a client is connected, for example in wait_until_ready()"
+            "; a quarantine only elapses while a client is connected, so call wait_until_ready() first"
         } else if any(is_slow) {
             "; if a Redis node is slow rather than down, raise node_timeout"
         } else {
@@ -52,7 +52,7 @@ impl fmt::Display for FailedAttempt {
         if *quorum > 1 {
             write!(f, ", {quorum} of {} nodes needed", nodes.as_slice().len())?;
         }
-        // Shorter times only reflect the round trip.
+        // Omit the time for a single fast attempt, where it is only the round trip.
         if *attempts > 1 || waited.as_millis() >= 100 {
             write!(f, ", waited {:.1} s", waited.as_secs_f64())?;
         }
@@ -115,7 +115,9 @@ pub enum AcquireError {
     ShutDown,
     /// The tokio runtime on which the [`Locker`](crate::Locker) was created has shut down. Connect
     /// on a runtime that outlives the client.
-    #[error("the client's tokio runtime has ended; connect on a runtime that outlives the client")]
+    #[error(
+        "the client's tokio runtime has shut down; connect on a runtime that outlives the client"
+    )]
     RuntimeEnded,
 }
 
@@ -275,9 +277,9 @@ pub enum ReleaseError {
         /// The outcome on each node.
         nodes: NodeReports,
     },
-    /// Too few nodes replied. The lock may block other clients until a background retry succeeds or
-    /// its TTL expires.
-    #[error("{}too few nodes replied [{}]; the release is retried in the background", .nodes.context, released(.nodes))]
+    /// Too few nodes could confirm the release, because they did not reply or had restarted. The
+    /// lock may block other clients until a background retry succeeds or its TTL expires.
+    #[error("{}too few nodes confirmed it [{}]; the release is retried in the background", .nodes.context, released(.nodes))]
     Unconfirmed {
         /// The outcome on each node.
         nodes: NodeReports,
@@ -378,7 +380,7 @@ pub enum ConnectError {
     /// [`Locker::open`](crate::Locker::open) or
     /// [`Locker::single_node`](crate::Locker::single_node).
     #[error(
-        "a quorum needs several nodes; list three or five, or use Locker::single_node for one server"
+        "a quorum needs several nodes; list three or five, or use Locker::open or Locker::single_node for one server"
     )]
     OneNode,
     /// A server is listed twice. Each server has one vote, even if the URLs select different

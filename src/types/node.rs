@@ -65,7 +65,7 @@ pub enum NodeFailure {
         /// The limit on requests in flight.
         in_flight: usize,
     },
-    /// The request was not sent because another node had already refused the lock.
+    /// The request was not sent because it was not needed, or the caller timed out in the local queue.
     #[error("not contacted")]
     NotAsked,
     /// The node is connected but may not vote, because it may have lost data or is unusable. The
@@ -100,10 +100,10 @@ impl NodeFailure {
     /// The cause of [`Unreachable`](Self::Unreachable) for a node that is recovering from a timeout or a lost connection.
     pub(crate) const CATCHING_UP: &str =
         "the node has not yet confirmed the releases that it missed";
-    /// The cause of [`Unreachable`](Self::Unreachable) for an owner whose vote a delayed request could still give away.
+    /// The cause of [`Unreachable`](Self::Unreachable) when a delayed request could still hand the owner's vote to another waiter.
     pub(crate) const IN_DOUBT: &str = "a request on a lost connection may still be executed";
 
-    /// Whether the node was not contacted for this cause.
+    /// Whether this is [`Unreachable`](Self::Unreachable) with the cause `expected`.
     pub(crate) fn is_caused_by(&self, expected: &str) -> bool {
         matches!(self, Self::Unreachable { cause } if cause == expected)
     }
@@ -128,7 +128,7 @@ impl NodeFailure {
 
     /// Whether the key has the wrong type or is denied by the ACL, so that there is no lock to
     /// release. Other errors, such as `BUSY`, may be transient.
-    pub(crate) fn is_about_the_key(&self) -> bool {
+    pub(crate) fn is_key_error(&self) -> bool {
         self.is_rejection("WRONGTYPE") || self.is_forbidden_key()
     }
 
@@ -214,7 +214,7 @@ mod tests {
             "NOPERM this user has no permissions to access one of the keys used as arguments",
         ];
         for of_key in ["WRONGTYPE Operation against a key"].iter().chain(&forbidden) {
-            assert!(rejected(of_key).is_about_the_key(), "{of_key}");
+            assert!(rejected(of_key).is_key_error(), "{of_key}");
         }
         let passing = ["BUSY Redis is busy", "LOADING", "MISCONF Errors writing", "NOPERM", "ERR"];
         let others = [
@@ -222,7 +222,7 @@ mod tests {
             "NOPERM ACL failure in script: No permissions to access a key",
         ];
         for passing in passing.iter().chain(&others) {
-            assert!(!rejected(passing).is_about_the_key(), "{passing}");
+            assert!(!rejected(passing).is_key_error(), "{passing}");
             assert!(rejected(passing).may_have_run(), "{passing}");
         }
         assert!(forbidden.iter().all(|message| !rejected(message).may_have_run()));

@@ -139,8 +139,8 @@ pub enum OptionsError {
     },
     /// The TTL exceeds [`max_ttl`](crate::LockerBuilder::max_ttl).
     #[error(
-        "TTL {ttl:?} is above max_ttl {max_ttl:?}. Held locks are renewed, so the TTL need not cover the work. To use \
-         it anyway, raise max_ttl in every program; every later Redis restart will be quarantined this long"
+        "TTL {ttl:?} exceeds max_ttl {max_ttl:?}; use a shorter TTL (held locks are renewed automatically), or \
+         raise max_ttl in every program, which lengthens the quarantine after every later Redis restart"
     )]
     TtlTooLong {
         /// The requested TTL.

@@ -1,4 +1,4 @@
-//! The queue of a lock: a key for each contender, in the order in which etcd created them.
+//! A lock's wait queue: one key per contender, ordered by create revision.
 //!
 //! The first key is the holder's, and its create revision is the fencing token. Each waiter watches the key before
 //! its own, so that a release wakes one of them.
@@ -91,7 +91,8 @@ impl Session {
             if let Some(claim) = Box::pin(self.attempt(name, params, until)).await? {
                 return Ok(claim);
             }
-            // A revoked spare lease is retried even after the deadline, but slow replies could exhaust every new lease.
+            // Retry briefly past the deadline, because a reused lease may have been revoked. The limit
+            // prevents an endless loop when replies are so slow that every new lease expires.
             if self.clock.now() >= until.plus(RETRY_TIMEOUT) {
                 return Err(unavailable(
                     self.members.report(&NodeFailure::Timeout { after: params.ttl }),
@@ -131,7 +132,7 @@ impl Session {
         // A lock without renewal must start with a full TTL, however long it waited.
         let needs_refresh: bool = earlier.is_some() && params.renew_every.is_none();
         while let Some((before, observed)) = earlier {
-            // From the next revision on, so that no deletion is missed.
+            // Watch from the next revision, so that no deletion is missed.
             let gone = claim.wait_for_deletion(before.key(), observed.saturating_add(1));
             timeout(until.since(self.clock.now()).min(RECHECK_INTERVAL), gone).await.ok();
             earlier = claim.read(until).await?;
@@ -189,7 +190,7 @@ impl Claim {
                 self.revision = own.create_revision();
                 self.read(until).await
             }
-            first => Err(self.held_by(first, &response).await),
+            first => Err(self.contended_error(first, &response).await),
         }
     }
 
@@ -204,7 +205,9 @@ impl Claim {
             self.lease.end();
         }
         match found(&response.value).next() {
-            Some(before) if now >= until => Err(self.held_by(Some(before), &response).await),
+            Some(before) if now >= until => {
+                Err(self.contended_error(Some(before), &response).await)
+            }
             before => Ok(before.map(|before| (before, revision(&response.value)))),
         }
     }
@@ -244,8 +247,8 @@ impl Claim {
         };
         let existed = response.value.deleted() > 0;
         // A forced release rewrites the key before it revokes the lease.
-        let is_marked: bool = response.value.prev_kvs().iter().any(|key| key.version() > 1);
-        if existed && !self.may_reappear && !is_marked {
+        let is_force_released: bool = response.value.prev_kvs().iter().any(|key| key.version() > 1);
+        if existed && !self.may_reappear && !is_force_released {
             self.lease.spare();
         }
         // An earlier copy of the request may have deleted the key.
@@ -272,7 +275,11 @@ impl Claim {
     }
 
     /// Builds the error for a lock that is blocked by the key `other`.
-    async fn held_by<T>(&self, other: Option<KeyValue>, response: &Response<T>) -> AcquireError {
+    async fn contended_error<T>(
+        &self,
+        other: Option<KeyValue>,
+        response: &Response<T>,
+    ) -> AcquireError {
         let lease = other.map_or(0, |other| other.lease());
         let ttl = self.session.leases.time_to_live(lease, Duration::ZERO).await;
         // A key without a lease was created manually.

@@ -6,7 +6,7 @@ use std::{ffi::OsString, path::PathBuf, time::Duration};
 use clap::{Args, Parser, Subcommand};
 use clap_complete::Shell;
 
-use crate::span;
+use crate::duration;
 
 /// Run commands under distributed locks on Redis, Valkey or etcd
 ///
@@ -107,19 +107,19 @@ pub(crate) struct Run {
     ///
     /// Time spent connecting or waiting for a quarantine counts towards this limit. The connection
     /// timeout is TIME, clamped to between 2 s and 5 s.
-    #[arg(short = 'w', long, value_name = "TIME", value_parser = span::parse)]
+    #[arg(short = 'w', long, value_name = "TIME", value_parser = duration::parse)]
     pub(crate) wait: Option<Duration>,
     /// Exit status if the lock is already held; 0 also suppresses the message
     #[arg(short = 'E', long, value_name = "STATUS", default_value_t = 75)]
     pub(crate) conflict_exit_code: u8,
     /// Maximum time to hold the lock; the command is terminated before it elapses
-    #[arg(long, value_name = "TIME", value_parser = span::parse)]
+    #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     pub(crate) max_hold: Option<Duration>,
     /// Skip the command if it has succeeded on any machine in this period, such as 1d
     ///
     /// Use this when several machines run the same periodic job. Their timers may vary by a tenth
     /// of the period. QUORUMLOCK_TOKEN is not set.
-    #[arg(long, value_name = "TIME", value_parser = span::parse)]
+    #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     pub(crate) once_per: Option<Duration>,
     /// Use a semaphore that allows up to NUMBER concurrent commands (at most 64)
     ///
@@ -140,9 +140,9 @@ pub(crate) struct Run {
 pub(crate) struct Task {
     /// Lock TTL: how long the lock stays held if this machine crashes
     ///
-    /// The lock is renewed, so the TTL need not cover the command. The limit is max_ttl from the
+    /// The lock is renewed, so the command can outlast the TTL. The limit is max_ttl from the
     /// config file, or 1m if that is not set.
-    #[arg(long, value_name = "TIME", value_parser = span::parse, default_value = "10s")]
+    #[arg(long, value_name = "TIME", value_parser = duration::parse, default_value = "10s")]
     pub(crate) ttl: Duration,
     /// Name of the lock
     pub(crate) name: String,

@@ -5,8 +5,8 @@ use serde_json::{Value, json};
 
 use crate::{
     args::Format,
+    failure::Failure,
     limits::End,
-    say::Failure,
     servers::Fleet,
     show::{printable, show, write},
 };
@@ -27,7 +27,7 @@ pub(crate) async fn status(fleet: &Fleet, format: Format) -> Result<End, Failure
 pub(crate) async fn doctor(fleet: &Fleet, format: Format) -> Result<End, Failure> {
     let (diagnoses, locker) = tokio::join!(fleet.diagnose(), fleet.connect_settled());
     let states: Result<Vec<NodeStatus>, Failure> = locker.map(|locker| locker.nodes());
-    let (mut rows, mut advice, mut is_well) = (Vec::new(), String::new(), states.is_ok());
+    let (mut rows, mut advice, mut is_healthy) = (Vec::new(), String::new(), states.is_ok());
     for (index, node) in diagnoses.into_iter().enumerate() {
         advice.extend(
             node.problems
@@ -37,7 +37,7 @@ pub(crate) async fn doctor(fleet: &Fleet, format: Format) -> Result<End, Failure
         let state: Option<&NodeState> =
             states.as_ref().ok().and_then(|states| Some(&states.get(index)?.state));
         let votes: bool = state == Some(&NodeState::Voting);
-        is_well &= votes && node.problems.is_empty();
+        is_healthy &= votes && node.problems.is_empty();
         let offset_ms: u128 = node.clock_offset.unwrap_or_default().as_millis();
         rows.push(json!({
             "node": node.address,
@@ -52,11 +52,14 @@ pub(crate) async fn doctor(fleet: &Fleet, format: Format) -> Result<End, Failure
         }));
     }
     let refusal = states.err().map(|failure| failure.why);
-    let all = json!({ "is_well": is_well, "refusal": refusal, "nodes": rows });
+    let all = json!({ "is_well": is_healthy, "refusal": refusal, "nodes": rows });
     show(format.json, &all, "/nodes", &["node", "version", "policy", "appendonly", "state"]);
     if !format.json {
         let refusal = refusal.map_or(String::new(), |why| format!("cannot acquire locks: {why}\n"));
-        write(format!("\n{advice}{refusal}{}", if is_well { "no problems found\n" } else { "" }));
+        write(format!(
+            "\n{advice}{refusal}{}",
+            if is_healthy { "no problems found\n" } else { "" }
+        ));
     }
-    Ok(End::Exited(u8::from(!is_well)))
+    Ok(End::Exited(u8::from(!is_healthy)))
 }

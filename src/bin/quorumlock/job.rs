@@ -12,11 +12,11 @@ use tokio::{
 use crate::{
     args::Task,
     clock,
+    failure::note,
     limits::{End, part},
-    say::note,
     signals::{self, Signals},
     terminal,
-    watched::Watched,
+    watcher_handle::Watched,
 };
 
 #[derive(Debug)]
@@ -39,7 +39,7 @@ impl Job {
     ) -> Result<Self, End> {
         let until = end_of(lock);
         let watched = Watched::start(task.ttl, until).await;
-        let mut watched = watched.map_err(|error| not_started("the supervisor process", &error))?;
+        let mut watched = watched.map_err(|error| not_started("the watcher process", &error))?;
         // Fails harmlessly if there is no terminal.
         terminal::hand_over(watched.group).ok();
         let mut command = Command::new(&task.program);
@@ -87,7 +87,7 @@ impl Job {
         let status = self.status.filter(|_| !was_stopped);
         if self.status.is_none() {
             if !was_stopped {
-                note("the command's supervisor process was killed");
+                note("the command's watcher process was killed");
                 self.watched.signal(Signal::KILL);
             }
             self.status = self.command.wait().await.ok();

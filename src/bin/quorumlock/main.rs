@@ -10,15 +10,15 @@ mod job;
 mod limits;
 mod pages;
 mod run;
-mod say;
+mod failure;
 mod servers;
 mod show;
 mod signals;
-mod span;
+mod duration;
 mod terminal;
 mod tls;
 mod wait;
-mod watched;
+mod watcher_handle;
 mod watcher;
 mod who;
 
@@ -28,8 +28,8 @@ use clap::Parser;
 
 use crate::{
     args::{Action, Arguments},
+    failure::{Failure, note},
     limits::End,
-    say::{Failure, note},
     servers::Fleet,
 };
 

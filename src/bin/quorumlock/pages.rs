@@ -5,7 +5,7 @@ use std::path::Path;
 use clap::CommandFactory;
 use clap_complete::Shell;
 
-use crate::{args::Arguments, limits::End, say::Failure, show::write};
+use crate::{args::Arguments, failure::Failure, limits::End, show::write};
 
 pub(crate) fn completions(shell: Shell) -> End {
     let mut text = Vec::new();

@@ -15,9 +15,9 @@ use tokio::{
 
 use crate::{
     args::{Run, Task},
+    failure::{Failure, note},
     job::Job,
     limits::{End, part},
-    say::{Failure, note},
     servers::Fleet,
     show::printable,
     signals::Signals,
@@ -273,8 +273,8 @@ async fn holder_suffix(locker: &Locker, name: &str) -> String {
 
 const DEFAULT_TTL: Duration = Duration::from_secs(10);
 const LONG_TTL: &str = "with a --ttl above 10s, set max_ttl in the config file and in every program that uses these \
-    servers, or a restart can allow two holders. Every later restart will be quarantined this long; the lock is renewed, \
-    so the TTL need not cover the command";
+    servers, or a restart can allow two holders. From now on, restarted servers are quarantined for this TTL. \
+    The lock is renewed automatically, so the command can run longer than the TTL";
 
 const ENDED: &str = "terminated the command because the lock was lost or about to expire";
 

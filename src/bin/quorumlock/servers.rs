@@ -10,7 +10,7 @@ use quorumlock::{ConnectError, Diagnosis, Locker, LockerBuilder, NodeState};
 use serde::Deserialize;
 use tokio::time::{Instant, timeout};
 
-use crate::{args, limits::End, say::Failure, span, tls::Tls};
+use crate::{args, duration, failure::Failure, limits::End, tls::Tls};
 
 /// The contents of the config file.
 #[derive(Debug, Default, Deserialize)]
@@ -50,7 +50,7 @@ impl Fleet {
         }
         if let Some(max_ttl) = &self.max_ttl {
             let wrong = |why| Failure::new(End::Usage, &format!("max_ttl: {why}"));
-            builder = builder.max_ttl(span::parse(max_ttl).map_err(wrong)?);
+            builder = builder.max_ttl(duration::parse(max_ttl).map_err(wrong)?);
         }
         if let Some(tls) = &self.tls {
             builder = tls.apply(builder)?;

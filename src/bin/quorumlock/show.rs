@@ -48,7 +48,7 @@ fn table(rows: &[Value], columns: &[&str], has_colours: bool) -> String {
 fn cell(value: Option<&Value>) -> String {
     match value {
         Some(Value::String(text)) => printable(text),
-        Some(Value::Bool(is_so)) => (if *is_so { "yes" } else { "no" }).to_owned(),
+        Some(Value::Bool(flag)) => (if *flag { "yes" } else { "no" }).to_owned(),
         Some(Value::Null) | None => String::new(),
         Some(ms) => format!("{:.1?}", Duration::from_millis(ms.as_u64().unwrap_or(0))),
     }

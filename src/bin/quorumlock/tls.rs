@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use quorumlock::LockerBuilder;
 use serde::Deserialize;
 
-use crate::{limits::End, say::Failure};
+use crate::{failure::Failure, limits::End};
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorumlock::{Locker, NodeState};
 use tokio::time::{sleep, timeout};
 
-use crate::{clock, limits::End, say::Failure};
+use crate::{clock, failure::Failure, limits::End};
 
 /// Covers the one-second bootstrap of servers that were never used.
 const MIN_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -59,7 +59,7 @@ pub(crate) fn no_quorum(locker: &Locker, name: &str, nodes: &str) -> Failure {
         .iter()
         .any(|node| matches!(node.state, NodeState::Quarantined { until: Some(_), .. }));
     let advice: &str = if is_quarantined {
-        "; a quarantine only elapses while a client is connected, for example with -n or a long enough -w"
+        "; a quarantine only elapses while a client is connected, so raise or omit -w to wait for it"
     } else {
         ""
     };

@@ -1,4 +1,4 @@
-//! The watchdog process. It terminates the command before the lock expires, even if `quorumlock` is
+//! The watcher process. It terminates the command before the lock expires, even if `quorumlock` is
 //! killed or paused.
 //!
 //! The watcher is the leader of the command's process group. It therefore controls the group before
@@ -30,7 +30,7 @@ use crate::{
 };
 
 /// The watcher's exit status if it terminated the command.
-pub(crate) const HAS_STOPPED: u8 = 1;
+pub(crate) const EXIT_TERMINATED: u8 = 1;
 
 /// How often to check whether the group is empty during termination.
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -38,7 +38,7 @@ const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(10);
 struct Watcher {
     group: Pid,
     /// The parent's process group.
-    home: Option<Pid>,
+    parent_group: Option<Pid>,
     limits: Limits,
     /// Whether SIGTERM has been sent to the group.
     is_terminating: bool,
@@ -50,10 +50,10 @@ struct Watcher {
 /// Watches the group that this process leads.
 pub(crate) async fn watch(ttl: Duration, until: Duration) -> io::Result<End> {
     let mut stopped = signals::survive_group_signals()?;
-    let home = getppid().and_then(|parent| getpgid(Some(parent)).ok());
+    let parent_group = getppid().and_then(|parent| getpgid(Some(parent)).ok());
     let mut watcher = Watcher {
         group: getpid(),
-        home,
+        parent_group,
         limits: Limits::new(ttl, until),
         is_terminating: false,
         has_ended: false,
@@ -64,7 +64,7 @@ pub(crate) async fn watch(ttl: Duration, until: Duration) -> io::Result<End> {
     let mut is_orphaned = false;
     // Signal readiness to the parent.
     io::stdout().write_all(b"\n")?;
-    while !watcher.is_done() {
+    while !watcher.tick() {
         tokio::select! {
             line = lines.next_line(), if !is_orphaned => {
                 let line = line.unwrap_or_default();
@@ -98,7 +98,7 @@ impl Watcher {
     }
 
     /// Sends any signals that are due. Returns whether the watcher can exit.
-    fn is_done(&mut self) -> bool {
+    fn tick(&mut self) -> bool {
         let now = clock::now();
         // The group can only be empty after the watcher has left it. Unreaped zombies stay in it
         // indefinitely, hence the deadline.
@@ -108,7 +108,7 @@ impl Watcher {
         }
         if now >= self.limits.term_at() && !self.is_terminating {
             self.is_terminating = true;
-            self.exit = if self.has_ended { 0 } else { HAS_STOPPED };
+            self.exit = if self.has_ended { 0 } else { EXIT_TERMINATED };
             // A late renewal must not cancel the termination.
             self.limits.stop(now);
             self.signal(Signal::TERM);
@@ -134,9 +134,9 @@ impl Watcher {
     fn leave(&self) {
         // Errors are harmless: either there is no terminal, or the parent's group is gone and the
         // watcher is killed with the command.
-        if let Some(home) = self.home {
-            terminal::hand_over(home).ok();
-            setpgid(None, Some(home)).ok();
+        if let Some(parent_group) = self.parent_group {
+            terminal::hand_over(parent_group).ok();
+            setpgid(None, Some(parent_group)).ok();
         }
     }
 

@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 
 use crate::{
     args::{Free, Who},
+    failure::{Failure, note},
     limits::End,
-    say::{Failure, note},
     servers::Fleet,
     show::{printable, show, write},
 };

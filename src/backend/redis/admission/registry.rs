@@ -123,7 +123,7 @@ impl NodeRegistry {
             tracing::warn!(
                 ?ttl,
                 "a TTL above 10 s is used without max_ttl: set max_ttl to the longest TTL in every program, or a \
-                 restart can allow two holders. Every later restart will be quarantined this long; renewal makes \
+                 restart can allow two holders. From now on, restarted nodes are quarantined for this TTL; renewal makes \
                  long TTLs unnecessary"
             );
         }

@@ -321,9 +321,9 @@ impl Admission {
         let why = format!("it cannot be {what}: {failure}");
         // A missing ACL permission or a foreign key needs an operator. A busy or full node
         // recovers.
-        let is_for_good = matches!(failure, NodeFailure::Rejected { message }
+        let is_permanent = matches!(failure, NodeFailure::Rejected { message }
             if ["NOPERM", "WRONGTYPE", "CROSSSLOT", "ERR"].iter().any(|code| message.starts_with(code)));
-        self.node_state = if is_for_good {
+        self.node_state = if is_permanent {
             NodeState::Refused { why }
         } else {
             NodeState::Quarantined { until: None, why }

@@ -11,7 +11,7 @@ use crate::{
 };
 
 pub(super) enum Connection<L> {
-    Trying {
+    Connecting {
         attempt: BoxFuture<'static, Result<L, NodeFailure>>,
         /// Why there is no connection.
         cause: NodeFailure,
@@ -41,13 +41,13 @@ impl<L: Link> Connection<L> {
             sleep(delay).await;
             node.connect(&stale).await
         });
-        Self::Trying { attempt, cause }
+        Self::Connecting { attempt, cause }
     }
 
     /// Waits for the attempt to finish, or for an event on the open connection. Cancel safe.
     pub(super) async fn changed(&mut self) -> Change<L> {
         match self {
-            Self::Trying { attempt, .. } => Change::Connected(attempt.await),
+            Self::Connecting { attempt, .. } => Change::Connected(attempt.await),
             Self::Open { link, .. } => Change::News(link.next().await),
         }
     }
@@ -55,7 +55,7 @@ impl<L: Link> Connection<L> {
     /// Returns why requests cannot be sent, or `None` if they can.
     pub(super) fn unavailable(&self) -> Option<NodeFailure> {
         match self {
-            Self::Trying { cause, .. } => Some(cause.clone()),
+            Self::Connecting { cause, .. } => Some(cause.clone()),
             Self::Open { probe_again: Some(_), .. } => Some(NodeFailure::Unresponsive),
             Self::Open { probe_again: None, .. } => None,
         }
@@ -63,7 +63,7 @@ impl<L: Link> Connection<L> {
 
     pub(super) fn probe_again_at(&self) -> Option<Instant> {
         match self {
-            Self::Trying { .. } => None,
+            Self::Connecting { .. } => None,
             Self::Open { probe_again, .. } => *probe_again,
         }
     }

@@ -14,13 +14,13 @@ static UNKNOWN: NodeOutcome = NodeOutcome::Failed(NodeFailure::NotAsked);
 static MISSING: NodeOutcome = NodeOutcome::Answered(Answer::Missing);
 static PENDING: NodeOutcome = NodeOutcome::Pending;
 
-/// How the holder's key came to be on a node.
+/// The origin of the holder's key on a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Origin {
     /// The node voted in the acquisition, or confirmed a renewal.
     Vote,
     /// It was handed off just after the grant, most likely by the previous holder.
-    PromptHandOver,
+    PromptHandOff,
     /// It arrived later, possibly after another client held the lock.
     Late,
 }
@@ -75,7 +75,7 @@ pub(super) fn after_release(
         _ if !outcome.is_done() || *origin == Origin::Vote => outcome,
         _ if is_contradicted => &MISSING,
         _ if awaits_voter => &PENDING,
-        Origin::Vote | Origin::PromptHandOver => outcome,
+        Origin::Vote | Origin::PromptHandOff => outcome,
         Origin::Late => &UNKNOWN,
     });
     after_renewal(evidence, is_rejoining)
@@ -116,10 +116,10 @@ mod tests {
     fn handed_over_key_only_stands_in_for_an_unavailable_voter() {
         for (nodes, last, expected) in [
             ("yny", Origin::Vote, Some(Verdict::Ours)),
-            ("yny", Origin::PromptHandOver, Some(Verdict::Gone)),
-            ("y.y", Origin::PromptHandOver, None),
-            ("y?y", Origin::PromptHandOver, Some(Verdict::Ours)),
-            ("yry", Origin::PromptHandOver, Some(Verdict::Ours)),
+            ("yny", Origin::PromptHandOff, Some(Verdict::Gone)),
+            ("y.y", Origin::PromptHandOff, None),
+            ("y?y", Origin::PromptHandOff, Some(Verdict::Ours)),
+            ("yry", Origin::PromptHandOff, Some(Verdict::Ours)),
             ("y?y", Origin::Late, Some(Verdict::Unknown)),
             ("yy.", Origin::Late, Some(Verdict::Ours)),
         ] {

@@ -2,8 +2,8 @@
 //!
 //! Invariants:
 //!
-//! 1. A grant counts only if it replies to the latest request to its node, because a repeated
-//!    request offers the vote to the head of the queue.
+//! 1. Only the reply to a node's latest request counts, because a repeated request yields any
+//!    earlier grant to the first waiter in the queue.
 //! 2. A vote's validity starts when its request was sent or, for a hand-off, no later than the
 //!    hand-off.
 
@@ -35,7 +35,7 @@ pub(super) struct Vote {
     counts: bool,
     /// When the vote expires, if granted.
     until: Moment,
-    /// How the key came to be there; `None` until the node is known to have had it.
+    /// The origin of the key on this node; `None` until a grant or renewal reply arrives.
     origin: Option<Origin>,
 }
 
@@ -44,7 +44,7 @@ pub(crate) struct Votes {
     /// The validity of a vote: the TTL minus drift.
     valid_for: Duration,
     nodes: Box<[Vote]>,
-    /// Hand-offs after the grant are prompt until this time. [`Moment::NEVER`] before the grant.
+    /// The deadline for [`Origin::PromptHandOver`]. [`Moment::NEVER`] until the lock is granted.
     prompt_until: Moment,
     /// `None` while no replies are expected.
     inbox: Option<Arc<Inbox>>,
@@ -75,7 +75,7 @@ impl Votes {
     ) -> Option<(u32, ReplyTo)> {
         let vote = self.nodes.get_mut(index)?;
         vote.number = vote.number.saturating_add(1);
-        vote.needs_release |= vote.leaves();
+        vote.needs_release |= vote.may_leave_state();
         vote.waits = waits;
         vote.origin = None;
         (vote.outcome, vote.counts) = (NodeOutcome::Pending, false);
@@ -133,12 +133,12 @@ impl Votes {
         if reply.later.is_zero() { now.since(requested) } else { Duration::ZERO }
     }
 
-    /// Records that the lock was granted. Later hand-offs are prompt until `prompt_until`.
+    /// Records that the lock was granted. Hand-offs after `prompt_until` count as late.
     pub(super) fn granted(&mut self, prompt_until: Moment) {
         self.prompt_until = prompt_until;
     }
 
-    /// How the key came to be on each node, if it is there `now`.
+    /// Returns the key's origin on each node. Unreported keys are treated as set at `now`.
     pub(super) fn origins(&self, now: Moment) -> Vec<Origin> {
         let unreported =
             |vote: &Vote| origin(vote.outcome == NodeOutcome::Pending, now, self.prompt_until);
@@ -209,19 +209,19 @@ impl Votes {
     /// the known outcome for the others.
     pub(super) fn open(&self) -> Vec<NodeOutcome> {
         let open = self.nodes.iter().map(|vote| {
-            let is_open = vote.needs_release || vote.leaves();
+            let is_open = vote.needs_release || vote.may_leave_state();
             if is_open { NodeOutcome::Pending } else { vote.outcome.clone() }
         });
         open.collect()
     }
 }
 
-/// The origin of a key that was set `at` this time, directly by a request or by a hand-off.
+/// Classifies a key that was set at time `at`, either directly by a request or by a hand-off.
 fn origin(is_direct: bool, at: Moment, prompt_until: Moment) -> Origin {
     if is_direct || prompt_until == Moment::NEVER {
         Origin::Vote
     } else if at <= prompt_until {
-        Origin::PromptHandOver
+        Origin::PromptHandOff
     } else {
         Origin::Late
     }
@@ -237,7 +237,7 @@ impl Vote {
     ///
     /// This is only ruled out if a non-waiting request was refused, or the request certainly did
     /// not execute. In particular, a node that timed out needs a release.
-    fn leaves(&self) -> bool {
+    fn may_leave_state(&self) -> bool {
         match &self.outcome {
             NodeOutcome::Pending
             | NodeOutcome::Answered(

@@ -53,6 +53,6 @@ pub(super) fn cannot_serve(failure: &NodeFailure) -> NodeFailure {
         return failure.clone();
     }
     let reason = failure.to_string();
-    let is_for_good = matches!(failure, NodeFailure::Unfit { .. }) || reason.contains("NOPERM");
-    if is_for_good { NodeFailure::Unfit { reason } } else { unreachable(&reason) }
+    let is_permanent = matches!(failure, NodeFailure::Unfit { .. }) || reason.contains("NOPERM");
+    if is_permanent { NodeFailure::Unfit { reason } } else { unreachable(&reason) }
 }

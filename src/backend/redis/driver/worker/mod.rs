@@ -306,7 +306,7 @@ impl<N: Node> Worker<N> {
     fn max_batch(&self) -> usize {
         match &self.connection {
             Connection::Open { link, .. } => link.most_together(),
-            Connection::Trying { .. } => 1,
+            Connection::Connecting { .. } => 1,
         }
     }
 

@@ -39,11 +39,11 @@ impl<N: Node> Worker<N> {
                     self.admission.scripts_missing(link, REPLY_TIMEOUT);
                 }
             }
-            Err(failure @ NodeFailure::Rejected { .. }) if !failure.is_about_the_key() => {
+            Err(failure @ NodeFailure::Rejected { .. }) if !failure.is_key_error() => {
                 self.retry_releases.get_or_insert_with(|| due_after(RETRY_RELEASE));
                 self.pending_releases.rejected(owner, failure);
             }
-            Err(failure) if !failure.is_about_the_key() => {
+            Err(failure) if !failure.is_key_error() => {
                 self.pending_releases.unanswered(owner, failure);
             }
             outcome => {

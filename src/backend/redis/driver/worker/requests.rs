@@ -20,14 +20,15 @@ use crate::{
     },
 };
 
-/// The limit on concurrent master confirmations. With only one, a vote that arrives just after it
-/// starts would wait for two round trips.
+/// The limit on concurrent master confirmations. With a limit of one, a reply that arrives just
+/// after a confirmation starts would wait for two round trips.
 const MAX_CONFIRMATIONS: usize = 2;
 
 /// A successful reply that is awaiting master confirmation.
 pub(super) struct Unconfirmed {
-    /// When to fail with a timeout, whose reported duration is `after`.
+    /// When the wait for confirmation times out.
     deadline: Instant,
+    /// The duration to report in the timeout error.
     after: Duration,
     notify: Box<dyn FnOnce(Result<(), NodeFailure>) + Send>,
 }
@@ -38,7 +39,7 @@ impl<N: Node> Worker<N> {
         let state: NodeState = match self.connection {
             _ if self.ending.is_some() => NodeState::ShutDown,
             Connection::Open { .. } if is_renewal => self.admission.node_state().clone(),
-            Connection::Open { .. } | Connection::Trying { .. } => self.state(),
+            Connection::Open { .. } | Connection::Connecting { .. } => self.state(),
         };
         let catches_up = || NodeState::CatchingUp.unavailable(request.operation.is_grant());
         let catches_up =
@@ -94,8 +95,8 @@ impl<N: Node> Worker<N> {
                 return self.request(request);
             }
         }
-        let is_lost = matches!(outcome, Err(NodeFailure::Disconnected { .. }));
-        if is_lost
+        let is_disconnected = matches!(outcome, Err(NodeFailure::Disconnected { .. }));
+        if is_disconnected
             && request.waits().is_none()
             && self.ending.is_none()
             && self.is_opening()
@@ -158,13 +159,13 @@ impl<N: Node> Worker<N> {
         }
     }
 
-    /// Starts one master confirmation for all unconfirmed replies. Each keeps its own deadline.
+    /// Starts one master confirmation for all unconfirmed replies. Deadlines apply per reply.
     pub(super) fn confirm(&mut self) {
         if self.confirming.len() >= MAX_CONFIRMATIONS {
             return;
         }
         let Some((mut confirmed, mut all)) = self.unconfirmed.take() else { return };
-        all.sort_by_key(|yes| Reverse(yes.deadline));
+        all.sort_by_key(|reply| Reverse(reply.deadline));
         self.confirming.push(async move {
             while let Some(Unconfirmed { deadline, after, notify }) = all.pop() {
                 let Ok(confirmed) = timeout_at(deadline, &mut confirmed).await else {
@@ -172,7 +173,7 @@ impl<N: Node> Worker<N> {
                     continue;
                 };
                 notify(confirmed.clone());
-                all.drain(..).for_each(|yes| (yes.notify)(confirmed.clone()));
+                all.drain(..).for_each(|reply| (reply.notify)(confirmed.clone()));
             }
         });
     }
@@ -182,8 +183,8 @@ impl<N: Node> Worker<N> {
     pub(super) fn is_superseded(&self, request: &LockRequest) -> bool {
         let has_pending_release = |owner| self.pending_releases.get(owner).is_some();
         let has_newer_request = |(owner, _)| {
-            let is_of = |deferred: &LockRequest| deferred.operation.owner() == Some(owner);
-            self.calls.has_request(owner) || self.deferred.iter().any(is_of)
+            let has_owner = |deferred: &LockRequest| deferred.operation.owner() == Some(owner);
+            self.calls.has_request(owner) || self.deferred.iter().any(has_owner)
         };
         request.superseded
             || request.operation.owner().is_some_and(has_pending_release)
@@ -256,7 +257,8 @@ impl<N: Node> Worker<N> {
 
     /// Returns the earliest deadline of any deferred request or unconfirmed reply.
     pub(super) fn deferred_deadline(&self) -> Option<Instant> {
-        let unconfirmed = self.unconfirmed.iter().flat_map(|(_, all)| all).map(|yes| yes.deadline);
+        let unconfirmed =
+            self.unconfirmed.iter().flat_map(|(_, all)| all).map(|reply| reply.deadline);
         self.deferred.iter().map(|request| request.deadline).chain(unconfirmed).min()
     }
 
@@ -264,21 +266,22 @@ impl<N: Node> Worker<N> {
     pub(super) fn expire_deferred(&mut self) {
         let now = Instant::now();
         if let Some((_, all)) = &mut self.unconfirmed {
-            let (over, rest) =
-                std::mem::take(all).into_iter().partition::<Vec<_>, _>(|yes| yes.deadline <= now);
+            let (expired, rest) = std::mem::take(all)
+                .into_iter()
+                .partition::<Vec<_>, _>(|reply| reply.deadline <= now);
             *all = rest;
-            for Unconfirmed { after, notify, .. } in over {
+            for Unconfirmed { after, notify, .. } in expired {
                 notify(Err(NodeFailure::Timeout { after }));
             }
         }
         let deferred = std::mem::take(&mut self.deferred).into_iter();
-        let (over, rest) = deferred.partition::<Vec<_>, _>(|request| request.deadline <= now);
+        let (expired, rest) = deferred.partition::<Vec<_>, _>(|request| request.deadline <= now);
         self.deferred = rest;
         // A timeout while waiting for an admission step also indicates an unresponsive node.
-        if over.iter().any(|request| request.timeout >= self.common.unresponsive_after) {
+        if expired.iter().any(|request| request.timeout >= self.common.unresponsive_after) {
             self.suspect();
         }
-        for request in over {
+        for request in expired {
             let after = request.timeout;
             request.answer(Err(NodeFailure::Timeout { after }));
         }
@@ -293,8 +296,8 @@ impl<N: Node> Worker<N> {
     /// Fails the deferred requests of an owner that has released its lock.
     pub(super) fn cancel_deferred(&mut self, owner: OwnerId) {
         let deferred = std::mem::take(&mut self.deferred).into_iter();
-        let is_of = |request: &LockRequest| request.operation.owner() == Some(owner);
-        let (of_owner, rest) = deferred.partition::<Vec<_>, _>(is_of);
+        let has_owner = |request: &LockRequest| request.operation.owner() == Some(owner);
+        let (of_owner, rest) = deferred.partition::<Vec<_>, _>(has_owner);
         self.deferred = rest;
         for request in of_owner {
             request.answer(Err(NodeFailure::NoScript));

@@ -12,14 +12,14 @@ impl<N: Node> Worker<N> {
     /// new connection's first inspection, is in progress.
     pub(super) fn is_opening(&self) -> bool {
         match &self.connection {
-            Connection::Trying { .. } => !self.is_down,
+            Connection::Connecting { .. } => !self.is_down,
             Connection::Open { .. } => self.admission.awaits_inspection(),
         }
     }
 
     pub(super) fn state(&self) -> NodeState {
         match &self.connection {
-            Connection::Trying { cause, .. } => NodeState::Unreachable { cause: cause.clone() },
+            Connection::Connecting { cause, .. } => NodeState::Unreachable { cause: cause.clone() },
             Connection::Open { probe_again: Some(_), .. } => NodeState::Unresponsive,
             Connection::Open { .. } => {
                 let node_state = self.admission.node_state();

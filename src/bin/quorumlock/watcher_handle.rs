@@ -16,7 +16,7 @@ use tokio::{
     process::{Child, Command},
 };
 
-use crate::watcher::HAS_STOPPED;
+use crate::watcher::EXIT_TERMINATED;
 
 #[derive(Debug)]
 pub(crate) struct Watched {
@@ -38,7 +38,7 @@ impl Watched {
             .stderr(Stdio::null())
             .process_group(0)
             .spawn()?;
-        let gone = || io::Error::other("the supervisor process exited during startup");
+        let gone = || io::Error::other("the watcher process exited during startup");
         let pipes = watcher.stdin.take().zip(watcher.stdout.take());
         let (input, mut output) = pipes.ok_or_else(gone)?;
         output.read_u8().await.map_err(|_| gone())?;
@@ -59,7 +59,7 @@ impl Watched {
     /// Waits for the watcher to exit. Returns whether it terminated the command.
     pub(crate) async fn ended(&mut self) -> bool {
         let status = self.watcher.wait().await;
-        status.is_ok_and(|status| status.code() == Some(HAS_STOPPED.into()))
+        status.is_ok_and(|status| status.code() == Some(EXIT_TERMINATED.into()))
     }
 
     /// Sends a signal to every process in the group, if any remain.

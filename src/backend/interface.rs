@@ -23,6 +23,7 @@ use crate::types::{
     owner_id::OwnerId,
     report::{Drained, NodeReports},
     retention::Retention,
+    schedule::History,
 };
 
 pub(crate) type Pending<'a, T, E = AcquireError> = BoxFuture<'a, Result<T, E>>;
@@ -63,13 +64,16 @@ impl RecordKind {
 pub(crate) struct Record {
     /// The time in the record's value, if any.
     pub(crate) unix_ms: Option<u64>,
+    /// The number of starts in a history record.
+    pub(crate) starts: u32,
     pub(crate) remaining: Duration,
 }
 
 impl Record {
-    /// Parses `<writer>[ <unix_ms>]`.
+    /// Parses `<writer>[ <unix_ms>[ <starts>]]`.
     pub(crate) fn parse(value: &str, remaining: Duration) -> Self {
-        Self { unix_ms: value.split_once(' ').and_then(|(_, time)| time.parse().ok()), remaining }
+        let field = |index: usize| value.split(' ').nth(index).unwrap_or_default();
+        Self { unix_ms: field(1).parse().ok(), starts: field(2).parse().unwrap_or(0), remaining }
     }
 }
 
@@ -84,9 +88,7 @@ pub(crate) enum NewRecord {
     FirstAttempt {
         ttl: Duration,
     },
-    History {
-        unix_ms: u64,
-    },
+    History(History),
 }
 
 impl NewRecord {
@@ -94,7 +96,7 @@ impl NewRecord {
         match self {
             Self::Completion { .. } => RecordKind::Completion,
             Self::FirstAttempt { .. } => RecordKind::FirstAttempt,
-            Self::History { .. } => RecordKind::History,
+            Self::History(_) => RecordKind::History,
         }
     }
 }

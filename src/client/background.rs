@@ -48,19 +48,21 @@ impl Background {
     }
 
     /// Lets the tasks finish, then shuts the backend down. Continues if the caller is cancelled.
-    pub(super) async fn shut_down(&self, backend: &Arc<dyn Backend>) -> Drained {
+    pub(super) async fn shut_down(self: &Arc<Self>, backend: &Arc<dyn Backend>) -> Drained {
         self.closing.cancel();
         self.tasks.close();
-        let (tasks, backend) = (self.tasks.clone(), Arc::clone(backend));
+        let (this, backend) = (Arc::clone(self), Arc::clone(backend));
         let shut_down = async move {
-            if !tasks.is_empty() {
-                timeout(DRAIN_TIMEOUT, tasks.wait()).await.ok();
+            if !this.tasks.is_empty() {
+                timeout(DRAIN_TIMEOUT, this.tasks.wait()).await.ok();
             }
+            // Not earlier, because another job may finish while its lock is still valid.
+            this.spawner().take();
             backend.shutdown().await
         }
         .boxed()
         .shared();
-        if let Some(spawner) = self.spawner().take().filter(|_| !self.tasks.is_empty()) {
+        if let Some(spawner) = self.spawner().as_ref().filter(|_| !self.tasks.is_empty()) {
             spawner.spawn(shut_down.clone().map(drop));
         }
         shut_down.await

@@ -185,45 +185,60 @@ impl Locker {
     ) -> Result<Once<T>, OnceError<T, E>> {
         let invalid = |error| OnceError::Acquire(AcquireError::Options(error));
         self.backend.check_retention(retention).map_err(invalid)?;
-        let deadline: Moment = self.clock.now().plus(self.default_params().map_err(invalid)?.wait);
-        let acquired: Option<G> =
-            self.acquire_unless_held(name, deadline).await.map_err(OnceError::Acquire)?;
-        let Some(mut guard) = acquired else { return Ok(Once::Running) };
+        let called: Moment = self.clock.now();
+        let deadline: Moment = called.plus(self.default_params().map_err(invalid)?.wait);
+        let claimed = self.claim_job(name, retention, deadline).await;
+        let mut guard: G = match claimed.map_err(OnceError::Acquire)? {
+            Once::Ran(guard) => guard,
+            Once::AlreadyRan => return Ok(Once::AlreadyRan),
+            Once::Running => return Ok(Once::Running),
+        };
         let lease: Arc<dyn Lease> = guard.borrow().lease();
-        let result: Result<Once<T>, OnceError<T, E>> =
-            match self.is_completed(&*lease, retention, deadline).await {
+        let (retention, earlier) =
+            first_attempt(&*lease, retention, self.clock.now().since(called)).await;
+        let began: Moment = self.clock.now();
+        let ended = while_held(&lease, pin!(body(&mut guard))).await;
+        let value: T =
+            match ended.map_or(Err(OnceError::Lost), |result| result.map_err(OnceError::Body)) {
+                Ok(value) => value,
                 Err(error) => {
-                    Err(OnceError::Acquire(error.context("read the completion record of", name)))
-                }
-                Ok(true) => Ok(Once::AlreadyRan),
-                Ok(false) => {
-                    let (retention, earlier) = first_attempt(&*lease, retention).await;
-                    let began: Moment = self.clock.now();
-                    let ended = while_held(&lease, pin!(body(&mut guard))).await;
-                    match ended {
-                        Some(Ok(value)) => {
-                            let elapsed: Duration =
-                                earlier.saturating_add(self.clock.now().since(began));
-                            return match self
-                                .complete(guard.into(), name.to_owned(), retention, elapsed)
-                                .await
-                            {
-                                Ok(()) => Ok(Once::Ran(value)),
-                                Err(Unconfirmed::Record(nodes)) => {
-                                    Err(OnceError::NotRemembered { value, nodes })
-                                }
-                                Err(Unconfirmed::Ownership(error)) => {
-                                    Err(OnceError::Release { value, error })
-                                }
-                            };
-                        }
-                        Some(Err(error)) => Err(OnceError::Body(error)),
-                        None => Err(OnceError::Lost),
-                    }
+                    guard.into().release().await.ok();
+                    return Err(error);
                 }
             };
-        guard.into().release().await.ok();
-        result
+        let elapsed: Duration = earlier.saturating_add(self.clock.now().since(began));
+        match self.complete(guard.into(), name.to_owned(), retention, elapsed).await {
+            Ok(()) => Ok(Once::Ran(value)),
+            Err(Unconfirmed::Record(nodes)) => Err(OnceError::NotRemembered { value, nodes }),
+            Err(Unconfirmed::Ownership(error)) => Err(OnceError::Release { value, error }),
+        }
+    }
+
+    /// Returns the lock in `Once::Ran` if this call should run the job.
+    async fn claim_job<G: Guard>(
+        &self,
+        name: &str,
+        retention: Retention,
+        deadline: Moment,
+    ) -> Result<Once<G>, AcquireError> {
+        let max_age: Duration = retention.ttl(Duration::ZERO).unwrap_or_default();
+        loop {
+            let Some(guard) = self.acquire_unless_held::<G>(name, deadline).await? else {
+                return Ok(Once::Running);
+            };
+            let lease: Arc<dyn Lease> = guard.borrow().lease();
+            let record = lease.read(RecordKind::Completion, name, max_age).await;
+            if record == Ok(None) {
+                return Ok(Once::Ran(guard));
+            }
+            guard.into().release().await.ok();
+            let Err(error) = record else { return Ok(Once::AlreadyRan) };
+            let is_outage: bool = error.nodes().is_some_and(|nodes| nodes.failed() > 0);
+            if !is_outage || self.clock.now() >= deadline {
+                return Err(error.context("read the completion record of", name));
+            }
+            sleep(RETRY_DELAY).await;
+        }
     }
 
     /// Returns `None` if another caller holds the lock. Outages are retried until `deadline`.
@@ -263,33 +278,16 @@ impl Locker {
             };
         }
     }
-
-    async fn is_completed(
-        &self,
-        lease: &dyn Lease,
-        retention: Retention,
-        deadline: Moment,
-    ) -> Result<bool, AcquireError> {
-        let max_age: Duration = retention.ttl(Duration::ZERO).unwrap_or_default();
-        loop {
-            match lease.read(RecordKind::Completion, lease.name(), max_age).await {
-                Err(error)
-                    if error.is_retryable()
-                        && !lease.remaining().is_zero()
-                        && self.clock.now() < deadline =>
-                {
-                    sleep(RETRY_DELAY).await;
-                }
-                read => return read.map(|record| record.is_some()),
-            }
-        }
-    }
 }
 
 /// Records the first attempt of a period. Returns the retention to use, and the time since that attempt.
 ///
 /// This is best effort: if it fails, the period counts from the current attempt.
-async fn first_attempt(lease: &dyn Lease, retention: Retention) -> (Retention, Duration) {
+async fn first_attempt(
+    lease: &dyn Lease,
+    retention: Retention,
+    waited: Duration,
+) -> (Retention, Duration) {
     if let (Retention::Period(period), Some(ttl)) = (retention, retention.ttl(Duration::ZERO)) {
         let first =
             lease.read(RecordKind::FirstAttempt, lease.name(), Duration::ZERO).await.ok().flatten();
@@ -297,7 +295,14 @@ async fn first_attempt(lease: &dyn Lease, retention: Retention) -> (Retention, D
         if let Some(elapsed) = first.and_then(|first| ttl.checked_sub(first.remaining)) {
             return (Retention::Retry(period), elapsed);
         }
-        lease.write(lease.name(), NewRecord::FirstAttempt { ttl }).await.ok();
+        // The period began when the caller's timer fired. A very late run counts for the next period
+        // instead, because its record would be too short to stop the other waiting replicas.
+        let waited: Duration = if waited < period.mul_f64(0.8) { waited } else { Duration::ZERO };
+        lease
+            .write(lease.name(), NewRecord::FirstAttempt { ttl: ttl.saturating_sub(waited) })
+            .await
+            .ok();
+        return (retention, waited);
     }
     (retention, Duration::ZERO)
 }

@@ -12,7 +12,7 @@ use std::{
 };
 
 use futures::TryFutureExt;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::{
     completion::{RETRY_DELAY, Unconfirmed},
@@ -31,7 +31,7 @@ use crate::{
         options::{LockOptions, millis},
         resource::check_name,
         retention::{Retention, occurrence_key},
-        schedule::{Decision, Occurrence, Schedule},
+        schedule::{History, Occurrence, Schedule},
     },
 };
 
@@ -43,10 +43,10 @@ const MAX_SLEEP: Duration = Duration::from_secs(5);
 impl Locker {
     /// Runs `job` at each time in `schedule`, on one of the replicas that call this with the same `name`.
     ///
-    /// The job receives the guard of the lock `name` and its scheduled time. Runs never overlap, and a
-    /// run is cancelled only if the lock is lost. If the job fails or its replica crashes, another
-    /// replica retries it until the next occurrence is due. Each replica makes at most
-    /// [`Schedule::attempts`] attempts.
+    /// The job receives the guard of the lock `name` and its scheduled time. The lock keeps runs
+    /// from overlapping, and a run is cancelled only if the lock is lost. If the job fails or its
+    /// replica crashes, another replica retries it until the next occurrence is due. Each replica
+    /// makes at most [`Schedule::attempts`] attempts.
     /// After downtime, the latest missed occurrence runs if it is within the
     /// [catch-up window](Schedule::catch_up), unless the job has never been started.
     ///
@@ -140,6 +140,7 @@ impl Scheduler<'_> {
 
     /// Returns the job's lock if this replica should run the occurrence.
     async fn claim(&self, occurrence: Occurrence) -> Result<Option<FencedGuard>, AcquireError> {
+        let mut delay: Duration = RETRY_DELAY;
         while self.now() < occurrence.next {
             let claimed = async {
                 let options: LockOptions =
@@ -151,13 +152,20 @@ impl Scheduler<'_> {
                 )
             };
             match claimed.await {
+                _ if self.locker.background.closing.is_cancelled() => {
+                    return Err(AcquireError::ShutDown);
+                }
                 Err(error) if !error.is_retryable() => return Err(error),
                 Ok(guard) if !guard.as_ref().is_some_and(|guard| guard.is_lost()) => {
                     return Ok(guard);
                 }
+                Err(error) if delay == RETRY_DELAY && !error.is_contended() => {
+                    tracing::warn!(job = self.name, %error, "cannot start the job; retrying");
+                }
                 Ok(_) | Err(_) => {}
             }
-            self.pause(RETRY_DELAY).await?;
+            self.pause(delay.min(occurrence.left(self.now()))).await?;
+            delay = delay.saturating_mul(2).min(MAX_SLEEP);
         }
         Ok(None)
     }
@@ -174,19 +182,21 @@ impl Scheduler<'_> {
             return Ok(false);
         }
         let history = lease.read(RecordKind::History, self.name, Duration::ZERO).await?;
-        let history: Option<u64> = history.and_then(|history| history.unix_ms);
+        let history: Option<History> = history
+            .and_then(|record| Some(History { unix_ms: record.unix_ms?, starts: record.starts }));
         // Read the clock after the record: if the record has expired, `now` is past
         // `occurrence.next`, so the job does not run again.
         let now: u64 = self.now();
         let running_since: u64 =
             now.saturating_sub(millis(self.locker.clock.now().since(self.started)));
-        let decision: Decision = self.schedule.decide(occurrence, history, running_since, now);
-        let unix_ms: u64 = match decision {
-            Decision::Ignore => return Ok(false),
-            Decision::Run => occurrence.at,
-            Decision::Skip => occurrence.skipped(),
+        let Some(new) = self.schedule.decide(occurrence, history, running_since, now) else {
+            return Ok(false);
         };
-        let skipped: u64 = self.schedule.count_between(history.unwrap_or(running_since), unix_ms);
+        let handled: u64 = history.map_or(running_since, |history| history.unix_ms);
+        let skipped: u64 = self
+            .schedule
+            .count_between(handled, occurrence.at)
+            .saturating_add((new.starts == 0).into());
         if skipped > 0 {
             tracing::warn!(
                 job = self.name,
@@ -196,10 +206,18 @@ impl Scheduler<'_> {
             metrics::job_skipped(self.name, skipped);
         }
         // The history only affects catching up and reporting, so a failure need not delay the job.
-        if let Err(nodes) = lease.write(self.name, NewRecord::History { unix_ms }).await {
+        if let Err(nodes) = lease.write(self.name, NewRecord::History(new)).await {
             tracing::warn!(job = self.name, %nodes, "cannot store the job's history");
         }
-        Ok(decision == Decision::Run)
+        Ok(new.starts > 0)
+    }
+
+    /// Repairs the history on restarted nodes, which other clients cannot do while the lock is held.
+    async fn repair_history(&self, lease: &dyn Lease) -> Infallible {
+        loop {
+            sleep(MAX_SLEEP).await;
+            lease.read(RecordKind::History, self.name, Duration::ZERO).await.ok();
+        }
     }
 
     /// Runs the job once, and returns whether it succeeded.
@@ -214,8 +232,14 @@ impl Scheduler<'_> {
         let (at_ms, epoch): (u64, SystemTime) = (occurrence.at, SystemTime::UNIX_EPOCH);
         let at: SystemTime = epoch.checked_add(Duration::from_millis(at_ms)).unwrap_or(epoch);
         let (lease, began): (Arc<dyn Lease>, Moment) = (guard.lease(), locker.clock.now());
-        let ended: Option<Result<(), String>> =
-            while_held(&lease, pin!(job(&guard, at).map_err(|error| format!("{error:#}")))).await;
+        let ended: Option<Result<(), String>> = {
+            let run = pin!(job(&guard, at).map_err(|error| format!("{error:#}")));
+            tokio::select! {
+                biased;
+                ended = while_held(&lease, run) => ended,
+                never = self.repair_history(&*lease) => match never {},
+            }
+        };
         let (took, attempt): (Duration, u32) =
             (locker.clock.now().since(began), failures.saturating_add(1));
         match ended {

@@ -32,7 +32,9 @@ impl Retention {
             }
             Self::Retry(period) => {
                 let (tenth, rest) = (period.checked_div(10)?, period.saturating_sub(elapsed));
-                rest.saturating_sub(tenth).max(tenth).min(rest)
+                // The next timer must not find the record, even with some jitter.
+                let margin: Duration = period.checked_div(100)?;
+                rest.saturating_sub(tenth).max(tenth).min(rest.saturating_sub(margin))
             }
         };
         (ttl >= Duration::from_millis(1)).then_some(ttl.min(MAX_RETENTION))
@@ -67,7 +69,7 @@ mod tests {
         };
         let seconds: [Option<u64>; 4] =
             [12, 85, 96, 100].map(|elapsed| Some(ttl(elapsed)?.as_secs()));
-        assert_eq!(seconds, [Some(78), Some(10), Some(4), None]);
+        assert_eq!(seconds, [Some(78), Some(10), Some(3), None]);
     }
 
     #[test]

@@ -11,6 +11,8 @@ const MIN_PERIOD: Duration = Duration::from_millis(100);
 const MIN_CATCH_UP: Duration = Duration::from_secs(5);
 const FIRST_BACKOFF: Duration = Duration::from_secs(5);
 const MAX_BACKOFF: Duration = Duration::from_secs(300);
+/// Limits the total attempts, because a replica that crashes restarts its own count.
+const MAX_REPLICAS: u32 = 16;
 /// Bounds the work of counting skipped occurrences after a long downtime.
 const MAX_COUNTED: usize = 10_000;
 
@@ -47,14 +49,12 @@ pub(crate) struct Occurrence {
     pub(crate) next: u64,
 }
 
-/// What to do with an occurrence that has no completion record.
+/// The latest occurrence of a job that any replica has handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Decision {
-    Run,
-    /// Report it as skipped, because the catch-up window has passed.
-    Skip,
-    /// It is superseded, predates the job, or was already reported.
-    Ignore,
+pub(crate) struct History {
+    pub(crate) unix_ms: u64,
+    /// How often it was started. Zero means that it was skipped.
+    pub(crate) starts: u32,
 }
 
 impl Schedule {
@@ -93,6 +93,8 @@ impl Schedule {
     }
 
     /// Sets how often each replica attempts one occurrence. Defaults to 3, and must not be zero.
+    ///
+    /// All replicas together start an occurrence at most 16 times this number, even if they crash.
     pub fn attempts(mut self, per_replica: u32) -> Self {
         self.attempts = per_replica;
         self
@@ -131,35 +133,32 @@ impl Schedule {
         times.take(MAX_COUNTED).take_while(|time| *time < end).map(|_| 1).sum()
     }
 
-    /// `history` is the latest occurrence that was started, or its [`skipped`](Occurrence::skipped)
-    /// time. `running_since` is when this replica began to schedule the job.
+    /// Decides on an occurrence that has no completion record. Returns the new history if it should
+    /// be started or reported as skipped. `running_since` is when this replica began scheduling.
     pub(crate) fn decide(
         &self,
         occurrence: Occurrence,
-        history: Option<u64>,
+        history: Option<History>,
         running_since: u64,
         now: u64,
-    ) -> Decision {
+    ) -> Option<History> {
         let Occurrence { at, next } = occurrence;
-        let predates_job: bool = history.is_none() && at < running_since;
-        if now >= next || predates_job {
-            Decision::Ignore
-        } else if history == Some(at) || now.saturating_sub(at) <= millis(self.catch_up) {
-            Decision::Run
-        } else if history == Some(occurrence.skipped()) {
-            Decision::Ignore
-        } else {
-            Decision::Skip
-        }
+        let starts: u32 = match history {
+            _ if now >= next => return None,
+            None if at < running_since => return None,
+            Some(History { unix_ms, starts }) if unix_ms == at && starts > 0 => {
+                starts.saturating_add(1)
+            }
+            // A previous schedule has run the job since. A time beyond `next` comes from a wrong clock.
+            Some(History { unix_ms, .. }) if at < unix_ms && unix_ms < next => return None,
+            _ => u32::from(now.saturating_sub(at) <= millis(self.catch_up)),
+        };
+        let is_allowed: bool = starts <= self.attempts.saturating_mul(MAX_REPLICAS);
+        Some(History { unix_ms: at, starts }).filter(|new| is_allowed && history != Some(*new))
     }
 }
 
 impl Occurrence {
-    /// The value of a job's history once this occurrence has been skipped.
-    pub(crate) fn skipped(self) -> u64 {
-        self.at.saturating_add(1)
-    }
-
     /// The time until the next occurrence is due.
     pub(crate) fn left(self, now: u64) -> Duration {
         Duration::from_millis(self.next.saturating_sub(now))
@@ -174,10 +173,7 @@ impl Occurrence {
 
 #[cfg(test)]
 mod tests {
-    use super::{
-        Decision::{Ignore, Run, Skip},
-        *,
-    };
+    use super::*;
 
     #[test]
     fn occurrence_starts_within_its_window_and_retries_until_the_next() {
@@ -187,20 +183,21 @@ mod tests {
         assert_eq!(occurrence, Occurrence { at: 200_000, next: 300_000 });
         assert_eq!(schedule.count_between(0, 300_000), 2);
         for (history, running_since, now, expected) in [
-            (None, 0, 200_000, Run),
-            (None, 200_001, 200_001, Ignore),
-            (Some(0), 210_000, 210_000, Run),
-            (Some(0), 0, 210_001, Skip),
-            (Some(200_001), 0, 210_001, Ignore),
-            (Some(200_000), 0, 299_999, Run),
-            (Some(200_000), 0, 300_000, Ignore),
-            (Some(u64::MAX), 0, 200_000, Run),
+            (None, 0, 200_000, Some(1)),
+            (None, 200_001, 200_001, None),
+            (Some((0, 1)), 210_000, 210_000, Some(1)),
+            (Some((0, 1)), 0, 210_001, Some(0)),
+            (Some((200_000, 0)), 0, 210_001, None),
+            (Some((200_000, 47)), 0, 299_999, Some(48)),
+            (Some((200_000, 48)), 0, 299_999, None),
+            (Some((200_000, 1)), 0, 300_000, None),
+            (Some((205_000, 1)), 0, 206_000, None),
+            (Some((u64::MAX, 1)), 0, 200_000, Some(1)),
         ] {
-            assert_eq!(
-                schedule.decide(occurrence, history, running_since, now),
-                expected,
-                "{history:?} {now}"
-            );
+            let history: Option<History> =
+                history.map(|(unix_ms, starts)| History { unix_ms, starts });
+            let new: Option<History> = schedule.decide(occurrence, history, running_since, now);
+            assert_eq!(new.map(|new| new.starts), expected, "{history:?} at {now}");
         }
     }
 }

@@ -157,3 +157,29 @@ fn job_error_is_displayed_with_its_cause() {
     }
     assert!(OnceError::<(), Chain>::Body(Chain).to_string().ends_with("disk full"));
 }
+
+#[tokio::test(start_paused = true)]
+async fn outage_or_late_retry_does_not_cost_the_next_period() {
+    for is_outage in [true, false] {
+        let cluster: SimCluster = SimCluster::new(1);
+        let (client, locker) = process(&cluster).await;
+        client.set_link(0, LinkFaults::latency(1, 1));
+        let (period, started): (Duration, Instant) = (MS(60_000), Instant::now());
+        let run =
+            async |result: Result<(), ()>| locker.once_per("r", period, async |_| result).await;
+        let first = if is_outage {
+            tokio::join!(stall(&cluster, MS(12_000)), run(Ok(()))).1
+        } else {
+            run(Err(())).await.unwrap_err();
+            sleep(MS(53_000)).await;
+            let slow = async |_: &mut LockGuard| {
+                sleep(MS(3_000)).await;
+                Ok(())
+            };
+            locker.once_per("r", period, slow).await
+        };
+        assert_eq!([first, run(Ok(())).await], [Ok(Once::Ran(())), Ok(Once::AlreadyRan)]);
+        sleep_until(started + period).await;
+        assert_eq!(run(Ok(())).await, Ok(Once::Ran(())), "outage: {is_outage}");
+    }
+}

@@ -199,3 +199,19 @@ async fn no_occurrence_is_skipped_or_repeated() {
         assert_eq!(ran, [index * PERIOD], "occurrence {index}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn history_survives_a_rolling_restart_during_a_long_run() {
+    let job: Job =
+        Job { behaviour: |_| (S(150), Ok(())), ..Job::new(Schedule::every(S(200))).await };
+    let first: Replica = job.replica(0).await;
+    job.until(201).await;
+    for node in 0..3 {
+        job.cluster.crash(node);
+        job.cluster.restart(node);
+        sleep(S(31)).await;
+    }
+    first.locker.shutdown().await;
+    job.replica(0).await;
+    assert_eq!(job.starts_by(300).await, [(200, 200), (200, 294)]);
+}

@@ -20,10 +20,11 @@ use crate::{
         metrics::Reason,
     },
     types::{
-        node::Answer,
+        node::{Answer, NodeFailure},
         options::{LockParams, millis},
-        report::NodeReports,
+        report::{NodeOutcome, NodeReport, NodeReports},
         retention::Retention,
+        schedule::History,
     },
 };
 
@@ -45,9 +46,9 @@ pub(super) async fn read(
 
 pub(super) async fn write(claim: &Claim, key: &str, record: NewRecord) -> Result<(), NodeReports> {
     let Session { leases, keys, identity, clock, .. } = &*claim.session;
-    let deadline = |ttl: Duration| clock.unix_ms().saturating_add(millis(ttl));
+    let deadline = |ttl: Duration| clock.unix_ms().saturating_add(millis(ttl)).to_string();
     let mut operations: Vec<TxnOp> = Vec::new();
-    let (ttl, unix_ms): (Option<Duration>, Option<u64>) = match record {
+    let (ttl, suffix): (Option<Duration>, Option<String>) = match record {
         NewRecord::Completion { retention: retention @ Retention::After(_), elapsed } => {
             (record_ttl(retention, elapsed), None)
         }
@@ -58,7 +59,9 @@ pub(super) async fn write(claim: &Claim, key: &str, record: NewRecord) -> Result
         }
         NewRecord::FirstAttempt { ttl } => (Some(round_up(ttl)), Some(deadline(ttl))),
         // Without a lease, because every occurrence would leave a long one behind.
-        NewRecord::History { unix_ms } => (None, Some(unix_ms)),
+        NewRecord::History(History { unix_ms, starts }) => {
+            (None, Some(format!("{unix_ms} {starts}")))
+        }
     };
     let mut lease: Option<Lease> = None;
     if let Some(ttl) = ttl {
@@ -67,14 +70,20 @@ pub(super) async fn write(claim: &Claim, key: &str, record: NewRecord) -> Result
     }
     if lease.is_some() || record.kind() == RecordKind::History {
         let value: String =
-            unix_ms.map_or_else(|| identity.clone(), |time| format!("{identity} {time}"));
+            suffix.map_or_else(|| identity.clone(), |suffix| format!("{identity} {suffix}"));
         let options: Option<PutOptions> =
             lease.as_ref().map(|lease| PutOptions::new().with_lease(lease.id));
         operations.push(TxnOp::put(keys.record(record.kind(), key), value, options));
     }
     let written = as_holder(claim, TxnOp::txn(Txn::new().and_then(operations))).await;
     // A write without a reply may have been applied, and revoking its lease would delete the record.
-    if written.as_ref().err().is_none_or(|nodes| nodes.failed() > 0) {
+    let is_refusal = |node: &NodeReport| {
+        matches!(
+            node.outcome,
+            NodeOutcome::Answered(_) | NodeOutcome::Failed(NodeFailure::Unfit { .. })
+        )
+    };
+    if !written.as_ref().is_err_and(|nodes| nodes.iter().any(is_refusal)) {
         lease.inspect(Lease::detach);
     }
     written.map(drop)

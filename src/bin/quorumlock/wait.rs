@@ -46,9 +46,13 @@ impl Wait {
     pub(crate) async fn expired_without_quorum(self, locker: &Locker) {
         sleep(self.for_quarantine()).await;
         let mut events = locker.node_events();
-        while locker.is_ready() {
-            events.next().await;
-        }
+        let lost_quorum = async {
+            while locker.is_ready() {
+                events.next().await;
+            }
+        };
+        // Voting nodes can still fail every attempt, for example when their disks are full.
+        timeout(MAX_CONNECT_TIMEOUT, lost_quorum).await.ok();
     }
 }
 

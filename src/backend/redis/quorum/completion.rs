@@ -92,7 +92,6 @@ impl Copies {
             let is_found: bool = replies.iter().flatten().any(Option::is_some);
             if is_found
                 || left.is_zero()
-                || self.kind == RecordKind::FirstAttempt
                 || proves_absence(&has_replied, &registry.admission_times(), since_ms)
             {
                 return replies;

@@ -14,6 +14,8 @@ use crate::{
         owner_id::OwnerId,
         report::NodeReports,
         resource::{Key, Resource},
+        retention::Retention,
+        schedule::History,
     },
 };
 
@@ -86,8 +88,10 @@ impl Lease for HeldLock {
         let writer: String = copies.quorum.registry.keys().lock_value(self.owner());
         let (value, ttl): (String, Option<Duration>) = match record {
             NewRecord::Completion { retention, elapsed } => (writer, retention.ttl(elapsed)),
-            NewRecord::FirstAttempt { ttl } => (writer, Some(ttl)),
-            NewRecord::History { unix_ms } => (format!("{writer} {unix_ms}"), Some(HISTORY_TTL)),
+            NewRecord::FirstAttempt { ttl } => (writer, Retention::After(ttl).ttl(Duration::ZERO)),
+            NewRecord::History(History { unix_ms, starts }) => {
+                (format!("{writer} {unix_ms} {starts}"), Some(HISTORY_TTL))
+            }
         };
         Box::pin(async move {
             let Some(ttl) = ttl else { return Ok(()) };

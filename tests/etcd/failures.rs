@@ -93,7 +93,8 @@ async fn partitioned_holder_detects_loss_before_the_next_acquire() {
     let (next, acquired) = next.await.unwrap();
     assert!(told < acquired && told - cut < MS(3_000), "{:?}, {:?}", told - cut, acquired - cut);
     let error = far.try_acquire("other").await.unwrap_err();
-    assert!(error.is_no_quorum() && error.to_string().matches("no reply within").count() == 3);
+    assert!(error.is_no_quorum() && error.to_string().contains("no reply within"), "{error}");
+    assert_eq!(error.nodes().unwrap().failed(), 3, "{error}");
     proxies.iter().for_each(Proxy::pass);
     assert!(guard.release().await.unwrap_err().is_lost());
     next.release().await.unwrap();

@@ -113,8 +113,8 @@ async fn configurations_of_clusters_and_sentinels_are_refused() {
         let config = Config { server, ..Config::default() };
         let builder = Redlock::builder().fred_configs([config.clone(), config]);
         let error = builder.connect().await.unwrap_err();
-        let is_not_alone = matches!(error, ConnectError::Config(ConfigError::NotStandalone { .. }));
-        assert!(is_not_alone && error.to_string().contains("stands alone"), "{error:?}");
+        let is_rejected = matches!(error, ConnectError::Config(ConfigError::NotStandalone { .. }));
+        assert!(is_rejected && error.to_string().contains("standalone"), "{error:?}");
     }
 }
 
@@ -205,7 +205,7 @@ async fn web_server_is_rejected_and_unresponsive_server_counts_as_down() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_majority_that_is_down_or_frozen_fails_by_the_deadline_and_is_named() {
-    for (is_frozen, why) in [(false, "refused"), (true, "no answer")] {
+    for (is_frozen, why) in [(false, "refused"), (true, "timed out")] {
         let fleet = Fleet::start(3);
         let fail = if is_frozen { Server::freeze } else { Server::kill };
         fleet.iter().skip(1).for_each(fail);

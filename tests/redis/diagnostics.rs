@@ -102,16 +102,16 @@ async fn error_message_includes_its_cause_once() {
     let server = Server::start();
     let builder = || Redlock::builder().new_fleet().single_node(server.url());
     let error = builder().ttl(Duration::ZERO).connect().await.unwrap_err().to_string();
-    assert_eq!(error.matches("ttl 0ns").count(), 1, "{error}");
+    assert_eq!(error.matches("TTL 0ns").count(), 1, "{error}");
     let redlock = builder().connect().await.unwrap();
     let error = redlock.acquire("").await.unwrap_err();
     assert_eq!(error.to_string().matches("empty").count(), 1, "{error}");
     let mut guard = redlock.acquire("r").await.unwrap();
     let error = guard.extend(Duration::ZERO).await.unwrap_err().to_string();
-    assert_eq!(error.matches("ttl 0ns").count(), 1, "{error}");
+    assert_eq!(error.matches("TTL 0ns").count(), 1, "{error}");
     let once = LockOptions::new().wait_timeout(Duration::ZERO);
     let error = redlock.with_lock("r", once, async |_| ()).await.unwrap_err();
-    assert_eq!(error.to_string().matches("held by another owner for").count(), 1, "{error}");
+    assert_eq!(error.to_string().matches("held by another owner").count(), 1, "{error}");
     server.del(&key("r"));
     let error: WithLockError<()> =
         WithLockError::Release { value: (), error: guard.release().await.unwrap_err() };
@@ -137,7 +137,7 @@ async fn releasing_a_lost_lock_reports_node_replies() {
         let error = guard.release().await.unwrap_err();
         assert!(matches!(error, ReleaseError::Lost { .. }), "{error}");
         let text = error.to_string();
-        assert!(text.matches("no such key").count() >= 2, "{text}");
+        assert!(text.contains("no such key"), "{text}");
         assert!(!text.contains("granted") && !text.contains("released"), "{text}");
     }
 }

@@ -26,7 +26,7 @@ fn all_text(error: &dyn Error) -> String {
 
 #[track_caller]
 fn assert_names(error: &OptionsError, names: &[&str]) {
-    let text = error.to_string();
+    let text = error.to_string().to_lowercase();
     assert!(names.iter().all(|name| text.contains(name)), "{text:?} should name {names:?}");
 }
 
@@ -46,10 +46,10 @@ async fn invalid_names_and_options_send_no_request() {
         ("a", ttl(MS(2)), &["ttl 2ms", "drift"]),
         ("a", ttl(MS(60_001)), &["ttl", "max_ttl 60s"]),
         ("a", ttl(Duration::MAX), &["ttl", "max_ttl 60s"]),
-        ("a", ttl(MS(150)), &["node timeout 200ms", "ttl 150ms"]),
-        ("", LockOptions::new(), &["resource", "empty"]),
-        (&long, LockOptions::new(), &["resource", "1024"]),
-        (&accented, LockOptions::new(), &["resource", "1024"]),
+        ("a", ttl(MS(150)), &["node_timeout 200ms", "ttl of 150ms"]),
+        ("", LockOptions::new(), &["lock name", "empty"]),
+        (&long, LockOptions::new(), &["lock name", "1024"]),
+        (&accented, LockOptions::new(), &["lock name", "1024"]),
     ] {
         let error = redlock.acquire_with(name, options).await.unwrap_err();
         assert!(!error.is_retryable());
@@ -74,7 +74,7 @@ async fn invalid_builder_options_open_no_connection() {
         (|builder| builder.max_in_flight(0), &["max_in_flight", "zero"]),
         (|builder| builder.ttl(Duration::ZERO), &["ttl 0ns", "drift"]),
         (|builder| builder.ttl(MS(61_000)), &["ttl 61s", "max_ttl 60s"]),
-        (|builder| builder.node_timeout(MS(10_000)), &["node timeout 10s", "ttl"]),
+        (|builder| builder.node_timeout(MS(10_000)), &["node_timeout 10s", "ttl"]),
     ];
     let server = Server::start();
     for (set, named) in cases {

@@ -204,15 +204,18 @@ async fn invalid_semaphore_arguments_are_rejected() {
     let before = cluster.operations();
     for (name, places, text) in [
         ("mail", 0, "the number of permits must not be zero"),
-        ("mail", 65, "the number of permits is 65, at most 64 are allowed"),
-        ("mail", usize::MAX, "at most 64 are allowed"),
+        ("mail", 65, "the number of permits is 65, but the limit is 64"),
+        ("mail", usize::MAX, "but the limit is 64"),
         ("", 5, "the lock name is empty"),
-        (&"x".repeat(1_022), 10, "has 1025 bytes"),
+        (&"x".repeat(1_022), 10, "is 1025 bytes"),
     ] {
         for refused in [redlock.permit(name, places).await, redlock.try_permit(name, places).await]
         {
             let error = refused.unwrap_err();
-            assert!(matches!(error, AcquireError::Options(_)) && error.to_string().contains(text));
+            assert!(
+                matches!(error, AcquireError::Options(_)) && error.to_string().contains(text),
+                "{error}"
+            );
         }
     }
     assert_eq!(cluster.operations(), before);

@@ -249,7 +249,7 @@ async fn invalid_names_are_rejected_before_any_request() {
     let many = |count| (0..count).map(|number| format!("{number}")).collect();
     assert_eq!(
         refused(many(65)).await.to_string(),
-        "the number of names is 65, at most 64 are allowed"
+        "the number of names is 65, but the limit is 64"
     );
     assert_eq!(refused(many(0)).await.to_string(), "the number of names must not be zero");
     let too_long = refused(vec!["a".to_owned(), "x".repeat(1_025)]).await;

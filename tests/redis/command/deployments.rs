@@ -42,7 +42,8 @@ async fn assert_lists_and_frees(url: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn who_free_and_doctor_use_a_separate_sentinel_password() {
-    let master: Server = Server::with_args(&["--requirepass", "master-secret"]);
+    let master: Server =
+        Server::with_args(&["--requirepass", "master-secret", "--appendonly", "yes"]);
     let sentinel: Server = Server::sentinel(&format!(
         "requirepass sentinel-secret\nsentinel monitor m 127.0.0.1 {} 1\nsentinel auth-pass m master-secret\n",
         master.port()

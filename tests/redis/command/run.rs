@@ -40,7 +40,7 @@ fn exit_status_reports_the_outcome() {
     let held = Held::start(&fleet, &[], "echo $$ >pids; exec sleep 60", 1);
     let busy = run(&fleet, &["run", "-n", "job", "true"]);
     assert_eq!(busy.status.code(), Some(75));
-    let holder = format!(":{} has", held.quorumlock.id());
+    let holder = format!(":{})", held.quorumlock.id());
     assert!(text(&busy.stderr).contains(&holder), "{}", text(&busy.stderr));
     assert_eq!(status(&["run", "-w", "100ms", "-E", "4", "job", "true"]), 4);
     let silent = run(&fleet, &["run", "-n", "-E", "0", "job", "true"]);

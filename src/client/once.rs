@@ -241,7 +241,7 @@ impl Locker {
         }
     }
 
-    /// Returns `None` if another caller holds the lock. Outages are retried until `deadline`.
+    /// Returns `None` if another caller holds the lock. During an outage, retries until `deadline`.
     async fn acquire_unless_held<G: Guard>(
         &self,
         name: &str,
@@ -256,7 +256,8 @@ impl Locker {
                     Err(error) if error.is_retryable() => error,
                     acquired => return acquired.map(Some),
                 };
-            // Only after an attempt, which may be the first request to reveal a node's data loss.
+            // Check for a quarantine after the first attempt, because that attempt may be the
+            // request that detects a node's data loss.
             if mem::take(&mut is_first) && self.wait_for_admission().await == Ok(true) {
                 continue;
             }

@@ -1,7 +1,8 @@
-//! Whether a quorum of nodes can grant locks, and waiting until it can.
+//! Methods to check and wait for a quorum of voting nodes.
 //!
-//! Clients time a quarantine with their own monotonic clocks, so it only elapses while a client is connected. If every
-//! client gave up at once, a restarted server would never vote again.
+//! Clients measure a quarantine with their own monotonic clocks, so the quarantine only elapses
+//! while a client is connected. If every client disconnected without waiting, a restarted server
+//! would never vote again.
 
 use std::time::Duration;
 
@@ -17,16 +18,17 @@ use crate::{
     },
 };
 
-/// How long a client may still lengthen a quarantine that it has just found: it can learn a longer TTL from other nodes,
-/// or fail to bootstrap a new fleet after one second.
+/// How long `wait_until_ready` keeps extending its deadline after it first observes a quarantine.
+/// The quarantine can grow in this period if another node reports a longer TTL, or if the
+/// one-second bootstrap of a new fleet fails.
 const MAY_GROW_FOR: Duration = Duration::from_secs(2);
-/// The time allowed for admitting a node, reconnecting to it or outlasting a short stall.
+/// The time allowed for a node to be admitted, reconnect or recover from a short stall.
 const GRACE: Duration = Duration::from_millis(1_500);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Readiness {
     Ready,
-    /// Connected, and being inspected or catching up.
+    /// The node is connecting, being inspected or catching up.
     Joining,
     QuarantinedUntil(Instant),
     Unavailable,
@@ -46,7 +48,7 @@ impl Readiness {
         }
     }
 
-    /// The readiness of the last node that a quorum needs.
+    /// Returns the best readiness that at least `quorum` nodes have reached.
     fn of_quorum(nodes: &[NodeStatus], quorum: usize) -> Self {
         let mut all: Vec<Self> = nodes.iter().map(Self::of_node).collect();
         all.sort_unstable();
@@ -139,7 +141,8 @@ impl Locker {
         Readiness::of_quorum(&self.nodes(), self.backend.quorum_size())
     }
 
-    /// Waits if admission is all that prevents a quorum. Returns whether it had to.
+    /// Waits for a quorum if one will be available once the joining or quarantined nodes are
+    /// admitted. Returns `true` if it waited.
     pub(crate) async fn wait_for_admission(&self) -> Result<bool, AcquireError> {
         match self.readiness() {
             Readiness::Ready | Readiness::Unavailable => Ok(false),

@@ -126,8 +126,8 @@ impl Scheduler {
         }
     }
 
-    /// Ends expired leases. Returns the remaining validity and key of each lease that is due, most urgent first, and the
-    /// time of the next scan.
+    /// Removes expired leases and signals their loss. Returns the leases that are due for renewal,
+    /// as `(remaining validity, key)` in order of expiry, and the time of the next scan.
     fn scan(&self) -> (Vec<(Duration, u64)>, Instant) {
         let mut due: Vec<(Duration, u64)> = Vec::new();
         let mut expired: Vec<Arc<Lease>> = Vec::new();
@@ -149,11 +149,11 @@ impl Scheduler {
             }
             true
         });
-        // Outside the mutex, because this wakes application code.
+        // Signal losses after releasing the mutex, because doing so wakes application tasks.
         for lease in expired {
             lease.end();
         }
-        // More leases would endanger the locks that are already held.
+        // Pause new grants while renewals are backlogged, so that held locks do not expire.
         self.members.pause_grants(is_late && due.len() > self.slots.available_permits());
         due.sort_unstable();
         (due, next_scan)

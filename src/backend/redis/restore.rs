@@ -1,9 +1,9 @@
 //! Copies job records to a node that returns from quarantine, so that they survive rolling restarts
 //! without persistence.
 //!
-//! A scan finds the records that some node lacks. Each is then read under its job's lock, which
-//! repairs it. The lock keeps the copy from undoing a concurrent deletion, and the repair never
-//! overwrites an existing key.
+//! A scan finds the records that are missing from at least one node. The client then reads each
+//! record under its job's lock, and the read copies the record to those nodes. Holding the lock
+//! prevents the copy from undoing a concurrent deletion. Existing keys are never overwritten.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,9 +32,9 @@ use crate::{
     },
 };
 
-/// The number of jobs that are locked at a time, and of records that are read at a time for each.
+/// The maximum number of jobs repaired concurrently, and of concurrent record reads per job.
 const BATCH: usize = 16;
-/// Passes repeat while a job is locked or a node is unreachable, for about ten minutes.
+/// Limits retries to about ten minutes when a job stays locked or a node stays unreachable.
 const MAX_PASSES: u32 = 24;
 const RETRY: Backoff = Backoff { first: Duration::from_millis(500), cap: Duration::from_secs(40) };
 
@@ -73,7 +73,7 @@ impl Restorer {
         }
     }
 
-    /// Fails if a server does not permit scanning.
+    /// Scans for missing records and repairs them. Fails if a server does not permit scanning.
     async fn restore(&self) -> Result<(), NodeFailure> {
         for pass in 1..=MAX_PASSES {
             let (jobs, is_complete): (Vec<Job>, bool) = self.scan().await?;
@@ -115,7 +115,8 @@ impl Restorer {
         Ok((jobs.into_iter().collect(), is_complete))
     }
 
-    /// Failures are ignored, because the next scan finds those records again.
+    /// Repairs one job's records under its lock. Failures are ignored, because the next scan finds
+    /// any records that are still missing.
     async fn repair(&self, (name, records): &Job) {
         let Some(backend) = self.backend.upgrade() else { return };
         let params: LockParams = LockParams { wait: Duration::ZERO, ..self.params };

@@ -19,7 +19,7 @@ pub(crate) struct Wait {
 }
 
 impl Wait {
-    /// `-n` waits only for a quarantine, which would never elapse if every run gave up at once.
+    /// `-n` waits only for a quarantine, which would never elapse if every run exited immediately.
     pub(crate) fn none() -> Self {
         Self { lock: Duration::ZERO, quarantine: Duration::MAX }
     }

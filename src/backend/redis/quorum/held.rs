@@ -19,7 +19,7 @@ use crate::{
     },
 };
 
-/// Outlasts the period of a yearly job.
+/// The TTL of a job's history record. It must exceed the period of a yearly job.
 const HISTORY_TTL: Duration = Duration::from_secs(400 * 24 * 3600);
 
 pub(crate) struct HeldLock {

@@ -98,7 +98,7 @@ impl Quorum {
         self.drivers.iter().map(NodeDriver::acquires_in_flight).fold(0, usize::max)
     }
 
-    /// Whether enough nodes vote to grant a lock.
+    /// Whether a quorum of nodes is in the `Voting` state.
     pub(crate) fn is_voting(&self) -> bool {
         self.drivers.iter().filter(|driver| driver.view().is_voting()).count() >= self.size()
     }

@@ -2,10 +2,10 @@
 //!
 //! Invariants:
 //!
-//! 1. Only the reply to a node's latest request counts, because a repeated request yields any
-//!    earlier grant to the first waiter in the queue.
-//! 2. A vote's validity starts when its request was sent or, for a hand-off, no later than the
-//!    hand-off.
+//! 1. Only the reply to a node's latest request counts, because repeating a request makes the node
+//!    hand off any earlier grant to the first waiter in the queue.
+//! 2. A vote's validity starts when its request was sent. If the vote was handed off, its validity
+//!    starts no later than the time of the hand-off.
 
 use std::{sync::Arc, time::Duration};
 
@@ -44,7 +44,7 @@ pub(crate) struct Votes {
     /// The validity of a vote: the TTL minus drift.
     valid_for: Duration,
     nodes: Box<[Vote]>,
-    /// The deadline for [`Origin::PromptHandOver`]. [`Moment::NEVER`] until the lock is granted.
+    /// The deadline for [`Origin::PromptHandOff`]. [`Moment::NEVER`] until the lock is granted.
     prompt_until: Moment,
     /// `None` while no replies are expected.
     inbox: Option<Arc<Inbox>>,
@@ -138,14 +138,15 @@ impl Votes {
         self.prompt_until = prompt_until;
     }
 
-    /// Returns the key's origin on each node. Unreported keys are treated as set at `now`.
+    /// Returns the key's origin on each node. If a node has not reported a grant or renewal, its
+    /// key is assumed to have been set at `now`.
     pub(super) fn origins(&self, now: Moment) -> Vec<Origin> {
         let unreported =
             |vote: &Vote| origin(vote.outcome == NodeOutcome::Pending, now, self.prompt_until);
         self.nodes.iter().map(|vote| vote.origin.unwrap_or_else(|| unreported(vote))).collect()
     }
 
-    /// Whether a quorum still depends on requests that are in flight.
+    /// Returns `true` until the requests to a quorum of nodes have completed or failed.
     pub(super) fn awaits_replies(&self) -> bool {
         self.outcomes().filter(|outcome| **outcome != NodeOutcome::Pending).count()
             < quorum(self.len())

@@ -22,8 +22,8 @@ use crate::{
     types::{diagnosis::Diagnosis, node::NodeFailure, resource::Key},
 };
 
-/// Limits each command, and the connection attempt. It outlasts a discovery query, whose errors are
-/// more specific.
+/// The timeout for each command and for connecting. It exceeds the timeout of a discovery query, so
+/// that the more specific discovery error is reported.
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// Larger offsets make logs hard to correlate.
 const MAX_CLOCK_OFFSET: Duration = Duration::from_secs(1);

@@ -222,7 +222,8 @@ impl Peers {
             .or_else(|| adopted.filter(|master| evidence.confirms(master)))?
             .clone();
         self.adopt(master.clone());
-        // Only with a quorum: during an outage, the remembered addresses are the way back.
+        // Prune only when there is a quorum, because the client needs the known addresses to
+        // reconnect after an outage.
         if std::mem::take(&mut self.has_changed) {
             self.prune();
         }

@@ -207,6 +207,13 @@ mod tests {
     }
 
     #[test]
+    fn only_ask_and_tryagain_indicate_a_migration() {
+        assert!(is_migration("ASK 3999 127.0.0.1:6381"));
+        assert!(is_migration("TRYAGAIN Multiple keys request during rehashing of slot"));
+        assert!(!is_migration("MOVED 3999 127.0.0.1:6381"));
+    }
+
+    #[test]
     fn only_key_errors_stop_release_retries() {
         let rejected = |message: &str| NodeFailure::Rejected { message: message.into() };
         let forbidden = [

@@ -47,7 +47,9 @@ async fn first_job_after_a_restart_waits_out_the_quarantine() {
 #[tokio::test(start_paused = true)]
 async fn job_waits_out_a_quarantine_that_its_own_request_reveals() {
     let cluster = SimCluster::new(1);
-    let redlock: Redlock = client(&cluster).await;
+    // The wait is shorter than the quarantine, so ordinary retries would give up first.
+    let redlock: Redlock =
+        Redlock::builder().sim(&cluster).wait(MS(1_000)).connect().await.unwrap();
     cluster.flush_all(0);
     assert_eq!(run_job(&redlock).await, Once::Ran(()));
 }

@@ -250,6 +250,9 @@ impl Locker {
     /// unconfirmed ones. Any remaining guards report their locks as lost. Later acquisitions on any
     /// clone of this client fail with [`AcquireError::ShutDown`].
     ///
+    /// Stop and join any tasks that are waiting for a lock first. Otherwise, Redis may hand the
+    /// lock to one of them during the shutdown, and it remains held until its TTL expires.
+    ///
     /// # Cancel safety
     ///
     /// Cancel safe: the shutdown continues in the background.

@@ -42,6 +42,7 @@ pub(super) struct Connector {
 }
 
 impl Connector {
+    #[allow(clippy::unnecessary_wraps, reason = "fails only with the `rustls` feature")]
     pub(super) fn new(endpoint: Endpoint, options: &ConnectOptions) -> Result<Self, ConfigError> {
         let Endpoint { config, requires_tls, sentinel_credentials } = endpoint;
         #[cfg(feature = "rustls")]

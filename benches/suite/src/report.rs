@@ -99,6 +99,7 @@ impl Column {
     }
 }
 
+#[expect(clippy::too_many_lines, reason = "a list of table definitions, without logic")]
 fn tables() -> [Table; 7] {
     let ours = |head, metric| Column { head, metric, shows: Shows::Of(OURS) };
     let of = |head, metric, kind: Kind| Column { head, metric, shows: Shows::Of(kind.name()) };

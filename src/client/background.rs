@@ -7,7 +7,10 @@ use std::{
 
 use futures::FutureExt;
 use tokio::{sync::oneshot, time::timeout};
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tokio_util::{
+    sync::CancellationToken,
+    task::{TaskTracker, task_tracker::TaskTrackerToken},
+};
 
 use crate::{backend::interface::Backend, runtime::spawn::Spawner, types::report::Drained};
 
@@ -45,6 +48,17 @@ impl Background {
             spawner.spawn(self.tasks.track_future(task).map(|output| drop(sender.send(output))));
         }
         receiver
+    }
+
+    /// Runs `future` until the shutdown begins. The shutdown waits for it to be dropped, so that a
+    /// waiter leaves its queue while the connections are still open.
+    pub(super) async fn until_closing<T>(&self, future: impl Future<Output = T>) -> Option<T> {
+        let _pending: TaskTrackerToken = self.tasks.token();
+        tokio::select! {
+            biased;
+            () = self.closing.cancelled() => None,
+            output = future => Some(output),
+        }
     }
 
     /// Lets the tasks finish, then shuts the backend down. Continues if the caller is cancelled.

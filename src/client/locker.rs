@@ -202,7 +202,9 @@ impl Locker {
         check_name(name)?;
         let waiting: Waiting = Waiting::new(name);
         let span = tracing::debug_span!("acquire", lock = name);
-        let grant = self.backend.acquire(name, &params, G::IS_FENCED).instrument(span).await;
+        let acquire = self.backend.acquire(name, &params, G::IS_FENCED);
+        let grant = self.background.until_closing(acquire).instrument(span).await;
+        let grant = grant.unwrap_or(Err(AcquireError::ShutDown));
         waiting.ended(&grant);
         Ok(G::new(
             grant.map_err(|error| error.context("acquire", name))?,
@@ -250,8 +252,8 @@ impl Locker {
     /// unconfirmed ones. Any remaining guards report their locks as lost. Later acquisitions on any
     /// clone of this client fail with [`AcquireError::ShutDown`].
     ///
-    /// Stop and join any tasks that are waiting for a lock first. Otherwise, Redis may hand the
-    /// lock to one of them during the shutdown, and it remains held until its TTL expires.
+    /// Acquisitions in progress fail with the same error. The shutdown first waits up to 2 s for
+    /// them to end, and for finished jobs to be recorded.
     ///
     /// # Cancel safety
     ///

@@ -921,3 +921,15 @@ async fn cancelling_the_loss_token_does_not_report_a_loss() {
     guard.lost_token().cancel();
     assert!(!guard.lost_token().is_cancelled());
 }
+
+#[tokio::test(start_paused = true)]
+async fn shutdown_does_not_hand_a_lock_to_its_own_waiter() {
+    let cluster: SimCluster = SimCluster::new(3);
+    let (_, locker, _guard) = hold(&cluster).await;
+    let (waited, _) = tokio::join!(locker.acquire("r"), async {
+        pass(ROUND_TRIP * 5).await;
+        locker.shutdown().await
+    });
+    assert_eq!(waited.unwrap_err(), AcquireError::ShutDown);
+    assert_eq!(holders(&cluster), [0; 0]);
+}

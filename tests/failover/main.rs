@@ -17,6 +17,7 @@ mod support;
 
 mod client;
 mod load;
+mod timeline;
 mod acl;
 mod address_reuse;
 mod sentinel;

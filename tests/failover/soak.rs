@@ -6,6 +6,8 @@
 //! ```text
 //! FAILOVERS=100 cargo test --all-features --test failover soak -- --nocapture
 //! ```
+//!
+//! `EVENT=isolated` runs only the events whose names match. A slow recovery prints a timeline.
 #![expect(clippy::print_stdout, reason = "a long run reports its progress")]
 
 use std::{env, thread, time::Duration};
@@ -20,6 +22,7 @@ use crate::{
         Conn, Server,
         deployment::{Cluster, Deployment, Sentinels, is_master, wait_for},
     },
+    timeline::Timeline,
 };
 
 const TTL: Duration = Duration::from_secs(2);
@@ -146,10 +149,14 @@ async fn survives<D: Deployment>(kind: &str, deployment: &D, events: &[Event<D>]
             Redlock::builder().single_node(deployment.url()).ttl(TTL).connect().await.unwrap(),
         );
     }
+    let timeline: Timeline = Timeline::of(&clients);
     let mut load: Load = Load::start(clients).await;
+    let filter: String = env::var("EVENT").unwrap_or_default();
+    let events: Vec<&Event<D>> = events.iter().filter(|event| event.0.contains(&filter)).collect();
     let count: usize = requested_events().unwrap_or(events.len());
     let mut worst: (Duration, &str) = (Duration::ZERO, "none");
     for (index, (name, event)) in events.iter().cycle().take(count).enumerate() {
+        timeline.take();
         let change: Change = event(deployment, index / events.len());
         let recovery: Duration = load.all_acquire_after(change.agreed).await - change.reachable;
         deployment.settle();
@@ -161,6 +168,9 @@ async fn survives<D: Deployment>(kind: &str, deployment: &D, events: &[Event<D>]
             index + 1,
             change.agreed - change.reachable
         );
+        if recovery > MAX_RECOVERY.saturating_sub(TTL) {
+            println!("{}\n{}", timeline.take(), deployment.logs());
+        }
         worst = worst.max((recovery, name));
     }
     println!("{kind}: worst recovery in {count} events: {:.2?} ({})", worst.0, worst.1);

@@ -301,7 +301,7 @@ impl Server {
         kill_process(Pid::from_child(child), signal).expect("the server takes signals");
     }
 
-    fn log(&self) -> String {
+    pub fn log(&self) -> String {
         fs::read_to_string(self.log_path()).unwrap_or_else(|e| format!("(no log: {e})"))
     }
 

@@ -33,6 +33,21 @@ pub trait Deployment: Send + Sync {
     /// Waits until all replicas are in sync and all members agree on the topology.
     fn settle(&self);
 
+    /// The processes that decide on failovers.
+    fn peers(&self) -> &[Server] {
+        self.servers()
+    }
+
+    /// The end of each peer's log.
+    fn logs(&self) -> String {
+        let tail = |peer: &Server| {
+            let log: String = peer.log();
+            let lines: Vec<&str> = log.lines().collect();
+            lines[lines.len().saturating_sub(30)..].join("\n") + "\n\n"
+        };
+        self.peers().iter().map(tail).collect()
+    }
+
     fn master_server(&self) -> &Server {
         &self.servers()[self.master().expect("a master")]
     }

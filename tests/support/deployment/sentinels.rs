@@ -106,6 +106,10 @@ impl Deployment for Sentinels {
         &self.servers
     }
 
+    fn peers(&self) -> &[Server] {
+        &self.peers
+    }
+
     fn master(&self) -> Option<usize> {
         let report = |sentinel: &Server| {
             let address: Reply =

@@ -195,14 +195,14 @@ pub use crate::{
         locker::Locker,
         multi::AllGuard,
         once::{Once, OnceError},
+        run::RunError,
+        with_lock::WithLockError,
     },
     types::{
         config_error::ConfigError,
         credentials::Credentials,
         diagnosis::Diagnosis,
-        error::{
-            AcquireError, ConnectError, ExtendError, FailedAttempt, ReleaseError, WithLockError,
-        },
+        error::{AcquireError, ConnectError, ExtendError, FailedAttempt, ReleaseError},
         fencing_token::FencingToken,
         holder::Holder,
         node::{Answer, NodeFailure, NodeName},

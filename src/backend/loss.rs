@@ -10,6 +10,7 @@ use tokio::{sync::Notify, time::sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::metrics::{Held, Reason};
+use crate::runtime::spawn::is_in_runtime;
 
 /// How often the clock is polled, because timers do not advance during system suspend.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -29,6 +30,9 @@ pub(crate) async fn lost(lock: &(impl Expiring + ?Sized)) {
         let remaining = lock.remaining();
         if remaining.is_zero() {
             return;
+        }
+        if !is_in_runtime() {
+            return token.cancelled().await;
         }
         tokio::select! {
             biased;

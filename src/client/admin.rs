@@ -2,7 +2,7 @@
 
 use futures::{StreamExt, TryStreamExt, stream};
 
-use super::locker::Locker;
+use super::locker::{Locker, check_runtime};
 use crate::{
     backend::interface::RecordKind,
     types::{
@@ -167,10 +167,18 @@ impl Locker {
     ///
     /// Cancel safe.
     pub async fn diagnose(&self) -> Vec<Diagnosis> {
-        self.backend.diagnose().await
+        if check_runtime().is_ok() {
+            return self.backend.diagnose().await;
+        }
+        let this: Self = self.clone();
+        self.background
+            .spawn(async move { this.backend.diagnose().await })
+            .await
+            .unwrap_or_default()
     }
 
     fn check_open(&self) -> Result<(), AcquireError> {
+        check_runtime()?;
         self.backend.closed().map_or(Ok(()), Err)
     }
 }

@@ -12,7 +12,11 @@ use tokio_util::{
     task::{TaskTracker, task_tracker::TaskTrackerToken},
 };
 
-use crate::{backend::interface::Backend, runtime::spawn::Spawner, types::report::Drained};
+use crate::{
+    backend::interface::Backend,
+    runtime::spawn::{Spawner, is_in_runtime},
+    types::report::Drained,
+};
 
 /// How long a shutdown waits for the tasks before it releases their locks.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -43,9 +47,16 @@ impl Background {
         &self,
         task: impl Future<Output = T> + Send + 'static,
     ) -> oneshot::Receiver<T> {
+        self.spawn_untracked(self.tasks.track_future(task))
+    }
+
+    fn spawn_untracked<T: Send + 'static>(
+        &self,
+        task: impl Future<Output = T> + Send + 'static,
+    ) -> oneshot::Receiver<T> {
         let (sender, receiver) = oneshot::channel();
         if let Some(spawner) = &*self.spawner() {
-            spawner.spawn(self.tasks.track_future(task).map(|output| drop(sender.send(output))));
+            spawner.spawn(task.map(|output| drop(sender.send(output))));
         }
         receiver
     }
@@ -76,6 +87,9 @@ impl Background {
         }
         .boxed()
         .shared();
+        if !is_in_runtime() {
+            return self.spawn_untracked(shut_down).await.unwrap_or_default();
+        }
         if let Some(spawner) = self.spawner().as_ref().filter(|_| !self.tasks.is_empty()) {
             spawner.spawn(shut_down.clone().map(drop));
         }

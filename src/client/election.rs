@@ -1,34 +1,96 @@
 //! Leader election.
 
-use std::{borrow::Borrow, ops::ControlFlow, pin::pin, time::Duration};
+use std::{borrow::Borrow, ops::ControlFlow, pin::pin, sync::Arc};
 
-use super::{fenced_guard::FencedGuard, guard::Guard, locker::Locker, with_lock::while_held};
-use crate::types::{error::AcquireError, options::LockOptions};
+use super::{
+    fenced_guard::FencedGuard,
+    guard::{Guard, LockGuard},
+    locker::Locker,
+    run::while_held,
+};
+use crate::{
+    backend::interface::Lease,
+    types::{
+        error::{AcquireError, ReleaseError},
+        options::LockOptions,
+    },
+};
 
-/// The error returned by [`Locker::lead`].
+/// The error returned by [`Locker::lead_with`] and [`Locker::lead`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum LeadError {
     /// The arguments are invalid, or the [`Locker`] or its runtime was shut down. Contention and
-    /// unavailable nodes do not cause this error; `lead` keeps waiting.
+    /// unavailable nodes cause this error only if [`Locker::with_options`] sets a timeout.
     #[error("leader election stopped: {0}")]
     Acquire(#[from] AcquireError),
 }
 
 impl Locker {
-    /// Joins a leader election and runs `term` each time this replica becomes the leader.
+    /// Joins a leader election and runs `term` while this replica is the leader.
     ///
     /// The leader holds the lock `name` with a fencing token. If it loses the lock, `term` is
-    /// cancelled at its next `.await` that yields, and the replica rejoins the election. A
-    /// successor is elected as soon as `term` ends, or after the TTL if the leader crashes. While
-    /// too few nodes are available, the call logs a warning and keeps waiting.
+    /// cancelled at its next `.await` that yields. The replica then rejoins the election, and runs a
+    /// clone of `term` when it is elected again. When `term` returns, the replica steps down and
+    /// this method returns its value.
+    ///
+    /// A successor is elected immediately, or after the TTL if the leader crashes. While too few
+    /// nodes are available, the call keeps waiting. Followers can find the leader with
+    /// [`watch_holder`](Self::watch_holder).
+    ///
+    /// # Errors
+    ///
+    /// Returns [`LeadError`] if the name or options are invalid, if the client has stopped, or if a
+    /// timeout set by [`with_options`](Self::with_options) elapses before an election is won.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: dropping the future cancels `term` and releases the lock in the background.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let cluster = quorumlock::sim::SimCluster::new(3);
+    /// # let locker = quorumlock::Locker::builder().sim(&cluster).new_fleet().connect().await?;
+    /// # async fn next_event() -> Option<u32> { None }
+    /// # async fn publish(_event: u32, _token: quorumlock::FencingToken) {}
+    /// locker
+    ///     .lead_with("outbox-relay", async |term| {
+    ///         while let Some(event) = next_event().await {
+    ///             publish(event, term.token()).await;
+    ///         }
+    ///     })
+    ///     .await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn lead_with<T>(
+        &self,
+        name: &str,
+        term: impl AsyncFnOnce(&FencedGuard) -> T + Clone,
+    ) -> Result<T, LeadError> {
+        loop {
+            let (guard, lease): (FencedGuard, Arc<dyn Lease>) = self.campaign(name).await?;
+            let term = term.clone();
+            let ended: Option<T> = while_held(&lease, pin!(term(&guard))).await;
+            step_down(name, guard.into(), ended.is_none()).await;
+            if let Some(value) = ended {
+                return Ok(value);
+            }
+        }
+    }
+
+    /// Like [`lead_with`](Self::lead_with), but `term` can mutate its captures and start a new term.
+    /// Prefer `lead_with`, whose closure can also borrow inside a spawned task.
     ///
     /// Return [`Continue`](ControlFlow::Continue) from `term` to step down and rejoin the election,
     /// or [`Break`](ControlFlow::Break) to step down and return a value.
     ///
     /// # Errors
     ///
-    /// Returns [`LeadError`] if the name is invalid or the client has stopped.
+    /// See [`lead_with`](Self::lead_with).
     ///
     /// # Cancel safety
     ///
@@ -69,23 +131,36 @@ impl Locker {
         name: &str,
         mut term: impl AsyncFnMut(&mut G) -> ControlFlow<T>,
     ) -> Result<T, LeadError> {
-        let options = LockOptions::new().wait_timeout(Duration::MAX);
         loop {
-            let mut guard: G = self.acquire_as(name, &options).await?;
-            let fenced: &FencedGuard = guard.borrow();
-            tracing::info!(name, token = %fenced.token(), "became leader");
-            let lease = fenced.lease();
+            let (mut guard, lease): (G, Arc<dyn Lease>) = self.campaign(name).await?;
             let ended = while_held(&lease, pin!(term(&mut guard))).await;
-            // The term's future has been dropped, so it cannot overlap with the next leader.
-            let released = guard.into().release().await;
-            if ended.is_none() || released.is_err_and(|error| error.is_lost()) {
-                tracing::warn!(name, "lost leadership");
-            } else {
-                tracing::info!(name, "resigned leadership");
-            }
+            step_down(name, guard.into(), ended.is_none()).await;
             if let Some(ControlFlow::Break(value)) = ended {
                 return Ok(value);
             }
         }
+    }
+
+    async fn campaign<G: Guard + Borrow<FencedGuard>>(
+        &self,
+        name: &str,
+    ) -> Result<(G, Arc<dyn Lease>), AcquireError> {
+        let options: LockOptions =
+            LockOptions::new().wait_timeout(self.context.defaults.election_wait);
+        let guard: G = self.acquire_as(name, &options).await?;
+        let fenced: &FencedGuard = guard.borrow();
+        tracing::info!(name, token = %fenced.token(), "became leader");
+        let lease: Arc<dyn Lease> = fenced.lease();
+        Ok((guard, lease))
+    }
+}
+
+/// Taking the guard proves that the term's future, which borrows it, has been dropped.
+async fn step_down(name: &str, guard: LockGuard, was_cancelled: bool) {
+    let released: Result<(), ReleaseError> = guard.release().await;
+    if was_cancelled || released.is_err_and(|error| error.is_lost()) {
+        tracing::warn!(name, "lost leadership");
+    } else {
+        tracing::info!(name, "resigned leadership");
     }
 }

@@ -35,16 +35,17 @@ use tokio_util::sync::CancellationToken;
 use super::{
     election::LeadError,
     fenced_guard::FencedGuard,
-    guard::{Guard, LockGuard},
+    guard::{Guard, GuardContext, LockGuard},
     locker::Locker,
     once::{Once, OnceError},
+    with_lock::WithLockError,
 };
 use crate::{
     backend::interface::Grant,
     types::{
-        error::{AcquireError, ConnectError, ReleaseError, WithLockError},
+        error::{AcquireError, ConnectError, ReleaseError},
         fencing_token::FencingToken,
-        options::{Defaults, LockOptions},
+        options::LockOptions,
         retention::Retention,
     },
 };
@@ -287,8 +288,8 @@ impl EtcdGuard {
 impl Guard for EtcdGuard {
     const IS_FENCED: bool = true;
 
-    fn new(grant: Grant, defaults: Arc<Defaults>) -> Self {
-        Self(FencedGuard::new(grant, defaults))
+    fn new(grant: Grant, context: Arc<GuardContext>) -> Self {
+        Self(FencedGuard::new(grant, context))
     }
 }
 

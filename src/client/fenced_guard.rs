@@ -7,10 +7,10 @@ use std::{
     sync::Arc,
 };
 
-use super::guard::{Guard, LockGuard};
+use super::guard::{Guard, GuardContext, LockGuard};
 use crate::{
     backend::interface::Grant,
-    types::{error::ReleaseError, fencing_token::FencingToken, options::Defaults},
+    types::{error::ReleaseError, fencing_token::FencingToken},
 };
 
 /// A [`LockGuard`] with a fencing token, which is greater than the token of every earlier holder.
@@ -55,11 +55,11 @@ pub struct FencedGuard {
 impl Guard for FencedGuard {
     const IS_FENCED: bool = true;
 
-    fn new(grant: Grant, defaults: Arc<Defaults>) -> Self {
+    fn new(grant: Grant, context: Arc<GuardContext>) -> Self {
         Self {
             token: grant.token,
             was_raised: grant.was_raised,
-            guard: LockGuard::new(grant, defaults),
+            guard: LockGuard::new(grant, context),
         }
     }
 }

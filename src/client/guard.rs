@@ -11,24 +11,33 @@ use std::{
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, Span};
 
+use super::held_locks::HeldLocks;
 use crate::{
     backend::{
         interface::{Grant, Lease},
         loss,
     },
+    runtime::spawn::is_in_runtime,
     types::{
         error::{ExtendError, ReleaseError},
+        node::NodeFailure,
         options::{Defaults, LockOptions},
         owner_id::OwnerId,
-        report::NodeReports,
+        report::{NodeOutcome, NodeReports},
     },
 };
+
+/// The state that a [`Locker`](crate::Locker) shares with its guards.
+pub(super) struct GuardContext {
+    pub(super) defaults: Defaults,
+    pub(super) held: Arc<HeldLocks>,
+}
 
 /// The guard types, so that each recipe is written once for all of them.
 pub(super) trait Guard: Borrow<LockGuard> + Into<LockGuard> {
     const IS_FENCED: bool;
 
-    fn new(grant: Grant, defaults: Arc<Defaults>) -> Self;
+    fn new(grant: Grant, context: Arc<GuardContext>) -> Self;
 }
 
 /// A held lock.
@@ -37,8 +46,7 @@ pub(super) trait Guard: Borrow<LockGuard> + Into<LockGuard> {
 ///
 /// The lock is renewed in the background unless [`without_renewal`](LockOptions::without_renewal)
 /// is set. Renewal can fail, for example in a network partition, so stop the protected work when
-/// [`lost`](Self::lost) resolves. [`Locker::with_lock`](crate::Locker::with_lock) does this for
-/// you.
+/// [`lost`](Self::lost) resolves. [`run`](Self::run) does this for you.
 ///
 /// A process that is paused for longer than the TTL may resume after another client has acquired
 /// the lock. Use a [`FencedGuard`](crate::FencedGuard) to have its late writes rejected.
@@ -52,10 +60,8 @@ pub(super) trait Guard: Borrow<LockGuard> + Into<LockGuard> {
 /// # let locker = quorumlock::Locker::builder().sim(&cluster).new_fleet().connect().await?;
 /// # async fn work() {}
 /// let guard = locker.acquire("orders:42").await?;
-/// tokio::select! {
-///     () = work() => guard.release().await?,
-///     () = guard.lost() => println!("lock lost; work cancelled"),
-/// }
+/// guard.run(work()).await?;
+/// guard.release().await?;
 /// # Ok(())
 /// # }
 /// ```
@@ -70,7 +76,7 @@ pub(super) trait Guard: Borrow<LockGuard> + Into<LockGuard> {
 pub struct LockGuard {
     lease: Arc<dyn Lease>,
     /// Shared to keep guards small.
-    defaults: Arc<Defaults>,
+    context: Arc<GuardContext>,
     /// Covers the guard's lifetime and is never entered. `None` if tracing is disabled.
     span: Option<Box<Span>>,
 }
@@ -82,10 +88,11 @@ impl RefUnwindSafe for LockGuard {}
 impl Guard for LockGuard {
     const IS_FENCED: bool = false;
 
-    fn new(Grant { lease, .. }: Grant, defaults: Arc<Defaults>) -> Self {
+    fn new(Grant { lease, .. }: Grant, context: Arc<GuardContext>) -> Self {
         lease.loss().granted(lease.name());
         let span: Span = tracing::debug_span!("hold", lock = lease.name());
-        Self { lease, defaults, span: (!span.is_disabled()).then(|| Box::new(span)) }
+        context.held.insert(&lease);
+        Self { lease, context, span: (!span.is_disabled()).then(|| Box::new(span)) }
     }
 }
 
@@ -93,6 +100,7 @@ impl Drop for LockGuard {
     fn drop(&mut self) {
         self.lease.release_in_background();
         self.lease.loss().released();
+        self.context.held.remove(&self.lease);
     }
 }
 
@@ -204,8 +212,14 @@ impl LockGuard {
     /// Cancel safe: the guard keeps its previous validity, although the servers may have extended
     /// the keys.
     pub async fn extend(&mut self, ttl: Duration) -> Result<(), ExtendError> {
-        let params = self.defaults.params(LockOptions::new().without_renewal().ttl(ttl))?;
-        let mut result: Result<(), ExtendError> = self.lease.extend(params).await;
+        let params = self.context.defaults.params(LockOptions::new().without_renewal().ttl(ttl))?;
+        let mut result: Result<(), ExtendError> = if is_in_runtime() {
+            self.lease.extend(params).await
+        } else if self.is_lost() {
+            Err(ExtendError::Lost { nodes: None })
+        } else {
+            Err(ExtendError::Inconclusive { remaining: self.remaining(), nodes: self.no_runtime() })
+        };
         if let Err(
             ExtendError::Lost { nodes: Some(nodes) } | ExtendError::Inconclusive { nodes, .. },
         ) = &mut result
@@ -237,12 +251,28 @@ impl LockGuard {
         let hold = self.span.as_deref().and_then(Span::id);
         let span = tracing::debug_span!(parent: hold, "release", lock = self.resource());
         self.lease.loss().released();
-        let mut result: Result<(), ReleaseError> = self.lease.release().instrument(span).await;
+        let mut result: Result<(), ReleaseError> = if is_in_runtime() {
+            self.lease.release().instrument(span).await
+        } else if self.is_lost() {
+            Err(ReleaseError::Lost { nodes: self.no_runtime() })
+        } else {
+            Err(ReleaseError::Unconfirmed { nodes: self.no_runtime() })
+        };
         if let Err(ReleaseError::Lost { nodes } | ReleaseError::Unconfirmed { nodes }) = &mut result
         {
             nodes.set_context("confirm the release of", self.resource());
         }
         result
+    }
+
+    /// The reports of a call that cannot wait for replies, because it has no timers.
+    fn no_runtime(&self) -> NodeReports {
+        let mut nodes: NodeReports = self.nodes();
+        for node in &mut nodes.reports {
+            let cause: String = "the call was made outside a tokio runtime".to_owned();
+            node.outcome = NodeOutcome::Failed(NodeFailure::Unreachable { cause });
+        }
+        nodes
     }
 }
 

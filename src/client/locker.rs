@@ -12,15 +12,19 @@ use tracing::Instrument;
 use super::{
     background::Background,
     fenced_guard::FencedGuard,
-    guard::{Guard, LockGuard},
+    guard::{Guard, GuardContext, LockGuard},
 };
 use crate::{
     backend::{
-        interface::Backend,
+        interface::{Backend, Grant},
         metrics::{self, Waiting},
         status::{NodeEvents, NodeStatus, StatusReceiver},
     },
-    runtime::{clock::Clock, rng::RandomSource, spawn::Environment},
+    runtime::{
+        clock::Clock,
+        rng::RandomSource,
+        spawn::{Environment, is_in_runtime},
+    },
     types::{
         error::AcquireError,
         options::{Defaults, LockOptions, LockParams, OptionsError},
@@ -37,6 +41,9 @@ use crate::{
 /// On a multi-threaded runtime, connections and renewal run on a
 /// [dedicated thread](crate::LockerBuilder::dedicated_thread). They stop when the last clone and guard are dropped, on
 /// [`shutdown`](Self::shutdown), or when the runtime that called `connect` shuts down.
+///
+/// Async methods need a tokio runtime with timers enabled, which may differ from the one that called
+/// `connect`. Outside a runtime, those that can fail return [`AcquireError::NoRuntime`].
 ///
 /// # Examples
 ///
@@ -57,7 +64,7 @@ use crate::{
 pub struct Locker {
     pub(super) backend: Arc<dyn Backend>,
     pub(super) background: Arc<Background>,
-    defaults: Arc<Defaults>,
+    pub(super) context: Arc<GuardContext>,
     pub(super) clock: Clock,
     pub(super) random: RandomSource,
 }
@@ -77,19 +84,52 @@ impl Locker {
         Self {
             backend,
             background: Arc::new(Background::new(spawner)),
-            defaults: Arc::new(defaults),
+            context: Arc::new(GuardContext { defaults, held: Arc::default() }),
             clock,
             random,
         }
     }
 
+    /// Returns a handle to the same client that applies `options` to every call.
+    ///
+    /// The handle is cheap to create, and inherits unset options from `self`. Invalid options are
+    /// reported by the call that uses them. [`wait_timeout`](LockOptions::wait_timeout) also limits
+    /// [`lead_with`](Self::lead_with), which otherwise waits indefinitely. It does not affect
+    /// [`schedule`](Self::schedule) or the `try_` methods.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let cluster = quorumlock::sim::SimCluster::new(3);
+    /// # let locker = quorumlock::Locker::builder().sim(&cluster).new_fleet().connect().await?;
+    /// use std::time::Duration;
+    ///
+    /// use quorumlock::LockOptions;
+    ///
+    /// let options = LockOptions::new().wait_timeout(Duration::from_millis(500));
+    /// let permit = locker.with_options(options).permit("smtp", 5).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn with_options(&self, options: LockOptions) -> Self {
+        let defaults: Defaults = self.context.defaults.with(options);
+        let context: GuardContext = GuardContext { defaults, held: Arc::clone(&self.context.held) };
+        Self { context: Arc::new(context), ..self.clone() }
+    }
+
     /// Acquires the lock named `resource`, waiting until it is free.
+    ///
+    /// Prefer [`run`](Self::run) if the work fits in a closure.
     ///
     /// Waiters are served in arrival order across all processes. The call times out after the
     /// builder's [`wait`](crate::LockerBuilder::wait), 30 s by default. The lock has a default TTL
     /// of 10 s and is renewed in the background until the guard is released or dropped.
     ///
-    /// Locks are not reentrant: a task that already holds the lock waits like any other caller.
+    /// Locks are not reentrant: a task that already holds the lock waits like any other caller,
+    /// and times out with the message "held by this client".
     ///
     /// # Errors
     ///
@@ -125,7 +165,7 @@ impl Locker {
 
     /// Like [`acquire`](Self::acquire), but overrides the client's defaults with `options`.
     ///
-    /// See [`LockOptions`] for an example.
+    /// Prefer [`with_options`](Self::with_options), which works for every method.
     ///
     /// # Errors
     ///
@@ -176,7 +216,7 @@ impl Locker {
     }
 
     /// Like [`acquire_fenced`](Self::acquire_fenced), but overrides the client's defaults with
-    /// `options`.
+    /// `options`. Prefer [`with_options`](Self::with_options), which works for every method.
     ///
     /// # Errors
     ///
@@ -198,22 +238,26 @@ impl Locker {
         name: &str,
         options: &LockOptions,
     ) -> Result<G, AcquireError> {
-        let params: LockParams = self.defaults.params(*options)?;
+        let params: LockParams = self.context.defaults.params(*options)?;
         check_name(name)?;
+        check_runtime()?;
         let waiting: Waiting = Waiting::new(name);
         let span = tracing::debug_span!("acquire", lock = name);
         let acquire = self.backend.acquire(name, &params, G::IS_FENCED);
         let grant = self.background.until_closing(acquire).instrument(span).await;
         let grant = grant.unwrap_or(Err(AcquireError::ShutDown));
         waiting.ended(&grant);
-        Ok(G::new(
-            grant.map_err(|error| error.context("acquire", name))?,
-            Arc::clone(&self.defaults),
-        ))
+        let grant: Grant = grant.map_err(|mut error: AcquireError| {
+            if let AcquireError::Contended(attempt) = &mut error {
+                attempt.nodes.context.is_held_locally = self.context.held.contains(name);
+            }
+            error.context("acquire", name)
+        })?;
+        Ok(G::new(grant, Arc::clone(&self.context)))
     }
 
     pub(super) fn default_params(&self) -> Result<LockParams, OptionsError> {
-        self.defaults.params(LockOptions::new())
+        self.context.defaults.params(LockOptions::new())
     }
 
     /// Returns the last observed status of each node, in configuration order.
@@ -261,6 +305,10 @@ impl Locker {
     pub async fn shutdown(&self) -> Drained {
         self.background.shut_down(&self.backend).await
     }
+}
+
+pub(super) fn check_runtime() -> Result<(), AcquireError> {
+    if is_in_runtime() { Ok(()) } else { Err(AcquireError::NoRuntime) }
 }
 
 impl fmt::Debug for Locker {

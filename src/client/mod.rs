@@ -1,11 +1,14 @@
 //! The public client, its guards, and the recipes that are built on them.
 
+mod held_locks;
 pub(crate) mod guard;
 pub(crate) mod fenced_guard;
 mod background;
 pub(crate) mod locker;
 pub(crate) mod readiness;
 pub(crate) mod admin;
+mod watch;
+pub(crate) mod run;
 pub(crate) mod with_lock;
 mod completion;
 pub(crate) mod once;

@@ -1,11 +1,16 @@
 //! All-or-nothing acquisition of multiple locks.
 
-use std::{borrow::Borrow, time::Duration};
+use std::{borrow::Borrow, pin::pin, time::Duration};
 
 use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
 use tokio::time::Instant;
 
-use super::{fenced_guard::FencedGuard, guard::LockGuard, locker::Locker};
+use super::{
+    fenced_guard::FencedGuard,
+    guard::LockGuard,
+    locker::Locker,
+    run::{RunError, until_lost},
+};
 use crate::types::{
     error::{AcquireError, FailedAttempt, ReleaseError},
     fencing_token::FencingToken,
@@ -61,6 +66,23 @@ impl<G: Borrow<LockGuard> + Into<LockGuard>> AllGuard<G> {
         let mut losses: FuturesUnordered<_> =
             self.guards.iter().map(|guard| guard.borrow().lost()).collect();
         losses.next().await;
+    }
+
+    /// Runs `work` and returns its output, or cancels it if any of the locks is lost.
+    ///
+    /// See [`Locker::acquire_all`] for an example.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`RunError::Lost`] unless all locks are still valid when `work` finishes.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future cancels `work`. The locks stay held.
+    pub async fn run<F: Future>(&self, work: F) -> Result<F::Output, RunError> {
+        let output: Option<F::Output> =
+            until_lost(|| self.is_lost(), self.lost(), pin!(work)).await;
+        output.filter(|_| !self.is_lost()).ok_or(RunError::Lost)
     }
 
     /// Returns the individual guards, sorted by lock name.
@@ -121,10 +143,7 @@ impl Locker {
     /// # let locker = quorumlock::Locker::builder().sim(&cluster).new_fleet().connect().await?;
     /// # async fn transfer() {}
     /// let both = locker.acquire_all(["account:9", "account:7"]).await?;
-    /// tokio::select! {
-    ///     () = transfer() => both.release().await?,
-    ///     () = both.lost() => println!("lock lost; transfer cancelled"),
-    /// }
+    /// both.run(transfer()).await?;
     /// # Ok(())
     /// # }
     /// ```

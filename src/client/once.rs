@@ -8,7 +8,7 @@ use super::{
     completion::{RETRY_DELAY, Unconfirmed},
     guard::{Guard, LockGuard},
     locker::Locker,
-    with_lock::while_held,
+    run::while_held,
 };
 use crate::{
     backend::interface::{Lease, NewRecord, RecordKind},

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
 
-use super::locker::Locker;
+use super::locker::{Locker, check_runtime};
 use crate::{
     backend::status::{NodeState, NodeStatus},
     runtime::clock::due_after,
@@ -97,6 +97,7 @@ impl Locker {
     /// # }
     /// ```
     pub async fn wait_until_ready(&self) -> Result<(), AcquireError> {
+        check_runtime()?;
         let quorum: usize = self.backend.quorum_size();
         let (started, mut events) = (self.clock.now(), self.node_events());
         let mut deadline: Instant = due_after(GRACE);

@@ -17,8 +17,8 @@ use tokio::time::{sleep, timeout};
 use super::{
     completion::{RETRY_DELAY, Unconfirmed},
     fenced_guard::FencedGuard,
-    locker::Locker,
-    with_lock::while_held,
+    locker::{Locker, check_runtime},
+    run::while_held,
 };
 use crate::{
     backend::{
@@ -84,6 +84,8 @@ impl Locker {
         check_name(name)?;
         check_name(&occurrence_key(name, u64::MAX))?;
         schedule.check()?;
+        self.default_params()?;
+        check_runtime()?;
         metrics::job_registered(name);
         let scheduler: Scheduler<'_> =
             Scheduler { locker: self, name, schedule, started: self.clock.now() };

@@ -1,44 +1,74 @@
-//! Runs a closure under a lock.
+//! Runs a closure under an unfenced lock, and reports every failure to release it.
 
-use std::{
-    future::poll_fn,
-    pin::{Pin, pin},
-    sync::Arc,
-    task::Poll,
-};
+use std::pin::pin;
 
 use super::{
     guard::{Guard, LockGuard},
     locker::Locker,
+    run::while_held,
 };
-use crate::{
-    backend::loss::{Expiring, lost},
-    types::{error::WithLockError, options::LockOptions},
+use crate::types::{
+    error::{AcquireError, ReleaseError},
+    options::LockOptions,
 };
 
-/// Polls `body` while the lock is held. Returns `None` if the lock is lost first.
-pub(crate) async fn while_held<T>(
-    lease: &Arc<impl Expiring + ?Sized>,
-    mut body: Pin<&mut impl Future<Output = T>>,
-) -> Option<T> {
-    // Check the clock before every poll: after a process pause, the body may wake before the loss
-    // is signalled.
-    let body = poll_fn(|cx| {
-        if lease.remaining().is_zero() {
-            return Poll::Ready(None);
+/// The error returned by [`Locker::with_lock`](crate::Locker::with_lock).
+///
+/// # Examples
+///
+/// ```
+/// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let cluster = quorumlock::sim::SimCluster::new(3);
+/// # let locker = quorumlock::Locker::builder().sim(&cluster).new_fleet().connect().await?;
+/// use quorumlock::{LockOptions, WithLockError};
+///
+/// let done = locker.with_lock("report", LockOptions::new(), async |_guard| "written").await;
+/// match done {
+///     Ok(text) => assert_eq!(text, "written"),
+///     Err(WithLockError::Acquire(error)) => println!("not started: {error}"),
+///     Err(WithLockError::Lost) => println!("lock lost; work cancelled"),
+///     Err(error) => println!("{error}"), // done, but see `WithLockError::Release`
+/// }
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum WithLockError<T> {
+    /// The lock was not acquired, so the closure did not run.
+    #[error("the operation did not start: {0}")]
+    Acquire(#[source] AcquireError),
+    /// The closure was cancelled because the lock was lost.
+    #[error("the operation was cancelled because the lock was lost")]
+    Lost,
+    /// The closure completed, but the release revealed a loss or was not confirmed.
+    #[error("the operation completed, but lock ownership could not be confirmed: {error}")]
+    Release {
+        /// The closure's return value.
+        value: T,
+        /// The error from releasing the lock.
+        #[source]
+        error: ReleaseError,
+    },
+}
+
+impl<T> WithLockError<T> {
+    /// Returns `true` if the lock is known to have been lost before its release.
+    #[must_use]
+    pub fn is_lost(&self) -> bool {
+        match self {
+            Self::Acquire(_) => false,
+            Self::Lost => true,
+            Self::Release { error, .. } => error.is_lost(),
         }
-        body.as_mut().poll(cx).map(Some)
-    });
-    tokio::select! {
-        biased;
-        value = body => value,
-        // Uses a timer of the caller's runtime, because the client's runtime may be blocked or gone.
-        () = lost(&**lease) => None,
     }
 }
 
 impl Locker {
     /// Acquires the lock, runs `body` under it, and releases it.
+    ///
+    /// Prefer [`run`](Self::run), which provides a fencing token and works with `?`.
     ///
     /// Returns the value of `body`. If the lock is lost, `body` is cancelled at its next `.await`
     /// that yields. This does not interrupt blocking code or stop spawned tasks; give those a

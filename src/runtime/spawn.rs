@@ -112,3 +112,8 @@ pub(crate) async fn let_others_run() {
     })
     .await;
 }
+
+/// Whether the caller runs in a tokio runtime. Creating a timer anywhere else panics.
+pub(crate) fn is_in_runtime() -> bool {
+    Handle::try_current().is_ok()
+}

@@ -24,6 +24,14 @@ pub struct FailedAttempt {
 }
 
 impl FailedAttempt {
+    fn holder(&self) -> &'static str {
+        if self.nodes.context.is_held_locally {
+            "this client (locks are not reentrant)"
+        } else {
+            "another owner"
+        }
+    }
+
     /// What the caller can do about the missing quorum, as a suffix for the error message.
     fn advice(&self) -> &'static str {
         let any = |is_match: fn(&NodeFailure) -> bool| {
@@ -86,7 +94,7 @@ impl fmt::Display for FailedAttempt {
 pub enum AcquireError {
     /// The lock is held, concurrent callers split the votes, or many tasks of this client are
     /// already queued for it. A retry may succeed.
-    #[error("{context}held by another owner {0}", context = .0.nodes.context)]
+    #[error("{context}held by {holder} {0}", context = .0.nodes.context, holder = .0.holder())]
     Contended(FailedAttempt),
     /// Too few nodes could vote, because they are down, slow or quarantined.
     #[error("{context}too few nodes are available {0}{advice}", context = .0.nodes.context, advice = .0.advice())]
@@ -119,6 +127,9 @@ pub enum AcquireError {
         "the client's tokio runtime has shut down; connect on a runtime that outlives the client"
     )]
     RuntimeEnded,
+    /// The future was polled outside a tokio runtime. No request was sent.
+    #[error("must be called inside a tokio runtime; on other threads, use Handle::block_on")]
+    NoRuntime,
 }
 
 impl AcquireError {
@@ -139,7 +150,7 @@ impl AcquireError {
     pub fn is_retryable(&self) -> bool {
         match self {
             Self::Contended(_) | Self::NoQuorum(_) | Self::ValidityUsedUp { .. } => true,
-            Self::Options(_) | Self::ShutDown | Self::RuntimeEnded => false,
+            Self::Options(_) | Self::ShutDown | Self::RuntimeEnded | Self::NoRuntime => false,
         }
     }
 
@@ -156,7 +167,7 @@ impl AcquireError {
             Self::Contended(attempt)
             | Self::NoQuorum(attempt)
             | Self::ValidityUsedUp { attempt, .. } => Some(attempt),
-            Self::Options(_) | Self::ShutDown | Self::RuntimeEnded => None,
+            Self::Options(_) | Self::ShutDown | Self::RuntimeEnded | Self::NoRuntime => None,
         }
     }
 
@@ -173,7 +184,7 @@ impl AcquireError {
             Self::Contended(attempt)
             | Self::NoQuorum(attempt)
             | Self::ValidityUsedUp { attempt, .. } => Some(attempt),
-            Self::Options(_) | Self::ShutDown | Self::RuntimeEnded => None,
+            Self::Options(_) | Self::ShutDown | Self::RuntimeEnded | Self::NoRuntime => None,
         }
     }
 }
@@ -298,59 +309,6 @@ impl ReleaseError {
     pub fn nodes(&self) -> &NodeReports {
         match self {
             Self::Lost { nodes } | Self::Unconfirmed { nodes } => nodes,
-        }
-    }
-}
-
-/// The error returned by [`Locker::with_lock`](crate::Locker::with_lock).
-///
-/// # Examples
-///
-/// ```
-/// # #[tokio::main(flavor = "current_thread", start_paused = true)]
-/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # let cluster = quorumlock::sim::SimCluster::new(3);
-/// # let locker = quorumlock::Locker::builder().sim(&cluster).new_fleet().connect().await?;
-/// use quorumlock::{LockOptions, WithLockError};
-///
-/// let done = locker.with_lock("report", LockOptions::new(), async |_guard| "written").await;
-/// match done {
-///     Ok(text) => assert_eq!(text, "written"),
-///     Err(WithLockError::Acquire(error)) => println!("not started: {error}"),
-///     Err(WithLockError::Lost) => println!("lock lost; work cancelled"),
-///     Err(error) => println!("{error}"), // done, but see `WithLockError::Release`
-/// }
-/// # Ok(())
-/// # }
-/// ```
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum WithLockError<T> {
-    /// The lock was not acquired, so the closure did not run.
-    #[error("the operation did not start: {0}")]
-    Acquire(#[source] AcquireError),
-    /// The closure was cancelled because the lock was lost.
-    #[error("the operation was cancelled because the lock was lost")]
-    Lost,
-    /// The closure completed, but the release revealed a loss or was not confirmed.
-    #[error("the operation completed, but lock ownership could not be confirmed: {error}")]
-    Release {
-        /// The closure's return value.
-        value: T,
-        /// The error from releasing the lock.
-        #[source]
-        error: ReleaseError,
-    },
-}
-
-impl<T> WithLockError<T> {
-    /// Returns `true` if the lock is known to have been lost before its release.
-    #[must_use]
-    pub fn is_lost(&self) -> bool {
-        match self {
-            Self::Acquire(_) => false,
-            Self::Lost => true,
-            Self::Release { error, .. } => error.is_lost(),
         }
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::validity::{ClockDrift, validity};
 
-/// Options for one acquisition. Unset options are inherited from the [`Locker`](crate::Locker).
+/// Overrides for a client's defaults; see [`Locker::with_options`](crate::Locker::with_options).
 ///
 /// | Option | Default, unless set on the builder |
 /// |---|---|
@@ -28,7 +28,7 @@ use super::validity::{ClockDrift, validity};
 /// let options = LockOptions::new()
 ///     .wait_timeout(Duration::from_secs(5))
 ///     .max_hold(Duration::from_secs(600));
-/// let guard = locker.acquire_with("orders:42", options).await?;
+/// let guard = locker.with_options(options).acquire("orders:42").await?;
 /// # guard.release().await?;
 /// # Ok(())
 /// # }
@@ -220,6 +220,8 @@ pub(crate) struct Defaults {
     pub(crate) ttl: Duration,
     pub(crate) max_ttl: Duration,
     pub(crate) wait: Duration,
+    /// How long a candidate waits for each term.
+    pub(crate) election_wait: Duration,
     pub(crate) node_timeout: Option<Duration>,
     pub(crate) drift: ClockDrift,
     pub(crate) renewal: Renewal,
@@ -233,6 +235,7 @@ impl Default for Defaults {
             ttl: DEFAULT_TTL,
             max_ttl: Duration::from_secs(60),
             wait: Duration::from_secs(30),
+            election_wait: Duration::MAX,
             node_timeout: None,
             drift: ClockDrift::default(),
             renewal: Renewal::Third,
@@ -257,6 +260,18 @@ pub(crate) struct LockParams {
 }
 
 impl Defaults {
+    /// Replaces the defaults that `options` sets.
+    pub(crate) fn with(self, options: LockOptions) -> Self {
+        Self {
+            ttl: options.ttl.unwrap_or(self.ttl),
+            wait: options.wait_timeout.unwrap_or(self.wait),
+            election_wait: options.wait_timeout.unwrap_or(self.election_wait),
+            renewal: options.renewal.unwrap_or(self.renewal),
+            max_hold: options.max_hold.or(self.max_hold),
+            ..self
+        }
+    }
+
     /// Merges `options` with these defaults and validates the result.
     pub(crate) fn params(&self, options: LockOptions) -> Result<LockParams, OptionsError> {
         // The protocol uses milliseconds. Truncation is safe because it also shortens the validity.

@@ -84,8 +84,22 @@ impl fmt::Display for NodeReport {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeReports {
     pub(crate) reports: Vec<NodeReport>,
-    /// The start of the error message, such as `cannot acquire "a": `. The public error variants have no field for it.
-    pub(crate) context: Box<str>,
+    pub(crate) context: Box<ErrorContext>,
+}
+
+/// Details of an error message for which the public error variants have no field.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ErrorContext {
+    /// The start of the message, such as `cannot acquire "a": `.
+    prefix: String,
+    /// Whether the client that failed to acquire the lock holds it itself.
+    pub(crate) is_held_locally: bool,
+}
+
+impl fmt::Display for ErrorContext {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.prefix)
+    }
 }
 
 impl NodeReports {
@@ -95,7 +109,7 @@ impl NodeReports {
 
     /// Names the failed action and its lock in the error that contains these reports.
     pub(crate) fn set_context(&mut self, action: &str, name: &str) {
-        self.context = format!("cannot {action} {name:?}: ").into();
+        self.context.prefix = format!("cannot {action} {name:?}: ");
     }
 
     /// Returns the reports as a slice.

@@ -21,6 +21,7 @@ mod context;
 mod runner;
 mod locks;
 mod recipes;
+mod service;
 mod admin;
 mod availability;
 
@@ -36,7 +37,7 @@ macro_rules! backend {
 
             #[$test]
             async fn contract() {
-                let cases = [locks::CASES, recipes::CASES, admin::CASES].concat();
+                let cases = [locks::CASES, recipes::CASES, service::CASES, admin::CASES].concat();
                 runner::concurrently($store, &cases).await;
             }
 

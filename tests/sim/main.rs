@@ -46,6 +46,7 @@ mod job_faults;
 mod scheduler;
 mod messages;
 mod leading;
+mod service;
 mod several;
 mod permits;
 mod nodes;

@@ -1,0 +1,151 @@
+//! Runs work under a lock, and cancels it if the lock is lost.
+
+use std::{
+    future::poll_fn,
+    pin::{Pin, pin},
+    sync::Arc,
+    task::Poll,
+};
+
+use super::{fenced_guard::FencedGuard, guard::LockGuard, locker::Locker};
+use crate::{
+    backend::loss::{Expiring, lost},
+    types::error::{AcquireError, ReleaseError},
+};
+
+/// The error returned by [`Locker::run`] and [`LockGuard::run`].
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum RunError {
+    /// The lock was not acquired, so the work did not start.
+    #[error(transparent)]
+    Acquire(#[from] AcquireError),
+    /// The lock was lost. The work may have been cancelled, or may have finished without the lock.
+    #[error(
+        "the lock was lost, so the operation may be incomplete or may have overlapped with another"
+    )]
+    Lost,
+}
+
+/// Polls `body` while the lock is held. Returns `None` if the lock is lost first.
+pub(super) async fn while_held<T>(
+    lease: &Arc<impl Expiring + ?Sized>,
+    body: Pin<&mut impl Future<Output = T>>,
+) -> Option<T> {
+    until_lost(|| lease.remaining().is_zero(), lost(&**lease), body).await
+}
+
+/// Like [`while_held`], for any number of locks.
+pub(super) async fn until_lost<T>(
+    is_lost: impl Fn() -> bool,
+    lost: impl Future<Output = ()>,
+    mut body: Pin<&mut impl Future<Output = T>>,
+) -> Option<T> {
+    // Check the clock before every poll: after a process pause, the body may wake before the loss
+    // is signalled.
+    let body = poll_fn(|cx| {
+        if is_lost() {
+            return Poll::Ready(None);
+        }
+        body.as_mut().poll(cx).map(Some)
+    });
+    tokio::select! {
+        biased;
+        value = body => value,
+        // Uses a timer of the caller's runtime, because the client's runtime may be blocked or gone.
+        () = lost => None,
+    }
+}
+
+impl LockGuard {
+    /// Runs `work` and returns its output, or cancels it if the lock is lost.
+    ///
+    /// This does not release the lock. [`Locker::run`] describes the limits of cancellation.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`RunError::Lost`] unless the lock is still valid when `work` finishes.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future cancels `work`. The lock stays held.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let cluster = quorumlock::sim::SimCluster::new(3);
+    /// # let locker = quorumlock::Locker::builder().sim(&cluster).new_fleet().connect().await?;
+    /// # async fn send_mail() {}
+    /// let permit = locker.permit("smtp", 5).await?;
+    /// permit.run(send_mail()).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn run<F: Future>(&self, work: F) -> Result<F::Output, RunError> {
+        let output: Option<F::Output> = while_held(&self.lease(), pin!(work)).await;
+        // The last poll may have blocked beyond the validity.
+        output.filter(|_| !self.is_lost()).ok_or(RunError::Lost)
+    }
+}
+
+impl Locker {
+    /// Acquires a lock with a fencing token, runs `body` under it, and releases it.
+    ///
+    /// This waits for the lock like [`acquire`](Self::acquire); use
+    /// [`with_options`](Self::with_options) to change the timeout or TTL. If the lock is lost,
+    /// `body` is cancelled at its next `.await` that yields. Cancellation does not interrupt
+    /// blocking code or stop spawned tasks; give those a [`lost_token`](LockGuard::lost_token).
+    ///
+    /// If `body` succeeds but the servers do not confirm the release, the result is still `Ok`,
+    /// because the lock was valid throughout. The client retries the release in the background.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error of `body`, or one of these converted to `E`:
+    ///
+    /// - [`RunError::Acquire`] if the lock was not acquired.
+    /// - [`RunError::Lost`] if `body` was cancelled, or if it succeeded but the lock was lost before
+    ///   the release. Its effects are not rolled back.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future cancels `body` and releases the lock in the background. HTTP servers drop
+    /// a handler when its client disconnects, so spawn a task for work that must finish.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let cluster = quorumlock::sim::SimCluster::new(3);
+    /// # let locker = quorumlock::Locker::builder().sim(&cluster).new_fleet().connect().await?;
+    /// use std::error::Error;
+    ///
+    /// let balances = quorumlock::fenced::memory::Resources::<i64>::new();
+    /// locker
+    ///     .run("account:7", async |guard| {
+    ///         balances.write("account:7", guard.token(), |balance| *balance += 100)?;
+    ///         Ok::<_, Box<dyn Error>>(())
+    ///     })
+    ///     .await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn run<T, E: From<RunError>>(
+        &self,
+        name: &str,
+        body: impl AsyncFnOnce(&FencedGuard) -> Result<T, E>,
+    ) -> Result<T, E> {
+        let guard: FencedGuard = self.acquire_fenced(name).await.map_err(RunError::Acquire)?;
+        let ended: Option<Result<T, E>> = while_held(&guard.lease(), pin!(body(&guard))).await;
+        let has_expired: bool = guard.is_lost();
+        let released: Result<(), ReleaseError> = guard.release().await;
+        let value: T = ended.ok_or(RunError::Lost)??;
+        if has_expired || released.is_err_and(|error| error.is_lost()) {
+            return Err(RunError::Lost.into());
+        }
+        Ok(value)
+    }
+}

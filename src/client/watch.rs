@@ -1,0 +1,103 @@
+//! Follows the holder of a lock by polling.
+
+use std::time::Duration;
+
+use futures::{Stream, StreamExt, stream};
+use tokio::time::sleep;
+
+use super::locker::{Locker, check_runtime};
+use crate::{
+    runtime::clock::Moment,
+    types::{error::AcquireError, holder::Holder},
+};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+impl Locker {
+    /// Returns a stream of the lock's holders: first the current one, then each change.
+    ///
+    /// The stream reads the [`holder`](Self::holder) every 250 ms while it is polled, so it can miss
+    /// brief holders. Use it to find a leader, not to decide whether to act as one.
+    ///
+    /// `None` means that no holder is known. During an outage, the stream yields `None` once the last
+    /// holder's lock may have expired. The stream keeps the client alive, and ends when the client
+    /// is shut down. If the name is invalid, it logs a warning and ends.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let cluster = quorumlock::sim::SimCluster::new(3);
+    /// # let locker = quorumlock::Locker::builder().sim(&cluster).new_fleet().connect().await?;
+    /// use futures::StreamExt;
+    ///
+    /// let mut leaders = locker.watch_holder("outbox-relay");
+    /// while let Some(leader) = leaders.next().await {
+    ///     match leader {
+    ///         Some(leader) => println!("the leader is {}", leader.identity()),
+    ///         None => println!("no leader"),
+    ///     }
+    /// #   break;
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn watch_holder(
+        &self,
+        name: &str,
+    ) -> impl Stream<Item = Option<Holder>> + Send + Unpin + use<> {
+        let watch: Watch = Watch {
+            locker: self.clone(),
+            name: name.to_owned(),
+            has_reported: false,
+            owner: None,
+            expires: self.clock.now(),
+        };
+        let changes = stream::unfold(watch, |mut watch: Watch| async move {
+            match watch.next_change().await {
+                Ok(holder) => Some((holder, watch)),
+                Err(AcquireError::ShutDown) => None,
+                Err(error) => {
+                    tracing::warn!(lock = watch.name, %error, "cannot watch the lock's holder");
+                    None
+                }
+            }
+        });
+        changes.fuse().boxed()
+    }
+}
+
+struct Watch {
+    locker: Locker,
+    name: String,
+    has_reported: bool,
+    /// The acquisition that was reported last.
+    owner: Option<String>,
+    /// When that acquisition ends unless it is renewed.
+    expires: Moment,
+}
+
+impl Watch {
+    async fn next_change(&mut self) -> Result<Option<Holder>, AcquireError> {
+        check_runtime()?;
+        loop {
+            if self.has_reported {
+                sleep(POLL_INTERVAL).await;
+            }
+            let sent: Moment = self.locker.clock.now();
+            let holder: Option<Holder> = match self.locker.holder(&self.name).await {
+                Ok(holder) => holder,
+                Err(error) if !error.is_retryable() => return Err(error),
+                Err(_) if self.locker.clock.now() < self.expires => continue,
+                Err(_) => None,
+            };
+            self.expires = sent.plus(holder.as_ref().map_or(Duration::ZERO, Holder::remaining));
+            let owner: Option<&String> = holder.as_ref().map(|holder| &holder.owner);
+            if !self.has_reported || owner != self.owner.as_ref() {
+                (self.has_reported, self.owner) = (true, owner.cloned());
+                return Ok(holder);
+            }
+        }
+    }
+}

@@ -1,0 +1,84 @@
+//! The calls of a long-running service, from spawned tasks and from threads without a runtime.
+
+use std::{error::Error, thread};
+
+use futures::{StreamExt, executor::block_on};
+use quorumlock::{AcquireError, LockGuard, Locker, RunError, Schedule};
+
+use crate::{
+    context::{Context, HOUR, TTL, assert_acquirable, assert_contended, connect, eventually},
+    runner::{Case, cases},
+};
+
+pub(crate) const CASES: &[Case] = cases![
+    closures_can_borrow_inside_a_spawned_task,
+    watch_follows_the_holder,
+    calls_outside_a_runtime_do_not_panic,
+];
+
+type AnyError = Box<dyn Error + Send + Sync>;
+
+async fn closures_can_borrow_inside_a_spawned_task(cx: &Context) {
+    let (a, b) = cx.long_ttl_pair().await;
+    let task = tokio::spawn(async move {
+        let text: String = "borrowed".to_owned();
+        let text: &str = &text;
+        let borrow: &str = a
+            .run("lock", async |guard| {
+                guard.run(assert_contended(&b, "lock")).await?;
+                Ok::<&str, AnyError>(text)
+            })
+            .await?;
+        assert_eq!(borrow, text);
+        let failed: Result<(), AnyError> = a.run("lock", async |_| Err(text.into())).await;
+        assert_eq!(failed.unwrap_err().to_string(), text);
+        b.lead_with("lock", async |_| assert_contended(&a, "lock").await).await?;
+        a.acquire_all_fenced(["lock"]).await?.run(assert_contended(&b, "lock")).await?;
+        Ok::<(), AnyError>(())
+    });
+    task.await.unwrap().unwrap();
+}
+
+async fn watch_follows_the_holder(cx: &Context) {
+    let leader: Locker = connect(cx.builder().identity("pod-7")).await;
+    let mut holders = cx.client().await.watch_holder("leader");
+    assert_eq!(holders.next().await, Some(None));
+    let guard: LockGuard = leader.acquire("leader").await.unwrap();
+    assert_eq!(holders.next().await.flatten().unwrap().identity(), "pod-7");
+    drop(guard);
+    assert_eq!(holders.next().await, Some(None));
+}
+
+async fn calls_outside_a_runtime_do_not_panic(cx: &Context) {
+    let (a, b) = cx.long_ttl_pair().await;
+    let (mut guard, other) = (a.acquire("x").await.unwrap(), a.acquire("y").await.unwrap());
+    let calls = async move {
+        let errors: [Option<AcquireError>; 8] = [
+            a.acquire("z").await.err(),
+            a.acquire_all(["z"]).await.err(),
+            a.permit("z", 2).await.err(),
+            a.holder("z").await.err(),
+            a.completions().await.err(),
+            a.delete_completion("z").await.err(),
+            a.wait_until_ready().await.err(),
+            a.schedule("z", Schedule::every(HOUR), async |_, _| Err("ran")).await.err(),
+        ];
+        assert!(errors.iter().all(|error| *error == Some(AcquireError::NoRuntime)), "{errors:?}");
+        a.once("z", HOUR, async |_| Ok::<(), ()>(())).await.unwrap_err();
+        assert_eq!(a.watch_holder("x").next().await, None);
+        assert_eq!(a.diagnose().await.len(), a.nodes().len());
+        assert!(guard.extend(TTL).await.unwrap_err().to_string().contains("tokio runtime"));
+        assert!(guard.release().await.unwrap_err().to_string().contains("tokio runtime"));
+        let (work, _) = futures::join!(other.run(std::future::pending::<()>()), a.shutdown());
+        assert_eq!(work, Err(RunError::Lost));
+    };
+    let thread: thread::JoinHandle<()> = thread::spawn(|| block_on(calls));
+    eventually("the calls", async || {
+        // Keeps virtual time from outrunning the thread.
+        thread::sleep(std::time::Duration::from_millis(2));
+        thread.is_finished()
+    })
+    .await;
+    thread.join().unwrap();
+    assert_acquirable(&b, "x").await;
+}

@@ -199,3 +199,30 @@ fn failover_schedules_preserve_exclusion_and_recover() {
     let acquisitions: usize = (0..30).map(run).sum();
     assert!(acquisitions > 60, "only {acquisitions} acquisitions");
 }
+
+#[tokio::test(start_paused = true)]
+async fn refused_clients_leave_a_deposed_master_at_their_next_request() {
+    for is_waiting in [true, false] {
+        let (cluster, _client, locker) = start().await;
+        cluster.set_key(0, KEY, Some(&format!("{:032}@crashed", 7)), Some(TTL));
+        let acquire = async {
+            if is_waiting {
+                drop(locker.acquire("r").await);
+            }
+            loop {
+                locker.try_acquire("r").await.unwrap_err();
+                sleep(MS(100)).await;
+            }
+        };
+        let fail_over = async {
+            sleep(MS(100)).await;
+            cluster.fail_over(1);
+            sleep(MS(2_100)).await;
+        };
+        tokio::select! {
+            _ = acquire => {}
+            () = fail_over => {}
+        }
+        assert!(!locker.is_ready(), "the new master's quarantine has not begun");
+    }
+}

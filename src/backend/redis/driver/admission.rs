@@ -36,6 +36,8 @@ const QUARANTINE_RECORD_TTL: Duration = Duration::from_secs(24 * 3600);
 /// How often a voting node is inspected. Every vote checks the marker anyway; this starts an idle
 /// node's quarantine soon after a data loss instead of at the next vote.
 const VOTING_INSPECT_INTERVAL: Duration = Duration::from_secs(5);
+/// How often a Sentinel or Cluster master is inspected while it refuses locks.
+const CONTENDED_INSPECT_INTERVAL: Duration = Duration::from_millis(500);
 /// A larger clock offset logs a warning, because the token floor derives from the earlier clock.
 const MAX_CLOCK_OFFSET: Duration = Duration::from_secs(60);
 
@@ -253,6 +255,14 @@ impl Admission {
         if self.epoch.as_ref() == Some(voted_with) {
             self.epoch = None;
             self.inspect(link, limit);
+        }
+    }
+
+    /// Handles a refusal by bringing the next inspection forward. Only grants are confirmed, so
+    /// waiters would otherwise stay queued on a deposed master that still replies.
+    pub(super) fn contended(&mut self) {
+        if self.is_deployment {
+            self.again = self.again.min(self.began.checked_add(CONTENDED_INSPECT_INTERVAL));
         }
     }
 

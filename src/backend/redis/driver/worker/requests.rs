@@ -116,6 +116,9 @@ impl<N: Node> Worker<N> {
         if let Some((owner, number)) = request.waits() {
             self.queued.replied(owner, number, &outcome);
         }
+        if matches!(outcome, Ok(Answer::Taken { .. } | Answer::Queued { .. })) {
+            self.admission.contended();
+        }
         self.count(request, outcome);
         self.publish_state();
     }

@@ -8,15 +8,18 @@
 //! async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //!     let locker = Locker::open("redis://127.0.0.1").await?;
 //!
-//!     let guard = locker.acquire("orders:42").await?;
-//!     // Process the order. The lock is renewed in the background.
-//!     guard.release().await?;
-//!     Ok(())
+//!     locker
+//!         .run("orders:42", async |_guard| {
+//!             // Process the order. The lock is renewed in the background.
+//!             Ok(())
+//!         })
+//!         .await
 //! }
 //! ```
 //!
-//! [`Locker::acquire`] waits up to 30 s for the lock. If the holder crashes, the lock expires after
-//! a TTL of 10 s. Change these defaults with [`Locker::builder`], or per call with [`LockOptions`].
+//! [`Locker::run`] waits up to 30 s for the lock. If the holder crashes, the lock expires after
+//! a TTL of 10 s. Change these defaults with [`Locker::builder`], or per call with
+//! [`Locker::with_options`].
 //!
 //! # Choosing a backend
 //!
@@ -37,21 +40,8 @@
 //! # Stopping work when a lock is lost
 //!
 //! A holder that cannot reach the servers loses its lock when the *validity* expires: the TTL minus
-//! the request time and an allowance for clock drift. [`Locker::with_lock`] then cancels your
-//! closure and returns an error. If you manage the guard yourself, watch [`LockGuard::lost`].
-//!
-//! ```
-//! # #[tokio::main(flavor = "current_thread", start_paused = true)]
-//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! # let cluster = quorumlock::sim::SimCluster::new(3);
-//! # let locker = quorumlock::Locker::builder().sim(&cluster).new_fleet().connect().await?;
-//! # async fn rebuild_index() {}
-//! use quorumlock::LockOptions;
-//!
-//! locker.with_lock("index", LockOptions::new(), async |_guard| rebuild_index().await).await?;
-//! # Ok(())
-//! # }
-//! ```
+//! the request time and an allowance for clock drift. [`Locker::run`] then cancels your
+//! closure and returns [`RunError::Lost`]. If you hold a guard, [`LockGuard::run`] does the same.
 //!
 //! # Skipping work when a lock is held
 //!
@@ -65,10 +55,7 @@
 //! # let locker = quorumlock::Locker::builder().sim(&cluster).new_fleet().connect().await?;
 //! # async fn refresh_cache() {}
 //! match locker.try_acquire("cache").await {
-//!     Ok(guard) => {
-//!         refresh_cache().await;
-//!         guard.release().await?;
-//!     }
+//!     Ok(guard) => guard.run(refresh_cache()).await?,
 //!     Err(error) if error.is_contended() => println!("a refresh is already running"),
 //!     Err(error) => return Err(error.into()),
 //! }
@@ -102,7 +89,7 @@
 //! | Task | API |
 //! |---|---|
 //! | Run a job on one replica, on a schedule or once | [`Locker::schedule`], [`Locker::once`] |
-//! | Elect a leader | [`Locker::lead`] |
+//! | Elect a leader | [`Locker::lead_with`], [`Locker::watch_holder`] |
 //! | Limit concurrency with a semaphore | [`Locker::permit`] |
 //! | Acquire multiple locks without deadlock | [`Locker::acquire_all`] |
 //! | Inspect or break locks | [`Locker::holder`], [`Locker::holders`], [`Locker::force_release`] |

@@ -1,84 +1,10 @@
-//! Command-line arguments, from which the help, man pages and completions are generated.
-#![expect(clippy::doc_markdown, reason = "these comments are terminal help text")]
+//! The arguments of the subcommands that run a command.
 
-use std::{ffi::OsString, path::PathBuf, time::Duration};
+use std::{ffi::OsString, time::Duration};
 
-use clap::{Args, Parser, Subcommand};
-use clap_complete::Shell;
+use clap::Args;
 
 use crate::duration;
-
-/// Run commands under distributed locks on Redis, Valkey or etcd
-///
-/// A lock has one holder at a time across all machines that use the same servers.
-#[derive(Debug, Parser)]
-#[command(name = "quorumlock", version, after_help = EXAMPLES, disable_help_subcommand = true)]
-pub(crate) struct Arguments {
-    #[command(flatten)]
-    pub(crate) servers: Servers,
-    #[command(subcommand)]
-    pub(crate) action: Action,
-}
-
-const EXAMPLES: &str = "\
-Examples:
-  export QUORUMLOCK_NODES=redis://10.0.0.1,redis://10.0.0.2,redis://10.0.0.3
-  quorumlock run backup -- ./backup.sh
-  quorumlock run -n -E 0 report -- ./report.sh    # skip if the lock is held
-  quorumlock who";
-
-/// Options that select the lock servers.
-#[derive(Args, Debug)]
-#[command(next_help_heading = "Servers")]
-pub(crate) struct Servers {
-    /// Comma-separated server URLs, such as redis://[[user]:password@]host[:port][/database]
-    ///
-    /// For etcd, use etcd://host[:port] and a build with the etcd feature. Other users of this
-    /// machine can read the command line, so put URLs with passwords in QUORUMLOCK_NODES or the
-    /// config file.
-    #[arg(long, value_name = "URL,…", global = true)]
-    #[arg(env = "QUORUMLOCK_NODES", hide_env_values = true)]
-    pub(crate) nodes: Vec<String>,
-    /// TOML config file that lists the servers: nodes = ["redis://…", …]
-    ///
-    /// Defaults to ~/.config/quorumlock.toml, or else /etc/quorumlock.toml. The file can also set
-    /// key_prefix, max_ttl, existing_fleet, serverless and a tls table. Use the same settings as
-    /// other programs that share these locks.
-    #[arg(long, value_name = "FILE", global = true, env = "QUORUMLOCK_CONFIG")]
-    pub(crate) config: Option<PathBuf>,
-}
-
-#[derive(Debug, Subcommand)]
-pub(crate) enum Action {
-    Run(Run),
-    Lead(Task),
-    /// Show the state of each server
-    ///
-    /// Exits with status 69 if too few servers are available to grant locks.
-    Status(Format),
-    Who(Who),
-    Free(Free),
-    /// Check the servers for problems and suggest fixes
-    ///
-    /// Exits with status 1 if a problem is found.
-    Doctor(Format),
-    /// Print a shell completion script
-    Completions {
-        /// Shell to generate completions for
-        shell: Shell,
-    },
-    /// Write the man pages to a directory
-    Man {
-        /// Output directory, such as ~/.local/share/man/man1
-        folder: PathBuf,
-    },
-    /// Terminate the command before its lock expires (used internally by run and lead)
-    #[command(hide = true)]
-    Watch {
-        ttl_ns: u64,
-        until_ns: u64,
-    },
-}
 
 /// Run a command while holding a lock
 ///
@@ -152,39 +78,6 @@ pub(crate) struct Task {
     /// Arguments for the command
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     pub(crate) arguments: Vec<OsString>,
-}
-
-#[derive(Args, Debug)]
-pub(crate) struct Format {
-    /// Print JSON instead of a table
-    #[arg(long)]
-    pub(crate) json: bool,
-}
-
-/// List held locks and their holders
-///
-/// Exits with status 1 if no matching lock is held. On Redis, listing all locks requires the +scan
-/// ACL permission.
-#[derive(Args, Debug)]
-pub(crate) struct Who {
-    /// Show only this lock
-    pub(crate) name: Option<String>,
-    /// Print JSON instead of a table
-    #[arg(long)]
-    pub(crate) json: bool,
-}
-
-/// Force the release of a lock
-///
-/// Shows the holder and prompts for confirmation. A running holder may overlap with the next holder
-/// until it detects the loss, on Redis at its next renewal. If possible, stop the holder instead.
-#[derive(Args, Debug)]
-pub(crate) struct Free {
-    /// Name of the lock
-    pub(crate) name: String,
-    /// Skip the confirmation prompt
-    #[arg(short, long)]
-    pub(crate) yes: bool,
 }
 
 const STATUSES: &str = "\

@@ -1,0 +1,68 @@
+//! Command-line arguments, from which the help, man pages and completions are generated.
+#![expect(clippy::doc_markdown, reason = "these comments are terminal help text")]
+
+mod inspect;
+mod run;
+mod servers;
+
+use std::path::PathBuf;
+
+use clap::{Parser, Subcommand};
+use clap_complete::Shell;
+
+pub(crate) use self::{
+    inspect::{Format, Free, Who},
+    run::{Run, Task},
+    servers::Servers,
+};
+
+/// Run commands under distributed locks on Redis, Valkey or etcd
+///
+/// A lock has one holder at a time across all machines that use the same servers.
+#[derive(Debug, Parser)]
+#[command(name = "quorumlock", version, after_help = EXAMPLES, disable_help_subcommand = true)]
+pub(crate) struct Arguments {
+    #[command(flatten)]
+    pub(crate) servers: Servers,
+    #[command(subcommand)]
+    pub(crate) action: Action,
+}
+
+const EXAMPLES: &str = "\
+Examples:
+  export QUORUMLOCK_NODES=redis://10.0.0.1,redis://10.0.0.2,redis://10.0.0.3
+  quorumlock run backup -- ./backup.sh
+  quorumlock run -n -E 0 report -- ./report.sh    # skip if the lock is held
+  quorumlock who";
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Action {
+    Run(Run),
+    Lead(Task),
+    /// Show the state of each server
+    ///
+    /// Exits with status 69 if too few servers are available to grant locks.
+    Status(Format),
+    Who(Who),
+    Free(Free),
+    /// Check the servers for problems and suggest fixes
+    ///
+    /// Exits with status 1 if a problem is found.
+    Doctor(Format),
+    /// Print a shell completion script
+    Completions {
+        /// Shell to generate completions for
+        shell: Shell,
+    },
+    /// Write the man pages to a directory
+    Man {
+        /// Output directory, such as ~/.local/share/man/man1
+        folder: PathBuf,
+    },
+    /// Terminate the command before its lock expires (used internally by run and lead)
+    #[command(hide = true)]
+    Watch {
+        ttl_ns: u64,
+        until_ns: u64,
+    },
+}

@@ -1,0 +1,26 @@
+//! The global options.
+
+use std::path::PathBuf;
+
+use clap::Args;
+
+/// Options that select the lock servers.
+#[derive(Args, Debug)]
+#[command(next_help_heading = "Servers")]
+pub(crate) struct Servers {
+    /// Comma-separated server URLs, such as redis://[[user]:password@]host[:port][/database]
+    ///
+    /// For etcd, use etcd://host[:port] and a build with the etcd feature. Other users of this
+    /// machine can read the command line, so put URLs with passwords in QUORUMLOCK_NODES or the
+    /// config file.
+    #[arg(long, value_name = "URL,…", global = true)]
+    #[arg(env = "QUORUMLOCK_NODES", hide_env_values = true)]
+    pub(crate) nodes: Vec<String>,
+    /// TOML config file that lists the servers: nodes = ["redis://…", …]
+    ///
+    /// Defaults to ~/.config/quorumlock.toml, or else /etc/quorumlock.toml. The file can also set
+    /// key_prefix, max_ttl, existing_fleet, serverless and a tls table. Use the same settings as
+    /// other programs that share these locks.
+    #[arg(long, value_name = "FILE", global = true, env = "QUORUMLOCK_CONFIG")]
+    pub(crate) config: Option<PathBuf>,
+}

@@ -10,6 +10,7 @@
 //! - [`memory`] protects values in this process.
 //! - [`redis`] protects values in Redis or Valkey.
 //! - `postgres` protects PostgreSQL transactions. It requires the `postgres` feature.
+//! - `sqlx` does the same for sqlx instead of tokio-postgres. It requires the `sqlx` feature.
 //!
 //! If you implement your own check, it must be atomic with the write. See `docs/guarantees.md` for
 //! the other requirements and a plain SQL version.
@@ -19,6 +20,11 @@ pub mod redis;
 #[cfg(feature = "postgres")]
 #[cfg_attr(docsrs, doc(cfg(feature = "postgres")))]
 pub mod postgres;
+#[cfg(feature = "sqlx")]
+#[cfg_attr(docsrs, doc(cfg(feature = "sqlx")))]
+pub mod sqlx;
+#[cfg(any(feature = "postgres", feature = "sqlx"))]
+mod sql;
 
 use crate::types::fencing_token::FencingToken;
 

@@ -20,33 +20,16 @@
 //! transaction ends, so a concurrent writer blocks in its own check and then sees the committed
 //! fence.
 //!
-//! With another driver, such as sqlx, execute [`CHECK`] directly. `docs/guarantees.md` shows how to
-//! store the fence in your own table instead.
+//! With sqlx, use `fenced::sqlx`. With any other driver, execute [`CHECK`] directly.
+//! `docs/guarantees.md` shows how to store the fence in your own table instead.
 
 pub use tokio_postgres;
 
-use tokio_postgres::{Transaction, error::SqlState, types::Type};
+use tokio_postgres::{Transaction, types::Type};
 
-use super::StaleToken;
+pub use super::sql::{CHECK, MIGRATION};
+use super::{StaleToken, sql};
 use crate::types::fencing_token::FencingToken;
-
-/// The SQL that creates the `quorumlock_fence` table. Add it to your database migrations.
-pub const MIGRATION: &str = "\
-CREATE TABLE IF NOT EXISTS quorumlock_fence (
-    resource text COLLATE \"C\" PRIMARY KEY,
-    fence bigint NOT NULL CHECK (fence BETWEEN 0 AND 9007199254740991)
-);
-";
-
-/// The SQL that [`check`] executes, for drivers other than tokio-postgres.
-///
-/// `$1` is the resource as `text`, `$2` the token as `bigint`. The statement returns one row with the largest token
-/// seen. If that is not `$2`, the token is stale: roll the transaction back.
-pub const CHECK: &str = "\
-INSERT INTO quorumlock_fence AS known (resource, fence) VALUES ($1, $2)
-ON CONFLICT (resource) DO UPDATE SET fence = GREATEST(known.fence, EXCLUDED.fence)
-RETURNING fence;
-";
 
 /// Checks a fencing token and raises the resource's fence to it.
 ///
@@ -83,18 +66,12 @@ pub async fn check(
     resource: &str,
     token: FencingToken,
 ) -> Result<(), CheckError> {
-    let presented = i64::try_from(token.get()).ok().filter(|_| token <= FencingToken::MAX);
-    let presented = presented.ok_or(CheckError::TooLarge { presented: token })?;
+    let presented: i64 = sql::parameter(token).ok_or(CheckError::TooLarge { presented: token })?;
     let rows = transaction
         .query_typed(CHECK, &[(&resource, Type::TEXT), (&presented, Type::INT8)])
         .await?;
     let row = rows.first().ok_or(CheckError::NotRecorded)?;
-    let newest: i64 = row.try_get(0)?;
-    if newest == presented {
-        return Ok(());
-    }
-    let newest = FencingToken::new(newest.unsigned_abs());
-    Err(StaleToken { presented: token, newest }.into())
+    Ok(sql::compare(token, row.try_get(0)?)?)
 }
 
 /// The error returned by [`check`]. Always roll back the transaction after it.
@@ -131,9 +108,6 @@ impl CheckError {
     #[must_use]
     pub fn is_retryable(&self) -> bool {
         let Self::Database(error) = self else { return false };
-        let state = error.code();
-        [SqlState::T_R_SERIALIZATION_FAILURE, SqlState::T_R_DEADLOCK_DETECTED]
-            .iter()
-            .any(|retryable| state == Some(retryable))
+        error.code().is_some_and(|state| sql::is_retryable(state.code()))
     }
 }

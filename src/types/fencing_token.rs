@@ -1,6 +1,10 @@
 //! Fencing tokens.
 
-use std::fmt;
+use std::{
+    fmt,
+    num::{ParseIntError, TryFromIntError},
+    str::FromStr,
+};
 
 /// A number that orders the holders of a lock: a later holder has a greater token.
 ///
@@ -8,6 +12,20 @@ use std::fmt;
 /// rejects smaller ones. The [`fenced`](crate::fenced) module provides such checks.
 ///
 /// With the `serde` feature, a token is serialized as a plain number.
+///
+/// # Conversions
+///
+/// A token converts to and from decimal text, `u64` and `i64`, which is SQL's `bigint`. Like
+/// [`new`](Self::new), the conversions do not enforce [`MAX`](Self::MAX).
+///
+/// ```
+/// use quorumlock::FencingToken;
+///
+/// let token: FencingToken = "34".parse()?;
+/// assert_eq!(token, FencingToken::from(34));
+/// assert_eq!(i64::try_from(token)?, 34);
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(transparent))]
 pub struct FencingToken(u64);
@@ -40,6 +58,44 @@ impl fmt::Display for FencingToken {
     }
 }
 
+impl FromStr for FencingToken {
+    type Err = ParseIntError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        text.parse().map(Self)
+    }
+}
+
+impl From<u64> for FencingToken {
+    fn from(number: u64) -> Self {
+        Self(number)
+    }
+}
+
+impl From<FencingToken> for u64 {
+    fn from(token: FencingToken) -> Self {
+        token.0
+    }
+}
+
+/// Fails if the number is negative.
+impl TryFrom<i64> for FencingToken {
+    type Error = TryFromIntError;
+
+    fn try_from(number: i64) -> Result<Self, Self::Error> {
+        u64::try_from(number).map(Self)
+    }
+}
+
+/// Succeeds for every token that a lock issues.
+impl TryFrom<FencingToken> for i64 {
+    type Error = TryFromIntError;
+
+    fn try_from(token: FencingToken) -> Result<Self, Self::Error> {
+        Self::try_from(token.0)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -50,6 +106,20 @@ mod tests {
         assert_eq!(FencingToken::MAX.to_string(), "9007199254740991");
         assert_eq!(number("9007199254740991"), Some(FencingToken::MAX.get()));
         assert_eq!(number("9007199254740992"), None);
+    }
+
+    #[test]
+    fn conversions_round_trip_and_never_wrap() {
+        for token in [FencingToken::from(0), FencingToken::from(34), FencingToken::MAX] {
+            assert_eq!(token.to_string().parse(), Ok(token));
+            assert_eq!(FencingToken::from(u64::from(token)), token);
+            assert_eq!(i64::try_from(token).and_then(FencingToken::try_from), Ok(token));
+        }
+        for text in ["", "-1", " 34", "1.0", "0x22", "18446744073709551616"] {
+            text.parse::<FencingToken>().expect_err(text);
+        }
+        FencingToken::try_from(-1_i64).unwrap_err();
+        i64::try_from(FencingToken::new(u64::MAX)).unwrap_err();
     }
 
     #[cfg(feature = "serde")]

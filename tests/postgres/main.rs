@@ -13,7 +13,7 @@
 #[path = "../support"]
 #[allow(dead_code, unreachable_pub, unnameable_types, reason = "as in `support/mod.rs`")]
 mod support {
-    mod process;
+    pub mod process;
     pub mod postgres;
 }
 
@@ -21,6 +21,8 @@ mod checks;
 mod races;
 mod docs;
 mod recipes;
+#[cfg(feature = "sqlx")]
+mod sqlx_checks;
 
 use quorumlock::{
     FencingToken,

@@ -79,6 +79,11 @@ impl Postgres {
         server
     }
 
+    /// Returns the connection URL in the form that sqlx accepts.
+    pub fn url(&self) -> String {
+        format!("postgres:///postgres?user={SUPERUSER}&host={}", self.dir.path().display())
+    }
+
     /// Opens a connection. Its background task exits when the client is dropped.
     pub async fn connect(&self) -> Client {
         let mut config = Config::new();

@@ -5,7 +5,7 @@
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "the example prints its progress")]
 use std::{error::Error, process::ExitCode, time::Duration};
 
-use quorumlock::{ConnectError, LockGuard, LockOptions, Locker};
+use quorumlock::{ConnectError, LockGuard, LockOptions, Locker, RunError};
 
 #[path = "support/masters.rs"]
 mod masters;
@@ -52,9 +52,13 @@ async fn show(masters: &mut Masters) -> Result<(), Box<dyn Error>> {
 
     println!("\n3. Client A releases the lock, and client B acquires it.");
     guard.release().await?;
-    let mut guard = locker_b.acquire("orders:42").await?;
-    print(&mut guard);
-    drop(guard); // Dropping a guard releases the lock in the background.
+    // `run` releases the lock when the closure returns, and cancels it if the lock is lost.
+    locker_b
+        .run("orders:42", async |guard| {
+            println!("   Acquired: fencing token {}", guard.token());
+            Ok::<(), RunError>(())
+        })
+        .await?;
 
     if masters.kill_minority() {
         println!(

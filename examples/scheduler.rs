@@ -2,24 +2,23 @@
 //!
 //! Run with `cargo run --example scheduler`. Servers and time are simulated.
 #![allow(clippy::print_stdout, reason = "the example prints its progress")]
-use std::{error::Error, ops::ControlFlow, time::Duration};
+use std::{error::Error, time::Duration};
 
 use futures::future::join_all;
-use quorumlock::{FencedGuard, LeadError, Locker, sim::SimCluster};
+use quorumlock::{LeadError, Locker, sim::SimCluster};
 use tokio::time::{Instant, sleep};
 
 /// Runs one replica, which steps down after five seconds as the leader.
 async fn replica(name: &str, locker: &Locker, started: Instant) -> Result<(), LeadError> {
     let log =
         |message: &str| println!("[{:>6.3} s] {name} {message}", started.elapsed().as_secs_f64());
-    let lead = locker.lead("scheduler", async |term: &mut FencedGuard| {
+    let lead = locker.lead_with("scheduler", async |term| {
         log(&format!("became the leader with token {}", term.token()));
         for job in 1..=5 {
             // A real job should send the token with its writes. See the `fenced` module.
             sleep(Duration::from_secs(1)).await;
             log(&format!("started job {job}"));
         }
-        ControlFlow::Break(())
     });
     lead.await?;
     log("stepped down");

@@ -23,6 +23,8 @@ mod docs;
 mod recipes;
 #[cfg(feature = "sqlx")]
 mod sqlx_checks;
+#[cfg(all(feature = "metrics", feature = "sqlx"))]
+mod web_service;
 
 use quorumlock::{
     FencingToken,

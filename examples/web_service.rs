@@ -1,0 +1,278 @@
+//! A replicated axum service with fenced transfers, a leader task, a scheduled job, readiness and
+//! metrics endpoints, and graceful shutdown.
+//!
+//! Start any number of replicas, each with its own `LISTEN` address. The scheme of `LOCK_URL`
+//! selects the backend. The service creates its tables and three accounts, so use an empty database.
+//!
+//! ```sh
+//! export LOCK_URL=redis://localhost DATABASE_URL=postgres://localhost/bank
+//! LISTEN=127.0.0.1:3000 cargo run --features metrics,sqlx --example web_service
+//!
+//! curl localhost:3000/transfers --json '{"id": 1, "from": 1, "to": 2, "amount": 70}'
+//! curl localhost:3000/balances
+//! curl localhost:3000/ready
+//! curl localhost:3000/metrics
+//! ```
+#![allow(clippy::print_stdout, clippy::print_stderr, reason = "the example prints its log")]
+use std::{
+    collections::BTreeMap,
+    convert::Infallible,
+    env,
+    error::Error,
+    io,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
+
+use axum::{
+    Json, Router,
+    extract::State,
+    http::StatusCode,
+    response::{IntoResponse, Response},
+    routing::{get, post},
+};
+use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
+use quorumlock::{
+    FencingToken, LockOptions, Locker, RunError, Schedule,
+    fenced::sqlx::{CheckError, MIGRATION, check},
+};
+use sqlx::{PgConnection, PgPool, PgTransaction, postgres::PgConnectOptions};
+use tokio::{net::TcpListener, signal, task::JoinError, time::sleep};
+use tokio_util::task::TaskTracker;
+
+/// How long a crashed or paused replica keeps its locks.
+const TTL: Duration = Duration::from_secs(3);
+/// How long a request waits for the lock. It exceeds the TTL, so requests outlast a crashed holder.
+const REQUEST_WAIT: Duration = Duration::from_secs(8);
+const AUDIT_PERIOD: Duration = Duration::from_secs(5);
+const OUTBOX_POLL: Duration = Duration::from_millis(500);
+
+const SCHEMA: &str = "
+    CREATE TABLE IF NOT EXISTS accounts (id bigint PRIMARY KEY, balance bigint NOT NULL);
+    CREATE TABLE IF NOT EXISTS transfers
+        (id bigint PRIMARY KEY, payer bigint, payee bigint, amount bigint);
+    CREATE TABLE IF NOT EXISTS outbox (transfer bigint PRIMARY KEY);
+    CREATE TABLE IF NOT EXISTS audits (scheduled timestamptz PRIMARY KEY, total bigint);
+    INSERT INTO accounts VALUES (1, 1000), (2, 1000), (3, 1000) ON CONFLICT DO NOTHING;";
+
+#[derive(Clone)]
+struct App {
+    locker: Locker,
+    pool: PgPool,
+    /// Critical sections in progress, including those whose client has disconnected.
+    tasks: TaskTracker,
+}
+
+#[tokio::main]
+pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
+    let setting = |name: &str| env::var(name).map_err(|error| format!("{name}: {error}"));
+    let metrics: PrometheusHandle = PrometheusBuilder::new().install_recorder()?;
+    // The service starts even if the lock servers are down. `/ready` fails until they are up.
+    let locker: Locker = Locker::builder().urls(&setting("LOCK_URL")?).ttl(TTL).connect_lazy()?;
+    let pool: PgPool = open_database(&setting("DATABASE_URL")?).await?;
+    let tasks: TaskTracker = TaskTracker::new();
+
+    let router: Router = Router::new()
+        .route("/transfers", post(transfer))
+        .route("/balances", get(balances))
+        .route("/ready", get(ready))
+        .route("/metrics", get(async move || metrics.render()))
+        .with_state(App {
+            locker: locker.with_options(LockOptions::new().wait_timeout(REQUEST_WAIT)),
+            pool: pool.clone(),
+            tasks: tasks.clone(),
+        });
+    let listener: TcpListener = TcpListener::bind(setting("LISTEN")?).await?;
+    println!("listening on {}", listener.local_addr()?);
+
+    let server = axum::serve(listener, router).with_graceful_shutdown(shutdown_signal()?);
+    let leader = locker.lead_with("outbox", async |term| relay_outbox(&pool, term.token()).await);
+    let audits = locker
+        .schedule("audit", Schedule::every(AUDIT_PERIOD), async |_, at| audit(&pool, at).await);
+    // After a signal, the server finishes its open requests. The other two futures are then
+    // dropped, which hands their work over to another replica.
+    let result: Result<(), Box<dyn Error>> = tokio::select! {
+        stopped = server => stopped.map_err(Into::into),
+        Err(error) = leader => Err(error.into()),
+        Err(error) = audits => Err(error.into()),
+    };
+
+    // `shutdown` releases every lock, so wait for the remaining critical sections first.
+    tasks.close();
+    tasks.wait().await;
+    locker.shutdown().await;
+    pool.close().await;
+    result
+}
+
+async fn open_database(url: &str) -> sqlx::Result<PgPool> {
+    // A replica that pauses inside a transaction keeps its row locks, including the one on the
+    // fence. Without this timeout, it would block the next holder until it resumes.
+    let options: PgConnectOptions = url
+        .parse::<PgConnectOptions>()?
+        .options([("idle_in_transaction_session_timeout", TTL.as_millis())]);
+    let pool: PgPool = PgPool::connect_with(options).await?;
+
+    // Replicas may start together, and concurrent `CREATE TABLE` statements conflict.
+    let mut transaction: PgTransaction<'_> = pool.begin().await?;
+    for sql in ["SELECT pg_advisory_xact_lock(1)", MIGRATION, SCHEMA] {
+        sqlx::raw_sql(sql).execute(&mut *transaction).await?;
+    }
+    transaction.commit().await?;
+    Ok(pool)
+}
+
+/// Returns a future that completes on Ctrl-C or a termination request.
+fn shutdown_signal() -> io::Result<impl Future<Output = ()>> {
+    #[cfg(unix)]
+    let mut terminate = signal::unix::signal(signal::unix::SignalKind::terminate())?;
+    #[cfg(windows)]
+    let mut terminate = signal::windows::ctrl_shutdown()?;
+    Ok(async move {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = signal::ctrl_c() => {}
+        }
+    })
+}
+
+async fn ready(State(app): State<App>) -> StatusCode {
+    if app.locker.is_ready() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }
+}
+
+async fn balances(State(app): State<App>) -> Result<Json<BTreeMap<i64, i64>>, AppError> {
+    let rows: Vec<(i64, i64)> =
+        sqlx::query_as("SELECT id, balance FROM accounts").fetch_all(&app.pool).await?;
+    Ok(Json(rows.into_iter().collect()))
+}
+
+#[derive(Clone, Copy, serde::Deserialize)]
+struct Transfer {
+    /// An idempotency key, chosen by the client. A request that fails with a server error may have
+    /// committed, so the client retries it with the same ID.
+    id: i64,
+    from: i64,
+    to: i64,
+    amount: u32,
+}
+
+async fn transfer(State(app): State<App>, Json(transfer): Json<Transfer>) -> Result<(), AppError> {
+    let App { locker, pool, tasks } = app;
+    let critical_section = async move {
+        locker.run("ledger", async |guard| apply(&pool, transfer, guard.token()).await).await
+    };
+    // axum drops a handler when its client disconnects. A spawned task keeps running.
+    tasks.spawn(critical_section).await?
+}
+
+async fn apply(pool: &PgPool, transfer: Transfer, token: FencingToken) -> Result<(), AppError> {
+    let Transfer { id, from, to, amount } = transfer;
+    let amount: i64 = amount.into();
+    let mut transaction: PgTransaction<'_> = pool.begin().await?;
+    // Check before reading. This waits for any commit that an earlier holder still has in flight,
+    // and fails if a later holder has already written.
+    check(&mut transaction, "ledger", token).await?;
+
+    let previous: Option<(i64, i64, i64)> =
+        sqlx::query_as("SELECT payer, payee, amount FROM transfers WHERE id = $1")
+            .bind(id)
+            .fetch_optional(&mut *transaction)
+            .await?;
+    match previous {
+        Some(previous) if previous == (from, to, amount) => return Ok(()),
+        Some(_) => return Err(AppError::Invalid("the ID belongs to a different transfer")),
+        None => {}
+    }
+    adjust(&mut transaction, from, amount.saturating_neg()).await?;
+    adjust(&mut transaction, to, amount).await?;
+    sqlx::query("INSERT INTO transfers VALUES ($1, $2, $3, $4)")
+        .bind(id)
+        .bind(from)
+        .bind(to)
+        .bind(amount)
+        .execute(&mut *transaction)
+        .await?;
+    sqlx::query("INSERT INTO outbox VALUES ($1)").bind(id).execute(&mut *transaction).await?;
+    Ok(transaction.commit().await?)
+}
+
+/// A read-modify-write, which stands for any logic that is only correct with one writer at a time.
+async fn adjust(connection: &mut PgConnection, account: i64, change: i64) -> Result<(), AppError> {
+    let balance: i64 = sqlx::query_scalar("SELECT balance FROM accounts WHERE id = $1")
+        .bind(account)
+        .fetch_optional(&mut *connection)
+        .await?
+        .ok_or(AppError::Invalid("unknown account"))?;
+    let balance: i64 = balance.saturating_add(change);
+    if balance < 0 {
+        return Err(AppError::Invalid("insufficient funds"));
+    }
+    sqlx::query("UPDATE accounts SET balance = $2 WHERE id = $1")
+        .bind(account)
+        .bind(balance)
+        .execute(connection)
+        .await?;
+    Ok(())
+}
+
+/// The leader task. If leadership is lost, `lead_with` cancels it and campaigns again.
+async fn relay_outbox(pool: &PgPool, token: FencingToken) -> Infallible {
+    println!("became the leader with token {token}");
+    loop {
+        if let Err(error) = send_receipts(pool, token).await {
+            eprintln!("cannot send receipts: {error:?}");
+        }
+        sleep(OUTBOX_POLL).await;
+    }
+}
+
+async fn send_receipts(pool: &PgPool, token: FencingToken) -> Result<(), CheckError> {
+    let mut transaction: PgTransaction<'_> = pool.begin().await?;
+    // Tokens of different locks are not comparable, so each lock has its own fence.
+    check(&mut transaction, "outbox", token).await?;
+    let transfers: Vec<i64> = sqlx::query_scalar("DELETE FROM outbox RETURNING transfer")
+        .fetch_all(&mut *transaction)
+        .await?;
+    // Delivery is at least once: after a crash before the commit, the next leader resends these.
+    for id in transfers {
+        println!("receipt for transfer {id}");
+    }
+    Ok(transaction.commit().await?)
+}
+
+/// The scheduled job. A crash can repeat a run, so the scheduled time is its idempotency key.
+async fn audit(pool: &PgPool, scheduled: SystemTime) -> Result<(), Box<dyn Error + Send + Sync>> {
+    const RECORD: &str = "INSERT INTO audits SELECT to_timestamp($1), sum(balance) FROM accounts
+        ON CONFLICT DO NOTHING";
+    let seconds: f64 = scheduled.duration_since(UNIX_EPOCH)?.as_secs_f64();
+    let mut transaction: PgTransaction<'_> = pool.begin().await?;
+    sqlx::query(RECORD).bind(seconds).execute(&mut *transaction).await?;
+    Ok(transaction.commit().await?)
+}
+
+#[derive(Debug, thiserror::Error)]
+enum AppError {
+    #[error("{0}")]
+    Invalid(&'static str),
+    /// `Locker::run` uses this conversion if the lock cannot be acquired or is lost.
+    #[error(transparent)]
+    Lock(#[from] RunError),
+    #[error(transparent)]
+    Fence(#[from] CheckError),
+    #[error(transparent)]
+    Database(#[from] sqlx::Error),
+    #[error(transparent)]
+    Task(#[from] JoinError),
+}
+
+impl IntoResponse for AppError {
+    fn into_response(self) -> Response {
+        let status: StatusCode = match self {
+            Self::Invalid(why) => return (StatusCode::UNPROCESSABLE_ENTITY, why).into_response(),
+            Self::Lock(_) | Self::Fence(_) | Self::Database(_) => StatusCode::SERVICE_UNAVAILABLE,
+            Self::Task(_) => StatusCode::INTERNAL_SERVER_ERROR,
+        };
+        // The details can name internal hosts, so they only go to the log.
+        eprintln!("request failed: {self}");
+        status.into_response()
+    }
+}

@@ -1,0 +1,148 @@
+//! Starts replicas of the example and their servers, and sends them HTTP requests.
+
+use std::{
+    env, io,
+    process::{Child, Command, Stdio},
+    time::Duration,
+};
+
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+    time::{sleep, timeout},
+};
+use tokio_postgres::Client;
+
+use crate::support::{
+    postgres::Postgres,
+    process::{free_port, mortal_command, server_binary, spawn},
+};
+
+#[path = "../../../examples/web_service.rs"]
+mod example;
+
+const REPLICA_VARIABLE: &str = "QUORUMLOCK_TEST_REPLICA";
+pub(super) const POLL: Duration = Duration::from_millis(10);
+
+/// Cargo does not build examples for a single test target, so replicas run the test binary.
+#[test]
+#[ignore = "the entry point of replica processes"]
+fn replica() {
+    if env::var_os(REPLICA_VARIABLE).is_some() {
+        example::main().unwrap();
+    }
+}
+
+/// A child process that is killed when dropped.
+pub(super) struct Process(Child);
+
+impl Process {
+    pub(super) fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.0), signal).unwrap();
+    }
+
+    pub(super) async fn assert_clean_exit(&mut self) {
+        until("the process to exit", async || self.0.try_wait().unwrap().is_some()).await;
+        assert!(self.0.wait().unwrap().success());
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        self.0.kill().ok();
+        self.0.wait().ok();
+    }
+}
+
+pub(super) struct Deployment {
+    client: Client,
+    postgres: Postgres,
+    redis_port: u16,
+}
+
+impl Deployment {
+    /// Starts only the database.
+    pub(super) async fn new() -> Self {
+        let postgres: Postgres = Postgres::start();
+        Self { client: postgres.connect().await, postgres, redis_port: free_port() }
+    }
+
+    pub(super) fn start_redis(&self) -> Process {
+        let mut command: Command = mortal_command(server_binary());
+        command
+            .args(["--bind", "127.0.0.1", "--save", "", "--port", &self.redis_port.to_string()])
+            .stdout(Stdio::null());
+        Process(spawn(command))
+    }
+
+    /// Starts a replica whose PostgreSQL `application_name` is its port.
+    pub(super) fn start_replica(&self, port: u16) -> Process {
+        let mut command: Command = mortal_command(env::current_exe().unwrap());
+        command
+            .args(["--exact", "web_service::harness::replica", "--ignored", "--nocapture"])
+            .env(REPLICA_VARIABLE, "1")
+            .env("LOCK_URL", format!("redis://127.0.0.1:{}", self.redis_port))
+            .env("DATABASE_URL", format!("{}&application_name={port}", self.postgres.url()))
+            .env("LISTEN", format!("127.0.0.1:{port}"))
+            .stdout(Stdio::null());
+        Process(spawn(command))
+    }
+
+    pub(super) async fn execute(&self, sql: &str) {
+        self.client.batch_execute(sql).await.unwrap();
+    }
+
+    /// Returns the first column of a query's result.
+    pub(super) async fn column(&self, sql: &str) -> Vec<i64> {
+        self.client.query(sql, &[]).await.unwrap().iter().map(|row| row.get(0)).collect()
+    }
+
+    /// Waits until a query returns a row, and returns its first value.
+    pub(super) async fn wait_for(&self, sql: &str) -> i64 {
+        let mut values: Vec<i64> = Vec::new();
+        until(sql, async || {
+            values = self.column(sql).await;
+            !values.is_empty()
+        })
+        .await;
+        values[0]
+    }
+}
+
+pub(super) async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
+    let poll = async {
+        while !condition().await {
+            sleep(POLL).await;
+        }
+    };
+    assert!(timeout(Duration::from_secs(60), poll).await.is_ok(), "timed out waiting for {what}");
+}
+
+pub(super) async fn until_ready(port: u16) {
+    until("readiness", async || status(port, "GET /ready", "").await == Some(200)).await;
+}
+
+pub(super) async fn send(port: u16, route: &str, body: &str) -> io::Result<TcpStream> {
+    let request: String = format!(
+        "{route} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\
+         Content-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
+        body.len()
+    );
+    let mut stream: TcpStream = TcpStream::connect(("127.0.0.1", port)).await?;
+    stream.write_all(request.as_bytes()).await?;
+    Ok(stream)
+}
+
+/// Reads until the server closes or resets the connection.
+pub(super) async fn receive(stream: &mut TcpStream) -> String {
+    let mut response: String = String::new();
+    let read = timeout(Duration::from_secs(60), stream.read_to_string(&mut response));
+    read.await.expect("the server closes the connection").ok();
+    response
+}
+
+/// Returns the status code of a request, or `None` if the connection fails.
+pub(super) async fn status(port: u16, route: &str, body: &str) -> Option<u16> {
+    receive(&mut send(port, route, body).await.ok()?).await.split(' ').nth(1)?.parse().ok()
+}

@@ -140,8 +140,8 @@ pub(crate) trait Backend: Send + Sync {
     /// Signals the loss of all held locks, releases them and stops all tasks.
     fn shutdown(&self) -> BoxFuture<'_, Drained>;
 
-    /// Lists lock names or completion keys. Locks that no client holds may be included.
-    fn list(&self, kind: RecordKind) -> Pending<'_, BTreeSet<String>>;
+    /// Lists the lock names or completion keys that start with the text `prefix`. Locks that no client holds may be included.
+    fn list<'a>(&'a self, kind: RecordKind, prefix: &'a str) -> Pending<'a, BTreeSet<String>>;
 
     /// Deletes the lock where it still belongs to this acquisition.
     fn force_release<'a>(&'a self, name: &'a str, holder: &'a Holder)

@@ -58,8 +58,40 @@ impl Locker {
     ///
     /// Cancel safe.
     pub async fn holders(&self) -> Result<Vec<(String, Holder)>, AcquireError> {
+        self.holders_with_prefix("").await
+    }
+
+    /// Like [`holders`](Self::holders), but only for the locks whose name starts with `prefix`.
+    ///
+    /// The prefix is literal text: `*`, `?` and `[` have no special meaning.
+    ///
+    /// # Errors
+    ///
+    /// See [`holders`](Self::holders). Returns [`AcquireError::Options`] if the prefix is longer than a name can be.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example(locker: quorumlock::Locker) -> Result<(), Box<dyn std::error::Error>> {
+    /// for (name, holder) in locker.holders_with_prefix("orders:").await? {
+    ///     println!("{name} is held by {}", holder.identity());
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn holders_with_prefix(
+        &self,
+        prefix: &str,
+    ) -> Result<Vec<(String, Holder)>, AcquireError> {
+        if !prefix.is_empty() {
+            check_name(prefix)?;
+        }
         self.check_open()?;
-        let names = self.backend.list(RecordKind::Lock).await?;
+        let names = self.backend.list(RecordKind::Lock, prefix).await?;
         let reads = stream::iter(names).map(|name: String| async move {
             self.backend.holder(&name).await.map(|holder| holder.map(|holder| (name, holder)))
         });
@@ -122,7 +154,7 @@ impl Locker {
     /// Cancel safe.
     pub async fn completions(&self) -> Result<Vec<String>, AcquireError> {
         self.check_open()?;
-        Ok(self.backend.list(RecordKind::Completion).await?.into_iter().collect())
+        Ok(self.backend.list(RecordKind::Completion, "").await?.into_iter().collect())
     }
 
     /// Deletes a completion record, so that its job can run again. Returns whether the record existed.

@@ -56,14 +56,17 @@ impl Session {
         }))
     }
 
-    pub(super) async fn list(&self, kind: RecordKind) -> Result<BTreeSet<String>, NodeReports> {
-        let directory: String = self.keys.directory(kind);
+    pub(super) async fn list(
+        &self,
+        kind: RecordKind,
+        prefix: &str,
+    ) -> Result<BTreeSet<String>, NodeReports> {
+        let start: String = self.keys.starting_with(kind, prefix);
         // UTF-8 never contains 0xff.
-        let end: Vec<u8> = [directory.as_bytes(), &[0xff]].concat();
+        let end: Vec<u8> = [start.as_bytes(), &[0xff]].concat();
         let options: GetOptions =
             GetOptions::new().with_range(end).with_keys_only().with_limit(PAGE_SIZE.into());
-        let (mut from, mut names): (Vec<u8>, BTreeSet<String>) =
-            (directory.into(), BTreeSet::new());
+        let (mut from, mut names): (Vec<u8>, BTreeSet<String>) = (start.into(), BTreeSet::new());
         loop {
             let page: Vec<KeyValue> =
                 self.read_keys(TxnOp::get(from, Some(options.clone()))).await?;

@@ -14,8 +14,16 @@ impl Keys {
 
     /// The prefix of a lock's queue. Slashes are escaped so that the queue of `a` does not contain that of `a/b`.
     pub(super) fn queue(&self, name: &str) -> String {
+        self.starting_with(RecordKind::Lock, name) + "/"
+    }
+
+    /// The common prefix of the keys whose lock name or record key starts with `name`.
+    pub(super) fn starting_with(&self, kind: RecordKind, name: &str) -> String {
+        if kind != RecordKind::Lock {
+            return self.record(kind, name);
+        }
         let escaped: String = name.replace('%', "%25").replace('/', "%2F");
-        format!("{}{escaped}/", self.directory(RecordKind::Lock))
+        self.record(kind, &escaped)
     }
 
     pub(super) fn record(&self, kind: RecordKind, key: &str) -> String {

@@ -95,8 +95,8 @@ impl Backend for EtcdBackend {
         Box::pin(self.0.shut_down())
     }
 
-    fn list(&self, kind: RecordKind) -> Pending<'_, BTreeSet<String>> {
-        Box::pin(self.0.while_open(self.0.list(kind).map_err(unavailable)))
+    fn list<'a>(&'a self, kind: RecordKind, prefix: &'a str) -> Pending<'a, BTreeSet<String>> {
+        Box::pin(self.0.while_open(self.0.list(kind, prefix).map_err(unavailable)))
     }
 
     fn force_release<'a>(

@@ -190,13 +190,14 @@ impl Backend for RedisBackend {
         })
     }
 
-    fn list(&self, kind: RecordKind) -> Pending<'_, BTreeSet<String>> {
+    fn list<'a>(&'a self, kind: RecordKind, prefix: &'a str) -> Pending<'a, BTreeSet<String>> {
         Box::pin(async move {
-            let (started, prefix) = (self.quorum.clock.now(), self.key(kind, ""));
-            let scans = join_all(self.admins.iter().map(|node| node.scan(&prefix))).await;
+            let (started, start) = (self.quorum.clock.now(), self.key(kind, prefix));
+            let scans = join_all(self.admins.iter().map(|node| node.scan(&start))).await;
             // A key that is on one quorum is on at least one node of every quorum.
             if scans.iter().flatten().count() >= self.quorum.size() {
-                return Ok(scans.into_iter().flatten().flatten().collect());
+                let suffixes = scans.into_iter().flatten().flatten();
+                return Ok(suffixes.map(|suffix| format!("{prefix}{suffix}")).collect());
             }
             let outcomes: Vec<NodeOutcome> =
                 scans.into_iter().map(|scan| scan.map(|_| Answer::Done).into()).collect();

@@ -154,6 +154,10 @@ struct Readme;
 #[doc = include_str!("../docs/guide.md")]
 struct Guide;
 
+#[cfg(doctest)]
+#[doc = include_str!("../docs/migration.md")]
+struct Migration;
+
 pub use fred;
 
 #[cfg(feature = "etcd")]
@@ -195,6 +199,7 @@ pub use crate::{
         node::{Answer, NodeFailure, NodeName},
         options::{LockOptions, OptionsError},
         owner_id::OwnerId,
+        raw_key_error::RawKeyError,
         report::{Drained, NodeOutcome, NodeReport, NodeReports},
         schedule::Schedule,
         validity::ClockDrift,

@@ -143,6 +143,11 @@ pub(crate) trait Backend: Send + Sync {
     /// Lists the lock names or completion keys that start with the text `prefix`. Locks that no client holds may be included.
     fn list<'a>(&'a self, kind: RecordKind, prefix: &'a str) -> Pending<'a, BTreeSet<String>>;
 
+    /// Rejects a forced release that could delete anything other than one of this library's locks.
+    fn check_force_release(&self, _name: &str, _holder: &Holder) -> Result<(), OptionsError> {
+        Ok(())
+    }
+
     /// Deletes the lock where it still belongs to this acquisition.
     fn force_release<'a>(&'a self, name: &'a str, holder: &'a Holder)
     -> BoxFuture<'a, NodeReports>;

@@ -21,6 +21,9 @@ impl Locker {
     /// during a hand-off. Use this for monitoring only: the lock may change hands before the call
     /// returns.
     ///
+    /// With [raw keys](crate::LockerBuilder::raw_lock_keys), a string that this library did not write is reported as a
+    /// holder with an empty identity. If the key has no TTL, the remaining time is `Duration::MAX`.
+    ///
     /// # Errors
     ///
     /// Returns [`AcquireError::Options`] for an invalid name, or [`AcquireError::NoQuorum`] if too
@@ -53,6 +56,8 @@ impl Locker {
     /// # Errors
     ///
     /// Returns [`AcquireError::NoQuorum`] if too few nodes reply, or [`AcquireError::ShutDown`] after a shutdown.
+    /// With [raw keys](crate::LockerBuilder::raw_lock_keys), returns [`AcquireError::Options`]; use
+    /// [`holders_with_prefix`](Self::holders_with_prefix) instead.
     ///
     /// # Cancel safety
     ///
@@ -67,7 +72,8 @@ impl Locker {
     ///
     /// # Errors
     ///
-    /// See [`holders`](Self::holders). Returns [`AcquireError::Options`] if the prefix is longer than a name can be.
+    /// Returns [`AcquireError::Options`] if the prefix is longer than a name can be, or if it is empty and keys are raw.
+    /// Otherwise, see [`holders`](Self::holders).
     ///
     /// # Cancel safety
     ///
@@ -109,7 +115,8 @@ impl Locker {
     /// # Errors
     ///
     /// Returns [`AcquireError::Options`] for an invalid name, or [`AcquireError::ShutDown`] after a shutdown. Failures of
-    /// individual nodes are in the reports.
+    /// individual nodes are in the reports. With [raw keys](crate::LockerBuilder::raw_lock_keys), also returns
+    /// [`AcquireError::Options`] if this library did not write the key.
     ///
     /// # Cancel safety
     ///
@@ -139,6 +146,7 @@ impl Locker {
     ) -> Result<NodeReports, AcquireError> {
         check_name(name)?;
         self.check_open()?;
+        self.backend.check_force_release(name, holder)?;
         Ok(self.backend.force_release(name, holder).await)
     }
 
@@ -147,7 +155,7 @@ impl Locker {
     ///
     /// # Errors
     ///
-    /// See [`holders`](Self::holders).
+    /// Returns [`AcquireError::NoQuorum`] if too few nodes reply, or [`AcquireError::ShutDown`] after a shutdown.
     ///
     /// # Cancel safety
     ///

@@ -111,8 +111,8 @@ impl State {
                 self.reply(id, number, Reply::Marked(written));
             }
             Request::Holder { key } => {
-                let left = u64::try_from(server.master.pttl(key.as_str(), now));
-                let left = left.ok().map(Duration::from_millis);
+                let left: Option<Duration> =
+                    protocol::remaining_ttl(server.master.pttl(key.as_str(), now));
                 let holder = server.master.text(&key, now).zip(left);
                 self.reply(id, number, Reply::Holder(holder));
             }

@@ -26,12 +26,12 @@ pub enum ConfigError {
         /// The problem with the settings.
         reason: String,
     },
-    /// An option cannot be combined with the configured servers.
+    /// An option cannot be combined with the configured servers or another option.
     #[error("{option} requires {requirement}")]
     Incompatible {
         /// The builder method.
         option: &'static str,
-        /// The kind of server that it applies to.
+        /// The kind of server or the setting that it needs.
         requirement: &'static str,
     },
 }

@@ -6,6 +6,7 @@ pub(crate) mod credentials;
 pub(crate) mod tls;
 pub(crate) mod majority;
 pub(crate) mod validity;
+pub(crate) mod raw_key_error;
 pub(crate) mod options;
 pub(crate) mod resource;
 pub(crate) mod identity;

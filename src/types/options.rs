@@ -204,6 +204,9 @@ pub enum OptionsError {
         /// The backend.
         backend: &'static str,
     },
+    /// The call is not possible with raw lock keys.
+    #[error(transparent)]
+    RawKey(#[from] super::raw_key_error::RawKeyError),
     /// A duration or count that must be positive is zero.
     #[error("{name} must not be zero")]
     Zero {

@@ -25,9 +25,9 @@ pub(crate) struct Resource {
 }
 
 impl Resource {
-    pub(crate) fn new(prefix: &str, name: &str) -> Result<Self, OptionsError> {
+    /// `lock_key` must end with `name`.
+    pub(crate) fn new(lock_key: Key, name: &str) -> Result<Self, OptionsError> {
         check_name(name)?;
-        let lock_key = Key(Arc::from(format!("{prefix}lock:{name}")));
         let name_at = lock_key.0.len().saturating_sub(name.len());
         Ok(Self { lock_key, name_at })
     }
@@ -78,19 +78,18 @@ mod tests {
 
     #[test]
     fn empty_and_overlong_names_are_rejected() {
-        assert!(matches!(Resource::new("q:", ""), Err(OptionsError::ResourceEmpty)));
-        assert!(Resource::new("q:", &"x".repeat(MAX_LEN)).is_ok());
+        assert!(matches!(check_name(""), Err(OptionsError::ResourceEmpty)));
+        assert!(check_name(&"x".repeat(MAX_LEN)).is_ok());
         assert!(matches!(
-            Resource::new("q:", &"x".repeat(MAX_LEN + 1)),
+            check_name(&"x".repeat(MAX_LEN + 1)),
             Err(OptionsError::ResourceTooLong { len: 1025, max: 1024 })
         ));
     }
 
     #[test]
-    fn key_contains_prefix_kind_and_name() {
-        let resource = Resource::new("shop:", "orders:42").unwrap();
-        assert_eq!(resource.lock_key().as_str(), "shop:lock:orders:42");
-        assert_eq!(resource.name(), "orders:42");
-        assert_eq!(Resource::new("", "é").unwrap().name(), "é");
+    fn name_is_the_end_of_the_key() {
+        for key in ["shop:lock:é:42", "é:42"] {
+            assert_eq!(Resource::new(Key::new(key), "é:42").unwrap().name(), "é:42");
+        }
     }
 }

@@ -23,6 +23,7 @@ mod locks;
 mod recipes;
 mod service;
 mod admin;
+mod listing;
 mod availability;
 
 /// Defines two tests per backend. Servers are slow to start, so the cases of a test share them.
@@ -37,7 +38,9 @@ macro_rules! backend {
 
             #[$test]
             async fn contract() {
-                let cases = [locks::CASES, recipes::CASES, service::CASES, admin::CASES].concat();
+                let cases =
+                    [locks::CASES, recipes::CASES, service::CASES, admin::CASES, listing::CASES]
+                        .concat();
                 runner::concurrently($store, &cases).await;
             }
 

@@ -39,6 +39,8 @@ mod first_lock;
 mod warnings;
 mod diagnostics;
 mod protocol_v1;
+mod raw_keys;
+mod migration;
 #[cfg(target_os = "linux")]
 mod forking;
 mod deployments;

@@ -49,6 +49,7 @@ mod leading;
 mod service;
 mod several;
 mod permits;
+mod raw_keys;
 mod nodes;
 mod plan;
 mod seen;

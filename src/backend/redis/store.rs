@@ -14,7 +14,7 @@ use super::{
     admission::{Fleet, registry::NodeRegistry},
     connect::wait_for_quorum,
     driver::{Common, NodeDriver},
-    protocol::{Node, admin::Admin},
+    protocol::{Node, admin::Admin, raw_keys::is_own_value},
     quorum::{
         Quorum,
         attempt::{Granted, acquire},
@@ -30,14 +30,15 @@ use crate::{
         interface::{Backend, Grant, Pending, RecordKind},
         status::{NodeEvents, StatusReceiver},
     },
-    runtime::spawn::Environment,
+    runtime::{clock::Moment, spawn::Environment},
     types::{
         diagnosis::Diagnosis,
         error::{AcquireError, ConnectError, FailedAttempt},
         fencing_token::FencingToken,
         holder::Holder,
         node::Answer,
-        options::{LockParams, millis},
+        options::{LockParams, OptionsError, millis},
+        raw_key_error::RawKeyError,
         report::{Drained, NodeOutcome, NodeReports},
         resource::{Key, Resource},
     },
@@ -110,7 +111,8 @@ impl RedisBackend {
         let token: FencingToken = granted.claim.token().unwrap_or(FencingToken::new(0));
         let was_raised: bool = granted.was_raised;
         let watched = self.watchdog.watch(Lease::new(granted, self.shared(params)));
-        Grant { lease: Arc::new(HeldLock { watched, resource }), token, was_raised }
+        let raw_since: Option<Moment> = self.quorum.has_raw_keys().then(|| self.quorum.clock.now());
+        Grant { lease: Arc::new(HeldLock { watched, resource, raw_since }), token, was_raised }
     }
 
     fn shared(&self, params: &LockParams) -> Arc<LockParams> {
@@ -124,6 +126,11 @@ impl RedisBackend {
 
     fn key(&self, kind: RecordKind, name: &str) -> Key {
         self.quorum.registry.keys().key(kind, name)
+    }
+
+    fn resource(&self, name: &str) -> Result<Resource, OptionsError> {
+        self.quorum.registry.keys().check_lock_name(name)?;
+        Resource::new(self.key(RecordKind::Lock, name), name)
     }
 
     async fn delete(&self, key: Key, expected: Option<&str>) -> NodeReports {
@@ -147,8 +154,7 @@ impl Backend for RedisBackend {
         is_fenced: bool,
     ) -> Pending<'a, Grant> {
         Box::pin(async move {
-            let resource: Resource =
-                Resource::new(self.quorum.registry.keys().prefix.as_str(), name)?;
+            let resource: Resource = self.resource(name)?;
             let granted: Granted =
                 acquire(&self.quorum, resource.lock_key(), is_fenced, params).await?;
             Ok(self.hold(granted, params, resource))
@@ -156,8 +162,9 @@ impl Backend for RedisBackend {
     }
 
     fn holder<'a>(&'a self, name: &'a str) -> Pending<'a, Option<Holder>> {
-        let key: Key = self.key(RecordKind::Lock, name);
-        Box::pin(async move { holder(&self.quorum, &key, self.node_timeout).await })
+        Box::pin(async move {
+            holder(&self.quorum, self.resource(name)?.lock_key(), self.node_timeout).await
+        })
     }
 
     fn unix_ms(&self) -> Option<u64> {
@@ -192,17 +199,32 @@ impl Backend for RedisBackend {
 
     fn list<'a>(&'a self, kind: RecordKind, prefix: &'a str) -> Pending<'a, BTreeSet<String>> {
         Box::pin(async move {
+            let is_raw: bool = kind == RecordKind::Lock && self.quorum.has_raw_keys();
+            if is_raw && prefix.is_empty() {
+                return Err(OptionsError::from(RawKeyError::FilterRequired).into());
+            }
             let (started, start) = (self.quorum.clock.now(), self.key(kind, prefix));
             let scans = join_all(self.admins.iter().map(|node| node.scan(&start))).await;
             // A key that is on one quorum is on at least one node of every quorum.
             if scans.iter().flatten().count() >= self.quorum.size() {
                 let suffixes = scans.into_iter().flatten().flatten();
-                return Ok(suffixes.map(|suffix| format!("{prefix}{suffix}")).collect());
+                let names = suffixes.map(|suffix| format!("{prefix}{suffix}"));
+                let is_valid =
+                    |name: &String| kind != RecordKind::Lock || self.resource(name).is_ok();
+                return Ok(names.filter(is_valid).collect());
             }
             let outcomes: Vec<NodeOutcome> =
                 scans.into_iter().map(|scan| scan.map(|_| Answer::Done).into()).collect();
             Err(AcquireError::NoQuorum(self.quorum.attempt(&outcomes, started)))
         })
+    }
+
+    fn check_force_release(&self, name: &str, holder: &Holder) -> Result<(), OptionsError> {
+        self.resource(name)?;
+        if self.quorum.has_raw_keys() && !is_own_value(&holder.owner, holder.remaining) {
+            return Err(RawKeyError::ForeignValue { name: name.to_owned() }.into());
+        }
+        Ok(())
     }
 
     fn force_release<'a>(

@@ -51,7 +51,8 @@ impl LockerBuilder {
     }
 
     fn reject_redis_options(&self) -> Result<(), OptionsError> {
-        let options: [(&str, bool); 7] = [
+        let options: [(&str, bool); 8] = [
+            ("raw_lock_keys", self.raw_lock_keys),
             ("existing_fleet", self.existing_fleet),
             ("trust_durability", self.trust_durability),
             ("allow_eviction", self.allow_eviction),

@@ -1,6 +1,7 @@
 //! The builder that configures a `Locker`.
 
 mod connection;
+mod keys;
 mod scheme;
 #[cfg(feature = "etcd")]
 mod etcd;
@@ -53,6 +54,7 @@ const DEFAULT_MAX_IN_FLIGHT: usize = 1024;
 /// | [`clock_drift`](Self::clock_drift) | 1% of the TTL + 2 ms |
 /// | [`connect_timeout`](Self::connect_timeout) | 5 s |
 /// | [`key_prefix`](Self::key_prefix) | `quorumlock:`, or `quorumlock/` on etcd |
+/// | [`raw_lock_keys`](Self::raw_lock_keys) | disabled |
 /// | [`max_in_flight`](Self::max_in_flight) | 1024 |
 /// | [`new_fleet`](Self::new_fleet) | disabled: empty servers are quarantined for 1 s |
 /// | [`existing_fleet`](Self::existing_fleet) | disabled |
@@ -63,7 +65,7 @@ const DEFAULT_MAX_IN_FLIGHT: usize = 1024;
 ///
 /// On etcd, `node_timeout`, `fence_idle_ttl` and `new_fleet` have no effect. Setting
 /// `existing_fleet`, `trust_durability`, `allow_eviction`, `serverless`, `credentials`,
-/// `named_nodes` or a non-default `max_in_flight` makes `connect` fail with
+/// `raw_lock_keys`, `named_nodes` or a non-default `max_in_flight` makes `connect` fail with
 /// [`OptionsError::Unsupported`](crate::OptionsError::Unsupported).
 ///
 /// The `Debug` output omits the URLs, because they may contain passwords.
@@ -104,6 +106,7 @@ pub struct LockerBuilder {
     defaults: Defaults,
     connection: ConnectOptions,
     key_prefix: Option<String>,
+    raw_lock_keys: bool,
     max_in_flight: usize,
     max_ttl: Option<Duration>,
     new_fleet: bool,
@@ -132,6 +135,7 @@ impl LockerBuilder {
                 ..ConnectOptions::default()
             },
             key_prefix: None,
+            raw_lock_keys: false,
             max_in_flight: DEFAULT_MAX_IN_FLIGHT,
             max_ttl: None,
             new_fleet: false,
@@ -328,14 +332,6 @@ impl LockerBuilder {
     /// The same timeout applies to each later attempt to reconnect to a node.
     pub fn connect_timeout(mut self, connect_timeout: Duration) -> Self {
         self.connection.timeout = connect_timeout;
-        self
-    }
-
-    /// Sets the prefix of all keys. Defaults to `quorumlock:`, or `quorumlock/` on etcd.
-    ///
-    /// The prefix is a namespace: clients with different prefixes do not share locks.
-    pub fn key_prefix(mut self, key_prefix: impl Into<String>) -> Self {
-        self.key_prefix = Some(key_prefix.into());
         self
     }
 

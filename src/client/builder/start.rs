@@ -65,6 +65,7 @@ impl LockerBuilder {
         self,
         options: Option<&etcd_client::ConnectOptions>,
     ) -> Result<Locker, ConnectError> {
+        self.check_key_prefix()?;
         let endpoints = self.etcd_endpoints(options)?;
         let runtime: Handle = Handle::try_current().map_err(|_| ConnectError::NoRuntime)?;
         let locker: Locker = self.start_etcd(endpoints, self.environment(runtime)?);
@@ -81,6 +82,7 @@ impl LockerBuilder {
     pub fn connect_lazy(mut self) -> Result<Locker, ConnectError> {
         let runtime = Handle::try_current().map_err(|_| ConnectError::NoRuntime)?;
         let params: LockParams = self.check_options()?;
+        self.check_key_prefix()?;
         #[cfg(feature = "sim")]
         if let Some(client) = self.sim.take() {
             let nodes = client.nodes(self.connection.timeout);
@@ -142,7 +144,10 @@ impl LockerBuilder {
         let fleet = Fleet {
             members: members(&names),
             names,
-            keys: FleetKeys::with_prefix(self.redis_prefix()).called(identity),
+            keys: FleetKeys {
+                is_raw: self.raw_lock_keys,
+                ..FleetKeys::with_prefix(self.redis_prefix()).called(identity)
+            },
             max_ttl: self.max_ttl,
             drift: self.defaults.drift,
             is_new: self.new_fleet && !self.connection.is_serverless,

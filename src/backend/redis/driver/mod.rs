@@ -89,7 +89,7 @@ enum Request {
     /// Reads a key's value and remaining TTL.
     Holder {
         key: Key,
-        notification: oneshot::Sender<Option<(String, Duration)>>,
+        notification: oneshot::Sender<Result<Option<(String, Duration)>, NodeFailure>>,
     },
     ShutDown {
         undelivered: oneshot::Sender<usize>,
@@ -225,8 +225,11 @@ impl NodeDriver {
         self.put(Request::Release { release, reply_to });
     }
 
-    /// Reads a key's value and remaining TTL. The receiver returns an error if the read fails.
-    pub(crate) fn holder(&self, key: Key) -> oneshot::Receiver<Option<(String, Duration)>> {
+    /// Reads a key's value and remaining TTL. The sender is dropped if the node is unavailable.
+    pub(crate) fn holder(
+        &self,
+        key: Key,
+    ) -> oneshot::Receiver<Result<Option<(String, Duration)>, NodeFailure>> {
         let (notification, answer) = oneshot::channel();
         self.put(Request::Holder { key, notification });
         answer

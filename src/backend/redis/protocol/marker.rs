@@ -44,6 +44,8 @@ pub struct FleetKeys {
     pub(crate) prefix: Key,
     /// The `@identity` suffix of this client's lock values, if any.
     pub(crate) called: Key,
+    /// Whether a lock's key is its name, without the prefix.
+    pub(crate) is_raw: bool,
 }
 
 impl FleetKeys {
@@ -52,7 +54,7 @@ impl FleetKeys {
     pub fn with_prefix(prefix: &str) -> Self {
         let key = |name: &str| Key::new(&format!("{prefix}{name}"));
         let (marker, max, waited) = (key("marker"), key("max"), key("waited"));
-        Self { marker, max, waited, prefix: key(""), called: Key::new("") }
+        Self { marker, max, waited, prefix: key(""), called: Key::new(""), is_raw: false }
     }
 
     /// Sets the client identity that is stored in lock values. It must not contain whitespace.
@@ -68,8 +70,19 @@ impl FleetKeys {
 
     /// The key of a lock or completion record.
     pub(crate) fn key(&self, kind: RecordKind, name: &str) -> Key {
+        if self.is_raw && kind == RecordKind::Lock {
+            return Key::new(name);
+        }
         let kind: &str = kind.namespace();
         Key::new(&format!("{}{kind}:{name}", self.prefix.as_str()))
+    }
+
+    /// The part of a queue's key between the prefix and the lock name.
+    ///
+    /// A raw and a prefixed lock with the same name must not share a queue, or releasing one would grant it to a waiter
+    /// for the other. They do share a fencing counter, so that tokens keep increasing across a migration.
+    pub(crate) fn queue_namespace(&self) -> &'static str {
+        if self.is_raw { "raw-wait:" } else { "wait:" }
     }
 
     /// Extracts the resource name from a lock key.

@@ -9,6 +9,7 @@ pub(crate) mod server_info;
 mod operation;
 pub mod script;
 pub(crate) mod admin;
+pub(crate) mod raw_keys;
 
 use std::{future::Future, time::Duration};
 
@@ -35,6 +36,15 @@ pub struct LinkId {
     pub run_id: String,
     /// The result of `CLIENT ID`, if available.
     pub client_id: Option<i64>,
+}
+
+/// Interprets a `PTTL` reply: `None` for a missing key, and [`Duration::MAX`] for a key without a TTL.
+pub(crate) fn remaining_ttl(pttl: i64) -> Option<Duration> {
+    if pttl == -1 {
+        Some(Duration::MAX)
+    } else {
+        u64::try_from(pttl).ok().map(Duration::from_millis)
+    }
 }
 
 /// The optional parts of an inspection.
@@ -113,6 +123,7 @@ pub trait Link: sealed::Sealed + Send + Sync + 'static {
     ) -> impl Future<Output = Outcome> + Send + 'static;
 
     /// Returns a lock key's value and remaining TTL, or `None` if the key does not exist.
+    /// The TTL is [`Duration::MAX`] if the key never expires.
     ///
     /// # Errors
     ///

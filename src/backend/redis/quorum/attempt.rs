@@ -1,4 +1,7 @@
 //! Acquires a lock: sends a request to all nodes, and waits in their queues until a quorum grants.
+//!
+//! With raw keys, a waiter repeats non-waiting attempts instead. The queues then contain only reservations, to which a
+//! failed attempt hands off its keys when it releases them.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -49,6 +52,10 @@ pub(crate) struct Granted {
 const RETRY: Backoff =
     Backoff { first: Duration::from_millis(20), cap: Duration::from_millis(200) };
 
+/// The backoff between polls of a held raw key. With jitter, polls are at most 75 ms apart.
+const RAW_POLL: Backoff =
+    Backoff { first: Duration::from_millis(20), cap: Duration::from_millis(50) };
+
 /// How long an acquisition may lack a quorum of voting nodes before it logs a warning.
 const WARN_AFTER: Duration = Duration::from_secs(1);
 
@@ -74,15 +81,25 @@ pub(crate) async fn acquire(
     };
     let mut attempts: u32 = 0;
     let mut node_timeout: Duration = params.node_timeout;
+    let mut request: Request = Request::First;
     loop {
         attempts = attempts.saturating_add(1);
         let left = params.wait.saturating_sub(quorum.clock.now().since(called));
         let end: Instant = due_after(left);
+        if quorum.has_raw_keys() {
+            quorum.cooldowns.wait(key, attempts == 1, end).await;
+        }
         // A failed attempt keeps its permit through the backoff, which limits the rate of retries
         // during an overload.
-        let mut permit: Option<Permit<'_>> = quorum.permit(Request::First, end).await;
+        let mut permit: Option<Permit<'_>> = quorum.permit(request, end).await;
+        if permit.is_none() && matches!(request, Request::Poll) {
+            return Err(quorum.closed().unwrap_or_else(|| locally_contended(quorum, called)));
+        }
         let result: Result<Granted, AcquireError> = if permit.is_none() || quorum.is_futile() {
             Err(quorum.closed().unwrap_or_else(|| overloaded(quorum, called)))
+        } else if quorum.has_raw_keys() {
+            let limit: Duration = node_timeout.min(end.saturating_duration_since(Instant::now()));
+            Box::pin(poll(quorum, key, is_fenced, params, since, limit)).await
         } else {
             let wait: Option<Wait<'_, '_>> =
                 (Instant::now() < end).then_some(Wait { end, node_timeout, permit: &mut permit });
@@ -105,13 +122,37 @@ pub(crate) async fn acquire(
         if left.is_zero() || !error.is_retryable() {
             return Err(error);
         }
-        let too_few_vote = matches!(error, AcquireError::NoQuorum(_)) && waited >= WARN_AFTER;
-        let has_changed = || too_few_vote && !quorum.has_warned.swap(true, Ordering::Relaxed);
-        if let Some(attempt) = error.attempt_mut().filter(|_| has_changed()) {
-            tracing::warn!("cannot acquire locks because too few nodes are voting {attempt}");
-        }
-        sleep(RETRY.random_delay(attempts, &quorum.random).min(left)).await;
+        warn_of_outage(quorum, &error, waited);
+        let is_polling: bool = quorum.has_raw_keys() && error.is_contended();
+        // A waiter for a held lock must not delay the acquisition of other locks while it sleeps.
+        permit.take_if(|_| is_polling);
+        request = if is_polling { Request::Poll } else { Request::First };
+        let backoff: Backoff = if is_polling { RAW_POLL } else { RETRY };
+        sleep(backoff.random_delay(attempts, &quorum.random).min(left)).await;
     }
+}
+
+/// Logs one warning for each period without a quorum of voting nodes.
+fn warn_of_outage(quorum: &Quorum, error: &AcquireError, waited: Duration) {
+    let too_few_vote = matches!(error, AcquireError::NoQuorum(_)) && waited >= WARN_AFTER;
+    let has_changed = || too_few_vote && !quorum.has_warned.swap(true, Ordering::Relaxed);
+    if let Some(attempt) = error.attempt().filter(|_| has_changed()) {
+        tracing::warn!("cannot acquire locks because too few nodes are voting {attempt}");
+    }
+}
+
+/// Makes one attempt for a waiter on a raw key. `limit` replaces the configured node timeout if it is longer.
+async fn poll(
+    quorum: &Arc<Quorum>,
+    key: &Key,
+    is_fenced: bool,
+    params: &LockParams,
+    since: u64,
+    limit: Duration,
+) -> Result<Granted, AcquireError> {
+    let patient: LockParams =
+        LockParams { node_timeout: limit.max(params.node_timeout), ..*params };
+    attempt(quorum, key, is_fenced, &patient, since, None).await
 }
 
 /// Makes a single attempt.
@@ -144,7 +185,7 @@ struct Wait<'a, 'q> {
     permit: &'a mut Option<Permit<'q>>,
 }
 
-/// The error for a caller that never left the local queue, so that no request was sent.
+/// The error for a caller whose wait ended in a local queue, before its request was sent.
 fn locally_contended(quorum: &Quorum, called: Moment) -> AcquireError {
     let not_asked = vec![NodeOutcome::Failed(NodeFailure::NotAsked); quorum.drivers.len()];
     AcquireError::Contended(FailedAttempt { attempts: 0, ..quorum.attempt(&not_asked, called) })

@@ -84,7 +84,12 @@ impl Copies {
                 replies.iter_mut().zip(drivers).filter(|(reply, _)| reply.is_none())
             {
                 let read = timeout(limit, driver.holder(self.key.clone()));
-                reads.push(async move { *reply = read.await.ok().and_then(Result::ok) });
+                reads.push(async move {
+                    if let Ok(Ok(Ok(stored))) = read.await {
+                        // Every record has a TTL.
+                        *reply = Some(stored.filter(|(_, left)| *left != Duration::MAX));
+                    }
+                });
             }
             join_all(reads).await;
             let has_replied: Vec<bool> = replies.iter().map(Option::is_some).collect();

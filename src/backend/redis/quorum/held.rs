@@ -8,6 +8,7 @@ use crate::{
         interface::{Lease, NewRecord, Pending, Record, RecordKind},
         loss::{Expiring, LossSignal},
     },
+    runtime::clock::Moment,
     types::{
         error::{ExtendError, ReleaseError},
         options::LockParams,
@@ -25,9 +26,18 @@ const HISTORY_TTL: Duration = Duration::from_secs(400 * 24 * 3600);
 pub(crate) struct HeldLock {
     pub(crate) watched: Watched,
     pub(crate) resource: Resource,
+    /// When the lock was granted, if its key is raw.
+    pub(crate) raw_since: Option<Moment>,
 }
 
 impl HeldLock {
+    fn start_cooldown(&self) {
+        if let Some(since) = self.raw_since {
+            let quorum = self.watched.lease().quorum();
+            quorum.cooldowns.start(self.resource.lock_key(), quorum.clock.now().since(since));
+        }
+    }
+
     fn copies(&self, kind: RecordKind, key: &str) -> Copies {
         let quorum = self.watched.lease().quorum();
         let key: Key = quorum.registry.keys().key(kind, key);
@@ -67,10 +77,12 @@ impl Lease for HeldLock {
     }
 
     fn release(&self) -> Pending<'_, (), ReleaseError> {
+        self.start_cooldown();
         Box::pin(self.watched.lease().release())
     }
 
     fn release_in_background(&self) {
+        self.start_cooldown();
         self.watched.lease().release_in_background();
     }
 

@@ -7,7 +7,10 @@ use tokio::time::timeout;
 
 use super::Quorum;
 use crate::{
-    backend::redis::driver::NodeDriver,
+    backend::redis::{
+        driver::NodeDriver,
+        protocol::{raw_keys::is_own_value, script::digest},
+    },
     types::{
         error::AcquireError,
         holder::Holder,
@@ -20,6 +23,19 @@ use crate::{
 
 /// The value and remaining TTL of the key on one node, if it exists.
 type Response = Option<(String, Duration)>;
+
+/// Interprets a node's key as a lock.
+///
+/// A raw key can contain anything. A foreign string is replaced by its digest, so that it is not parsed as a
+/// reservation or an identity. A key of another type is not a lock.
+fn as_lock(read: Result<Response, NodeFailure>, is_raw: bool) -> Result<Response, NodeFailure> {
+    match read {
+        Ok(response) if !is_raw => Ok(response.filter(|(_, left)| *left != Duration::MAX)),
+        Ok(Some((value, left))) if !is_own_value(&value, left) => Ok(Some((digest(&value), left))),
+        Err(failure) if is_raw && failure.is_rejection("WRONGTYPE") => Ok(None),
+        read => read,
+    }
+}
 
 /// The remaining TTLs of each owner's keys. A reservation is not a key of its owner.
 fn keys_by_owner(response: &[Response]) -> BTreeMap<&str, Vec<Duration>> {
@@ -62,10 +78,19 @@ pub(crate) async fn holder(
     let (mut responses, mut outcomes) = (Vec::new(), vec![unresponsive; nodes]);
     let decided = async {
         while let Some((index, answer)) = answers.next().await {
-            let (Ok(response), Some(outcome)) = (answer, outcomes.get_mut(index)) else {
+            let (Ok(read), Some(outcome)) = (answer, outcomes.get_mut(index)) else {
                 continue;
             };
-            let taken = |(_, left): &(_, Duration)| Answer::Taken { remaining: Some(*left) };
+            let response: Response = match as_lock(read, quorum.has_raw_keys()) {
+                Ok(response) => response,
+                Err(failure) => {
+                    *outcome = NodeOutcome::Failed(failure);
+                    continue;
+                }
+            };
+            let taken = |(_, left): &(_, Duration)| Answer::Taken {
+                remaining: (*left != Duration::MAX).then_some(*left),
+            };
             *outcome = NodeOutcome::Answered(response.as_ref().map_or(Answer::Missing, taken));
             responses.push(response);
             if let Some(holder) = decide(&responses, nodes) {

@@ -7,6 +7,7 @@ mod ownership;
 pub(crate) mod round;
 pub(crate) mod claim;
 mod throttle;
+mod cooldown;
 mod votes;
 mod retry;
 mod token;
@@ -24,7 +25,10 @@ use std::sync::{
 
 use tokio::time::Instant;
 
-use self::throttle::{Permit, Request, Throttle};
+use self::{
+    cooldown::Cooldowns,
+    throttle::{Permit, Request, Throttle},
+};
 use super::{
     admission::registry::NodeRegistry,
     driver::{NodeDriver, legacy::LegacyYield},
@@ -49,6 +53,7 @@ pub(crate) struct Quorum {
     pub(crate) random: RandomSource,
     pub(crate) registry: Arc<NodeRegistry>,
     throttle: Throttle,
+    cooldowns: Cooldowns,
     pub(crate) legacy_yield: Arc<LegacyYield>,
     /// Set by `shutdown`. Drivers can also stop because their runtime ends.
     pub(crate) is_shut_down: AtomicBool,
@@ -71,6 +76,7 @@ impl Quorum {
             random,
             registry,
             throttle: Throttle::new(max_in_flight),
+            cooldowns: Cooldowns::default(),
             legacy_yield,
             is_shut_down: AtomicBool::new(false),
             has_warned: AtomicBool::new(false),
@@ -80,6 +86,11 @@ impl Quorum {
     /// Returns the number of votes that form a quorum.
     pub(crate) fn size(&self) -> usize {
         tally::quorum(self.drivers.len())
+    }
+
+    /// Whether lock keys are shared with other libraries, so that waiters must poll instead of queueing.
+    pub(crate) fn has_raw_keys(&self) -> bool {
+        self.registry.keys().is_raw
     }
 
     /// Waits until `end` for permission to send a waiter's request.

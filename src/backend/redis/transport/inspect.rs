@@ -10,6 +10,7 @@ use crate::{
     backend::redis::protocol::{
         Facts, FleetKeys, Marker, Wanted,
         marker::waited,
+        remaining_ttl,
         script::{self, Response, Script, V1_MARK_DIGEST, digest},
     },
     types::{fencing_token, node::NodeFailure, resource::Key},
@@ -153,9 +154,18 @@ impl Commands {
     pub(super) async fn holder(self, key: Key) -> Result<Option<(String, Duration)>, NodeFailure> {
         // Read the TTL first, so that an owner is never reported with its successor's TTL.
         let args: [&str; 1] = [key.as_str()];
-        let (left, lock_value) = futures::try_join!(self.send("PTTL", &args), self.get(&key))?;
-        let left = left.as_i64().and_then(|ms| u64::try_from(ms).ok());
-        Ok(lock_value.zip(left.map(Duration::from_millis)))
+        let (left, lock_value) =
+            futures::try_join!(self.send("PTTL", &args), self.send("GET", &args))?;
+        let text: Option<String> = if let Value::Bytes(bytes) = &lock_value {
+            // Other lock libraries store random bytes. Escaping keeps their owners distinct.
+            Some(
+                String::from_utf8(bytes.to_vec())
+                    .unwrap_or_else(|_| bytes.escape_ascii().to_string()),
+            )
+        } else {
+            lock_value.into_string()
+        };
+        Ok(text.zip(left.as_i64().and_then(remaining_ttl)))
     }
 
     pub(super) async fn mark(

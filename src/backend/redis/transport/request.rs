@@ -114,7 +114,7 @@ fn batched(
     for run in &runs {
         args.put(run.key.as_str());
     }
-    for kind in ["fence:", "wait:"] {
+    for kind in ["fence:", fleet.queue_namespace()] {
         more().for_each(|run| run.put_related_key(kind, fleet, &mut args));
     }
     args.put_number(number);
@@ -250,7 +250,7 @@ impl<'a> Run<'a> {
             args.put(fleet.marker.as_str());
             self.put_related_key("fence:", fleet, args);
             args.put(fleet.max.as_str());
-            self.put_related_key("wait:", fleet, args);
+            self.put_related_key(fleet.queue_namespace(), fleet, args);
         }
     }
 

@@ -349,11 +349,8 @@ impl<N: Node> Worker<N> {
                 if let Connection::Open { link, probe_again: None } = &self.connection {
                     let requested = link.holder(&key);
                     self.calls.run(async move {
-                        // Dropping the sender reports a failure. The caller may have been
-                        // cancelled.
-                        if let Ok(holder) = requested.await {
-                            notification.send(holder).ok();
-                        }
+                        // The caller may have been cancelled.
+                        notification.send(requested.await).ok();
                     });
                 }
             }

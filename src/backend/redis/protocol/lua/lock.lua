@@ -220,8 +220,9 @@ local function release(keys, epoch, value, cached_marker, queues_empty)
       return string.format('2 %.0f ', redis.call('PTTL', lock))
     end
     reply = '0 0 '
-  elseif string.byte(value, 32) < 50 then
-    -- Protocol v1 waiters are not in the queue, so one release in eight yields to them.
+  elseif string.byte(value, 32) < 50 and #lock == #queue then
+    -- Protocol v1 waiters are not in the queue, so one release in eight yields to them. They never use raw keys,
+    -- which are shorter than their queue's key and would put the channel outside the prefix.
     local channel = lock .. '/---'
     local receivers = tonumber(redis.pcall('PUBLISH', channel, '0 0 ' .. string.sub(value, 1, 32))) or 0
     if receivers > 0 and receivers > pattern_subscribers(channel) then

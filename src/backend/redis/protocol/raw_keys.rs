@@ -1,0 +1,56 @@
+//! The rules for raw lock keys, which share a namespace with the metadata and the application's data.
+
+use std::time::Duration;
+
+use fred::util::redis_keyslot;
+
+use super::marker::FleetKeys;
+use crate::types::{identity, owner_id::OwnerId, raw_key_error::RawKeyError};
+
+/// Every `<prefix><namespace>:<name>` that the library writes.
+const NAMESPACES: [&str; 8] =
+    ["lock", "wait", "raw-wait", "fence", "fence-of", "done", "started", "job"];
+
+impl FleetKeys {
+    /// Checks that `name` can be used as a key. All names can, unless keys are raw.
+    pub(crate) fn check_lock_name(&self, name: &str) -> Result<(), RawKeyError> {
+        let prefix: &str = self.prefix.as_str();
+        if !self.is_raw {
+            Ok(())
+        } else if self.is_metadata(name) {
+            Err(RawKeyError::Reserved { name: name.to_owned() })
+        } else if is_in_other_slot(name, prefix) {
+            Err(RawKeyError::OtherSlot { name: name.to_owned(), prefix: prefix.to_owned() })
+        } else {
+            Ok(())
+        }
+    }
+
+    fn is_metadata(&self, key: &str) -> bool {
+        let parts: Option<(&str, &str)> =
+            key.strip_prefix(self.prefix.as_str()).and_then(|rest| rest.split_once(':'));
+        parts.is_some_and(|(namespace, _)| NAMESPACES.contains(&namespace))
+            || [&self.marker, &self.max, &self.waited].iter().any(|own| own.as_str() == key)
+    }
+}
+
+/// The prefix has a hash tag in a Cluster, and behind a sharding proxy, which the client cannot detect otherwise. One
+/// key in another slot would fail a whole batch there, including the renewals of other locks.
+fn is_in_other_slot(name: &str, prefix: &str) -> bool {
+    let tag: Option<(&str, &str)> =
+        prefix.split_once('{').and_then(|(_, rest)| rest.split_once('}'));
+    tag.is_some_and(|(tag, _)| !tag.is_empty())
+        && redis_keyslot(name.as_bytes()) != redis_keyslot(prefix.as_bytes())
+}
+
+/// Whether a raw key is a lock or reservation of this library: `[!]<owner ID>@<identity>` with a TTL.
+///
+/// A bare owner ID does not qualify. Protocol v1 has no raw keys, and redis-py's values have the same format.
+pub(crate) fn is_own_value(value: &str, remaining: Duration) -> bool {
+    let parts: Option<(&str, &str)> = value.strip_prefix('!').unwrap_or(value).split_once('@');
+    remaining != Duration::MAX
+        && parts.is_some_and(|(owner, name)| {
+            OwnerId::parse(owner).is_some_and(|id| id.text().as_str() == owner)
+                && identity::check(name).is_ok()
+        })
+}

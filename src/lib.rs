@@ -160,6 +160,9 @@ struct Migration;
 
 pub use fred;
 
+#[cfg(feature = "cli")]
+#[cfg_attr(docsrs, doc(cfg(feature = "cli")))]
+pub use crate::backend::redis::reset::{FleetReset, ResetError};
 #[cfg(feature = "etcd")]
 #[cfg_attr(docsrs, doc(cfg(feature = "etcd")))]
 pub use crate::client::etcd;

@@ -8,3 +8,5 @@ pub(crate) mod quorum;
 pub(crate) mod connect;
 mod restore;
 pub(crate) mod store;
+#[cfg(feature = "cli")]
+pub(crate) mod reset;

@@ -21,13 +21,15 @@ mod wait;
 mod watcher_handle;
 mod watcher;
 mod who;
+mod verify;
+mod reset;
 
 use std::{process::ExitCode, time::Duration};
 
 use clap::Parser;
 
 use crate::{
-    args::{Action, Arguments},
+    args::{Action, Arguments, FleetAction},
     failure::{Failure, note},
     limits::End,
     servers::Fleet,
@@ -58,6 +60,10 @@ async fn act(Arguments { servers, action }: Arguments) -> Result<End, Failure> {
         Action::Who(who) => who::who(&Fleet::find(servers)?, who).await,
         Action::Free(free) => who::free(&Fleet::find(servers)?, free).await,
         Action::Doctor(format) => doctor::doctor(&Fleet::find(servers)?, format).await,
+        Action::Verify(verify) => verify::verify(&Fleet::find(servers)?, verify).await,
+        Action::Fleet(FleetAction::Reset(reset)) => {
+            reset::reset(&Fleet::find(servers)?, reset).await
+        }
         Action::Completions { shell } => Ok(pages::completions(shell)),
         Action::Man { folder } => pages::man(&folder),
         Action::Watch { ttl_ns, until_ns } => {

@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout};
 use crate::{args, duration, failure::Failure, limits::End, tls::Tls};
 
 /// The contents of the config file.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Fleet {
     pub(crate) nodes: Vec<String>,
@@ -43,7 +43,17 @@ impl Fleet {
         Ok(fleet)
     }
 
-    fn builder(&self) -> Result<LockerBuilder, Failure> {
+    /// Loads one config file, ignoring the command line and the environment.
+    pub(crate) fn from_file(file: &Path) -> Result<Self, Failure> {
+        read(file)
+    }
+
+    /// Returns the same settings for other nodes.
+    pub(crate) fn with_nodes(&self, urls: &str) -> Self {
+        Self { nodes: vec![urls.to_owned()], ..self.clone() }
+    }
+
+    pub(crate) fn builder(&self) -> Result<LockerBuilder, Failure> {
         let mut builder: LockerBuilder = Locker::builder().urls(&self.nodes.join(","));
         if let Some(prefix) = &self.key_prefix {
             builder = builder.key_prefix(prefix);

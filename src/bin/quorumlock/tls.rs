@@ -7,7 +7,7 @@ use serde::Deserialize;
 
 use crate::{failure::Failure, limits::End};
 
-#[derive(Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[cfg_attr(not(feature = "rustls"), expect(dead_code, reason = "parsed only to name the feature"))]
 pub(crate) struct Tls {

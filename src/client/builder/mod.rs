@@ -6,6 +6,8 @@ mod scheme;
 #[cfg(feature = "etcd")]
 mod etcd;
 mod start;
+#[cfg(feature = "cli")]
+mod reset;
 mod constructors;
 
 use std::{

@@ -107,7 +107,7 @@ impl LockerBuilder {
     }
 
     /// Creates the nodes, and adapts the key prefix to a Cluster.
-    fn redis_nodes(&mut self) -> Result<Vec<RedisNode>, ConnectError> {
+    pub(super) fn redis_nodes(&mut self) -> Result<Vec<RedisNode>, ConnectError> {
         let nodes: Vec<RedisNode> = match &*self.servers {
             [server] if self.single_node => {
                 let (node, prefix) = server.single(&self.connection, self.redis_prefix())?;
@@ -140,8 +140,14 @@ impl LockerBuilder {
         environment: Environment,
     ) -> Locker {
         let identity: &str = self.identity.as_deref().unwrap_or(&environment.identity);
+        let fleet: Fleet = self.fleet(&nodes, identity);
+        let backend = RedisBackend::start(nodes, fleet, params, self.max_in_flight, &environment);
+        Locker::new(backend, self.defaults, environment)
+    }
+
+    pub(super) fn fleet(&self, nodes: &[impl Node], identity: &str) -> Fleet {
         let names: Vec<NodeName> = nodes.iter().map(|node| node.name().clone()).collect();
-        let fleet = Fleet {
+        Fleet {
             members: members(&names),
             names,
             keys: FleetKeys {
@@ -155,9 +161,7 @@ impl LockerBuilder {
             trusts_durability: self.trust_durability,
             allows_eviction: self.allow_eviction,
             makes_wait: self.quarantine_enabled,
-        };
-        let backend = RedisBackend::start(nodes, fleet, params, self.max_in_flight, &environment);
-        Locker::new(backend, self.defaults, environment)
+        }
     }
 
     /// Returns the parameters of a lock with default options.

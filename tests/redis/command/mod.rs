@@ -4,6 +4,8 @@ mod run;
 mod inspect;
 mod availability;
 mod deployments;
+mod verify;
+mod reset;
 
 use std::{
     env, fs,

@@ -14,7 +14,7 @@
 //! 4. All clients of a node are configured with the same set of nodes.
 
 mod view;
-mod refusal;
+pub(super) mod refusal;
 mod bootstrap;
 mod median_clock;
 pub(crate) mod registry;
@@ -40,7 +40,7 @@ const BOOTSTRAP_WAIT: Duration = Duration::from_secs(1);
 /// client may still be bootstrapping the nodes one by one.
 const MAY_EXTEND_AFTER: Duration = Duration::from_millis(300);
 /// The default maximum TTL of protocol v1 clients.
-const V1_MAX_TTL_MS: u64 = 60_000;
+pub(super) const V1_MAX_TTL_MS: u64 = 60_000;
 /// Smaller floors were written by protocol v1, which did not derive them from the clock.
 const MIN_FLOOR: u64 = 100_000_000_000_000;
 /// Clock-based floors count from September 2020, at `FLOORS_PER_MS` tokens per millisecond.
@@ -49,7 +49,7 @@ const FLOORS_PER_MS: u64 = 1 << 11;
 /// The longest delay of an admission after quarantine, while the other nodes are inspected.
 const READS_OTHERS_FOR: Duration = Duration::from_millis(200);
 /// The assumed upper bound on the tokens that a fleet issues between inspections.
-const UNOBSERVED_TOKENS: u64 = 1 << 24;
+pub(super) const UNOBSERVED_TOKENS: u64 = 1 << 24;
 
 /// A client's nodes and admission options.
 #[derive(Clone, Debug)]
@@ -395,7 +395,11 @@ impl Node<'_> {
 fn by_clock<'a>(unix_ms: u64, nodes: impl IntoIterator<Item = &'a Observation>) -> u64 {
     let of_nodes = nodes.into_iter().filter_map(|observed| observed.info.unix_ms);
     let earliest = of_nodes.fold(unix_ms, u64::min);
-    earliest.saturating_sub(FLOORS_SINCE_MS).saturating_mul(FLOORS_PER_MS)
+    clock_floor(earliest)
+}
+
+pub(super) fn clock_floor(unix_ms: u64) -> u64 {
+    unix_ms.saturating_sub(FLOORS_SINCE_MS).saturating_mul(FLOORS_PER_MS)
 }
 
 /// Raises the marker's longest TTL. Protocol v1 markers store it in `max_ttl_ms`.

@@ -2,7 +2,7 @@
 
 use super::{Fleet, FleetView, Observation};
 use crate::{
-    backend::redis::protocol::{Server, server_info::MIN_REDIS_VERSION},
+    backend::redis::protocol::{Facts, FleetKeys, Server, server_info::MIN_REDIS_VERSION},
     types::node::NodeName,
 };
 
@@ -21,12 +21,36 @@ pub(crate) enum Refusal {
     Forbidden { commands: String, key: String },
     #[error("it is the same server as {0}")]
     SameServer(NodeName),
-    #[error("it belongs to a different node list ({0}); use the same list in all clients")]
+    #[error(
+        "it belongs to a different node list ({0}); use the same list in all clients, or run `quorumlock fleet reset`"
+    )]
     OtherMembers(String),
     #[error("the key {0} is not a marker written by quorumlock; choose another key_prefix")]
     NoMarker(String),
     #[error("the key {0} is not a number below 2^53")]
     NoNumber(String),
+}
+
+/// Checks the requirements that do not depend on the other nodes.
+pub(crate) fn check_server(info: &Facts, keys: &FleetKeys) -> Result<(), Refusal> {
+    match &info.server {
+        Server::Other(name) => return Err(Refusal::OtherServer(name.clone())),
+        Server::Redis(major, _) if *major < MIN_REDIS_VERSION => {
+            return Err(Refusal::TooOld { server: info.server.clone() });
+        }
+        Server::Redis(..) | Server::Valkey(..) => {}
+    }
+    if info.is_cluster {
+        return Err(Refusal::Cluster);
+    }
+    if !info.is_master {
+        return Err(Refusal::Replica);
+    }
+    if !info.forbidden.is_empty() {
+        let (commands, key) = (info.forbidden.join(", "), keys.marker.as_str().to_owned());
+        return Err(Refusal::Forbidden { commands, key });
+    }
+    Ok(())
 }
 
 impl Fleet {
@@ -38,23 +62,7 @@ impl Fleet {
         observed: &Observation,
     ) -> Result<(), Refusal> {
         let info = &observed.info;
-        match &info.server {
-            Server::Other(name) => return Err(Refusal::OtherServer(name.clone())),
-            Server::Redis(major, _) if *major < MIN_REDIS_VERSION => {
-                return Err(Refusal::TooOld { server: info.server.clone() });
-            }
-            Server::Redis(..) | Server::Valkey(..) => {}
-        }
-        if info.is_cluster {
-            return Err(Refusal::Cluster);
-        }
-        if !info.is_master {
-            return Err(Refusal::Replica);
-        }
-        if !info.forbidden.is_empty() {
-            let (commands, key) = (info.forbidden.join(", "), self.keys.marker.as_str().to_owned());
-            return Err(Refusal::Forbidden { commands, key });
-        }
+        check_server(info, &self.keys)?;
         let earlier = view.nodes.iter().zip(&self.names).take(index);
         for (observed, name) in earlier {
             if observed.as_ref().is_some_and(|s| s.is_reachable && s.info.run_id == info.run_id) {

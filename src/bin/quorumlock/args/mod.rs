@@ -1,6 +1,7 @@
 //! Command-line arguments, from which the help, man pages and completions are generated.
 #![expect(clippy::doc_markdown, reason = "these comments are terminal help text")]
 
+mod deployment;
 mod inspect;
 mod run;
 mod servers;
@@ -11,6 +12,7 @@ use clap::{Parser, Subcommand};
 use clap_complete::Shell;
 
 pub(crate) use self::{
+    deployment::{FleetAction, Reset, Verify},
     inspect::{Format, Free, Who},
     run::{Run, Task},
     servers::Servers,
@@ -49,6 +51,10 @@ pub(crate) enum Action {
     ///
     /// Exits with status 1 if a problem is found.
     Doctor(Format),
+    Verify(Verify),
+    /// Manage the list of Redis nodes
+    #[command(subcommand)]
+    Fleet(FleetAction),
     /// Print a shell completion script
     Completions {
         /// Shell to generate completions for

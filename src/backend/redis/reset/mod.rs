@@ -1,0 +1,220 @@
+//! Replaces a fleet's node list while its clients are stopped.
+//!
+//! Every node is retired before any is admitted, so the old and the new list never both have a
+//! quorum. A retired marker keeps the longest TTL and the token floor, so an interrupted reset can
+//! be repeated.
+
+mod plan;
+mod server;
+
+use std::{cmp::Reverse, time::Duration};
+
+use futures::future::join_all;
+use tokio::time::sleep;
+
+use self::{
+    plan::{RETIRED, Survey},
+    server::{Entry, Server, failed},
+};
+use super::{
+    admission::{Fleet, V1_MAX_TTL_MS},
+    protocol::{Facts, MarkState, Marker, Node},
+    transport::RedisNode,
+};
+use crate::{
+    backend::interface::{Record, RecordKind},
+    runtime::clock::Clock,
+    types::{
+        error::ConnectError,
+        node::{NodeFailure, NodeName},
+        options::millis,
+        owner_id::OwnerId,
+    },
+};
+
+/// The error returned when a fleet cannot be reset. The reset can be repeated after any error.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum ResetError {
+    /// The old or new configuration is invalid, or is not for Redis.
+    #[error(transparent)]
+    Config(#[from] ConnectError),
+    /// A new node is unreachable, or a reachable node is unusable.
+    #[error("cannot use {node}: {cause}")]
+    Node {
+        /// The node.
+        node: NodeName,
+        /// Why the request failed.
+        cause: String,
+    },
+    /// A node belongs to a fleet with nodes that are in neither list.
+    #[error("the old fleet consists of {members}, but some of these nodes are not listed")]
+    UnlistedNodes {
+        /// The comma-separated nodes of that fleet.
+        members: String,
+    },
+    /// A lock is still held.
+    #[error("{lock:?} is held on {node}; stop all clients and wait for their locks to expire")]
+    Held {
+        /// The node that has the lock.
+        node: NodeName,
+        /// The name of the lock.
+        lock: String,
+    },
+    /// A client used a node during the reset, or the node stopped or returned.
+    #[error("{node} was used, stopped or started during the reset; stop all clients and try again")]
+    Changed {
+        /// The node.
+        node: NodeName,
+    },
+}
+
+/// The nodes and options of one configuration.
+#[derive(Debug)]
+pub(crate) struct NodeList {
+    pub(crate) nodes: Vec<RedisNode>,
+    pub(crate) fleet: Fleet,
+}
+
+/// A checked change of the node list; see [`prepare_reset`](crate::LockerBuilder::prepare_reset).
+#[derive(Debug)]
+#[must_use = "nothing changes until `apply` is called"]
+pub struct FleetReset {
+    old: NodeList,
+    new: NodeList,
+    survey: Survey,
+}
+
+impl FleetReset {
+    pub(crate) async fn prepare(old: NodeList, new: NodeList) -> Result<Self, ResetError> {
+        let (_, survey) = survey(&old, &new).await?;
+        survey.check_members()?;
+        Ok(Self { old, new, survey })
+    }
+
+    /// Returns the old nodes that could not be reached, each with the cause. They must be stopped.
+    #[must_use]
+    pub fn unreachable(&self) -> &[(NodeName, String)] {
+        &self.survey.unreachable
+    }
+
+    /// Returns how long [`apply`](Self::apply) waits for the old fleet's locks to expire.
+    #[must_use]
+    pub fn wait(&self) -> Duration {
+        self.longest_ttl().saturating_add(self.old.fleet.drift.over(self.longest_ttl()))
+    }
+
+    fn longest_ttl(&self) -> Duration {
+        self.survey.longest_ttl(self.old.nodes.len(), self.old.fleet.max_ttl)
+    }
+
+    /// Waits for old locks to expire, copies the job records and admits the new nodes. Returns the
+    /// number of records.
+    ///
+    /// **All clients and all [`unreachable`](Self::unreachable) nodes must be stopped.**
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if a lock is held, a client is found to be running, or a request fails.
+    ///
+    /// # Cancel safety
+    ///
+    /// After a cancellation or error, clients may refuse the nodes until the reset is repeated.
+    pub async fn apply(self) -> Result<usize, ResetError> {
+        sleep(self.wait()).await;
+        let (servers, survey) = survey(&self.old, &self.new).await?;
+        survey.check_unchanged(&self.survey)?;
+        let new_servers = || servers.iter().take(self.new.nodes.len());
+        let mut copied: usize = 0;
+        for kind in [RecordKind::Completion, RecordKind::History] {
+            let records: Vec<Entry> = newest_records(&servers, kind).await?;
+            for server in new_servers() {
+                server.write(kind, &records).await?;
+            }
+            copied = copied.saturating_add(records.len());
+        }
+        let floor: u64 = survey.floor(Clock::System.unix_ms());
+        for server in &servers {
+            server.mark(|info| self.retired(server.name(), info, floor)).await?;
+        }
+        for server in new_servers() {
+            server.mark(|info| self.admitted(server.name(), info, floor)).await?;
+        }
+        Ok(copied)
+    }
+
+    fn admitted(&self, node: &NodeName, info: &Facts, floor: u64) -> Marker {
+        // Each client raises the recorded TTL before it requests a longer one.
+        let longest: u64 = millis(self.new.fleet.max_ttl.unwrap_or(Duration::from_secs(1)));
+        Marker {
+            id: OwnerId::random().to_string(),
+            state: MarkState::Admitted,
+            run_id: info.run_id.clone(),
+            node: node.clone(),
+            members: self.new.fleet.members.clone(),
+            max_ttl_ms: longest.max(V1_MAX_TTL_MS),
+            floor,
+            longest_ttl_ms: Some(longest),
+            released_max_ttl_ms: None,
+            evicted: info.evictions(),
+            reign: info.reign.clone(),
+            others: Vec::new(),
+        }
+    }
+
+    fn retired(&self, node: &NodeName, info: &Facts, floor: u64) -> Marker {
+        Marker {
+            state: MarkState::Waiting,
+            members: RETIRED.to_owned(),
+            max_ttl_ms: millis(self.longest_ttl()),
+            ..self.admitted(node, info, floor)
+        }
+    }
+}
+
+/// Inspects the new nodes and then the old ones, and fails if any has a lock.
+async fn survey<'a>(
+    old: &'a NodeList,
+    new: &'a NodeList,
+) -> Result<(Vec<Server<'a>>, Survey), ResetError> {
+    let (mut servers, mut survey): (Vec<Server<'a>>, Survey) = Default::default();
+    for (list, is_new) in [(new, true), (old, false)] {
+        let connections = list.nodes.iter().map(|node| Server::connect(node, &list.fleet.keys));
+        for (node, connected) in list.nodes.iter().zip(join_all(connections).await) {
+            let server: Server<'a> = match connected {
+                Ok(server) => server,
+                Err(NodeFailure::Unreachable { cause }) if !is_new => {
+                    survey.unreachable.push((node.name().clone(), cause));
+                    continue;
+                }
+                Err(cause) => return Err(failed(node, cause)),
+            };
+            let info: Facts = server.inspect().await?;
+            let twin = survey.nodes.iter().find(|(_, other)| is_new && other.run_id == info.run_id);
+            if let Some((twin, _)) = twin {
+                return Err(failed(node, format_args!("it is the same server as {twin}")));
+            }
+            if let Some(lock) = server.read(RecordKind::Lock).await?.pop() {
+                return Err(ResetError::Held { node: node.name().clone(), lock: lock.name });
+            }
+            survey.nodes.push((node.name().clone(), info));
+            servers.push(server);
+        }
+    }
+    Ok((servers, survey))
+}
+
+async fn newest_records(
+    servers: &[Server<'_>],
+    kind: RecordKind,
+) -> Result<Vec<Entry>, ResetError> {
+    let mut records: Vec<Entry> = Vec::new();
+    for server in servers {
+        records.extend(server.read(kind).await?);
+    }
+    records.sort_by_cached_key(|entry| {
+        (entry.name.clone(), Reverse(Record::parse(&entry.value, entry.remaining)))
+    });
+    records.dedup_by(|a, b| a.name == b.name);
+    Ok(records)
+}

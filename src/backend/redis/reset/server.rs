@@ -1,0 +1,147 @@
+//! The requests of a fleet reset to one server.
+
+use std::{fmt::Display, time::Duration};
+
+use futures::future::try_join_all;
+use tokio::time::timeout;
+
+use super::{ResetError, plan::marker};
+use crate::{
+    backend::{
+        interface::RecordKind,
+        redis::{
+            admission::refusal::check_server,
+            protocol::{
+                Ballot, Facts, FleetKeys, Link, Marker, Node, Operation, Wanted, admin::Admin,
+                raw_keys::is_own_value,
+            },
+            transport::RedisNode,
+        },
+    },
+    types::{
+        node::{NodeFailure, NodeName},
+        options::millis,
+    },
+};
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// The number of pipelined reads or writes.
+const BATCH: usize = 256;
+
+/// A lock or job record.
+pub(super) struct Entry {
+    pub(super) name: String,
+    pub(super) value: String,
+    pub(super) remaining: Duration,
+}
+
+pub(super) struct Server<'a> {
+    node: &'a RedisNode,
+    keys: &'a FleetKeys,
+    link: <RedisNode as Node>::Link,
+}
+
+pub(super) fn failed(node: &RedisNode, cause: impl Display) -> ResetError {
+    ResetError::Node { node: node.name().clone(), cause: cause.to_string() }
+}
+
+impl<'a> Server<'a> {
+    pub(super) async fn connect(
+        node: &'a RedisNode,
+        keys: &'a FleetKeys,
+    ) -> Result<Self, NodeFailure> {
+        Ok(Self { node, keys, link: node.connect(&[]).await? })
+    }
+
+    pub(super) fn name(&self) -> &NodeName {
+        self.node.name()
+    }
+
+    async fn request<T>(
+        &self,
+        request: impl Future<Output = Result<T, NodeFailure>>,
+    ) -> Result<T, ResetError> {
+        let reply = timeout(TIMEOUT, request).await;
+        reply
+            .unwrap_or(Err(NodeFailure::Timeout { after: TIMEOUT }))
+            .map_err(|cause| failed(self.node, cause))
+    }
+
+    pub(super) async fn inspect(&self) -> Result<Facts, ResetError> {
+        let wanted: Wanted = Wanted { durability: false, scripts: false };
+        let info: Facts = self.request(self.link.look(self.keys, wanted, TIMEOUT)).await?;
+        check_server(&info, self.keys).map_err(|refusal| failed(self.node, refusal))?;
+        if info.is_loading {
+            return Err(failed(self.node, "it is still loading its data"));
+        }
+        if info.max.is_none() || info.marker.is_some() && marker(&info).is_none() {
+            return Err(failed(self.node, "its marker or max key was not written by quorumlock"));
+        }
+        Ok(info)
+    }
+
+    /// Reads all expiring keys of one kind. With raw keys, this scans the whole database.
+    pub(super) async fn read(&self, kind: RecordKind) -> Result<Vec<Entry>, ResetError> {
+        let scanned = self.node.scan(&self.keys.key(kind, "")).await;
+        let names: Vec<String> = scanned.map_err(|cause| failed(self.node, cause))?;
+        let mut entries: Vec<Entry> = Vec::new();
+        for batch in names.chunks(BATCH) {
+            let reads = batch.iter().map(|name| self.read_one(kind, name));
+            entries.extend(self.request(try_join_all(reads)).await?.into_iter().flatten());
+        }
+        Ok(entries)
+    }
+
+    async fn read_one(&self, kind: RecordKind, name: &str) -> Result<Option<Entry>, NodeFailure> {
+        let is_raw: bool = self.keys.is_raw && kind == RecordKind::Lock;
+        if is_raw && self.keys.check_lock_name(name).is_err() {
+            return Ok(None);
+        }
+        let (value, remaining) = match self.link.holder(&self.keys.key(kind, name)).await {
+            Ok(Some(stored)) => stored,
+            Ok(None) => return Ok(None),
+            Err(cause)
+                if cause.is_rejection("WRONGTYPE") || is_raw && cause.is_rejection("NOPERM") =>
+            {
+                return Ok(None);
+            }
+            Err(cause) => return Err(cause),
+        };
+        let is_ours: bool =
+            if is_raw { is_own_value(&value, remaining) } else { remaining != Duration::MAX };
+        Ok(is_ours.then(|| Entry { name: name.to_owned(), value, remaining }))
+    }
+
+    pub(super) async fn write(
+        &self,
+        kind: RecordKind,
+        entries: &[Entry],
+    ) -> Result<(), ResetError> {
+        let epoch: Ballot = Ballot::none(self.keys);
+        for batch in entries.chunks(BATCH) {
+            let writes =
+                batch.iter().map(|entry| {
+                    let (key, text) = (self.keys.key(kind, &entry.name), entry.value.clone());
+                    let ttl_ms: u64 = millis(entry.remaining).max(1);
+                    let epoch: &Ballot = &epoch;
+                    async move {
+                        self.link.call(&Operation::Remember { key, text, ttl_ms }, epoch).await
+                    }
+                });
+            self.request(try_join_all(writes)).await?;
+        }
+        Ok(())
+    }
+
+    /// Replaces the marker. Fails if a client changes it concurrently.
+    pub(super) async fn mark(
+        &self,
+        marker: impl FnOnce(&Facts) -> Marker,
+    ) -> Result<(), ResetError> {
+        let info: Facts = self.inspect().await?;
+        let marker: Marker = marker(&info);
+        let is_written: bool =
+            self.request(self.link.mark(self.keys, info.marker, marker, TIMEOUT)).await?;
+        if is_written { Ok(()) } else { Err(ResetError::Changed { node: self.name().clone() }) }
+    }
+}

@@ -1,0 +1,59 @@
+//! `quorumlock fleet reset`: changes the node list.
+
+use std::io::{self, IsTerminal};
+
+use quorumlock::{FleetReset, ResetError};
+
+use crate::{
+    args::Reset,
+    failure::{Failure, note},
+    limits::End,
+    servers::Fleet,
+    show::write,
+};
+
+pub(crate) async fn reset(new: &Fleet, reset: Reset) -> Result<End, Failure> {
+    let old: Fleet = match (&reset.from, &reset.from_config) {
+        (Some(urls), _) => new.with_nodes(urls),
+        (None, Some(file)) => Fleet::from_file(file)?,
+        (None, None) => new.clone(),
+    };
+    let prepared = new.builder()?.prepare_reset(old.builder()?).await;
+    let plan: FleetReset = prepared.map_err(|error| failure(&error))?;
+    for (node, cause) in plan.unreachable() {
+        note(&format!(
+            "old node {node} is unreachable ({cause}); its job records cannot be copied"
+        ));
+    }
+    if !reset.yes && !confirm()? {
+        return Ok(End::Exited(1));
+    }
+    note(&format!("waiting {:.1?} for old locks to expire", plan.wait()));
+    let records: usize = plan.apply().await.map_err(|error| failure(&error))?;
+    write(format!(
+        "the fleet was reset (job records copied: {records}); you can start the clients\n"
+    ));
+    Ok(End::Exited(0))
+}
+
+fn confirm() -> Result<bool, Failure> {
+    if !io::stdin().is_terminal() {
+        let why: &str =
+            "pass --yes to confirm that all clients and all unreachable old nodes are stopped";
+        return Err(Failure::new(End::Usage, why));
+    }
+    note("are all clients and all unreachable old nodes stopped? [y/N]");
+    let mut answer: String = String::new();
+    io::stdin().read_line(&mut answer).ok();
+    Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
+}
+
+fn failure(error: &ResetError) -> Failure {
+    let (end, advice): (End, &str) = match error {
+        ResetError::Config(_) => (End::Usage, ""),
+        ResetError::UnlistedNodes { .. } => (End::Usage, "; pass the old list with --from"),
+        ResetError::Held { .. } | ResetError::Changed { .. } => (End::Held(75), ""),
+        ResetError::Node { .. } | _ => (End::NoQuorum, ""),
+    };
+    Failure::new(end, &format!("cannot reset the fleet: {error}{advice}"))
+}

@@ -1,0 +1,92 @@
+//! `quorumlock verify`: checks a deployment under the faults that its operator causes.
+
+mod report;
+mod workload;
+
+use std::{
+    convert::Infallible,
+    io::{self, IsTerminal},
+    time::Duration,
+};
+
+use futures::future::{join_all, select_all, try_join_all};
+use quorumlock::{AcquireError, Locker, LockerBuilder, OptionsError, OwnerId, RawKeyError};
+use tokio::{
+    signal::unix::{Signal, SignalKind, signal},
+    time::{Interval, MissedTickBehavior, interval, sleep},
+};
+
+use self::{report::Report, workload::Workload};
+use crate::{
+    args::Verify,
+    failure::{Failure, note},
+    limits::End,
+    servers::Fleet,
+    show::write,
+};
+
+/// Bounds the memory for latency samples.
+const MAX_DURATION: Duration = Duration::from_secs(24 * 3600);
+/// How long the token counters of the scratch locks outlive the test.
+const COUNTER_TTL: Duration = Duration::from_secs(600);
+
+pub(crate) async fn verify(fleet: &Fleet, verify: Verify) -> Result<End, Failure> {
+    if verify.duration.is_zero() || verify.duration > MAX_DURATION {
+        return Err(Failure::new(
+            End::Usage,
+            "--duration must be greater than zero and at most 1d",
+        ));
+    }
+    let options = |builder: LockerBuilder| builder.ttl(verify.ttl).fence_idle_ttl(COUNTER_TTL);
+    let clients: Vec<Locker> =
+        try_join_all((0..verify.clients).map(|_| fleet.connect_with(options))).await?;
+    let listen = |kind: SignalKind| signal(kind).map_err(|error| Failure::new(End::Usage, &error));
+    let mut interrupt: Signal = listen(SignalKind::interrupt())?;
+    let mut terminate: Signal = listen(SignalKind::terminate())?;
+
+    let workload: Workload = Workload::new(scratch_prefix(&clients).await);
+    let runs =
+        clients.iter().enumerate().map(|(index, client)| Box::pin(workload.run(index, client)));
+    note(&format!(
+        "testing for {:?}; restart the servers or trigger a failover now",
+        verify.duration
+    ));
+    let error: Option<AcquireError> = tokio::select! {
+        (error, ..) = select_all(runs) => Some(error),
+        never = show_progress(&workload) => match never {},
+        () = sleep(verify.duration) => None,
+        _ = interrupt.recv() => None,
+        _ = terminate.recv() => None,
+    };
+    let elapsed: Duration = workload.started.elapsed();
+    join_all(clients.iter().map(Locker::shutdown)).await;
+    if let Some(error) = error {
+        return Err(Failure::new(End::Usage, &error));
+    }
+    let mut report: Report = workload.report.into_inner();
+    write(report.render(elapsed, verify.json));
+    Ok(report.verdict().0)
+}
+
+/// Returns a unique prefix for lock names. Raw keys in a Cluster also need the key prefix's hash tag.
+async fn scratch_prefix(clients: &[Locker]) -> String {
+    let name: String = format!("quorumlock:verify-{}", OwnerId::random());
+    let Some(client) = clients.first() else { return name };
+    match client.holder(&name).await {
+        Err(AcquireError::Options(OptionsError::RawKey(RawKeyError::OtherSlot {
+            prefix, ..
+        }))) => prefix + &name,
+        _ => name,
+    }
+}
+
+async fn show_progress(workload: &Workload) -> Infallible {
+    let seconds: u64 = if io::stderr().is_terminal() { 1 } else { 5 };
+    let mut ticks: Interval = interval(Duration::from_secs(seconds));
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    ticks.reset();
+    loop {
+        ticks.tick().await;
+        note(&workload.report.borrow().progress(workload.started.elapsed()));
+    }
+}

@@ -1,0 +1,152 @@
+//! Checks and summarizes the observations of `quorumlock verify`. Times count from its start.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use quorumlock::FencingToken;
+use serde_json::{Value, json};
+
+use crate::limits::End;
+
+#[derive(Default)]
+pub(super) struct Report {
+    grants: u64,
+    overlaps: u64,
+    token_order_violations: u64,
+    pub(super) lost_locks: u64,
+    largest_tokens: BTreeMap<String, FencingToken>,
+    /// The start of the current outage of each client that has one.
+    failing_since: BTreeMap<usize, Duration>,
+    longest_outage: Duration,
+    latencies: Vec<Duration>,
+}
+
+impl Report {
+    /// Records a grant that was still valid when it was observed, and describes any violation.
+    pub(super) fn granted(
+        &mut self,
+        lock: &str,
+        token: FencingToken,
+        has_other_holder: bool,
+    ) -> Option<String> {
+        let previous: Option<FencingToken> = self.largest_tokens.get(lock).copied();
+        let not_smaller: Option<FencingToken> = previous.filter(|previous| *previous >= token);
+        self.largest_tokens.insert(lock.to_owned(), not_smaller.unwrap_or(token));
+        self.grants = self.grants.saturating_add(1);
+        self.overlaps = self.overlaps.saturating_add(has_other_holder.into());
+        self.token_order_violations =
+            self.token_order_violations.saturating_add(not_smaller.is_some().into());
+        if has_other_holder {
+            return Some(format!("two clients hold {lock:?}"));
+        }
+        not_smaller
+            .map(|previous| format!("{lock:?} was granted with token {token} after {previous}"))
+    }
+
+    /// Records an attempt on a lock that no other client uses.
+    pub(super) fn probed(
+        &mut self,
+        client: usize,
+        sent: Duration,
+        now: Duration,
+        is_granted: bool,
+    ) {
+        if is_granted {
+            self.longest_outage = self.longest_outage(now);
+            self.failing_since.remove(&client);
+            self.latencies.push(now.saturating_sub(sent));
+        } else {
+            self.failing_since.entry(client).or_insert(sent);
+        }
+    }
+
+    fn longest_outage(&self, now: Duration) -> Duration {
+        let current = self.failing_since.values().map(|since| now.saturating_sub(*since));
+        current.fold(self.longest_outage, Duration::max)
+    }
+
+    pub(super) fn verdict(&self) -> (End, &'static str) {
+        if self.overlaps > 0 || self.token_order_violations > 0 {
+            (End::Exited(1), "failed")
+        } else if self.grants == 0 {
+            (End::NoQuorum, "inconclusive")
+        } else {
+            (End::Exited(0), "passed")
+        }
+    }
+
+    pub(super) fn progress(&self, now: Duration) -> String {
+        let Self { grants, overlaps, lost_locks, .. } = self;
+        let state: &str = if self.failing_since.is_empty() { "available" } else { "UNAVAILABLE" };
+        format!(
+            "{}s: {state}; grants {grants}, overlaps {overlaps}, lost locks {lost_locks}",
+            now.as_secs()
+        )
+    }
+
+    pub(super) fn render(&mut self, now: Duration, as_json: bool) -> String {
+        self.latencies.sort_unstable();
+        let [p50, p90, p99, max]: [Option<Duration>; 4] =
+            [50, 90, 99, 100].map(|percent: usize| {
+                let rank: usize = self.latencies.len().saturating_mul(percent).div_ceil(100);
+                self.latencies.get(rank.saturating_sub(1)).copied()
+            });
+        let Self { grants, overlaps, token_order_violations, lost_locks, .. } = *self;
+        let (result, outage): (&str, Duration) = (self.verdict().1, self.longest_outage(now));
+        if as_json {
+            let ms = |time: Duration| (time.as_secs_f64() * 1e6).round() / 1e3;
+            let report: Value = json!({
+                "result": result,
+                "duration_ms": ms(now),
+                "grants": grants,
+                "overlaps": overlaps,
+                "token_order_violations": token_order_violations,
+                "lost_locks": lost_locks,
+                "longest_outage_ms": ms(outage),
+                "latency_ms": { "p50": p50.map(ms), "p90": p90.map(ms), "p99": p99.map(ms), "max": max.map(ms) },
+            });
+            return format!("{report:#}\n");
+        }
+        let [p50, p90, p99, max]: [String; 4] = [p50, p90, p99, max]
+            .map(|time| time.map_or("-".to_owned(), |time| format!("{time:.1?}")));
+        let outage: f64 = outage.as_secs_f64();
+        format!(
+            "result:               {result}\n\
+             grants:               {grants} in {now:.0?}\n\
+             overlaps:             {overlaps}\n\
+             tokens out of order:  {token_order_violations}\n\
+             lost locks:           {lost_locks}\n\
+             longest outage:       {outage:.1}s\n\
+             uncontended latency:  p50 {p50}, p90 {p90}, p99 {p99}, max {max}\n"
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tokens_must_increase_per_lock() {
+        let mut report: Report = Report::default();
+        assert_eq!(report.verdict().0, End::NoQuorum);
+        let grants: [(&str, u64); 6] = [("a", 5), ("b", 1), ("a", 5), ("a", 3), ("a", 4), ("a", 6)];
+        let violations: [bool; 6] = grants
+            .map(|(lock, token)| report.granted(lock, FencingToken::new(token), false).is_some());
+        assert_eq!(violations, [false, false, true, true, true, false]);
+        assert_eq!(report.verdict().0, End::Exited(1));
+    }
+
+    #[test]
+    fn outage_lasts_until_the_same_client_succeeds() {
+        let ms: fn(u64) -> Duration = Duration::from_millis;
+        let mut report: Report = Report::default();
+        report.probed(0, ms(10), ms(11), false);
+        report.probed(1, ms(20), ms(22), true);
+        report.probed(0, ms(30), ms(31), false);
+        assert_eq!(report.longest_outage(ms(35)), ms(25));
+        report.probed(0, ms(40), ms(44), true);
+        let json: Value = report.render(ms(900), true).parse().unwrap();
+        let fields = ["/longest_outage_ms", "/latency_ms/p50", "/latency_ms/p99"];
+        assert_eq!(fields.map(|field| json.pointer(field)?.as_f64()), [34.0, 2.0, 4.0].map(Some));
+    }
+}

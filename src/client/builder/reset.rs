@@ -1,0 +1,58 @@
+//! Prepares a change of the node list from two configurations.
+
+use super::{
+    LockerBuilder,
+    scheme::{BackendKind, select_backend},
+};
+use crate::{
+    backend::redis::{
+        reset::{FleetReset, NodeList, ResetError},
+        transport::RedisNode,
+    },
+    runtime::spawn::is_in_runtime,
+    types::{error::ConnectError, identity, options::OptionsError},
+};
+
+impl LockerBuilder {
+    /// Checks that the Redis nodes of `old` can be replaced with those of this builder.
+    ///
+    /// This is the first step of `quorumlock fleet reset`, and writes nothing. The lists may overlap
+    /// or be equal. It requires the `+scan` permission.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if a lock is held, a new node is unusable, or an old node is not listed.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example() -> Result<(), quorumlock::ResetError> {
+    /// use quorumlock::Locker;
+    ///
+    /// let old = Locker::builder().urls("redis://a");
+    /// let new = Locker::builder().urls("redis://a,redis://b,redis://c");
+    /// new.prepare_reset(old).await?.apply().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn prepare_reset(self, old: Self) -> Result<FleetReset, ResetError> {
+        FleetReset::prepare(old.node_list()?, self.node_list()?).await
+    }
+
+    fn node_list(mut self) -> Result<NodeList, ConnectError> {
+        if !is_in_runtime() {
+            return Err(ConnectError::NoRuntime);
+        }
+        self.check_key_prefix()?;
+        if !matches!(select_backend(&self.servers)?, BackendKind::Redis) {
+            let (name, backend) = ("a fleet reset", "backends other than Redis");
+            return Err(OptionsError::Unsupported { name, backend }.into());
+        }
+        let nodes: Vec<RedisNode> = self.redis_nodes()?;
+        Ok(NodeList { fleet: self.fleet(&nodes, &identity::of_process()), nodes })
+    }
+}

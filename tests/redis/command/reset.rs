@@ -17,7 +17,7 @@ fn builder(urls: &[String]) -> LockerBuilder {
 
 async fn run_job(urls: &[String]) -> Once<()> {
     let locker: Locker = builder(urls).connect().await.unwrap();
-    let once = locker.once("job", 1000 * TTL, async |_| Ok::<(), ()>(())).await;
+    let once = locker.once("job", Duration::from_secs(3600), async |_| Ok::<(), ()>(())).await;
     locker.shutdown().await;
     once.unwrap()
 }

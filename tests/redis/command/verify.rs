@@ -24,7 +24,7 @@ fn finish(verify: Child) -> (Option<i32>, Value) {
 
 fn wait_for_grants(server: &Server) {
     let before: u64 = server.calls("incr");
-    eventually("some grants", SOON, || server.calls("incr") > before + 20);
+    eventually("some grants", SOON, || server.calls("incr") > before.saturating_add(20));
 }
 
 fn locks(server: &Server) -> Vec<String> {

@@ -135,15 +135,15 @@ impl FleetReset {
         }
         let floor: u64 = survey.floor(Clock::System.unix_ms());
         for server in &servers {
-            server.mark(|info| self.retired(server.name(), info, floor)).await?;
+            server.mark(|info| self.retired_marker(server.name(), info, floor)).await?;
         }
         for server in new_servers() {
-            server.mark(|info| self.admitted(server.name(), info, floor)).await?;
+            server.mark(|info| self.admitted_marker(server.name(), info, floor)).await?;
         }
         Ok(copied)
     }
 
-    fn admitted(&self, node: &NodeName, info: &Facts, floor: u64) -> Marker {
+    fn admitted_marker(&self, node: &NodeName, info: &Facts, floor: u64) -> Marker {
         // Each client raises the recorded TTL before it requests a longer one.
         let longest: u64 = millis(self.new.fleet.max_ttl.unwrap_or(Duration::from_secs(1)));
         Marker {
@@ -162,12 +162,12 @@ impl FleetReset {
         }
     }
 
-    fn retired(&self, node: &NodeName, info: &Facts, floor: u64) -> Marker {
+    fn retired_marker(&self, node: &NodeName, info: &Facts, floor: u64) -> Marker {
         Marker {
             state: MarkState::Waiting,
             members: RETIRED.to_owned(),
             max_ttl_ms: millis(self.longest_ttl()),
-            ..self.admitted(node, info, floor)
+            ..self.admitted_marker(node, info, floor)
         }
     }
 }

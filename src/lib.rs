@@ -91,6 +91,7 @@
 //! | Run a job on one replica, on a schedule or once | [`Locker::schedule`], [`Locker::once`] |
 //! | Elect a leader | [`Locker::lead_with`], [`Locker::watch_holder`] |
 //! | Limit concurrency with a semaphore | [`Locker::permit`] |
+//! | Share a lock between readers | [`Locker::read`], [`Locker::write`] |
 //! | Acquire multiple locks without deadlock | [`Locker::acquire_all`] |
 //! | Inspect or break locks | [`Locker::holder`], [`Locker::holders`], [`Locker::force_release`] |
 //! | Implement a readiness probe | [`Locker::is_ready`] |

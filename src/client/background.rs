@@ -15,7 +15,7 @@ use tokio_util::{
 use crate::{
     backend::interface::Backend,
     runtime::spawn::{Spawner, is_in_runtime},
-    types::report::Drained,
+    types::{error::AcquireError, report::Drained},
 };
 
 /// How long a shutdown waits for the tasks before it releases their locks.
@@ -59,6 +59,15 @@ impl Background {
             spawner.spawn(task.map(|output| drop(sender.send(output))));
         }
         receiver
+    }
+
+    /// Why a task was dropped before it finished.
+    pub(super) fn stop_reason(&self) -> AcquireError {
+        if self.closing.is_cancelled() {
+            AcquireError::ShutDown
+        } else {
+            AcquireError::RuntimeEnded
+        }
     }
 
     /// Runs `future` until the shutdown begins. The shutdown waits for it to be dropped, so that a

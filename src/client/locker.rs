@@ -13,10 +13,11 @@ use super::{
     background::Background,
     fenced_guard::FencedGuard,
     guard::{Guard, GuardContext, LockGuard},
+    slots::queue::Queues,
 };
 use crate::{
     backend::{
-        interface::{Backend, Grant},
+        interface::{Backend, Grant, Pending},
         metrics::{self, Waiting},
         status::{NodeEvents, NodeStatus, StatusReceiver},
     },
@@ -65,6 +66,7 @@ pub struct Locker {
     pub(super) backend: Arc<dyn Backend>,
     pub(super) background: Arc<Background>,
     pub(super) context: Arc<GuardContext>,
+    pub(super) semaphores: Arc<Queues>,
     pub(super) clock: Clock,
     pub(super) random: RandomSource,
 }
@@ -85,6 +87,7 @@ impl Locker {
             backend,
             background: Arc::new(Background::new(spawner)),
             context: Arc::new(GuardContext { defaults, held: Arc::default() }),
+            semaphores: Arc::default(),
             clock,
             random,
         }
@@ -240,10 +243,18 @@ impl Locker {
     ) -> Result<G, AcquireError> {
         let params: LockParams = self.context.defaults.params(*options)?;
         check_name(name)?;
+        self.guarded(name, self.backend.acquire(name, &params, G::IS_FENCED)).await
+    }
+
+    /// Runs one of the caller's acquisitions, with its metrics, span and error message.
+    pub(super) async fn guarded<G: Guard>(
+        &self,
+        name: &str,
+        acquire: Pending<'_, Grant>,
+    ) -> Result<G, AcquireError> {
         check_runtime()?;
         let waiting: Waiting = Waiting::new(name);
         let span = tracing::debug_span!("acquire", lock = name);
-        let acquire = self.backend.acquire(name, &params, G::IS_FENCED);
         let grant = self.background.until_closing(acquire).instrument(span).await;
         let grant = grant.unwrap_or(Err(AcquireError::ShutDown));
         waiting.ended(&grant);

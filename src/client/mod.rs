@@ -4,6 +4,7 @@ mod held_locks;
 pub(crate) mod guard;
 pub(crate) mod fenced_guard;
 mod background;
+mod slots;
 pub(crate) mod locker;
 pub(crate) mod readiness;
 pub(crate) mod admin;
@@ -15,7 +16,8 @@ pub(crate) mod once;
 mod scheduler;
 pub(crate) mod election;
 pub(crate) mod multi;
-pub(crate) mod semaphore;
+mod semaphore;
+mod read_write;
 pub(crate) mod builder;
 #[cfg(feature = "etcd")]
 pub mod etcd;

@@ -14,20 +14,12 @@ use super::{
 use crate::types::{
     error::{AcquireError, FailedAttempt, ReleaseError},
     fencing_token::FencingToken,
-    options::{LockOptions, OptionsError},
+    options::{LockOptions, LockParams, check_count},
     resource::check_name,
 };
 
-/// The maximum number of locks or permits in one call.
+/// The maximum number of locks in one call.
 const MAX_LOCKS: usize = 64;
-
-pub(crate) fn check_count(name: &'static str, count: usize) -> Result<(), OptionsError> {
-    match count {
-        0 => Err(OptionsError::Zero { name }),
-        1..=MAX_LOCKS => Ok(()),
-        _ => Err(OptionsError::TooMany { name, count, max: MAX_LOCKS }),
-    }
-}
 
 /// A set of held locks. The set is lost as soon as any of its locks is lost.
 ///
@@ -218,7 +210,7 @@ impl Locker {
         let mut names: Vec<_> = names.into_iter().map(|name| name.as_ref().to_owned()).collect();
         names.sort_unstable();
         names.dedup();
-        check_count("the number of names", names.len())?;
+        check_count("the number of names", names.len(), MAX_LOCKS)?;
         names.iter().try_for_each(|name| check_name(name))?;
         Ok(names)
     }
@@ -250,20 +242,26 @@ impl Locker {
                 continue;
             };
             if left.is_zero() {
-                let (nodes, elapsed) = (lost.nodes(), began.elapsed());
-                let attempt = FailedAttempt {
-                    quorum: self.backend.quorum_size(),
-                    nodes,
-                    attempts: 1,
-                    waited: elapsed,
-                };
-                let (ttl, drift) = (params.ttl, params.drift.over(params.ttl));
-                return Err(AcquireError::ValidityUsedUp { ttl, elapsed, drift, attempt }
-                    .context("acquire", lost.resource()));
+                return Err(self.expired(lost, &params, began.elapsed()));
             }
             // Start over: reacquiring only the lost lock would violate the lock order.
             all.guards.clear();
         }
         Ok(all)
+    }
+
+    /// The error for a recipe that lost one lock while it waited for another.
+    pub(super) fn expired(
+        &self,
+        lost: &LockGuard,
+        params: &LockParams,
+        elapsed: Duration,
+    ) -> AcquireError {
+        let quorum: usize = self.backend.quorum_size();
+        let attempt: FailedAttempt =
+            FailedAttempt { quorum, nodes: lost.nodes(), attempts: 1, waited: elapsed };
+        let (ttl, drift): (Duration, Duration) = (params.ttl, params.drift.over(params.ttl));
+        AcquireError::ValidityUsedUp { ttl, elapsed, drift, attempt }
+            .context("acquire", lost.resource())
     }
 }

@@ -215,6 +215,18 @@ pub enum OptionsError {
     },
 }
 
+pub(crate) fn check_count(
+    name: &'static str,
+    count: usize,
+    max: usize,
+) -> Result<(), OptionsError> {
+    match count {
+        0 => Err(OptionsError::Zero { name }),
+        _ if count <= max => Ok(()),
+        _ => Err(OptionsError::TooMany { name, count, max }),
+    }
+}
+
 pub(crate) const DEFAULT_TTL: Duration = Duration::from_secs(10);
 
 /// The client-wide defaults and limits for locks.
@@ -249,7 +261,7 @@ impl Default for Defaults {
 }
 
 /// The validated parameters of one acquisition.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct LockParams {
     pub(crate) ttl: Duration,
     pub(crate) wait: Duration,

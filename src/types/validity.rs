@@ -19,7 +19,7 @@ use crate::runtime::clock::Moment;
 /// The default is 10,000 ppm (1%) plus 2 ms, as in the reference implementations of Redlock. The
 /// rate is well above the 500 ppm that NTP corrects, and the margin covers the resolution of key
 /// expiry in Redis.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ClockDrift {
     ppm: u32,
     margin: Duration,

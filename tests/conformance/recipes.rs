@@ -34,6 +34,8 @@ pub(crate) const CASES: &[Case] = cases![
     leaders_take_turns,
     deposed_leader_campaigns_again,
     permits_are_limited,
+    many_waiters_share_the_permits,
+    readers_share_and_writers_exclude,
     acquire_all_in_opposite_orders_does_not_deadlock,
     failed_acquire_all_keeps_no_lock,
     calls_work_inside_a_spawned_task,
@@ -139,6 +141,37 @@ async fn permits_are_limited(cx: &Context) {
     let _third: LockGuard = waiter.await.unwrap();
     second.release().await.unwrap();
     a.permit("pool", 2).await.unwrap().release().await.unwrap();
+}
+
+async fn many_waiters_share_the_permits(cx: &Context) {
+    let (a, b) = cx.long_ttl_pair().await;
+    let holders: Cell<usize> = Cell::new(0);
+    join_all([&a, &b].repeat(20).into_iter().map(async |locker| {
+        let _permit: LockGuard = locker.permit("pool", 5).await.unwrap();
+        assert!(holders.replace(holders.get() + 1) < 5);
+        sleep(POLL).await;
+        holders.set(holders.get() - 1);
+    }))
+    .await;
+}
+
+async fn readers_share_and_writers_exclude(cx: &Context) {
+    let (a, b) = cx.long_ttl_pair().await;
+    let readers: [LockGuard; 2] = [a.read("rw").await.unwrap(), b.read("rw").await.unwrap()];
+    eventually("a free gate", async || b.holder("rw#write").await == Ok(None)).await;
+    let mut writer = pin!(a.write("rw"));
+    while b.holder("rw#write").await.ok().flatten().is_none() {
+        assert_waits(&mut writer).await;
+    }
+    let mut late_reader = pin!(b.read("rw"));
+    assert_waits(&mut late_reader).await;
+    drop(readers);
+    let writer: FencedGuard = writer.await.unwrap();
+    assert_waits(&mut late_reader).await;
+    let token: FencingToken = writer.token();
+    drop(writer);
+    drop(late_reader.await.unwrap());
+    assert!(b.write("rw").await.unwrap().token() > token);
 }
 
 async fn acquire_all_in_opposite_orders_does_not_deadlock(cx: &Context) {

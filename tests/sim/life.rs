@@ -17,6 +17,7 @@ use tokio::{
 use crate::{
     plan::{ClientPlan, End, Operation},
     seen::{Issued, RestsOn, Seen},
+    shared_life::Recipe,
 };
 
 /// Slack on time limits, for millisecond timer resolution and clock drift.
@@ -35,6 +36,7 @@ pub(crate) struct Life {
     pub(crate) cluster: SimCluster,
     pub(crate) client: SimClient,
     pub(crate) seen: Seen,
+    pub(crate) recipe: Recipe,
     pub(crate) masters: usize,
     pub(crate) max_ttl: Duration,
     pub(crate) fence_idle: Duration,
@@ -80,7 +82,6 @@ impl Life {
     }
 
     async fn acquire(&self, redlock: &Redlock, operation: &Operation) -> Option<Held> {
-        let resource = format!("r{}", operation.resource);
         let wait = Duration::from_millis(operation.wait_ms);
         let options =
             LockOptions::new().ttl(Duration::from_millis(operation.ttl_ms)).wait_timeout(wait);
@@ -89,12 +90,13 @@ impl Life {
         let options = max_hold.map_or(options, |max_hold| options.max_hold(max_hold));
         let began = self.cluster.now();
         let acquiring = async {
-            if !operation.fenced {
-                return redlock.acquire_with(&resource, options).await.map(Held::Plain);
-            }
-            let guard = redlock.acquire_fenced_with(&resource, options).await?;
+            let guard = match self.recipe.acquire(&redlock.with_options(options), operation).await?
+            {
+                Held::Fenced(guard) => guard,
+                plain @ Held::Plain(_) => return Ok(plain),
+            };
             let issued = Issued {
-                resource: resource.clone(),
+                resource: guard.resource().to_owned(),
                 token: guard.token(),
                 began,
                 returned: self.cluster.now(),
@@ -105,7 +107,7 @@ impl Life {
         };
         // Allows for probing one node before the others under contention, and for confirming the
         // token.
-        let limit = wait + 3 * self.node_timeout() + IN_LINE;
+        let limit = wait + self.recipe.rounds() * self.node_timeout() + IN_LINE;
         let acquiring = self.within(limit, "an acquisition", acquiring);
         match operation.patience_ms {
             Some(ms) => timeout(Duration::from_millis(ms), acquiring).await.ok()?.ok(),
@@ -315,7 +317,7 @@ impl Life {
 }
 
 /// A lock with or without a fencing token.
-enum Held {
+pub(crate) enum Held {
     Plain(LockGuard),
     Fenced(FencedGuard),
 }

@@ -204,8 +204,8 @@ async fn invalid_semaphore_arguments_are_rejected() {
     let before = cluster.operations();
     for (name, places, text) in [
         ("mail", 0, "the number of permits must not be zero"),
-        ("mail", 65, "the number of permits is 65, but the limit is 64"),
-        ("mail", usize::MAX, "but the limit is 64"),
+        ("mail", 513, "the number of permits is 513, but the limit is 512"),
+        ("mail", usize::MAX, "but the limit is 512"),
         ("", 5, "the lock name is empty"),
         (&"x".repeat(1_022), 10, "is 1025 bytes"),
     ] {
@@ -219,5 +219,5 @@ async fn invalid_semaphore_arguments_are_rejected() {
         }
     }
     assert_eq!(cluster.operations(), before);
-    redlock.permit("mail", 64).await.unwrap().release().await.unwrap();
+    redlock.permit("mail", 512).await.unwrap().release().await.unwrap();
 }

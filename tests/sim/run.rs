@@ -12,6 +12,7 @@ use crate::{
     life::Life,
     plan::{BATCHED_SEEDS, Fault, Plan},
     seen::{RestsOn, Seen, Violation, disorder},
+    shared_life::{Recipe, implied_holds},
 };
 
 /// The outcome of a schedule.
@@ -91,6 +92,7 @@ impl<'a> Schedule<'a> {
                 cluster: self.cluster.clone(),
                 client: client.clone(),
                 seen: self.seen.clone(),
+                recipe: Recipe::of_seed(self.plan.seed),
                 masters: self.plan.masters,
                 max_ttl: Duration::from_millis(self.plan.max_ttl_ms),
                 fence_idle: Duration::from_millis(self.plan.fence_idle_ms),
@@ -248,6 +250,7 @@ impl<'a> Schedule<'a> {
                 hold.until = hold.until.min(death);
             }
         }
+        holds.extend(implied_holds(&holds));
         let mut found = self.seen.log(|log| std::mem::take(&mut log.violations));
         found.extend(double_holds(&holds).into_iter().map(|double| Violation {
             at: double.second.from,

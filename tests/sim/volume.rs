@@ -10,6 +10,7 @@ use proptest::{prelude::*, sample::subsequence};
 use crate::{
     plan::{BATCHED_SEEDS, Plan},
     run::{Report, run},
+    shared_life::SHARED_SEEDS,
 };
 
 pub(crate) fn number(variable: &str) -> Option<u64> {
@@ -107,6 +108,12 @@ fn no_schedule_breaks_a_promise() {
 fn no_schedule_breaks_a_promise_with_batching() {
     let (from, runs) = from_and_runs();
     check_all(BATCHED_SEEDS + from, runs / 4);
+}
+
+#[test]
+fn no_schedule_breaks_a_semaphore_or_read_write_lock() {
+    let (from, runs) = from_and_runs();
+    check_all(SHARED_SEEDS + from, runs / 4);
 }
 
 proptest! {

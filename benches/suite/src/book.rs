@@ -106,6 +106,17 @@ impl Book {
         self.figures.iter().filter(move |figure| figure.scenario == scenario)
     }
 
+    /// Returns the settings of a scenario in the order of measurement.
+    pub fn settings(&self, scenario: &str) -> Vec<&str> {
+        let mut settings: Vec<&str> = Vec::new();
+        for figure in self.of(scenario) {
+            if !settings.contains(&figure.setting.as_str()) {
+                settings.push(&figure.setting);
+            }
+        }
+        settings
+    }
+
     /// Formats each peer figure as `scenario/setting/metric ours peer ratio`. Figures without a
     /// counterpart show only the available value.
     pub fn lines(&self, scenario: &str) -> String {

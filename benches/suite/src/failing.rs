@@ -35,11 +35,6 @@ enum Fault {
 const FAULTS: [Fault; 5] =
     [Fault::Frozen(1), Fault::Frozen(2), Fault::Dead(1), Fault::Dead(2), Fault::Slow(1)];
 
-/// Returns the label of each fault.
-pub fn settings() -> Vec<String> {
-    FAULTS.into_iter().map(Fault::setting).collect()
-}
-
 impl Fault {
     fn setting(self) -> String {
         let of_five = |count| if count == 1 { "one of five" } else { "two of five" };

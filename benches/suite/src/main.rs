@@ -34,6 +34,7 @@ mod quiet;
 mod renewals;
 mod report;
 mod servers;
+mod shared;
 mod targets;
 mod uncontended;
 mod wide_area;
@@ -55,6 +56,7 @@ const SCENARIOS: &[(&str, Scenario)] = &[
     (deployments::NAME, deployments::run),
     (failing::NAME, failing::run),
     (contention::NAME, contention::run),
+    (shared::NAME, shared::run),
     (renewals::NAME, renewals::run),
     (wide_area::NAME, wide_area::run),
     #[cfg(feature = "etcd")]
@@ -67,6 +69,7 @@ fn main() -> ExitCode {
     match arguments[..] {
         [child::ARGUMENT, "pairs", ref rest @ ..] => uncontended::child_pairs(rest),
         [child::ARGUMENT, "contend", ref rest @ ..] => contention::contend(rest),
+        [child::ARGUMENT, "permits", ref rest @ ..] => shared::child_permits(rest),
         [child::ARGUMENT, "hold", ref rest @ ..] => renewals::child_holds(rest),
         [child::ARGUMENT, "wait", ref rest @ ..] => renewals::child_waits(rest),
         _ => match Arguments::read(&arguments) {

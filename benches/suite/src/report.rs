@@ -10,7 +10,7 @@ use crate::{
     locker::Kind,
     machine, measure,
     plan::Plan,
-    profile, renewals, uncontended, wide_area,
+    profile, renewals, shared, uncontended, wide_area,
 };
 
 const HEAD: &str = "\
@@ -29,7 +29,6 @@ struct Table {
     scenario: &'static str,
     title: &'static str,
     about: String,
-    rows: Vec<String>,
     columns: Vec<Column>,
 }
 
@@ -67,7 +66,8 @@ pub fn write(book: &Book, plan: Plan, took: Duration, out: &Path) -> Result<(), 
 
 impl Table {
     fn write(&self, book: &Book, text: &mut String) -> Result<(), Box<dyn Error>> {
-        let Self { scenario, title, about, rows, columns } = self;
+        let Self { scenario, title, about, columns } = self;
+        let rows: Vec<&str> = book.settings(scenario);
         let command = scenario.replace(' ', "-");
         writeln!(text, "\n## {title}\n\n`benches/run {command}`: {about}\n")?;
         let cell = |row: &str, column: &Column| column.cell(book, scenario, row);
@@ -100,7 +100,7 @@ impl Column {
 }
 
 #[expect(clippy::too_many_lines, reason = "a list of table definitions, without logic")]
-fn tables() -> [Table; 7] {
+fn tables() -> [Table; 8] {
     let ours = |head, metric| Column { head, metric, shows: Shows::Of(OURS) };
     let of = |head, metric, kind: Kind| Column { head, metric, shows: Shows::Of(kind.name()) };
     let over = |head, metric, peer| Column { head, metric, shows: Shows::OursOver(peer) };
@@ -115,12 +115,6 @@ fn tables() -> [Table; 7] {
                 lock library. rslock and distributed-lock-redis do not detect data loss on a \
                 server."
             .to_owned(),
-        rows: uncontended::MASTERS
-            .into_iter()
-            .flat_map(|masters| {
-                uncontended::TASKS.map(|tasks| uncontended::setting(masters, tasks))
-            })
-            .collect(),
         columns: vec![
             ours("cycle latency, µs", measure::P50),
             of("fenced, µs", measure::P50, Kind::Fenced),
@@ -138,7 +132,6 @@ fn tables() -> [Table; 7] {
         about: "cycle latency relative to five healthy servers, after the failure has been \
                 detected. A slow server delays each reply by 20 ms."
             .to_owned(),
-        rows: failing::settings(),
         columns: vec![
             ours("quorumlock", p50),
             of("rslock", p50, Kind::Rslock),
@@ -152,9 +145,6 @@ fn tables() -> [Table; 7] {
                 requests it again. A *round* is the time needed for every contender to hold the \
                 lock once."
             .to_owned(),
-        rows: contention::CELLS
-            .map(|(processes, tasks)| contention::setting(processes, tasks))
-            .into(),
         columns: vec![
             ours("hand-offs/s", contention::HANDOFFS),
             ours("wait p99, rounds", contention::OVER_FAIR),
@@ -163,16 +153,20 @@ fn tables() -> [Table; 7] {
             of("rslock: wait p99, rounds", contention::OVER_FAIR, Kind::Rslock),
         ],
     };
-    let seconds = Duration::from_secs;
+    let shared = Table {
+        scenario: shared::NAME,
+        title: "Semaphores and read/write locks",
+        about: "each task holds its permit or lock for 100 ms, on three servers.".to_owned(),
+        columns: vec![
+            ours("permits in use, %", shared::UTILIZATION),
+            ours("longest wait, ms", shared::LONGEST_WAIT),
+            ours("failed acquisitions of other locks", shared::UNRELATED_FAILURES),
+        ],
+    };
     let renewals = Table {
         scenario: renewals::NAME,
         title: "Renewal and memory",
         about: "the cost of renewing many locks in the background, on five servers.".to_owned(),
-        rows: vec![
-            renewals::setting(10_000, seconds(10)),
-            renewals::setting(100_000, seconds(30)),
-            renewals::waiting(10_000),
-        ],
         columns: vec![
             ours("client CPU, % of a core", renewals::CLIENT),
             ours("bytes per lock", renewals::MEMORY),
@@ -190,31 +184,23 @@ fn tables() -> [Table; 7] {
              from {}.",
             wide_area::SOURCE
         ),
-        rows: wide_area::MAPS
-            .iter()
-            .flat_map(|map| {
-                wide_area::CLIENTS.map(|clients| wide_area::clients_setting(map, clients))
-            })
-            .collect(),
         columns: vec![
             ours("wait p50, ms", wide_area::WAIT_P50),
             ours("wait p99, ms", wide_area::WAIT_P99),
         ],
     };
-    [uncontended, profile(), deployments(), failing, contention, renewals, wide_area]
+    [uncontended, profile(), deployments(), failing, contention, shared, renewals, wide_area]
 }
 
 #[cfg(feature = "etcd")]
 fn on_etcd() -> Table {
     let column = |head, metric, shows| Column { head, metric, shows };
-    let tasks = uncontended::TASKS.map(etcd::setting).into_iter();
     Table {
         scenario: etcd::NAME,
         title: "etcd",
         about: "three members, compared with the throughput of etcd's lock service on a reused \
                 lease. The contended lock is held for 1 ms."
             .to_owned(),
-        rows: tasks.chain([etcd::contended()]).collect(),
         columns: vec![
             column("cycle latency, µs", measure::P50, Shows::Of(OURS)),
             column("cycles/s", measure::PAIRS, Shows::Of(OURS)),
@@ -240,7 +226,6 @@ fn profile() -> Table {
                 includes waking the I/O thread. quorumlock and the bare commands use fred; \
                 rslock uses redis-rs."
             .to_owned(),
-        rows: profile::PARTS.map(|(part, _)| part.to_owned()).into(),
         columns: heads
             .into_iter()
             .zip(profile::KINDS)
@@ -258,10 +243,6 @@ fn deployments() -> Table {
                 standalone server with the same number of replicas. A majority confirms the \
                 master after each vote; concurrent tasks share that query."
             .to_owned(),
-        rows: deployments::KINDS
-            .into_iter()
-            .flat_map(|kind| uncontended::TASKS.map(|tasks| deployments::setting(kind, tasks)))
-            .collect(),
         columns: vec![
             column("cycle latency, µs", measure::P50, Shows::Of(OURS)),
             column("× standalone", measure::P50, Shows::OursOver(deployments::PLAIN)),

@@ -7,6 +7,7 @@ use tokio::time::sleep;
 
 use super::locker::{Locker, check_runtime};
 use crate::{
+    backend::status::NodeState,
     runtime::clock::Moment,
     types::{error::AcquireError, holder::Holder},
 };
@@ -19,8 +20,8 @@ impl Locker {
     /// The stream reads the [`holder`](Self::holder) every 250 ms while it is polled, so it can miss
     /// brief holders. Use it to find a leader, not to decide whether to act as one.
     ///
-    /// `None` means that no holder is known. During an outage, the stream yields `None` once the last
-    /// holder's lock may have expired. The stream keeps the client alive, and ends when the client
+    /// `None` means that no holder is known. During an outage or quarantine, the stream yields `None` only
+    /// once the last holder's lock may have expired. The stream keeps the client alive, and ends when the client
     /// is shut down. If the name is invalid, it logs a warning and ends.
     ///
     /// # Examples
@@ -79,6 +80,13 @@ struct Watch {
 }
 
 impl Watch {
+    fn may_have_lost_keys(&self) -> bool {
+        self.locker
+            .nodes()
+            .iter()
+            .any(|node| matches!(node.state, NodeState::Joining | NodeState::Quarantined { .. }))
+    }
+
     async fn next_change(&mut self) -> Result<Option<Holder>, AcquireError> {
         check_runtime()?;
         loop {
@@ -86,10 +94,14 @@ impl Watch {
                 sleep(POLL_INTERVAL).await;
             }
             let sent: Moment = self.locker.clock.now();
-            let holder: Option<Holder> = match self.locker.holder(&self.name).await {
+            let read: Result<Option<Holder>, AcquireError> = self.locker.holder(&self.name).await;
+            let may_be_held: bool = self.locker.clock.now() < self.expires;
+            let holder: Option<Holder> = match read {
+                // A valid lock can be left with a minority of its keys until the holder repairs them.
+                Ok(None) if may_be_held && self.may_have_lost_keys() => continue,
                 Ok(holder) => holder,
                 Err(error) if !error.is_retryable() => return Err(error),
-                Err(_) if self.locker.clock.now() < self.expires => continue,
+                Err(_) if may_be_held => continue,
                 Err(_) => None,
             };
             self.expires = sent.plus(holder.as_ref().map_or(Duration::ZERO, Holder::remaining));

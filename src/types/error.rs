@@ -26,7 +26,7 @@ pub struct FailedAttempt {
 impl FailedAttempt {
     fn holder(&self) -> &'static str {
         if self.nodes.context.is_held_locally {
-            "this client (locks are not reentrant)"
+            "this client, in this task or another"
         } else {
             "another owner"
         }

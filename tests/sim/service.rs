@@ -154,3 +154,16 @@ async fn watch_ignores_renewals_and_stalls_but_reports_a_long_outage() {
     locker.shutdown().await;
     assert_eq!(holders.next().await, None);
 }
+
+#[tokio::test(start_paused = true)]
+async fn watch_keeps_a_valid_holder_whose_keys_were_lost_in_a_restart() {
+    let (cluster, locker) = start().await;
+    let guard: LockGuard = locker.acquire("a").await.unwrap();
+    let mut holders = locker.watch_holder("a");
+    assert!(holders.next().await.unwrap().is_some());
+    cluster.delete_key(0, "quorumlock:lock:a");
+    cluster.crash(1);
+    cluster.restart(1);
+    assert!(timeout(2 * SECOND, holders.next()).await.is_err());
+    assert_eq!((locker.holder("a").await, guard.is_lost()), (Ok(None), false));
+}

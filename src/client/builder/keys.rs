@@ -20,7 +20,7 @@ impl LockerBuilder {
     /// **Raw and prefixed clients do not exclude each other.** `docs/migration.md` describes how to switch between
     /// them, and the guarantees that hold while another library is in use.
     ///
-    /// So that the other library's clients get their turns, waiters poll instead of queueing. After a release, this
+    /// Waiters poll instead of queueing, to avoid starving the other library's clients. After a release, this
     /// client's waiters also leave the lock free for as long as it was held, up to 120 ms.
     ///
     /// Metadata stays under the [`key_prefix`](Self::key_prefix). Connecting fails if the prefix is empty, or on etcd.

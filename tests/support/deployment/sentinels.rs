@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{
     super::{Reply, Server},
-    Deployment, NO_DELAY, is_in_sync, majority, wait_for,
+    Deployment, NO_DELAY, is_in_sync, is_master, majority, wait_for,
 };
 
 type Fields = BTreeMap<String, String>;
@@ -62,6 +62,22 @@ impl Sentinels {
             {
                 // Redis 6 rejects this command, which only makes the test slower.
                 self.peers[index].command(&["SENTINEL", "DEBUG", name, ms]);
+            }
+        }
+    }
+
+    /// Sentinels only discover the master's direct replicas. They miss a relocated server if its
+    /// master is demoted by a second failover.
+    fn adopt_chained_replicas(&self, master: usize) {
+        let port: String = self.servers[master].port().to_string();
+        for replica in self.servers.iter().filter(|server| !is_master(server)) {
+            let parent: String = replica.port().to_string();
+            for server in &self.servers {
+                let is_chained: bool =
+                    server.info("replication").get("master_port") == Some(&parent);
+                if is_chained && is_master(&self.servers[master]) {
+                    server.ok(&["REPLICAOF", "127.0.0.1", &port]);
+                }
             }
         }
     }
@@ -134,6 +150,7 @@ impl Deployment for Sentinels {
     fn settle(&self) {
         wait_for("two replicas, and sentinels that list each other", || {
             let Some(master) = self.master() else { return false };
+            self.adopt_chained_replicas(master);
             let is_current = |sentinel: &Server| {
                 let report: Fields = fields(sentinel.command(&["SENTINEL", "MASTER", "mymaster"]));
                 report["flags"] == "master"

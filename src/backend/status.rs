@@ -148,7 +148,7 @@ pub(super) struct Snapshot {
 impl Snapshot {
     pub(super) fn new() -> Self {
         let (state, since) = (NodeState::Connecting, Instant::now());
-        Self { state, since, replicas: 0, is_opening: false }
+        Self { state, since, replicas: 0, is_opening: true }
     }
 
     /// Returns the reason to reject a request without queueing it, if any.

@@ -167,3 +167,10 @@ async fn watch_keeps_a_valid_holder_whose_keys_were_lost_in_a_restart() {
     assert!(timeout(2 * SECOND, holders.next()).await.is_err());
     assert_eq!((locker.holder("a").await, guard.is_lost()), (Ok(None), false));
 }
+
+#[tokio::test(start_paused = true)]
+async fn first_attempt_of_a_lazy_client_waits_for_its_connections() {
+    let (cluster, _) = start().await;
+    let locker: Locker = Locker::builder().sim(&cluster).connect_lazy().unwrap();
+    drop(locker.try_acquire("a").await.unwrap());
+}

@@ -136,7 +136,7 @@ impl<N: Node> Worker<N> {
             pending_releases: PendingReleases::new(pending_count),
             stale: Vec::new(),
             failures: 0,
-            is_down: true,
+            is_down: false,
             calls: Calls::default(),
             admission,
             deferred: Vec::new(),

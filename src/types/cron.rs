@@ -51,13 +51,14 @@ impl ZonedCron {
                 invalid("expected five fields (minute, hour, day of month, month, day of week), optionally after a seconds field")
             })
         })?;
-        let zone: TimeZone = TimeZone::get(zone.trim()).map_err(|_| {
-            ScheduleError::new(
-                "time zone",
-                zone,
-                "expected an IANA name such as Europe/Berlin or UTC",
-            )
-        })?;
+        let zone: TimeZone =
+            TimeZone::get(zone.trim()).ok().filter(|zone| !zone.is_unknown()).ok_or_else(|| {
+                ScheduleError::new(
+                    "time zone",
+                    zone,
+                    "expected an IANA name such as Europe/Berlin or UTC",
+                )
+            })?;
         let parsed: Self = Self { cron, zone };
         parsed.after(0).ok_or_else(|| invalid("the day of month never occurs in that month"))?;
         Ok(parsed)
@@ -113,6 +114,7 @@ mod tests {
             ("*/0 0 3 * * *", "UTC", "second"),
             ("0 3 * *", "UTC", "expression"),
             ("0 3 30 2 *", "UTC", "expression"),
+            ("@daily", "Etc/Unknown", "time zone"),
             ("@daily", "Europe/Nowhere", "time zone"),
         ] {
             assert_eq!(

@@ -19,19 +19,35 @@ fn is_part(c: char) -> bool {
     !c.is_whitespace() && !c.is_control()
 }
 
-/// Returns the default identity: the first 16 characters of the hostname, a colon and the PID.
+/// Returns the default identity: the hostname, a colon and the PID.
 pub(crate) fn of_process() -> String {
     #[cfg(unix)]
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
     #[cfg(not(unix))]
     let host = std::env::var("COMPUTERNAME").unwrap_or_default();
-    let host: String = host.chars().filter(|c| is_part(*c)).take(MAX / 8).collect();
-    format!("{host}:{}", process::id())
+    compose(&host, process::id())
+}
+
+/// Shortens the hostname only if the identity would be too long, which Linux hostnames never are.
+fn compose(host: &str, id: u32) -> String {
+    let suffix: String = format!(":{id}");
+    let mut host: String = host.chars().filter(|c| is_part(*c)).collect();
+    while host.len() > MAX.saturating_sub(suffix.len()) {
+        host.pop();
+    }
+    format!("{host}{suffix}")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn default_identity_has_the_full_hostname() {
+        let pod: String = "p".repeat(64);
+        assert_eq!(compose(&pod, 1), format!("{pod}:1"));
+        assert_eq!(check(&compose(&"ä ".repeat(255), u32::MAX)), Ok(()));
+    }
 
     #[test]
     fn an_identity_is_one_word() {

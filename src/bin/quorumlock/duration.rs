@@ -2,20 +2,21 @@
 
 use std::time::Duration;
 
-const UNITS: [(&str, u64); 5] =
-    [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
-
-/// Parses a duration such as `30s`, `5m` or `1d`. The default unit is seconds.
+/// Parses a duration such as `30s`, `1.5h` or `1h30m`. Case is ignored, and the default unit is seconds.
 pub(crate) fn parse(text: &str) -> Result<Duration, String> {
-    let at = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let (number, unit) = text.split_at(at);
-    let unit = if unit.is_empty() { "s" } else { unit };
-    let span = UNITS.iter().find(|(name, _)| *name == unit).and_then(|(_, ms)| {
-        let number: u64 = number.parse().ok()?;
-        number.checked_mul(*ms)
-    });
-    span.map(Duration::from_millis)
-        .ok_or_else(|| "expected a duration such as 500ms, 30s, 5m, 2h or 1d".into())
+    let text: String = text.trim().to_ascii_lowercase();
+    let zero: &str = if text.starts_with('.') { "0" } else { "" };
+    let unit: &str = if text.chars().all(|c| c.is_ascii_digit() || c == '.') { "s" } else { "" };
+    humantime::parse_duration(&format!("{zero}{text}{unit}"))
+        .ok()
+        .filter(|duration| *duration <= Duration::from_millis(u64::MAX))
+        .ok_or_else(|| "expected a duration such as 500ms, 1.5s, 5m, 1h30m or 1d".into())
+}
+
+/// Like [`parse`], but rejects zero.
+pub(crate) fn parse_positive(text: &str) -> Result<Duration, String> {
+    let duration: Duration = parse(text)?;
+    if duration.is_zero() { Err("must be greater than zero".into()) } else { Ok(duration) }
 }
 
 #[cfg(test)]
@@ -24,14 +25,36 @@ mod tests {
 
     #[test]
     fn durations_parse_with_optional_unit() {
-        let spans =
-            [("500ms", 500), ("30s", 30_000), ("30", 30_000), ("5m", 300_000), ("1d", 86_400_000)];
+        let spans = [
+            ("500ms", 500),
+            ("30s", 30_000),
+            ("30", 30_000),
+            ("5m", 300_000),
+            ("1d", 86_400_000),
+            ("0", 0),
+            ("007", 7_000),
+            ("1h30m", 5_400_000),
+            ("1.5s", 1_500),
+            ("0.5", 500),
+            (".5", 500),
+            ("5min", 300_000),
+            ("30S", 30_000),
+            ("5M", 300_000),
+        ];
         for (text, ms) in spans {
             assert_eq!(parse(text), Ok(Duration::from_millis(ms)), "{text}");
         }
-        for text in
-            ["", "s", "1w", "-1s", "1.5s", "1 s", "99999999999999999999s", "999999999999999999d"]
-        {
+        for text in [
+            "",
+            "s",
+            ".",
+            "1x",
+            "-1s",
+            "1h30",
+            "nan",
+            "99999999999999999999s",
+            "999999999999999999d",
+        ] {
             assert!(parse(text).is_err(), "{text}");
         }
     }

@@ -1,8 +1,11 @@
 //! Diagnostics on stderr. Write errors, such as a broken pipe, are ignored.
 
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 
 use crate::limits::End;
+
+/// The maximum number of characters in a message.
+const MAX_CHARS: usize = 1_600;
 
 /// An exit status and an error message.
 #[derive(Debug)]
@@ -25,5 +28,42 @@ impl Failure {
 
 /// Prints a line to stderr, with a prefix that distinguishes it from the command's output.
 pub(crate) fn note(text: &str) {
-    writeln!(io::stderr(), "quorumlock: {text}").ok();
+    // A single write does not interleave with the command's output.
+    io::stderr().write_all(format!("quorumlock: {}\n", one_line(text)).as_bytes()).ok();
+}
+
+/// Prints a message only if stderr is a terminal, to keep logs quiet.
+pub(crate) fn note_if_interactive(text: &str) {
+    if io::stderr().is_terminal() {
+        note(text);
+    }
+}
+
+/// Escapes and shortens untrusted text. Keeps the end, which usually states the cause.
+pub(crate) fn one_line(text: &str) -> String {
+    let mut shown: Vec<char> = Vec::new();
+    for c in text.chars() {
+        // The ranges are line separators and bidirectional overrides.
+        if c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {
+            shown.extend(c.escape_default());
+        } else {
+            shown.push(c);
+        }
+    }
+    if shown.len() > MAX_CHARS {
+        shown.splice(MAX_CHARS / 2..shown.len().saturating_sub(MAX_CHARS / 2), ['…']);
+    }
+    shown.into_iter().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_are_escaped_and_bounded() {
+        assert_eq!(one_line("ä\n\x1b[2J\u{202e}"), r"ä\n\u{1b}[2J\u{202e}");
+        let long: String = one_line(&format!("name {}: cause", "\x1b".repeat(9_000)));
+        assert!(long.starts_with("name") && long.ends_with("cause") && long.len() < 2_000);
+    }
 }

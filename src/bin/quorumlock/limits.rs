@@ -3,6 +3,7 @@
 use std::{os::unix::process::ExitStatusExt, process::ExitStatus, time::Duration};
 
 use rustix::process::Signal;
+use serde::{Deserialize, Serialize};
 
 /// The deadlines that determine when the command is terminated, on the system clock.
 #[derive(Clone, Copy, Debug)]
@@ -52,7 +53,7 @@ pub(crate) fn part(span: Duration, parts: u32) -> Duration {
 }
 
 /// How a run ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) enum End {
     /// The command exited with this status.
     Exited(u8),
@@ -66,6 +67,10 @@ pub(crate) enum End {
     NoQuorum,
     /// The lock was lost before the command finished.
     Lost,
+    /// The command was terminated because of `--max-hold`.
+    MaxHold,
+    /// This process received SIGINT, and it ended the command or the wait.
+    Interrupted,
     /// The arguments or configuration are invalid.
     Usage,
 }
@@ -80,6 +85,9 @@ impl End {
 
     /// Returns the outcome for a signal received before the command started.
     pub(crate) fn by(signal: Signal) -> Self {
+        if signal == Signal::INT {
+            return Self::Interrupted;
+        }
         Self::Signalled(u8::try_from(signal.as_raw()).unwrap_or(0))
     }
 
@@ -91,7 +99,8 @@ impl End {
             Self::NotStarted { is_missing: true } => 127,
             Self::NotStarted { is_missing: false } => 126,
             Self::NoQuorum => 69,
-            Self::Lost => 70,
+            Self::Lost | Self::MaxHold => 70,
+            Self::Interrupted => 130,
             Self::Usage => 64,
         }
     }

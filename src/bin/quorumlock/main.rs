@@ -6,37 +6,38 @@ compile_error!("the CLI requires Unix process groups");
 mod args;
 mod clock;
 mod doctor;
-mod job;
+mod process;
 mod limits;
 mod pages;
 mod run;
+mod cron;
 mod failure;
 mod servers;
 mod show;
-mod signals;
 mod duration;
-mod terminal;
 mod tls;
 mod wait;
-mod watcher_handle;
-mod watcher;
 mod who;
 mod verify;
 mod reset;
 
-use std::{process::ExitCode, time::Duration};
+use std::process::ExitCode;
 
-use clap::Parser;
+use clap::{
+    Parser,
+    error::{ContextKind, ContextValue},
+};
 
 use crate::{
     args::{Action, Arguments, FleetAction},
-    failure::{Failure, note},
+    failure::{Failure, note, one_line},
     limits::End,
     servers::Fleet,
 };
 
 fn main() -> ExitCode {
     let end = Arguments::try_parse().map_err(|error| {
+        let error: clap::Error = escape_arguments(error);
         error.print().ok();
         if error.use_stderr() { End::Usage } else { End::Exited(0) }
     });
@@ -48,7 +49,26 @@ fn main() -> ExitCode {
             failure.end
         })
     });
-    ExitCode::from(end.unwrap_or_else(|end| end).status())
+    let end: End = end.unwrap_or_else(|end| end);
+    if end == End::Interrupted {
+        process::exit_by_interrupt();
+    }
+    ExitCode::from(end.status())
+}
+
+/// Escapes and shortens the arguments that a usage error quotes.
+fn escape_arguments(mut error: clap::Error) -> clap::Error {
+    for kind in [ContextKind::InvalidArg, ContextKind::InvalidValue, ContextKind::InvalidSubcommand]
+    {
+        let Some(ContextValue::String(text)) = error.get(kind) else { continue };
+        let shown: String = one_line(text);
+        if shown != *text {
+            error.insert(kind, ContextValue::String(shown));
+            // Tips repeat the argument.
+            error.remove(ContextKind::Suggested);
+        }
+    }
+    error
 }
 
 #[tokio::main(flavor = "current_thread")]
@@ -56,6 +76,7 @@ async fn act(Arguments { servers, action }: Arguments) -> Result<End, Failure> {
     match action {
         Action::Run(run) => run::run(&Fleet::find(servers)?, &run).await,
         Action::Lead(task) => run::lead(&Fleet::find(servers)?, &task).await,
+        Action::Cron(cron) => cron::cron(&Fleet::find(servers)?, cron).await,
         Action::Status(format) => doctor::status(&Fleet::find(servers)?, format).await,
         Action::Who(who) => who::who(&Fleet::find(servers)?, who).await,
         Action::Free(free) => who::free(&Fleet::find(servers)?, free).await,
@@ -66,9 +87,8 @@ async fn act(Arguments { servers, action }: Arguments) -> Result<End, Failure> {
         }
         Action::Completions { shell } => Ok(pages::completions(shell)),
         Action::Man { folder } => pages::man(&folder),
-        Action::Watch { ttl_ns, until_ns } => {
-            let [ttl, until] = [ttl_ns, until_ns].map(Duration::from_nanos);
-            watcher::watch(ttl, until).await.map_err(|error| Failure::new(End::Usage, &error))
+        Action::Watch(watch) => {
+            process::watch(watch).await.map_err(|error| Failure::new(End::Usage, &error))
         }
     }
 }

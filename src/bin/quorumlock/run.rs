@@ -1,13 +1,12 @@
 //! `quorumlock run` and `quorumlock lead`: acquire the lock, run the command and release the lock.
 
-use std::{
-    io::{self, IsTerminal},
-    time::Duration,
-};
+use std::{env, time::Duration};
 
 use quorumlock::{
-    AcquireError, FencingToken, LockGuard, LockOptions, Locker, LockerBuilder, Once, OnceError,
+    AcquireError, FencedGuard, FencingToken, LockGuard, LockOptions, Locker, LockerBuilder, Once,
+    OnceError,
 };
+use rustix::{process::Signal, system::uname};
 use tokio::{
     sync::{Mutex, oneshot},
     time::{sleep, timeout},
@@ -15,13 +14,11 @@ use tokio::{
 
 use crate::{
     args::{Run, Task},
-    failure::{Failure, note},
-    job::Job,
+    failure::{Failure, note, note_if_interactive},
     limits::{End, part},
+    process::{Job, Signals, is_ancestor},
     servers::Fleet,
-    show::printable,
-    signals::Signals,
-    wait::{Wait, finish_handshake, no_quorum, node_states},
+    wait::{Wait, no_quorum, node_states},
 };
 
 /// How long to wait at exit for the remaining nodes to confirm releases.
@@ -29,29 +26,26 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Runs a command once.
 pub(crate) async fn run(fleet: &Fleet, run: &Run) -> Result<End, Failure> {
-    let wait: Wait =
-        if run.no_wait { Wait::none() } else { Wait::up_to(run.wait.unwrap_or(Duration::MAX)) };
-    let max_hold = run.max_hold.unwrap_or(Duration::MAX);
-    let mut session = Session::begin(fleet, &run.task, run.conflict_exit_code, |builder| {
-        builder.max_hold(max_hold).wait(wait.for_lock()).connect_timeout(wait.for_connect())
-    })
-    .await?;
+    let wait: Wait = if run.no_wait {
+        Wait::none()
+    } else {
+        run.wait.map_or(Wait::once_connected(), Wait::up_to)
+    };
+    let mut session = Session::begin(fleet, &run.task, run.conflict_exit_code, wait).await?;
     let end = match run.once_per {
         Some(period) => session.once_per(period, wait).await,
-        None => session.locked(wait, run.permits).await,
+        None => session.locked(wait, run.permits.map_or(Mode::Exclusive, Mode::Permits)).await,
     };
-    session.end().await;
-    end
+    session.end(end).await
 }
 
 /// Runs the command during each term as leader, until it exits on its own.
 pub(crate) async fn lead(fleet: &Fleet, task: &Task) -> Result<End, Failure> {
-    let mut session = Session::begin(fleet, task, 0, |builder| builder).await?;
+    let mut session = Session::begin(fleet, task, 0, Wait::up_to(Duration::MAX)).await?;
     loop {
-        let end = session.locked(Wait::up_to(Duration::MAX), None).await;
-        if !matches!(end, Ok(End::Lost)) || session.signals.ending.is_some() {
-            session.end().await;
-            return end;
+        let end = session.locked(Wait::up_to(Duration::MAX), Mode::Exclusive).await;
+        if !matches!(end, Ok(End::Lost)) || session.signals.ending().is_some() {
+            return session.end(end).await;
         }
     }
 }
@@ -59,70 +53,81 @@ pub(crate) async fn lead(fleet: &Fleet, task: &Task) -> Result<End, Failure> {
 /// How often `--once-per` retries while the job is running elsewhere or there is no quorum.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-struct Session<'a> {
-    locker: Locker,
-    signals: Signals,
+/// How long `--once-per` searches for a completion record before it reports a held lock.
+const RECORD_SEARCH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The kind of lock under which a command runs.
+#[derive(Clone, Copy, Debug)]
+enum Mode {
+    Exclusive,
+    Permits(usize),
+}
+
+async fn acquire(
+    locker: &Locker,
+    name: &str,
+    mode: Mode,
+    wait: Wait,
+) -> Result<(LockGuard, Option<FencingToken>), AcquireError> {
+    let locker: Locker = locker.with_options(LockOptions::new().wait_timeout(wait.for_lock()));
+    let fenced = |lock: FencedGuard| {
+        let token: FencingToken = lock.token();
+        (lock.into(), Some(token))
+    };
+    Ok(match mode {
+        Mode::Exclusive => fenced(locker.acquire_fenced(name).await?),
+        Mode::Permits(permits) => (locker.permit(name, permits).await?, None),
+    })
+}
+
+pub(crate) struct Session<'a> {
+    pub(crate) locker: Locker,
+    pub(crate) signals: Signals,
     task: &'a Task,
     /// The exit status if the lock is already held.
     held: u8,
 }
 
 impl<'a> Session<'a> {
-    async fn begin(
+    pub(crate) async fn begin(
         fleet: &Fleet,
         task: &'a Task,
         held: u8,
-        options: impl Fn(LockerBuilder) -> LockerBuilder,
+        wait: Wait,
     ) -> Result<Self, Failure> {
         let mut signals = Signals::listen().map_err(|error| Failure::new(End::Usage, &error))?;
+        let ttl: Duration = task.hold.ttl;
         // A new process on a busy machine is slow. The command gets SIGTERM with a quarter of the TTL left, so renewal
         // starts early enough to retry after a stall of a third.
         let set = |builder: LockerBuilder| {
-            builder.ttl(task.ttl).node_timeout(part(task.ttl, 10)).renew_every(part(task.ttl, 4))
-        };
-        let connect = async {
-            let locker: Locker = fleet.connect_with(|builder| options(set(builder))).await?;
-            finish_handshake(&locker).await;
-            Ok::<Locker, Failure>(locker)
+            builder.ttl(ttl).node_timeout(part(ttl, 10)).renew_every(part(ttl, 4))
         };
         let locker = tokio::select! {
-            locker = connect => locker?,
+            locker = wait.connect(fleet, set) => locker?,
             signal = signals.next() => return Err(Failure::silent(End::by(signal))),
         };
-        if task.ttl > DEFAULT_TTL && fleet.max_ttl.is_none() {
+        if ttl > DEFAULT_TTL && fleet.max_ttl.is_none() && is_redis(&fleet.nodes.join(",")) {
             note_if_interactive(LONG_TTL);
         }
         Ok(Self { locker, signals, task, held })
     }
 
-    async fn end(self) {
+    pub(crate) async fn end(mut self, end: Result<End, Failure>) -> Result<End, Failure> {
         timeout(SHUTDOWN_TIMEOUT, self.locker.shutdown()).await.ok();
+        let end: End = end?;
+        let is_interrupted: bool =
+            self.signals.ending() == Some(Signal::INT) && end.status() == End::Interrupted.status();
+        Ok(if is_interrupted { End::Interrupted } else { end })
     }
 
     /// Runs the command under the lock or a semaphore permit.
-    async fn locked(&mut self, wait: Wait, permits: Option<usize>) -> Result<End, Failure> {
+    async fn locked(&mut self, wait: Wait, mode: Mode) -> Result<End, Failure> {
         let Self { locker, signals, task, .. } = self;
-        let acquire = async || -> Result<(LockGuard, Option<FencingToken>), AcquireError> {
-            if let Some(permits) = permits {
-                // The client's own wait does not account for the time spent connecting.
-                let left: Duration = wait.for_lock();
-                if !left.is_zero() {
-                    if let Ok(permit) = timeout(left, locker.permit(&task.name, permits)).await {
-                        return Ok((permit?, None));
-                    }
-                }
-                return Ok((locker.try_permit(&task.name, permits).await?, None));
-            }
-            let options = LockOptions::new().wait_timeout(wait.for_lock());
-            let lock = locker.acquire_fenced_with(&task.name, options).await?;
-            let token = lock.token();
-            Ok((LockGuard::from(lock), Some(token)))
-        };
         let acquired = async {
-            match acquire().await {
+            match acquire(locker, &task.name, mode, wait).await {
                 Err(error) if error.is_no_quorum() && !wait.for_quarantine().is_zero() => {
                     locker.wait_until_ready().await?;
-                    acquire().await
+                    acquire(locker, &task.name, mode, wait).await
                 }
                 result => result,
             }
@@ -136,7 +141,7 @@ impl<'a> Session<'a> {
             Ok(lock) => lock,
             Err(error) => return Err(self.not_acquired(&error).await),
         };
-        let end = match Job::start(task, &lock, token).await {
+        let end = match Job::start(task, &lock, token, None) {
             Ok(mut job) => job.ended(Some(&lock), signals).await,
             Err(end) => end,
         };
@@ -160,17 +165,27 @@ impl<'a> Session<'a> {
             let end = self.once_now(period, wait).await;
             let may_pass = |failure: &Failure| matches!(failure.end, End::Held(_) | End::NoQuorum);
             let left = wait.for_lock();
+            let is_held: bool = matches!(end, Err(Failure { end: End::Held(1..), .. }));
+            if left.is_zero() && is_held && self.has_completed().await {
+                return Ok(End::Exited(0));
+            }
             if left.is_zero() || !end.as_ref().is_err_and(may_pass) {
                 return end;
             }
             if !std::mem::replace(&mut is_announced, true) {
-                note_if_interactive(&format!("waiting for {}", self.task.name));
+                announce_wait(&self.locker, &self.task.name).await;
             }
             tokio::select! {
                 () = sleep(left.min(RETRY_INTERVAL)) => {}
                 signal = self.signals.next() => return Err(Failure::silent(End::by(signal))),
             }
         }
+    }
+
+    /// Checks for a completion record without the lock, whose holder may only be reading that record.
+    async fn has_completed(&self) -> bool {
+        let keys = timeout(RECORD_SEARCH_TIMEOUT, self.locker.completions()).await;
+        matches!(keys, Ok(Ok(keys)) if keys.contains(&self.task.name))
     }
 
     async fn once_now(&mut self, period: Duration, wait: Wait) -> Result<End, Failure> {
@@ -191,22 +206,20 @@ impl<'a> Session<'a> {
         let body = async |lock: &mut LockGuard| {
             drop(started);
             let mut signals = shared.lock().await;
-            let job = begun.insert(Job::start(task, lock, None).await?);
+            let job = begun.insert(Job::start(task, lock, None, None)?);
             let end = job.ended(Some(lock), &mut signals).await;
             if end == End::Exited(0) { Ok(()) } else { Err(end) }
         };
+        let mut cooldown: Duration = Duration::ZERO;
         let result = tokio::select! {
             biased;
-            result = locker.once_per(&task.name, period, body) => result,
+            result = locker.once_per_with_cooldown(&task.name, period, &mut cooldown, body) => result,
             Some(failure) = interrupted => return Err(failure),
         };
         let end = match result {
             Ok(Once::Ran(())) => End::Exited(0),
             Ok(Once::AlreadyRan) => {
-                note_if_interactive(&format!(
-                    "skipping {:?}: it has already run in this period",
-                    task.name
-                ));
+                report_skip(&task.name, period, cooldown);
                 End::Exited(0)
             }
             Ok(Once::Running) => return Err(self.held().await),
@@ -230,7 +243,7 @@ impl<'a> Session<'a> {
         Ok(end)
     }
 
-    async fn not_acquired(&self, error: &AcquireError) -> Failure {
+    pub(crate) async fn not_acquired(&self, error: &AcquireError) -> Failure {
         if error.is_contended() {
             return self.held().await;
         }
@@ -257,18 +270,53 @@ impl<'a> Session<'a> {
 /// Prints the reason for the wait after one second. Never resolves.
 async fn report_waiting<T>(locker: &Locker, name: &str) -> T {
     sleep(Duration::from_secs(1)).await;
-    if locker.is_ready() {
-        note_if_interactive(&format!("waiting for {name}{}", holder_suffix(locker, name).await));
-    } else {
-        note_if_interactive(&format!("waiting for a quorum [{}]", node_states(locker)));
-    }
+    announce_wait(locker, name).await;
     std::future::pending().await
+}
+
+async fn announce_wait(locker: &Locker, name: &str) {
+    if !locker.is_ready() {
+        note_if_interactive(&format!("waiting for a quorum [{}]", node_states(locker)));
+    } else if is_nested(locker, name).await {
+        note(&format!(
+            "waiting for {name:?} inside a command that was started under the same lock; locks are not reentrant, so this nested run may deadlock"
+        ));
+    } else {
+        note_if_interactive(&format!("waiting for {name}{}", holder_suffix(locker, name).await));
+    }
+}
+
+/// Whether an enclosing run acquired `name`. The environment names only the innermost lock.
+async fn is_nested(locker: &Locker, name: &str) -> bool {
+    let is_enclosing = |(host, id): (&str, &str)| {
+        uname().nodename().to_bytes() == host.as_bytes() && id.parse().is_ok_and(is_ancestor)
+    };
+    env::var_os("QUORUMLOCK_NAME").is_some_and(|outer| outer == name)
+        || matches!(locker.holder(name).await, Ok(Some(holder)) if holder.identity().rsplit_once(':').is_some_and(is_enclosing))
+}
+
+fn report_skip(name: &str, period: Duration, cooldown: Duration) {
+    if cooldown > period {
+        let left = humantime::format_duration(Duration::from_secs(cooldown.as_secs()));
+        note(&format!(
+            "skipping {name:?}: a completion record from a longer --once-per lasts another {left}; reset it with \"quorumlock jobs\""
+        ));
+    } else {
+        note_if_interactive(&format!("skipping {name:?}: it has already run in this period"));
+    }
+}
+
+/// Whether the URLs select Redis, the only backend that quarantines restarted servers.
+fn is_redis(urls: &str) -> bool {
+    let urls: String = urls.to_ascii_lowercase();
+    urls.split_once("://")
+        .is_none_or(|(scheme, _)| scheme.contains("redis") || scheme.contains("valkey"))
 }
 
 /// Returns a message suffix that names the holder, or an empty string if it is unknown.
 async fn holder_suffix(locker: &Locker, name: &str) -> String {
     let holder = locker.holder(name).await.ok().flatten();
-    holder.map_or(String::new(), |holder| format!(" (held by {})", printable(holder.identity())))
+    holder.map_or(String::new(), |holder| format!(" (held by {})", holder.identity()))
 }
 
 const DEFAULT_TTL: Duration = Duration::from_secs(10);
@@ -276,11 +324,16 @@ const LONG_TTL: &str = "with a --ttl above 10s, set max_ttl in the config file a
     servers, or a restart can allow two holders. From now on, restarted servers are quarantined for this TTL. \
     The lock is renewed automatically, so the command can run longer than the TTL";
 
-const ENDED: &str = "terminated the command because the lock was lost or about to expire";
+pub(crate) const ENDED: &str =
+    "terminated the command because the lock was lost or about to expire";
 
-/// Prints a message only if stderr is a terminal, to keep logs quiet.
-fn note_if_interactive(text: &str) {
-    if io::stderr().is_terminal() {
-        note(text);
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_ttl_warning_applies_only_to_redis() {
+        assert!(["REDIS://a", "valkeys://a", "a:6379"].into_iter().all(is_redis));
+        assert!(!["etcd://redis", " postgres://a"].into_iter().any(is_redis));
     }
 }

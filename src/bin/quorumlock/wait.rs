@@ -2,10 +2,15 @@
 
 use std::time::Duration;
 
-use quorumlock::{Locker, NodeState};
+use quorumlock::{ConnectError, Locker, LockerBuilder, NodeState};
 use tokio::time::{sleep, timeout};
 
-use crate::{clock, failure::Failure, limits::End};
+use crate::{
+    clock,
+    failure::{Failure, note},
+    limits::End,
+    servers::Fleet,
+};
 
 /// Covers the one-second bootstrap of servers that were never used.
 const MIN_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -16,18 +21,25 @@ const MAX_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct Wait {
     lock: Duration,
     quarantine: Duration,
+    /// Until when a failed first connection is retried.
+    reconnect: Duration,
 }
 
 impl Wait {
     /// `-n` waits only for a quarantine, which would never elapse if every run exited immediately.
     pub(crate) fn none() -> Self {
-        Self { lock: Duration::ZERO, quarantine: Duration::MAX }
+        Self { lock: Duration::ZERO, quarantine: Duration::MAX, reconnect: Duration::ZERO }
+    }
+
+    /// A plain `run` fails if the servers are unreachable, so that cron jobs do not pile up during an outage.
+    pub(crate) fn once_connected() -> Self {
+        Self { lock: Duration::MAX, ..Self::none() }
     }
 
     /// `-w` bounds all waiting, starting now.
     pub(crate) fn up_to(limit: Duration) -> Self {
         let deadline: Duration = clock::now().saturating_add(limit);
-        Self { lock: deadline, quarantine: deadline }
+        Self { lock: deadline, quarantine: deadline, reconnect: deadline }
     }
 
     pub(crate) fn for_lock(self) -> Duration {
@@ -38,7 +50,36 @@ impl Wait {
         self.quarantine.saturating_sub(clock::now())
     }
 
-    pub(crate) fn for_connect(self) -> Duration {
+    /// Connects, retrying while the servers are unreachable. Other errors, such as a wrong password, are final.
+    pub(crate) async fn connect(
+        self,
+        fleet: &Fleet,
+        options: impl Fn(LockerBuilder) -> LockerBuilder,
+    ) -> Result<Locker, Failure> {
+        let mut is_announced: bool = false;
+        loop {
+            let builder: LockerBuilder =
+                options(fleet.builder()?).wait(self.for_lock()).connect_timeout(self.for_connect());
+            match builder.connect().await {
+                Ok(locker) => {
+                    finish_handshake(&locker).await;
+                    return Ok(locker);
+                }
+                Err(error @ ConnectError::NoQuorum { .. }) if clock::now() < self.reconnect => {
+                    if !std::mem::replace(&mut is_announced, true) {
+                        note(&format!("waiting for the servers: {error}"));
+                    }
+                    sleep(clock::POLL_INTERVAL).await;
+                }
+                Err(error @ (ConnectError::NoQuorum { .. } | ConnectError::Unfit { .. })) => {
+                    return Err(Failure::new(End::NoQuorum, &error));
+                }
+                Err(error) => return Err(Failure::new(End::Usage, &error)),
+            }
+        }
+    }
+
+    fn for_connect(self) -> Duration {
         self.for_quarantine().clamp(MIN_CONNECT_TIMEOUT, MAX_CONNECT_TIMEOUT)
     }
 
@@ -74,7 +115,7 @@ pub(crate) fn no_quorum(locker: &Locker, name: &str, nodes: &str) -> Failure {
 }
 
 /// Lets distant servers that are already replying finish their handshake after a short connect timeout.
-pub(crate) async fn finish_handshake(locker: &Locker) {
+async fn finish_handshake(locker: &Locker) {
     let mut events = locker.node_events();
     let is_joining = || locker.nodes().iter().any(|node| node.state == NodeState::Joining);
     let finished = async {

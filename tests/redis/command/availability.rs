@@ -1,6 +1,6 @@
 //! `quorumlock run` after a server restart and during a stall.
 
-use std::thread;
+use std::{io::Read, process::Stdio, thread};
 
 use super::*;
 
@@ -80,4 +80,23 @@ fn zero_wait_still_allows_the_handshake_with_a_distant_server() {
     proxy.delay(Duration::from_millis(130));
     let output: Output = echo(&fleet, &["-w", "0", "--nodes", &proxy.url()], &[]).output().unwrap();
     assert_eq!(text(&output.stdout), "ran\n", "{output:?}");
+}
+
+#[test]
+fn lead_and_wait_outlast_an_outage_but_not_a_wrong_password() {
+    let fleet = Fleet::start(1);
+    fleet[0].kill();
+    let mut children: [Child; 2] = [&["lead", "a", "true"][..], &["run", "-w", "60", "b", "true"]]
+        .map(|args| quorumlock(&fleet, args).stderr(Stdio::piped()).spawn().unwrap());
+    for child in &mut children {
+        // The first message follows the first connect timeout.
+        child.stderr.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+    }
+    fleet[0].restart();
+    for child in children {
+        let output: Output = child.wait_with_output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    }
+    let url: String = format!("redis://no:wrong@127.0.0.1:{}", fleet[0].port());
+    assert_eq!(run(&fleet, &["lead", "--nodes", &url, "a", "true"]).status.code(), Some(69));
 }

@@ -1,6 +1,11 @@
 //! End-to-end tests of the `quorumlock` CLI.
 
 mod run;
+mod cron;
+#[cfg(target_os = "linux")]
+mod terminal;
+#[cfg(target_os = "linux")]
+mod wrapping;
 mod inspect;
 mod availability;
 mod deployments;
@@ -19,18 +24,32 @@ use tempfile::TempDir;
 
 use crate::support::{Fleet, eventually, process::process_state};
 
+const BINARY: &str = env!("CARGO_BIN_EXE_quorumlock");
 /// The timeout for expected events.
 const SOON: Duration = Duration::from_secs(20);
 
 /// `quorumlock` with these servers.
 fn quorumlock(fleet: &Fleet, args: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_quorumlock"));
+    let mut command = Command::new(BINARY);
     command.env("QUORUMLOCK_NODES", fleet.urls().join(",")).args(args);
     command
 }
 
 fn run(fleet: &Fleet, args: &[&str]) -> Output {
     quorumlock(fleet, args).output().unwrap()
+}
+
+/// A time-limited command in `folder`, with these servers and the binary in `$Q`.
+#[cfg(target_os = "linux")]
+fn bounded(fleet: &Fleet, folder: &TempDir, args: &[&str]) -> Command {
+    let mut command: Command = Command::new("timeout");
+    command.args(["-k5", "40"]).args(args).current_dir(folder.path());
+    command.env("QUORUMLOCK_NODES", fleet.urls().join(",")).env("Q", BINARY);
+    command
+}
+
+fn is_running(process: u32) -> bool {
+    !matches!(process_state(process), None | Some('Z'))
 }
 
 fn text(bytes: &[u8]) -> &str {
@@ -67,7 +86,7 @@ impl Held {
 
     /// Whether any process of the command still runs.
     fn runs(&self) -> bool {
-        self.pids.iter().any(|pid| !matches!(process_state(*pid), None | Some('Z')))
+        self.pids.iter().any(|pid| is_running(*pid))
     }
 
     fn status(&mut self) -> i32 {

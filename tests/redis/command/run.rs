@@ -113,8 +113,8 @@ fn a_command_ends_with_its_watcher() {
     let fleet = Fleet::start(1);
     let mut held = stubborn(&fleet);
     let stat = fs::read_to_string(format!("/proc/{}/stat", held.pids[0])).unwrap();
-    let group = stat.rsplit_once(')').unwrap().1.split(' ').nth(3).unwrap();
-    signal(group.parse().unwrap(), Signal::KILL);
+    let parent = stat.rsplit_once(')').unwrap().1.split(' ').nth(2).unwrap();
+    signal(parent.parse().unwrap(), Signal::KILL);
     assert_eq!(held.status(), 70);
     assert!(!held.runs());
 }
@@ -197,6 +197,15 @@ fn a_command_runs_once_in_each_period_if_it_succeeds() {
     let again = once(&[], "echo again");
     assert!(!held.runs(), "it waited for the other");
     assert!(again.status.success() && again.stdout.is_empty() && again.stderr.is_empty());
+}
+
+#[test]
+fn completed_job_is_skipped_even_if_its_lock_is_held() {
+    let fleet = Fleet::start(1);
+    let once = |program: &str| run(&fleet, &["run", "-n", "--once-per", "1d", "job", program]);
+    assert!(once("true").status.success());
+    let _held: Held = Held::start(&fleet, &[], "echo $$ >pids; exec sleep 60", 1);
+    assert_eq!(once("false").status.code(), Some(0));
 }
 
 /// Uses `script` to provide a pseudo-terminal.

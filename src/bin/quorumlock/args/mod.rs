@@ -14,7 +14,7 @@ use clap_complete::Shell;
 pub(crate) use self::{
     deployment::{FleetAction, Reset, Verify},
     inspect::{Format, Free, Who},
-    run::{Run, Task},
+    run::{Cron, Run, Task, Watch},
     servers::Servers,
 };
 
@@ -41,6 +41,7 @@ Examples:
 pub(crate) enum Action {
     Run(Run),
     Lead(Task),
+    Cron(Cron),
     /// Show the state of each server
     ///
     /// Exits with status 69 if too few servers are available to grant locks.
@@ -67,8 +68,5 @@ pub(crate) enum Action {
     },
     /// Terminate the command before its lock expires (used internally by run and lead)
     #[command(hide = true)]
-    Watch {
-        ttl_ns: u64,
-        until_ns: u64,
-    },
+    Watch(Watch),
 }

@@ -8,14 +8,14 @@ use crate::duration;
 
 /// Run a command while holding a lock
 ///
-/// The lock is renewed while the command runs. If the lock is lost, the command's process group
-/// receives SIGTERM immediately and SIGKILL a quarter of the TTL later. If the servers stop
-/// responding, the group receives SIGTERM when a quarter of the TTL remains and SIGKILL before the
-/// lock expires. The command is terminated even if quorumlock itself is killed. Processes that
-/// leave the group, for example with setsid, are not terminated.
+/// The lock is renewed while the command runs. If the lock is lost, the command and its descendants
+/// receive SIGTERM immediately and SIGKILL a quarter of the TTL later. If the servers stop
+/// responding, they receive SIGTERM when a quarter of the TTL remains and SIGKILL before the
+/// lock expires. The command is terminated even if quorumlock itself is killed. On systems other
+/// than Linux, only the command's process group is terminated.
 ///
 /// Signals sent to quorumlock are forwarded to the command. Background processes that outlive the
-/// command are terminated.
+/// command are terminated, except daemons that called setsid.
 ///
 /// The command receives the lock name in QUORUMLOCK_NAME and a fencing token in QUORUMLOCK_TOKEN.
 /// The token is greater than that of every earlier holder.
@@ -31,20 +31,18 @@ pub(crate) struct Run {
     pub(crate) no_wait: bool,
     /// Maximum time to wait for the lock, such as 30s or 5m [default: no limit]
     ///
-    /// Time spent connecting or waiting for a quarantine counts towards this limit. The connection
-    /// timeout is TIME, clamped to between 2 s and 5 s.
+    /// Time spent connecting or waiting for a quarantine counts towards this limit. Unreachable
+    /// servers are retried for TIME, but at least 2 s; without this option, for 5 s.
     #[arg(short = 'w', long, value_name = "TIME", value_parser = duration::parse)]
     pub(crate) wait: Option<Duration>,
     /// Exit status if the lock is already held; 0 also suppresses the message
     #[arg(short = 'E', long, value_name = "STATUS", default_value_t = 75)]
     pub(crate) conflict_exit_code: u8,
-    /// Maximum time to hold the lock; the command is terminated before it elapses
-    #[arg(long, value_name = "TIME", value_parser = duration::parse)]
-    pub(crate) max_hold: Option<Duration>,
-    /// Skip the command if it has succeeded on any machine in this period, such as 1d
+    /// Skip the command if it has already succeeded in this period, such as 1d
     ///
-    /// Use this when several machines run the same periodic job. Their timers may vary by a tenth
-    /// of the period. QUORUMLOCK_TOKEN is not set.
+    /// Use this when cron starts the same job on several machines, and set TIME to the interval
+    /// between runs. After a success, all machines skip the command until 90% of TIME has passed
+    /// since it started. After a failure, the next machine runs it. QUORUMLOCK_TOKEN is not set.
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     pub(crate) once_per: Option<Duration>,
     /// Use a semaphore that allows up to NUMBER concurrent commands (at most 64)
@@ -64,27 +62,73 @@ pub(crate) struct Run {
 /// quorumlock exits with the same status.
 #[derive(Args, Debug)]
 pub(crate) struct Task {
+    #[command(flatten)]
+    pub(crate) hold: Hold,
+    /// Name of the lock
+    pub(crate) name: String,
+    /// Command to run without a shell; everything after its name is passed to it
+    #[arg(required = true, trailing_var_arg = true)]
+    pub(crate) command: Vec<OsString>,
+}
+
+/// Run a command on a schedule, on one of the machines that run this subcommand
+///
+/// Runs in the foreground until it receives a signal. Runs never overlap, and a failed run is
+/// retried until the next one is due. The command is supervised as described in
+/// "quorumlock run --help", and also receives its scheduled time in QUORUMLOCK_SCHEDULED_AT, in
+/// seconds since the Unix epoch.
+#[derive(Args, Debug)]
+pub(crate) struct Cron {
+    /// Time zone of the schedule, such as Europe/Berlin
+    #[arg(long, value_name = "ZONE", default_value = "UTC")]
+    pub(crate) tz: String,
+    /// How late a missed run may still start
+    #[arg(long, value_name = "TIME", value_parser = duration::parse, default_value = "1h")]
+    pub(crate) catch_up: Duration,
+    /// Maximum number of attempts per scheduled time on this machine
+    #[arg(long, value_name = "NUMBER", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) attempts: u32,
+    #[command(flatten)]
+    pub(crate) hold: Hold,
+    /// Name of the job and its lock
+    pub(crate) name: String,
+    /// Cron expression, such as '0 3 * * *' or @daily; with six fields, the first is the second
+    pub(crate) schedule: String,
+    /// Command to run without a shell; everything after its name is passed to it
+    #[arg(required = true, trailing_var_arg = true)]
+    pub(crate) command: Vec<OsString>,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Hold {
     /// Lock TTL: how long the lock stays held if this machine crashes
     ///
     /// The lock is renewed, so the command can outlast the TTL. The limit is max_ttl from the
     /// config file, or 1m if that is not set.
     #[arg(long, value_name = "TIME", value_parser = duration::parse, default_value = "10s")]
     pub(crate) ttl: Duration,
-    /// Name of the lock
-    pub(crate) name: String,
-    /// Command to run; it is executed directly, without a shell
-    #[arg(value_name = "COMMAND")]
-    pub(crate) program: OsString,
-    /// Arguments for the command
-    #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
-    pub(crate) arguments: Vec<OsString>,
+    /// Terminate the command after it has run for this long, and fail with status 70
+    ///
+    /// The command receives SIGTERM after TIME and SIGKILL a quarter of the TTL later. The lock is
+    /// held until the command has exited.
+    #[arg(long, value_name = "TIME", value_parser = duration::parse_positive)]
+    pub(crate) max_hold: Option<Duration>,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Watch {
+    pub(crate) ttl_ns: u64,
+    pub(crate) until_ns: u64,
+    pub(crate) max_hold_ns: u64,
+    #[arg(required = true)]
+    pub(crate) command: Vec<OsString>,
 }
 
 const STATUSES: &str = "\
 Exit status: the command's own status, 128 + N if signal N terminated it, or:
    64  invalid arguments or config file
    69  too few servers are available; the command did not run
-   70  the lock was lost before the command finished
+   70  the lock was lost before the command finished, or --max-hold elapsed
    75  the lock is already held (see -E)
   126  the command could not be executed
   127  the command was not found";

@@ -1,0 +1,113 @@
+//! Supervises the running command, forwarding signals and lock updates to its watcher.
+
+use std::{process::Command, time::Duration};
+
+use quorumlock::{FencingToken, LockGuard};
+use tokio::time::{sleep, timeout};
+
+use super::{
+    protocol::{Report, Request},
+    signals::Signals,
+    watcher_handle::Watched,
+};
+use crate::{
+    args::Task,
+    clock,
+    failure::note,
+    limits::{End, part},
+};
+
+#[derive(Debug)]
+pub(crate) struct Job {
+    watched: Watched,
+    ttl: Duration,
+    /// The validity deadline last sent to the watcher.
+    until: Duration,
+    has_started: bool,
+    is_lost: bool,
+    end: Option<End>,
+}
+
+impl Job {
+    /// Starts the command. `scheduled_at` is the time of a cron occurrence, in Unix seconds.
+    pub(crate) fn start(
+        task: &Task,
+        lock: &LockGuard,
+        token: Option<FencingToken>,
+        scheduled_at: Option<u64>,
+    ) -> Result<Self, End> {
+        let (ttl, until): (Duration, Duration) = (task.hold.ttl, end_of(lock));
+        let times: [String; 3] = [ttl, until, task.hold.max_hold.unwrap_or(Duration::MAX)]
+            .map(|time| time.as_nanos().min(u64::MAX.into()).to_string());
+        let configure = |watcher: &mut Command| {
+            watcher.args(times).arg("--").args(&task.command).env("QUORUMLOCK_NAME", &task.name);
+            match token {
+                Some(token) => watcher.env("QUORUMLOCK_TOKEN", token.to_string()),
+                None => watcher.env_remove("QUORUMLOCK_TOKEN"),
+            };
+            watcher.envs(scheduled_at.map(|at| ("QUORUMLOCK_SCHEDULED_AT", at.to_string())));
+        };
+        let watched: Watched = Watched::start(configure).map_err(|error| {
+            note(&format!("cannot start the watcher process: {error}"));
+            End::NotStarted { is_missing: false }
+        })?;
+        Ok(Self { watched, ttl, until, has_started: false, is_lost: false, end: None })
+    }
+
+    /// Waits until all of the command's processes have exited. Terminates them if `lock` is `None`.
+    ///
+    /// Cancel safe: the command keeps running, and a later call can wait for it.
+    pub(crate) async fn ended(&mut self, lock: Option<&LockGuard>, signals: &mut Signals) -> End {
+        loop {
+            tokio::select! {
+                biased;
+                report = self.watched.receive() => match report {
+                    Some(Report::Started) => self.has_started = true,
+                    Some(Report::Note(text)) => note(&text),
+                    Some(Report::Ended(end)) => self.end = Some(end),
+                    None => break,
+                },
+                () = async { if let Some(lock) = lock { lock.lost().await } }, if !self.is_lost => {
+                    self.is_lost = true;
+                    self.watched.send(Request::Lost);
+                }
+                received = signals.receive() => self.watched.send(Request::Forward {
+                    signal: received.signal.as_raw(),
+                    is_from_terminal: received.is_from_terminal && self.has_started,
+                }),
+                () = sleep(clock::POLL_INTERVAL.min(part(self.ttl, 20))) => {}
+            }
+            self.poll_lock(lock);
+        }
+        if let Some(end) = self.end {
+            self.watched.reap();
+            if end == End::MaxHold {
+                note("terminated the command because it ran for longer than --max-hold");
+            }
+            return end;
+        }
+        timeout(self.ttl, self.watched.kill_orphans()).await.ok();
+        // Ctrl-C can reach the watcher before it has installed its handlers.
+        let interrupted: Option<End> = signals.ending().filter(|_| !self.has_started).map(End::by);
+        if interrupted.is_none() {
+            note("the command's watcher process was killed");
+        }
+        *self.end.insert(interrupted.unwrap_or(End::Lost))
+    }
+
+    /// Forwards renewals to the watcher.
+    fn poll_lock(&mut self, lock: Option<&LockGuard>) {
+        let until: Duration = lock.filter(|lock| !lock.is_lost()).map_or(Duration::ZERO, end_of);
+        if until > self.until.saturating_add(part(self.ttl, 20)) {
+            self.until = until;
+            self.watched.send(Request::Renewed { until });
+        }
+    }
+}
+
+/// Returns the validity deadline on the system clock. Reading the clock first means that any delay
+/// makes the deadline earlier.
+fn end_of(lock: &LockGuard) -> Duration {
+    let now: Duration = clock::now();
+    now.saturating_add(lock.remaining())
+}

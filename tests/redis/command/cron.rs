@@ -1,0 +1,62 @@
+//! `quorumlock cron`.
+
+use super::*;
+
+fn replica(fleet: &Fleet, script: &str) -> Held {
+    let folder: TempDir = tempfile::tempdir().unwrap();
+    let args: [&str; 10] =
+        ["cron", "job", "* * * * * *", "--tz", "Asia/Tokyo", "--ttl=4s", "--", "sh", "-c", script];
+    let quorumlock: Child = quorumlock(fleet, &args).current_dir(folder.path()).spawn().unwrap();
+    Held { quorumlock, folder, pids: Vec::new() }
+}
+
+#[test]
+fn each_occurrence_runs_on_one_replica() {
+    let fleet = Fleet::start(1);
+    let script: &str = "test $QUORUMLOCK_TOKEN -gt 0 && echo $QUORUMLOCK_SCHEDULED_AT >>pids";
+    let replicas: [Held; 2] = [replica(&fleet, script), replica(&fleet, script)];
+    let mut times: Vec<u32> = Vec::new();
+    eventually("three runs", SOON, || {
+        times = replicas.iter().flat_map(|replica| read_pids(replica.folder.path())).collect();
+        times.len() >= 3
+    });
+    times.sort_unstable();
+    assert!(times.is_sorted_by(|a, b| a < b), "{times:?}");
+    for mut replica in replicas {
+        signal(replica.quorumlock.id(), Signal::TERM);
+        assert_eq!(replica.status(), 143);
+    }
+}
+
+#[test]
+fn lost_run_ends_before_the_next_and_a_signal_ends_the_scheduler() {
+    let fleet = Fleet::start(1);
+    let mut held: Held =
+        replica(&fleet, "[ -e pids ] || trap '' TERM; echo $$ >>pids; exec sleep 60");
+    let pids = || read_pids(held.folder.path());
+    eventually("the first run", SOON, || pids().len() == 1);
+    fleet[0].command(&["DEL", "quorumlock:lock:job"]);
+    eventually("the second run", SOON, || pids().len() == 2);
+    held.pids = pids();
+    assert!(!is_running(held.pids[0]));
+    signal(held.quorumlock.id(), Signal::TERM);
+    assert_eq!((held.status(), held.runs()), (143, false));
+    assert_eq!(fleet[0].get("quorumlock:lock:job"), None);
+}
+
+#[test]
+fn mistakes_are_reported_at_startup() {
+    let fleet = Fleet::start(1);
+    for (args, status, cause) in [
+        (["cron", "x", "0 25 * * *", "--", "true"], 64, "hour"),
+        (["cron", "x", "@daily", "--tz=Etc/Unknown", "true"], 64, "time zone"),
+        (["cron", "", "@daily", "--", "true"], 64, "name"),
+        (["cron", "x", "@daily", "--", "no-such-command"], 127, "not found"),
+    ] {
+        let output: Output = run(&fleet, &args);
+        assert!(
+            output.status.code() == Some(status) && text(&output.stderr).contains(cause),
+            "{output:?}"
+        );
+    }
+}

@@ -111,10 +111,9 @@ fn a_command_does_not_outlive_the_lock_of_a_killed_or_stopped_quorumlock() {
 #[test]
 fn a_command_ends_with_its_watcher() {
     let fleet = Fleet::start(1);
-    let mut held = stubborn(&fleet);
-    let stat = fs::read_to_string(format!("/proc/{}/stat", held.pids[0])).unwrap();
-    let parent = stat.rsplit_once(')').unwrap().1.split(' ').nth(2).unwrap();
-    signal(parent.parse().unwrap(), Signal::KILL);
+    let mut held = Held::start(&fleet, &[], &format!("echo $PPID >watcher{STUBBORN}"), 2);
+    let watcher: String = fs::read_to_string(held.folder.path().join("watcher")).unwrap();
+    signal(watcher.trim().parse().unwrap(), Signal::KILL);
     assert_eq!(held.status(), 70);
     assert!(!held.runs());
 }

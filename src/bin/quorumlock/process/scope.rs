@@ -67,6 +67,8 @@ impl Scope {
             Self::Tree { origin } => {
                 !has_children || spares_daemons && members(origin, true).is_empty()
             }
+            // The watcher cannot leave for a group outside its PID namespace, but on Linux it adopts all orphans.
+            Self::Group { .. } if cfg!(target_os = "linux") && !has_children => true,
             Self::Group { .. } => test_kill_process_group(getpid()).is_err(),
         }
     }

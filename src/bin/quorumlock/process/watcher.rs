@@ -182,6 +182,10 @@ impl Watcher {
         }
         if now >= self.limits.kill_at() {
             self.scope.leave();
+            if let (Scope::Group { .. }, Some(end)) = (&self.scope, self.end) {
+                // A watcher that could not leave the group is killed with it.
+                self.channel.send(&Report::Ended(end));
+            }
             self.scope.signal(Signal::KILL, self.spares_daemons);
         }
         // Zombies of other parents and processes of other users can remain indefinitely.

@@ -6,6 +6,7 @@
 //! 2. A lease's remaining time counts from before the request was sent. Once it is zero, it stays zero.
 //! 3. The backend queues waiters and renews leases.
 //! 4. A completion record is visible to every later holder of the lock until the record expires.
+//! 5. An `inspect_only` client stores nothing, and its acquisitions fail with [`INSPECT_ONLY`].
 //!
 //! The client validates names and keys before it passes them to a backend.
 
@@ -27,6 +28,10 @@ use crate::types::{
 };
 
 pub(crate) type Pending<'a, T, E = AcquireError> = BoxFuture<'a, Result<T, E>>;
+
+/// The error for acquisitions by a client that only inspects.
+pub(crate) const INSPECT_ONLY: OptionsError =
+    OptionsError::Unsupported { name: "acquiring a lock", backend: "an inspect_only client" };
 
 /// An acquired lock. Dropping it releases the lock.
 pub(crate) struct Grant {
@@ -119,6 +124,9 @@ pub(crate) trait Backend: Send + Sync {
 
     fn holder<'a>(&'a self, name: &'a str) -> Pending<'a, Option<Holder>>;
 
+    /// Reads many locks and their waiter counts, in the order of `names`. Includes keys without a TTL.
+    fn holders<'a>(&'a self, names: &'a [String]) -> Pending<'a, Vec<Option<Holder>>>;
+
     /// Rejects a retention that the store cannot represent.
     fn check_retention(&self, retention: Retention) -> Result<(), OptionsError> {
         retention.check()
@@ -151,6 +159,9 @@ pub(crate) trait Backend: Send + Sync {
     /// Deletes the lock where it still belongs to this acquisition.
     fn force_release<'a>(&'a self, name: &'a str, holder: &'a Holder)
     -> BoxFuture<'a, NodeReports>;
+
+    /// Returns the remaining lifetime of a completion record, without taking the job's lock.
+    fn completion_ttl<'a>(&'a self, key: &'a str) -> Pending<'a, Option<Duration>>;
 
     /// Returns whether the record existed.
     fn delete_completion<'a>(&'a self, key: &'a str) -> Pending<'a, bool>;

@@ -1,18 +1,18 @@
 //! Inspecting and repairing locks, completion records and servers.
 
-use futures::{StreamExt, TryStreamExt, stream};
+use std::time::Duration;
 
-use super::locker::{Locker, check_runtime};
+use super::{
+    guard::LockGuard,
+    locker::{Locker, check_runtime},
+};
 use crate::{
     backend::interface::RecordKind,
     types::{
         diagnosis::Diagnosis, error::AcquireError, holder::Holder, report::NodeReports,
-        resource::check_name,
+        resource::check_name, retention::lock_of,
     },
 };
-
-/// How many holders [`Locker::holders`] reads concurrently.
-const CONCURRENT_READS: usize = 64;
 
 impl Locker {
     /// Returns the current holder of a lock, or `None` if it has none.
@@ -52,6 +52,7 @@ impl Locker {
     /// Returns the name and holder of every held lock, sorted by name.
     ///
     /// The result is not an atomic snapshot. On Redis, this scans the whole database and needs the `+scan` permission.
+    /// Keys that were set by hand are included; without a TTL, their remaining time is `Duration::MAX`.
     ///
     /// # Errors
     ///
@@ -97,13 +98,47 @@ impl Locker {
             check_name(prefix)?;
         }
         self.check_open()?;
-        let names = self.backend.list(RecordKind::Lock, prefix).await?;
-        let reads = stream::iter(names).map(|name: String| async move {
-            self.backend.holder(&name).await.map(|holder| holder.map(|holder| (name, holder)))
-        });
-        let held: Vec<Option<(String, Holder)>> =
-            reads.buffered(CONCURRENT_READS).try_collect().await?;
-        Ok(held.into_iter().flatten().collect())
+        let mut names: Vec<String> =
+            Vec::from_iter(self.backend.list(RecordKind::Lock, prefix).await?);
+        names.retain(|name| check_name(name).is_ok());
+        self.holders_of(names).await
+    }
+
+    /// Like [`holders`](Self::holders), but only for these locks, in the given order. Needs no `+scan` permission.
+    ///
+    /// On Redis, each call opens its own connections. To poll one lock, use [`holder`](Self::holder).
+    ///
+    /// # Errors
+    ///
+    /// See [`holder`](Self::holder).
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example(locker: quorumlock::Locker) -> Result<(), quorumlock::AcquireError> {
+    /// for (name, holder) in locker.holders_of(["backup", "report"]).await? {
+    ///     println!("{name} has {:?} waiters", holder.waiters());
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn holders_of(
+        &self,
+        names: impl IntoIterator<Item = impl Into<String>>,
+    ) -> Result<Vec<(String, Holder)>, AcquireError> {
+        let names: Vec<String> = names.into_iter().map(Into::into).collect();
+        names.iter().try_for_each(|name| check_name(name))?;
+        self.check_open()?;
+        let holders: Vec<Option<Holder>> = self.backend.holders(&names).await?;
+        Ok(names
+            .into_iter()
+            .zip(holders)
+            .filter_map(|(name, holder)| Some((name, holder?)))
+            .collect())
     }
 
     /// Deletes a lock if it still belongs to the acquisition that `holder` describes.
@@ -163,6 +198,49 @@ impl Locker {
     pub async fn completions(&self) -> Result<Vec<String>, AcquireError> {
         self.check_open()?;
         Ok(self.backend.list(RecordKind::Completion, "").await?.into_iter().collect())
+    }
+
+    /// Returns how long the servers will keep a completion record, or `None` if it does not exist.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`AcquireError::Options`] for an invalid key, or [`AcquireError::NoQuorum`] if too few nodes reply.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe.
+    pub async fn completion_ttl(&self, key: &str) -> Result<Option<Duration>, AcquireError> {
+        check_name(key)?;
+        self.check_open()?;
+        self.backend.completion_ttl(key).await
+    }
+
+    /// Acquires the lock of the record's job, calls [`delete_completion`](Self::delete_completion) and releases the lock.
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of [`acquire`](Self::acquire) and `delete_completion`.
+    ///
+    /// # Cancel safety
+    ///
+    /// If cancelled, the record may still exist. The call can be repeated.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example(locker: quorumlock::Locker) -> Result<(), quorumlock::AcquireError> {
+    /// if let Some(ttl) = locker.completion_ttl("report").await? {
+    ///     println!("allowing the next run {ttl:?} early");
+    ///     locker.reset_completion("report").await?;
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn reset_completion(&self, key: &str) -> Result<bool, AcquireError> {
+        let guard: LockGuard = self.acquire(lock_of(key)).await?;
+        let deleted: Result<bool, AcquireError> = self.delete_completion(key).await;
+        guard.release().await.ok();
+        deleted
     }
 
     /// Deletes a completion record, so that its job can run again. Returns whether the record existed.

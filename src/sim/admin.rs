@@ -8,7 +8,11 @@ use super::{master::Master, node::SimNode};
 use crate::{
     backend::{
         interface::Pending,
-        redis::protocol::{FleetKeys, admin::Admin},
+        redis::protocol::{
+            FleetKeys,
+            admin::{Admin, StoredLock},
+            remaining_ttl,
+        },
     },
     types::{diagnosis::Diagnosis, node::NodeFailure, resource::Key},
 };
@@ -30,6 +34,21 @@ impl SimNode {
 }
 
 impl Admin for SimNode {
+    fn read_locks<'a>(
+        &'a self,
+        keys: &'a [[Key; 2]],
+    ) -> Pending<'a, Vec<Option<StoredLock>>, NodeFailure> {
+        Box::pin(ready(self.on_server(|master, now| {
+            let read = |[lock, queue]: &[Key; 2]| {
+                let remaining: Duration = remaining_ttl(master.pttl(lock.as_str(), now))?;
+                let value: Option<String> = master.text(lock, now);
+                let waiters: usize = master.count_waiters(queue, value.as_deref(), now);
+                Some(StoredLock { value, remaining, waiters: Some(waiters) })
+            };
+            keys.iter().map(read).collect()
+        })))
+    }
+
     fn scan<'a>(&'a self, prefix: &'a Key) -> Pending<'a, Vec<String>, NodeFailure> {
         let name = |key: &String| key.strip_prefix(prefix.as_str()).map(str::to_owned);
         Box::pin(ready(

@@ -8,11 +8,13 @@ use std::time::Duration;
 pub struct Diagnosis {
     /// The node's address. For Sentinel or Cluster, the seed addresses separated by spaces.
     pub address: String,
+    /// For Sentinel or Cluster, the address of the master that was checked.
+    pub master: Option<String>,
     /// The server's version, if known.
     pub version: Option<String>,
     /// Redis's `maxmemory-policy`, if known.
     pub eviction_policy: Option<String>,
-    /// Whether the server logs every write to disk, if known.
+    /// Whether Redis's append-only file is enabled, if known.
     pub append_only: Option<bool>,
     /// The permissions that the user lacks, in the syntax of `ACL SETUSER`.
     pub missing_permissions: Vec<String>,
@@ -20,6 +22,8 @@ pub struct Diagnosis {
     pub clock_offset: Option<Duration>,
     /// A description of each problem and its fix. Empty if none was found.
     pub problems: Vec<String>,
+    /// Known risks that are not configuration errors, such as bugs in the server's version.
+    pub warnings: Vec<String>,
 }
 
 impl Diagnosis {

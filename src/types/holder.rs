@@ -9,6 +9,7 @@ pub struct Holder {
     pub(crate) owner: String,
     pub(crate) identity: String,
     pub(crate) remaining: Duration,
+    pub(crate) waiters: Option<usize>,
 }
 
 impl Holder {
@@ -22,6 +23,15 @@ impl Holder {
     #[must_use]
     pub fn remaining(&self) -> Duration {
         self.remaining
+    }
+
+    /// Returns the number of waiters that are queued on the servers, if known.
+    ///
+    /// On Redis, only listings such as [`Locker::holders_of`](crate::Locker::holders_of) count waiters. They need the
+    /// `+zrange` permission, and cannot count waiters that poll.
+    #[must_use]
+    pub fn waiters(&self) -> Option<usize> {
+        self.waiters
     }
 }
 

@@ -12,6 +12,7 @@ use crate::{
 };
 
 pub(crate) const CASES: &[Case] = cases![
+    inspector_counts_waiters_but_cannot_acquire,
     holders_are_reported_without_waiters,
     force_release_frees_the_lock,
     force_release_spares_a_later_holder_with_the_same_identity,
@@ -114,4 +115,23 @@ async fn shutdown_releases_locks_and_fails_waiters(cx: &Context) {
     theirs.release().await.unwrap();
     assert_acquirable(&b, "ours").await;
     assert_acquirable(&b, "theirs").await;
+}
+
+async fn inspector_counts_waiters_but_cannot_acquire(cx: &Context) {
+    let (locker, other): (Locker, Locker) =
+        (connect(cx.builder()).await, connect(cx.builder()).await);
+    let _guard = locker.acquire("a").await.unwrap();
+    let inspector: Locker = connect(cx.builder().inspect_only()).await;
+    assert!(inspector.acquire("b").await.unwrap_err().to_string().contains("inspect_only"));
+    let waiters = async || inspector.holders_of(["b", "a"]).await.unwrap()[0].1.waiters();
+    assert_eq!(waiters().await, Some(0));
+    let counted = async {
+        while waiters().await != Some(1) {
+            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+        }
+    };
+    tokio::select! {
+        result = other.acquire("a") => panic!("the waiter was not counted: {result:?}"),
+        () = counted => {}
+    }
 }

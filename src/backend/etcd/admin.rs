@@ -4,8 +4,9 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use etcd_client::{
     Client, Compare, CompareOp, GetOptions, KeyValue, PutOptions, SortOrder, StatusResponse, Txn,
-    TxnOp, TxnResponse,
+    TxnOp, TxnOpResponse, TxnResponse,
 };
+use futures::future::try_join_all;
 use tokio::{sync::oneshot, time::timeout};
 
 use super::{
@@ -26,6 +27,8 @@ use crate::{
 
 /// Keeps a page of the longest keys below gRPC's message limit of 4 MiB.
 const PAGE_SIZE: u16 = 1_000;
+/// etcd has no request that reads the TTLs of several leases.
+const CONCURRENT_READS: usize = 64;
 /// How long an administrative request is retried.
 const ADMIN_TIMEOUT: Duration = HEDGE_DELAY.saturating_mul(2);
 
@@ -44,16 +47,40 @@ impl Session {
             GetOptions::new().with_limit(1),
             SortOrder::Ascend,
         );
-        let Some(key) = self.read_keys(first).await?.pop() else { return Ok(None) };
-        let remaining: Option<Duration> = match key.lease() {
-            0 => Some(Duration::MAX),
-            id => self.leases.time_to_live(id, ADMIN_TIMEOUT).await?,
-        };
+        let reply: TxnResponse = self.execute(Txn::new().and_then([first])).await?.value;
+        let Some(TxnOpResponse::Get(queue)) = reply.op_responses().pop() else { return Ok(None) };
+        let Some(key) = queue.kvs().first() else { return Ok(None) };
+        let remaining: Option<Duration> = self.remaining(key).await?;
         Ok(remaining.map(|remaining| Holder {
             owner: String::from_utf8_lossy(key.key()).into_owned(),
             identity: String::from_utf8_lossy(key.value()).into_owned(),
             remaining,
+            waiters: usize::try_from(queue.count().saturating_sub(1)).ok(),
         }))
+    }
+
+    pub(super) async fn holders(
+        &self,
+        names: &[String],
+    ) -> Result<Vec<Option<Holder>>, NodeReports> {
+        let mut holders: Vec<Option<Holder>> = Vec::new();
+        for batch in names.chunks(CONCURRENT_READS) {
+            holders.extend(try_join_all(batch.iter().map(|name| self.holder(name))).await?);
+        }
+        Ok(holders)
+    }
+
+    pub(super) async fn completion_ttl(&self, key: &str) -> Result<Option<Duration>, NodeReports> {
+        let read: TxnOp = TxnOp::get(self.keys.record(RecordKind::Completion, key), None);
+        let Some(record) = self.read_keys(read).await?.pop() else { return Ok(None) };
+        self.remaining(&record).await
+    }
+
+    async fn remaining(&self, key: &KeyValue) -> Result<Option<Duration>, NodeReports> {
+        match key.lease() {
+            0 => Ok(Some(Duration::MAX)),
+            id => self.leases.time_to_live(id, ADMIN_TIMEOUT).await,
+        }
     }
 
     pub(super) async fn list(
@@ -158,9 +185,28 @@ async fn inspect(member: &Member, write: &Txn, prefix: &str) -> Result<Diagnosis
     }
     Ok(Diagnosis {
         address: member.name.to_string(),
+        warnings: status.iter().filter_map(|status| version_warning(status.version())).collect(),
         version: status.map(|status| status.version().to_owned()),
-        append_only: Some(true),
         problems,
         ..Diagnosis::default()
     })
+}
+
+fn version_warning(version: &str) -> Option<String> {
+    let numbers = version.split(['.', '-']).take(3).map(|number| number.parse().ok());
+    (numbers.collect::<Option<Vec<u32>>>()? < vec![3, 5, 13]).then(|| {
+        format!(
+            "etcd {version} may expire locks early if its leader stalls: upgrade to 3.5.13 or later"
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn versions_before_3_5_13_get_a_warning() {
+        let versions: [&str; 6] = ["3.4.23", "3.5.9", "3.5.12", "3.5.13", "3.6.0-rc.1", ""];
+        let warns: [bool; 6] = versions.map(|version| super::version_warning(version).is_some());
+        assert_eq!(warns, [true, true, true, false, false, false]);
+    }
 }

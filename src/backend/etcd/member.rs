@@ -85,6 +85,10 @@ impl Member {
         *self.state() = State { is_closed: true, ..State::default() };
     }
 
+    pub(super) fn is_closed(&self) -> bool {
+        self.state().is_closed
+    }
+
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -247,7 +247,7 @@ impl Members {
                 break;
             }
             if has_tried_all {
-                if turn < self.all.len() {
+                if turn < self.all.len() && !member.is_closed() {
                     tracing::warn!("no etcd member replied: {failed}");
                 }
                 failed.reports.clear();

@@ -38,13 +38,19 @@ pub(super) struct Session {
     pub(super) clock: Clock,
     /// The value of every key that the client writes.
     pub(super) identity: String,
+    pub(super) inspect_only: bool,
     monitors: Vec<AbortOnDropHandle<()>>,
     closing: CancellationToken,
     shutdown: Once,
 }
 
 impl Session {
-    pub(super) fn start(members: Vec<Arc<Member>>, keys: Keys, environment: &Environment) -> Self {
+    pub(super) fn start(
+        members: Vec<Arc<Member>>,
+        keys: Keys,
+        inspect_only: bool,
+        environment: &Environment,
+    ) -> Self {
         let Environment { spawner, clock, identity, .. } = environment;
         let members: Arc<Members> = Arc::new(Members::new(members, spawner));
         let leases: Arc<LeasePool> = Arc::new(LeasePool::new(Arc::clone(&members), *clock));
@@ -64,6 +70,7 @@ impl Session {
             keys,
             clock: *clock,
             identity: identity.clone(),
+            inspect_only,
             monitors,
             closing: CancellationToken::new(),
             shutdown: Once::new(),

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     backend::{
-        interface::{Backend, Grant, Pending, RecordKind},
+        interface::{Backend, Grant, INSPECT_ONLY, Pending, RecordKind},
         status::StatusReceiver,
     },
     runtime::spawn::Environment,
@@ -36,11 +36,17 @@ impl EtcdBackend {
         endpoints: Vec<Endpoint>,
         prefix: String,
         connect_timeout: Duration,
+        inspect_only: bool,
         environment: &Environment,
     ) -> Self {
         let members =
             endpoints.into_iter().map(|endpoint| Arc::new(Member::new(endpoint, connect_timeout)));
-        Self(Arc::new(Session::start(members.collect(), Keys { prefix }, environment)))
+        Self(Arc::new(Session::start(
+            members.collect(),
+            Keys { prefix },
+            inspect_only,
+            environment,
+        )))
     }
 }
 
@@ -56,6 +62,9 @@ impl Backend for EtcdBackend {
         _is_fenced: bool,
     ) -> Pending<'a, Grant> {
         Box::pin(self.0.while_open(async move {
+            if self.0.inspect_only {
+                return Err(INSPECT_ONLY.into());
+            }
             let params: LockParams = LockParams { ttl: rounding::lock_ttl(params.ttl), ..*params };
             let claim: Claim = self.0.acquire(name, params).await?;
             let token: FencingToken = FencingToken::new(claim.revision.unsigned_abs());
@@ -73,6 +82,14 @@ impl Backend for EtcdBackend {
 
     fn holder<'a>(&'a self, name: &'a str) -> Pending<'a, Option<Holder>> {
         Box::pin(self.0.while_open(self.0.holder(name).map_err(unavailable)))
+    }
+
+    fn holders<'a>(&'a self, names: &'a [String]) -> Pending<'a, Vec<Option<Holder>>> {
+        Box::pin(self.0.while_open(self.0.holders(names).map_err(unavailable)))
+    }
+
+    fn completion_ttl<'a>(&'a self, key: &'a str) -> Pending<'a, Option<Duration>> {
+        Box::pin(self.0.while_open(self.0.completion_ttl(key).map_err(unavailable)))
     }
 
     fn check_retention(&self, retention: Retention) -> Result<(), OptionsError> {

@@ -8,18 +8,18 @@ use std::{
 };
 
 use futures::future::{BoxFuture, join_all};
-use tokio::task::JoinHandle;
+use tokio::{task::JoinHandle, time::timeout};
 
 use super::{
     admission::{Fleet, registry::NodeRegistry},
     connect::wait_for_quorum,
     driver::{Common, NodeDriver},
-    protocol::{Node, admin::Admin, raw_keys::is_own_value},
+    protocol::{FleetKeys, Node, admin::Admin, raw_keys::is_own_value},
     quorum::{
         Quorum,
         attempt::{Granted, acquire},
         held::HeldLock,
-        holder::holder,
+        holder::{holder, holders},
         lease::Lease,
         renewal::Watchdog,
     },
@@ -27,7 +27,7 @@ use super::{
 };
 use crate::{
     backend::{
-        interface::{Backend, Grant, Pending, RecordKind},
+        interface::{Backend, Grant, INSPECT_ONLY, Pending, RecordKind},
         status::{NodeEvents, StatusReceiver},
     },
     runtime::{clock::Moment, spawn::Environment},
@@ -36,7 +36,7 @@ use crate::{
         error::{AcquireError, ConnectError, FailedAttempt},
         fencing_token::FencingToken,
         holder::Holder,
-        node::Answer,
+        node::{Answer, NodeFailure},
         options::{LockParams, OptionsError, millis},
         raw_key_error::RawKeyError,
         report::{Drained, NodeOutcome, NodeReports},
@@ -93,7 +93,7 @@ impl RedisBackend {
             node_timeout,
             needs_persistence,
         });
-        if backend.admins.len() > 1 {
+        if backend.admins.len() > 1 && !backend.quorum.registry.inspect_only() {
             let restorer: Restorer = Restorer {
                 backend: Arc::<Self>::downgrade(&backend),
                 nodes: backend.admins.clone(),
@@ -154,6 +154,9 @@ impl Backend for RedisBackend {
         is_fenced: bool,
     ) -> Pending<'a, Grant> {
         Box::pin(async move {
+            if self.quorum.registry.inspect_only() {
+                return Err(INSPECT_ONLY.into());
+            }
             let resource: Resource = self.resource(name)?;
             let granted: Granted =
                 acquire(&self.quorum, resource.lock_key(), is_fenced, params).await?;
@@ -164,6 +167,43 @@ impl Backend for RedisBackend {
     fn holder<'a>(&'a self, name: &'a str) -> Pending<'a, Option<Holder>> {
         Box::pin(async move {
             holder(&self.quorum, self.resource(name)?.lock_key(), self.node_timeout).await
+        })
+    }
+
+    fn holders<'a>(&'a self, names: &'a [String]) -> Pending<'a, Vec<Option<Holder>>> {
+        Box::pin(async move {
+            let fleet: &FleetKeys = self.quorum.registry.keys();
+            let mut keys: Vec<[Key; 2]> = Vec::with_capacity(names.len());
+            for name in names {
+                let queue: String = [fleet.prefix.as_str(), fleet.queue_namespace(), name].concat();
+                keys.push([self.resource(name)?.lock_key().clone(), Key::new(&queue)]);
+            }
+            holders(&self.quorum, &self.admins, &keys).await
+        })
+    }
+
+    fn completion_ttl<'a>(&'a self, key: &'a str) -> Pending<'a, Option<Duration>> {
+        Box::pin(async move {
+            let (started, key): (Moment, Key) =
+                (self.quorum.clock.now(), self.key(RecordKind::Completion, key));
+            let after: Duration = self.node_timeout;
+            let read = |driver: &NodeDriver| timeout(after, driver.holder(key.clone()));
+            let mut longest: Option<Duration> = None;
+            let mut outcomes: Vec<NodeOutcome> = Vec::new();
+            for reply in join_all(self.quorum.drivers.iter().map(read)).await {
+                outcomes.push(match reply {
+                    Ok(Ok(Ok(stored))) => {
+                        longest = longest.max(stored.map(|(_, ttl)| ttl));
+                        NodeOutcome::Answered(Answer::Done)
+                    }
+                    Ok(Ok(Err(failure))) => NodeOutcome::Failed(failure),
+                    Ok(Err(_)) | Err(_) => NodeOutcome::Failed(NodeFailure::Timeout { after }),
+                });
+            }
+            if longest.is_none() && self.quorum.reports(&outcomes).done() < self.quorum.size() {
+                return Err(AcquireError::NoQuorum(self.quorum.attempt(&outcomes, started)));
+            }
+            Ok(longest)
         })
     }
 

@@ -1,4 +1,4 @@
-//! Builder options for TLS, authentication and hosted services.
+//! Builder options for TLS, authentication, monitoring and hosted services.
 
 use std::{fmt::Display, sync::Arc};
 
@@ -55,6 +55,16 @@ impl LockerBuilder {
         self.connection.credentials = Some(Arc::new(move |address: String| {
             fetch(address).map_err(|error| error.to_string()).boxed()
         }));
+        self
+    }
+
+    /// Creates a client for monitoring, which stores nothing on the servers and cannot acquire locks.
+    ///
+    /// An ordinary client claims empty Redis servers for its node list, and advances quarantines. This client only
+    /// reports the [state](crate::Locker::nodes) that an ordinary client would reach, so the nodes of a healthy, unused
+    /// fleet appear as voting. Explicit deletions, such as [`force_release`](crate::Locker::force_release), still work.
+    pub fn inspect_only(mut self) -> Self {
+        self.inspect_only = true;
         self
     }
 

@@ -45,8 +45,13 @@ impl LockerBuilder {
 
     pub(super) fn start_etcd(&self, endpoints: Vec<Endpoint>, environment: Environment) -> Locker {
         let prefix: String = self.key_prefix.as_deref().unwrap_or("quorumlock/").to_owned();
-        let backend: EtcdBackend =
-            EtcdBackend::start(endpoints, prefix, self.connection.timeout, &environment);
+        let backend: EtcdBackend = EtcdBackend::start(
+            endpoints,
+            prefix,
+            self.connection.timeout,
+            self.inspect_only,
+            &environment,
+        );
         Locker::new(Arc::new(backend), self.defaults, environment)
     }
 

@@ -61,7 +61,7 @@ const DEFAULT_MAX_IN_FLIGHT: usize = 1024;
 /// | [`new_fleet`](Self::new_fleet) | disabled: empty servers are quarantined for 1 s |
 /// | [`existing_fleet`](Self::existing_fleet) | disabled |
 /// | [`trust_durability`](Self::trust_durability) | disabled |
-/// | [`allow_eviction`](Self::allow_eviction) | disabled |
+/// | [`allow_eviction`](Self::allow_eviction), [`inspect_only`](Self::inspect_only) | disabled |
 /// | [`identity`](Self::identity) | hostname and process ID |
 /// | [`dedicated_thread`](Self::dedicated_thread), [`runtime`](Self::runtime) | a dedicated thread, except on a current-thread runtime |
 ///
@@ -116,6 +116,7 @@ pub struct LockerBuilder {
     trust_durability: bool,
     allow_eviction: bool,
     quarantine_enabled: bool,
+    inspect_only: bool,
     identity: Option<String>,
     placement: Placement,
     #[cfg(feature = "sim")]
@@ -145,6 +146,7 @@ impl LockerBuilder {
             trust_durability: false,
             allow_eviction: false,
             quarantine_enabled: true,
+            inspect_only: false,
             identity: None,
             placement: Placement::Auto,
             #[cfg(feature = "sim")]

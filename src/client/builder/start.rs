@@ -161,6 +161,7 @@ impl LockerBuilder {
             trusts_durability: self.trust_durability,
             allows_eviction: self.allow_eviction,
             makes_wait: self.quarantine_enabled,
+            inspect_only: self.inspect_only,
         }
     }
 

@@ -16,6 +16,7 @@
 mod view;
 pub(super) mod refusal;
 mod bootstrap;
+mod forecast;
 mod median_clock;
 pub(crate) mod registry;
 #[cfg(test)]
@@ -72,6 +73,8 @@ pub(crate) struct Fleet {
     pub(crate) allows_eviction: bool,
     /// Whether quarantine is enforced. Only tests disable it.
     pub(crate) makes_wait: bool,
+    /// Whether the client only forecasts admissions, and writes nothing.
+    pub(crate) inspect_only: bool,
 }
 
 /// The time and randomness that a verdict depends on.

@@ -16,7 +16,10 @@ use super::{
     median_clock::FleetTime,
 };
 use crate::{
-    backend::redis::protocol::{Ballot, Facts, FleetKeys, MarkState, Marker, marker::waited},
+    backend::{
+        redis::protocol::{Ballot, Facts, FleetKeys, MarkState, Marker, marker::waited},
+        status::NodeState,
+    },
     runtime::{
         clock::{Clock, Moment},
         rng::RandomSource,
@@ -235,6 +238,16 @@ impl NodeRegistry {
         if has_changed {
             self.notify_all();
         }
+    }
+
+    pub(crate) fn inspect_only(&self) -> bool {
+        self.fleet.inspect_only
+    }
+
+    /// Returns the state that the node would reach if this client wrote markers.
+    pub(crate) fn forecast(&self, index: usize) -> NodeState {
+        let at: At = At { now: self.now(), unix_ms: self.unix_ms(), new_id: String::new() };
+        self.fleet.forecast(index, &self.view(), &at)
     }
 
     /// Returns the next admission step for the node at `index`.

@@ -237,6 +237,8 @@ impl Admission {
             if scripts {
                 self.scripts = Scripts::Loading;
             }
+            // A cached marker script is evidence that the server has been used for locks.
+            let scripts: bool = scripts && !self.registry.inspect_only();
             let wanted = Wanted { durability: self.registry.wants_durability(), scripts };
             let inspect = link.look(self.registry.keys(), wanted, limit);
             self.begin(async move { Step::Inspected(inspect.await) });
@@ -357,6 +359,14 @@ impl Admission {
         }
         if self.scripts == Scripts::Unknown {
             return self.inspect(link, limit);
+        }
+        if self.registry.inspect_only() {
+            self.node_state = self.registry.forecast(self.index);
+            let votes: bool = self.node_state == NodeState::Voting;
+            let at: Instant =
+                due_after(if votes { VOTING_INSPECT_INTERVAL } else { INSPECT_INTERVAL });
+            self.again = Some(self.again.unwrap_or(at).min(at));
+            return;
         }
         let before = self.epoch.take();
         let verdict = self.registry.verdict(self.index);

@@ -1,6 +1,6 @@
 //! Determines the current holder of a lock.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
 use tokio::time::timeout;
@@ -9,7 +9,11 @@ use super::Quorum;
 use crate::{
     backend::redis::{
         driver::NodeDriver,
-        protocol::{raw_keys::is_own_value, script::digest},
+        protocol::{
+            admin::{Admin, StoredLock},
+            raw_keys::is_own_value,
+            script::digest,
+        },
     },
     types::{
         error::AcquireError,
@@ -60,7 +64,12 @@ fn decide(response: &[Response], nodes: usize) -> Option<Holder> {
     left.sort_unstable_by(|a, b| b.cmp(a));
     let remaining = left.get(quorum(nodes).saturating_sub(1)).copied()?;
     let identity = value.split_once('@').map_or("", |(_, identity)| identity);
-    Some(Holder { owner: value.to_owned(), identity: identity.to_owned(), remaining })
+    Some(Holder {
+        owner: value.to_owned(),
+        identity: identity.to_owned(),
+        remaining,
+        waiters: None,
+    })
 }
 
 /// Reads the lock's key on all nodes, and waits up to `limit` for enough replies.
@@ -104,6 +113,64 @@ pub(crate) async fn holder(
         return Ok(holder);
     }
     Err(AcquireError::NoQuorum(quorum.attempt(&outcomes, started)))
+}
+
+/// The replies about one lock of a listing.
+#[derive(Clone, Default)]
+struct Listed {
+    responses: Vec<Response>,
+    /// The longest queue on any node.
+    waiters: Option<usize>,
+}
+
+impl Listed {
+    fn record(&mut self, stored: Option<StoredLock>, is_raw: bool) {
+        self.responses.push(stored.and_then(|StoredLock { value, remaining, waiters }| {
+            if is_raw {
+                return as_lock(Ok(Some((value?, remaining))), true).ok()?;
+            }
+            self.waiters = self.waiters.max(waiters);
+            // Any key blocks the lock, whatever its type or TTL.
+            Some((value.unwrap_or_default(), remaining))
+        }));
+    }
+}
+
+/// Reads many locks and their queues on all nodes, until every holder is determined.
+pub(crate) async fn holders(
+    quorum: &Quorum,
+    admins: &[Arc<dyn Admin>],
+    keys: &[[Key; 2]],
+) -> Result<Vec<Option<Holder>>, AcquireError> {
+    let (started, nodes) = (quorum.clock.now(), admins.len());
+    let mut outcomes: Vec<NodeOutcome> = vec![NodeOutcome::Answered(Answer::Done); nodes];
+    let mut locks: Vec<Listed> = vec![Listed::default(); keys.len()];
+    let mut reads: FuturesUnordered<_> = FuturesUnordered::new();
+    for (index, node) in admins.iter().enumerate() {
+        reads.push(node.read_locks(keys).map(move |read| (index, read)));
+    }
+    loop {
+        let determine = |lock: &Listed| match decide(&lock.responses, nodes) {
+            Some(holder) => Some(Some(Holder { waiters: lock.waiters, ..holder })),
+            None => is_free(&lock.responses, nodes).then_some(None),
+        };
+        if let Some(holders) = locks.iter().map(determine).collect() {
+            return Ok(holders);
+        }
+        match reads.next().await {
+            Some((_, Ok(stored))) => {
+                for (lock, stored) in locks.iter_mut().zip(stored) {
+                    lock.record(stored, quorum.has_raw_keys());
+                }
+            }
+            Some((index, Err(failure))) => {
+                if let Some(outcome) = outcomes.get_mut(index) {
+                    *outcome = NodeOutcome::Failed(failure);
+                }
+            }
+            None => return Err(AcquireError::NoQuorum(quorum.attempt(&outcomes, started))),
+        }
+    }
 }
 
 #[cfg(test)]

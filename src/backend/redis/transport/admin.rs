@@ -16,7 +16,12 @@ use super::{
 use crate::{
     backend::{
         interface::Pending,
-        redis::protocol::{Facts, FleetKeys, Node, admin::Admin, server_info::info_field},
+        redis::protocol::{
+            Facts, FleetKeys, Node,
+            admin::{Admin, StoredLock},
+            remaining_ttl,
+            server_info::info_field,
+        },
     },
     runtime::clock::Clock,
     types::{diagnosis::Diagnosis, node::NodeFailure, resource::Key},
@@ -27,6 +32,8 @@ use crate::{
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// Larger offsets make logs hard to correlate.
 const MAX_CLOCK_OFFSET: Duration = Duration::from_secs(1);
+/// The number of locks per script call, which blocks the server while it runs.
+const READ_BATCH: usize = 250;
 
 impl RedisNode {
     /// The connection closes when the link is dropped.
@@ -37,7 +44,7 @@ impl RedisNode {
     }
 
     async fn check(&self, keys: &FleetKeys) -> Result<Diagnosis, NodeFailure> {
-        let (commands, _link) = self.admin_connection().await?;
+        let (commands, link) = self.admin_connection().await?;
         let sent_ms: u64 = Clock::System.unix_ms();
         let info: String = commands.send("INFO", &[]).await?.into_string().unwrap_or_default();
         // The server read its clock at some point during the round trip, so take the closest one.
@@ -51,7 +58,8 @@ impl RedisNode {
             }
             reply => reply?.into_string().unwrap_or_default(),
         };
-        Ok(diagnosis(&info, &missing, unix_ms))
+        let master: Option<String> = link.route.master().map(|master| master.address.to_string());
+        Ok(Diagnosis { master, ..diagnosis(&info, &missing, unix_ms) })
     }
 }
 
@@ -60,6 +68,25 @@ impl Admin for RedisNode {
         if let Some(discovery) = &self.discovery {
             discovery.disconnect();
         }
+    }
+
+    fn read_locks<'a>(
+        &'a self,
+        keys: &'a [[Key; 2]],
+    ) -> Pending<'a, Vec<Option<StoredLock>>, NodeFailure> {
+        Box::pin(async move {
+            let (commands, _link) = self.admin_connection().await?;
+            let mut locks: Vec<Option<StoredLock>> = Vec::with_capacity(keys.len());
+            for batch in keys.chunks(READ_BATCH) {
+                let count: String = batch.as_flattened().len().to_string();
+                let mut args: Vec<&str> = vec![include_str!("lua/read_locks.lua"), &count];
+                args.extend(batch.as_flattened().iter().map(Key::as_str));
+                let reply: Value = commands.send("EVAL", &args).await?;
+                let lines: &[u8] = reply.as_bytes().ok_or_else(mismatched_reply)?;
+                locks.extend(String::from_utf8_lossy(lines).split('\n').map(parse_lock));
+            }
+            if locks.len() == keys.len() { Ok(locks) } else { Err(mismatched_reply()) }
+        })
     }
 
     fn scan<'a>(&'a self, prefix: &'a Key) -> Pending<'a, Vec<String>, NodeFailure> {
@@ -118,6 +145,16 @@ impl Admin for RedisNode {
     }
 }
 
+/// Parses a line from `read_locks.lua`.
+fn parse_lock(line: &str) -> Option<StoredLock> {
+    let mut fields = line.splitn(3, ' ');
+    Some(StoredLock {
+        remaining: remaining_ttl(fields.next()?.parse().ok()?)?,
+        waiters: fields.next()?.parse().ok(),
+        value: fields.next().map(str::to_owned),
+    })
+}
+
 fn diagnosis(info: &str, missing: &str, unix_ms: u64) -> Diagnosis {
     let server: Facts = Facts::parse(info, None);
     let clock_offset: Option<Duration> =
@@ -134,13 +171,13 @@ fn diagnosis(info: &str, missing: &str, unix_ms: u64) -> Diagnosis {
     ];
     let version = info_field(info, "valkey_version").or_else(|| info_field(info, "redis_version"));
     Diagnosis {
-        address: String::new(),
         version: version.map(str::to_owned),
         eviction_policy: server.eviction,
         append_only: info_field(info, "aof_enabled").map(|enabled| enabled == "1"),
         missing_permissions: missing.split_whitespace().map(str::to_owned).collect(),
         clock_offset,
         problems: problems.into_iter().flatten().collect(),
+        ..Diagnosis::default()
     }
 }
 

@@ -4,13 +4,14 @@ use super::{commands::Commands, reply::unreachable};
 use crate::{
     backend::redis::protocol::{
         LinkId,
-        server_info::{identifies_process, run_id},
+        server_info::{identifies_process, info_field, run_id},
     },
     types::node::NodeFailure,
 };
 
 const NO_RUN_ID: &str = "INFO reports no usable run_id, so restarts and failovers cannot be detected; if this is a \
     serverless service that never loses an acknowledged write, use single_node(url) with serverless()";
+const IS_SENTINEL: &str = "it is a sentinel, not a data server; use redis-sentinel://host:port?sentinelServiceName=<master name>";
 
 impl Commands {
     /// Identifies this connection and kills the `stale` ones. Also returns whether all of them are
@@ -21,6 +22,12 @@ impl Commands {
         is_serverless: bool,
     ) -> Result<(LinkId, bool), NodeFailure> {
         let info: String = self.send("INFO", &["server"]).await?.into_string().unwrap_or_default();
+        if ["redis_mode", "server_mode"]
+            .iter()
+            .any(|mode| info_field(&info, mode) == Some("sentinel"))
+        {
+            return Err(NodeFailure::Unfit { reason: IS_SENTINEL.to_owned() });
+        }
         let run_id: String = run_id(&info).to_owned();
         if is_serverless {
             // Client IDs are only unique within one process, so `CLIENT KILL` could hit another

@@ -43,7 +43,13 @@ impl<N: Node> Worker<N> {
         if before.state != state {
             let (from, to) = (before.state, state);
             metrics::node(self.node.name().as_str(), &from, &to);
-            tracing::info!(node = %self.node.name(), %from, %to, "node changed state");
+            let is_countdown: bool = matches!(
+                (&from, &to),
+                (NodeState::Quarantined { why: old, .. }, NodeState::Quarantined { why, .. }) if old == why
+            );
+            if !is_countdown {
+                tracing::info!(node = %self.node.name(), %from, %to, "node changed state");
+            }
         }
     }
 }

@@ -77,7 +77,9 @@ impl Querier {
         let PeerConnection { socket: Socket { client, task }, roster } = &mut connection;
         let report = async {
             if let ServerConfig::Sentinel { service_name, .. } = self.connector.servers() {
-                return query_sentinel(client, service_name, roster).await;
+                return query_sentinel(client, service_name, roster)
+                    .await
+                    .map_err(|failure| explain(failure, service_name));
             }
             let nodes: String = read(client, "CLUSTER", &["NODES"]).await?;
             Report::of_cluster(&nodes, self.slot, address, self.connector.uses_tls())
@@ -86,6 +88,16 @@ impl Querier {
         let report: Report = while_open(task, Box::pin(report)).await?;
         Ok((connection, report))
     }
+}
+
+fn explain(failure: NodeFailure, service: &str) -> NodeFailure {
+    if !failure.is_rejection("ERR No such master") {
+        return failure;
+    }
+    let reason: String = format!(
+        "the sentinel monitors no master named {service:?}; set sentinelServiceName to a name from SENTINEL MASTERS"
+    );
+    NodeFailure::Unfit { reason }
 }
 
 async fn query_sentinel(

@@ -25,7 +25,12 @@ async fn every_subcommand_works_on_etcd() {
             "job\n"
         );
     }
-    assert!(output(&urls, &["doctor"]).contains("voting"));
+    let report: String = output(&urls, &["doctor"]);
+    assert!(report.contains("voting") && !report.contains("APPENDONLY"), "{report}");
+    output(&urls, &["run", "--once-per", "1h", "report", "true"]);
+    assert!(output(&urls, &["jobs"]).contains("report"));
+    output(&urls, &["jobs", "reset", "report"]);
+    assert_eq!(output(&urls, &["jobs"]), "");
 
     let guard: EtcdGuard = etcd.acquire("backup").await.unwrap();
     assert!(output(&urls, &["who"]).contains("backup"));

@@ -1,7 +1,10 @@
 //! `quorumlock status` and `quorumlock doctor`: report server health and suggest fixes.
 
-use quorumlock::{Locker, NodeState, NodeStatus};
+use std::time::Duration;
+
+use quorumlock::{Diagnosis, Locker, NodeEvents, NodeState, NodeStatus};
 use serde_json::{Value, json};
+use tokio::time::timeout;
 
 use crate::{
     args::Format,
@@ -11,55 +14,96 @@ use crate::{
     show::{printable, show, write},
 };
 
+/// How long to wait for a node whose state is not known yet.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// Fails if too few servers vote.
 pub(crate) async fn status(fleet: &Fleet, format: Format) -> Result<End, Failure> {
-    let locker: Locker = fleet.connect_settled().await?;
-    let (nodes, can_lock): (Vec<NodeStatus>, bool) = (locker.nodes(), locker.is_ready());
-    let nodes = nodes.iter().map(|node| {
-        let votes = node.state == NodeState::Voting;
-        json!({ "node": node.node.as_str(), "votes": votes, "state": node.state.to_string() })
-    });
-    let all = json!({ "can_lock": can_lock, "nodes": nodes.collect::<Value>() });
-    show(format.json, &all, "/nodes", &["node", "state"]);
-    Ok(if can_lock { End::Exited(0) } else { End::NoQuorum })
+    let (nodes, ready) = survey(fleet, fleet.observe().as_ref()).await;
+    let can_lock: bool = matches!(ready, Ok(true));
+    if !nodes.is_empty() {
+        let nodes = nodes.iter().map(|node| {
+            let votes: bool = node.state == NodeState::Voting;
+            json!({ "node": node.node.as_str(), "votes": votes, "state": node.state.to_string() })
+        });
+        let refusal: Option<&String> = ready.as_ref().err().map(|failure| &failure.why);
+        let all: Value =
+            json!({ "can_lock": can_lock, "refusal": refusal, "nodes": nodes.collect::<Value>() });
+        show(format.json, &all, "/nodes", &["node", "state"]);
+    }
+    Ok(if ready? { End::Exited(0) } else { End::NoQuorum })
+}
+
+/// Returns the state of each node, and whether a client could lock. If connecting fails, the states are the observer's.
+async fn survey(
+    fleet: &Fleet,
+    observer: Option<&Locker>,
+) -> (Vec<NodeStatus>, Result<bool, Failure>) {
+    match (fleet.connect().await, observer) {
+        (Ok(locker), _) => (settled(&locker).await, Ok(locker.is_ready())),
+        (Err(failure), Some(observer)) => (settled(observer).await, Err(failure)),
+        (Err(failure), None) => (Vec::new(), Err(failure)),
+    }
+}
+
+async fn settled(locker: &Locker) -> Vec<NodeStatus> {
+    let mut events: NodeEvents = locker.node_events();
+    let is_pending = |node: &NodeStatus| {
+        matches!(node.state, NodeState::Connecting | NodeState::Joining | NodeState::CatchingUp)
+    };
+    let wait =
+        async { while locker.nodes().iter().any(is_pending) && events.next().await.is_some() {} };
+    timeout(SETTLE_TIMEOUT, wait).await.ok();
+    locker.nodes()
 }
 
 pub(crate) async fn doctor(fleet: &Fleet, format: Format) -> Result<End, Failure> {
-    let (diagnoses, locker) = tokio::join!(fleet.diagnose(), fleet.connect_settled());
-    let states: Result<Vec<NodeStatus>, Failure> = locker.map(|locker| locker.nodes());
-    let (mut rows, mut advice, mut is_healthy) = (Vec::new(), String::new(), states.is_ok());
-    for (index, node) in diagnoses.into_iter().enumerate() {
-        advice.extend(
-            node.problems
-                .iter()
-                .map(|problem| format!("{}: {}\n", node.address, printable(problem))),
-        );
-        let state: Option<&NodeState> =
-            states.as_ref().ok().and_then(|states| Some(&states.get(index)?.state));
-        let votes: bool = state == Some(&NodeState::Voting);
-        is_healthy &= votes && node.problems.is_empty();
-        let offset_ms: u128 = node.clock_offset.unwrap_or_default().as_millis();
-        rows.push(json!({
-            "node": node.address,
-            "version": node.version,
-            "policy": node.eviction_policy.unwrap_or_default(),
-            "appendonly": node.append_only == Some(true),
-            "lacks_rights": node.missing_permissions.join(" "),
-            "clock_off_ms": u64::try_from(offset_ms).unwrap_or(u64::MAX),
-            "to_do": node.problems,
-            "votes": votes,
-            "state": state.map_or("unknown".to_owned(), ToString::to_string),
-        }));
+    let observer: Option<Locker> = fleet.observe();
+    let diagnose = async { Some(observer.as_ref()?.diagnose().await) };
+    let (diagnoses, (states, ready)) = tokio::join!(diagnose, survey(fleet, observer.as_ref()));
+    let can_lock: bool = matches!(ready, Ok(true));
+    let (mut rows, mut advice, mut is_healthy): (Vec<Value>, Vec<String>, bool) =
+        (Vec::new(), Vec::new(), can_lock);
+    for (node, NodeStatus { state, .. }) in diagnoses.iter().flatten().zip(&states) {
+        let server: &str = node.master.as_ref().unwrap_or(&node.address);
+        advice.extend(node.problems.iter().map(|problem| format!("{server}: {problem}")));
+        advice.extend(node.warnings.iter().map(|warning| format!("{server}: warning: {warning}")));
+        is_healthy &= *state == NodeState::Voting && node.problems.is_empty();
+        rows.push(row(node, state, format.json));
     }
-    let refusal = states.err().map(|failure| failure.why);
-    let all = json!({ "is_well": is_healthy, "refusal": refusal, "nodes": rows });
-    show(format.json, &all, "/nodes", &["node", "version", "policy", "appendonly", "state"]);
+    let refusal: Option<String> = ready.err().map(|failure| failure.why);
+    let mut columns: Vec<&str> = vec!["node", "master", "version", "policy", "appendonly", "state"];
+    columns.retain(|column| {
+        rows.iter().filter_map(|row| row.get(column)).any(|cell| !cell.is_null() && cell != "")
+    });
+    let all: Value =
+        json!({ "is_well": is_healthy, "can_lock": can_lock, "refusal": refusal, "nodes": rows });
+    show(format.json, &all, "/nodes", &columns);
     if !format.json {
-        let refusal = refusal.map_or(String::new(), |why| format!("cannot acquire locks: {why}\n"));
-        write(format!(
-            "\n{advice}{refusal}{}",
-            if is_healthy { "no problems found\n" } else { "" }
-        ));
+        advice.extend(refusal.map(|why| format!("cannot acquire locks: {why}")));
+        advice.extend(is_healthy.then(|| "no problems found".to_owned()));
+        write("\n");
+        for line in advice {
+            write(printable(&line) + "\n");
+        }
     }
     Ok(End::Exited(u8::from(!is_healthy)))
+}
+
+fn row(node: &Diagnosis, state: &NodeState, as_json: bool) -> Value {
+    let offset_ms: u128 = node.clock_offset.unwrap_or_default().as_millis();
+    json!({
+        "node": node.address,
+        "master": node.master,
+        "version": node.version,
+        "policy": node.eviction_policy.as_deref().unwrap_or_default(),
+        // Consumers of the JSON expect a boolean for an unreachable node.
+        "appendonly": node.append_only.or((as_json && node.version.is_none()).then_some(false)),
+        "lacks_rights": node.missing_permissions.join(" "),
+        "clock_off_ms": u64::try_from(offset_ms).unwrap_or(u64::MAX),
+        "to_do": node.problems,
+        "warnings": node.warnings,
+        "votes": *state == NodeState::Voting,
+        "state": state.to_string(),
+    })
 }

@@ -20,6 +20,10 @@ mod wait;
 mod who;
 mod verify;
 mod reset;
+mod config;
+mod node_list;
+mod records;
+mod verbose;
 
 use std::process::ExitCode;
 
@@ -73,6 +77,9 @@ fn escape_arguments(mut error: clap::Error) -> clap::Error {
 
 #[tokio::main(flavor = "current_thread")]
 async fn act(Arguments { servers, action }: Arguments) -> Result<End, Failure> {
+    if servers.verbose {
+        verbose::enable();
+    }
     match action {
         Action::Run(run) => run::run(&Fleet::find(servers)?, &run).await,
         Action::Lead(task) => run::lead(&Fleet::find(servers)?, &task).await,
@@ -81,6 +88,7 @@ async fn act(Arguments { servers, action }: Arguments) -> Result<End, Failure> {
         Action::Who(who) => who::who(&Fleet::find(servers)?, who).await,
         Action::Free(free) => who::free(&Fleet::find(servers)?, free).await,
         Action::Doctor(format) => doctor::doctor(&Fleet::find(servers)?, format).await,
+        Action::Jobs(jobs) => records::jobs(&Fleet::find(servers)?, jobs).await,
         Action::Verify(verify) => verify::verify(&Fleet::find(servers)?, verify).await,
         Action::Fleet(FleetAction::Reset(reset)) => {
             reset::reset(&Fleet::find(servers)?, reset).await

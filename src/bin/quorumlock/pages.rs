@@ -1,6 +1,6 @@
 //! Generates shell completions and man pages.
 
-use std::path::Path;
+use std::{fs, path::Path};
 
 use clap::CommandFactory;
 use clap_complete::Shell;
@@ -14,9 +14,10 @@ pub(crate) fn completions(shell: Shell) -> End {
     End::Exited(0)
 }
 
-/// Writes the main man page and one page per subcommand.
+/// Writes the main man page and one page per subcommand, including nested ones.
 pub(crate) fn man(folder: &Path) -> Result<End, Failure> {
-    let written = clap_mangen::generate_to(Arguments::command(), folder);
+    let written = fs::create_dir_all(folder)
+        .and_then(|()| clap_mangen::generate_to(Arguments::command(), folder));
     let fails = |error| Failure::new(End::Usage, &format!("{}: {error}", folder.display()));
     written.map(|()| End::Exited(0)).map_err(fails)
 }

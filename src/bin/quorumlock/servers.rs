@@ -1,136 +1,168 @@
-//! Loads the server configuration and connects.
+//! Combines the command line, the environment and the config file, and connects.
 
 use std::{
-    env, fs,
+    env,
     path::{Path, PathBuf},
     time::Duration,
 };
 
-use quorumlock::{ConnectError, Diagnosis, Locker, LockerBuilder, NodeState};
-use serde::Deserialize;
-use tokio::time::{Instant, timeout};
+use quorumlock::{ConnectError, Locker, LockerBuilder};
 
-use crate::{args, duration, failure::Failure, limits::End, tls::Tls};
+use crate::{
+    args,
+    config::{Config, invalid},
+    failure::{Failure, note},
+    limits::End,
+    node_list,
+    show::printable,
+};
 
-/// The contents of the config file.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(deny_unknown_fields)]
+/// The TTL for administrative commands, unless `max_ttl` is shorter.
+const ADMIN_TTL: Duration = Duration::from_secs(10);
+/// The node timeout for administrative commands.
+const ADMIN_NODE_TIMEOUT: Duration = Duration::from_secs(1);
+
+const NO_NODES: &str = "\
+no servers configured. Set QUORUMLOCK_NODES to a comma-separated list of URLs, \
+or add them to /etc/quorumlock.toml: nodes = [\"redis://127.0.0.1\"]";
+
+/// The servers and their connection settings.
+#[derive(Clone, Default)]
 pub(crate) struct Fleet {
     pub(crate) nodes: Vec<String>,
-    key_prefix: Option<String>,
-    pub(crate) max_ttl: Option<String>,
-    #[serde(default, rename = "existing_fleet")]
-    pub(crate) is_existing: bool,
-    #[serde(default)]
-    serverless: bool,
-    tls: Option<Tls>,
+    pub(crate) max_ttl: Option<Duration>,
+    /// The name of each node, or empty if the nodes are identified by address.
+    names: Vec<String>,
+    password: String,
+    config: Config,
 }
 
 impl Fleet {
     /// Loads the configuration. The command line overrides the environment, which overrides the
-    /// file.
+    /// file. An empty value counts as unset.
     pub(crate) fn find(given: args::Servers) -> Result<Self, Failure> {
-        let own = env::home_dir().unwrap_or_default().join(".config/quorumlock.toml");
-        let usual = [own, PathBuf::from("/etc/quorumlock.toml")];
-        let file = given.config.or_else(|| usual.into_iter().find(|file| file.exists()));
-        let mut fleet = file.as_deref().map(read).transpose()?.unwrap_or_default();
-        if !given.nodes.is_empty() {
-            fleet.nodes = given.nodes;
+        let own: PathBuf = env::home_dir().unwrap_or_default().join(".config/quorumlock.toml");
+        let usual: [PathBuf; 2] = [own, PathBuf::from("/etc/quorumlock.toml")];
+        let named: Option<PathBuf> =
+            given.config.filter(|file| !file.is_empty()).map(PathBuf::from);
+        let file: Option<&PathBuf> =
+            named.as_ref().or_else(|| usual.iter().find(|file| file.exists()));
+        let from_file: Self =
+            file.map(|file| Self::from_file(file)).transpose()?.unwrap_or_default();
+        let list: String = given.nodes.join(",");
+        let fleet: Self = from_file.with_nodes(&list);
+        if fleet.nodes.is_empty() || fleet.nodes == from_file.nodes {
+            return if from_file.nodes.is_empty() { Err(invalid(NO_NODES)) } else { Ok(from_file) };
         }
-        if fleet.nodes.is_empty() {
-            return Err(Failure::new(End::Usage, NO_NODES));
+        let is_overridden: bool =
+            !from_file.nodes.is_empty() && env::var("QUORUMLOCK_NODES") == Ok(list);
+        if let Some(file) = named.filter(|_| is_overridden) {
+            note(&printable(&format!(
+                "QUORUMLOCK_NODES overrides the nodes in {}",
+                file.display()
+            )));
         }
         Ok(fleet)
     }
 
     /// Loads one config file, ignoring the command line and the environment.
     pub(crate) fn from_file(file: &Path) -> Result<Self, Failure> {
-        read(file)
+        let config: Config = Config::load(file)?;
+        let mut nodes: Vec<String> =
+            config.nodes.iter().flat_map(|list| node_list::parse(list)).collect();
+        for url in config.named_nodes.values() {
+            let url: [String; 1] = node_list::parse(url).try_into().map_err(|_| {
+                invalid(&format!("{}: each entry of named_nodes must be one URL", file.display()))
+            })?;
+            nodes.extend(url);
+        }
+        let names: Vec<String> = config.named_nodes.keys().cloned().collect();
+        Ok(Self { nodes, max_ttl: config.max_ttl, names, password: config.password()?, config })
     }
 
     /// Returns the same settings for other nodes.
     pub(crate) fn with_nodes(&self, urls: &str) -> Self {
-        Self { nodes: vec![urls.to_owned()], ..self.clone() }
+        Self { nodes: node_list::parse(urls), names: Vec::new(), ..self.clone() }
     }
 
     pub(crate) fn builder(&self) -> Result<LockerBuilder, Failure> {
-        let mut builder: LockerBuilder = Locker::builder().urls(&self.nodes.join(","));
-        if let Some(prefix) = &self.key_prefix {
-            builder = builder.key_prefix(prefix);
-        }
-        if let Some(max_ttl) = &self.max_ttl {
-            let wrong = |why| Failure::new(End::Usage, &format!("max_ttl: {why}"));
-            builder = builder.max_ttl(duration::parse(max_ttl).map_err(wrong)?);
-        }
-        if let Some(tls) = &self.tls {
+        let Self { nodes, names, password, config, .. } = self;
+        let urls: Vec<String> = nodes
+            .iter()
+            .map(|url| node_list::with_credentials(url, &config.username, password))
+            .collect();
+        let mut builder: LockerBuilder = match urls.as_slice() {
+            [url] => Locker::builder().single_node(url),
+            urls if names.is_empty() => Locker::builder().nodes(urls),
+            urls => Locker::builder().named_nodes(names.iter().zip(urls)),
+        };
+        builder = set(builder, config.key_prefix.as_ref(), LockerBuilder::key_prefix);
+        builder = set(builder, config.identity.as_ref(), LockerBuilder::identity);
+        builder = set(builder, self.max_ttl, LockerBuilder::max_ttl);
+        builder = enable(builder, config.existing_fleet, LockerBuilder::existing_fleet);
+        builder = enable(builder, config.serverless, LockerBuilder::serverless);
+        builder = enable(builder, config.trust_durability, LockerBuilder::trust_durability);
+        builder = enable(builder, config.allow_eviction, LockerBuilder::allow_eviction);
+        builder = enable(builder, config.raw_lock_keys, LockerBuilder::raw_lock_keys);
+        if let Some(tls) = &config.tls {
             builder = tls.apply(builder)?;
         }
-        if self.serverless {
-            builder = builder.serverless();
-        }
-        Ok(if self.is_existing { builder.existing_fleet() } else { builder })
+        Ok(self.with_timeouts(builder))
     }
 
-    /// Checks each server. Returns nothing if the configuration is invalid; connecting reports that.
-    pub(crate) async fn diagnose(&self) -> Vec<Diagnosis> {
-        match self.builder().map(LockerBuilder::connect_lazy) {
-            Ok(Ok(locker)) => locker.diagnose().await,
-            Ok(Err(_)) | Err(_) => Vec::new(),
-        }
+    /// Applies the config file's timeouts, which take precedence over a subcommand's defaults.
+    pub(crate) fn with_timeouts(&self, builder: LockerBuilder) -> LockerBuilder {
+        let builder: LockerBuilder =
+            set(builder, self.config.node_timeout, LockerBuilder::node_timeout);
+        set(builder, self.config.connect_timeout, LockerBuilder::connect_timeout)
     }
 
-    /// Connects with a generous node timeout, for administrative commands.
+    /// Applies the TTL and the generous node timeout of administrative commands.
+    pub(crate) fn for_admin(&self, builder: LockerBuilder) -> LockerBuilder {
+        let ttl: Duration = self.max_ttl.unwrap_or(ADMIN_TTL).min(ADMIN_TTL);
+        self.with_timeouts(builder.ttl(ttl).node_timeout(ADMIN_NODE_TIMEOUT.min(ttl.div_f64(2.0))))
+    }
+
+    /// Connects for inspection, without storing anything on the servers.
     pub(crate) async fn connect(&self) -> Result<Locker, Failure> {
-        self.connect_with(|builder| builder.node_timeout(ADMIN_NODE_TIMEOUT)).await
+        self.connect_with(|builder| self.for_admin(builder).inspect_only()).await
     }
 
-    /// Connects, and waits briefly for nodes that are about to vote.
-    pub(crate) async fn connect_settled(&self) -> Result<Locker, Failure> {
-        let locker = self.connect().await?;
-        let mut events = locker.node_events();
-        let settled = async {
-            while locker.nodes().iter().any(|node| votes_soon(&node.state)) {
-                events.next().await;
-            }
-        };
-        timeout(SETTLE_TIMEOUT, settled).await.ok();
-        Ok(locker)
+    /// Like [`connect`](Self::connect), but does not wait for a quorum. Returns `None` if the configuration is invalid.
+    pub(crate) fn observe(&self) -> Option<Locker> {
+        self.for_admin(self.builder().ok()?).inspect_only().connect_lazy().ok()
     }
 
     pub(crate) async fn connect_with(
         &self,
         options: impl FnOnce(LockerBuilder) -> LockerBuilder,
     ) -> Result<Locker, Failure> {
-        options(self.builder()?).connect().await.map_err(|error| {
+        self.with_timeouts(options(self.builder()?)).connect().await.map_err(|error| {
             let is_usage =
                 !matches!(error, ConnectError::NoQuorum { .. } | ConnectError::Unfit { .. });
-            Failure::new(if is_usage { End::Usage } else { End::NoQuorum }, &error)
+            Failure::new(
+                if is_usage { End::Usage } else { End::NoQuorum },
+                &printable(&error.to_string()),
+            )
         })
     }
 }
 
-/// The node timeout for administrative commands.
-const ADMIN_NODE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long to wait for a node that is about to vote.
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(3);
-
-fn votes_soon(state: &NodeState) -> bool {
-    let is_soon =
-        |until: &Instant| until.saturating_duration_since(Instant::now()) < SETTLE_TIMEOUT;
-    matches!(state, NodeState::Joining | NodeState::CatchingUp)
-        || matches!(state, NodeState::Quarantined { until: Some(until), .. } if is_soon(until))
+fn set<T>(
+    builder: LockerBuilder,
+    value: Option<T>,
+    option: fn(LockerBuilder, T) -> LockerBuilder,
+) -> LockerBuilder {
+    match value {
+        Some(value) => option(builder, value),
+        None => builder,
+    }
 }
 
-const NO_NODES: &str = "\
-no servers configured. Set QUORUMLOCK_NODES to a comma-separated list of URLs, \
-or add them to /etc/quorumlock.toml: nodes = [\"redis://127.0.0.1\"]";
-
-fn read(file: &Path) -> Result<Fleet, Failure> {
-    let wrong = |why: &str| Failure::new(End::Usage, &format!("{}: {why}", file.display()));
-    let text = fs::read_to_string(file).map_err(|error| wrong(&error.to_string()))?;
-    // The parser's error could contain a password.
-    toml::from_str(&text).map_err(|_| wrong(FIELDS))
+fn enable(
+    builder: LockerBuilder,
+    is_set: bool,
+    option: fn(LockerBuilder) -> LockerBuilder,
+) -> LockerBuilder {
+    if is_set { option(builder) } else { builder }
 }
-
-const FIELDS: &str = "invalid config file; the supported settings are nodes = [\"redis://…\", …], key_prefix = \"…\", max_ttl = \"60s\", serverless = true, \
-    existing_fleet = true and a [tls] table with ca_file, cert_file, key_file and danger_skip_verification";

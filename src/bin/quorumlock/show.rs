@@ -8,10 +8,16 @@ use std::{
 
 use serde_json::Value;
 
+/// The limits on the length of a message and of a cell, in characters.
+const MAX_TEXT: usize = 4096;
+const MAX_CELL: usize = 1024;
+/// A longer cell does not widen the other rows.
+const MAX_COLUMN_WIDTH: usize = 80;
+
 /// Prints `all` as JSON, or the array at the JSON pointer `path` as a table.
 pub(crate) fn show(as_json: bool, all: &Value, path: &str, columns: &[&str]) {
     if as_json {
-        return write(format!("{all:#}\n"));
+        return write(json(all));
     }
     let rows = all.pointer(path).and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
     let has_colours = io::stdout().is_terminal() && env::var_os("NO_COLOR").is_none();
@@ -28,12 +34,16 @@ fn table(rows: &[Value], columns: &[&str], has_colours: bool) -> String {
     let head = columns.iter().map(|column| column.trim_end_matches("_ms").to_uppercase());
     let mut lines: Vec<(bool, Vec<String>)> = vec![(false, head.collect())];
     lines.extend(rows.iter().map(|row| {
-        let cells = columns.iter().map(|column| cell(row.get(column)));
+        let cells = columns.iter().map(|column| cell(row.get(column), column.ends_with("_ms")));
         (row.get("votes") == Some(&Value::Bool(false)), cells.collect())
     }));
     let width = |column: usize| {
         let cells = lines.iter().filter_map(|(_, cells)| cells.get(column));
-        cells.map(|cell| cell.chars().count()).max().unwrap_or(0)
+        cells
+            .map(|cell| cell.chars().count())
+            .filter(|width| *width <= MAX_COLUMN_WIDTH)
+            .max()
+            .unwrap_or(0)
     };
     let widths: Vec<usize> = (0..columns.len()).map(width).collect();
     let line = |(is_bad, cells): &(bool, Vec<String>)| {
@@ -44,20 +54,71 @@ fn table(rows: &[Value], columns: &[&str], has_colours: bool) -> String {
     lines.iter().map(line).collect()
 }
 
-/// Formats a cell. Numbers are durations in milliseconds.
-fn cell(value: Option<&Value>) -> String {
+fn cell(value: Option<&Value>, is_milliseconds: bool) -> String {
     match value {
-        Some(Value::String(text)) => printable(text),
+        Some(Value::String(text)) => escape(text, MAX_CELL),
         Some(Value::Bool(flag)) => (if *flag { "yes" } else { "no" }).to_owned(),
         Some(Value::Null) | None => String::new(),
-        Some(ms) => format!("{:.1?}", Duration::from_millis(ms.as_u64().unwrap_or(0))),
+        Some(ms) if is_milliseconds => duration(Duration::from_millis(ms.as_u64().unwrap_or(0))),
+        Some(number) => number.to_string(),
     }
 }
 
-/// Escapes control characters, because lock names and identities are untrusted input.
+fn duration(duration: Duration) -> String {
+    match duration.as_secs() {
+        ..120 => format!("{duration:.1?}"),
+        seconds @ 120..3_600 => format!("{}m{}s", seconds / 60, seconds % 60),
+        seconds => format!("{}h{}m", seconds / 3_600, seconds % 3_600 / 60),
+    }
+}
+
+/// Converts a TTL to milliseconds. `Duration::MAX` stands for a key that never expires.
+pub(crate) fn lifetime(ttl: Duration, as_json: bool) -> Value {
+    match u64::try_from(ttl.as_millis()) {
+        Ok(ms) => ms.into(),
+        Err(_) if as_json => Value::Null,
+        Err(_) => "forever".into(),
+    }
+}
+
+/// Escapes and truncates untrusted text, such as lock names, identities and server errors.
 pub(crate) fn printable(text: &str) -> String {
-    let shown = |c: char| if c.is_control() { c.escape_default().collect() } else { c.to_string() };
-    text.chars().map(shown).collect()
+    escape(text, MAX_TEXT)
+}
+
+fn escape(text: &str, limit: usize) -> String {
+    let mut shown: String = String::with_capacity(text.len().min(limit));
+    for c in text.chars().take(limit.saturating_add(1)) {
+        if needs_escape(c) {
+            shown.extend(c.escape_default());
+        } else {
+            shown.push(c);
+        }
+    }
+    if let Some((end, _)) = shown.char_indices().nth(limit) {
+        shown.replace_range(end.., "…");
+    }
+    shown
+}
+
+/// Whether a character controls the terminal, breaks the line, reorders text or is invisible.
+fn needs_escape(c: char) -> bool {
+    c.is_control()
+        || matches!(c, '\u{ad}' | '\u{61c}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{feff}')
+        || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}' | '\u{e0000}'..='\u{e007f}')
+}
+
+/// Formats JSON that is safe to display. The serializer only escapes the characters below a space.
+fn json(value: &Value) -> String {
+    let mut shown: String = String::new();
+    for c in format!("{value:#}\n").chars() {
+        if c > '~' && needs_escape(c) {
+            shown.extend(c.encode_utf16(&mut [0; 2]).iter().map(|unit| format!("\\u{unit:04x}")));
+        } else {
+            shown.push(c);
+        }
+    }
+    shown
 }
 
 #[cfg(test)]
@@ -65,6 +126,19 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn untrusted_text_is_escaped_and_bounded() {
+        let text: &str = "é\n\u{9b}\u{202e}\u{2066}\u{e0041}";
+        assert_eq!(printable(text), r"é\n\u{9b}\u{202e}\u{2066}\u{e0041}");
+        assert_eq!(json(&text.into()).trim_end(), r#""é\n\u009b\u202e\u2066\udb40\udc41""#);
+        assert_eq!(printable(&"\x1b".repeat(100_000)).chars().count(), MAX_TEXT + 1);
+        let rows: [Value; 2] = [json!({ "a": "x".repeat(100_000) }), json!({ "a": "y", "b": 2 })];
+        assert_eq!(
+            table(&rows, &["a", "b"], false),
+            format!("A  B\n{}…\ny  2\n", "x".repeat(MAX_CELL))
+        );
+    }
 
     #[test]
     fn table_aligns_columns_and_highlights_non_voters() {

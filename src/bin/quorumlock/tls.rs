@@ -1,31 +1,13 @@
-//! The `[tls]` table of the config file.
-
-use std::path::PathBuf;
+//! Applies the `[tls]` table of the config file.
 
 use quorumlock::LockerBuilder;
-use serde::Deserialize;
 
-use crate::{failure::Failure, limits::End};
-
-#[derive(Clone, Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-#[cfg_attr(not(feature = "rustls"), expect(dead_code, reason = "parsed only to name the feature"))]
-pub(crate) struct Tls {
-    ca_file: Option<PathBuf>,
-    cert_file: Option<PathBuf>,
-    key_file: Option<PathBuf>,
-    #[serde(default)]
-    danger_skip_verification: bool,
-}
+use crate::{config::Tls, failure::Failure, limits::End};
 
 impl Tls {
     #[cfg(feature = "rustls")]
     pub(crate) fn apply(&self, builder: LockerBuilder) -> Result<LockerBuilder, Failure> {
-        let read = |path: &PathBuf| {
-            std::fs::read(path).map_err(|error| {
-                Failure::new(End::Usage, &format!("cannot read {}: {error}", path.display()))
-            })
-        };
+        let read = |path| crate::config::read_text(path).map(String::into_bytes);
         let mut options: quorumlock::TlsOptions = quorumlock::TlsOptions::new();
         if let Some(path) = &self.ca_file {
             options = options.ca_pem(read(path)?);

@@ -2,60 +2,101 @@
 
 use std::io::{self, IsTerminal, Write};
 
-use quorumlock::{AcquireError, Holder, Locker, NodeOutcome, NodeReports};
-use serde_json::{Value, json};
+use quorumlock::{
+    AcquireError, Holder, Locker, NodeOutcome, NodeReports, OptionsError, RawKeyError,
+};
+use serde_json::json;
 
 use crate::{
     args::{Free, Who},
     failure::{Failure, note},
     limits::End,
     servers::Fleet,
-    show::{printable, show, write},
+    show::{lifetime, printable, show, write},
 };
 
-/// Prints the holder of one lock or of all locks. Like `grep`, exits with 1 if there is no match.
+/// The library's limits on permits, readers and the length of a name.
+const MAX_PERMITS: usize = 512;
+const MAX_READERS: usize = 64;
+const MAX_NAME_LEN: usize = 1024;
+
+/// Prints the holders of the matching locks. Like `grep`, exits with 1 if there is no match.
 pub(crate) async fn who(fleet: &Fleet, who: Who) -> Result<End, Failure> {
     let locker: Locker = fleet.connect().await?;
-    let held: Vec<(String, Holder)> = match who.name {
-        Some(name) => Vec::from_iter(holder(&locker, &name).await?.map(|holder| (name, holder))),
-        None => locker.holders().await.map_err(|error| failure("list the locks", &error))?,
+    let held: Vec<(String, Holder)> = if let Some(name) = &who.name {
+        holders(&locker, name).await?
+    } else {
+        let listed = locker.holders_with_prefix(&who.prefix.unwrap_or_default()).await;
+        listed.map_err(|error| failure("list the locks", &error))?
     };
-    let row = |(name, holder): &(String, Holder)| {
-        let remaining_ms: u64 = u64::try_from(holder.remaining().as_millis()).unwrap_or(u64::MAX);
-        json!({ "lock": name, "holder": holder.identity(), "remaining_ms": remaining_ms })
+    let row = |(name, holder): (String, Holder)| {
+        json!({
+            "lock": name,
+            "holder": if who.json { holder.identity() } else { identity(&holder) },
+            "remaining_ms": lifetime(holder.remaining(), who.json),
+            "waiters": holder.waiters(),
+        })
     };
-    let held: Vec<Value> = held.iter().map(row).collect();
-    let is_empty = held.is_empty();
+    let is_empty: bool = held.is_empty();
     if is_empty && !who.json {
         note("no matching lock is held");
     } else {
-        show(who.json, &held.into(), "", &["lock", "holder", "remaining_ms"]);
+        show(
+            who.json,
+            &held.into_iter().map(row).collect(),
+            "",
+            &["lock", "holder", "remaining_ms", "waiters"],
+        );
     }
     Ok(End::Exited(u8::from(is_empty)))
 }
 
-async fn holder(locker: &Locker, name: &str) -> Result<Option<Holder>, Failure> {
+fn identity(holder: &Holder) -> &str {
+    if holder.identity().is_empty() { "(unknown)" } else { holder.identity() }
+}
+
+/// Reads a lock and its permits, writer and readers. Enumerating their names needs no permission to scan.
+async fn holders(locker: &Locker, name: &str) -> Result<Vec<(String, Holder)>, Failure> {
+    let permits = (1..=MAX_PERMITS).map(|slot| format!("{name}#{slot}"));
+    let readers = (1..=MAX_READERS).map(|slot| format!("{name}#read#{slot}"));
+    let parts = permits.chain([format!("{name}#write")]).chain(readers);
+    let names =
+        [name.to_owned()].into_iter().chain(parts.filter(|part| part.len() <= MAX_NAME_LEN));
     locker
-        .holder(name)
+        .holders_of(names)
         .await
         .map_err(|error| failure(&format!("determine the holder of {name:?}"), &error))
 }
 
-fn failure(action: &str, error: &AcquireError) -> Failure {
-    let cause: String = error
-        .nodes()
-        .map_or_else(|| error.to_string(), |nodes| format!("too few nodes replied [{nodes}]"));
-    Failure::new(End::NoQuorum, &format!("cannot {action}: {cause}"))
+/// Describes a failed administrative request.
+pub(crate) fn failure(action: &str, error: &AcquireError) -> Failure {
+    let (end, why): (End, String) = match (error, error.nodes()) {
+        (AcquireError::Options(OptionsError::RawKey(RawKeyError::FilterRequired)), _) => (
+            End::Usage,
+            "with raw_lock_keys, locks cannot be distinguished from other keys; pass a lock name or --prefix".to_owned(),
+        ),
+        (AcquireError::Options(error), _) => (End::Usage, error.to_string()),
+        (_, Some(nodes)) => (End::NoQuorum, format!("cannot {action}: too few nodes replied [{nodes}]")),
+        (_, None) => (End::NoQuorum, format!("cannot {action}: {error}")),
+    };
+    Failure::new(end, &printable(&why))
 }
 
 pub(crate) async fn free(fleet: &Fleet, free: Free) -> Result<End, Failure> {
     let locker: Locker = fleet.connect().await?;
     let name = printable(&free.name);
-    let Some(holder) = holder(&locker, &free.name).await? else {
+    let Some((held, holder)) = holders(&locker, &free.name).await?.into_iter().next() else {
         note(&format!("{name} is not held"));
         return Ok(End::Exited(1));
     };
-    let identity = printable(holder.identity());
+    if held != free.name {
+        note(&format!(
+            "{name} is not held, but {} is; pass that name to release it",
+            printable(&held)
+        ));
+        return Ok(End::Exited(1));
+    }
+    let identity: String = printable(identity(&holder));
     if !free.yes && !confirm(&name, &identity)? {
         return Ok(End::Exited(1));
     }
@@ -63,7 +104,7 @@ pub(crate) async fn free(fleet: &Fleet, free: Free) -> Result<End, Failure> {
     let nodes: NodeReports =
         released.map_err(|error| failure(&format!("release {name}"), &error))?;
     for failed in nodes.iter().filter(|node| matches!(node.outcome, NodeOutcome::Failed(_))) {
-        note(&failed.to_string());
+        note(&printable(&failed.to_string()));
     }
     let freed: usize = nodes.done();
     if freed == 0 {

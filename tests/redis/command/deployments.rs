@@ -53,7 +53,18 @@ async fn who_free_and_doctor_use_a_separate_sentinel_password() {
         sentinel.addr()
     );
     assert_lists_and_frees(&url).await;
-    assert_eq!(json(&url, &["doctor", "--json"])["is_well"], true);
+    let report: Value = json(&url, &["doctor", "--json"]);
+    assert!(report["is_well"] == true && report["nodes"][0]["master"] == master.addr(), "{report}");
+    for (url, cause) in [
+        (format!("redis://:sentinel-secret@{}", sentinel.addr()), "it is a sentinel"),
+        (url.replace("Name=m", "Name=typo"), "no master named \"typo\""),
+    ] {
+        let mut command: Command = Command::new(env!("CARGO_BIN_EXE_quorumlock"));
+        let output: Output = command.args(["doctor", "--nodes", &url]).output().unwrap();
+        let report: &str = text(&output.stdout);
+        assert!(report.contains(cause), "{report}");
+        assert!(!report.contains("ACL") && !report.contains("APPENDONLY"), "{report}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -12,7 +12,7 @@ use crate::support::{
 
 const WAITS: &str = "echo $$ >pids; exec sleep 60";
 
-fn json(fleet: &Fleet, args: &[&str]) -> (Value, i32) {
+pub(super) fn json(fleet: &Fleet, args: &[&str]) -> (Value, i32) {
     let output = run(fleet, args);
     let json = serde_json::from_slice(&output.stdout);
     (json.unwrap_or_else(|_| panic!("{output:?}")), output.status.code().unwrap())
@@ -86,7 +86,9 @@ fn status_lists_voting_nodes() {
     let votes = some["nodes"].as_array().unwrap().iter().map(|node| node["votes"] == true);
     assert_eq!(votes.collect::<Vec<_>>(), [true, false, true]);
     fleet[2].kill();
-    assert_eq!(run(&fleet, &["status"]).status.code(), Some(69));
+    let (outage, status) = json(&fleet, &["status", "--json"]);
+    assert_eq!((&outage["can_lock"], status), (&Value::Bool(false), 69));
+    assert!(outage["nodes"][2]["state"].as_str().unwrap().contains("refused"), "{outage}");
 }
 
 #[test]
@@ -131,7 +133,7 @@ fn server_file_is_read_without_leaking_secrets() {
         let refused = with_file(&bad, &["status"]);
         assert_eq!(refused.status.code(), Some(64));
         let why = text(&refused.stderr);
-        assert!(why.contains("supported settings") && !why.contains("hunter2"), "{why}");
+        assert!(why.contains("line 1, key `node") && !why.contains("hunter2"), "{why}");
     }
     let long = with_file(&good, &["run", "--ttl", "30s", "job", "true"]);
     assert_eq!(long.status.code(), Some(64));
@@ -147,6 +149,11 @@ fn completions_and_man_pages_cover_every_subcommand() {
     }
     let folder = tempfile::tempdir().unwrap();
     assert!(quorumlock(&["man", folder.path().to_str().unwrap()]).status.success());
+    for nested in ["fleet", "jobs"] {
+        assert!(folder.path().join(format!("quorumlock-{nested}-reset.1")).exists());
+        let help: Output = quorumlock(&["help", nested, "reset"]);
+        assert!(text(&help.stdout).contains(&format!("quorumlock {nested} reset")), "{help:?}");
+    }
     let page = fs::read_to_string(folder.path().join("quorumlock-run.1")).unwrap();
     assert!(page.contains("SIGKILL") && page.contains("Exit status"), "{page}");
 }

@@ -7,6 +7,8 @@ mod terminal;
 #[cfg(target_os = "linux")]
 mod wrapping;
 mod inspect;
+mod admin;
+mod config;
 mod availability;
 mod deployments;
 mod verify;

@@ -1,6 +1,10 @@
 //! The arguments of the subcommands that inspect or repair locks.
 
-use clap::Args;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+
+use crate::duration;
 
 #[derive(Args, Debug)]
 pub(crate) struct Format {
@@ -11,12 +15,15 @@ pub(crate) struct Format {
 
 /// List held locks and their holders
 ///
-/// Exits with status 1 if no matching lock is held. On Redis, listing all locks requires the +scan
-/// ACL permission.
+/// Exits with status 1 if no matching lock is held. On Redis, omitting the name requires the +scan
+/// ACL permission, and counting waiters requires +zrange.
 #[derive(Args, Debug)]
 pub(crate) struct Who {
-    /// Show only this lock
+    /// Show only this lock, including its permits, readers and writer
     pub(crate) name: Option<String>,
+    /// Show only the locks whose name starts with this text
+    #[arg(long, value_name = "TEXT", conflicts_with = "name")]
+    pub(crate) prefix: Option<String>,
     /// Print JSON instead of a table
     #[arg(long)]
     pub(crate) json: bool,
@@ -33,4 +40,35 @@ pub(crate) struct Free {
     /// Skip the confirmation prompt
     #[arg(short, long)]
     pub(crate) yes: bool,
+}
+
+/// List or reset the completion records of jobs
+///
+/// A completion record prevents a job from running again until the record expires.
+#[derive(Args, Debug)]
+pub(crate) struct Jobs {
+    #[command(subcommand)]
+    pub(crate) action: Option<JobsAction>,
+    /// Print JSON instead of text
+    #[arg(long, global = true)]
+    pub(crate) json: bool,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum JobsAction {
+    /// List the completion records (the default)
+    ///
+    /// On Redis, this requires the +scan ACL permission.
+    List,
+    /// Delete a completion record, so that its job can run again
+    ///
+    /// Holds the job's lock during the deletion. Exits with status 1 if the record does not exist,
+    /// 75 if the job is running, and 69 unless every node confirms the deletion.
+    Reset {
+        /// Name of the record, as listed by `quorumlock jobs`
+        name: String,
+        /// How long to wait for the job's lock
+        #[arg(short, long, value_name = "TIME", default_value = "2s", value_parser = duration::parse)]
+        wait: Duration,
+    },
 }

@@ -13,7 +13,7 @@ use clap_complete::Shell;
 
 pub(crate) use self::{
     deployment::{FleetAction, Reset, Verify},
-    inspect::{Format, Free, Who},
+    inspect::{Format, Free, Jobs, JobsAction, Who},
     run::{Cron, Run, Task, Watch},
     servers::Servers,
 };
@@ -22,7 +22,7 @@ pub(crate) use self::{
 ///
 /// A lock has one holder at a time across all machines that use the same servers.
 #[derive(Debug, Parser)]
-#[command(name = "quorumlock", version, after_help = EXAMPLES, disable_help_subcommand = true)]
+#[command(name = "quorumlock", version, after_help = EXAMPLES)]
 pub(crate) struct Arguments {
     #[command(flatten)]
     pub(crate) servers: Servers,
@@ -48,6 +48,7 @@ pub(crate) enum Action {
     Status(Format),
     Who(Who),
     Free(Free),
+    Jobs(Jobs),
     /// Check the servers for problems and suggest fixes
     ///
     /// Exits with status 1 if a problem is found.

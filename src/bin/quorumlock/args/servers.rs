@@ -1,6 +1,6 @@
 //! The global options.
 
-use std::path::PathBuf;
+use std::ffi::OsString;
 
 use clap::Args;
 
@@ -19,8 +19,12 @@ pub(crate) struct Servers {
     /// TOML config file that lists the servers: nodes = ["redis://…", …]
     ///
     /// Defaults to ~/.config/quorumlock.toml, or else /etc/quorumlock.toml. The file can also set
-    /// key_prefix, max_ttl, existing_fleet, serverless and a tls table. Use the same settings as
+    /// key_prefix, max_ttl, password_file, timeouts, TLS and more. Use the same settings as
     /// other programs that share these locks.
     #[arg(long, value_name = "FILE", global = true, env = "QUORUMLOCK_CONFIG")]
-    pub(crate) config: Option<PathBuf>,
+    #[arg(value_hint = clap::ValueHint::FilePath)]
+    pub(crate) config: Option<OsString>,
+    /// Log connections, node states and warnings to stderr
+    #[arg(short, long, global = true)]
+    pub(crate) verbose: bool,
 }

@@ -1,0 +1,189 @@
+//! Reads the config file. Errors never quote a value, because it could be a password.
+
+use std::{
+    collections::BTreeMap,
+    fs::File,
+    io::Read,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use serde::{Deserialize, Deserializer, de::Error};
+use toml::Value;
+
+use crate::{duration, failure::Failure, limits::End, show::printable};
+
+const MAX_FILE_SIZE: u64 = 4 << 20;
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are separate settings")]
+pub(crate) struct Config {
+    pub(crate) nodes: Vec<String>,
+    pub(crate) named_nodes: BTreeMap<String, String>,
+    pub(crate) username: String,
+    pub(crate) password_file: Option<PathBuf>,
+    pub(crate) key_prefix: Option<String>,
+    pub(crate) identity: Option<String>,
+    #[serde(deserialize_with = "time")]
+    pub(crate) max_ttl: Option<Duration>,
+    #[serde(deserialize_with = "time")]
+    pub(crate) connect_timeout: Option<Duration>,
+    #[serde(deserialize_with = "time")]
+    pub(crate) node_timeout: Option<Duration>,
+    pub(crate) existing_fleet: bool,
+    pub(crate) serverless: bool,
+    pub(crate) trust_durability: bool,
+    pub(crate) allow_eviction: bool,
+    pub(crate) raw_lock_keys: bool,
+    pub(crate) tls: Option<Tls>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields, expecting = "a table")]
+pub(crate) struct Tls {
+    pub(crate) ca_file: Option<PathBuf>,
+    pub(crate) cert_file: Option<PathBuf>,
+    pub(crate) key_file: Option<PathBuf>,
+    #[cfg_attr(
+        not(feature = "rustls"),
+        allow(dead_code, reason = "parsed only to name the feature")
+    )]
+    pub(crate) danger_skip_verification: bool,
+}
+
+impl Config {
+    pub(crate) fn load(file: &Path) -> Result<Self, Failure> {
+        let mut config: Self = parse(&read_text(file)?)
+            .map_err(|why| invalid(&format!("{}: {why}", file.display())))?;
+        // Cron and systemd start commands in other working directories.
+        let tls = config
+            .tls
+            .iter_mut()
+            .flat_map(|tls| [&mut tls.ca_file, &mut tls.cert_file, &mut tls.key_file]);
+        for path in tls.chain([&mut config.password_file]).flatten() {
+            *path = file.with_file_name(&*path);
+        }
+        Ok(config)
+    }
+
+    /// Returns the contents of `password_file`, or an empty string if it is not set.
+    pub(crate) fn password(&self) -> Result<String, Failure> {
+        let Some(file) = &self.password_file else { return Ok(String::new()) };
+        // The path is omitted, in case the password was entered in its place.
+        let text: String =
+            read(file).map_err(|why| invalid(&format!("cannot read password_file: {why}")))?;
+        match text.trim_end_matches(['\r', '\n']) {
+            "" => Err(invalid("password_file is empty")),
+            password => Ok(password.to_owned()),
+        }
+    }
+}
+
+pub(crate) fn invalid(why: &str) -> Failure {
+    Failure::new(End::Usage, &printable(why))
+}
+
+pub(crate) fn read_text(file: &Path) -> Result<String, Failure> {
+    read(file).map_err(|why| invalid(&format!("cannot read {}: {why}", file.display())))
+}
+
+fn read(file: &Path) -> Result<String, String> {
+    let mut bytes: Vec<u8> = Vec::new();
+    let mut reader = File::open(file).map_err(|error| error.to_string())?.take(MAX_FILE_SIZE);
+    reader.read_to_end(&mut bytes).map_err(|error| error.to_string())?;
+    if reader.limit() == 0 {
+        return Err("the file must be smaller than 4 MiB".to_owned());
+    }
+    let text: Option<String> = String::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
+    Ok(text
+        .ok_or("the file must be saved as UTF-8 text")?
+        .trim_start_matches('\u{feff}')
+        .to_owned())
+}
+
+fn time<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Duration>, D::Error> {
+    let text: String = match Value::deserialize(deserializer)? {
+        Value::String(text) => text,
+        Value::Integer(seconds) => seconds.to_string(),
+        Value::Float(seconds) => seconds.to_string(),
+        Value::Boolean(_) | Value::Datetime(_) | Value::Array(_) | Value::Table(_) => String::new(),
+    };
+    let time: Option<Duration> = duration::parse(&text).ok().filter(|time| !time.is_zero());
+    time.map(Some).ok_or_else(|| {
+        D::Error::custom("expected a positive duration, such as \"500ms\" or \"30s\"")
+    })
+}
+
+fn parse(text: &str) -> Result<Config, String> {
+    let config: Config = toml::from_str(text).map_err(|error| describe(text, &error))?;
+    if !config.nodes.is_empty() && !config.named_nodes.is_empty() {
+        return Err("set either nodes or named_nodes, not both".to_owned());
+    }
+    Ok(config)
+}
+
+fn describe(text: &str, error: &toml::de::Error) -> String {
+    let offset: usize = error.span().map_or(0, |span| span.start);
+    let line: usize = text.get(..offset).unwrap_or(text).split('\n').count();
+    let message: &str = error.message();
+    // Serde quotes the input before this separator.
+    let (found, expected): (&str, &str) =
+        message.rsplit_once(", expected ").unwrap_or((message, ""));
+    let (key, cause): (Option<&str>, String) =
+        if let Some(key) = found.strip_prefix("unknown field ") {
+            let supported: &str = expected.trim_start_matches("one of ");
+            (as_key(key), format!("unknown setting; the supported settings here are {supported}"))
+        } else if found.starts_with("invalid type") || found.starts_with("invalid value") {
+            let expected: &str = match expected {
+                "a sequence" => "an array, such as [\"…\"]",
+                "a boolean" => "true or false, without quotes",
+                "a map" => "a table",
+                other => other,
+            };
+            (key_at(text, line), format!("expected {expected}"))
+        } else {
+            (key_at(text, line), message.to_owned())
+        };
+    let key: String = key.map(|key| format!(", key `{key}`")).unwrap_or_default();
+    format!("line {line}{key}: {cause}")
+}
+
+/// Returns the key of the assignment that includes this line, which may continue an array.
+fn key_at(text: &str, line: usize) -> Option<&str> {
+    let continues =
+        |line: &str| !line.trim_start().starts_with(|c: char| c.is_alphabetic() || c == '[');
+    let start: &str = text.lines().take(line).filter(|line| !continues(line)).last()?;
+    as_key(start.split_once('=')?.0)
+}
+
+/// Rejects text that resembles a misplaced URL or secret more than a setting.
+fn as_key(text: &str) -> Option<&str> {
+    let key: &str = text.trim().trim_matches('`');
+    let is_plain: bool = key.chars().all(|c| c.is_ascii_alphabetic() || "_-.".contains(c));
+    (is_plain && key.len() <= 30).then_some(key)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_name_the_line_key_and_cause_but_no_value() {
+        for (text, expected) in [
+            ("\nnodes = 'redis://:hunter2@h'", "line 2, key `nodes`: expected an array"),
+            ("nodes = [\n'hunter2=',\n7]", "line 3, key `nodes`: expected a string"),
+            ("nodes = ['hunter2'", "line 1, key `nodes`: unclosed array"),
+            ("password = 'hunter2'", "line 1, key `password`: unknown setting"),
+            ("[tls]\nca = 'hunter2'", "line 2, key `ca`: unknown setting"),
+            ("serverless = ', expected hunter2'", "line 1, key `serverless`: expected true"),
+            ("max_ttl = 'hunter2'", "line 1, key `max_ttl`: expected a positive duration"),
+            ("identity = hunter2", "line 1, key `identity`: "),
+            ("'redis://:hunter2@h' = 1", "line 1: unknown setting"),
+            ("redis://:hunter2@h?a=b", "line 1: "),
+        ] {
+            let error: String = parse(text).unwrap_err();
+            assert!(error.starts_with(expected) && !error.contains("hunter"), "{text}: {error}");
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! Turns a node list, as an operator types it, into URLs.
+
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+
+/// Splits a list at commas and whitespace, lowercases schemes, and adds `redis://` to bare addresses.
+///
+/// Passwords may contain separators, so an ambiguous entry stays whole for the library to validate.
+pub(crate) fn parse(list: &str) -> Vec<String> {
+    let mut entries: Vec<String> = Vec::new();
+    for part in list.split_inclusive(is_separator) {
+        match (split_scheme(part), entries.last_mut()) {
+            (Some((scheme, rest)), _) => {
+                entries.push(format!("{}://{rest}", scheme.to_ascii_lowercase()));
+            }
+            (None, Some(entry)) => entry.push_str(part),
+            (None, None) => entries.push(part.to_owned()),
+        }
+    }
+    entries.iter().flat_map(|entry| expand(entry.trim_matches(is_separator))).collect()
+}
+
+/// A bare address after a URL with TLS or credentials is not expanded, because it would silently lack them.
+fn expand(entry: &str) -> Vec<String> {
+    let bare: &str =
+        entry.strip_prefix("redis://").filter(|rest| !rest.is_empty()).unwrap_or(entry);
+    let addresses = bare.split(is_separator).filter(|address| !address.is_empty());
+    if addresses.clone().all(is_address) {
+        addresses.map(|address| format!("redis://{address}")).collect()
+    } else {
+        vec![entry.to_owned()]
+    }
+}
+
+/// Adds the username and password to a URL, unless it has its own.
+pub(crate) fn with_credentials(url: &str, username: &str, password: &str) -> String {
+    let Some((scheme, rest)) = split_scheme(url) else { return url.to_owned() };
+    let (authority, tail): (&str, &str) =
+        rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
+    let (own, host): (&str, &str) = authority.rsplit_once('@').unwrap_or(("", authority));
+    let (own_username, own_password): (&str, &str) = own.split_once(':').unwrap_or((own, ""));
+    let choose = |own: &str, parameter: &str, default: &str| {
+        if own.is_empty() && !tail.contains(parameter) {
+            utf8_percent_encode(default, NON_ALPHANUMERIC).to_string()
+        } else {
+            own.to_owned()
+        }
+    };
+    let username: String = choose(own_username, "username=", username);
+    let password: String = choose(own_password, "password=", password);
+    if username == own_username && password == own_password {
+        return url.to_owned();
+    }
+    format!("{scheme}://{username}:{password}@{host}{tail}")
+}
+
+fn is_separator(c: char) -> bool {
+    c == ',' || c.is_whitespace()
+}
+
+fn split_scheme(url: &str) -> Option<(&str, &str)> {
+    url.split_once("://").filter(|(scheme, _)| consists_of(scheme, "+-"))
+}
+
+fn is_address(text: &str) -> bool {
+    let with_port: Option<(&str, &str)> =
+        text.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok());
+    let host: &str = with_port.map_or(text, |(host, _)| host);
+    consists_of(host, if host.starts_with('[') { "[:.]" } else { ".-_" })
+}
+
+fn consists_of(text: &str, punctuation: &str) -> bool {
+    !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || punctuation.contains(c))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lists_are_normalized_without_splitting_passwords() {
+        for list in ["a, b:1,", "REDIS://a\r\nredis://b:1\n", "redis://a,b:1", " a Redis://b:1"] {
+            assert_eq!(parse(list), ["redis://a", "redis://b:1"], "{list}");
+        }
+        assert_eq!(parse("[::1]:7"), ["redis://[::1]:7"]);
+        assert!(parse(" ,\n").is_empty());
+        for whole in
+            ["redis://u:1,B c@h", "redis://h?password=a,b", "rediss://a,b", ":a,b@h", "redis://"]
+        {
+            assert_eq!(parse(whole), [whole]);
+        }
+    }
+
+    #[test]
+    fn credentials_in_the_url_take_precedence() {
+        for (url, expected) in [
+            ("etcd://h:1", "etcd://u:p%40@h:1"),
+            ("redis://me@h/2", "redis://me:p%40@h/2"),
+            ("redis://me:own@h", "redis://me:own@h"),
+            ("redis://h?password=own", "redis://u:@h?password=own"),
+            ("redis+unix:///a@b", "redis+unix://u:p%40@/a@b"),
+        ] {
+            assert_eq!(with_credentials(url, "u", "p@"), expected);
+        }
+    }
+}

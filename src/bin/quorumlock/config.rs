@@ -154,7 +154,8 @@ fn key_at(text: &str, line: usize) -> Option<&str> {
     let continues =
         |line: &str| !line.trim_start().starts_with(|c: char| c.is_alphabetic() || c == '[');
     let start: &str = text.lines().take(line).filter(|line| !continues(line)).last()?;
-    as_key(start.split_once('=')?.0)
+    // Base64 padding resembles an assignment.
+    as_key(start.split_once('=')?.0).filter(|key| !key.contains(char::is_uppercase))
 }
 
 /// Rejects text that resembles a misplaced URL or secret more than a setting.
@@ -178,6 +179,7 @@ mod tests {
             ("[tls]\nca = 'hunter2'", "line 2, key `ca`: unknown setting"),
             ("serverless = ', expected hunter2'", "line 1, key `serverless`: expected true"),
             ("max_ttl = 'hunter2'", "line 1, key `max_ttl`: expected a positive duration"),
+            ("hunterX==", "line 1: "),
             ("identity = hunter2", "line 1, key `identity`: "),
             ("'redis://:hunter2@h' = 1", "line 1: unknown setting"),
             ("redis://:hunter2@h?a=b", "line 1: "),

@@ -76,7 +76,7 @@ pub(crate) fn failure(action: &str, error: &AcquireError) -> Failure {
             "with raw_lock_keys, locks cannot be distinguished from other keys; pass a lock name or --prefix".to_owned(),
         ),
         (AcquireError::Options(error), _) => (End::Usage, error.to_string()),
-        (_, Some(nodes)) => (End::NoQuorum, format!("cannot {action}: too few nodes replied [{nodes}]")),
+        (_, Some(nodes)) => (End::NoQuorum, format!("cannot {action}: the request failed on too many nodes [{nodes}]")),
         (_, None) => (End::NoQuorum, format!("cannot {action}: {error}")),
     };
     Failure::new(end, &printable(&why))

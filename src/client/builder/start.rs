@@ -152,6 +152,7 @@ impl LockerBuilder {
             names,
             keys: FleetKeys {
                 is_raw: self.raw_lock_keys,
+                is_read_only: self.inspect_only,
                 ..FleetKeys::with_prefix(self.redis_prefix()).called(identity)
             },
             max_ttl: self.max_ttl,
@@ -161,7 +162,6 @@ impl LockerBuilder {
             trusts_durability: self.trust_durability,
             allows_eviction: self.allow_eviction,
             makes_wait: self.quarantine_enabled,
-            inspect_only: self.inspect_only,
         }
     }
 

@@ -29,6 +29,18 @@ fn inspection_leaves_fresh_servers_unclaimed() {
 }
 
 #[test]
+fn status_checks_script_loading_without_caching_the_marker_script() {
+    let fleet: Fleet = Fleet::start(1);
+    assert_eq!(status(&fleet, &["run", "job", "true"]), 0);
+    for flush in [&["SCRIPT", "FLUSH"][..], &["FLUSHALL"]] {
+        fleet[0].ok(flush);
+        assert_eq!(status(&fleet, &["status"]), 0);
+    }
+    fleet[0].ok(&["ACL", "SETUSER", "default", "-script"]);
+    assert_eq!(status(&fleet, &["status"]), 69);
+}
+
+#[test]
 fn unused_fleet_cannot_lock_at_once_without_all_nodes() {
     let fleet: Fleet = Fleet::start(3);
     fleet[2].kill();

@@ -73,8 +73,6 @@ pub(crate) struct Fleet {
     pub(crate) allows_eviction: bool,
     /// Whether quarantine is enforced. Only tests disable it.
     pub(crate) makes_wait: bool,
-    /// Whether the client only forecasts admissions, and writes nothing.
-    pub(crate) inspect_only: bool,
 }
 
 /// The time and randomness that a verdict depends on.

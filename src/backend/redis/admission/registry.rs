@@ -241,7 +241,7 @@ impl NodeRegistry {
     }
 
     pub(crate) fn inspect_only(&self) -> bool {
-        self.fleet.inspect_only
+        self.fleet.keys.is_read_only
     }
 
     /// Returns the state that the node would reach if this client wrote markers.

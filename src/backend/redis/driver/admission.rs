@@ -237,8 +237,6 @@ impl Admission {
             if scripts {
                 self.scripts = Scripts::Loading;
             }
-            // A cached marker script is evidence that the server has been used for locks.
-            let scripts: bool = scripts && !self.registry.inspect_only();
             let wanted = Wanted { durability: self.registry.wants_durability(), scripts };
             let inspect = link.look(self.registry.keys(), wanted, limit);
             self.begin(async move { Step::Inspected(inspect.await) });

@@ -46,6 +46,8 @@ pub struct FleetKeys {
     pub(crate) called: Key,
     /// Whether a lock's key is its name, without the prefix.
     pub(crate) is_raw: bool,
+    /// Whether the client must neither write the metadata nor cache the marker script, which is evidence of earlier use.
+    pub(crate) is_read_only: bool,
 }
 
 impl FleetKeys {
@@ -54,7 +56,15 @@ impl FleetKeys {
     pub fn with_prefix(prefix: &str) -> Self {
         let key = |name: &str| Key::new(&format!("{prefix}{name}"));
         let (marker, max, waited) = (key("marker"), key("max"), key("waited"));
-        Self { marker, max, waited, prefix: key(""), called: Key::new(""), is_raw: false }
+        Self {
+            marker,
+            max,
+            waited,
+            prefix: key(""),
+            called: Key::new(""),
+            is_raw: false,
+            is_read_only: false,
+        }
     }
 
     /// Sets the client identity that is stored in lock values. It must not contain whitespace.

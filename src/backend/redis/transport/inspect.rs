@@ -82,7 +82,7 @@ impl Commands {
         info.max = max.map_or(Some(0), |max| fencing_token::number(&max));
         if marker.is_none() {
             info.had_marker = self.had_marker(&keys).await?;
-        } else if wanted.scripts {
+        } else if wanted.scripts && !keys.is_read_only {
             // Newer servers may evict scripts cached by `EVAL`, but keep those from `SCRIPT LOAD`.
             self.load(&Script::Mark.text_for(keys.prefix.as_str())).await?;
         }

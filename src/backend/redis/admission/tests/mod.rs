@@ -66,7 +66,6 @@ impl Case {
             trusts_durability: false,
             allows_eviction: false,
             makes_wait: true,
-            inspect_only: false,
         };
         let view = FleetView {
             nodes: vec![None; nodes],

@@ -29,7 +29,6 @@ fn worker() -> (SimCluster, mpsc::UnboundedSender<Request>, Worker<impl Node>) {
         trusts_durability: false,
         allows_eviction: false,
         makes_wait: true,
-        inspect_only: false,
     };
     let registry = Arc::new(NodeRegistry::new(fleet, 1_000, clock, random.clone()));
     let (requests, queue) = mpsc::unbounded_channel();

@@ -130,21 +130,24 @@ fn describe(text: &str, error: &toml::de::Error) -> String {
     // Serde quotes the input before this separator.
     let (found, expected): (&str, &str) =
         message.rsplit_once(", expected ").unwrap_or((message, ""));
-    let (key, cause): (Option<&str>, String) =
-        if let Some(key) = found.strip_prefix("unknown field ") {
-            let supported: &str = expected.trim_start_matches("one of ");
-            (as_key(key), format!("unknown setting; the supported settings here are {supported}"))
-        } else if found.starts_with("invalid type") || found.starts_with("invalid value") {
-            let expected: &str = match expected {
-                "a sequence" => "an array, such as [\"…\"]",
-                "a boolean" => "true or false, without quotes",
-                "a map" => "a table",
-                other => other,
-            };
-            (key_at(text, line), format!("expected {expected}"))
-        } else {
-            (key_at(text, line), message.to_owned())
+    let (key, cause): (Option<&str>, String) = if let Some(key) =
+        found.strip_prefix("unknown field ")
+    {
+        let supported: &str = expected.trim_start_matches("one of ");
+        (as_key(key), format!("unknown setting; the supported settings here are {supported}"))
+    } else if found.starts_with("invalid type") || found.starts_with("invalid value") {
+        let expected: &str = match expected {
+            "a sequence" => "an array, such as [\"…\"]",
+            "a boolean" => "true or false, without quotes",
+            "a map" => "a table",
+            other => other,
         };
+        (key_at(text, line), format!("expected {expected}"))
+    } else if text.lines().nth(line.saturating_sub(1)).is_some_and(|line| line.contains('\u{a0}')) {
+        (key_at(text, line), format!("{message} (the line contains a non-breaking space)"))
+    } else {
+        (key_at(text, line), message.to_owned())
+    };
     let key: String = key.map(|key| format!(", key `{key}`")).unwrap_or_default();
     format!("line {line}{key}: {cause}")
 }

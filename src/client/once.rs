@@ -177,40 +177,17 @@ impl Locker {
         self.once_as(name, Retention::Period(period), body).await
     }
 
-    /// Like `once_per`, but sets `cooldown` to the remaining lifetime of a record that skips the job. Only for the CLI.
-    #[cfg(feature = "cli")]
-    #[doc(hidden)]
-    pub async fn once_per_with_cooldown<T, E>(
-        &self,
-        name: &str,
-        period: Duration,
-        cooldown: &mut Duration,
-        body: impl AsyncFnOnce(&mut LockGuard) -> Result<T, E>,
-    ) -> Result<Once<T>, OnceError<T, E>> {
-        self.run_once(name, Retention::Period(period), cooldown, body).await
-    }
-
     pub(super) async fn once_as<G: Guard, T, E>(
         &self,
         name: &str,
         retention: Retention,
         body: impl AsyncFnOnce(&mut G) -> Result<T, E>,
     ) -> Result<Once<T>, OnceError<T, E>> {
-        self.run_once(name, retention, &mut Duration::default(), body).await
-    }
-
-    async fn run_once<G: Guard, T, E>(
-        &self,
-        name: &str,
-        retention: Retention,
-        cooldown: &mut Duration,
-        body: impl AsyncFnOnce(&mut G) -> Result<T, E>,
-    ) -> Result<Once<T>, OnceError<T, E>> {
         let invalid = |error| OnceError::Acquire(AcquireError::Options(error));
         self.backend.check_retention(retention).map_err(invalid)?;
         let called: Moment = self.clock.now();
         let deadline: Moment = called.plus(self.default_params().map_err(invalid)?.wait);
-        let claimed = self.claim_job(name, retention, deadline, cooldown).await;
+        let claimed = self.claim_job(name, retention, deadline).await;
         let mut guard: G = match claimed.map_err(OnceError::Acquire)? {
             Once::Ran(guard) => guard,
             Once::AlreadyRan => return Ok(Once::AlreadyRan),
@@ -243,12 +220,13 @@ impl Locker {
         name: &str,
         retention: Retention,
         deadline: Moment,
-        cooldown: &mut Duration,
     ) -> Result<Once<G>, AcquireError> {
         let max_age: Duration = retention.ttl(Duration::ZERO).unwrap_or_default();
         loop {
             let Some(guard) = self.acquire_unless_held::<G>(name, deadline).await? else {
-                return Ok(Once::Running);
+                // The holder may only be reading the record of a finished job.
+                let is_done: bool = matches!(self.backend.completion_ttl(name).await, Ok(Some(ttl)) if ttl != Duration::MAX);
+                return Ok(if is_done { Once::AlreadyRan } else { Once::Running });
             };
             let lease: Arc<dyn Lease> = guard.borrow().lease();
             let record = lease.read(RecordKind::Completion, name, max_age).await;
@@ -256,9 +234,6 @@ impl Locker {
                 return Ok(Once::Ran(guard));
             }
             guard.into().release().await.ok();
-            if let Ok(Some(record)) = &record {
-                *cooldown = record.remaining;
-            }
             let Err(error) = record else { return Ok(Once::AlreadyRan) };
             let is_outage: bool = error.nodes().is_some_and(|nodes| nodes.failed() > 0);
             if !is_outage || self.clock.now() >= deadline {

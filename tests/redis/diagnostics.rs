@@ -111,7 +111,7 @@ async fn error_message_includes_its_cause_once() {
     assert_eq!(error.matches("TTL 0ns").count(), 1, "{error}");
     let once = LockOptions::new().wait_timeout(Duration::ZERO);
     let error = redlock.with_lock("r", once, async |_| ()).await.unwrap_err();
-    assert_eq!(error.to_string().matches("held by another owner").count(), 1, "{error}");
+    assert_eq!(error.to_string().matches("held by this client").count(), 1, "{error}");
     server.del(&key("r"));
     let error: WithLockError<()> =
         WithLockError::Release { value: (), error: guard.release().await.unwrap_err() };

@@ -174,3 +174,12 @@ async fn first_attempt_of_a_lazy_client_waits_for_its_connections() {
     let locker: Locker = Locker::builder().sim(&cluster).connect_lazy().unwrap();
     drop(locker.try_acquire("a").await.unwrap());
 }
+
+#[tokio::test(start_paused = true)]
+async fn finished_job_is_not_reported_as_running_while_its_record_is_read() {
+    let (_cluster, locker) = start().await;
+    let once = || locker.once("job", TTL, async |_| Ok::<(), ()>(()));
+    assert_eq!(once().await, Ok(Once::Ran(())));
+    let _reader: LockGuard = locker.acquire("job").await.unwrap();
+    assert_eq!(once().await, Ok(Once::AlreadyRan));
+}

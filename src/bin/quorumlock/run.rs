@@ -34,7 +34,7 @@ pub(crate) async fn run(fleet: &Fleet, run: &Run) -> Result<End, Failure> {
     let mut session = Session::begin(fleet, &run.task, run.conflict_exit_code, wait).await?;
     let end = match run.once_per {
         Some(period) => session.once_per(period, wait).await,
-        None => session.locked(wait, run.permits.map_or(Mode::Exclusive, Mode::Permits)).await,
+        None => session.locked(wait, Mode::of(run)).await,
     };
     session.end(end).await
 }
@@ -53,14 +53,27 @@ pub(crate) async fn lead(fleet: &Fleet, task: &Task) -> Result<End, Failure> {
 /// How often `--once-per` retries while the job is running elsewhere or there is no quorum.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long `--once-per` searches for a completion record before it reports a held lock.
-const RECORD_SEARCH_TIMEOUT: Duration = Duration::from_secs(1);
+/// Readers enter one at a time, so even `-n` must wait for those ahead of it.
+const MIN_READ_WAIT: Duration = Duration::from_secs(1);
 
 /// The kind of lock under which a command runs.
 #[derive(Clone, Copy, Debug)]
 enum Mode {
     Exclusive,
     Permits(usize),
+    Read,
+    Write,
+}
+
+impl Mode {
+    fn of(run: &Run) -> Self {
+        match run.permits {
+            Some(permits) => Self::Permits(permits),
+            None if run.read => Self::Read,
+            None if run.write => Self::Write,
+            None => Self::Exclusive,
+        }
+    }
 }
 
 async fn acquire(
@@ -69,7 +82,10 @@ async fn acquire(
     mode: Mode,
     wait: Wait,
 ) -> Result<(LockGuard, Option<FencingToken>), AcquireError> {
-    let locker: Locker = locker.with_options(LockOptions::new().wait_timeout(wait.for_lock()));
+    let min_wait: Duration =
+        if matches!(mode, Mode::Read) { MIN_READ_WAIT } else { Duration::ZERO };
+    let locker: Locker =
+        locker.with_options(LockOptions::new().wait_timeout(wait.for_lock().max(min_wait)));
     let fenced = |lock: FencedGuard| {
         let token: FencingToken = lock.token();
         (lock.into(), Some(token))
@@ -77,6 +93,8 @@ async fn acquire(
     Ok(match mode {
         Mode::Exclusive => fenced(locker.acquire_fenced(name).await?),
         Mode::Permits(permits) => (locker.permit(name, permits).await?, None),
+        Mode::Read => (locker.read(name).await?, None),
+        Mode::Write => fenced(locker.write(name).await?),
     })
 }
 
@@ -165,10 +183,6 @@ impl<'a> Session<'a> {
             let end = self.once_now(period, wait).await;
             let may_pass = |failure: &Failure| matches!(failure.end, End::Held(_) | End::NoQuorum);
             let left = wait.for_lock();
-            let is_held: bool = matches!(end, Err(Failure { end: End::Held(1..), .. }));
-            if left.is_zero() && is_held && self.has_completed().await {
-                return Ok(End::Exited(0));
-            }
             if left.is_zero() || !end.as_ref().is_err_and(may_pass) {
                 return end;
             }
@@ -180,12 +194,6 @@ impl<'a> Session<'a> {
                 signal = self.signals.next() => return Err(Failure::silent(End::by(signal))),
             }
         }
-    }
-
-    /// Checks for a completion record without the lock, whose holder may only be reading that record.
-    async fn has_completed(&self) -> bool {
-        let keys = timeout(RECORD_SEARCH_TIMEOUT, self.locker.completions()).await;
-        matches!(keys, Ok(Ok(keys)) if keys.contains(&self.task.name))
     }
 
     async fn once_now(&mut self, period: Duration, wait: Wait) -> Result<End, Failure> {
@@ -210,16 +218,17 @@ impl<'a> Session<'a> {
             let end = job.ended(Some(lock), &mut signals).await;
             if end == End::Exited(0) { Ok(()) } else { Err(end) }
         };
-        let mut cooldown: Duration = Duration::ZERO;
         let result = tokio::select! {
             biased;
-            result = locker.once_per_with_cooldown(&task.name, period, &mut cooldown, body) => result,
+            result = locker.once_per(&task.name, period, body) => result,
             Some(failure) = interrupted => return Err(failure),
         };
         let end = match result {
             Ok(Once::Ran(())) => End::Exited(0),
             Ok(Once::AlreadyRan) => {
-                report_skip(&task.name, period, cooldown);
+                let cooldown: Option<Duration> =
+                    locker.completion_ttl(&task.name).await.unwrap_or(None);
+                report_skip(&task.name, period, cooldown.unwrap_or_default());
                 End::Exited(0)
             }
             Ok(Once::Running) => return Err(self.held().await),
@@ -299,7 +308,7 @@ fn report_skip(name: &str, period: Duration, cooldown: Duration) {
     if cooldown > period {
         let left = humantime::format_duration(Duration::from_secs(cooldown.as_secs()));
         note(&format!(
-            "skipping {name:?}: a completion record from a longer --once-per lasts another {left}; reset it with \"quorumlock jobs\""
+            "skipping {name:?}: a completion record from a longer --once-per lasts another {left}; reset it with \"quorumlock jobs reset\""
         ));
     } else {
         note_if_interactive(&format!("skipping {name:?}: it has already run in this period"));

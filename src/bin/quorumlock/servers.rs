@@ -110,6 +110,10 @@ impl Fleet {
         Ok(self.with_timeouts(builder))
     }
 
+    pub(crate) fn connect_timeout(&self) -> Option<Duration> {
+        self.config.connect_timeout
+    }
+
     /// Applies the config file's timeouts, which take precedence over a subcommand's defaults.
     pub(crate) fn with_timeouts(&self, builder: LockerBuilder) -> LockerBuilder {
         let builder: LockerBuilder =

@@ -58,8 +58,10 @@ impl Wait {
     ) -> Result<Locker, Failure> {
         let mut is_announced: bool = false;
         loop {
-            let builder: LockerBuilder =
-                options(fleet.builder()?).wait(self.for_lock()).connect_timeout(self.for_connect());
+            let builder: LockerBuilder = fleet
+                .with_timeouts(options(fleet.builder()?))
+                .wait(self.for_lock())
+                .connect_timeout(self.for_connect(fleet));
             match builder.connect().await {
                 Ok(locker) => {
                     finish_handshake(&locker).await;
@@ -79,8 +81,9 @@ impl Wait {
         }
     }
 
-    fn for_connect(self) -> Duration {
-        self.for_quarantine().clamp(MIN_CONNECT_TIMEOUT, MAX_CONNECT_TIMEOUT)
+    fn for_connect(self, fleet: &Fleet) -> Duration {
+        let max: Duration = fleet.connect_timeout().unwrap_or(MAX_CONNECT_TIMEOUT);
+        self.for_quarantine().max(MIN_CONNECT_TIMEOUT).min(max)
     }
 
     /// Resolves once the deadline has passed and too few nodes vote. An attempt on healthy nodes may finish.

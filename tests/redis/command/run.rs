@@ -62,7 +62,7 @@ fn permits_limit_concurrent_commands() {
     drop(both);
     let waiting = run(&fleet, &["run", "-w", "20s", "--permits", "2", "job", "true"]);
     assert!(waiting.status.success(), "{}", text(&waiting.stderr));
-    assert_eq!(run(&fleet, &["run", "--permits", "65", "job", "true"]).status.code(), Some(64));
+    assert_eq!(run(&fleet, &["run", "--permits", "513", "job", "true"]).status.code(), Some(64));
 }
 
 #[test]
@@ -221,4 +221,21 @@ fn command_reads_from_the_terminal_and_restores_it() {
     script.stdin.as_mut().unwrap().write_all(b"for it\nfor us\n").unwrap();
     let said = script.wait_with_output().unwrap().stdout;
     assert!(text(&said).contains("one for it") && text(&said).contains("two for us"), "{said:?}");
+}
+
+#[test]
+fn readers_share_a_lock_that_a_writer_holds_alone() {
+    let fleet: Fleet = Fleet::start(1);
+    let status = |mode: &str| run(&fleet, &["run", "-n", mode, "job", "true"]).status.code();
+    let script: &str = "echo $QUORUMLOCK_TOKEN >token; echo $$ >pids; exec sleep 60";
+    for (mode, lock, reader) in [("--read", "job#read#", 0), ("--write", "job#write", 75)] {
+        let mut held: Held = Held::start(&fleet, &[mode], script, 1);
+        assert_eq!((status("--read"), status("--write")), (Some(reader), Some(75)), "{mode}");
+        assert!(text(&run(&fleet, &["who", "job"]).stdout).contains(lock));
+        let token: String = fs::read_to_string(held.folder.path().join("token")).unwrap();
+        assert_eq!(token.trim().is_empty(), mode == "--read");
+        signal(held.quorumlock.id(), Signal::TERM);
+        held.status();
+    }
+    assert_eq!(run(&fleet, &["run", "--read", "--write", "job", "true"]).status.code(), Some(64));
 }

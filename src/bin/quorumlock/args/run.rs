@@ -43,14 +43,23 @@ pub(crate) struct Run {
     /// Use this when cron starts the same job on several machines, and set TIME to the interval
     /// between runs. After a success, all machines skip the command until 90% of TIME has passed
     /// since it started. After a failure, the next machine runs it. QUORUMLOCK_TOKEN is not set.
-    #[arg(long, value_name = "TIME", value_parser = duration::parse)]
+    #[arg(long, value_name = "TIME", value_parser = duration::parse, group = "mode")]
     pub(crate) once_per: Option<Duration>,
-    /// Use a semaphore that allows up to NUMBER concurrent commands (at most 64)
+    /// Use a semaphore that allows up to NUMBER concurrent commands (at most 512)
     ///
     /// All callers should pass the same number. "quorumlock who" lists the permits as NAME#1,
     /// NAME#2 and so on. QUORUMLOCK_TOKEN is not set.
-    #[arg(long, value_name = "NUMBER", conflicts_with = "once_per")]
+    #[arg(long, value_name = "NUMBER", group = "mode")]
     pub(crate) permits: Option<usize>,
+    /// Share a read/write lock with other readers; this does not exclude a plain run of NAME
+    ///
+    /// Up to 64 readers run at a time. They enter one by one, so even -n waits for up to 1 s.
+    /// QUORUMLOCK_TOKEN is not set.
+    #[arg(long, group = "mode")]
+    pub(crate) read: bool,
+    /// Hold a read/write lock exclusively; this does not exclude a plain run of NAME
+    #[arg(long, group = "mode")]
+    pub(crate) write: bool,
     #[command(flatten)]
     pub(crate) task: Task,
 }

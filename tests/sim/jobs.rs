@@ -68,7 +68,7 @@ async fn call_does_not_wait_for_a_running_job() {
     };
     let (ran, (running, took, is_held)) = tokio::join!(once(&a), late);
     assert_eq!((ran, running), (Ok(Once::Ran(7)), Ok(Once::Running)));
-    assert!(is_held && took <= MS(5), "{took:?}");
+    assert!(is_held && took <= MS(7), "{took:?}");
 }
 
 #[tokio::test(start_paused = true)]

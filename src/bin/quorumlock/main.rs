@@ -3,27 +3,15 @@
 #[cfg(not(unix))]
 compile_error!("the CLI requires Unix process groups");
 
-mod args;
 mod clock;
-mod doctor;
-mod process;
-mod limits;
-mod pages;
-mod run;
-mod cron;
-mod failure;
-mod servers;
-mod show;
 mod duration;
-mod tls;
-mod wait;
-mod who;
-mod verify;
-mod reset;
-mod config;
-mod node_list;
-mod records;
-mod verbose;
+mod limits;
+mod args;
+mod output;
+mod settings;
+mod process;
+mod run;
+mod admin;
 
 use std::process::ExitCode;
 
@@ -33,10 +21,15 @@ use clap::{
 };
 
 use crate::{
+    admin::{doctor, records, reset, verify, who},
     args::{Action, Arguments, FleetAction},
-    failure::{Failure, note, one_line},
     limits::End,
-    servers::Fleet,
+    output::{
+        failure::{Failure, note, one_line},
+        pages, verbose,
+    },
+    run::cron,
+    settings::servers::Fleet,
 };
 
 fn main() -> ExitCode {

@@ -56,3 +56,14 @@ fn raw_keys_need_a_filter_and_foreign_keys_are_not_freed() {
     assert!(raw(&["free", "-y", "app:1"], 64).contains("not written by quorumlock"));
     assert!(server.exists("app:1"));
 }
+
+#[test]
+fn connection_errors_name_the_setting() {
+    let fleet: Fleet = Fleet::with_args(1, &["--requirepass", "hunter2"]);
+    for args in [&["run", "job", "true"][..], &["who"], &["status"], &["fleet", "reset"]] {
+        for (config, status, setting) in [("", 69, "password_file"), ("[tls]", 64, "[tls]")] {
+            let output: String = configured(config, &fleet[0].addr(), args, status);
+            assert!(output.contains(setting), "{args:?}: {output}");
+        }
+    }
+}

@@ -50,7 +50,7 @@ async fn reset_moves_records_and_tokens_and_retires_the_old_nodes() {
         assert!(locker.acquire_fenced("a").await.unwrap().token().get() > ahead_of_the_clock);
         assert_eq!(run_job(&new.urls()).await, Once::AlreadyRan);
         let refusal: String = builder(&old.urls()).connect().await.unwrap_err().to_string();
-        assert!(refusal.contains("retired"), "{refusal}");
+        assert!(refusal.contains("was retired by a fleet reset; use the new"), "{refusal}");
     }
 }
 

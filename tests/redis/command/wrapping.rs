@@ -109,6 +109,19 @@ fn surprising_outcomes_print_one_escaped_line() {
     let fleet = Fleet::start(1);
     for (script, expected) in [
         (r#""$Q" run a "$Q" run b "$Q" run -w 3 -E 0 a true"#, "nested"),
+        (r#""$Q" run e "$Q" run -n e true"#, "nested"),
+        (r#""$Q" run f "$Q" run -w 0.2 f true"#, "nested"),
+        (r#""$Q" run --permits 1 g "$Q" run -n --permits 1 g true"#, "all permits"),
+        (r#""$Q" run --read h "$Q" run -n --write h true"#, "readers or another writer"),
+        (r#""$Q" run --write i "$Q" run -n --read i true"#, "by a writer"),
+        (
+            r#"for _ in 1 2; do "$Q" -v run --once-per 1d j true; done 2>&1 | grep skipping >&2"#,
+            "already run",
+        ),
+        (
+            r#""$Q" run --ttl 4s k sh -c '"$Q" free -y k >/dev/null 2>&1; exec sleep 30'"#,
+            r#"lock "k" was lost"#,
+        ),
         (
             r#"for period in 1d 1d 1h; do "$Q" run --once-per $period c true; done"#,
             "longer --once-per",
@@ -120,4 +133,16 @@ fn surprising_outcomes_print_one_escaped_line() {
         assert!(message.contains(expected) && message.lines().count() == 1, "{output:?}");
     }
     assert!(text(&run(&fleet, &["run", "-w", "a\nb", "x", "true"]).stderr).contains(r"a\nb"));
+}
+
+#[test]
+fn linux_signals_are_forwarded() {
+    let fleet: Fleet = Fleet::start(1);
+    for sent in [Signal::POWER, Signal::IO] {
+        let script: String =
+            format!("trap 'exit 7' {}; echo $$ >pids; while :; do sleep 0.05; done", sent.as_raw());
+        let mut held: Held = Held::start(&fleet, &[], &script, 1);
+        signal(held.quorumlock.id(), sent);
+        assert_eq!((held.status(), fleet[0].exists("quorumlock:lock:job")), (7, false));
+    }
 }

@@ -25,7 +25,7 @@ mod tests;
 use std::{fmt, time::Duration};
 
 pub(crate) use self::{
-    refusal::Refusal,
+    refusal::{RETIRED, Refusal},
     view::{Bootstrapped, FleetView, Known, Observation},
 };
 

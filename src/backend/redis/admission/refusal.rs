@@ -6,6 +6,10 @@ use crate::{
     types::node::NodeName,
 };
 
+/// The member list of a node that no client may use. Without the comma, any single-node client
+/// would accept it.
+pub(crate) const RETIRED: &str = "none, retired by a fleet reset";
+
 /// Why a server cannot be a node.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Refusal {
@@ -25,6 +29,10 @@ pub(crate) enum Refusal {
         "it belongs to a different node list ({0}); use the same list in all clients, or run `quorumlock fleet reset`"
     )]
     OtherMembers(String),
+    #[error(
+        "it was retired by a fleet reset; use the new node list, or repeat the reset if it was interrupted"
+    )]
+    Retired,
     #[error("the key {0} is not a marker written by quorumlock; choose another key_prefix")]
     NoMarker(String),
     #[error("the key {0} is not a number below 2^53")]
@@ -90,6 +98,12 @@ impl Fleet {
         // fleets would keep overwriting each other's markers.
         let had_own = view.had_own.get(index) == Some(&true);
         let is_ours = self.marker_of(observed).is_some() || self.is_new && !had_own;
-        if is_ours { Ok(()) } else { Err(Refusal::OtherMembers(marker.members.clone())) }
+        if is_ours {
+            Ok(())
+        } else if marker.members == RETIRED {
+            Err(Refusal::Retired)
+        } else {
+            Err(Refusal::OtherMembers(marker.members.clone()))
+        }
     }
 }

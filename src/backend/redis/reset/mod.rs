@@ -13,11 +13,11 @@ use futures::future::join_all;
 use tokio::time::sleep;
 
 use self::{
-    plan::{RETIRED, Survey},
+    plan::Survey,
     server::{Entry, Server, failed},
 };
 use super::{
-    admission::{Fleet, V1_MAX_TTL_MS},
+    admission::{Fleet, RETIRED, V1_MAX_TTL_MS},
     protocol::{Facts, MarkState, Marker, Node},
     transport::RedisNode,
 };

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use super::ResetError;
 use crate::{
     backend::redis::{
-        admission::{UNOBSERVED_TOKENS, V1_MAX_TTL_MS, clock_floor},
+        admission::{RETIRED, UNOBSERVED_TOKENS, V1_MAX_TTL_MS, clock_floor},
         protocol::{Facts, Marker},
     },
     types::{
@@ -15,10 +15,6 @@ use crate::{
         options::{DEFAULT_TTL, millis},
     },
 };
-
-/// The member list of a node that no client may use. Without the comma, any single-node client
-/// would accept it.
-pub(super) const RETIRED: &str = "none, retired by a fleet reset";
 
 /// The state of the reachable old and new nodes.
 #[derive(Debug, Default)]

@@ -13,8 +13,8 @@ use super::{
 use crate::{
     args::Task,
     clock,
-    failure::note,
     limits::{End, part},
+    output::failure::note,
 };
 
 #[derive(Debug)]

@@ -16,7 +16,7 @@ use tokio::{
 /// Termination signals.
 pub(super) const ENDING: [Signal; 4] = [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM];
 /// Signals that are forwarded only to the command itself.
-const OTHERS: [Signal; 7] = [
+const OTHERS: &[Signal] = &[
     Signal::USR1,
     Signal::USR2,
     Signal::ALARM,
@@ -24,6 +24,10 @@ const OTHERS: [Signal; 7] = [
     Signal::PROF,
     Signal::ABORT,
     Signal::WINCH,
+    #[cfg(target_os = "linux")]
+    Signal::POWER,
+    #[cfg(target_os = "linux")]
+    Signal::IO,
 ];
 /// Signals that a terminal sends to its whole foreground group.
 const FROM_TERMINALS: [Signal; 3] = [Signal::INT, Signal::QUIT, Signal::WINCH];
@@ -122,7 +126,7 @@ pub(super) fn survive_group_signals() -> io::Result<Option<unix::Signal>> {
 }
 
 fn forwarded() -> impl Iterator<Item = Signal> {
-    not_ignored(ENDING.into_iter().chain(OTHERS))
+    not_ignored(ENDING.into_iter().chain(OTHERS.iter().copied()))
 }
 
 /// Removes the signals that this process ignores. Removes none without `/proc`.

@@ -30,8 +30,8 @@ use super::{
 use crate::{
     args::Watch,
     clock,
-    failure::note,
     limits::{End, Limits},
+    output::failure::note,
 };
 
 /// How often to check for remaining processes during termination.

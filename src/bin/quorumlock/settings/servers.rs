@@ -10,11 +10,15 @@ use quorumlock::{ConnectError, Locker, LockerBuilder};
 
 use crate::{
     args,
-    config::{Config, invalid},
-    failure::{Failure, note},
     limits::End,
-    node_list,
-    show::printable,
+    output::{
+        failure::{Failure, note},
+        show::printable,
+    },
+    settings::{
+        config::{Config, explain, invalid},
+        node_list,
+    },
 };
 
 /// The TTL for administrative commands, unless `max_ttl` is shorter.
@@ -146,7 +150,7 @@ impl Fleet {
                 !matches!(error, ConnectError::NoQuorum { .. } | ConnectError::Unfit { .. });
             Failure::new(
                 if is_usage { End::Usage } else { End::NoQuorum },
-                &printable(&error.to_string()),
+                &printable(&explain(&error)),
             )
         })
     }

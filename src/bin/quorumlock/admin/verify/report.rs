@@ -7,6 +7,9 @@ use serde_json::{Value, json};
 
 use crate::limits::End;
 
+/// A longer outage at the end is inconclusive, because violations tend to appear during recovery.
+const MAX_FINAL_OUTAGE: Duration = Duration::from_secs(1);
+
 #[derive(Default)]
 pub(super) struct Report {
     grants: u64,
@@ -60,14 +63,17 @@ impl Report {
     }
 
     fn longest_outage(&self, now: Duration) -> Duration {
-        let current = self.failing_since.values().map(|since| now.saturating_sub(*since));
-        current.fold(self.longest_outage, Duration::max)
+        self.longest_outage.max(self.current_outage(now).unwrap_or_default())
     }
 
-    pub(super) fn verdict(&self) -> (End, &'static str) {
+    fn current_outage(&self, now: Duration) -> Option<Duration> {
+        self.failing_since.values().map(|since| now.saturating_sub(*since)).max()
+    }
+
+    pub(super) fn verdict(&self, now: Duration) -> (End, &'static str) {
         if self.overlaps > 0 || self.token_order_violations > 0 {
             (End::Exited(1), "failed")
-        } else if self.grants == 0 {
+        } else if self.grants == 0 || self.current_outage(now) > Some(MAX_FINAL_OUTAGE) {
             (End::NoQuorum, "inconclusive")
         } else {
             (End::Exited(0), "passed")
@@ -91,7 +97,7 @@ impl Report {
                 self.latencies.get(rank.saturating_sub(1)).copied()
             });
         let Self { grants, overlaps, token_order_violations, lost_locks, .. } = *self;
-        let (result, outage): (&str, Duration) = (self.verdict().1, self.longest_outage(now));
+        let (result, outage): (&str, Duration) = (self.verdict(now).1, self.longest_outage(now));
         if as_json {
             let ms = |time: Duration| (time.as_secs_f64() * 1e6).round() / 1e3;
             let report: Value = json!({
@@ -102,15 +108,19 @@ impl Report {
                 "token_order_violations": token_order_violations,
                 "lost_locks": lost_locks,
                 "longest_outage_ms": ms(outage),
+                "unavailable_at_end_ms": self.current_outage(now).map(ms),
                 "latency_ms": { "p50": p50.map(ms), "p90": p90.map(ms), "p99": p99.map(ms), "max": max.map(ms) },
             });
             return format!("{report:#}\n");
         }
         let [p50, p90, p99, max]: [String; 4] = [p50, p90, p99, max]
             .map(|time| time.map_or("-".to_owned(), |time| format!("{time:.1?}")));
+        let unavailable: String = self.current_outage(now).map_or(String::new(), |time| {
+            format!(" (locks were still unavailable at the end, for {time:.1?})")
+        });
         let outage: f64 = outage.as_secs_f64();
         format!(
-            "result:               {result}\n\
+            "result:               {result}{unavailable}\n\
              grants:               {grants} in {now:.0?}\n\
              overlaps:             {overlaps}\n\
              tokens out of order:  {token_order_violations}\n\
@@ -128,12 +138,26 @@ mod tests {
     #[test]
     fn tokens_must_increase_per_lock() {
         let mut report: Report = Report::default();
-        assert_eq!(report.verdict().0, End::NoQuorum);
+        assert_eq!(report.verdict(Duration::ZERO).0, End::NoQuorum);
         let grants: [(&str, u64); 6] = [("a", 5), ("b", 1), ("a", 5), ("a", 3), ("a", 4), ("a", 6)];
         let violations: [bool; 6] = grants
             .map(|(lock, token)| report.granted(lock, FencingToken::new(token), false).is_some());
         assert_eq!(violations, [false, false, true, true, true, false]);
-        assert_eq!(report.verdict().0, End::Exited(1));
+        assert_eq!(report.verdict(Duration::ZERO).0, End::Exited(1));
+    }
+
+    #[test]
+    fn unfinished_outage_is_inconclusive() {
+        let ms: fn(u64) -> Duration = Duration::from_millis;
+        let mut report: Report = Report::default();
+        report.granted("a", FencingToken::new(1), false);
+        report.probed(0, ms(0), ms(1), false);
+        assert_eq!(report.verdict(ms(1000)).1, "passed");
+        assert_eq!(report.verdict(ms(1001)), (End::NoQuorum, "inconclusive"));
+        assert!(report.render(ms(500), false).contains("still unavailable"));
+        assert!(report.render(ms(500), true).contains(r#""unavailable_at_end_ms": 500.0"#));
+        report.probed(0, ms(2000), ms(2001), true);
+        assert_eq!(report.verdict(ms(4000)).1, "passed");
     }
 
     #[test]

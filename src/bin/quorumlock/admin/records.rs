@@ -7,12 +7,14 @@ use quorumlock::{AcquireError, Locker};
 use serde_json::{Value, json};
 
 use crate::{
+    admin::who::failure,
     args::{Jobs, JobsAction},
-    failure::{Failure, note},
     limits::End,
-    servers::Fleet,
-    show::{lifetime, printable, show, write},
-    who::failure,
+    output::{
+        failure::{Failure, note},
+        show::{lifetime, printable, show, write},
+    },
+    settings::servers::Fleet,
 };
 
 const CONCURRENT_READS: usize = 256;

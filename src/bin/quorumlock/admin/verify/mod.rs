@@ -19,10 +19,12 @@ use tokio::{
 use self::{report::Report, workload::Workload};
 use crate::{
     args::Verify,
-    failure::{Failure, note},
     limits::End,
-    servers::Fleet,
-    show::write,
+    output::{
+        failure::{Failure, note},
+        show::write,
+    },
+    settings::servers::Fleet,
 };
 
 /// Bounds the memory for latency samples.
@@ -65,7 +67,7 @@ pub(crate) async fn verify(fleet: &Fleet, verify: Verify) -> Result<End, Failure
     }
     let mut report: Report = workload.report.into_inner();
     write(report.render(elapsed, verify.json));
-    Ok(report.verdict().0)
+    Ok(report.verdict(elapsed).0)
 }
 
 /// Returns a unique prefix for lock names. Raw keys in a Cluster also need the key prefix's hash tag.

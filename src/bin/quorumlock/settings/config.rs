@@ -11,7 +11,11 @@ use std::{
 use serde::{Deserialize, Deserializer, de::Error};
 use toml::Value;
 
-use crate::{duration, failure::Failure, limits::End, show::printable};
+use crate::{
+    duration,
+    limits::End,
+    output::{failure::Failure, show::printable},
+};
 
 const MAX_FILE_SIZE: u64 = 4 << 20;
 
@@ -84,6 +88,16 @@ pub(crate) fn invalid(why: &str) -> Failure {
     Failure::new(End::Usage, &printable(why))
 }
 
+/// Describes a connection error in terms of the config file's settings.
+pub(crate) fn explain(error: &impl ToString) -> String {
+    let message: String = error.to_string().replace("tls()", "[tls]");
+    if message.contains("NOAUTH") {
+        format!("{}; set password_file in the config file", message.trim_end_matches('.'))
+    } else {
+        message
+    }
+}
+
 pub(crate) fn read_text(file: &Path) -> Result<String, Failure> {
     read(file).map_err(|why| invalid(&format!("cannot read {}: {why}", file.display())))
 }
@@ -134,7 +148,12 @@ fn describe(text: &str, error: &toml::de::Error) -> String {
         found.strip_prefix("unknown field ")
     {
         let supported: &str = expected.trim_start_matches("one of ");
-        (as_key(key), format!("unknown setting; the supported settings here are {supported}"))
+        let cause: String = if as_key(key).is_some_and(is_top_level) {
+            "this is a top-level setting; move it above [tls] and any other table".to_owned()
+        } else {
+            format!("unknown setting; the supported settings here are {supported}")
+        };
+        (as_key(key), cause)
     } else if found.starts_with("invalid type") || found.starts_with("invalid value") {
         let expected: &str = match expected {
             "a sequence" => "an array, such as [\"…\"]",
@@ -150,6 +169,11 @@ fn describe(text: &str, error: &toml::de::Error) -> String {
     };
     let key: String = key.map(|key| format!(", key `{key}`")).unwrap_or_default();
     format!("line {line}{key}: {cause}")
+}
+
+fn is_top_level(key: &str) -> bool {
+    let error: Option<toml::de::Error> = toml::from_str::<Config>(&format!("'{key}' = 1")).err();
+    error.is_none_or(|error| !error.message().starts_with("unknown field"))
 }
 
 /// Returns the key of the assignment that includes this line, which may continue an array.
@@ -182,6 +206,7 @@ mod tests {
             ("[tls]\nca = 'hunter2'", "line 2, key `ca`: unknown setting"),
             ("serverless = ', expected hunter2'", "line 1, key `serverless`: expected true"),
             ("max_ttl = 'hunter2'", "line 1, key `max_ttl`: expected a positive duration"),
+            ("[tls]\nidentity = 'hunter2'", "line 2, key `identity`: this is a top-level"),
             ("hunterX==", "line 1: "),
             ("identity = hunter2", "line 1, key `identity`: "),
             ("'redis://:hunter2@h' = 1", "line 1: unknown setting"),

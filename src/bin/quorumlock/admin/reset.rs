@@ -6,10 +6,12 @@ use quorumlock::{FleetReset, ResetError};
 
 use crate::{
     args::Reset,
-    failure::{Failure, note},
     limits::End,
-    servers::Fleet,
-    show::write,
+    output::{
+        failure::{Failure, note},
+        show::write,
+    },
+    settings::{config::explain, servers::Fleet},
 };
 
 pub(crate) async fn reset(new: &Fleet, reset: Reset) -> Result<End, Failure> {
@@ -55,5 +57,5 @@ fn failure(error: &ResetError) -> Failure {
         ResetError::Held { .. } | ResetError::Changed { .. } => (End::Held(75), ""),
         ResetError::Node { .. } | _ => (End::NoQuorum, ""),
     };
-    Failure::new(end, &format!("cannot reset the fleet: {error}{advice}"))
+    Failure::new(end, &format!("cannot reset the fleet: {}{advice}", explain(error)))
 }

@@ -10,7 +10,7 @@ use quorumlock::{AcquireError, FencedGuard, Locker};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::report::Report;
-use crate::failure::note;
+use crate::output::failure::note;
 
 /// The pause between a task's attempts.
 const PAUSE: Duration = Duration::from_millis(200);

@@ -7,9 +7,9 @@ use tokio::time::{sleep, timeout};
 
 use crate::{
     clock,
-    failure::{Failure, note},
     limits::End,
-    servers::Fleet,
+    output::failure::{Failure, note},
+    settings::{config::explain, servers::Fleet},
 };
 
 /// Covers the one-second bootstrap of servers that were never used.
@@ -74,9 +74,9 @@ impl Wait {
                     sleep(clock::POLL_INTERVAL).await;
                 }
                 Err(error @ (ConnectError::NoQuorum { .. } | ConnectError::Unfit { .. })) => {
-                    return Err(Failure::new(End::NoQuorum, &error));
+                    return Err(Failure::new(End::NoQuorum, &explain(&error)));
                 }
-                Err(error) => return Err(Failure::new(End::Usage, &error)),
+                Err(error) => return Err(Failure::new(End::Usage, &explain(&error))),
             }
         }
     }

@@ -5,7 +5,11 @@ use std::{fs, path::Path};
 use clap::CommandFactory;
 use clap_complete::Shell;
 
-use crate::{args::Arguments, failure::Failure, limits::End, show::write};
+use crate::{
+    args::Arguments,
+    limits::End,
+    output::{failure::Failure, show::write},
+};
 
 pub(crate) fn completions(shell: Shell) -> End {
     let mut text = Vec::new();

@@ -9,14 +9,14 @@ use std::{
 use quorumlock::{FencedGuard, Schedule};
 use tokio::sync::{Mutex, Notify};
 
+use super::{messages::terminated, mode::Mode, session::Session};
 use crate::{
     args::{Cron, Task},
-    failure::{Failure, note},
     limits::End,
+    output::failure::{Failure, note},
     process::{Job, Signals},
-    run::{ENDED, Session},
-    servers::Fleet,
-    wait::Wait,
+    run::wait::Wait,
+    settings::servers::Fleet,
 };
 
 /// Runs until a signal arrives.
@@ -42,7 +42,7 @@ pub(crate) async fn cron(fleet: &Fleet, cron: Cron) -> Result<End, Failure> {
     };
     let end: Result<End, Failure> = match result {
         Ok(end) => Ok(end),
-        Err(error) => Err(session.not_acquired(&error).await),
+        Err(error) => Err(session.not_acquired(&error, Mode::Exclusive).await),
     };
     // Unlike `Session::end`, this leaves time to write the last run's completion record.
     session.locker.shutdown().await;
@@ -80,7 +80,7 @@ impl Runner<'_> {
             return Ok(());
         }
         let why: String = format!("job {:?} failed with status {}", self.task.name, end.status());
-        note(if end == End::Lost { ENDED } else { &why });
+        note(&if end == End::Lost { terminated(&self.task.name) } else { why.clone() });
         Err(why)
     }
 
@@ -90,7 +90,7 @@ impl Runner<'_> {
             let (signals, slot) = &mut *self.state.lock().await;
             if let Some(mut cancelled) = slot.take() {
                 cancelled.ended(None, signals).await;
-                note(ENDED);
+                note(&terminated(&self.task.name));
             }
             if let Some(signal) = signals.ending() {
                 return End::by(signal);

@@ -8,10 +8,12 @@ use tokio::time::timeout;
 
 use crate::{
     args::Format,
-    failure::Failure,
     limits::End,
-    servers::Fleet,
-    show::{printable, show, write},
+    output::{
+        failure::Failure,
+        show::{printable, show, write},
+    },
+    settings::servers::Fleet,
 };
 
 /// How long to wait for a node whose state is not known yet.

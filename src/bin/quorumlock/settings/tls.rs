@@ -2,12 +2,12 @@
 
 use quorumlock::LockerBuilder;
 
-use crate::{config::Tls, failure::Failure, limits::End};
+use crate::{limits::End, output::failure::Failure, settings::config::Tls};
 
 impl Tls {
     #[cfg(feature = "rustls")]
     pub(crate) fn apply(&self, builder: LockerBuilder) -> Result<LockerBuilder, Failure> {
-        let read = |path| crate::config::read_text(path).map(String::into_bytes);
+        let read = |path| super::config::read_text(path).map(String::into_bytes);
         let mut options: quorumlock::TlsOptions = quorumlock::TlsOptions::new();
         if let Some(path) = &self.ca_file {
             options = options.ca_pem(read(path)?);

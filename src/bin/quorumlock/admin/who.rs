@@ -9,10 +9,12 @@ use serde_json::json;
 
 use crate::{
     args::{Free, Who},
-    failure::{Failure, note},
     limits::End,
-    servers::Fleet,
-    show::{lifetime, printable, show, write},
+    output::{
+        failure::{Failure, note},
+        show::{lifetime, printable, show, write},
+    },
+    settings::servers::Fleet,
 };
 
 /// The library's limits on permits, readers and the length of a name.

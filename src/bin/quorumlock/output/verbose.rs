@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use tracing::Level;
 use tracing_subscriber::{filter::Targets, fmt, layer::SubscriberExt};
 
-use crate::{failure::note, show::printable};
+use crate::output::{failure::note, show::printable};
 
 pub(crate) fn enable() {
     // Dependencies may log requests, which contain credentials.

@@ -1,0 +1,7 @@
+//! The subcommands that inspect and maintain servers, locks and jobs.
+
+pub(crate) mod doctor;
+pub(crate) mod who;
+pub(crate) mod records;
+pub(crate) mod reset;
+pub(crate) mod verify;

@@ -1,0 +1,114 @@
+//! The warnings and explanations that a run prints.
+
+use std::{env, time::Duration};
+
+use quorumlock::Locker;
+use rustix::system::uname;
+use tokio::time::sleep;
+use tracing::Level;
+
+use super::{mode::Mode, wait::node_states};
+use crate::{
+    output::failure::{note, note_if_interactive},
+    process::is_ancestor,
+    settings::servers::Fleet,
+};
+
+const DEFAULT_TTL: Duration = Duration::from_secs(10);
+const LONG_TTL: &str = "with a --ttl above 10s, set max_ttl in the config file and in every program that uses these \
+    servers, or a restart can allow two holders. From now on, restarted servers are quarantined for this TTL. \
+    The lock is renewed automatically, so the command can run longer than the TTL";
+
+pub(super) fn warn_of_long_ttl(fleet: &Fleet, ttl: Duration) {
+    if ttl > DEFAULT_TTL && fleet.max_ttl.is_none() && is_redis(&fleet.nodes.join(",")) {
+        note_if_interactive(LONG_TTL);
+    }
+}
+
+pub(super) fn terminated(name: &str) -> String {
+    format!("terminated the command because the lock {name:?} was lost or about to expire")
+}
+
+/// Explains why a contended lock was not acquired.
+pub(super) async fn refusal(locker: &Locker, name: &str, mode: Mode) -> String {
+    let cause: String = match mode {
+        Mode::Exclusive => format!("it is locked{}", holder_suffix(locker, name).await),
+        Mode::Permits(permits) => format!("all permits are in use (--permits {permits})"),
+        Mode::Read => "it is locked or awaited by a writer".to_owned(),
+        Mode::Write => "it is locked by readers or another writer".to_owned(),
+    };
+    let hint: &str = if is_nested(locker, name).await {
+        "; this run is nested in another run of the same lock, and locks are not reentrant"
+    } else {
+        ""
+    };
+    format!("cannot acquire {name:?}: {cause}{hint}")
+}
+
+/// Prints the reason for the wait after one second. Never resolves.
+pub(super) async fn report_waiting<T>(locker: &Locker, name: &str) -> T {
+    sleep(Duration::from_secs(1)).await;
+    announce_wait(locker, name).await;
+    std::future::pending().await
+}
+
+pub(super) async fn announce_wait(locker: &Locker, name: &str) {
+    if !locker.is_ready() {
+        note_if_interactive(&format!("waiting for a quorum [{}]", node_states(locker)));
+    } else if is_nested(locker, name).await {
+        note(&format!(
+            "waiting for {name:?} inside a command that was started under the same lock; locks are not reentrant, so this nested run may deadlock"
+        ));
+    } else {
+        note_if_interactive(&format!("waiting for {name}{}", holder_suffix(locker, name).await));
+    }
+}
+
+/// Whether an enclosing run acquired `name`. The environment names only the innermost lock.
+async fn is_nested(locker: &Locker, name: &str) -> bool {
+    let is_enclosing = |(host, id): (&str, &str)| {
+        uname().nodename().to_bytes() == host.as_bytes() && id.parse().is_ok_and(is_ancestor)
+    };
+    env::var_os("QUORUMLOCK_NAME").is_some_and(|outer| outer == name)
+        || matches!(locker.holder(name).await, Ok(Some(holder)) if holder.identity().rsplit_once(':').is_some_and(is_enclosing))
+}
+
+pub(super) fn report_skip(name: &str, period: Duration, cooldown: Duration) {
+    if cooldown > period {
+        let left = humantime::format_duration(Duration::from_secs(cooldown.as_secs()));
+        note(&format!(
+            "skipping {name:?}: a completion record from a longer --once-per lasts another {left}; reset it with \"quorumlock jobs reset\""
+        ));
+    } else {
+        let message: String = format!("skipping {name:?}: it has already run in this period");
+        if tracing::enabled!(Level::INFO) {
+            tracing::info!("{message}");
+        } else {
+            note_if_interactive(&message);
+        }
+    }
+}
+
+/// Whether the URLs select Redis, the only backend that quarantines restarted servers.
+fn is_redis(urls: &str) -> bool {
+    let urls: String = urls.to_ascii_lowercase();
+    urls.split_once("://")
+        .is_none_or(|(scheme, _)| scheme.contains("redis") || scheme.contains("valkey"))
+}
+
+/// Returns a message suffix that names the holder, or an empty string if it is unknown.
+async fn holder_suffix(locker: &Locker, name: &str) -> String {
+    let holder = locker.holder(name).await.ok().flatten();
+    holder.map_or(String::new(), |holder| format!(" (held by {})", holder.identity()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_ttl_warning_applies_only_to_redis() {
+        assert!(["REDIS://a", "valkeys://a", "a:6379"].into_iter().all(is_redis));
+        assert!(!["etcd://redis", " postgres://a"].into_iter().any(is_redis));
+    }
+}

@@ -1,0 +1,44 @@
+//! `quorumlock run`, `lead` and `cron`: the subcommands that run a command under a lock.
+
+mod wait;
+mod mode;
+mod messages;
+mod session;
+mod once_per;
+pub(crate) mod cron;
+
+use std::time::Duration;
+
+use self::{mode::Mode, session::Session, wait::Wait};
+use crate::{
+    args::{Run, Task},
+    limits::End,
+    output::failure::Failure,
+    settings::servers::Fleet,
+};
+
+/// Runs a command once.
+pub(crate) async fn run(fleet: &Fleet, run: &Run) -> Result<End, Failure> {
+    let wait: Wait = if run.no_wait {
+        Wait::none()
+    } else {
+        run.wait.map_or(Wait::once_connected(), Wait::up_to)
+    };
+    let mut session = Session::begin(fleet, &run.task, run.conflict_exit_code, wait).await?;
+    let end = match run.once_per {
+        Some(period) => session.once_per(period, wait).await,
+        None => session.locked(wait, Mode::of(run)).await,
+    };
+    session.end(end).await
+}
+
+/// Runs the command during each term as leader, until it exits on its own.
+pub(crate) async fn lead(fleet: &Fleet, task: &Task) -> Result<End, Failure> {
+    let mut session = Session::begin(fleet, task, 0, Wait::up_to(Duration::MAX)).await?;
+    loop {
+        let end = session.locked(Wait::up_to(Duration::MAX), Mode::Exclusive).await;
+        if !matches!(end, Ok(End::Lost)) || session.signals.ending().is_some() {
+            return session.end(end).await;
+        }
+    }
+}

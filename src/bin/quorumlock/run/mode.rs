@@ -1,0 +1,53 @@
+//! Acquires the kind of lock that the options select.
+
+use std::time::Duration;
+
+use quorumlock::{AcquireError, FencedGuard, FencingToken, LockGuard, LockOptions, Locker};
+
+use super::wait::Wait;
+use crate::args::Run;
+
+/// Readers enter one at a time, so even `-n` must wait for those ahead of it.
+const MIN_READ_WAIT: Duration = Duration::from_secs(1);
+
+/// The kind of lock under which a command runs.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Mode {
+    Exclusive,
+    Permits(usize),
+    Read,
+    Write,
+}
+
+impl Mode {
+    pub(super) fn of(run: &Run) -> Self {
+        match run.permits {
+            Some(permits) => Self::Permits(permits),
+            None if run.read => Self::Read,
+            None if run.write => Self::Write,
+            None => Self::Exclusive,
+        }
+    }
+}
+
+pub(super) async fn acquire(
+    locker: &Locker,
+    name: &str,
+    mode: Mode,
+    wait: Wait,
+) -> Result<(LockGuard, Option<FencingToken>), AcquireError> {
+    let min_wait: Duration =
+        if matches!(mode, Mode::Read) { MIN_READ_WAIT } else { Duration::ZERO };
+    let locker: Locker =
+        locker.with_options(LockOptions::new().wait_timeout(wait.for_lock().max(min_wait)));
+    let fenced = |lock: FencedGuard| {
+        let token: FencingToken = lock.token();
+        (lock.into(), Some(token))
+    };
+    Ok(match mode {
+        Mode::Exclusive => fenced(locker.acquire_fenced(name).await?),
+        Mode::Permits(permits) => (locker.permit(name, permits).await?, None),
+        Mode::Read => (locker.read(name).await?, None),
+        Mode::Write => fenced(locker.write(name).await?),
+    })
+}

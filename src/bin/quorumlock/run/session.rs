@@ -1,0 +1,118 @@
+//! The connection and signal handlers under which a command runs.
+
+use std::time::Duration;
+
+use quorumlock::{AcquireError, Locker, LockerBuilder};
+use rustix::process::Signal;
+use tokio::time::timeout;
+
+use super::{
+    messages::{refusal, report_waiting, terminated, warn_of_long_ttl},
+    mode::{Mode, acquire},
+    wait::{Wait, no_quorum},
+};
+use crate::{
+    args::Task,
+    limits::{End, part},
+    output::failure::{Failure, note},
+    process::{Job, Signals},
+    settings::servers::Fleet,
+};
+
+/// How long to wait at exit for the remaining nodes to confirm releases.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(500);
+
+pub(super) struct Session<'a> {
+    pub(super) locker: Locker,
+    pub(super) signals: Signals,
+    pub(super) task: &'a Task,
+    /// The exit status if the lock is already held.
+    held: u8,
+}
+
+impl<'a> Session<'a> {
+    pub(super) async fn begin(
+        fleet: &Fleet,
+        task: &'a Task,
+        held: u8,
+        wait: Wait,
+    ) -> Result<Self, Failure> {
+        let mut signals = Signals::listen().map_err(|error| Failure::new(End::Usage, &error))?;
+        let ttl: Duration = task.hold.ttl;
+        // A new process on a busy machine is slow. The command gets SIGTERM with a quarter of the TTL left, so renewal
+        // starts early enough to retry after a stall of a third.
+        let set = |builder: LockerBuilder| {
+            builder.ttl(ttl).node_timeout(part(ttl, 10)).renew_every(part(ttl, 4))
+        };
+        let locker = tokio::select! {
+            locker = wait.connect(fleet, set) => locker?,
+            signal = signals.next() => return Err(Failure::silent(End::by(signal))),
+        };
+        warn_of_long_ttl(fleet, ttl);
+        Ok(Self { locker, signals, task, held })
+    }
+
+    pub(super) async fn end(mut self, end: Result<End, Failure>) -> Result<End, Failure> {
+        timeout(SHUTDOWN_TIMEOUT, self.locker.shutdown()).await.ok();
+        let end: End = end?;
+        let is_interrupted: bool =
+            self.signals.ending() == Some(Signal::INT) && end.status() == End::Interrupted.status();
+        Ok(if is_interrupted { End::Interrupted } else { end })
+    }
+
+    /// Runs the command under the lock or a semaphore permit.
+    pub(super) async fn locked(&mut self, wait: Wait, mode: Mode) -> Result<End, Failure> {
+        let Self { locker, signals, task, .. } = self;
+        let acquired = async {
+            match acquire(locker, &task.name, mode, wait).await {
+                Err(error) if error.is_no_quorum() && !wait.for_quarantine().is_zero() => {
+                    locker.wait_until_ready().await?;
+                    acquire(locker, &task.name, mode, wait).await
+                }
+                result => result,
+            }
+        };
+        let lock = tokio::select! {
+            lock = acquired => lock,
+            signal = signals.next() => return Err(Failure::silent(End::by(signal))),
+            never = report_waiting(locker, &task.name) => never,
+        };
+        let (lock, token) = match lock {
+            Ok(lock) => lock,
+            Err(error) => return Err(self.not_acquired(&error, mode).await),
+        };
+        let end = match Job::start(task, &lock, token, None) {
+            Ok(mut job) => job.ended(Some(&lock), signals).await,
+            Err(end) => end,
+        };
+        match lock.release().await {
+            _ if end == End::Lost => note(&terminated(&task.name)),
+            // The release may reveal a loss that went undetected while the command ran.
+            Err(error) => {
+                note(&error.to_string());
+                return Ok(if error.is_lost() { End::Lost } else { end });
+            }
+            Ok(()) => {}
+        }
+        Ok(end)
+    }
+
+    pub(super) async fn not_acquired(&self, error: &AcquireError, mode: Mode) -> Failure {
+        if error.is_contended() {
+            return self.held(mode).await;
+        }
+        if let AcquireError::NoQuorum(attempt) = error {
+            return no_quorum(&self.locker, &self.task.name, &attempt.nodes.to_string());
+        }
+        let is_usage = matches!(error, AcquireError::Options(_));
+        Failure::new(if is_usage { End::Usage } else { End::NoQuorum }, error)
+    }
+
+    pub(super) async fn held(&self, mode: Mode) -> Failure {
+        // With `-E 0`, contention is expected and needs no message.
+        if self.held == 0 {
+            return Failure::silent(End::Held(0));
+        }
+        Failure::new(End::Held(self.held), &refusal(&self.locker, &self.task.name, mode).await)
+    }
+}

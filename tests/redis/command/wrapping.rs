@@ -113,7 +113,7 @@ fn surprising_outcomes_print_one_escaped_line() {
         (r#""$Q" run f "$Q" run -w 0.2 f true"#, "nested"),
         (r#""$Q" run --permits 1 g "$Q" run -n --permits 1 g true"#, "all permits"),
         (r#""$Q" run --read h "$Q" run -n --write h true"#, "readers or another writer"),
-        (r#""$Q" run --write i "$Q" run -n --read i true"#, "by a writer"),
+        (r#""$Q" run --write i "$Q" run -n --read i true 2>&1 | tail -1 >&2"#, "by a writer"),
         (
             r#"for _ in 1 2; do "$Q" -v run --once-per 1d j true; done 2>&1 | grep skipping >&2"#,
             "already run",

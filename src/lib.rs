@@ -1,5 +1,5 @@
-//! Distributed locks for tokio on Redis, Valkey and etcd, with automatic renewal and fencing
-//! tokens. Leader election, semaphores and run-once jobs are built on the same locks.
+//! Distributed locks for tokio on Redis, Valkey, etcd and PostgreSQL, with automatic renewal and
+//! fencing tokens. Leader election, semaphores and run-once jobs are built on the same locks.
 //!
 //! ```no_run
 //! use quorumlock::Locker;
@@ -33,6 +33,7 @@
 //! | `redis-sentinel://host:26379?sentinelServiceName=mymaster` | Redis Sentinel |
 //! | `redis-cluster://host:6379` | Redis Cluster |
 //! | `etcd://a,etcd://b,etcd://c` | An etcd cluster, with the `etcd` feature |
+//! | `postgres://user@host/database` | PostgreSQL, with the `postgres` feature |
 //!
 //! Each server is a *node*. With Redlock, a majority of nodes, the *quorum*, must grant each lock,
 //! so three nodes tolerate one failure. A Sentinel or Cluster deployment counts as one node.
@@ -114,9 +115,9 @@
 //!
 //! | Feature | Contents |
 //! |---|---|
-//! | `rustls` | TLS, with `rediss://`, `valkeys://` and `etcds://` URLs |
+//! | `rustls` | TLS, with `rediss://`, `valkeys://` and `etcds://` URLs or PostgreSQL's `sslmode` |
 //! | `etcd` | The etcd backend; requires `protoc` to build |
-//! | `postgres` | `fenced::postgres`, which checks fencing tokens in PostgreSQL transactions |
+//! | `postgres` | The PostgreSQL backend, and `fenced::postgres`, which checks fencing tokens in PostgreSQL transactions |
 //! | `serde` | Serialization of [`FencingToken`] as a number |
 //! | `cron` | `Schedule::cron`, for cron expressions with time zones |
 //! | `metrics` | Wait times, hold times, lost locks and node states, through the `metrics` crate |
@@ -161,6 +162,9 @@ struct Migration;
 
 pub use fred;
 
+#[cfg(feature = "postgres")]
+#[cfg_attr(docsrs, doc(cfg(feature = "postgres")))]
+pub use crate::backend::postgres::schema::POSTGRES_SCHEMA;
 #[cfg(feature = "cli")]
 #[cfg_attr(docsrs, doc(cfg(feature = "cli")))]
 pub use crate::backend::redis::reset::{FleetReset, ResetError};

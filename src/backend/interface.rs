@@ -97,6 +97,20 @@ pub(crate) enum NewRecord {
 }
 
 impl NewRecord {
+    /// Returns the value and TTL for a store with exact expiry. A record without a TTL has already expired.
+    #[cfg(feature = "postgres")]
+    pub(crate) fn encode(self, writer: String) -> (String, Option<Duration>) {
+        /// Outlasts the interval of a yearly job.
+        const HISTORY_TTL: Duration = Duration::from_secs(400 * 24 * 3600);
+        match self {
+            Self::Completion { retention, elapsed } => (writer, retention.ttl(elapsed)),
+            Self::FirstAttempt { ttl } => (writer, Retention::After(ttl).ttl(Duration::ZERO)),
+            Self::History(History { unix_ms, starts }) => {
+                (format!("{writer} {unix_ms} {starts}"), Some(HISTORY_TTL))
+            }
+        }
+    }
+
     pub(crate) fn kind(self) -> RecordKind {
         match self {
             Self::Completion { .. } => RecordKind::Completion,

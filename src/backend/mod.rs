@@ -7,5 +7,9 @@ pub(crate) mod loss;
 pub(crate) mod local_queue;
 pub(crate) mod interface;
 pub(crate) mod redis;
+#[cfg(any(feature = "etcd", feature = "postgres"))]
+mod leased;
 #[cfg(feature = "etcd")]
 pub(crate) mod etcd;
+#[cfg(feature = "postgres")]
+pub(crate) mod postgres;

@@ -4,7 +4,10 @@ use std::{fmt, sync::Arc};
 
 use fred::rustls::{
     ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
-    client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+    client::{
+        danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+        verify_server_cert_signed_by_trust_anchor,
+    },
     crypto::{self, CryptoProvider, WebPkiSupportedAlgorithms},
 };
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject};
@@ -34,6 +37,7 @@ pub struct TlsOptions {
     /// The client's certificate chain and private key.
     identity: Option<(Vec<u8>, Vec<u8>)>,
     skips_verification: bool,
+    skips_host_name: bool,
 }
 
 impl TlsOptions {
@@ -67,17 +71,28 @@ impl TlsOptions {
         self
     }
 
+    /// Verifies only the issuer. Has no effect with the system's roots, which issue certificates to the public.
+    #[cfg(feature = "postgres")]
+    pub(crate) fn skip_host_name(mut self) -> Self {
+        self.skips_host_name = !self.ca_bundles.is_empty();
+        self
+    }
+
     /// Errors omit the PEM parser's messages, which can quote the private key.
     pub(crate) fn client_config(&self) -> Result<ClientConfig, String> {
         // `ClientConfig::builder` panics if the application enables a second provider without installing one.
         let provider: Arc<CryptoProvider> = CryptoProvider::get_default()
             .map_or_else(|| Arc::new(crypto::ring::default_provider()), Arc::clone);
-        let accept_any: AcceptAny = AcceptAny(provider.signature_verification_algorithms);
+        let algorithms: WebPkiSupportedAlgorithms = provider.signature_verification_algorithms;
         let builder = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(|error| error.to_string())?;
-        let builder = if self.skips_verification {
-            builder.dangerous().with_custom_certificate_verifier(Arc::new(accept_any))
+        let builder = if self.skips_verification || self.skips_host_name {
+            let roots: Option<RootCertStore> =
+                (!self.skips_verification).then(|| self.roots()).transpose()?;
+            builder
+                .dangerous()
+                .with_custom_certificate_verifier(Arc::new(AnyHost { algorithms, roots }))
         } else {
             builder.with_root_certificates(self.roots()?)
         };
@@ -149,19 +164,32 @@ impl fmt::Debug for TlsOptions {
     }
 }
 
-/// Accepts every certificate, but still checks the handshake signatures.
+/// Accepts a certificate for any host name, but still checks the handshake signatures.
 #[derive(Debug)]
-struct AcceptAny(WebPkiSupportedAlgorithms);
+struct AnyHost {
+    algorithms: WebPkiSupportedAlgorithms,
+    /// `None` accepts any issuer too.
+    roots: Option<RootCertStore>,
+}
 
-impl ServerCertVerifier for AcceptAny {
+impl ServerCertVerifier for AnyHost {
     fn verify_server_cert(
         &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
+        certificate: &CertificateDer<'_>,
+        chain: &[CertificateDer<'_>],
         _: &ServerName<'_>,
         _: &[u8],
-        _: UnixTime,
+        now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
+        if let Some(roots) = &self.roots {
+            verify_server_cert_signed_by_trust_anchor(
+                &certificate.try_into()?,
+                roots,
+                chain,
+                now,
+                self.algorithms.all,
+            )?;
+        }
         Ok(ServerCertVerified::assertion())
     }
 
@@ -171,7 +199,7 @@ impl ServerCertVerifier for AcceptAny {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        crypto::verify_tls12_signature(message, certificate, signature, &self.0)
+        crypto::verify_tls12_signature(message, certificate, signature, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -180,10 +208,10 @@ impl ServerCertVerifier for AcceptAny {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        crypto::verify_tls13_signature(message, certificate, signature, &self.0)
+        crypto::verify_tls13_signature(message, certificate, signature, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_schemes()
+        self.algorithms.supported_schemes()
     }
 }

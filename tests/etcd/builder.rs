@@ -9,8 +9,6 @@ async fn invalid_url_lists_are_rejected_without_their_passwords() {
     for (urls, cause) in [
         ("etcd://u:hunter2@127.0.0.1,redis://:hunter2@127.0.0.1", "mixed"),
         ("redis://:hunter2@127.0.0.1,etcd://u:hunter2@127.0.0.1", "mixed"),
-        ("postgres://u:hunter2@127.0.0.1/db", "not a lock backend"),
-        ("postgresql://127.0.0.1?password=hunter2", "not a lock backend"),
         ("etcd://u:hunter2@127.0.0.1/0", "path"),
         ("etcd://127.0.0.1,127.0.0.2", "its own URL"),
         ("etcd://", "empty host"),

@@ -43,7 +43,9 @@ pub(crate) fn files_under(path: &Path) -> Vec<PathBuf> {
 pub(crate) fn sources(root: &Path) -> Vec<Source> {
     let mut sources: Vec<Source> = files_under(&root.join("src"))
         .iter()
-        .filter(|path| path.extension().is_some_and(|kind| kind == "rs" || kind == "lua"))
+        .filter(|path| {
+            path.extension().is_some_and(|kind| kind == "rs" || kind == "lua" || kind == "sql")
+        })
         .map(|path| {
             Source::new(path.strip_prefix(root).unwrap(), fs::read_to_string(path).unwrap())
         })

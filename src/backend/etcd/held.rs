@@ -7,13 +7,14 @@ use futures::TryFutureExt;
 
 use super::{
     lease::Lease,
-    members::{Class, HEDGE_DELAY, unavailable},
+    members::{Class, HEDGE_DELAY},
     queue::Claim,
     records,
 };
 use crate::{
     backend::{
         interface::{self, NewRecord, Pending, Record, RecordKind},
+        leased::health::unavailable,
         loss::{Expiring, LossSignal},
         metrics::Reason,
     },
@@ -111,6 +112,7 @@ impl interface::Lease for HeldLock {
         Box::pin(
             self.claim
                 .session
+                .renewals
                 .while_open(records::read(&self.claim, kind, key).map_err(unavailable)),
         )
     }

@@ -1,39 +1,33 @@
 //! etcd leases. Each keeps alive the key of one holder, waiter or completion record.
-//!
-//! Invariants:
-//!
-//! 1. Validity is measured on the client's clock from before the request was sent, so it ends before etcd's lease.
-//! 2. A lease that has ended is never revived by a late reply.
 
 use std::{
     collections::BTreeSet,
-    mem,
-    pin::pin,
+    ops::Deref,
     sync::{
         Arc, Mutex, MutexGuard, OnceLock, PoisonError,
-        atomic::{AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     time::Duration,
 };
 
 use etcd_client::{Client, Error, LeaseGrantOptions};
-use futures::future::join_all;
+use futures::{TryFutureExt, future::join_all};
 use tokio::time::timeout;
 
 use super::{
     member::{EXISTS, NOT_FOUND, or_if},
-    members::{Class, HEDGE_DELAY, Members, Outcome},
+    members::{Class, Members, Outcome},
 };
 use crate::{
     backend::{
-        loss::{Expiring, LossSignal},
-        metrics::Reason,
+        leased::{renewal::Renewable, timer::LeaseTimer},
+        loss::Expiring,
     },
     runtime::{
         clock::{Clock, Moment},
         rng::RandomSource,
     },
-    types::{options::LockParams, report::NodeReports, validity::valid_until},
+    types::{options::LockParams, report::NodeReports},
 };
 
 /// How long a background revocation is retried.
@@ -53,48 +47,26 @@ pub(super) struct LeasePool {
 pub(super) struct Lease {
     pool: Arc<LeasePool>,
     pub(super) id: i64,
-    pub(super) params: LockParams,
-    loss: LossSignal,
-    state: Mutex<State>,
-}
-
-struct State {
-    /// When the latest confirmed grant or renewal was sent.
-    sent: Moment,
-    /// The end of the validity. Reset to the clock's origin when the lease ends.
-    until: Moment,
-    /// When `max_hold` is reached. `None` until the lock is held.
-    hold_limit: Option<Moment>,
+    timer: LeaseTimer,
     /// Whether this value is no longer responsible for revoking the lease.
-    is_detached: bool,
-}
-
-impl State {
-    /// Records a confirmed renewal that was sent at `sent`.
-    fn renewed(&mut self, sent: Moment, now: Moment, params: LockParams) {
-        self.extended(sent, now, params);
-        self.sent = self.sent.max(sent);
-    }
-
-    /// Lengthens the validity, unless it has already ended. Does not postpone the next renewal.
-    fn extended(&mut self, sent: Moment, now: Moment, params: LockParams) {
-        if now < self.until {
-            let until: Moment = valid_until(sent, params.ttl, params.drift).max(self.until);
-            self.until = self.hold_limit.map_or(until, |limit| limit.min(until));
-        }
-    }
+    is_detached: AtomicBool,
 }
 
 /// The ID, last confirmation and TTL of a released lock's lease. Reusing it saves the next lock a grant and a revocation.
 struct Spare(i64, Moment, Duration);
 
-impl Expiring for Lease {
-    fn remaining(&self) -> Duration {
-        self.state().until.since(self.pool.clock.now())
-    }
+impl Deref for Lease {
+    type Target = LeaseTimer;
 
-    fn loss(&self) -> &LossSignal {
-        &self.loss
+    fn deref(&self) -> &LeaseTimer {
+        &self.timer
+    }
+}
+
+impl Renewable for Lease {
+    async fn renew(&self) {
+        let request = self.keep_alive(self.remaining()).map_ok(|response| response.value);
+        self.timer.await_renewal(request).await;
     }
 }
 
@@ -114,95 +86,20 @@ impl Lease {
         if class == Class::Grant {
             pool.in_use().insert(id);
         }
-        let until: Moment = valid_until(sent, params.ttl, params.drift);
-        let state: Mutex<State> =
-            Mutex::new(State { sent, until, hold_limit: None, is_detached: false });
-        Ok(Self { pool: Arc::clone(pool), id, params, loss: LossSignal::default(), state })
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        let timer: LeaseTimer = LeaseTimer::new(pool.clock, params, sent);
+        Ok(Self { pool: Arc::clone(pool), id, timer, is_detached: AtomicBool::new(false) })
     }
 
     /// Lets the lease expire instead of revoking it.
     pub(super) fn detach(&self) {
-        self.state().is_detached = true;
+        self.is_detached.store(true, Ordering::Relaxed);
         self.pool.in_use().remove(&self.id);
     }
 
     /// Offers the lease to the next lock. It is not renewed in the meantime.
     pub(super) fn spare(&self) {
         self.detach();
-        self.pool.spares().push(Spare(self.id, self.state().sent, self.params.ttl));
-    }
-
-    /// Marks the lock as held, which starts `max_hold`.
-    pub(super) fn hold(&self) {
-        let hold_limit = self.pool.clock.now().plus(self.params.max_hold.unwrap_or(Duration::MAX));
-        let mut state = self.state();
-        state.until = state.until.min(hold_limit);
-        state.hold_limit = Some(hold_limit);
-    }
-
-    /// Ends the validity and returns whether any remained. Signals the loss if it had run out.
-    pub(super) fn end(&self) -> bool {
-        let until = mem::take(&mut self.state().until);
-        let was_valid = self.pool.clock.now() < until;
-        if !was_valid && until != Moment::default() {
-            self.loss.notify(Reason::Expired);
-        }
-        was_valid
-    }
-
-    /// Ends the validity early and signals the loss.
-    pub(super) fn lose(&self, reason: Reason) {
-        if self.end() {
-            self.loss.notify(reason);
-        }
-    }
-
-    /// Signals the loss if the validity has run out. Returns whether the lease has ended.
-    pub(super) fn expire(&self) -> bool {
-        let has_ended: bool = self.remaining().is_zero();
-        if has_ended {
-            self.end();
-        }
-        has_ended
-    }
-
-    /// The time since a renewal became due, or `None` if none is due.
-    pub(super) fn overdue(&self) -> Option<Duration> {
-        let State { sent, hold_limit, .. } = *self.state();
-        let third = self.params.ttl.checked_div(3);
-        let every = if hold_limit.is_some() { self.params.renew_every } else { third };
-        self.pool.clock.now().since(sent).checked_sub(every?)
-    }
-
-    /// Renews the lease, retrying until the validity ends. The lock is at risk while the reply is overdue.
-    pub(super) async fn renew(&self) {
-        let remaining: Duration = self.remaining();
-        let warn_after: Duration = remaining.checked_div(2).unwrap_or_default().min(HEDGE_DELAY);
-        let mut request = pin!(self.keep_alive(remaining));
-        let reply: Outcome<Option<Moment>> =
-            if let Ok(reply) = timeout(warn_after, &mut request).await {
-                reply
-            } else {
-                self.loss.warn();
-                request.await
-            };
-        match reply.map(|response| response.value) {
-            Ok(Some(sent)) => {
-                self.state().renewed(sent, self.pool.clock.now(), self.params);
-                self.loss.renewed();
-            }
-            Ok(None) => self.lose(Reason::Gone),
-            Err(_) => self.loss.warn(),
-        }
-    }
-
-    /// Records a confirmed keep-alive as an extension by `params.ttl`, which must not exceed the lease's TTL.
-    pub(super) fn extended(&self, sent: Moment, params: LockParams) {
-        self.state().extended(sent, self.pool.clock.now(), params);
+        self.pool.spares().push(Spare(self.id, self.confirmed_at(), self.params.ttl));
     }
 
     /// Restarts the TTL on the server. Returns when the successful request was sent, or `None` if the lease is gone.
@@ -221,7 +118,7 @@ impl Lease {
 
     /// Revokes the lease, unless it is detached or already being revoked.
     pub(super) fn revoke_in_background(&self) {
-        if mem::replace(&mut self.state().is_detached, true) {
+        if self.is_detached.swap(true, Ordering::Relaxed) {
             return;
         }
         let (pool, id): (Arc<LeasePool>, i64) = (Arc::clone(&self.pool), self.id);
@@ -331,28 +228,5 @@ impl LeasePool {
         let index = spares.iter().position(fits)?;
         let Spare(id, sent, _) = spares.swap_remove(index);
         Some((id, sent))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::types::options::{Defaults, LockOptions};
-
-    #[test]
-    fn renewal_neither_revives_a_lease_nor_exceeds_max_hold() {
-        let params = Defaults::default().params(LockOptions::new()).unwrap();
-        let second = |seconds: u64| Moment::default().plus(Duration::from_secs(seconds));
-        let renewed = |until, hold_limit: Option<u64>, now| {
-            let (until, hold_limit) = (second(until), hold_limit.map(second));
-            let mut state = State { sent: second(0), until, hold_limit, is_detached: false };
-            state.renewed(second(8), second(now), params);
-            state.until
-        };
-        assert_eq!(renewed(10, None, 9), valid_until(second(8), params.ttl, params.drift));
-        assert_eq!(renewed(10, Some(12), 9), second(12));
-        for over in [0, 10] {
-            assert_eq!(renewed(over, None, 10), second(over));
-        }
     }
 }

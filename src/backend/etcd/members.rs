@@ -21,7 +21,6 @@ use crate::{
     backend::capacity::{self, Permit},
     runtime::{clock::due_after, spawn::Spawner},
     types::{
-        error::{AcquireError, FailedAttempt},
         node::{Answer, NodeFailure, NodeName},
         report::{NodeOutcome, NodeReport, NodeReports},
     },
@@ -262,17 +261,6 @@ impl Members {
     pub(super) fn report(&self, failure: &NodeFailure) -> NodeReports {
         NodeReports::new(self.all.iter().map(|member| member.report(failure.clone())).collect())
     }
-}
-
-pub(super) fn failed_attempt(nodes: NodeReports) -> FailedAttempt {
-    FailedAttempt { quorum: 1, nodes, attempts: 1, waited: Duration::ZERO }
-}
-
-pub(super) fn unavailable(nodes: NodeReports) -> AcquireError {
-    if nodes.iter().any(|node| node.outcome == NodeOutcome::Failed(NodeFailure::ShutDown)) {
-        return AcquireError::RuntimeEnded;
-    }
-    AcquireError::NoQuorum(failed_attempt(nodes))
 }
 
 fn is_final(failure: &NodeFailure) -> bool {

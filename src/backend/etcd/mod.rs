@@ -7,7 +7,6 @@ mod member;
 mod members;
 mod monitor;
 mod lease;
-mod renewal;
 mod session;
 mod queue;
 mod rounding;

@@ -19,14 +19,19 @@ use tokio::{
 use super::{
     lease::Lease,
     member::{NOT_FOUND, or_if},
-    members::{
-        Class, Outcome, POLL_INTERVAL, RETRY_TIMEOUT, Response, failed_attempt, unavailable,
-    },
-    renewal::Registration,
+    members::{Class, Outcome, POLL_INTERVAL, RETRY_TIMEOUT, Response},
     session::Session,
 };
 use crate::{
-    backend::{local_queue::Waiter, loss::Expiring, metrics::Reason},
+    backend::{
+        leased::{
+            health::{failed_attempt, unavailable},
+            renewal::{Registration, Renewable},
+        },
+        local_queue::Waiter,
+        loss::Expiring,
+        metrics::Reason,
+    },
     runtime::clock::{Moment, due_after},
     types::{
         error::{AcquireError, ReleaseError},
@@ -45,7 +50,7 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(3);
 
 /// A key in the queue, and its lease. Dropping the claim releases both.
 pub(super) struct Claim {
-    _renewal: Registration,
+    _renewal: Registration<Lease>,
     pub(super) lease: Arc<Lease>,
     pub(super) session: Arc<Session>,
     pub(super) owner: OwnerId,
@@ -112,9 +117,9 @@ impl Session {
         let lease =
             Lease::grant(&self.leases, params, Class::Grant, until.since(self.clock.now())).await;
         let lease = Arc::new(lease.map_err(unavailable)?);
-        let renewal: Registration = self.renewals.register(Arc::clone(&lease));
+        let renewal: Registration<Lease> = self.renewals.register(Arc::clone(&lease));
         // A shutdown only revokes the leases that existed when it began.
-        self.check_open()?;
+        self.renewals.check_open()?;
         let (queue, owner): (String, OwnerId) = (self.keys.queue(name), OwnerId::random());
         let key: String = format!("{queue}{:x}", owner.bits());
         let mut claim: Claim = Claim {

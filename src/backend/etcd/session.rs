@@ -1,37 +1,34 @@
 //! The state that a client shares with its guards, and its shutdown.
 
-use std::{
-    sync::{Arc, Once},
-    time::Duration,
-};
+use std::sync::{Arc, Once};
 
-use tokio::time::timeout;
-use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
+use tokio_util::task::AbortOnDropHandle;
 
 use super::{
     keys::Keys,
-    lease::LeasePool,
+    lease::{Lease, LeasePool},
     member::Member,
-    members::{Members, POLL_INTERVAL},
+    members::{Class, Members},
     monitor::Monitor,
-    renewal::Renewals,
 };
 use crate::{
     backend::{
         interface::RecordKind,
+        leased::{
+            health::{DRAIN_TIMEOUT, wait_for_shutdown},
+            renewal::Renewals,
+        },
         local_queue::LocalQueues,
-        status::{NodeEvents, StatusReceiver},
+        status::StatusReceiver,
     },
     runtime::{clock::Clock, spawn::Environment},
-    types::{error::AcquireError, report::Drained},
+    types::report::Drained,
 };
-
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) struct Session {
     pub(super) members: Arc<Members>,
     pub(super) leases: Arc<LeasePool>,
-    pub(super) renewals: Renewals,
+    pub(super) renewals: Renewals<Lease>,
     pub(super) local_queues: LocalQueues,
     pub(super) nodes: Vec<StatusReceiver>,
     pub(super) keys: Keys,
@@ -40,7 +37,6 @@ pub(super) struct Session {
     pub(super) identity: String,
     pub(super) inspect_only: bool,
     monitors: Vec<AbortOnDropHandle<()>>,
-    closing: CancellationToken,
     shutdown: Once,
 }
 
@@ -61,8 +57,11 @@ impl Session {
             (AbortOnDropHandle::new(spawner.spawn(probes)), status)
         };
         let (monitors, nodes) = members.all.iter().map(monitor).unzip();
+        let throttled: Arc<Members> = Arc::clone(&members);
         Self {
-            renewals: Renewals::start(spawner, Arc::clone(&members)),
+            renewals: Renewals::start(spawner, Class::Renew.capacity(), move |is_paused: bool| {
+                throttled.pause_grants(is_paused);
+            }),
             members,
             leases,
             local_queues: LocalQueues::of_waiters(),
@@ -72,43 +71,17 @@ impl Session {
             identity: identity.clone(),
             inspect_only,
             monitors,
-            closing: CancellationToken::new(),
             shutdown: Once::new(),
-        }
-    }
-
-    pub(super) fn check_open(&self) -> Result<(), AcquireError> {
-        // Read first, because a shutdown also stops the scheduler.
-        let is_stopped: bool = self.renewals.is_stopped();
-        if self.closing.is_cancelled() {
-            return Err(AcquireError::ShutDown);
-        }
-        if is_stopped { Err(AcquireError::RuntimeEnded) } else { Ok(()) }
-    }
-
-    /// Runs `operation`, and interrupts it if the client shuts down.
-    pub(super) async fn while_open<T>(
-        &self,
-        operation: impl Future<Output = Result<T, AcquireError>>,
-    ) -> Result<T, AcquireError> {
-        tokio::select! {
-            biased;
-            () = self.closing.cancelled() => Err(AcquireError::ShutDown),
-            result = operation => self.check_open().and(result),
         }
     }
 
     pub(super) async fn shut_down(self: &Arc<Self>) -> Drained {
         self.shutdown.call_once(|| {
-            self.closing.cancel();
             // Holders must see the loss before their keys are deleted.
             self.renewals.shut_down();
             self.members.dispatcher.submit(Arc::clone(self).drain());
         });
-        let mut events: NodeEvents = NodeEvents::new(self.nodes.iter());
-        let stopped = async { while events.next().await.is_some() {} };
-        // The client's runtime may be blocked.
-        timeout(DRAIN_TIMEOUT.saturating_add(POLL_INTERVAL), stopped).await.ok();
+        wait_for_shutdown(&self.nodes).await;
         let pending: usize = self.leases.count_in_use();
         let members = self.members.all.iter().filter(|_| pending > 0);
         Drained { unanswered: members.map(|member| (member.name.clone(), pending)).collect() }

@@ -8,12 +8,13 @@ use futures::{
 };
 
 use super::{
-    endpoint::Endpoint, held::HeldLock, keys::Keys, member::Member, members::unavailable,
-    monitor::wait_for_member, queue::Claim, rounding, session::Session,
+    endpoint::Endpoint, held::HeldLock, keys::Keys, member::Member, queue::Claim, rounding,
+    session::Session,
 };
 use crate::{
     backend::{
         interface::{Backend, Grant, INSPECT_ONLY, Pending, RecordKind},
+        leased::health::{unavailable, wait_for_member},
         status::StatusReceiver,
     },
     runtime::spawn::Environment,
@@ -61,7 +62,7 @@ impl Backend for EtcdBackend {
         params: &'a LockParams,
         _is_fenced: bool,
     ) -> Pending<'a, Grant> {
-        Box::pin(self.0.while_open(async move {
+        Box::pin(self.0.renewals.while_open(async move {
             if self.0.inspect_only {
                 return Err(INSPECT_ONLY.into());
             }
@@ -81,15 +82,15 @@ impl Backend for EtcdBackend {
     }
 
     fn holder<'a>(&'a self, name: &'a str) -> Pending<'a, Option<Holder>> {
-        Box::pin(self.0.while_open(self.0.holder(name).map_err(unavailable)))
+        Box::pin(self.0.renewals.while_open(self.0.holder(name).map_err(unavailable)))
     }
 
     fn holders<'a>(&'a self, names: &'a [String]) -> Pending<'a, Vec<Option<Holder>>> {
-        Box::pin(self.0.while_open(self.0.holders(names).map_err(unavailable)))
+        Box::pin(self.0.renewals.while_open(self.0.holders(names).map_err(unavailable)))
     }
 
     fn completion_ttl<'a>(&'a self, key: &'a str) -> Pending<'a, Option<Duration>> {
-        Box::pin(self.0.while_open(self.0.completion_ttl(key).map_err(unavailable)))
+        Box::pin(self.0.renewals.while_open(self.0.completion_ttl(key).map_err(unavailable)))
     }
 
     fn check_retention(&self, retention: Retention) -> Result<(), OptionsError> {
@@ -105,7 +106,7 @@ impl Backend for EtcdBackend {
     }
 
     fn closed(&self) -> Option<AcquireError> {
-        self.0.check_open().err()
+        self.0.renewals.check_open().err()
     }
 
     fn shutdown(&self) -> BoxFuture<'_, Drained> {
@@ -113,7 +114,7 @@ impl Backend for EtcdBackend {
     }
 
     fn list<'a>(&'a self, kind: RecordKind, prefix: &'a str) -> Pending<'a, BTreeSet<String>> {
-        Box::pin(self.0.while_open(self.0.list(kind, prefix).map_err(unavailable)))
+        Box::pin(self.0.renewals.while_open(self.0.list(kind, prefix).map_err(unavailable)))
     }
 
     fn force_release<'a>(
@@ -125,7 +126,7 @@ impl Backend for EtcdBackend {
     }
 
     fn delete_completion<'a>(&'a self, key: &'a str) -> Pending<'a, bool> {
-        Box::pin(self.0.while_open(self.0.delete_completion(key).map_err(unavailable)))
+        Box::pin(self.0.renewals.while_open(self.0.delete_completion(key).map_err(unavailable)))
     }
 
     fn diagnose(&self) -> BoxFuture<'_, Vec<Diagnosis>> {

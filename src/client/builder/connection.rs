@@ -13,6 +13,7 @@ impl LockerBuilder {
     /// Sets a custom CA or client certificate for all connections, including those to sentinels and Cluster nodes.
     ///
     /// Every URL must have a TLS scheme, such as `rediss://`; otherwise [`connect`](Self::connect) fails.
+    /// On PostgreSQL, this option implies `sslmode=verify-full`, unless the URL specifies `verify-ca`.
     #[cfg(feature = "rustls")]
     #[cfg_attr(docsrs, doc(cfg(feature = "rustls")))]
     pub fn tls(mut self, options: TlsOptions) -> Self {

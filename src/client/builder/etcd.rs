@@ -4,12 +4,9 @@ use std::sync::Arc;
 
 use etcd_client::ConnectOptions;
 
-use super::{DEFAULT_MAX_IN_FLIGHT, LockerBuilder};
+use super::LockerBuilder;
 use crate::{
-    backend::{
-        etcd::{endpoint::Endpoint, store::EtcdBackend},
-        redis::transport::endpoint::Server,
-    },
+    backend::etcd::{endpoint::Endpoint, store::EtcdBackend},
     client::locker::Locker,
     runtime::spawn::Environment,
     types::{error::ConnectError, options::OptionsError},
@@ -21,7 +18,10 @@ impl LockerBuilder {
         &self,
         options: Option<&ConnectOptions>,
     ) -> Result<Vec<Endpoint>, ConnectError> {
-        self.reject_redis_options()?;
+        self.reject_redis_options("etcd")?;
+        if self.connection.credentials.is_some() {
+            return Err(OptionsError::Unsupported { name: "credentials", backend: "etcd" }.into());
+        }
         if self.servers.is_empty() {
             return Err(ConnectError::NoNodes);
         }
@@ -53,22 +53,5 @@ impl LockerBuilder {
             &environment,
         );
         Locker::new(Arc::new(backend), self.defaults, environment)
-    }
-
-    fn reject_redis_options(&self) -> Result<(), OptionsError> {
-        let options: [(&str, bool); 8] = [
-            ("raw_lock_keys", self.raw_lock_keys),
-            ("existing_fleet", self.existing_fleet),
-            ("trust_durability", self.trust_durability),
-            ("allow_eviction", self.allow_eviction),
-            ("serverless", self.connection.is_serverless),
-            ("credentials", self.connection.credentials.is_some()),
-            ("named_nodes", self.servers.iter().any(|server| matches!(server, Server::Named(..)))),
-            ("max_in_flight", self.max_in_flight != DEFAULT_MAX_IN_FLIGHT),
-        ];
-        match options.into_iter().find(|(_, is_set)| *is_set) {
-            Some((name, _)) => Err(OptionsError::Unsupported { name, backend: "etcd" }),
-            None => Ok(()),
-        }
     }
 }

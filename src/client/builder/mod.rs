@@ -2,9 +2,12 @@
 
 mod connection;
 mod keys;
+mod placement;
 mod scheme;
 #[cfg(feature = "etcd")]
 mod etcd;
+#[cfg(feature = "postgres")]
+mod postgres;
 mod start;
 #[cfg(feature = "cli")]
 mod reset;
@@ -17,7 +20,6 @@ use std::{
 };
 
 use fred::types::config::Config;
-use tokio::runtime::Handle;
 
 #[cfg(doc)]
 use super::locker::Locker;
@@ -62,13 +64,15 @@ const DEFAULT_MAX_IN_FLIGHT: usize = 1024;
 /// | [`existing_fleet`](Self::existing_fleet) | disabled |
 /// | [`trust_durability`](Self::trust_durability) | disabled |
 /// | [`allow_eviction`](Self::allow_eviction), [`inspect_only`](Self::inspect_only) | disabled |
+/// | `listen_url` (PostgreSQL) | none: waiters poll |
 /// | [`identity`](Self::identity) | hostname and process ID |
 /// | [`dedicated_thread`](Self::dedicated_thread), [`runtime`](Self::runtime) | a dedicated thread, except on a current-thread runtime |
 ///
 /// On etcd, `node_timeout`, `fence_idle_ttl` and `new_fleet` have no effect. Setting
 /// `existing_fleet`, `trust_durability`, `allow_eviction`, `serverless`, `credentials`,
 /// `raw_lock_keys`, `named_nodes` or a non-default `max_in_flight` makes `connect` fail with
-/// [`OptionsError::Unsupported`](crate::OptionsError::Unsupported).
+/// [`OptionsError::Unsupported`](crate::OptionsError::Unsupported). The same applies to
+/// PostgreSQL, except that it supports `credentials` and a `node_timeout` above 3 s.
 ///
 /// The `Debug` output omits the URLs, because they may contain passwords.
 ///
@@ -119,6 +123,8 @@ pub struct LockerBuilder {
     inspect_only: bool,
     identity: Option<String>,
     placement: Placement,
+    #[cfg(feature = "postgres")]
+    listen_url: Option<String>,
     #[cfg(feature = "sim")]
     sim: Option<SimClient>,
 }
@@ -149,6 +155,8 @@ impl LockerBuilder {
             inspect_only: false,
             identity: None,
             placement: Placement::Auto,
+            #[cfg(feature = "postgres")]
+            listen_url: None,
             #[cfg(feature = "sim")]
             sim: None,
         }
@@ -162,8 +170,9 @@ impl LockerBuilder {
     /// | several of these | Redlock over [independent masters](Self::nodes) |
     /// | one `redis-sentinel://` or `redis-cluster://` | a single node whose master can change |
     /// | one or more `etcd://[user:password@]host[:2379]` | an etcd cluster; requires the `etcd` feature |
+    /// | one `postgres://user:password@host[,host]/database` | PostgreSQL; requires the `postgres` feature |
     ///
-    /// For TLS, use `rediss`, `valkeys` or `etcds` and enable the `rustls` feature.
+    /// For TLS, use `rediss`, `valkeys`, `etcds` or PostgreSQL's `sslmode`, and enable the `rustls` feature.
     pub fn urls(mut self, list: &str) -> Self {
         self = self.nodes(split_urls(list));
         self.single_node = self.servers.len() == 1;
@@ -403,27 +412,6 @@ impl LockerBuilder {
     /// The identity must be 1 to 128 bytes long and contain no whitespace or control characters.
     pub fn identity(mut self, identity: impl Into<String>) -> Self {
         self.identity = Some(identity.into());
-        self
-    }
-
-    /// Runs connections and renewal on a thread owned by the client, so that blocking application code cannot make it
-    /// lose a lock. This is the default when [`connect`](Self::connect) is called on a multi-threaded runtime.
-    ///
-    /// The thread stops when the last clone and guard of the client are dropped, on [`Locker::shutdown`], or when the
-    /// runtime that called `connect` shuts down. A hung process keeps its locks unless [`max_hold`](Self::max_hold) is
-    /// set. Simulated clients ignore this option.
-    pub fn dedicated_thread(mut self) -> Self {
-        self.placement = Placement::DedicatedThread;
-        self
-    }
-
-    /// Runs connections and renewal on the given runtime, which must have I/O and timers enabled.
-    ///
-    /// Passing [`Handle::current`] saves two thread switches per request, but a task that blocks that runtime can then
-    /// delay renewal until locks expire. The client works until the given runtime shuts down, whichever runtime called
-    /// [`connect`](Self::connect). Simulated clients ignore this option.
-    pub fn runtime(mut self, handle: Handle) -> Self {
-        self.placement = Placement::Runtime(handle);
         self
     }
 

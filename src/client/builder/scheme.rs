@@ -13,6 +13,8 @@ pub(super) enum BackendKind {
     Redis,
     #[cfg(feature = "etcd")]
     Etcd,
+    #[cfg(feature = "postgres")]
+    Postgres,
 }
 
 pub(super) fn urls(servers: &[Server]) -> impl Iterator<Item = &str> {
@@ -29,12 +31,13 @@ pub(super) fn select_backend(servers: &[Server]) -> Result<BackendKind, ConfigEr
             |reason: &str| ConfigError::Url { url: redacted(url), reason: reason.to_owned() };
         let kind: BackendKind = backend_of(url).map_err(invalid)?;
         if *selected.get_or_insert(kind) != kind {
-            return Err(invalid("etcd URLs cannot be mixed with other URLs"));
+            return Err(invalid("URLs of different backends cannot be mixed"));
         }
     }
     Ok(selected.unwrap_or(BackendKind::Redis))
 }
 
+#[allow(clippy::unnecessary_wraps, reason = "fails only if a backend's feature is disabled")]
 fn backend_of(url: &str) -> Result<BackendKind, &'static str> {
     match split_scheme(url).unwrap_or_default().0.to_ascii_lowercase().as_str() {
         #[cfg(feature = "etcd")]
@@ -43,7 +46,10 @@ fn backend_of(url: &str) -> Result<BackendKind, &'static str> {
         "etcd" => Err("this scheme requires the `etcd` feature"),
         #[cfg(not(feature = "etcd"))]
         "etcds" => Err("this scheme requires the `etcd` and `rustls` features"),
-        "postgres" | "postgresql" => Err("PostgreSQL is not a lock backend; use Redis or etcd"),
+        #[cfg(feature = "postgres")]
+        "postgres" | "postgresql" => Ok(BackendKind::Postgres),
+        #[cfg(not(feature = "postgres"))]
+        "postgres" | "postgresql" => Err("this scheme requires the `postgres` feature"),
         // The Redis parser reports unknown schemes.
         _ => Ok(BackendKind::Redis),
     }

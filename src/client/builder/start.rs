@@ -89,12 +89,20 @@ impl LockerBuilder {
             check_members(&nodes.iter().map(Node::name), nodes.len() == 1)?;
             return Ok(self.start_redis(nodes, params, client.environment(runtime)));
         }
-        match select_backend(&self.servers)? {
+        let kind: BackendKind = select_backend(&self.servers)?;
+        #[cfg(feature = "postgres")]
+        if self.listen_url.is_some() && kind != BackendKind::Postgres {
+            let (name, backend) = ("listen_url", "backends other than PostgreSQL");
+            return Err(OptionsError::Unsupported { name, backend }.into());
+        }
+        match kind {
             BackendKind::Redis => {
                 let nodes: Vec<RedisNode> = self.redis_nodes()?;
                 let environment: Environment = self.environment(runtime)?;
                 Ok(self.start_redis(nodes, params, environment))
             }
+            #[cfg(feature = "postgres")]
+            BackendKind::Postgres => self.start_postgres(runtime),
             #[cfg(feature = "etcd")]
             BackendKind::Etcd => {
                 Ok(self.start_etcd(self.etcd_endpoints(None)?, self.environment(runtime)?))
@@ -102,7 +110,7 @@ impl LockerBuilder {
         }
     }
 
-    fn redis_prefix(&self) -> &str {
+    pub(super) fn prefix_or_default(&self) -> &str {
         self.key_prefix.as_deref().unwrap_or("quorumlock:")
     }
 
@@ -110,7 +118,7 @@ impl LockerBuilder {
     pub(super) fn redis_nodes(&mut self) -> Result<Vec<RedisNode>, ConnectError> {
         let nodes: Vec<RedisNode> = match &*self.servers {
             [server] if self.single_node => {
-                let (node, prefix) = server.single(&self.connection, self.redis_prefix())?;
+                let (node, prefix) = server.single(&self.connection, self.prefix_or_default())?;
                 self.key_prefix = Some(prefix);
                 vec![node]
             }
@@ -123,7 +131,7 @@ impl LockerBuilder {
         Ok(nodes)
     }
 
-    fn environment(&self, runtime: Handle) -> Result<Environment, ConnectError> {
+    pub(super) fn environment(&self, runtime: Handle) -> Result<Environment, ConnectError> {
         Ok(Environment {
             spawner: Spawner::placed(&self.placement, runtime)
                 .map_err(|error| ConnectError::IoThread { cause: error.to_string() })?,
@@ -153,7 +161,7 @@ impl LockerBuilder {
             keys: FleetKeys {
                 is_raw: self.raw_lock_keys,
                 is_read_only: self.inspect_only,
-                ..FleetKeys::with_prefix(self.redis_prefix()).called(identity)
+                ..FleetKeys::with_prefix(self.prefix_or_default()).called(identity)
             },
             max_ttl: self.max_ttl,
             drift: self.defaults.drift,
@@ -178,6 +186,26 @@ impl LockerBuilder {
             return Err(OptionsError::Zero { name: "max_in_flight" });
         }
         Ok(params)
+    }
+
+    #[cfg(any(feature = "etcd", feature = "postgres"))]
+    pub(super) fn reject_redis_options(&self, backend: &'static str) -> Result<(), OptionsError> {
+        let options: [(&str, bool); 7] = [
+            ("raw_lock_keys", self.raw_lock_keys),
+            ("existing_fleet", self.existing_fleet),
+            ("trust_durability", self.trust_durability),
+            ("allow_eviction", self.allow_eviction),
+            ("serverless", self.connection.is_serverless),
+            (
+                "named_nodes",
+                self.servers.iter().any(|server| matches!(server, super::Server::Named(..))),
+            ),
+            ("max_in_flight", self.max_in_flight != super::DEFAULT_MAX_IN_FLIGHT),
+        ];
+        match options.into_iter().find(|(_, is_set)| *is_set) {
+            Some((name, _)) => Err(OptionsError::Unsupported { name, backend }),
+            None => Ok(()),
+        }
     }
 }
 

@@ -1,0 +1,116 @@
+//! Publishes and awaits the state of servers, and builds the errors for their failures.
+
+use std::{
+    sync::{Arc, atomic::AtomicUsize},
+    time::Duration,
+};
+
+use tokio::{
+    sync::watch,
+    time::{Instant, timeout, timeout_at},
+};
+
+use crate::{
+    backend::{
+        capacity::InFlight,
+        metrics,
+        status::{NodeEvents, NodeState, NodeStatus, Snapshot, StatusReceiver},
+    },
+    runtime::clock::due_after,
+    types::{
+        error::{AcquireError, ConnectError, FailedAttempt},
+        node::{NodeFailure, NodeName},
+        report::{NodeOutcome, NodeReport, NodeReports},
+    },
+};
+
+/// How long a shutdown waits for its releases.
+pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(crate) struct StatusSender {
+    name: NodeName,
+    snapshot: watch::Sender<Snapshot>,
+}
+
+impl StatusSender {
+    pub(in crate::backend) fn new(
+        name: NodeName,
+        in_flight: Arc<InFlight>,
+        max_in_flight: usize,
+        pending_count: Arc<AtomicUsize>,
+    ) -> (Self, StatusReceiver) {
+        let (sender, snapshot) = watch::channel(Snapshot::new());
+        (
+            Self { name: name.clone(), snapshot: sender },
+            StatusReceiver { name, in_flight, max_in_flight, pending_count, snapshot },
+        )
+    }
+
+    pub(crate) fn publish(&self, to: &NodeState) {
+        let Some(next) = self.snapshot.borrow().then(to, 0, false) else { return };
+        let from: NodeState = self.snapshot.send_replace(next).state;
+        metrics::node(self.name.as_str(), &from, to);
+        tracing::info!(node = %self.name, %from, %to, "node changed state");
+    }
+}
+
+impl Drop for StatusSender {
+    fn drop(&mut self) {
+        self.publish(&NodeState::ShutDown);
+    }
+}
+
+/// Waits until every node's sender is dropped.
+pub(crate) async fn wait_for_shutdown(nodes: &[StatusReceiver]) {
+    let mut events: NodeEvents = NodeEvents::new(nodes.iter());
+    let stopped = async { while events.next().await.is_some() {} };
+    // The client's runtime may be blocked.
+    timeout(DRAIN_TIMEOUT.saturating_add(Duration::from_millis(100)), stopped).await.ok();
+}
+
+/// Waits until one member is connected and the state of the others is known. Returns that member's index.
+pub(crate) async fn wait_for_member(
+    nodes: &[StatusReceiver],
+    limit: Duration,
+) -> Result<usize, ConnectError> {
+    let (deadline, mut events): (Instant, NodeEvents) =
+        (due_after(limit), NodeEvents::new(nodes.iter()));
+    loop {
+        let is_last: bool = !matches!(timeout_at(deadline, events.next()).await, Ok(Some(_)));
+        let observed: Vec<NodeStatus> = nodes.iter().map(StatusReceiver::status).collect();
+        if !is_last && observed.iter().any(|node| node.state == NodeState::Connecting) {
+            continue;
+        }
+        if let Some(index) = observed.iter().position(|node| {
+            matches!(node.state, NodeState::Voting | NodeState::Quarantined { .. })
+        }) {
+            return Ok(index);
+        }
+        let mut nodes: NodeReports = NodeReports::new(Vec::new());
+        for NodeStatus { node, state, .. } in observed {
+            if let NodeState::Refused { why } = state {
+                return Err(ConnectError::Unfit { node, reason: why });
+            }
+            let failure: NodeFailure = if let NodeState::Unreachable { cause } = state {
+                cause
+            } else {
+                NodeFailure::Timeout { after: limit }
+            };
+            nodes.reports.push(NodeReport { node, outcome: NodeOutcome::Failed(failure) });
+        }
+        if is_last {
+            return Err(ConnectError::NoQuorum { connected: 0, quorum: 1, waited: limit, nodes });
+        }
+    }
+}
+
+pub(crate) fn failed_attempt(nodes: NodeReports) -> FailedAttempt {
+    FailedAttempt { quorum: 1, nodes, attempts: 1, waited: Duration::ZERO }
+}
+
+pub(crate) fn unavailable(nodes: NodeReports) -> AcquireError {
+    if nodes.iter().any(|node| node.outcome == NodeOutcome::Failed(NodeFailure::ShutDown)) {
+        return AcquireError::RuntimeEnded;
+    }
+    AcquireError::NoQuorum(failed_attempt(nodes))
+}

@@ -1,0 +1,183 @@
+//! The client's view of a lease: its validity, renewal time and loss.
+//!
+//! Invariants:
+//!
+//! 1. Validity is measured on the client's clock from before the request was sent, so it ends before the server's lease.
+//! 2. A lease that has ended is never revived by a late reply.
+
+use std::{
+    mem,
+    pin::pin,
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use tokio::time::timeout;
+
+use crate::{
+    backend::{
+        loss::{Expiring, LossSignal},
+        metrics::Reason,
+    },
+    runtime::clock::{Clock, Moment},
+    types::{options::LockParams, validity::valid_until},
+};
+
+/// How long a renewal may take before the lock is at risk.
+const WARN_AFTER: Duration = Duration::from_secs(1);
+
+pub(crate) struct LeaseTimer {
+    clock: Clock,
+    pub(crate) params: LockParams,
+    loss: LossSignal,
+    state: Mutex<State>,
+}
+
+struct State {
+    /// When the latest confirmed grant or renewal was sent.
+    sent: Moment,
+    /// The end of the validity. Reset to the clock's origin when the lease ends.
+    until: Moment,
+    /// When `max_hold` is reached. `None` until the lock is held.
+    hold_limit: Option<Moment>,
+}
+
+impl State {
+    /// Records a confirmed renewal that was sent at `sent`.
+    fn renewed(&mut self, sent: Moment, now: Moment, params: LockParams) {
+        self.extended(sent, now, params);
+        self.sent = self.sent.max(sent);
+    }
+
+    /// Lengthens the validity, unless it has already ended. Does not postpone the next renewal.
+    fn extended(&mut self, sent: Moment, now: Moment, params: LockParams) {
+        if now < self.until {
+            let until: Moment = valid_until(sent, params.ttl, params.drift).max(self.until);
+            self.until = self.hold_limit.map_or(until, |limit| limit.min(until));
+        }
+    }
+}
+
+impl Expiring for LeaseTimer {
+    fn remaining(&self) -> Duration {
+        self.state().until.since(self.clock.now())
+    }
+
+    fn loss(&self) -> &LossSignal {
+        &self.loss
+    }
+}
+
+impl LeaseTimer {
+    /// Starts the validity of a lease whose request was sent at `sent`.
+    pub(crate) fn new(clock: Clock, params: LockParams, sent: Moment) -> Self {
+        let until: Moment = valid_until(sent, params.ttl, params.drift);
+        let state: Mutex<State> = Mutex::new(State { sent, until, hold_limit: None });
+        Self { clock, params, loss: LossSignal::default(), state }
+    }
+
+    #[cfg(feature = "etcd")]
+    pub(crate) fn confirmed_at(&self) -> Moment {
+        self.state().sent
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Marks the lock as held, which starts `max_hold`.
+    pub(crate) fn hold(&self) {
+        let hold_limit = self.clock.now().plus(self.params.max_hold.unwrap_or(Duration::MAX));
+        let mut state = self.state();
+        state.until = state.until.min(hold_limit);
+        state.hold_limit = Some(hold_limit);
+    }
+
+    /// Ends the validity and returns whether any remained. Signals the loss if it had run out.
+    pub(crate) fn end(&self) -> bool {
+        let until = mem::take(&mut self.state().until);
+        let was_valid = self.clock.now() < until;
+        if !was_valid && until != Moment::default() {
+            self.loss.notify(Reason::Expired);
+        }
+        was_valid
+    }
+
+    /// Ends the validity early and signals the loss.
+    pub(crate) fn lose(&self, reason: Reason) {
+        if self.end() {
+            self.loss.notify(reason);
+        }
+    }
+
+    /// Signals the loss if the validity has run out. Returns whether the lease has ended.
+    pub(crate) fn expire(&self) -> bool {
+        let has_ended: bool = self.remaining().is_zero();
+        if has_ended {
+            self.end();
+        }
+        has_ended
+    }
+
+    /// The time since a renewal became due, or `None` if none is due.
+    pub(crate) fn overdue(&self) -> Option<Duration> {
+        let State { sent, hold_limit, .. } = *self.state();
+        let third = self.params.ttl.checked_div(3);
+        let every = if hold_limit.is_some() { self.params.renew_every } else { third };
+        self.clock.now().since(sent).checked_sub(every?)
+    }
+
+    /// Applies a renewal, which returns when it was sent, or `None` if the lease is gone.
+    /// The lock is at risk while the reply is overdue.
+    pub(crate) async fn await_renewal<E>(
+        &self,
+        request: impl Future<Output = Result<Option<Moment>, E>>,
+    ) {
+        let remaining: Duration = self.remaining();
+        let warn_after: Duration = remaining.checked_div(2).unwrap_or_default().min(WARN_AFTER);
+        let mut request = pin!(request);
+        let reply: Result<Option<Moment>, E> =
+            if let Ok(reply) = timeout(warn_after, &mut request).await {
+                reply
+            } else {
+                self.loss.warn();
+                request.await
+            };
+        match reply {
+            Ok(Some(sent)) => {
+                self.state().renewed(sent, self.clock.now(), self.params);
+                self.loss.renewed();
+            }
+            Ok(None) => self.lose(Reason::Gone),
+            Err(_) => self.loss.warn(),
+        }
+    }
+
+    /// Records a confirmed extension by `params.ttl`.
+    pub(crate) fn extended(&self, sent: Moment, params: LockParams) {
+        self.state().extended(sent, self.clock.now(), params);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::options::{Defaults, LockOptions};
+
+    #[test]
+    fn renewal_neither_revives_a_lease_nor_exceeds_max_hold() {
+        let params = Defaults::default().params(LockOptions::new()).unwrap();
+        let second = |seconds: u64| Moment::default().plus(Duration::from_secs(seconds));
+        let renewed = |until, hold_limit: Option<u64>, now| {
+            let (until, hold_limit) = (second(until), hold_limit.map(second));
+            let mut state = State { sent: second(0), until, hold_limit };
+            state.renewed(second(8), second(now), params);
+            state.until
+        };
+        assert_eq!(renewed(10, None, 9), valid_until(second(8), params.ttl, params.drift));
+        assert_eq!(renewed(10, Some(12), 9), second(12));
+        for over in [0, 10] {
+            assert_eq!(renewed(over, None, 10), second(over));
+        }
+    }
+}

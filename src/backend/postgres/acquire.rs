@@ -1,0 +1,242 @@
+//! Acquires a lock. A waiter takes a ticket, and polls until its ticket is first and the lock is free.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::{
+    sync::SemaphorePermit,
+    time::{timeout, timeout_at},
+};
+
+use super::{
+    claims::Claim,
+    held::HeldLock,
+    lease::{Lease, request_timeout, ttl_ms, ttl_too_long},
+    monitor::quarantined,
+    pool::{Call, REQUEST_TIMEOUT, Reply},
+    session::Session,
+};
+use crate::{
+    backend::{
+        interface::{Grant, INSPECT_ONLY, RecordKind},
+        leased::{health::failed_attempt, timer::LeaseTimer},
+        local_queue::Waiter,
+        loss::Expiring,
+        status::NodeState,
+    },
+    runtime::clock::{Moment, due_after},
+    types::{
+        error::AcquireError,
+        fencing_token::FencingToken,
+        node::{Answer, NodeFailure, Outcome},
+        options::LockParams,
+        resource::Key,
+    },
+};
+
+const MIN_STEP: Duration = Duration::from_millis(2);
+const MAX_STEP: Duration = Duration::from_millis(100);
+/// The interval after a failure, and for the first waiter while it expects a notification.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// A third of a ticket's lifetime.
+const MAX_INTERVAL: Duration = Duration::from_secs(1);
+
+enum Attempt {
+    Granted { token: u64, sent: Moment },
+    Busy { remaining: Duration, ahead: u32, is_repeated: bool },
+    TooLong { max_ms: usize },
+}
+
+impl Session {
+    pub(super) async fn acquire(
+        self: &Arc<Self>,
+        name: &str,
+        params: &LockParams,
+    ) -> Result<Grant, AcquireError> {
+        if self.inspect_only {
+            return Err(INSPECT_ONLY.into());
+        }
+        let (called, mut attempts): (Moment, u32) = (self.pool.clock.now(), 0);
+        let lease: Lease =
+            self.wait_for_lease(name, params, &mut attempts).await.map_err(|mut error| {
+                if let Some(failed) = error.attempt_mut() {
+                    (failed.attempts, failed.waited) =
+                        (attempts, self.pool.clock.now().since(called));
+                }
+                error
+            })?;
+        let token: FencingToken = FencingToken::new(lease.token);
+        Ok(Grant { lease: Arc::new(HeldLock::new(self, name, lease)), token, was_raised: false })
+    }
+
+    async fn wait_for_lease(
+        &self,
+        name: &str,
+        params: &LockParams,
+        attempts: &mut u32,
+    ) -> Result<Lease, AcquireError> {
+        let now = || self.pool.clock.now();
+        let failed = |outcome: Outcome| failed_attempt(self.pool.report(outcome));
+        let (deadline, key): (Moment, Key) = (now().plus(params.wait), Key::new(name));
+        let waiter: Waiter<'_> = self.local_queues.enter(&key);
+        let _turn: Option<SemaphorePermit<'_>> = match params.wait {
+            Duration::ZERO => None,
+            wait => timeout_at(due_after(wait), waiter.turn())
+                .await
+                .map_err(|_| AcquireError::Contended(failed(Err(NodeFailure::NotAsked))))?,
+        };
+        let _polling = self.polling.token();
+        let claim: Claim = self.claims.begin_claim(self.key(RecordKind::Lock, name));
+        let (mut position, mut moved): (u32, Moment) = (0, now());
+        loop {
+            *attempts = attempts.saturating_add(1);
+            let mut interval: Duration = RECHECK_INTERVAL;
+            let error: AcquireError = match self.request_grant(&claim, params).await {
+                Ok(Attempt::Granted { token, sent }) => {
+                    let timer: LeaseTimer = LeaseTimer::new(self.pool.clock, *params, sent);
+                    if !timer.remaining().is_zero() {
+                        return Ok(Lease { claim, token, timer });
+                    }
+                    let LockParams { ttl, drift, .. } = *params;
+                    AcquireError::ValidityUsedUp {
+                        ttl,
+                        elapsed: now().since(sent),
+                        drift: drift.over(ttl),
+                        attempt: failed(Ok(Answer::Done)),
+                    }
+                }
+                Ok(Attempt::Busy { remaining, ahead, is_repeated }) => {
+                    if params.wait.is_zero() && !is_repeated {
+                        claim.settle();
+                    }
+                    if ahead != position {
+                        (position, moved) = (ahead, now());
+                    }
+                    let is_listening: bool =
+                        self.listener.as_ref().is_some_and(|listener| listener.is_connected());
+                    interval =
+                        poll_interval(ahead, now().since(moved), self.polling.len(), is_listening);
+                    if ahead == 0 {
+                        interval = interval.min(remaining.max(MIN_STEP));
+                    }
+                    AcquireError::Contended(failed(Ok(Answer::Taken {
+                        remaining: Some(remaining),
+                    })))
+                }
+                Ok(Attempt::TooLong { max_ms }) => {
+                    return Err(ttl_too_long(params.ttl, max_ms).into());
+                }
+                Err(failure) => self.pool.unavailable(failure),
+            };
+            let left: Duration = deadline.since(now());
+            if left.is_zero() || !error.is_retryable() {
+                // A schema that this client has never accepted must not be changed, even by a release.
+                if !self.has_accepted_schema() {
+                    claim.settle();
+                }
+                return Err(error);
+            }
+            timeout(interval.min(left), claim.turn.notified()).await.ok();
+        }
+    }
+
+    async fn request_grant(
+        &self,
+        claim: &Claim,
+        params: &LockParams,
+    ) -> Result<Attempt, NodeFailure> {
+        self.check_schema().await?;
+        let Claim { lock, owner, .. } = claim;
+        let channel: String = self
+            .listener
+            .as_ref()
+            .map_or_else(|| "NULL".to_owned(), |listener| format!("'{}'", listener.channel));
+        let sql: String = format!(
+            "SELECT quorumlock.acquire({lock}, '{owner}', {}, {}, {}, {channel})",
+            self.identity,
+            ttl_ms(params.ttl),
+            !params.wait.is_zero()
+        );
+        let reply: Reply =
+            self.pool.call(Call::for_lock(lock, sql).timeout(request_timeout(params))).await?;
+        match reply.word(0) {
+            "granted" => Ok(Attempt::Granted { token: reply.number(1)?, sent: reply.sent }),
+            "busy" => Ok(Attempt::Busy {
+                remaining: Duration::from_millis(reply.number(1)?),
+                ahead: reply.number(2)?,
+                is_repeated: reply.is_repeated,
+            }),
+            "too_long" => Ok(Attempt::TooLong { max_ms: reply.number(1)? }),
+            "quarantined" => {
+                let left: Duration = Duration::from_millis(reply.number(1)?);
+                // The monitor starts the countdown, and callers read its state to decide whether to wait.
+                self.pool.suspected.notify_one();
+                self.wait_for_state(left.min(REQUEST_TIMEOUT), |state| {
+                    matches!(state, NodeState::Quarantined { .. })
+                })
+                .await;
+                Err(NodeFailure::NotAdmitted { why: quarantined(left).to_string() })
+            }
+            _ => Err(reply.unexpected()),
+        }
+    }
+
+    /// Fails until the monitor has accepted the schema once. Waits for its first attempt.
+    pub(super) async fn check_schema(&self) -> Result<(), NodeFailure> {
+        if self.has_accepted_schema() {
+            return Ok(());
+        }
+        self.wait_for_state(self.pool.connector.timeout, |state| *state != NodeState::Connecting)
+            .await;
+        let state: NodeState = self.node.status().state;
+        if let NodeState::Refused { why } = state {
+            return Err(NodeFailure::Unfit { reason: why });
+        }
+        state.grant_failure().filter(|_| !self.has_accepted_schema()).map_or(Ok(()), Err)
+    }
+
+    fn has_accepted_schema(&self) -> bool {
+        self.server_clock.borrow().is_some()
+    }
+
+    async fn wait_for_state(&self, limit: Duration, is_awaited: fn(&NodeState) -> bool) {
+        let mut snapshots = self.node.snapshot.clone();
+        timeout(limit, snapshots.wait_for(|snapshot| is_awaited(&snapshot.state))).await.ok();
+    }
+}
+
+/// The time until the next poll, for a waiter whose position has been `unchanged` for that long.
+///
+/// The interval also grows with the number of the client's `waiters`, to about 1,000 polls per second in total.
+fn poll_interval(ahead: u32, unchanged: Duration, waiters: usize, is_listening: bool) -> Duration {
+    let share: Duration = Duration::from_millis(waiters.try_into().unwrap_or(u64::MAX));
+    let step: Duration = match (is_listening, ahead) {
+        (true, 0) => RECHECK_INTERVAL.max(share),
+        (true, _) => MAX_INTERVAL,
+        (false, _) => unchanged.div_f64(4.0).clamp(MIN_STEP, MAX_STEP.max(share)),
+    };
+    step.saturating_mul(ahead.saturating_add(1)).min(MAX_INTERVAL)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn polling_slows_down_but_keeps_the_ticket_alive() {
+        for (ahead, unchanged_ms, waiters, is_listening, expected_ms) in [
+            (0, 0, 512, false, 2),
+            (2, 40, 1, false, 30),
+            (0, 9_000, 1, false, 100),
+            (0, 9_000, 512, false, 512),
+            (100, 9_000, 9_000, false, 1_000),
+            (0, 0, 1, true, 250),
+            (1, 0, 1, true, 1_000),
+        ] {
+            let unchanged: Duration = Duration::from_millis(unchanged_ms);
+            assert_eq!(
+                poll_interval(ahead, unchanged, waiters, is_listening).as_millis(),
+                expected_ms
+            );
+        }
+    }
+}

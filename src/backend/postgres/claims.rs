@@ -1,0 +1,155 @@
+//! Tracks every owner ID that may have a lease or a ticket on the server, until its release is confirmed.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use futures::{StreamExt, stream::FuturesUnordered};
+use tokio::{
+    sync::Notify,
+    time::{sleep, timeout},
+};
+
+use super::{
+    pool::{Call, Pool, RETRY_DELAY, Reply},
+    sql::Bytea,
+};
+use crate::{
+    runtime::{backoff::Backoff, rng::RandomSource},
+    types::{node::NodeFailure, owner_id::OwnerId},
+};
+
+/// How long a background release is retried.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(60);
+const RELEASE_BACKOFF: Backoff = Backoff { first: RETRY_DELAY, cap: Duration::from_millis(500) };
+
+type ByOwner = BTreeMap<OwnerId, (Bytea, Arc<Notify>)>;
+
+pub(super) struct Claims {
+    pub(super) pool: Arc<Pool>,
+    pub(super) pending_releases: Arc<AtomicUsize>,
+    by_owner: Mutex<ByOwner>,
+}
+
+/// One acquisition. Dropping it releases its lease or ticket.
+pub(super) struct Claim {
+    pub(super) claims: Arc<Claims>,
+    pub(super) lock: Bytea,
+    /// Never reused, so that a delayed release cannot affect a later acquisition.
+    pub(super) owner: OwnerId,
+    /// Notified when the lock may be free for this waiter.
+    pub(super) turn: Arc<Notify>,
+    needs_release: AtomicBool,
+}
+
+impl Claims {
+    pub(super) fn new(pool: Arc<Pool>) -> Self {
+        Self { pool, pending_releases: Arc::default(), by_owner: Mutex::default() }
+    }
+
+    fn by_owner(&self) -> MutexGuard<'_, ByOwner> {
+        self.by_owner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.by_owner().len()
+    }
+
+    pub(super) fn begin_claim(self: &Arc<Self>, lock: Bytea) -> Claim {
+        let (owner, turn): (OwnerId, Arc<Notify>) = (OwnerId::random(), Arc::default());
+        self.by_owner().insert(owner, (lock.clone(), Arc::clone(&turn)));
+        Claim { claims: Arc::clone(self), lock, owner, turn, needs_release: AtomicBool::new(true) }
+    }
+
+    /// Wakes the waiter whose owner ID starts with these eight digits, if it belongs to this client.
+    pub(super) fn wake(&self, digits: &str) {
+        let Ok(start) = u32::from_str_radix(digits, 16) else { return };
+        let first: u128 = u128::from(start) << 96;
+        let owners = OwnerId::of_bits(first)..=OwnerId::of_bits(first | (u128::MAX >> 32));
+        self.by_owner().range(owners).for_each(|(_, (_, turn))| turn.notify_one());
+    }
+
+    /// Queues a release immediately. The future retries it until it is confirmed.
+    fn release_with_retries(
+        self: &Arc<Self>,
+        lock: &Bytea,
+        owner: OwnerId,
+    ) -> impl Future<Output = ()> + use<> {
+        let (this, call): (Arc<Self>, Call) = (Arc::clone(self), release_call(lock, owner));
+        let first = self.pool.submit(call.clone());
+        async move {
+            let mut result: Result<Reply, NodeFailure> =
+                first.await.unwrap_or(Err(NodeFailure::ShutDown));
+            for failures in 0..u32::MAX {
+                match result {
+                    Ok(reply) => {
+                        this.by_owner().remove(&owner);
+                        return this.wake(reply.word(1));
+                    }
+                    Err(NodeFailure::ShutDown) => return,
+                    // The first retry keeps its position ahead of a retried acquisition of the same lock.
+                    Err(_) if failures == 0 => {}
+                    Err(_) => {
+                        sleep(RELEASE_BACKOFF.random_delay(failures, &RandomSource::System)).await;
+                    }
+                }
+                result = this.pool.call(call.clone()).await;
+            }
+        }
+    }
+
+    pub(super) async fn release_all(self: &Arc<Self>) {
+        let releases: FuturesUnordered<_> = self
+            .by_owner()
+            .iter()
+            .map(|(owner, (lock, _))| self.release_with_retries(lock, *owner))
+            .collect();
+        releases.collect::<()>().await;
+    }
+}
+
+impl Claim {
+    /// Records that the server has nothing to release.
+    pub(super) fn settle(&self) {
+        self.needs_release.store(false, Ordering::Relaxed);
+        self.claims.by_owner().remove(&self.owner);
+    }
+
+    pub(super) async fn release(&self, limit: Duration) -> Result<Reply, NodeFailure> {
+        let reply: Reply =
+            self.claims.pool.call(release_call(&self.lock, self.owner).timeout(limit)).await?;
+        self.settle();
+        self.claims.wake(reply.word(1));
+        Ok(reply)
+    }
+
+    pub(super) fn abandon(&self) {
+        if !self.needs_release.swap(false, Ordering::Relaxed) {
+            return;
+        }
+        let (claims, owner): (Arc<Claims>, OwnerId) = (Arc::clone(&self.claims), self.owner);
+        let release = claims.release_with_retries(&self.lock, owner);
+        claims.pending_releases.fetch_add(1, Ordering::Relaxed);
+        self.claims.pool.connector.spawner.spawn(async move {
+            if timeout(RELEASE_TIMEOUT, release).await.is_err() {
+                claims.by_owner().remove(&owner);
+            }
+            claims.pending_releases.fetch_sub(1, Ordering::Relaxed);
+        });
+    }
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        self.abandon();
+    }
+}
+
+fn release_call(lock: &Bytea, owner: OwnerId) -> Call {
+    Call::for_lock(lock, format!("SELECT quorumlock.release({lock}, '{owner}')"))
+}

@@ -1,0 +1,106 @@
+//! One connection, which is polled by the task that owns it.
+//!
+//! Invariants:
+//!
+//! 1. A transaction is one simple-query message without `BEGIN`. The server commits it without further input, so a
+//!    frozen client holds no row lock, and a transaction pooler needs no session state.
+//! 2. A result counts only once the whole response has arrived, because rows precede the commit.
+//! 3. A warning makes the outcome unknown: an interrupted wait for synchronous replication reports success with a
+//!    warning. For the same reason, the client never sends a cancel request.
+
+use std::{error::Error as _, mem, pin::pin};
+
+use futures::{StreamExt, stream::BoxStream};
+use tokio_postgres::{
+    AsyncMessage, Client, Error, SimpleQueryMessage, SimpleQueryRow,
+    error::{DbError, Severity, SqlState},
+};
+
+use crate::types::node::NodeFailure;
+
+pub(super) type Rows = Vec<SimpleQueryRow>;
+
+pub(super) struct Connection {
+    pub(super) client: Client,
+    /// Polling this stream performs the I/O. Dropping it closes the socket.
+    pub(super) messages: BoxStream<'static, Result<AsyncMessage, Error>>,
+}
+
+impl Connection {
+    /// Runs the statements in one transaction, and returns the rows of each.
+    pub(super) async fn transact(&mut self, statements: &[&str]) -> Result<Vec<Rows>, NodeFailure> {
+        // Overrides the defaults of the server, database and role.
+        let prefix: &[&str] = &[
+            "SET TRANSACTION ISOLATION LEVEL READ COMMITTED",
+            "SET LOCAL lock_timeout = 1000",
+            "SET LOCAL client_min_messages = warning",
+            "SET LOCAL synchronous_commit = off",
+        ];
+        let query: String = [prefix, statements].concat().join(";");
+        let mut response = pin!(self.client.simple_query(&query));
+        let response: Vec<SimpleQueryMessage> = loop {
+            tokio::select! {
+                biased;
+                result = &mut response => break result.map_err(|error| classify(&error))?,
+                message = self.messages.next() => check_message(message)?,
+            }
+        };
+        let (mut results, mut rows): (Vec<Rows>, Rows) = (Vec::new(), Vec::new());
+        for message in response {
+            if let SimpleQueryMessage::Row(row) = message {
+                rows.push(row);
+            } else if let SimpleQueryMessage::CommandComplete(_) = message {
+                results.push(mem::take(&mut rows));
+            }
+        }
+        Ok(results.into_iter().skip(prefix.len()).collect())
+    }
+
+    /// Returns the payload of the next notification, or `None` once the connection is closed.
+    pub(super) async fn notification(&mut self) -> Option<String> {
+        loop {
+            if let AsyncMessage::Notification(received) = self.messages.next().await?.ok()? {
+                return Some(received.payload().to_owned());
+            }
+        }
+    }
+}
+
+fn check_message(message: Option<Result<AsyncMessage, Error>>) -> Result<(), NodeFailure> {
+    let cause: String = match message {
+        Some(Ok(AsyncMessage::Notice(notice)))
+            if notice.parsed_severity() == Some(Severity::Warning) =>
+        {
+            format!("closed after the warning {:?}", notice.message())
+        }
+        Some(Ok(_)) => return Ok(()),
+        Some(Err(error)) => describe(&error),
+        None => "connection closed".to_owned(),
+    };
+    Err(NodeFailure::Disconnected { cause })
+}
+
+/// `Rejected` and `Unfit` mean that the transaction was rolled back and the connection is still usable.
+fn classify(error: &Error) -> NodeFailure {
+    let message: String = describe(error);
+    let rolled_back: Option<&DbError> =
+        error.as_db_error().filter(|error| error.parsed_severity() == Some(Severity::Error));
+    match rolled_back.map(DbError::code) {
+        // A pooler can keep the connection open while its server becomes a standby.
+        None | Some(&SqlState::READ_ONLY_SQL_TRANSACTION) => {
+            NodeFailure::Disconnected { cause: message }
+        }
+        // Missing privileges, objects or schema.
+        Some(state) if matches!(state.code().get(..2), Some("42" | "3F")) => {
+            NodeFailure::Unfit { reason: message }
+        }
+        Some(_) => NodeFailure::Rejected { message },
+    }
+}
+
+pub(super) fn describe(error: &Error) -> String {
+    match error.as_db_error() {
+        Some(error) => error.message().to_owned(),
+        None => error.source().map_or_else(|| error.to_string(), ToString::to_string),
+    }
+}

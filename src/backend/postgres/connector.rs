@@ -1,0 +1,151 @@
+//! Connects to whichever of a URL's hosts accepts writes.
+
+use std::{
+    error::Error as _,
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use futures::{
+    StreamExt,
+    stream::{self, FuturesUnordered},
+};
+use tokio::{sync::oneshot, time::timeout};
+use tokio_postgres::{Config, Error, config::SslMode};
+
+use super::{
+    connection::{Connection, describe},
+    endpoint::Host,
+    tls::Tls,
+};
+use crate::{
+    runtime::spawn::Spawner,
+    types::{
+        credentials::{Credentials, CredentialsCallback},
+        node::{NodeFailure, NodeName},
+    },
+};
+
+/// How long a host may be unresponsive before the next one is tried as well.
+const NEXT_HOST_DELAY: Duration = Duration::from_millis(500);
+/// How long a credentials callback may continue to fill its cache after its connection attempt.
+const CALLBACK_LIMIT: Duration = Duration::from_secs(30);
+
+pub(crate) struct Connector {
+    pub(crate) hosts: Vec<Host>,
+    pub(crate) tls: Tls,
+    pub(crate) callback: Option<CredentialsCallback>,
+    pub(crate) timeout: Duration,
+    pub(crate) spawner: Spawner,
+    /// The index of the host that accepted the latest connection.
+    pub(crate) primary: AtomicUsize,
+}
+
+impl Connector {
+    pub(super) fn name(&self) -> NodeName {
+        let addresses: Vec<&str> = self.hosts.iter().map(|host| &*host.address).collect();
+        NodeName::new(&addresses.join(" "))
+    }
+
+    pub(super) async fn open(&self) -> Result<Connection, NodeFailure> {
+        let timed_out = |_| NodeFailure::Timeout { after: self.timeout };
+        timeout(self.timeout, self.find_primary()).await.map_err(timed_out)?
+    }
+
+    async fn find_primary(&self) -> Result<Connection, NodeFailure> {
+        let first: usize = self.primary.load(Ordering::Relaxed);
+        let mut untried = self.hosts.iter().enumerate().cycle().skip(first).take(self.hosts.len());
+        let mut attempts = FuturesUnordered::new();
+        let mut failures: Vec<(usize, &Host, NodeFailure)> = Vec::new();
+        loop {
+            if let Some((index, host)) = untried.next() {
+                attempts.push(async move { (index, host, self.open_host(host).await) });
+            }
+            match timeout(NEXT_HOST_DELAY, attempts.next()).await {
+                Ok(Some((index, _, Ok(connection)))) => {
+                    self.primary.store(index, Ordering::Relaxed);
+                    return Ok(connection);
+                }
+                Ok(Some((_, _, Err(failure)))) if self.hosts.len() == 1 => return Err(failure),
+                Ok(Some((index, host, Err(failure)))) => failures.push((index, host, failure)),
+                Ok(None) => break,
+                Err(_) => {}
+            }
+        }
+        failures.sort_by_key(|(index, ..)| *index);
+        let causes: Vec<String> = failures
+            .iter()
+            .map(|(_, host, failure)| format!("{} ({failure})", host.address))
+            .collect();
+        let is_unfit: bool =
+            failures.iter().any(|(.., failure)| matches!(failure, NodeFailure::Unfit { .. }));
+        Err(connect_failure(causes.join(", "), is_unfit))
+    }
+
+    async fn open_host(&self, host: &Host) -> Result<Connection, NodeFailure> {
+        let (mut config, Tls { mode, handshake }): (Config, Tls) =
+            (host.config.clone(), self.tls.clone());
+        config.ssl_mode(if host.address.starts_with('/') { SslMode::Disable } else { mode });
+        if let Some(callback) = &self.callback {
+            let fetched: Credentials =
+                self.fetch(Arc::clone(callback), host.address.clone()).await.map_err(|cause| {
+                    connect_failure(format!("the credentials callback {cause}"), false)
+                })?;
+            config.password(fetched.password);
+            if let Some(username) = fetched.username {
+                config.user(username);
+            }
+        }
+        let (client, mut connection) = config
+            .connect(handshake)
+            .await
+            .map_err(|error| connect_failure(describe(&error), is_misconfigured(&error)))?;
+        Ok(Connection {
+            client,
+            messages: stream::poll_fn(move |cx| connection.poll_message(cx)).boxed(),
+        })
+    }
+
+    /// Runs the callback in its own task, which contains a panic.
+    async fn fetch(
+        &self,
+        callback: CredentialsCallback,
+        address: String,
+    ) -> Result<Credentials, String> {
+        let (sender, receiver) = oneshot::channel::<Result<Credentials, String>>();
+        let limit: Duration = self.timeout.div_f64(2.0);
+        self.spawner.spawn(async move {
+            let call = async { sender.send(callback(address).await).ok() };
+            timeout(limit.saturating_mul(2).max(CALLBACK_LIMIT), call).await.ok();
+        });
+        timeout(limit, receiver)
+            .await
+            .map_err(|_| format!("did not finish within {limit:?}, half of connect_timeout"))?
+            .map_err(|_| "panicked")?
+            .map_err(|error| format!("failed: {error}"))
+    }
+}
+
+fn connect_failure(cause: String, is_unfit: bool) -> NodeFailure {
+    if is_unfit { NodeFailure::Unfit { reason: cause } } else { NodeFailure::Unreachable { cause } }
+}
+
+/// Whether the credentials, database name or TLS settings are wrong, as opposed to the server being down.
+fn is_misconfigured(error: &Error) -> bool {
+    if let Some(error) = error.as_db_error() {
+        // PgBouncer uses one code for all errors.
+        return matches!(error.code().code().get(..2), Some("28" | "3D" | "42"))
+            || ["authentication failed", "no such"]
+                .iter()
+                .any(|text| error.message().contains(text));
+    }
+    error.source().is_some_and(|source| {
+        source
+            .downcast_ref::<io::Error>()
+            .is_none_or(|error| error.kind() == io::ErrorKind::InvalidData)
+    })
+}

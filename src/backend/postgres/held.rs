@@ -1,0 +1,190 @@
+//! Exposes a held PostgreSQL lock and its job records through the backend interface.
+
+use std::{sync::Arc, time::Duration};
+
+use futures::TryFutureExt;
+use tokio::time::timeout;
+
+use super::{
+    lease::{Extension, Lease, request_timeout, ttl_ms},
+    pool::Reply,
+    session::Session,
+    sql::{Bytea, from_hex},
+};
+use crate::{
+    backend::{
+        interface::{self, NewRecord, Pending, Record, RecordKind},
+        leased::{health::unavailable, renewal::Registration},
+        loss::{Expiring, LossSignal},
+        metrics::Reason,
+    },
+    types::{
+        error::{ExtendError, ReleaseError},
+        node::{Answer, NodeFailure, Outcome},
+        options::LockParams,
+        owner_id::OwnerId,
+        report::NodeReports,
+    },
+};
+
+pub(super) struct HeldLock {
+    _renewal: Registration<Lease>,
+    lease: Arc<Lease>,
+    session: Arc<Session>,
+    name: String,
+}
+
+impl HeldLock {
+    pub(super) fn new(session: &Arc<Session>, name: &str, lease: Lease) -> Self {
+        lease.hold();
+        let lease: Arc<Lease> = Arc::new(lease);
+        Self {
+            _renewal: session.renewals.register(Arc::clone(&lease)),
+            lease,
+            session: Arc::clone(session),
+            name: name.to_owned(),
+        }
+    }
+
+    fn report(&self, outcome: Outcome) -> NodeReports {
+        self.session.pool.report(outcome)
+    }
+
+    /// Calls a function that checks the lease. Signals the loss and fails if it is gone.
+    async fn call_as_holder(
+        &self,
+        function: &'static str,
+        arguments: &str,
+    ) -> Result<Reply, NodeReports> {
+        let reply: Reply = self
+            .session
+            .pool
+            .call(self.lease.call(function, arguments))
+            .await
+            .map_err(|failure| self.report(Err(failure)))?;
+        if reply.word(0) == "lost" {
+            self.lease.lose(Reason::Gone);
+            return Err(self.report(Ok(Answer::Missing)));
+        }
+        Ok(reply)
+    }
+
+    async fn read_record(&self, key: Bytea) -> Result<Option<Record>, NodeReports> {
+        let reply: Reply = self.call_as_holder("read_record", &key.to_string()).await?;
+        if reply.word(0) == "missing" {
+            return Ok(None);
+        }
+        let remaining_ms: u64 = reply.number(1).map_err(|failure| self.report(Err(failure)))?;
+        Ok(Some(Record::parse(&from_hex(reply.word(2)), Duration::from_millis(remaining_ms))))
+    }
+}
+
+impl Expiring for HeldLock {
+    fn remaining(&self) -> Duration {
+        self.lease.remaining()
+    }
+
+    fn loss(&self) -> &LossSignal {
+        self.lease.loss()
+    }
+}
+
+impl interface::Lease for HeldLock {
+    fn name(&self) -> &str {
+        &self.name
+    }
+
+    fn owner(&self) -> OwnerId {
+        self.lease.claim.owner
+    }
+
+    fn reports(&self) -> NodeReports {
+        self.report(Ok(Answer::Done))
+    }
+
+    fn extend(&self, params: LockParams) -> Pending<'_, (), ExtendError> {
+        Box::pin(async move {
+            if self.lease.expire() {
+                return Err(ExtendError::Lost { nodes: None });
+            }
+            let after: Duration = self.remaining().min(request_timeout(&params));
+            let outcome: Outcome =
+                match timeout(after, self.lease.request_extension(params.ttl)).await {
+                    Ok(Ok(Extension::Confirmed(sent))) => {
+                        self.lease.extended(sent, params);
+                        Ok(Answer::Done)
+                    }
+                    Ok(Ok(Extension::Lost)) => {
+                        self.lease.lose(Reason::Gone);
+                        Ok(Answer::Missing)
+                    }
+                    Ok(Ok(Extension::Invalid(error))) => return Err(error.into()),
+                    Ok(Err(failure)) => Err(failure),
+                    Err(_) => Err(NodeFailure::Timeout { after }),
+                };
+            match outcome {
+                _ if self.lease.expire() => {
+                    Err(ExtendError::Lost { nodes: Some(self.report(outcome)) })
+                }
+                Ok(_) => Ok(()),
+                Err(_) => Err(ExtendError::Inconclusive {
+                    remaining: self.remaining(),
+                    nodes: self.report(outcome),
+                }),
+            }
+        })
+    }
+
+    fn release(&self) -> Pending<'_, (), ReleaseError> {
+        Box::pin(async move {
+            let was_valid: bool = self.lease.end();
+            let outcome: Outcome =
+                self.lease.claim.release(request_timeout(&self.lease.params)).await.map(|reply| {
+                    // An earlier copy of the call may have released the row.
+                    if reply.word(0) == "released" || reply.is_repeated {
+                        Answer::Done
+                    } else {
+                        Answer::Missing
+                    }
+                });
+            match outcome {
+                Ok(Answer::Done) if was_valid => Ok(()),
+                Err(_) if was_valid => {
+                    Err(ReleaseError::Unconfirmed { nodes: self.report(outcome) })
+                }
+                Ok(_) | Err(_) => {
+                    self.loss().notify(Reason::Gone);
+                    Err(ReleaseError::Lost { nodes: self.report(outcome) })
+                }
+            }
+        })
+    }
+
+    fn release_in_background(&self) {
+        self.lease.end();
+        self.lease.claim.abandon();
+    }
+
+    fn read<'a>(
+        &'a self,
+        kind: RecordKind,
+        key: &'a str,
+        _: Duration,
+    ) -> Pending<'a, Option<Record>> {
+        let read = self.read_record(self.session.key(kind, key));
+        Box::pin(self.session.renewals.while_open(read.map_err(unavailable)))
+    }
+
+    fn write<'a>(&'a self, key: &'a str, record: NewRecord) -> Pending<'a, (), NodeReports> {
+        Box::pin(async move {
+            let (value, Some(ttl)) = record.encode(self.session.identity.0.to_string()) else {
+                return Ok(());
+            };
+            let (key, value): (Bytea, Bytea) =
+                (self.session.key(record.kind(), key), Bytea(value.into()));
+            let is_completion: bool = record.kind() == RecordKind::Completion;
+            let arguments: String = format!("{key}, {value}, {}, {is_completion}", ttl_ms(ttl));
+            self.call_as_holder("write_record", &arguments).await.map(drop)
+        })
+    }
+}

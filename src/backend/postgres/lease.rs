@@ -1,0 +1,116 @@
+//! A granted lease and its renewal.
+
+use std::{ops::Deref, time::Duration};
+
+use tokio::time::sleep;
+
+use super::{
+    claims::Claim,
+    pool::{Call, Pool, REQUEST_TIMEOUT, RETRY_DELAY, Reply},
+};
+use crate::{
+    backend::{
+        leased::{renewal::Renewable, timer::LeaseTimer},
+        loss::Expiring,
+    },
+    runtime::clock::Moment,
+    types::{
+        node::NodeFailure,
+        options::{LockParams, OptionsError, millis},
+    },
+};
+
+const MIN_RENEWAL_TIMEOUT: Duration = Duration::from_millis(500);
+const ROW_LOCKED_DELAY: Duration = Duration::from_millis(5);
+
+pub(super) struct Lease {
+    pub(super) claim: Claim,
+    pub(super) token: u64,
+    pub(super) timer: LeaseTimer,
+}
+
+pub(super) enum Extension {
+    /// Contains the time before the request was sent.
+    Confirmed(Moment),
+    Lost,
+    Invalid(OptionsError),
+}
+
+impl Lease {
+    pub(super) fn pool(&self) -> &Pool {
+        &self.claim.claims.pool
+    }
+
+    /// Builds a call to a function whose first three arguments identify the lease.
+    pub(super) fn call(&self, function: &'static str, arguments: &str) -> Call {
+        let Self { claim: Claim { lock, owner, .. }, token, .. } = self;
+        Call::for_lock(
+            lock,
+            format!("SELECT quorumlock.{function}({lock}, '{owner}', {token}, {arguments})"),
+        )
+        .timeout(request_timeout(&self.params))
+    }
+
+    /// Extends the lease on the server. Retries for as long as another transaction has locked its row.
+    pub(super) async fn request_extension(&self, ttl: Duration) -> Result<Extension, NodeFailure> {
+        let mut delay: Duration = ROW_LOCKED_DELAY;
+        loop {
+            // Leaves time to reconnect if the connection was dropped silently.
+            let limit: Duration = self
+                .remaining()
+                .div_f64(2.0)
+                .clamp(MIN_RENEWAL_TIMEOUT, request_timeout(&self.params));
+            let call: Call =
+                self.call("extend", &ttl_ms(ttl).to_string()).reserved().timeout(limit);
+            let reply: Reply = self.pool().call(call).await?;
+            match reply.word(0) {
+                "extended" => return Ok(Extension::Confirmed(reply.sent)),
+                "lost" => return Ok(Extension::Lost),
+                "too_long" => return Ok(Extension::Invalid(ttl_too_long(ttl, reply.number(1)?))),
+                "busy" => sleep(delay).await,
+                _ => return Err(reply.unexpected()),
+            }
+            delay = delay.saturating_mul(2).min(RETRY_DELAY);
+        }
+    }
+}
+
+impl Deref for Lease {
+    type Target = LeaseTimer;
+
+    fn deref(&self) -> &LeaseTimer {
+        &self.timer
+    }
+}
+
+impl Renewable for Lease {
+    /// A failed renewal stays due, so the scheduler repeats it.
+    async fn renew(&self) {
+        let request = async {
+            let cause: String = match self.request_extension(self.params.ttl).await {
+                Ok(Extension::Confirmed(sent)) => return Ok(Some(sent)),
+                Ok(Extension::Lost) => return Ok(None),
+                Ok(Extension::Invalid(error)) => error.to_string(),
+                Err(transient) => transient.to_string(),
+            };
+            tracing::debug!(key = &*self.claim.lock.0, cause, "renewal failed");
+            Err(())
+        };
+        self.timer.await_renewal(request).await;
+    }
+}
+
+/// A commit waits for the disk and for standbys, so the default `node_timeout` would be too short.
+pub(super) fn request_timeout(params: &LockParams) -> Duration {
+    params.node_timeout.max(REQUEST_TIMEOUT)
+}
+
+/// Converts a TTL to a `bigint`.
+pub(super) fn ttl_ms(ttl: Duration) -> i64 {
+    i64::try_from(millis(ttl)).unwrap_or(i64::MAX)
+}
+
+pub(super) fn ttl_too_long(ttl: Duration, max: usize) -> OptionsError {
+    let name: &str = "the TTL in milliseconds (see max_ttl_ms in the table quorumlock.settings)";
+    OptionsError::TooMany { name, count: usize::try_from(millis(ttl)).unwrap_or(usize::MAX), max }
+}

@@ -1,0 +1,67 @@
+//! Receives release notifications on a direct connection. Correctness does not depend on their delivery.
+
+use std::{
+    convert::Infallible,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use tokio::time::{sleep, timeout};
+
+use super::{
+    claims::Claims,
+    connection::Connection,
+    connector::Connector,
+    pool::{PING_INTERVAL, REQUEST_TIMEOUT},
+};
+use crate::types::{node::NodeFailure, owner_id::OwnerId};
+
+const RECONNECT_DELAY: Duration = Duration::from_secs(1);
+
+pub(super) struct Listener {
+    connector: Connector,
+    /// Unique to this client, so that a release wakes only the next waiter.
+    pub(super) channel: OwnerId,
+    is_connected: AtomicBool,
+}
+
+impl Listener {
+    pub(super) fn new(connector: Connector) -> Self {
+        Self { connector, channel: OwnerId::random(), is_connected: AtomicBool::new(false) }
+    }
+
+    pub(super) fn is_connected(&self) -> bool {
+        self.is_connected.load(Ordering::Relaxed)
+    }
+
+    pub(super) async fn run(self: Arc<Self>, claims: Arc<Claims>) {
+        let mut is_first: bool = true;
+        loop {
+            let Err(error) = self.listen(&claims).await;
+            if self.is_connected.swap(false, Ordering::Relaxed) || is_first {
+                tracing::warn!(node = %self.connector.name(), %error, "LISTEN failed; waiters will fall back to polling");
+            }
+            is_first = false;
+            sleep(RECONNECT_DELAY).await;
+        }
+    }
+
+    async fn listen(&self, claims: &Claims) -> Result<Infallible, NodeFailure> {
+        let mut direct: Connection = self.connector.open().await?;
+        let sql: String = format!("LISTEN quorumlock_{}", self.channel);
+        loop {
+            // Repeated as a ping while the connection is idle.
+            timeout(REQUEST_TIMEOUT, direct.transact(&[&sql]))
+                .await
+                .map_err(|_| NodeFailure::Timeout { after: REQUEST_TIMEOUT })??;
+            self.is_connected.store(true, Ordering::Relaxed);
+            while let Ok(payload) = timeout(PING_INTERVAL, direct.notification()).await {
+                let closed = || NodeFailure::Unreachable { cause: "connection closed".to_owned() };
+                claims.wake(&payload.ok_or_else(closed)?);
+            }
+        }
+    }
+}

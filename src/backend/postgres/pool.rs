@@ -1,0 +1,294 @@
+//! A client's private connections, each with a queue and one transaction in flight.
+//!
+//! Invariants:
+//!
+//! 1. Calls for one lock use one connection, in order, so a release follows the acquisition that it cleans up.
+//! 2. Renewals have their own connection, on which no statement waits for a lock's row.
+//! 3. Queued calls share a transaction. They are sorted by lock name, so transactions cannot deadlock.
+//! 4. A connection is closed after a timeout, so that later calls do not queue behind an abandoned one.
+
+use std::{
+    future::pending,
+    hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
+    iter,
+    str::FromStr,
+    sync::Arc,
+    time::Duration,
+};
+
+use tokio::{
+    sync::{Notify, mpsc, oneshot},
+    time::{sleep, timeout},
+};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{
+    connection::{Connection, Rows},
+    connector::Connector,
+    sql::Bytea,
+};
+use crate::{
+    backend::{
+        capacity::{Class, InFlight, Permit},
+        leased::health::unavailable,
+    },
+    runtime::clock::{Clock, Moment},
+    types::{
+        error::AcquireError,
+        node::{NodeFailure, NodeName, Outcome},
+        report::{NodeReport, NodeReports},
+    },
+};
+
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(50);
+/// Keeps proxies and NAT gateways from dropping an idle connection.
+pub(super) const PING_INTERVAL: Duration = Duration::from_secs(15);
+/// A batch's replies must fit in the socket buffers, or a frozen client would block its commit.
+const MAX_BATCH: usize = 128;
+pub(super) const MAX_RENEWAL_BATCH: usize = 512;
+
+/// One idempotent statement.
+#[derive(Clone)]
+pub(super) struct Call {
+    sql: Arc<str>,
+    lock: Option<Bytea>,
+    can_batch: bool,
+    is_reserved: bool,
+    timeout: Duration,
+}
+
+impl Call {
+    /// A statement that runs in its own transaction.
+    pub(super) fn new(sql: impl Into<Arc<str>>) -> Self {
+        Self {
+            sql: sql.into(),
+            lock: None,
+            can_batch: false,
+            is_reserved: false,
+            timeout: REQUEST_TIMEOUT,
+        }
+    }
+
+    /// A statement with a short reply that locks no other name's row.
+    pub(super) fn for_lock(lock: &Bytea, sql: String) -> Self {
+        Self { lock: Some(lock.clone()), can_batch: true, ..Self::new(sql) }
+    }
+
+    /// Uses the connection for renewals.
+    pub(super) fn reserved(self) -> Self {
+        Self { is_reserved: true, ..self }
+    }
+
+    pub(super) fn timeout(self, timeout: Duration) -> Self {
+        Self { timeout, ..self }
+    }
+}
+
+pub(super) struct Reply {
+    pub(super) rows: Rows,
+    /// A time before the successful transaction was sent.
+    pub(super) sent: Moment,
+    /// Whether an earlier copy of the call may have run.
+    pub(super) is_repeated: bool,
+}
+
+impl Reply {
+    /// Returns a word of the first value. The schema's functions return a status followed by its details.
+    pub(super) fn word(&self, index: usize) -> &str {
+        let word = || self.rows.first()?.try_get(0).ok()??.split(' ').nth(index);
+        word().unwrap_or_default()
+    }
+
+    pub(super) fn number<T: FromStr>(&self, index: usize) -> Result<T, NodeFailure> {
+        self.word(index).parse().map_err(|_| self.unexpected())
+    }
+
+    pub(super) fn unexpected(&self) -> NodeFailure {
+        NodeFailure::Rejected { message: format!("unexpected reply {:?}", self.word(0)) }
+    }
+}
+
+struct Request {
+    call: Call,
+    reply_to: oneshot::Sender<Result<Reply, NodeFailure>>,
+    _counted: Option<Permit>,
+}
+
+struct Queue {
+    requests: mpsc::UnboundedSender<Request>,
+    driver: AbortOnDropHandle<()>,
+}
+
+pub(super) struct Pool {
+    pub(super) name: NodeName,
+    pub(super) clock: Clock,
+    pub(super) connector: Arc<Connector>,
+    pub(super) in_flight: Arc<InFlight>,
+    /// Notified when the server's state may have changed.
+    pub(super) suspected: Arc<Notify>,
+    reserved: Queue,
+    general: [Queue; 3],
+}
+
+impl Pool {
+    /// Each connection is opened by its first call.
+    pub(super) fn start(connector: Connector, clock: Clock) -> Self {
+        let (connector, suspected): (Arc<Connector>, Arc<Notify>) =
+            (Arc::new(connector), Arc::default());
+        let queue = |max_batch: usize| {
+            let (requests, inbox) = mpsc::unbounded_channel::<Request>();
+            let driver: Driver = Driver {
+                connector: Arc::clone(&connector),
+                suspected: Arc::clone(&suspected),
+                connection: None,
+                inbox,
+                clock,
+            };
+            Queue {
+                requests,
+                driver: AbortOnDropHandle::new(connector.spawner.spawn(driver.run(max_batch))),
+            }
+        };
+        let (reserved, general): (Queue, [Queue; 3]) =
+            (queue(MAX_RENEWAL_BATCH), [MAX_BATCH; 3].map(queue));
+        Self {
+            name: connector.name(),
+            clock,
+            connector,
+            in_flight: Arc::default(),
+            suspected,
+            reserved,
+            general,
+        }
+    }
+
+    /// Queues the call immediately. It is skipped if the receiver is dropped before its turn.
+    pub(super) fn submit(&self, call: Call) -> oneshot::Receiver<Result<Reply, NodeFailure>> {
+        let hash: u64 = BuildHasherDefault::<DefaultHasher>::new().hash_one(&call.lock);
+        let (queue, class): (&Queue, Class) = match (hash % 3, &self.general) {
+            _ if call.is_reserved => (&self.reserved, Class::Renewal),
+            (0, [queue, ..]) | (1, [_, queue, _]) | (_, [.., queue]) => (queue, Class::Acquire),
+        };
+        let (reply_to, reply) = oneshot::channel();
+        queue
+            .requests
+            .send(Request {
+                call,
+                reply_to,
+                _counted: Permit::take(&self.in_flight, class, usize::MAX),
+            })
+            .ok();
+        reply
+    }
+
+    /// Runs the call. Retries if its connection was stale, or if another call may have aborted its batch.
+    pub(super) async fn call(&self, mut call: Call) -> Result<Reply, NodeFailure> {
+        // The driver's runtime may be blocked, so its own timeouts are not enough.
+        let after: Duration = call.timeout.saturating_add(self.connector.timeout);
+        let mut is_repeated: bool = false;
+        loop {
+            let result = timeout(after, self.submit(call.clone()))
+                .await
+                .map_err(|_| NodeFailure::Timeout { after })?;
+            match result.unwrap_or(Err(NodeFailure::ShutDown)) {
+                Err(NodeFailure::Disconnected { .. }) if !is_repeated => is_repeated = true,
+                Err(NodeFailure::Rejected { .. }) if call.can_batch => call.can_batch = false,
+                result => return result.map(|reply| Reply { is_repeated, ..reply }),
+            }
+        }
+    }
+
+    pub(super) fn report(&self, outcome: Outcome) -> NodeReports {
+        NodeReports::new(vec![NodeReport { node: self.name.clone(), outcome: outcome.into() }])
+    }
+
+    pub(super) fn unavailable(&self, failure: NodeFailure) -> AcquireError {
+        unavailable(self.report(Err(failure)))
+    }
+
+    pub(super) fn close(&self) {
+        self.general.iter().chain([&self.reserved]).for_each(|queue| queue.driver.abort());
+    }
+}
+
+struct Driver {
+    connector: Arc<Connector>,
+    suspected: Arc<Notify>,
+    connection: Option<Connection>,
+    inbox: mpsc::UnboundedReceiver<Request>,
+    clock: Clock,
+}
+
+impl Driver {
+    async fn run(mut self, max_batch: usize) {
+        let mut queued: Vec<Request> = Vec::new();
+        loop {
+            tokio::select! {
+                biased;
+                () = closed(self.connection.as_mut()) => {
+                    self.connection = None;
+                    self.suspected.notify_one();
+                }
+                count = self.inbox.recv_many(&mut queued, max_batch) => if count == 0 { return },
+                () = sleep(PING_INTERVAL), if self.connection.is_some() => drop(self.execute(&[]).await),
+            }
+            queued.retain(|request| !request.reply_to.is_closed());
+            while !queued.is_empty() {
+                self.serve_batch(&mut queued).await;
+            }
+        }
+    }
+
+    async fn serve_batch(&mut self, queued: &mut Vec<Request>) {
+        let size: usize = queued.iter().take_while(|request| request.call.can_batch).count().max(1);
+        let mut batch: Vec<Request> = queued.drain(..size).collect();
+        batch.sort_by(|a, b| a.call.lock.cmp(&b.call.lock));
+        match self.execute(&batch).await {
+            Ok((sent, results)) => {
+                for (request, rows) in batch.into_iter().zip(results) {
+                    request.reply_to.send(Ok(Reply { rows, sent, is_repeated: false })).ok();
+                }
+            }
+            Err(failure) => {
+                self.suspected.notify_one();
+                // During an outage, each queued batch would otherwise wait for its own timeout.
+                if self.connection.is_none() {
+                    batch.append(queued);
+                    batch.extend(iter::from_fn(|| self.inbox.try_recv().ok()));
+                }
+                for request in batch {
+                    request.reply_to.send(Err(failure.clone())).ok();
+                }
+                if self.connection.is_none() {
+                    sleep(RETRY_DELAY).await;
+                }
+            }
+        }
+    }
+
+    async fn execute(&mut self, batch: &[Request]) -> Result<(Moment, Vec<Rows>), NodeFailure> {
+        let mut connection: Connection = match self.connection.take() {
+            Some(connection) => connection,
+            None => self.connector.open().await?,
+        };
+        let statements: Vec<&str> = batch.iter().map(|request| &*request.call.sql).collect();
+        let after: Duration =
+            batch.iter().map(|request| request.call.timeout).max().unwrap_or(REQUEST_TIMEOUT);
+        let sent: Moment = self.clock.now();
+        let results: Result<Vec<Rows>, NodeFailure> =
+            timeout(after, connection.transact(&statements))
+                .await
+                .unwrap_or(Err(NodeFailure::Timeout { after }));
+        let is_in_doubt: bool =
+            matches!(results, Err(NodeFailure::Timeout { .. } | NodeFailure::Disconnected { .. }));
+        self.connection = (!is_in_doubt).then_some(connection);
+        Ok((sent, results?))
+    }
+}
+
+/// Resolves when the server closes an idle connection.
+async fn closed(connection: Option<&mut Connection>) {
+    let Some(connection) = connection else { return pending().await };
+    while connection.notification().await.is_some() {}
+}

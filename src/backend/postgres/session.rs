@@ -1,0 +1,119 @@
+//! The state that a client shares with its guards, its background tasks, and its shutdown.
+
+use std::{
+    slice,
+    sync::{Arc, Once},
+};
+
+use tokio::{sync::watch, task::JoinHandle, time::timeout};
+use tokio_util::task::{AbortOnDropHandle, TaskTracker};
+
+use super::{
+    claims::Claims,
+    connector::Connector,
+    lease::Lease,
+    listener::Listener,
+    monitor::{self, ClockSample, Monitor},
+    pool::{MAX_RENEWAL_BATCH, Pool},
+    sql::Bytea,
+};
+use crate::{
+    backend::{
+        interface::RecordKind,
+        leased::{
+            health::{DRAIN_TIMEOUT, StatusSender, wait_for_shutdown},
+            renewal::Renewals,
+        },
+        local_queue::LocalQueues,
+        status::StatusReceiver,
+    },
+    runtime::spawn::Environment,
+    types::report::Drained,
+};
+
+pub(super) struct Session {
+    pub(super) pool: Arc<Pool>,
+    pub(super) claims: Arc<Claims>,
+    pub(super) renewals: Renewals<Lease>,
+    pub(super) listener: Option<Arc<Listener>>,
+    pub(super) local_queues: LocalQueues,
+    /// Counts the acquisitions that poll the server.
+    pub(super) polling: TaskTracker,
+    pub(super) node: StatusReceiver,
+    pub(super) server_clock: watch::Receiver<ClockSample>,
+    pub(super) identity: Bytea,
+    pub(super) inspect_only: bool,
+    prefix: String,
+    tasks: Vec<AbortOnDropHandle<()>>,
+    shutdown: Once,
+}
+
+impl Session {
+    pub(super) fn start(
+        connector: Connector,
+        direct: Option<Connector>,
+        prefix: &str,
+        inspect_only: bool,
+        environment: &Environment,
+    ) -> Self {
+        let Environment { spawner, clock, identity, .. } = environment;
+        let pool: Arc<Pool> = Arc::new(Pool::start(connector, *clock));
+        let claims: Arc<Claims> = Arc::new(Claims::new(Arc::clone(&pool)));
+        let (status, node): (StatusSender, StatusReceiver) = StatusSender::new(
+            pool.name.clone(),
+            Arc::clone(&pool.in_flight),
+            usize::MAX,
+            Arc::clone(&claims.pending_releases),
+        );
+        let (samples, server_clock) = watch::channel::<ClockSample>(None);
+        let monitor: Monitor =
+            Monitor { pool: Arc::clone(&pool), status, server_clock: samples, inspect_only };
+        let listener: Option<Arc<Listener>> = direct.map(Listener::new).map(Arc::new);
+        let mut tasks: Vec<JoinHandle<()>> = vec![spawner.spawn(monitor.run())];
+        if !inspect_only {
+            tasks.push(spawner.spawn(monitor::sweep(Arc::clone(&pool), node.clone())));
+            tasks.extend(
+                listener.clone().map(|listener| spawner.spawn(listener.run(Arc::clone(&claims)))),
+            );
+        }
+        Self {
+            pool,
+            claims,
+            // One batch queues while another is in flight. Grants use other connections, so they need no pause.
+            renewals: Renewals::start(spawner, MAX_RENEWAL_BATCH.saturating_mul(2), |_| ()),
+            listener,
+            local_queues: LocalQueues::of_waiters(),
+            polling: TaskTracker::new(),
+            node,
+            server_clock,
+            identity: Bytea(identity.as_str().into()),
+            inspect_only,
+            prefix: prefix.to_owned(),
+            tasks: tasks.into_iter().map(AbortOnDropHandle::new).collect(),
+            shutdown: Once::new(),
+        }
+    }
+
+    /// The stored name of a lock or job record.
+    pub(super) fn key(&self, kind: RecordKind, name: &str) -> Bytea {
+        Bytea([&self.prefix, kind.namespace(), ":", name].concat().into())
+    }
+
+    pub(super) async fn shut_down(self: &Arc<Self>) -> Drained {
+        self.shutdown.call_once(|| {
+            // Holders must see the loss before their rows are released.
+            self.renewals.shut_down();
+            let this: Arc<Self> = Arc::clone(self);
+            self.pool.connector.spawner.spawn(async move {
+                timeout(DRAIN_TIMEOUT, this.claims.release_all()).await.ok();
+                this.pool.close();
+                this.tasks.iter().for_each(AbortOnDropHandle::abort);
+            });
+        });
+        wait_for_shutdown(slice::from_ref(&self.node)).await;
+        let pending: usize = self.claims.count();
+        Drained {
+            unanswered: Vec::from_iter((pending > 0).then(|| (self.pool.name.clone(), pending))),
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! Implements [`Backend`] for a PostgreSQL database.
+
+use std::{collections::BTreeSet, slice, sync::Arc, time::Duration};
+
+use futures::{FutureExt, TryFutureExt, future::BoxFuture};
+
+use super::{connector::Connector, session::Session};
+use crate::{
+    backend::{
+        interface::{Backend, Grant, Pending, RecordKind},
+        leased::health::wait_for_member,
+        status::StatusReceiver,
+    },
+    runtime::spawn::Environment,
+    types::{
+        diagnosis::Diagnosis,
+        error::{AcquireError, ConnectError},
+        holder::Holder,
+        node::NodeFailure,
+        options::{LockParams, millis},
+        report::{Drained, NodeReports},
+    },
+};
+
+pub(crate) struct PostgresBackend(Arc<Session>);
+
+impl PostgresBackend {
+    /// Starts connecting in the background. `direct` opens the connection for `LISTEN`.
+    pub(crate) fn start(
+        connector: Connector,
+        direct: Option<Connector>,
+        prefix: &str,
+        inspect_only: bool,
+        environment: &Environment,
+    ) -> Self {
+        Self(Arc::new(Session::start(connector, direct, prefix, inspect_only, environment)))
+    }
+
+    fn request<'a, T: 'a>(
+        &'a self,
+        operation: impl Future<Output = Result<T, NodeFailure>> + Send + 'a,
+    ) -> Pending<'a, T> {
+        Box::pin(
+            self.0
+                .renewals
+                .while_open(operation.map_err(|failure| self.0.pool.unavailable(failure))),
+        )
+    }
+}
+
+impl Backend for PostgresBackend {
+    fn connected(&self, limit: Duration) -> Pending<'_, (), ConnectError> {
+        Box::pin(wait_for_member(slice::from_ref(&self.0.node), limit).map_ok(drop))
+    }
+
+    fn acquire<'a>(&'a self, name: &'a str, params: &'a LockParams, _: bool) -> Pending<'a, Grant> {
+        Box::pin(self.0.renewals.while_open(self.0.acquire(name, params)))
+    }
+
+    fn can_split_votes(&self) -> bool {
+        false
+    }
+
+    fn holder<'a>(&'a self, name: &'a str) -> Pending<'a, Option<Holder>> {
+        self.request(self.0.holder(name))
+    }
+
+    fn holders<'a>(&'a self, names: &'a [String]) -> Pending<'a, Vec<Option<Holder>>> {
+        self.request(self.0.holders(names))
+    }
+
+    fn unix_ms(&self) -> Option<u64> {
+        let (unix_ms, received) = (*self.0.server_clock.borrow())?;
+        Some(unix_ms.saturating_add(millis(self.0.pool.clock.now().since(received))))
+    }
+
+    fn nodes(&self) -> Vec<&StatusReceiver> {
+        vec![&self.0.node]
+    }
+
+    fn quorum_size(&self) -> usize {
+        1
+    }
+
+    fn closed(&self) -> Option<AcquireError> {
+        self.0.renewals.check_open().err()
+    }
+
+    fn shutdown(&self) -> BoxFuture<'_, Drained> {
+        Box::pin(self.0.shut_down())
+    }
+
+    fn list<'a>(&'a self, kind: RecordKind, prefix: &'a str) -> Pending<'a, BTreeSet<String>> {
+        self.request(self.0.list(kind, prefix))
+    }
+
+    fn force_release<'a>(
+        &'a self,
+        name: &'a str,
+        holder: &'a Holder,
+    ) -> BoxFuture<'a, NodeReports> {
+        Box::pin(self.0.force_release(name, holder).map(|outcome| self.0.pool.report(outcome)))
+    }
+
+    fn completion_ttl<'a>(&'a self, key: &'a str) -> Pending<'a, Option<Duration>> {
+        self.request(self.0.completion_ttl(key))
+    }
+
+    fn delete_completion<'a>(&'a self, key: &'a str) -> Pending<'a, bool> {
+        self.request(self.0.delete_completion(key))
+    }
+
+    fn diagnose(&self) -> BoxFuture<'_, Vec<Diagnosis>> {
+        Box::pin(self.0.diagnose().map(|diagnosis| vec![diagnosis]))
+    }
+}

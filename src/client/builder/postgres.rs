@@ -1,0 +1,88 @@
+//! Applies the builder's options to PostgreSQL.
+
+use std::sync::Arc;
+
+use tokio::runtime::Handle;
+
+use super::{LockerBuilder, scheme::urls};
+use crate::{
+    backend::postgres::{
+        connector::Connector, endpoint::Endpoint, store::PostgresBackend, tls::Tls,
+    },
+    client::locker::Locker,
+    runtime::spawn::Environment,
+    types::{
+        config_error::ConfigError, error::ConnectError, options::check_count, resource::MAX_LEN,
+        urls::redacted,
+    },
+};
+
+impl LockerBuilder {
+    /// Wakes waiters on PostgreSQL with `LISTEN`, which hands locks over sooner than polling.
+    ///
+    /// `url` must reach the same database **without a transaction pooler** such as `PgBouncer`. It can be the client's main
+    /// URL. The client opens one more connection, and polls while that connection is down.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example() -> Result<(), quorumlock::ConnectError> {
+    /// let url = "postgres://app@db.internal/app";
+    /// let locker = quorumlock::Locker::builder().urls(url).listen_url(url).connect().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[cfg_attr(docsrs, doc(cfg(feature = "postgres")))]
+    pub fn listen_url(mut self, url: impl Into<String>) -> Self {
+        self.listen_url = Some(url.into());
+        self
+    }
+
+    pub(super) fn start_postgres(&self, runtime: Handle) -> Result<Locker, ConnectError> {
+        if self.trust_durability {
+            let requirement: &str = "Redis; on PostgreSQL, set it in the table quorumlock.settings";
+            return Err(
+                ConfigError::Incompatible { option: "trust_durability", requirement }.into()
+            );
+        }
+        self.reject_redis_options("PostgreSQL")?;
+        if let Some(second) = urls(&self.servers).nth(1) {
+            let reason: String = "PostgreSQL takes one URL; list a primary and its standbys as postgres://a,b/database".to_owned();
+            return Err(ConfigError::Url { url: redacted(second), reason }.into());
+        }
+        let prefix: &str = self.prefix_or_default();
+        // An index entry holds about 2,700 bytes.
+        check_count("the length of key_prefix", prefix.len().max(1), MAX_LEN)?;
+        let environment: Environment = self.environment(runtime)?;
+        let connector = |url: &str| self.postgres_connector(url.trim(), &environment);
+        let backend: PostgresBackend = PostgresBackend::start(
+            connector(urls(&self.servers).next().ok_or(ConnectError::NoNodes)?)?,
+            self.listen_url.as_deref().map(connector).transpose()?,
+            prefix,
+            self.inspect_only,
+            &environment,
+        );
+        Ok(Locker::new(Arc::new(backend), self.defaults, environment))
+    }
+
+    fn postgres_connector(
+        &self,
+        url: &str,
+        environment: &Environment,
+    ) -> Result<Connector, ConfigError> {
+        let Endpoint { hosts, ssl } = Endpoint::parse(url)
+            .map_err(|reason| ConfigError::Url { url: redacted(url), reason })?;
+        #[cfg(feature = "rustls")]
+        let tls: Result<Tls, String> = Tls::new(&ssl, self.connection.tls.clone());
+        #[cfg(not(feature = "rustls"))]
+        let tls: Result<Tls, String> = Tls::new(&ssl);
+        Ok(Connector {
+            hosts,
+            tls: tls.map_err(|reason| ConfigError::Tls { reason })?,
+            callback: self.connection.credentials.clone(),
+            timeout: self.connection.timeout,
+            spawner: environment.spawner.clone(),
+            primary: 0.into(),
+        })
+    }
+}

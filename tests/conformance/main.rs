@@ -15,8 +15,14 @@
 
 #[path = "../support/mod.rs"]
 mod support;
+#[cfg(feature = "postgres")]
+#[path = "../support/postgres.rs"]
+#[allow(dead_code, unreachable_pub, reason = "as in `support/mod.rs`")]
+mod postgres_server;
 
 mod stores;
+#[cfg(feature = "postgres")]
+mod database;
 mod context;
 mod runner;
 mod locks;
@@ -25,6 +31,9 @@ mod service;
 mod admin;
 mod listing;
 mod availability;
+
+#[cfg(feature = "postgres")]
+use support::process;
 
 /// Defines two tests per backend. Servers are slow to start, so the cases of a test share them.
 macro_rules! backend {
@@ -59,3 +68,7 @@ backend!(sentinel, stores::Replicated(support::deployment::Sentinels::manual()))
 backend!(cluster, stores::Replicated(support::deployment::Cluster::manual(3)));
 #[cfg(feature = "etcd")]
 backend!(etcd, support::etcd::Etcds::with_args(3, &[]));
+#[cfg(feature = "postgres")]
+backend!(postgres, database::Database::direct());
+#[cfg(feature = "postgres")]
+backend!(pgbouncer, database::Database::pooled());

@@ -1,4 +1,4 @@
-//! A real PostgreSQL, started by each test, and transactions that race in it.
+//! Fencing and the lock backend on a real PostgreSQL, which each test starts.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -15,12 +15,18 @@
 mod support {
     pub mod process;
     pub mod postgres;
+    mod link;
+    mod traffic;
+    pub mod proxy;
+
+    const POLL: std::time::Duration = std::time::Duration::from_millis(2);
 }
 
 mod checks;
 mod races;
 mod docs;
 mod recipes;
+mod backend;
 #[cfg(feature = "sqlx")]
 mod sqlx_checks;
 #[cfg(all(feature = "metrics", feature = "sqlx"))]

@@ -1,17 +1,19 @@
-//! A test PostgreSQL server on a Unix socket in a temporary directory.
+//! Test servers for PostgreSQL and `PgBouncer`, each in a temporary directory.
 //!
 //! # Invariants
 //!
 //! 1. [`Postgres`] stops and reaps its process, even if the test panics. With `setpriv`, the server
 //!    also stops if the test process is killed.
-//! 2. Nothing listens on a network address.
+//! 2. Servers listen only on a Unix socket and on 127.0.0.1.
 
 use std::{
     env,
     fs::{self, File},
-    os::unix::fs::chown,
+    net::TcpStream,
+    os::unix::fs::{PermissionsExt, chown},
     path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
+    process::{Child, Command, Output, Stdio},
+    sync::Mutex,
     thread,
     time::{Duration, Instant},
 };
@@ -23,7 +25,7 @@ use quorumlock::fenced::postgres::{
 use rustix::process::{Pid, Signal, getuid, kill_process};
 use tempfile::TempDir;
 
-use super::process::{dies_with_us, find_on_path, spawn};
+use super::process::{dies_with_us, find_on_path, free_port, spawn};
 
 /// Names the `postgres` binary to test against; without it, the one on the PATH or Debian's.
 const BINARY_VARIABLE: &str = "QUORUMLOCK_POSTGRES";
@@ -46,48 +48,148 @@ const POLL: Duration = Duration::from_millis(5);
 /// Stops and reaps the process, and removes its directory.
 #[derive(Debug)]
 pub struct Postgres {
-    child: Child,
+    child: Mutex<Option<Child>>,
+    port: u16,
     dir: TempDir,
 }
 
 impl Postgres {
-    /// Starts a server and waits until it is ready.
+    /// Starts a server without durability, and waits until it is ready.
     #[track_caller]
     pub fn start() -> Self {
-        let dir = tempfile::tempdir().expect("a temporary directory");
-        let user = Unprivileged::find();
-        user.give(dir.path());
-        let data = dir.path().join("data");
-        initialize(&user, &data);
-        // Log to a file, because an unread pipe would fill up and block the server.
-        let log = File::create(dir.path().join("server.log")).expect("a log file");
-        let mut command = user.command(&binary("postgres"), true);
-        command
-            .arg("-D")
-            .arg(&data)
-            .arg("-k")
-            .arg(dir.path())
-            .args(["-c", "listen_addresses="])
-            .args(["-c", "fsync=off", "-c", "synchronous_commit=off", "-c", "full_page_writes=off"])
-            .args(["-c", "shared_buffers=16MB", "-c", "dynamic_shared_memory_type=mmap"])
-            .current_dir(dir.path())
-            .stdin(Stdio::null())
-            .stdout(log.try_clone().expect("a second handle of the log file"))
-            .stderr(log);
-        let mut server = Self { child: spawn(command), dir };
-        server.wait_until_ready();
+        Self::with_settings(&[])
+    }
+
+    /// Like [`start`](Self::start), with further lines of `postgresql.conf`, such as `fsync=on`.
+    #[track_caller]
+    pub fn with_settings(settings: &[&str]) -> Self {
+        let server: Self = Self::without_data();
+        initialize(&Unprivileged::find(), &server.data());
+        let defaults: [&str; 7] = [
+            "listen_addresses='127.0.0.1'",
+            "fsync=off",
+            "synchronous_commit=off",
+            "full_page_writes=off",
+            "shared_buffers=16MB",
+            "dynamic_shared_memory_type=mmap",
+            "search_path=public",
+        ];
+        server.write("postgresql.conf", &[&defaults, settings].concat().join("\n"));
+        server.restart();
         server
     }
 
-    /// Returns the connection URL in the form that sqlx accepts.
+    /// Starts an asynchronous standby that replicates from `port`, which is a server or its proxy.
+    pub fn standby_of(port: u16) -> Self {
+        let server: Self = Self::without_data();
+        let mut command: Command = Unprivileged::find().command(&binary("pg_basebackup"), false);
+        command.args(["-d", &url_of(port), "-R", "--no-sync", "--checkpoint=fast", "-D"]);
+        output_of(command.arg(server.data()));
+        server.restart();
+        server
+    }
+
+    fn without_data() -> Self {
+        let dir: TempDir = tempfile::tempdir().expect("a temporary directory");
+        Unprivileged::find().give(dir.path());
+        Self { child: Mutex::default(), port: free_port(), dir }
+    }
+
+    fn data(&self) -> PathBuf {
+        self.dir.path().join("data")
+    }
+
+    /// Writes a private file in the data directory, and returns its path.
+    pub fn write(&self, name: &str, contents: &str) -> String {
+        let path: PathBuf = self.data().join(name);
+        fs::write(&path, contents).expect("a writable data directory");
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).expect("our own file");
+        Unprivileged::find().give(&path);
+        path.display().to_string()
+    }
+
+    /// Shuts the server down cleanly if it is running, and starts it.
+    #[track_caller]
+    pub fn restart(&self) {
+        self.stop(Signal::INT);
+        let mut command: Command = Unprivileged::find().command(&binary("postgres"), true);
+        command
+            .arg("-D")
+            .arg(self.data())
+            .arg("-k")
+            .arg(self.dir.path())
+            .args(["-p", &self.port.to_string()]);
+        *self.child.lock().unwrap() = Some(launch(command, self.dir.path(), || self.is_ready()));
+    }
+
+    /// Shuts the server down immediately, so that the next start performs crash recovery.
+    pub fn crash(&self) {
+        // Unlike SIGKILL, SIGQUIT stops all server processes and frees their shared memory.
+        self.stop(Signal::QUIT);
+    }
+
+    fn stop(&self, signal: Signal) {
+        self.thaw();
+        let Some(mut child) = self.child.lock().unwrap().take() else { return };
+        kill_process(Pid::from_child(&child), signal).ok();
+        let started: Instant = Instant::now();
+        while matches!(child.try_wait(), Ok(None)) && started.elapsed() < STOP_LIMIT {
+            thread::sleep(POLL);
+        }
+        child.kill().ok();
+        child.wait().ok();
+    }
+
+    pub fn freeze(&self) {
+        self.signal_all(Signal::STOP);
+    }
+
+    pub fn thaw(&self) {
+        self.signal_all(Signal::CONT);
+    }
+
+    /// Signals the postmaster and its children, which each have their own process group.
+    fn signal_all(&self, signal: Signal) {
+        let Some(child) = &*self.child.lock().unwrap() else { return };
+        kill_process(Pid::from_child(child), signal).ok();
+        let id: String = child.id().to_string();
+        let children: Vec<u8> = fs::read(format!("/proc/{id}/task/{id}/children"))
+            .or_else(|_| {
+                Command::new("pgrep").args(["-P", &id]).output().map(|output| output.stdout)
+            })
+            .expect("/proc or pgrep");
+        for id in String::from_utf8_lossy(&children).split_whitespace() {
+            kill_process(Pid::from_raw(id.parse().unwrap()).unwrap(), signal).ok();
+        }
+    }
+
+    /// Runs SQL as the superuser, and returns the rows as text.
+    #[track_caller]
+    pub fn sql(&self, sql: &str) -> String {
+        output_of(Command::new(binary("psql")).args(["-XqAt", "-d", &self.url(), "-c", sql]))
+    }
+
+    pub fn port(&self) -> u16 {
+        self.port
+    }
+
+    pub fn tcp_url(&self) -> String {
+        url_of(self.port)
+    }
+
+    /// Returns the URL of the Unix socket, in the form that sqlx accepts.
     pub fn url(&self) -> String {
-        format!("postgres:///postgres?user={SUPERUSER}&host={}", self.dir.path().display())
+        format!(
+            "postgres:///postgres?user={SUPERUSER}&port={}&host={}",
+            self.port,
+            self.dir.path().display()
+        )
     }
 
     /// Opens a connection. Its background task exits when the client is dropped.
     pub async fn connect(&self) -> Client {
         let mut config = Config::new();
-        config.host_path(self.dir.path()).user(SUPERUSER).dbname("postgres");
+        config.host_path(self.dir.path()).port(self.port).user(SUPERUSER).dbname("postgres");
         let (client, connection) = config.connect(NoTls).await.expect("a connection");
         tokio::spawn(async move { connection.await.ok() });
         client
@@ -100,40 +202,105 @@ impl Postgres {
         client
     }
 
-    #[track_caller]
-    fn wait_until_ready(&mut self) {
-        let started = Instant::now();
-        while !self.is_ready() {
-            let ended = self.child.try_wait().expect("a child can be waited for");
-            assert!(ended.is_none(), "PostgreSQL ended with {ended:?}:\n{}", self.log());
-            assert!(started.elapsed() < START_LIMIT, "PostgreSQL is not ready:\n{}", self.log());
-            thread::sleep(POLL);
-        }
-    }
-
     /// Reads the server status from the last line of the PID file.
     fn is_ready(&self) -> bool {
         let file = fs::read_to_string(self.dir.path().join("data/postmaster.pid"));
         file.is_ok_and(|text| text.lines().nth(7).is_some_and(|state| state.trim() == "ready"))
     }
-
-    fn log(&self) -> String {
-        fs::read_to_string(self.dir.path().join("server.log"))
-            .unwrap_or_else(|error| format!("(no log: {error})"))
-    }
 }
 
 impl Drop for Postgres {
     fn drop(&mut self) {
-        // Unlike SIGKILL, SIGQUIT stops all server processes and frees their shared memory.
-        kill_process(Pid::from_child(&self.child), Signal::QUIT).ok();
-        let started = Instant::now();
-        while matches!(self.child.try_wait(), Ok(None)) && started.elapsed() < STOP_LIMIT {
-            thread::sleep(POLL);
-        }
+        self.crash();
+    }
+}
+
+/// A `PgBouncer` in transaction mode. It is stopped when dropped.
+#[derive(Debug)]
+pub struct PgBouncer {
+    child: Child,
+    port: u16,
+    _dir: TempDir,
+}
+
+impl PgBouncer {
+    #[track_caller]
+    pub fn start(server: &Postgres) -> Self {
+        let (dir, port): (TempDir, u16) =
+            (tempfile::tempdir().expect("a temporary directory"), free_port());
+        // Round robin moves clients between server connections, which exposes any use of session state.
+        let config: String = format!(
+            "[databases]\npostgres = host=127.0.0.1 port={} user={SUPERUSER}\n[pgbouncer]\n\
+             listen_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\nauth_type = any\n\
+             pool_mode = transaction\ndefault_pool_size = 8\nmax_client_conn = 500\n\
+             server_round_robin = 1\nserver_login_retry = 0.1\n",
+            server.port
+        );
+        let (user, file): (Unprivileged, PathBuf) =
+            (Unprivileged::find(), dir.path().join("pgbouncer.ini"));
+        fs::write(&file, config).expect("a writable directory");
+        user.give(dir.path());
+        user.give(&file);
+        let program: PathBuf =
+            find_on_path("pgbouncer").unwrap_or_else(|| "/usr/sbin/pgbouncer".into());
+        assert!(program.exists(), "these tests need PgBouncer: `apt-get install pgbouncer`");
+        let mut command: Command = user.command(&program, true);
+        command.arg(file);
+        let child: Child =
+            launch(command, dir.path(), || TcpStream::connect(("127.0.0.1", port)).is_ok());
+        Self { child, port, _dir: dir }
+    }
+
+    pub fn url(&self) -> String {
+        url_of(self.port)
+    }
+}
+
+impl Drop for PgBouncer {
+    fn drop(&mut self) {
         self.child.kill().ok();
         self.child.wait().ok();
     }
+}
+
+/// The superuser's URL for a server or proxy on this port.
+pub fn url_of(port: u16) -> String {
+    format!("postgres://{SUPERUSER}@127.0.0.1:{port}/postgres")
+}
+
+/// Starts a server and waits until it is ready.
+#[track_caller]
+fn launch(mut command: Command, dir: &Path, is_ready: impl Fn() -> bool) -> Child {
+    // Log to a file, because an unread pipe would fill up and block the server.
+    let path: PathBuf = dir.join("server.log");
+    let log: File = File::create(&path).expect("a log file");
+    command
+        .current_dir(dir)
+        .stdin(Stdio::null())
+        .stdout(log.try_clone().expect("a second handle of the log file"))
+        .stderr(log);
+    let (mut child, started): (Child, Instant) = (spawn(command), Instant::now());
+    while !is_ready() {
+        if started.elapsed() > START_LIMIT {
+            child.kill().ok();
+        }
+        if let Some(status) = child.try_wait().expect("a child can be waited for") {
+            panic!(
+                "the server did not start ({status}):\n{}",
+                fs::read_to_string(path).unwrap_or_default()
+            );
+        }
+        thread::sleep(POLL);
+    }
+    child
+}
+
+#[track_caller]
+fn output_of(command: &mut Command) -> String {
+    let output: Output =
+        command.current_dir("/").stdin(Stdio::null()).output().expect("an installed program");
+    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8_lossy(&output.stdout).trim().to_owned()
 }
 
 /// The user that runs PostgreSQL, or `None` for the current user.
@@ -195,13 +362,9 @@ fn initialize(user: &Unprivileged, data: &Path) {
     let mut command = user.command(&binary("initdb"), false);
     command
         .args(["--username", SUPERUSER, "--auth", "trust", "--encoding", "UTF8", "--no-locale"])
-        .args(["--no-sync", "--no-instructions", "-D"])
-        .arg(data)
-        .current_dir("/")
-        .stdin(Stdio::null());
-    let output = command.output().expect("initdb can be started");
-    let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "initdb: {errors}");
+        .args(["--no-sync", "--no-instructions", "--wal-segsize=1", "-D"])
+        .arg(data);
+    output_of(&mut command);
 }
 
 /// Locates a PostgreSQL program. Panics if it is missing, since a skipped test would appear to

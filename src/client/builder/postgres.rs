@@ -48,7 +48,7 @@ impl LockerBuilder {
         self.reject_redis_options("PostgreSQL")?;
         if let Some(second) = urls(&self.servers).nth(1) {
             let reason: String = "PostgreSQL takes one URL; list a primary and its standbys as postgres://a,b/database".to_owned();
-            return Err(ConfigError::Url { url: redacted(second), reason }.into());
+            return Err(invalid_url(second, reason).into());
         }
         let prefix: &str = self.prefix_or_default();
         // An index entry holds about 2,700 bytes.
@@ -70,8 +70,8 @@ impl LockerBuilder {
         url: &str,
         environment: &Environment,
     ) -> Result<Connector, ConfigError> {
-        let Endpoint { hosts, ssl } = Endpoint::parse(url)
-            .map_err(|reason| ConfigError::Url { url: redacted(url), reason })?;
+        let Endpoint { hosts, ssl } =
+            Endpoint::parse(url).map_err(|reason| invalid_url(url, reason))?;
         #[cfg(feature = "rustls")]
         let tls: Result<Tls, String> = Tls::new(&ssl, self.connection.tls.clone());
         #[cfg(not(feature = "rustls"))]
@@ -85,4 +85,8 @@ impl LockerBuilder {
             primary: 0.into(),
         })
     }
+}
+
+fn invalid_url(text: &str, reason: String) -> ConfigError {
+    ConfigError::Url { url: redacted(text), reason }
 }

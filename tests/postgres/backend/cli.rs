@@ -1,0 +1,60 @@
+//! The `quorumlock` command with a `postgres://` URL.
+
+use std::process::{Output, Stdio};
+
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::{
+    io::{AsyncBufReadExt, BufReader},
+    process::{Child, Command},
+};
+
+use super::*;
+
+#[tokio::test]
+async fn subcommands_work_on_postgres() {
+    let server: Postgres = Postgres::with_settings(&["fsync=on"]);
+    let command = |args: &[&str]| {
+        let mut command: Command = Command::new(env!("CARGO_BIN_EXE_quorumlock"));
+        command
+            .env("QUORUMLOCK_NODES", server.tcp_url())
+            .args(args)
+            .stdin(Stdio::null())
+            .kill_on_drop(true);
+        command
+    };
+    let output = async |args: &[&str]| {
+        let output: Output = command(args).output().await.unwrap();
+        assert!(output.status.success(), "{args:?}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    for subcommand in ["doctor", "status", "jobs"] {
+        output(&[subcommand]).await;
+    }
+    assert_eq!(server.sql("SELECT to_regnamespace('quorumlock')"), "", "inspection stores nothing");
+
+    for subcommand in ["run", "lead"] {
+        assert_eq!(output(&[subcommand, "a", "--", "printenv", "QUORUMLOCK_NAME"]).await, "a\n");
+    }
+    assert!(output(&["doctor"]).await.contains("no problems found"));
+    for expected in ["ran\n", ""] {
+        assert_eq!(output(&["run", "--once-per", "1h", "report", "echo", "ran"]).await, expected);
+    }
+    assert!(output(&["jobs"]).await.contains("report"));
+    output(&["jobs", "reset", "report"]).await;
+    assert_eq!(output(&["jobs"]).await, "");
+
+    let guard: LockGuard = connect(server.port()).await.acquire("backup").await.unwrap();
+    assert!(output(&["who"]).await.contains("backup"));
+    output(&["free", "--yes", "backup"]).await;
+    assert!(guard.release().await.unwrap_err().is_lost());
+
+    let args: [&str; 6] =
+        ["cron", "tick", "* * * * * *", "--", "printenv", "QUORUMLOCK_SCHEDULED_AT"];
+    let mut cron: Child = command(&args).stdout(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(cron.stdout.take().unwrap()).lines();
+    let mut next = async || timeout(LIMIT, lines.next_line()).await.unwrap().unwrap().unwrap();
+    assert!(next().await < next().await);
+    kill_process(Pid::from_raw(cron.id().unwrap().try_into().unwrap()).unwrap(), Signal::TERM)
+        .unwrap();
+    assert_eq!(cron.wait().await.unwrap().code(), Some(143));
+}

@@ -1,0 +1,159 @@
+//! Delayed, dropped and blocked connections.
+
+use std::sync::mpsc;
+
+use super::*;
+
+#[tokio::test]
+async fn frozen_client_blocks_others_only_until_its_leases_expire() {
+    let (server, other) = start().await;
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+    let proxy: Proxy = Proxy::start(server.port());
+    let frozen: Locker = builder(&url_of(proxy.port()))
+        .ttl(2 * SECOND)
+        .runtime(runtime.handle().clone())
+        .connect()
+        .await
+        .unwrap();
+    let old: FencedGuard = frozen.acquire_fenced("a").await.unwrap();
+    // The client freezes in the middle of a call that locks the row and takes a ticket.
+    proxy.drop_replies();
+    let _waiter = spawn_acquire(&frozen, "a");
+    until_rows(&server, 1, "quorumlock.waiters").await;
+    let (thaw, thawed) = mpsc::channel::<()>();
+    runtime.spawn(async move { thawed.recv() });
+
+    let new: FencedGuard = other.acquire_fenced("a").await.unwrap();
+    assert!(old.is_lost() && new.token() > old.token());
+    proxy.cut_once();
+    proxy.pass();
+    drop(thaw);
+    assert!(old.release().await.unwrap_err().is_lost());
+    new.release().await.unwrap();
+    runtime.shutdown_background();
+}
+
+#[tokio::test]
+async fn validity_counts_from_before_the_request() {
+    let (_server, proxy, locker) = start_with_proxy().await;
+    proxy.delay(SECOND / 5);
+    let guard: LockGuard = locker.acquire_with("a", ttl(10).renew_every(SECOND)).await.unwrap();
+    assert!(guard.remaining() < SECOND * 96 / 10, "{guard:?}");
+    renewed(&guard).await;
+    assert!(guard.remaining() < SECOND * 96 / 10, "{guard:?}");
+    drop(guard);
+    let late = locker.with_options(LockOptions::new().ttl(SECOND / 5)).try_acquire("a").await;
+    assert!(matches!(late, Err(AcquireError::ValidityUsedUp { .. })), "{late:?}");
+}
+
+#[tokio::test]
+async fn lock_survives_refused_and_silently_dropped_connections() {
+    let (_server, proxy, locker) = start_with_proxy().await;
+    let guard: LockGuard = locker.acquire_with("a", ttl(5).renew_every(SECOND / 4)).await.unwrap();
+    proxy.cut();
+    assert!(!guard.at_risk().await.is_zero());
+    proxy.pass();
+    renewed(&guard).await;
+
+    // The swallowed request leaves its connection waiting forever.
+    proxy.drop_requests();
+    guard.at_risk().await;
+    proxy.pass();
+    renewed(&guard).await;
+
+    locker.holder("a").await.unwrap();
+    proxy.cut_once();
+    guard.release().await.unwrap();
+    proxy.cut_once();
+    drop(locker.try_acquire("a").await.unwrap());
+}
+
+#[tokio::test]
+async fn cancelled_acquisition_is_released_after_its_call_ends() {
+    let (server, proxy, locker) = start_with_proxy().await;
+    proxy.drop_replies();
+    let attempt = spawn_acquire(&locker, "a");
+    until_rows(&server, 1, "quorumlock.holders").await;
+    attempt.abort();
+    attempt.await.unwrap_err();
+    proxy.cut_once();
+    proxy.pass();
+    until_rows(&server, 0, "quorumlock.holders").await;
+
+    // The grant is delayed before it locks the row, so a release on another connection would overtake it.
+    let admin: Client = server.connect().await;
+    admin.batch_execute("BEGIN; LOCK quorumlock.marker").await.unwrap();
+    timeout(SECOND / 5, locker.acquire("a")).await.unwrap_err();
+    sleep(SECOND / 5).await;
+    admin.batch_execute("COMMIT").await.unwrap();
+    for _ in 0..20 {
+        drop(locker.try_acquire("a").await.unwrap());
+    }
+}
+
+#[tokio::test]
+async fn repeated_grant_keeps_its_token_and_a_late_release_spares_the_next() {
+    let (server, proxy, locker) = start_with_proxy().await;
+    proxy.drop_replies();
+    let attempt = spawn_acquire(&locker, "a");
+    until_rows(&server, 1, "quorumlock.holders").await;
+    let token: String = server.sql("SELECT token FROM quorumlock.holders");
+    let waiter = spawn_acquire(&connect(server.port()).await, "a");
+    until_rows(&server, 1, "quorumlock.waiters").await;
+    proxy.cut_once();
+    proxy.pass();
+    let first: LockGuard = attempt.await.unwrap().unwrap();
+    assert_eq!(server.sql("SELECT token FROM quorumlock.holders"), token);
+
+    let late: String =
+        format!("SELECT quorumlock.release('quorumlock:lock:a', '{}')", first.owner_id());
+    drop(first);
+    drop(waiter.await.unwrap().unwrap());
+    let second: LockGuard = locker.acquire("a").await.unwrap();
+    assert_eq!(server.sql(&late), "lost");
+    second.release().await.unwrap();
+}
+
+#[tokio::test]
+async fn blocked_calls_do_not_delay_renewals() {
+    let (server, locker) = start().await;
+    let guard: LockGuard = locker.acquire_with("a", ttl(2)).await.unwrap();
+    let names: Vec<String> = (0..30).map(|index: u32| index.to_string()).collect();
+    let _blocked: Vec<LockGuard> =
+        try_join_all(names.iter().map(|name| locker.acquire_with(name, ttl(2)))).await.unwrap();
+    let admin: Client = server.connect().await;
+    admin
+        .batch_execute(
+            "BEGIN; SELECT FROM quorumlock.locks WHERE name <> 'quorumlock:lock:a' FOR UPDATE",
+        )
+        .await
+        .unwrap();
+    let _waiters: Vec<JoinHandle<_>> =
+        names.iter().map(|name| spawn_acquire(&locker, name)).collect();
+    for _ in 0..4 {
+        renewed(&guard).await;
+    }
+}
+
+#[tokio::test]
+async fn release_notifies_the_channel_of_the_direct_connection() {
+    let (server, holder) = start().await;
+    let direct: Proxy = Proxy::start(server.port());
+    let locker: Locker =
+        builder(&server.url()).listen_url(url_of(direct.port())).connect().await.unwrap();
+    until_rows(&server, 1, "pg_stat_activity WHERE query LIKE 'SET%LISTEN%' AND state = 'idle'")
+        .await;
+    assert_eq!(direct.open(), 1);
+    let guard: LockGuard = holder.acquire("a").await.unwrap();
+    let waiter = spawn_acquire(&locker, "a");
+    until_rows(&server, 1, "quorumlock.waiters").await;
+    direct.drop_replies();
+    drop(guard);
+    // The waiter succeeds even though its notification is lost.
+    drop(waiter.await.unwrap().unwrap());
+    eventually("the notification", || direct.swallowed_bytes() > 0).await;
+    direct.cut_once();
+    direct.pass();
+    eventually("a new connection", || direct.connections() > 1).await;
+}

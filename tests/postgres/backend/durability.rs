@@ -1,0 +1,118 @@
+//! Commits, crashes and failovers. The servers default to `synchronous_commit = off`.
+
+use super::*;
+
+const AWAITING_STANDBY: &str = "pg_stat_activity WHERE wait_event = 'SyncRep'";
+
+fn is_quarantined(locker: &Locker) -> bool {
+    matches!(locker.nodes()[0].state, NodeState::Quarantined { .. })
+}
+
+/// Makes durable commits wait for a standby that does not exist.
+fn require_standby(server: &Postgres) {
+    server.sql("ALTER SYSTEM SET synchronous_standby_names = absent");
+    server.restart();
+    // The checkpointer applies the setting.
+    server.sql("CHECKPOINT");
+}
+
+#[tokio::test]
+async fn crash_keeps_leases_and_completions_but_suspends_grants() {
+    let server: Postgres = Postgres::with_settings(&["wal_writer_delay=10s"]);
+    let locker: Locker = connect(server.port()).await;
+    server.restart();
+    assert_eq!(run_once(&locker).await, Once::Ran(()), "a clean restart needs no quarantine");
+    let guard: LockGuard = locker.acquire_with("a", ttl(60).renew_every(SECOND / 2)).await.unwrap();
+    server.crash();
+    server.restart();
+    renewed(&guard).await;
+    let error: AcquireError = locker.try_acquire("b").await.unwrap_err();
+    assert!(error.is_no_quorum() && error.to_string().contains("quarantined"), "{error}");
+    assert!(is_quarantined(&locker) && is_quarantined(&connect(server.port()).await));
+
+    server.sql("UPDATE quorumlock.settings SET trust_durability = true");
+    locker.wait_until_ready().await.unwrap();
+    assert_eq!(run_once(&locker).await, Once::AlreadyRan);
+    guard.release().await.unwrap();
+
+    server.sql("DROP SCHEMA quorumlock CASCADE");
+    locker.try_acquire("a").await.unwrap_err();
+    eventually("a new schema in quarantine", || is_quarantined(&locker)).await;
+}
+
+#[tokio::test]
+async fn promoted_standby_waits_for_the_leases_that_it_missed() {
+    let (primary, stranded) = start().await;
+    primary.sql("UPDATE quorumlock.settings SET max_ttl_ms = 3000");
+    let replication: Proxy = Proxy::start(primary.port());
+    let standby: Postgres = Postgres::standby_of(replication.port());
+    let unresponsive: Proxy = Proxy::start(primary.port());
+    unresponsive.hold();
+    let url: String = primary
+        .tcp_url()
+        .replace('@', &format!("@{},127.0.0.1:{},", unresponsive.addr(), standby.port()));
+    let locker: Locker = builder(&url).ttl(3 * SECOND).connect().await.unwrap();
+    assert_eq!(locker.diagnose().await[0].master, Some(format!("127.0.0.1:{}", primary.port())));
+
+    replication.cut();
+    unresponsive.cut();
+    let old: FencedGuard = stranded.acquire_fenced_with("a", ttl(3)).await.unwrap();
+    primary.crash();
+    assert_eq!(standby.sql("SELECT pg_promote(), count(*) FROM quorumlock.holders"), "t|0");
+    let new: FencedGuard = locker.acquire_fenced("a").await.unwrap();
+    assert!(old.is_lost(), "two holders");
+    assert!(new.token() > old.token());
+}
+
+#[tokio::test]
+async fn writes_count_only_once_they_are_replicated() {
+    let server: Postgres = Postgres::with_settings(&["client_min_messages=error"]);
+    let locker: Locker = connect(server.port()).await;
+    let cancel: String = format!("SELECT pg_cancel_backend(pid) FROM {AWAITING_STANDBY}");
+    let interrupt = || eventually("the call to fail", || server.sql(&cancel) == "never");
+    let job = locker.once("job", HOUR, async |guard: &mut LockGuard| {
+        require_standby(&server);
+        tokio::select! {
+            result = locker.try_acquire("a") => assert!(result.unwrap_err().is_no_quorum()),
+            () = interrupt() => {}
+        }
+        tokio::select! {
+            result = guard.extend(60 * SECOND) => assert!(!result.unwrap_err().is_lost()),
+            () = interrupt() => {}
+        }
+        Ok::<(), ()>(())
+    });
+    let completion: String = format!("{AWAITING_STANDBY} AND query LIKE '%write_record%'");
+    tokio::select! {
+        result = job => panic!("the completion did not wait for the standby: {result:?}"),
+        () = until_rows(&server, 1, &completion) => {}
+    }
+}
+
+#[tokio::test]
+async fn timeout_sends_no_cancel_request() {
+    let (server, locker) = start().await;
+    require_standby(&server);
+    assert!(locker.try_acquire("a").await.unwrap_err().is_no_quorum());
+    // The release waits for the row, which the abandoned grant still locks.
+    until_rows(&server, 1, "pg_stat_activity WHERE wait_event_type = 'Lock'").await;
+    until_rows(&server, 1, AWAITING_STANDBY).await;
+    server.sql("ALTER SYSTEM RESET synchronous_standby_names");
+    server.sql("SELECT pg_reload_conf()");
+    drop(locker.acquire("a").await.unwrap());
+}
+
+#[tokio::test]
+async fn failed_commit_grants_nothing_and_spares_the_rest_of_its_batch() {
+    let (server, locker) = start().await;
+    server.sql(
+        "CREATE FUNCTION fail() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE 'commit failed'; END $$;
+         CREATE CONSTRAINT TRIGGER fail AFTER UPDATE ON quorumlock.locks INITIALLY DEFERRED
+         FOR EACH ROW WHEN (NEW.name = 'quorumlock:lock:20') EXECUTE FUNCTION fail()",
+    );
+    let mut results =
+        join_all((0..40).map(async |index: u32| locker.try_acquire(&index.to_string()).await))
+            .await;
+    assert!(results.remove(20).unwrap_err().to_string().contains("commit failed"));
+    assert!(results.iter().all(Result::is_ok), "{results:?}");
+}

@@ -1,0 +1,110 @@
+//! The PostgreSQL lock backend. `tests/conformance` covers the behaviour that all backends share.
+
+mod setup;
+mod connections;
+mod durability;
+mod leases;
+mod jobs;
+#[cfg(feature = "rustls")]
+mod tls;
+#[cfg(feature = "cli")]
+mod cli;
+
+use std::time::Duration;
+
+use futures::future::{join_all, try_join_all};
+use quorumlock::{
+    AcquireError, ConnectError, FencedGuard, FencingToken, LockGuard, LockOptions, Locker,
+    LockerBuilder, NodeState, Once,
+};
+use tokio::{
+    task::JoinHandle,
+    time::{Instant, sleep, timeout},
+};
+use tokio_postgres::Client;
+
+use crate::support::{
+    postgres::{Postgres, url_of},
+    proxy::Proxy,
+};
+
+const SECOND: Duration = Duration::from_secs(1);
+const HOUR: Duration = Duration::from_secs(3_600);
+/// Bounds every wait for a condition.
+const LIMIT: Duration = Duration::from_secs(20);
+
+/// The TTL exceeds [`LIMIT`], so that expiry cannot hide a missing release.
+fn builder(url: &str) -> LockerBuilder {
+    Locker::builder()
+        .urls(url)
+        .ttl(60 * SECOND)
+        .wait(LIMIT)
+        .connect_timeout(LIMIT)
+        .dedicated_thread()
+}
+
+async fn connect(port: u16) -> Locker {
+    builder(&url_of(port)).connect().await.unwrap()
+}
+
+async fn start() -> (Postgres, Locker) {
+    let server: Postgres = Postgres::start();
+    let locker: Locker = connect(server.port()).await;
+    (server, locker)
+}
+
+async fn start_with_proxy() -> (Postgres, Proxy, Locker) {
+    let server: Postgres = Postgres::start();
+    let proxy: Proxy = Proxy::start(server.port());
+    let locker: Locker = connect(proxy.port()).await;
+    // Opens the connection that serves this name.
+    locker.holder("a").await.unwrap();
+    (server, proxy, locker)
+}
+
+fn ttl(seconds: u32) -> LockOptions {
+    LockOptions::new().ttl(seconds * SECOND)
+}
+
+fn spawn_acquire(locker: &Locker, name: &str) -> JoinHandle<Result<LockGuard, AcquireError>> {
+    let (locker, name): (Locker, String) = (locker.clone(), name.to_owned());
+    tokio::spawn(async move { locker.acquire(&name).await })
+}
+
+async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
+    let started: Instant = Instant::now();
+    while !condition() {
+        assert!(started.elapsed() < LIMIT, "timed out waiting for {what}");
+        sleep(Duration::from_millis(10)).await;
+    }
+}
+
+async fn until_rows(server: &Postgres, count: usize, source: &str) {
+    eventually(source, || {
+        server.sql(&format!("SELECT count(*) FROM {source}")) == count.to_string()
+    })
+    .await;
+}
+
+/// Waits for the next successful renewal.
+async fn renewed(guard: &LockGuard) {
+    let mut previous: Duration = guard.remaining();
+    eventually("a renewal", || {
+        let remaining: Duration = guard.remaining();
+        assert!(!remaining.is_zero(), "lost {guard:?}");
+        remaining > std::mem::replace(&mut previous, remaining)
+    })
+    .await;
+}
+
+async fn run_once(locker: &Locker) -> Once<()> {
+    locker.once("job", HOUR, async |_| Ok::<(), ()>(())).await.unwrap()
+}
+
+async fn assert_refused(builder: LockerBuilder, cause: &str) {
+    let options: String = format!("{builder:?}");
+    let error: ConnectError = builder.connect().await.unwrap_err();
+    let text: String = format!("{error} {error:?} {options}");
+    assert!(!matches!(error, ConnectError::NoQuorum { .. }), "{text}");
+    assert!(text.contains(cause) && !text.contains("hunter"), "expected {cause:?}: {text}");
+}

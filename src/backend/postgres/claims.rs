@@ -12,6 +12,7 @@ use std::{
 use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::{
     sync::Notify,
+    task::unconstrained,
     time::{sleep, timeout},
 };
 
@@ -109,7 +110,8 @@ impl Claims {
             .iter()
             .map(|(owner, (lock, _))| self.release_with_retries(lock, *owner))
             .collect();
-        releases.collect::<()>().await;
+        // With a shared cooperative budget, most polls of a large set would make no progress.
+        unconstrained(releases.collect::<()>()).await;
     }
 }
 

@@ -61,6 +61,7 @@ async fn promoted_standby_waits_for_the_leases_that_it_missed() {
     assert_eq!(standby.sql("SELECT pg_promote(), count(*) FROM quorumlock.holders"), "t|0");
     let new: FencedGuard = locker.acquire_fenced("a").await.unwrap();
     assert!(old.is_lost(), "two holders");
+    assert_eq!(standby.sql("SELECT since > 'epoch' FROM quorumlock.marker"), "t", "no quarantine");
     assert!(new.token() > old.token());
 }
 

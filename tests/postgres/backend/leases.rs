@@ -61,15 +61,18 @@ async fn ten_thousand_locks_are_renewed_over_five_connections() {
         .connect()
         .await
         .unwrap();
-    let guards: Vec<LockGuard> =
-        try_join_all((0..10_000).map(async |index: u32| locker.acquire(&index.to_string()).await))
-            .await
-            .unwrap();
+    let tasks: Vec<JoinHandle<_>> =
+        (0..10_000).map(|index: u32| spawn_acquire(&locker, &index.to_string())).collect();
+    let mut guards: Vec<LockGuard> = Vec::new();
+    for task in tasks {
+        guards.push(task.await.unwrap().unwrap());
+    }
     let latest: String = server.sql("SELECT max(expires_at) FROM quorumlock.locks");
     until_rows(&server, 10_000, &format!("quorumlock.locks WHERE expires_at > '{latest}'")).await;
     assert!(!guards.iter().any(LockGuard::is_lost));
     assert_eq!(locker.holders().await.unwrap().len(), 10_000);
-    try_join_all(guards.into_iter().map(LockGuard::release)).await.unwrap();
+    drop(guards);
+    until_rows(&server, 0, "quorumlock.holders").await;
 }
 
 #[tokio::test]

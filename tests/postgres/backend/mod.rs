@@ -75,7 +75,7 @@ async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
     let started: Instant = Instant::now();
     while !condition() {
         assert!(started.elapsed() < LIMIT, "timed out waiting for {what}");
-        sleep(Duration::from_millis(10)).await;
+        sleep(Duration::from_millis(25)).await;
     }
 }
 

@@ -2,10 +2,13 @@
 
 use std::fmt::Write as _;
 
-use crate::{locker::Kind, quiet::Gauge};
+use serde::{Deserialize, Deserializer, Serialize};
+
+use crate::{locker::Kind, quiet::Gauge, renewals::grouped};
 
 /// The subject name of this library.
 pub const OURS: &str = "quorumlock";
+pub const ETCD_SERVICE: &str = "etcd's lock service";
 
 /// The name and unit of a measurement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,13 +24,21 @@ impl Metric {
 }
 
 /// One metric for one subject, with a sample per repetition.
-#[derive(Debug)]
+#[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct Figure {
-    pub scenario: &'static str,
+    pub scenario: String,
     pub setting: String,
-    pub metric: Metric,
+    pub metric: String,
+    pub unit: String,
     pub subject: String,
+    #[serde(deserialize_with = "nullable")]
     pub samples: Vec<f64>,
+}
+
+/// Reads samples, of which JSON stores the undefined ones as `null`.
+fn nullable<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<f64>, D::Error> {
+    let samples: Vec<Option<f64>> = Vec::deserialize(input)?;
+    Ok(samples.into_iter().map(|sample| sample.unwrap_or(f64::NAN)).collect())
 }
 
 /// A median, and the quartiles around it.
@@ -41,7 +52,7 @@ pub struct Spread {
 /// All figures, in the order in which they were first measured.
 #[derive(Debug, Default)]
 pub struct Book {
-    figures: Vec<Figure>,
+    pub figures: Vec<Figure>,
     pub gauge: Gauge,
 }
 
@@ -53,10 +64,15 @@ impl Book {
             measure(&mut seen);
             seen
         });
-        for Figure { scenario, setting, metric, subject, samples } in seen.figures {
-            for sample in samples {
-                self.add(scenario, &setting, metric, subject.as_str(), sample);
-            }
+        for figure in seen.figures {
+            self.append(figure);
+        }
+    }
+
+    fn append(&mut self, figure: Figure) {
+        match self.position(&figure.scenario, &figure.setting, &figure.metric, &figure.subject) {
+            Some(at) => self.figures[at].samples.extend(figure.samples),
+            None => self.figures.push(figure),
         }
     }
 
@@ -69,17 +85,38 @@ impl Book {
         subject: impl Into<String>,
         sample: f64,
     ) {
-        let subject = subject.into();
-        match self.position(scenario, setting, metric.name, &subject) {
-            Some(at) => self.figures[at].samples.push(sample),
-            None => self.figures.push(Figure {
-                scenario,
-                setting: setting.to_owned(),
-                metric,
-                subject,
-                samples: vec![sample],
-            }),
-        }
+        self.append(Figure {
+            scenario: scenario.to_owned(),
+            setting: setting.to_owned(),
+            metric: metric.name.to_owned(),
+            unit: metric.unit.to_owned(),
+            subject: subject.into(),
+            samples: vec![sample],
+        });
+    }
+
+    /// Returns the median of a figure, or `None` if it is missing or undefined.
+    pub fn median(
+        &self,
+        scenario: &str,
+        setting: &str,
+        metric: Metric,
+        subject: &str,
+    ) -> Option<f64> {
+        let median: f64 = self.get(scenario, setting, metric.name, subject)?.spread().median;
+        median.is_finite().then_some(median)
+    }
+
+    /// Returns the median of the per-round ratios of `subject` to `peer`.
+    pub fn relative(
+        &self,
+        scenario: &str,
+        setting: &str,
+        metric: Metric,
+        subject: &str,
+        peer: &str,
+    ) -> Option<f64> {
+        Some(self.ratio(subject, self.get(scenario, setting, metric.name, peer)?)?.median)
     }
 
     pub fn get(
@@ -92,10 +129,10 @@ impl Book {
         self.position(scenario, setting, metric, subject).map(|at| &self.figures[at])
     }
 
-    /// Returns the spread of the per-repetition ratios of this library to a peer, or `None` if a
+    /// Returns the spread of the per-repetition ratios of `subject` to a peer, or `None` if a
     /// ratio is undefined.
-    pub fn ratio(&self, figure: &Figure) -> Option<Spread> {
-        let ours = self.get(figure.scenario, &figure.setting, figure.metric.name, OURS)?;
+    pub fn ratio(&self, subject: &str, figure: &Figure) -> Option<Spread> {
+        let ours = self.get(&figure.scenario, &figure.setting, &figure.metric, subject)?;
         let pairs = ours.samples.iter().zip(&figure.samples);
         let ratios: Vec<f64> = pairs.map(|(ours, other)| ours / other).collect();
         (!ratios.is_empty() && figure.samples.iter().all(|other| *other > 0.0))
@@ -123,14 +160,14 @@ impl Book {
         let mut lines = String::new();
         for figure in self.of(scenario) {
             let Figure { setting, metric, subject, .. } = figure;
-            let ours = self.get(scenario, setting, metric.name, OURS);
+            let ours = self.get(scenario, setting, metric, OURS);
             let others = self.of(scenario).filter(|other| {
                 other.setting == *setting && other.metric == *metric && other.subject != OURS
             });
             if subject == OURS && others.count() > 0 {
                 continue;
             }
-            let key = [scenario, setting, metric.name].map(slug).join("/");
+            let key = [scenario, setting, metric].map(slug).join("/");
             let (mut mine, mut theirs, mut ratio) =
                 ("-".to_owned(), "-".to_owned(), "-".to_owned());
             if let Some(ours) = ours {
@@ -138,7 +175,7 @@ impl Book {
             }
             if subject != OURS {
                 theirs = format!("{}={}", slug(subject), figure.text());
-                if let Some(spread) = self.ratio(figure) {
+                if let Some(spread) = self.ratio(OURS, figure) {
                     ratio = format!("{:.2} [{:.2}..{:.2}]", spread.median, spread.low, spread.high);
                 }
             }
@@ -157,7 +194,7 @@ impl Book {
         self.figures.iter().position(|figure| {
             figure.scenario == scenario
                 && figure.setting == setting
-                && figure.metric.name == metric
+                && figure.metric == metric
                 && figure.subject == subject
         })
     }
@@ -170,7 +207,7 @@ impl Figure {
 
     /// Formats the median with its unit.
     pub fn text(&self) -> String {
-        with_unit(self.spread().median, self.metric.unit)
+        with_unit(self.spread().median, &self.unit)
     }
 }
 
@@ -189,6 +226,9 @@ pub fn with_unit(number: f64, unit: &str) -> String {
         _ => 3,
     };
     let space = if unit.is_empty() || unit == "%" { "" } else { "\u{a0}" };
+    if number >= 1_000.0 && number.is_finite() {
+        return format!("{}{space}{unit}", grouped(number.round() as usize));
+    }
     format!("{number:.digits$}{space}{unit}")
 }
 

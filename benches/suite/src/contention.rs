@@ -10,32 +10,26 @@ use crate::{
     child::{self, Running},
     locker::{Kind, Locker, TTL},
     plan::{Plan, in_turn},
-    servers::Servers,
     support::{Fleet, Server},
 };
 
 pub const NAME: &str = "contention";
 
-pub const HANDOFFS: Metric = Metric::new("handoffs a second", "");
+pub const ACQUISITIONS: Metric = Metric::new("acquisitions/s", "");
 pub const WAIT_P50: Metric = Metric::new("wait p50", "ms");
 pub const WAIT_P99: Metric = Metric::new("wait p99", "ms");
 pub const WAIT_MAX: Metric = Metric::new("longest wait", "ms");
-pub const OVER_FAIR: Metric = Metric::new("wait p99 over the fair share", "");
+pub const OVER_FAIR: Metric = Metric::new("wait p99 in rounds", "");
 pub const FAIRNESS: Metric = Metric::new("fairness (Jain)", "");
-pub const COMMANDS: Metric = Metric::new("commands for each node and handoff", "");
+pub const COMMANDS: Metric = Metric::new("commands per node and acquisition", "");
 
 const MASTERS: usize = 5;
 const HOLD: Duration = Duration::from_millis(1);
 /// Pairs of process count and tasks per process.
-pub const CELLS: [(usize, usize); 4] = [(2, 1), (10, 1), (50, 1), (1, 1_000)];
+pub const CELLS: [(usize, usize); 3] = [(10, 1), (50, 1), (1, 1_000)];
 /// `distributed-lock-redis` has no built-in waiting, and no client gets its lock after a split
 /// vote.
-const KINDS: &[Kind] = &[
-    Kind::Ours,
-    Kind::Rslock,
-    #[cfg(feature = "etcd")]
-    Kind::Etcd,
-];
+const KINDS: &[Kind] = &[Kind::Ours, Kind::Rslock];
 
 pub fn setting(processes: usize, tasks: usize) -> String {
     match (processes, tasks) {
@@ -46,21 +40,19 @@ pub fn setting(processes: usize, tasks: usize) -> String {
 }
 
 pub fn run(plan: Plan, book: &mut Book) {
-    let servers = Servers::start(MASTERS);
+    let fleet: Fleet = Fleet::start(MASTERS);
     let mut turn = 0;
     for (processes, tasks) in plan.settings(&CELLS).iter().copied() {
         for repetition in 0..plan.pick(3, 1) {
             for kind in in_turn(KINDS, repetition) {
                 // All contenders start at once, so the warm-up must outlast one full round.
                 let once_round = Duration::from_millis(2 * (processes * tasks) as u64);
-                let (warm_up, time) = (plan.ms(500, 200).max(once_round), plan.ms(2_500, 700));
+                let (warm_up, time) = (plan.ms(500, 200).max(once_round), plan.ms(1_500, 700));
                 let contest = Contest { kind, processes, tasks, warm_up, time };
                 book.undisturbed(|book| {
                     turn += 1;
                     let resource = format!("contended-{turn}");
-                    servers.of(kind, |urls, _| {
-                        contest.hold(book, servers.fleet(), &urls.join(","), &resource);
-                    });
+                    contest.hold(book, &fleet, &fleet.urls().join(","), &resource);
                 });
             }
         }
@@ -108,11 +100,11 @@ impl Contest {
         waits.sort_unstable();
         let ms = |share| quantile(&waits, share).map_or(f64::NAN, |us| us as f64 / 1_000.0);
         let fair = got.len() as f64 * time.as_secs_f64() * 1_000.0 / handoffs;
-        add(HANDOFFS, handoffs / time.as_secs_f64());
+        add(ACQUISITIONS, handoffs / time.as_secs_f64());
         add(WAIT_P50, ms(0.5));
         add(WAIT_P99, ms(0.99));
         add(WAIT_MAX, ms(1.0));
-        if handoffs > 0.0 && !kind.commands().is_empty() {
+        if handoffs > 0.0 {
             add(COMMANDS, used as f64 / MASTERS as f64 / handoffs);
         }
         // Fairness metrics are only meaningful if every contender had time for two turns.

@@ -3,17 +3,17 @@
 use crate::{
     book::{Book, OURS},
     locker::{Kind, Locker, TTL},
-    measure::{P50, PAIRS, pairs},
+    measure::{P50, P99, PAIRS, pairs},
     plan::{Plan, in_turn, runtime},
     support::{
         Server,
         deployment::{Cluster, Deployment, Sentinels},
     },
-    uncontended::TASKS,
 };
 
 pub const NAME: &str = "deployments";
-pub const PLAIN: &str = "plain server";
+pub const TASKS: [usize; 2] = [1, 64];
+pub const PLAIN: &str = "a standalone node";
 pub const KINDS: [&str; 2] = ["Sentinel", "Cluster"];
 
 pub fn setting(kind: &str, tasks: usize) -> String {
@@ -49,7 +49,7 @@ pub fn run(plan: Plan, book: &mut Book) {
     }
 }
 
-/// Measures two kinds of locks in turn.
+/// Measures the clients in alternating rounds.
 pub async fn alternate(
     plan: Plan,
     book: &mut Book,
@@ -58,12 +58,12 @@ pub async fn alternate(
     tasks: usize,
     lockers: &[(&str, Locker)],
 ) {
-    for repetition in 0..plan.pick(10, 2) {
-        for place in in_turn(&[0, 1], repetition) {
-            let (name, locker) = &lockers[place];
+    for repetition in 0..plan.pick(5, 2) {
+        for (name, locker) in in_turn(&lockers.iter().collect::<Vec<_>>(), repetition) {
             pairs(locker, tasks, plan.ms(100, 20)).await;
             let seen = pairs(locker, tasks, plan.ms(400, 50)).await;
             book.add(scenario, setting, P50, *name, seen.p50());
+            book.add(scenario, setting, P99, *name, seen.p99());
             book.add(scenario, setting, PAIRS, *name, seen.rate());
         }
     }

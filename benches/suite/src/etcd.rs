@@ -6,17 +6,15 @@ use etcd_client::{Client, LockOptions};
 use tokio::{task::JoinHandle, time::sleep};
 
 use crate::{
-    book::{Book, OURS},
-    contention::{self, HANDOFFS},
-    deployments::alternate,
+    book::{Book, ETCD_SERVICE, OURS},
+    contention::{self, ACQUISITIONS},
+    deployments::{TASKS, alternate},
     locker::{Failure, Kind, Locker, TTL},
     plan::{Plan, in_turn, runtime},
     support::etcd::Etcds,
-    uncontended::TASKS,
 };
 
 pub const NAME: &str = "etcd";
-pub const SERVICE: &str = "etcd's lock service";
 pub const CONTENDERS: usize = 10;
 const START_LIMIT: Duration = Duration::from_secs(20);
 
@@ -32,20 +30,20 @@ pub fn run(plan: Plan, book: &mut Book) {
     let etcds = Etcds::with_args(3, &[]);
     runtime().block_on(async {
         let mut lockers = Vec::new();
-        for (name, kind) in [(OURS, Kind::OnEtcd), (SERVICE, Kind::Etcd)] {
+        for (name, kind) in [(OURS, Kind::OnEtcd), (ETCD_SERVICE, Kind::Etcd)] {
             let locker = Locker::connect(kind, &etcds.urls(), TTL).await.expect("connected");
             lockers.push((name, locker));
         }
         for tasks in plan.settings(&TASKS).iter().copied() {
             alternate(plan, book, NAME, &setting(tasks), tasks, &lockers).await;
         }
-        for repetition in 0..plan.pick(10, 2) {
+        for repetition in 0..plan.pick(5, 2) {
             for place in in_turn(&[0, 1], repetition) {
                 let (name, locker) = &lockers[place];
                 let resource = format!("contended-{name}-{repetition}");
-                let time = plan.ms(1_000, 200);
+                let time = plan.ms(800, 200);
                 let rate = contention::handovers(locker, &resource, CONTENDERS, time).await;
-                book.add(NAME, &contended(), HANDOFFS, *name, rate);
+                book.add(NAME, &contended(), ACQUISITIONS, *name, rate);
             }
         }
     });

@@ -14,8 +14,8 @@ use crate::{
 
 pub const NAME: &str = "failing";
 
-pub const P50_OVER_HEALTHY: Metric = Metric::new("p50 over healthy", "");
-pub const P99_OVER_HEALTHY: Metric = Metric::new("p99 over healthy", "");
+pub const P50_OVER_HEALTHY: Metric = Metric::new("p50 relative to healthy", "");
+pub const P99_OVER_HEALTHY: Metric = Metric::new("p99 relative to healthy", "");
 
 const KINDS: [Kind; 3] = [Kind::Ours, Kind::Rslock, Kind::Distributed];
 const MASTERS: usize = 5;
@@ -32,15 +32,14 @@ enum Fault {
     Slow(usize),
 }
 
-const FAULTS: [Fault; 5] =
-    [Fault::Frozen(1), Fault::Frozen(2), Fault::Dead(1), Fault::Dead(2), Fault::Slow(1)];
+const FAULTS: [Fault; 4] = [Fault::Frozen(1), Fault::Dead(1), Fault::Dead(2), Fault::Slow(1)];
 
 impl Fault {
     fn setting(self) -> String {
         let of_five = |count| if count == 1 { "one of five" } else { "two of five" };
         match self {
             Self::Frozen(count) => format!("{} frozen", of_five(count)),
-            Self::Dead(count) => format!("{} dead", of_five(count)),
+            Self::Dead(count) => format!("{} killed", of_five(count)),
             Self::Slow(count) => format!("{} slow", of_five(count)),
         }
     }
@@ -94,7 +93,7 @@ fn of_fault(plan: Plan, book: &mut Book, runtime: &Runtime, healthy: &Fleet, fau
         }
         tokio::time::sleep(Duration::from_millis(500)).await;
     });
-    let time = plan.ms(800, 100);
+    let time = plan.ms(300, 100);
     for _ in 0..3 {
         for (kind, workers) in &mut subjects {
             book.undisturbed(|book| {

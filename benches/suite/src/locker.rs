@@ -4,11 +4,11 @@ use std::{error::Error, fmt, sync::Arc, time::Duration};
 
 use distributed_lock_core::traits::{DistributedLock, LockHandle, LockProvider};
 use distributed_lock_redis::{RedisLockHandle, RedisLockProvider};
-use quorumlock::{FencedGuard, LockGuard, LockOptions, Redlock};
+use quorumlock::{FencedGuard, LockGuard, LockerBuilder, Redlock};
 use rand::RngExt;
 use rslock::LockManager;
 
-use crate::floor::{Floor, Taken};
+use crate::postgres::baseline::Baseline;
 
 pub type Failure = Box<dyn Error + Send + Sync>;
 
@@ -24,8 +24,8 @@ pub enum Kind {
     Ours,
     /// This library, with fencing tokens.
     Fenced,
-    /// The raw-command baseline.
-    Floor,
+    /// This library, on the caller's runtime instead of its I/O thread.
+    OnRuntime,
     Rslock,
     Distributed,
     #[cfg(feature = "etcd")]
@@ -39,18 +39,18 @@ impl Kind {
     pub const ALL: &[Self] = &[
         Self::Ours,
         Self::Fenced,
-        Self::Floor,
+        Self::OnRuntime,
         Self::Rslock,
         Self::Distributed,
         #[cfg(feature = "etcd")]
         Self::Etcd,
     ];
 
-    pub fn name(self) -> &'static str {
+    pub const fn name(self) -> &'static str {
         match self {
             Self::Ours => "quorumlock",
             Self::Fenced => "quorumlock, fenced",
-            Self::Floor => "bare commands",
+            Self::OnRuntime => "quorumlock, runtime(handle)",
             Self::Rslock => "rslock",
             Self::Distributed => "distributed-lock-redis",
             #[cfg(feature = "etcd")]
@@ -68,7 +68,7 @@ impl Kind {
     /// scripts.
     pub fn commands(self) -> &'static [&'static str] {
         match self {
-            Self::Ours | Self::Fenced | Self::Floor => {
+            Self::Ours | Self::Fenced | Self::OnRuntime => {
                 &["eval", "evalsha", "subscribe", "unsubscribe", "ping"]
             }
             Self::Rslock => &["set", "eval", "evalsha"],
@@ -90,7 +90,7 @@ impl fmt::Display for Kind {
 pub enum Locker {
     Ours(Redlock),
     Fenced(Redlock),
-    Floor(Arc<Floor>),
+    Sql(Arc<Baseline>),
     Rslock(LockManager),
     Distributed(Arc<RedisLockProvider>),
     #[cfg(feature = "etcd")]
@@ -103,7 +103,7 @@ pub enum Locker {
 pub enum Held {
     Ours(LockGuard),
     Fenced(Box<FencedGuard>),
-    Floor(Box<Taken>),
+    Sql(Box<str>),
     Rslock(Box<rslock::Lock>),
     Distributed(Box<RedisLockHandle>),
     #[cfg(feature = "etcd")]
@@ -116,9 +116,8 @@ impl Locker {
     /// Connects to the servers. One URL selects single-node mode.
     pub async fn connect(kind: Kind, urls: &[String], ttl: Duration) -> Result<Self, Failure> {
         Ok(match kind {
-            Kind::Ours => Self::Ours(redlock(urls, ttl).await?),
-            Kind::Fenced => Self::Fenced(redlock(urls, ttl).await?),
-            Kind::Floor => Self::Floor(Arc::new(Floor::connect(urls).await?)),
+            Kind::Ours | Kind::OnRuntime => Self::Ours(open(kind, urls, ttl).await?),
+            Kind::Fenced => Self::Fenced(open(kind, urls, ttl).await?),
             Kind::Rslock => Self::Rslock(LockManager::new(urls.to_vec())),
             Kind::Distributed => {
                 let builder = RedisLockProvider::builder().urls(urls).expiry(ttl);
@@ -146,54 +145,32 @@ impl Locker {
         }
     }
 
-    /// Makes one attempt to acquire a lock that is expected to be free.
-    pub async fn try_acquire(&self, resource: &str) -> Result<Held, Failure> {
-        Ok(match self {
-            Self::Ours(redlock) => Held::Ours(redlock.try_acquire(resource).await?),
-            Self::Fenced(redlock) => {
-                Held::Fenced(redlock.try_acquire_fenced(resource).await?.into())
-            }
-            Self::Floor(floor) => Held::Floor(floor.acquire(resource, TTL).await?.into()),
-            Self::Rslock(manager) => {
-                Held::Rslock(manager.lock(resource.as_bytes(), TTL).await?.into())
-            }
-            Self::Distributed(provider) => {
-                let lock = provider.create_lock(resource);
-                Held::Distributed(lock.try_acquire().await?.ok_or("not acquired")?.into())
-            }
-            #[cfg(feature = "etcd")]
-            Self::Etcd(session) => Held::Etcd(session.lock(resource).await?),
-            #[cfg(feature = "etcd")]
-            Self::OnEtcd(etcd) => Held::OnEtcd(etcd.try_acquire(resource).await?.into()),
-        })
-    }
-
     /// Waits until the lock is acquired.
     pub async fn acquire(&self, resource: &str) -> Result<Held, Failure> {
-        let for_ever = LockOptions::new().wait_timeout(Duration::from_secs(3_600));
         match self {
-            Self::Ours(redlock) => Ok(Held::Ours(redlock.acquire_with(resource, for_ever).await?)),
+            Self::Ours(redlock) => Ok(Held::Ours(redlock.acquire(resource).await?)),
             Self::Fenced(redlock) => {
-                Ok(Held::Fenced(redlock.acquire_fenced_with(resource, for_ever).await?.into()))
+                Ok(Held::Fenced(redlock.acquire_fenced(resource).await?.into()))
             }
             Self::Rslock(manager) => {
                 Ok(Held::Rslock(manager.acquire_no_guard(resource.as_bytes(), TTL).await?.into()))
             }
-            // This peer's `acquire` also makes only one attempt.
-            Self::Distributed(_) => loop {
-                if let Ok(held) = self.try_acquire(resource).await {
-                    return Ok(held);
+            // This peer's `acquire` makes only one attempt.
+            Self::Distributed(provider) => loop {
+                if let Ok(Some(handle)) = provider.create_lock(resource).try_acquire().await {
+                    return Ok(Held::Distributed(handle.into()));
                 }
                 let delay = rand::rng().random_range(Duration::ZERO..RETRY);
                 tokio::time::sleep(delay).await;
             },
-            Self::Floor(_) => self.try_acquire(resource).await,
-            #[cfg(feature = "etcd")]
-            Self::Etcd(_) => self.try_acquire(resource).await,
-            #[cfg(feature = "etcd")]
-            Self::OnEtcd(etcd) => {
-                Ok(Held::OnEtcd(etcd.acquire_with(resource, for_ever).await?.into()))
+            Self::Sql(baseline) => {
+                baseline.acquire(resource).await?;
+                Ok(Held::Sql(resource.into()))
             }
+            #[cfg(feature = "etcd")]
+            Self::Etcd(session) => Ok(Held::Etcd(session.lock(resource).await?)),
+            #[cfg(feature = "etcd")]
+            Self::OnEtcd(etcd) => Ok(Held::OnEtcd(etcd.acquire(resource).await?.into())),
         }
     }
 
@@ -211,7 +188,7 @@ impl Locker {
         match (self, held) {
             (_, Held::Ours(guard)) => guard.release().await?,
             (_, Held::Fenced(guard)) => guard.release().await?,
-            (Self::Floor(floor), Held::Floor(taken)) => floor.release(*taken).await?,
+            (Self::Sql(baseline), Held::Sql(name)) => baseline.release(&name).await?,
             (_, Held::Rslock(lock)) => lock.release().await,
             (_, Held::Distributed(handle)) => handle.release().await?,
             #[cfg(feature = "etcd")]
@@ -236,11 +213,14 @@ impl Held {
     }
 }
 
-async fn redlock(urls: &[String], ttl: Duration) -> Result<Redlock, Failure> {
-    let builder = Redlock::builder().ttl(ttl).new_fleet();
-    let builder = match urls {
-        [url] => builder.single_node(url),
-        _ => builder.nodes(urls),
-    };
+/// Connects this library, skipping the startup quarantine of empty Redis servers.
+pub async fn open(kind: Kind, urls: &[String], ttl: Duration) -> Result<Redlock, Failure> {
+    let mut builder: LockerBuilder = Redlock::builder().urls(&urls.join(",")).ttl(ttl);
+    if urls[0].starts_with("redis") {
+        builder = builder.new_fleet();
+    }
+    if kind == Kind::OnRuntime {
+        builder = builder.runtime(tokio::runtime::Handle::current());
+    }
     Ok(builder.connect().await?)
 }

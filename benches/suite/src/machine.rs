@@ -29,6 +29,11 @@ pub fn versions() -> Vec<String> {
     ];
     let libraries = ["fred", "rslock", "redis", "distributed-lock-redis", "tokio"];
     versions.extend(libraries.iter().map(|name| format!("{name} {}", locked(name))));
+    if let Some(postgres) = crate::postgres::server::binary() {
+        let version: String = output(&postgres.to_string_lossy(), "--version");
+        versions
+            .extend(version.split_whitespace().nth(2).map(|number| format!("PostgreSQL {number}")));
+    }
     if cfg!(feature = "etcd") {
         let etcd = output("etcd", "--version");
         let etcd = etcd.lines().next().unwrap_or_default().replace(" Version:", "");

@@ -1,57 +1,65 @@
 //! Benchmarks quorumlock against other lock libraries and writes a report.
 //!
-//! Usage: `benches/run [--quick | --smoke] [--out DIR] [SCENARIO…]`.
-//!
-//! The scenarios are `uncontended`, `profile`, `deployments`, `failing`, `contention`, `renewals`
-//! and `wide-area`; all run by default. Each result is printed as `scenario/setting/metric ours
-//! peer ratio`. A full run of all scenarios writes `docs/benchmarks.md`. Other runs write a report
-//! only with `--out`.
+//! See `benches/run` for usage. Each result is printed as `scenario/setting/metric ours peer ratio`.
 //!
 //! The run starts its own servers and clients on 127.0.0.1 and stops them on exit.
 
 use std::{
-    env, fs,
+    env,
+    panic::{AssertUnwindSafe, catch_unwind},
     path::PathBuf,
     process::ExitCode,
     time::{Duration, Instant},
 };
 
 mod book;
+mod charts;
 mod child;
 mod contention;
 mod cpu;
+mod delay;
 mod deployments;
 #[cfg(feature = "etcd")]
 mod etcd;
 mod failing;
-mod floor;
 mod locker;
 mod machine;
 mod measure;
+mod overload;
 mod plan;
+mod postgres;
 mod profile;
 mod quiet;
 mod renewals;
 mod report;
-mod servers;
+mod results;
 mod shared;
 mod targets;
+mod timeline;
 mod uncontended;
 mod wide_area;
+mod zones;
 /// Server and proxy fixtures shared with the library's tests.
 #[path = "../../../tests/support/mod.rs"]
 mod support;
 
 use book::Book;
+use locker::Failure;
 use plan::Plan;
+use results::Run;
 
-/// The extra time that each scenario of a full run may spend avoiding background load.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// The extra time that a full run may spend avoiding background load.
+const RETRY_BUDGET: Duration = Duration::from_secs(20);
+
+const USAGE: &str = "Usage: benches/run [--quick | --smoke] [--update] [--out DIR] [SCENARIO…]";
 
 type Scenario = fn(Plan, &mut Book);
 
 const SCENARIOS: &[(&str, Scenario)] = &[
     (uncontended::NAME, uncontended::run),
+    (zones::NAME, zones::run),
+    (overload::NAME, overload::run),
+    (timeline::NAME, timeline::run),
     (profile::NAME, profile::run),
     (deployments::NAME, deployments::run),
     (failing::NAME, failing::run),
@@ -59,6 +67,7 @@ const SCENARIOS: &[(&str, Scenario)] = &[
     (shared::NAME, shared::run),
     (renewals::NAME, renewals::run),
     (wide_area::NAME, wide_area::run),
+    (postgres::NAME, postgres::run),
     #[cfg(feature = "etcd")]
     (etcd::NAME, etcd::run),
 ];
@@ -72,10 +81,15 @@ fn main() -> ExitCode {
         [child::ARGUMENT, "permits", ref rest @ ..] => shared::child_permits(rest),
         [child::ARGUMENT, "hold", ref rest @ ..] => renewals::child_holds(rest),
         [child::ARGUMENT, "wait", ref rest @ ..] => renewals::child_waits(rest),
-        _ => match Arguments::read(&arguments) {
-            Ok(wish) => return wish.fulfil(),
-            Err(what) => {
-                eprintln!("{what}\n\nbenches/run [--quick | --smoke] [--out DIR] [SCENARIO…]");
+        [child::ARGUMENT, "overload", ref rest @ ..] => overload::child(rest),
+        _ => match Arguments::parse(&arguments).map(Arguments::run) {
+            Ok(Ok(())) => {}
+            Ok(Err(error)) => {
+                eprintln!("{error}");
+                return ExitCode::FAILURE;
+            }
+            Err(error) => {
+                eprintln!("{error}\n\n{USAGE}");
                 return ExitCode::from(2);
             }
         },
@@ -89,62 +103,79 @@ struct Arguments {
     scenarios: Vec<(&'static str, Scenario)>,
     /// The output directory for the report.
     out: Option<PathBuf>,
+    /// Whether to start from the results saved in `out`.
+    is_update: bool,
 }
 
 impl Arguments {
-    fn read(arguments: &[&str]) -> Result<Self, String> {
-        let (mut plan, mut out, mut scenarios) = (Plan::Full, None, Vec::new());
+    fn parse(arguments: &[&str]) -> Result<Self, String> {
+        let mut parsed: Self =
+            Self { plan: Plan::Full, scenarios: Vec::new(), out: None, is_update: false };
         let mut arguments = arguments.iter();
         while let Some(argument) = arguments.next() {
             match *argument {
-                "--quick" => plan = Plan::Quick,
-                "--smoke" => plan = Plan::Smoke,
+                "--quick" => parsed.plan = Plan::Quick,
+                "--smoke" => parsed.plan = Plan::Smoke,
+                "--update" => parsed.is_update = true,
                 "--out" => {
-                    out = Some(arguments.next().ok_or("--out needs a folder")?.into());
+                    parsed.out = Some(arguments.next().ok_or("--out requires a directory")?.into());
                 }
                 name => {
-                    let known = SCENARIOS.iter().find(|(known, _)| known.replace(' ', "-") == name);
-                    scenarios.push(*known.ok_or_else(|| format!("there is no scenario {name}"))?);
+                    let known = SCENARIOS.iter().find(|(known, _)| *known == name);
+                    parsed
+                        .scenarios
+                        .push(*known.ok_or_else(|| format!("unknown scenario {name:?}"))?);
                 }
             }
         }
-        if scenarios.is_empty() {
-            scenarios = SCENARIOS.to_vec();
-            if !profile::is_possible() {
-                eprintln!("without the scenario profile, which needs perf and the right to use it");
-                scenarios.retain(|(name, _)| *name != profile::NAME);
-            }
-            if plan == Plan::Full && out.is_none() {
-                out = Some(PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs")));
-            }
+        if parsed.plan == Plan::Full && (parsed.is_update || parsed.scenarios.is_empty()) {
+            parsed.out.get_or_insert(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs").into());
         }
-        Ok(Self { plan, scenarios, out })
+        if parsed.is_update && parsed.out.is_none() {
+            return Err("--update with --quick or --smoke requires --out".to_owned());
+        }
+        if parsed.scenarios.is_empty() && !parsed.is_update {
+            parsed.scenarios.extend(SCENARIOS.iter().filter(|(name, _)| *name != profile::NAME));
+        }
+        Ok(parsed)
     }
 
-    fn fulfil(self) -> ExitCode {
-        let mut book = Book::default();
-        let started = Instant::now();
+    fn run(self) -> Result<(), Failure> {
+        let mut runs: Vec<Run> = match &self.out {
+            Some(out) if self.is_update => results::load(out)?,
+            _ => Vec::new(),
+        };
+        let mut failed: Vec<&str> = Vec::new();
+        let mut book: Book = Book::default();
+        book.gauge.patience = self.plan.pick(RETRY_BUDGET, Duration::ZERO);
         for (name, run) in self.scenarios {
-            book.gauge.patience = self.plan.pick(PATIENCE, Duration::ZERO);
-            run(self.plan, &mut book);
-            let lines = book.lines(name);
-            print!("{lines}");
-            if lines.is_empty() {
-                eprintln!("{name}: no figures");
-                return ExitCode::FAILURE;
+            let started: Instant = Instant::now();
+            book.figures.clear();
+            // A failed scenario must not discard the results of the others.
+            if catch_unwind(AssertUnwindSafe(|| run(self.plan, &mut book))).is_err() {
+                failed.push(name);
+            } else if !book.figures.is_empty() {
+                println!("{}{name} took {:.0?}", book.lines(name), started.elapsed());
+                runs.retain(|run| run.scenario != name);
+                runs.push(Run::new(name, self.plan, started.elapsed(), book.figures.clone()));
+                if let Some(out) = &self.out {
+                    results::save(&runs, out)?;
+                }
             }
         }
-        for target in targets::all(&book) {
-            let (seen, limit) = (target.seen_text(), target.limit_text());
-            println!("target {}: {}, {limit}: {seen}", target.verdict(), target.text);
+        book.figures = runs.iter().flat_map(|run| run.figures.clone()).collect();
+        for line in targets::check(&book) {
+            println!("{line}");
         }
-        println!("took {:.0} s; {}", started.elapsed().as_secs_f64(), book.gauge.text());
-        if let Some(out) = self.out {
-            fs::create_dir_all(&out).expect("the folder is made");
-            report::write(&book, self.plan, started.elapsed(), &out)
-                .expect("the report is written");
+        println!("{}", book.gauge.text());
+        if let Some(out) = self.out.filter(|_| !runs.is_empty()) {
+            report::write(&book, &runs, &out)?;
             println!("wrote {}", out.join("benchmarks.md").display());
         }
-        ExitCode::SUCCESS
+        if failed.is_empty() {
+            Ok(())
+        } else {
+            Err(format!("failed scenarios: {}", failed.join(", ")).into())
+        }
     }
 }

@@ -14,10 +14,10 @@ pub const LIMIT: Duration = Duration::from_secs(3);
 pub const P50: Metric = Metric::new("p50", "µs");
 pub const ACQUIRE: Metric = Metric::new("acquire p50", "µs");
 pub const P99: Metric = Metric::new("p99", "µs");
-pub const PAIRS: Metric = Metric::new("pairs a second", "");
-pub const CLIENT_CPU: Metric = Metric::new("client CPU for a pair", "µs");
-pub const SERVER_CPU: Metric = Metric::new("server CPU for a pair", "µs");
-pub const FAILED: Metric = Metric::new("failed or given up", "%");
+pub const PAIRS: Metric = Metric::new("pairs/s", "");
+pub const CLIENT_CPU: Metric = Metric::new("client CPU per pair", "µs");
+pub const SERVER_CPU: Metric = Metric::new("server CPU per pair", "µs");
+pub const FAILED: Metric = Metric::new("failed or timed out", "%");
 
 /// One task's measurements.
 #[derive(Debug, Default)]
@@ -66,7 +66,7 @@ impl Worker {
 
     /// Runs one pair and returns the time of acquisition.
     async fn pair(&self) -> Result<Instant, Failure> {
-        let held = self.locker.try_acquire(&format!("{}-{}", self.name, self.generation)).await?;
+        let held = self.locker.acquire(&format!("{}-{}", self.name, self.generation)).await?;
         let acquired = Instant::now();
         self.locker.release(held).await?;
         Ok(acquired)
@@ -87,6 +87,10 @@ pub struct Seen {
 impl Seen {
     pub fn p50(&self) -> f64 {
         self.p50
+    }
+
+    pub fn p99(&self) -> f64 {
+        self.p99
     }
 
     pub fn rate(&self) -> f64 {

@@ -6,7 +6,7 @@ use std::time::Duration;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Plan {
     Full,
-    /// Rough results for all settings in under three minutes.
+    /// Rough results for all settings.
     Quick,
     /// Only the first setting of each scenario, to check that it runs.
     Smoke,

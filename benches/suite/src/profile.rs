@@ -15,30 +15,31 @@ use crate::{
 };
 
 pub const NAME: &str = "profile";
-pub const TIME: Metric = Metric::new("client CPU for a pair", "µs");
-pub const KINDS: [Kind; 3] = [Kind::Ours, Kind::Floor, Kind::Rslock];
+pub const TIME: Metric = Metric::new("client CPU per pair", "µs");
+pub const KINDS: [Kind; 3] = [Kind::Ours, Kind::OnRuntime, Kind::Rslock];
 
 /// Categories and the symbol patterns that select them. The first match wins.
 pub const PARTS: [(&str, &[&str]); 6] = [
     ("system calls", &["[k]"]),
     ("memory, clocks", &["libc", "libm", "vdso", "ld-linux"]),
-    ("the lock library", &["quorumlock::", "rslock::", "floor::"]),
-    (
-        "its Redis client",
-        &["fred::", "redis_protocol::", "redis::", "combine::", "cookie_factory::"],
-    ),
+    ("lock library", &["quorumlock::", "rslock::"]),
+    ("Redis client", &["fred::", "redis_protocol::", "redis::", "combine::", "cookie_factory::"]),
     ("tokio", &["tokio", "mio::", "futures"]),
-    ("the rest", &[""]),
+    ("other", &[""]),
 ];
 
 /// Returns `true` if `perf` is permitted to profile the kernel.
-pub fn is_possible() -> bool {
+fn is_possible() -> bool {
     let mut perf = Command::new("perf");
     perf.args(["stat", "-e", "cpu-clock:k", "true"]).stdout(Stdio::null()).stderr(Stdio::null());
     perf.status().is_ok_and(|status| status.success())
 }
 
 pub fn run(plan: Plan, book: &mut Book) {
+    if !is_possible() {
+        eprintln!("skipping the profile scenario, which requires perf and permission to use it");
+        return;
+    }
     let server = Fleet::start(1);
     for repetition in 0..plan.pick(5, 1) {
         for kind in in_turn(&KINDS, repetition) {

@@ -33,11 +33,11 @@ impl Gauge {
     /// Returns a summary for the report.
     pub fn text(&self) -> String {
         if self.seen.is_empty() {
-            return "not looked whether others used the machine".to_owned();
+            return "background load was not monitored".to_owned();
         }
         let Self { repeated, disturbed, .. } = self;
         format!(
-            "{repeated} measurements were made again because others used the machine, and {disturbed} count although they did"
+            "{repeated} measurements were repeated because of background load, and {disturbed} were kept despite it"
         )
     }
 

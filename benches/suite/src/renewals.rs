@@ -4,7 +4,6 @@
 
 use std::{
     collections::HashMap,
-    panic,
     time::{Duration, Instant},
 };
 
@@ -21,13 +20,13 @@ use crate::{
 
 pub const NAME: &str = "renewals";
 
-pub const CLIENT: Metric = Metric::new("client CPU, of one core", "%");
-pub const SERVERS: Metric = Metric::new("server CPU, of one core", "%");
-pub const COMMANDS: Metric = Metric::new("commands a second", "");
-pub const MEMORY: Metric = Metric::new("memory for each lock", "B");
-pub const WAITER_MEMORY: Metric = Metric::new("memory for each waiting task", "B");
-pub const LOST: Metric = Metric::new("locks that say they are lost", "");
-pub const KEPT: Metric = Metric::new("locks with their key on a majority at the end", "%");
+pub const CLIENT: Metric = Metric::new("client CPU", "%");
+pub const SERVERS: Metric = Metric::new("server CPU", "%");
+pub const COMMANDS: Metric = Metric::new("commands/s", "");
+pub const MEMORY: Metric = Metric::new("memory per lock", "B");
+pub const WAITER_MEMORY: Metric = Metric::new("memory per waiting task", "B");
+pub const LOST: Metric = Metric::new("held locks lost", "");
+pub const KEPT: Metric = Metric::new("keys still on a majority", "%");
 
 const MASTERS: usize = 5;
 /// The number of tasks that acquire the locks.
@@ -37,11 +36,10 @@ struct Cell {
     locks: usize,
     ttl: Duration,
     time: Duration,
-    kinds: &'static [Kind],
 }
 
 pub fn setting(locks: usize, ttl: Duration) -> String {
-    format!("{} locks, ttl {} s", grouped(locks), ttl.as_secs())
+    format!("{} locks, TTL {} s", grouped(locks), ttl.as_secs())
 }
 
 pub fn waiting(tasks: usize) -> String {
@@ -65,23 +63,16 @@ pub fn run(plan: Plan, book: &mut Book) {
     let seconds = Duration::from_secs;
     let cells = plan.pick(
         vec![
-            Cell {
-                locks: 10_000,
-                ttl: seconds(10),
-                time: seconds(10),
-                kinds: &[Kind::Ours, Kind::Distributed],
-            },
-            Cell { locks: 100_000, ttl: seconds(30), time: seconds(15), kinds: &[Kind::Ours] },
+            // A whole number of renewal periods, so that each lock is renewed equally often.
+            Cell { locks: 100_000, ttl: seconds(30), time: seconds(20) },
         ],
         vec![
-            Cell { locks: 1_000, ttl: seconds(3), time: seconds(2), kinds: &[Kind::Ours] },
-            Cell { locks: 10_000, ttl: seconds(10), time: seconds(4), kinds: &[Kind::Ours] },
+            Cell { locks: 1_000, ttl: seconds(3), time: seconds(2) },
+            Cell { locks: 10_000, ttl: seconds(10), time: seconds(4) },
         ],
     );
     for cell in plan.settings(&cells) {
-        for kind in cell.kinds {
-            hold(book, cell, *kind);
-        }
+        hold(book, cell, Kind::Ours);
     }
     for _ in 0..plan.pick(3, 1) {
         wait(book, 10_000);
@@ -143,11 +134,6 @@ pub fn child_holds(arguments: &[&str]) {
     let urls: Vec<String> = urls.split(',').map(str::to_owned).collect();
     let ms = |text: &str| Duration::from_millis(text.parse().expect("milliseconds"));
     let (locks, ttl, time): (usize, _, _) = (locks.parse().expect("locks"), ms(ttl), ms(time));
-    if kind == Kind::Distributed {
-        // This peer's renewal tasks panic by polling a completed future. Silence the panics and
-        // measure their effect on the locks.
-        panic::set_hook(Box::new(|_| {}));
-    }
     runtime().block_on(async {
         let locker = Locker::connect(kind, &urls, ttl).await.expect("connected");
         // Warm up to exclude one-time buffer allocations.

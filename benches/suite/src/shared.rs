@@ -11,6 +11,8 @@ use tokio::{
 use crate::{
     book::{Book, Metric, OURS},
     child::{self, Running},
+    contention::commands,
+    locker::{Kind, TTL, open},
     plan::{Plan, runtime},
     support::Fleet,
 };
@@ -20,22 +22,34 @@ pub const NAME: &str = "shared";
 pub const UTILIZATION: Metric = Metric::new("utilization", "%");
 pub const UNRELATED_FAILURES: Metric = Metric::new("failed unrelated locks", "");
 pub const LONGEST_WAIT: Metric = Metric::new("longest wait", "ms");
+pub const COMMANDS: Metric = Metric::new("commands per node and permit", "");
 
+pub const WRITERS: &str = "2 writers, against 16 readers";
+const READERS: &str = "16 readers, against 2 writers";
 const HOLD: Duration = Duration::from_millis(100);
 /// Tasks, permits and processes.
-const CELLS: [(usize, usize, usize); 4] = [(20, 5, 1), (20, 5, 20), (300, 50, 1), (300, 50, 20)];
+pub const CELLS: [(usize, usize, usize); 4] =
+    [(20, 5, 1), (20, 5, 20), (300, 50, 1), (300, 50, 20)];
+
+pub fn setting((tasks, permits, processes): (usize, usize, usize)) -> String {
+    let plural: &str = if processes == 1 { "" } else { "es" };
+    format!("{tasks} tasks, {permits} permits, {processes} process{plural}")
+}
 
 pub fn run(plan: Plan, book: &mut Book) {
     let fleet: Fleet = Fleet::start(3);
     let time: Duration = plan.ms(5_000, 2_000);
+    // Bootstrap the fleet, so that no wait includes the startup quarantine.
+    runtime().block_on(async {
+        open(Kind::Ours, &fleet.urls(), TTL).await.expect("a connection").shutdown().await;
+    });
     let [readers, writers]: [Duration; 2] =
         runtime().block_on(read_write(&fleet.urls().join(","), time));
     for cell in plan.settings(&CELLS) {
         book.undisturbed(|book| semaphore(book, &fleet, *cell, time));
     }
-    for (side, wait) in [("readers", readers), ("writers", writers)] {
-        let setting: String = format!("16 readers and 2 writers: the {side}");
-        book.add(NAME, &setting, LONGEST_WAIT, OURS, wait.as_secs_f64() * 1e3);
+    for (setting, wait) in [(READERS, readers), (WRITERS, writers)] {
+        book.add(NAME, setting, LONGEST_WAIT, OURS, wait.as_secs_f64() * 1e3);
     }
 }
 
@@ -51,16 +65,20 @@ fn semaphore(
     let mut children: Vec<Running> =
         (0..processes).map(|_| Running::start(&["permits", &urls, &each, &count, &ms])).collect();
     children.iter_mut().for_each(Running::ready);
+    let before: u64 = commands(fleet, Kind::Ours);
     children.iter_mut().for_each(Running::go);
     let lines: Vec<String> = children.into_iter().flat_map(Running::rest).collect();
     let samples = |label: &'static str| {
         lines.iter().filter_map(move |line| line.strip_prefix(label)?.parse::<f64>().ok())
     };
-    let plural: &str = if processes == 1 { "" } else { "es" };
-    let setting: String = format!("{tasks} tasks, {permits} permits, {processes} process{plural}");
+    let setting: String = setting((tasks, permits, processes));
     let mut add = |metric: Metric, sample: f64| book.add(NAME, &setting, metric, OURS, sample);
     add(UTILIZATION, 100.0 * samples("held ").sum::<f64>() / time.as_secs_f64() / permits as f64);
     add(UNRELATED_FAILURES, samples("failed ").sum());
+    let per_node: f64 = (commands(fleet, Kind::Ours) - before) as f64 / fleet.len() as f64;
+    // Each unrelated lock accounts for one acquisition and one release.
+    let unrelated: f64 = 2.0 * samples("failed ").count() as f64;
+    add(COMMANDS, (per_node - unrelated) / samples("held ").count() as f64);
     add(LONGEST_WAIT, samples("waited ").fold(0.0, f64::max) * 1e3);
 }
 

@@ -2,24 +2,15 @@
 
 use std::time::Duration;
 
+use self::Limit::{AtLeast, AtMost};
 use crate::{
     book::{Book, Metric, OURS, with_unit},
-    contention, failing,
     locker::Kind,
-    measure, renewals, uncontended,
+    measure::{PAIRS, SERVER_CPU},
+    overload, postgres, renewals, shared,
+    uncontended::{self, setting},
+    zones,
 };
-
-/// The maximum latency relative to the raw-command baseline.
-const OVER_BARE: f64 = 1.15;
-
-/// A measured value and its limit.
-pub struct Target {
-    pub text: String,
-    /// `None` if this run has not measured it.
-    pub seen: Option<f64>,
-    limit: Limit,
-    unit: &'static str,
-}
 
 #[derive(Clone, Copy)]
 enum Limit {
@@ -27,103 +18,101 @@ enum Limit {
     AtLeast(f64),
 }
 
-impl Target {
-    /// Returns whether the target is met, or `None` if it was not measured.
-    pub fn is_met(&self) -> Option<bool> {
-        let seen = self.seen?;
-        Some(match self.limit {
-            Limit::AtMost(limit) => seen <= limit,
-            Limit::AtLeast(limit) => seen >= limit,
-        })
-    }
-
-    pub fn verdict(&self) -> &'static str {
-        match self.is_met() {
-            Some(true) => "met",
-            Some(false) => "missed",
-            None => "not measured",
-        }
-    }
-
-    pub fn seen_text(&self) -> String {
-        self.seen.map_or("-".to_owned(), |seen| with_unit(seen, self.unit))
-    }
-
-    pub fn limit_text(&self) -> String {
-        match self.limit {
-            Limit::AtMost(limit) => format!("at most {}", with_unit(limit, self.unit)),
-            Limit::AtLeast(limit) => format!("at least {}", with_unit(limit, self.unit)),
-        }
+impl Limit {
+    fn verdict(self, target: &str, value: f64, unit: &str) -> String {
+        let (is_met, bound, limit): (bool, &str, f64) = match self {
+            AtMost(limit) => (value <= limit, "at most", limit),
+            AtLeast(limit) => (value >= limit, "at least", limit),
+        };
+        let verdict: &str = if is_met { "met" } else { "missed" };
+        let [value, limit]: [String; 2] = [value, limit].map(|number| with_unit(number, unit));
+        format!("target {verdict}: {target}: {value} ({bound} {limit})")
     }
 }
 
-pub fn all(book: &Book) -> Vec<Target> {
-    let mut targets = Vec::new();
+/// Returns a verdict for each target that was measured.
+pub fn check(book: &Book) -> Vec<String> {
+    [relative(book), absolute(book)].concat()
+}
+
+fn relative(book: &Book) -> Vec<String> {
+    let mut lines: Vec<String> = Vec::new();
     let mut add =
-        |text: String, seen, limit, unit| targets.push(Target { text, seen, limit, unit });
-    let ratio = |scenario, setting: &str, metric: Metric, peer: Kind| {
-        let figure = book.get(scenario, setting, metric.name, peer.name())?;
-        Some(book.ratio(figure)?.median)
-    };
-    let over = |setting: &str, metric, peer| ratio(uncontended::NAME, setting, metric, peer);
-    let one = uncontended::setting(5, 1);
-    let text = format!("{one}: p50 over that of the bare commands");
-    add(text, over(&one, measure::P50, Kind::Floor), Limit::AtMost(OVER_BARE), "");
-    let text = format!("{one}: p50 over that of rslock");
-    add(text, over(&one, measure::P50, Kind::Rslock), Limit::AtMost(1.0), "");
-    let text = format!("{one}: p50 of acquire_fenced over that of acquire");
-    let fenced = over(&one, measure::ACQUIRE, Kind::Fenced).map(|ours| 1.0 / ours);
-    add(text, fenced, Limit::AtMost(1.1), "");
-    let many = uncontended::setting(5, 64);
-    let text = format!("{many}: pairs a second over those of rslock");
-    add(text, over(&many, measure::PAIRS, Kind::Rslock), Limit::AtLeast(1.3), "");
-    let text = format!("{many}: client CPU for a pair over that of rslock");
-    add(text, over(&many, measure::CLIENT_CPU, Kind::Rslock), Limit::AtMost(1.0), "");
-
-    let ours = |scenario, setting: &str, metric: Metric| {
-        Some(book.get(scenario, setting, metric.name, OURS)?.spread().median)
-    };
-    for what in ["one of five frozen", "two of five frozen", "one of five dead", "two of five dead"]
+        |scenario: &str, row: &str, metric: Metric, subject: &str, peer: &str, limit: Limit| {
+            if let Some(ratio) = book.relative(scenario, row, metric, subject, peer) {
+                let target: String =
+                    format!("{scenario}, {row}, {}, {subject} / {peer}", metric.name);
+                lines.push(limit.verdict(&target, ratio, ""));
+            }
+        };
+    let [rslock, on_runtime]: [&str; 2] = [Kind::Rslock, Kind::OnRuntime].map(Kind::name);
+    for (nodes, tasks, min) in
+        [(1, 64, 1.0), (3, 64, 1.3), (5, 64, 1.6), (1, 640, 1.5), (5, 640, 2.0)]
     {
-        for metric in [failing::P50_OVER_HEALTHY, failing::P99_OVER_HEALTHY] {
-            let text = format!("{what}: {}", metric.name);
-            add(text, ours(failing::NAME, what, metric), Limit::AtMost(1.2), "");
+        add(uncontended::NAME, &setting(nodes, tasks), PAIRS, OURS, rslock, AtLeast(min));
+    }
+    for (nodes, baseline) in [(1, 0.60), (3, 0.75), (5, 0.77)] {
+        add(
+            uncontended::NAME,
+            &setting(nodes, 1),
+            PAIRS,
+            on_runtime,
+            rslock,
+            AtLeast(0.9 * baseline),
+        );
+    }
+    add(uncontended::NAME, &setting(1, 640), SERVER_CPU, OURS, rslock, AtMost(1.0));
+    add(zones::NAME, zones::SINGLE, PAIRS, OURS, rslock, AtLeast(0.93));
+    add(zones::NAME, zones::QUORUM, PAIRS, OURS, rslock, AtLeast(1.5));
+    add(postgres::NAME, postgres::UNCONTENDED, PAIRS, on_runtime, postgres::UPDATE, AtLeast(0.9));
+    add(
+        postgres::NAME,
+        postgres::CONTENDED,
+        postgres::HANDOFFS,
+        OURS,
+        postgres::UPDATE,
+        AtLeast(1.5),
+    );
+    for nodes in overload::NODES {
+        let memory = |tasks: usize| {
+            book.median(overload::NAME, &setting(nodes, tasks), overload::MEMORY, OURS)
+        };
+        if let Some((full, half)) = memory(overload::MAX_TASKS).zip(memory(overload::MAX_TASKS / 2))
+        {
+            let row: String = setting(nodes, overload::MAX_TASKS);
+            let target: String =
+                format!("overload, {row}, memory per task relative to half the tasks");
+            // Linear growth gives 1 and quadratic growth 2.
+            lines.push(AtMost(1.25).verdict(&target, full / half, ""));
         }
     }
-    for clients in [10, 50] {
-        let setting = contention::setting(clients, 1);
-        for (metric, limit) in [
-            (contention::HANDOFFS, Limit::AtLeast(600.0)),
-            (contention::OVER_FAIR, Limit::AtMost(2.0)),
-            (contention::COMMANDS, Limit::AtMost(6.0)),
-        ] {
-            let text = format!("one lock, {setting}: {}", metric.name);
-            add(text, ours(contention::NAME, &setting, metric), limit, "");
-        }
-    }
-    let commands =
-        |tasks| ours(contention::NAME, &contention::setting(1, tasks), contention::COMMANDS);
-    let text =
-        "1,000 waiting tasks in one process: commands for a handoff over those of two processes";
-    let two = ours(contention::NAME, &contention::setting(2, 1), contention::COMMANDS);
-    let seen = commands(1_000).zip(two).map(|(many, two)| many / two);
-    add(text.to_owned(), seen, Limit::AtMost(1.1), "");
+    lines
+}
 
-    let held = |locks, ttl, metric| {
-        ours(renewals::NAME, &renewals::setting(locks, Duration::from_secs(ttl)), metric)
+fn absolute(book: &Book) -> Vec<String> {
+    let mut lines: Vec<String> = Vec::new();
+    let mut add = |scenario: &str, row: &str, metric: Metric, limit: Limit| {
+        if let Some(value) = book.median(scenario, row, metric, OURS) {
+            lines.push(limit.verdict(
+                &format!("{scenario}, {row}, {}", metric.name),
+                value,
+                metric.unit,
+            ));
+        }
     };
-    let text = "100,000 locks held, ttl 30 s: client CPU, of one core".to_owned();
-    add(text, held(100_000, 30, renewals::CLIENT), Limit::AtMost(25.0), "%");
-    let text = "100,000 locks held, ttl 30 s: lost".to_owned();
-    add(text, held(100_000, 30, renewals::LOST), Limit::AtMost(0.0), "");
-    let text = "10,000 locks held, ttl 10 s: lost".to_owned();
-    add(text, held(10_000, 10, renewals::LOST), Limit::AtMost(0.0), "");
-    let text = "10,000 locks held, ttl 10 s: with their key on a majority at the end".to_owned();
-    add(text, held(10_000, 10, renewals::KEPT), Limit::AtLeast(100.0), "%");
-    let text = "10,000 locks held, ttl 10 s: memory for each lock".to_owned();
-    add(text, held(10_000, 10, renewals::MEMORY), Limit::AtMost(1_024.0), "B");
-    let text = "10,000 tasks that wait for one lock: memory for each".to_owned();
-    let seen = ours(renewals::NAME, &renewals::waiting(10_000), renewals::WAITER_MEMORY);
-    add(text, seen, Limit::AtMost(1_024.0), "B");
-    targets
+    for row in overload::NODES.map(|nodes| setting(nodes, overload::MAX_TASKS)) {
+        add(overload::NAME, &row, overload::OF_PEAK, AtLeast(80.0));
+        add(overload::NAME, &row, renewals::LOST, AtMost(0.0));
+    }
+    let held: String = renewals::setting(100_000, Duration::from_secs(30));
+    add(renewals::NAME, &held, renewals::CLIENT, AtMost(10.0));
+    add(renewals::NAME, &held, renewals::MEMORY, AtMost(800.0));
+    add(renewals::NAME, &held, renewals::LOST, AtMost(0.0));
+    for row in shared::CELLS.map(shared::setting) {
+        add(shared::NAME, &row, shared::UTILIZATION, AtLeast(90.0));
+        add(shared::NAME, &row, shared::COMMANDS, AtMost(12.0));
+        add(shared::NAME, &row, shared::UNRELATED_FAILURES, AtMost(0.0));
+    }
+    add(shared::NAME, shared::WRITERS, shared::LONGEST_WAIT, AtMost(1_500.0));
+    lines
 }

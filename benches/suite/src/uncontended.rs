@@ -1,77 +1,78 @@
 //! Measures acquiring and releasing an uncontended lock.
 
-use std::{process::Command, time::Duration};
+use std::time::Duration;
 
 use crate::{
-    book::{Book, Metric},
+    book::Book,
     child::{self, Running},
     cpu,
     locker::{Kind, Locker, TTL},
     measure::{Seen, pairs},
     plan::{Plan, in_turn, runtime},
-    servers::Servers,
-    support::Fleet,
+    renewals::grouped,
+    support::{Fleet, Server},
 };
 
 pub const NAME: &str = "uncontended";
 
 pub const MASTERS: [usize; 3] = [1, 3, 5];
-pub const TASKS: [usize; 2] = [1, 64];
-const KINDS: &[Kind] = Kind::ALL;
+pub const TASKS: [usize; 3] = [1, 64, 640];
 
-const RAW_P50: Metric = Metric::new("one command, p50", "µs");
-const RAW_RATE: Metric = Metric::new("commands a second", "");
-
-pub fn setting(masters: usize, tasks: usize) -> String {
-    let masters = if masters == 1 { "1 master".to_owned() } else { format!("{masters} masters") };
-    format!("{masters}, {tasks} task{}", if tasks == 1 { "" } else { "s" })
+pub fn setting(nodes: usize, tasks: usize) -> String {
+    let plural = |count: usize| if count == 1 { "" } else { "s" };
+    format!("{nodes} node{}, {} task{}", plural(nodes), grouped(tasks), plural(tasks))
 }
 
 pub fn run(plan: Plan, book: &mut Book) {
-    for masters in plan.settings(&MASTERS).iter().copied() {
-        let servers = Servers::start(masters);
+    for nodes in plan.settings(&MASTERS).iter().copied() {
+        let fleet: Fleet = Fleet::start(nodes);
         for tasks in plan.settings(&TASKS).iter().copied() {
-            let setting = setting(masters, tasks);
-            // The targets apply to five masters, so take more samples there to reduce noise.
-            let repetitions = if masters == 5 { 5 } else { 3 };
-            for repetition in 0..plan.pick(repetitions, 2) {
-                for kind in in_turn(KINDS, repetition) {
-                    book.undisturbed(|book| {
-                        measure(plan, book, &servers, (&setting, tasks), kind);
-                    });
-                }
-                if masters == 1 {
-                    raw(plan, book, servers.fleet(), &setting, tasks);
-                }
-            }
+            let kinds: &[Kind] = match tasks {
+                1 => &[Kind::Ours, Kind::Rslock, Kind::OnRuntime, Kind::Distributed, Kind::Fenced],
+                64 => &[Kind::Ours, Kind::Rslock, Kind::OnRuntime, Kind::Distributed],
+                _ => &[Kind::Ours, Kind::Rslock],
+            };
+            compare(
+                plan,
+                book,
+                (NAME, &setting(nodes, tasks)),
+                &fleet,
+                &fleet.urls(),
+                tasks,
+                kinds,
+            );
         }
     }
 }
 
-/// Measures one implementation in its own process, as an application would use it.
-fn measure(
+/// Measures the implementations in alternating rounds, each in its own process.
+pub fn compare(
     plan: Plan,
     book: &mut Book,
-    servers: &Servers,
-    (setting, tasks): (&str, usize),
-    kind: Kind,
+    (scenario, setting): (&'static str, &str),
+    fleet: &Fleet,
+    urls: &[String],
+    tasks: usize,
+    kinds: &[Kind],
 ) {
     // The warm-up opens connections, loads scripts and grows buffers.
-    let warm_up = plan.ms(250, 50).as_millis().to_string();
-    let time = plan.ms(400, 50).as_millis().to_string();
-    servers.of(kind, |urls, pids| {
-        let tasks = tasks.to_string();
-        let urls = urls.join(",");
-        let mut child = Running::start(&["pairs", kind.name(), &urls, &tasks, &warm_up, &time]);
-        child.ready();
-        let before = cpu::of(pids);
-        child.go();
-        let seen = Seen::read(&child.line());
-        let server_cpu = cpu::of(pids).saturating_sub(before);
-        seen.note(book, NAME, setting, kind, server_cpu);
-        // Wait for the child to release its resources.
-        child.rest();
-    });
+    let warm_up: String = plan.ms(150, 50).as_millis().to_string();
+    let time: String = plan.ms(400, 50).as_millis().to_string();
+    let (urls, tasks): (String, String) = (urls.join(","), tasks.to_string());
+    let pids: Vec<u32> = fleet.iter().map(Server::pid).collect();
+    for kind in (0..plan.pick(5, 2)).flat_map(|round| in_turn(kinds, round)) {
+        book.undisturbed(|book| {
+            let mut child: Running =
+                Running::start(&["pairs", kind.name(), &urls, &tasks, &warm_up, &time]);
+            child.ready();
+            let before: Duration = cpu::of(&pids);
+            child.go();
+            let seen: Seen = Seen::read(&child.line());
+            seen.note(book, scenario, setting, kind, cpu::of(&pids).saturating_sub(before));
+            // Wait for the child to release its resources.
+            child.rest();
+        });
+    }
 }
 
 /// Child entry point. For profiling, it also accepts a number of servers to start instead of URLs.
@@ -93,26 +94,4 @@ pub fn child_pairs(arguments: &[&str]) {
         println!("{}", pairs(&locker, tasks, time).await.line());
         drop(tokio::time::timeout(Duration::from_secs(1), locker.shutdown()).await);
     });
-}
-
-/// Measures the server's peak performance by running `redis-benchmark` with a lock-style `SET`.
-fn raw(plan: Plan, book: &mut Book, fleet: &Fleet, setting: &str, tasks: usize) {
-    let commands = plan.pick(10_000, 2_000) * if tasks == 1 { 1 } else { 3 };
-    let port = fleet[0].port().to_string();
-    let mut command = Command::new("redis-benchmark");
-    command
-        .args(["-h", "127.0.0.1", "-p", &port, "--csv", "-r", "1000000000"])
-        .args(["-c", &tasks.to_string(), "-n", &commands.to_string()])
-        .args(["SET", "raw:__rand_int__", "owner", "NX", "PX", "1000"]);
-    let Ok(output) = command.output() else { return };
-    let output = String::from_utf8_lossy(&output.stdout);
-    // The quoted test name is followed by commands per second, then the mean, minimum and median
-    // latency in milliseconds.
-    let Some(line) = output.lines().last() else { return };
-    let fields: Vec<f64> =
-        line.split(',').filter_map(|field| field.trim_matches('"').parse().ok()).collect();
-    if let [rate, _, _, p50, ..] = fields[..] {
-        book.add(NAME, setting, RAW_RATE, "redis-benchmark", rate);
-        book.add(NAME, setting, RAW_P50, "redis-benchmark", p50 * 1_000.0);
-    }
 }

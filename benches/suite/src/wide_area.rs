@@ -17,9 +17,9 @@ use crate::{
     renewals::grouped,
 };
 
-pub const NAME: &str = "wide area";
+pub const NAME: &str = "wide-area";
 
-pub const VALIDITY: Metric = Metric::new("least validity left of 10 s", "ms");
+pub const VALIDITY: Metric = Metric::new("minimum remaining validity", "ms");
 pub const WAIT_P50: Metric = Metric::new("wait p50", "ms");
 pub const WAIT_P99: Metric = Metric::new("wait p99", "ms");
 
@@ -60,7 +60,7 @@ pub const MAPS: [Map; 3] = [
     },
 ];
 
-pub const CLIENTS: [usize; 3] = [1, 10, 1_000];
+pub const CLIENTS: [usize; 2] = [1, 1_000];
 
 impl Map {
     fn round_trip(&self, a: usize, b: usize) -> u64 {

@@ -1,0 +1,92 @@
+//! Compares the PostgreSQL backend with a conditional `UPDATE` and with advisory locks.
+
+use std::{
+    sync::Arc,
+    thread,
+    time::{Duration, Instant},
+};
+
+use tokio::task::{JoinSet, spawn_blocking};
+
+use self::{baseline::Baseline, server::Postgres};
+use crate::{
+    book::{Book, Metric, OURS},
+    contention::ACQUISITIONS,
+    deployments::alternate,
+    locker::{Held, Kind, Locker, TTL},
+    plan::{Plan, in_turn, runtime},
+};
+
+pub mod baseline;
+pub mod server;
+
+pub const NAME: &str = "postgres";
+pub const UPDATE: &str = "conditional UPDATE";
+pub const ADVISORY: &str = "pg_advisory_lock";
+pub const UNCONTENDED: &str = "1 task";
+pub const CONTENDED: &str = "8 clients, one lock";
+/// Acquisitions by a client other than the previous holder.
+pub const HANDOFFS: Metric = Metric::new("hand-offs/s", "");
+
+const HOLD: Duration = Duration::from_millis(1);
+
+pub fn run(plan: Plan, book: &mut Book) {
+    let Some(binary) = server::binary() else {
+        eprintln!("skipping the postgres scenario, because PostgreSQL is not installed");
+        return;
+    };
+    let server: Postgres = Postgres::start(&binary);
+    runtime().block_on(async {
+        let mut lockers: Vec<(&str, Locker)> = Vec::new();
+        for subject in [OURS, Kind::OnRuntime.name(), UPDATE, ADVISORY] {
+            lockers.push((subject, connect(subject, &server).await));
+        }
+        alternate(plan, book, NAME, UNCONTENDED, 1, &lockers).await;
+        for (_, locker) in lockers {
+            locker.shutdown().await;
+        }
+        for round in 0..plan.pick(5, 1) {
+            for subject in in_turn(&[OURS, UPDATE, ADVISORY], round) {
+                contend(book, subject, &server, plan.ms(800, 400)).await;
+            }
+        }
+    });
+}
+
+async fn connect(subject: &str, server: &Postgres) -> Locker {
+    if let Some(kind) = Kind::named(subject) {
+        return Locker::connect(kind, &[server.url()], TTL).await.expect("a client");
+    }
+    let statements: [&str; 2] =
+        if subject == UPDATE { baseline::UPDATE } else { baseline::ADVISORY };
+    Locker::Sql(Arc::new(Baseline::connect(&server.url(), statements).await.expect("a client")))
+}
+
+async fn contend(book: &mut Book, subject: &str, server: &Postgres, time: Duration) {
+    let mut lockers: Vec<Locker> = Vec::new();
+    for _ in 0..8 {
+        lockers.push(connect(subject, server).await);
+    }
+    let start: Instant = Instant::now() + time / 4;
+    let mut clients: JoinSet<Vec<(Instant, usize)>> = JoinSet::new();
+    for (client, locker) in lockers.into_iter().enumerate() {
+        clients.spawn(async move {
+            let mut grants: Vec<(Instant, usize)> = Vec::new();
+            while Instant::now() < start + time {
+                let held: Held = locker.acquire("contended").await.expect("a lock");
+                grants.push((Instant::now(), client));
+                spawn_blocking(|| thread::sleep(HOLD)).await.expect("no panic");
+                locker.release(held).await.expect("a release");
+            }
+            locker.shutdown().await;
+            grants
+        });
+    }
+    let mut grants: Vec<(Instant, usize)> = clients.join_all().await.concat();
+    grants.retain(|(at, _)| (start..start + time).contains(at));
+    grants.sort_unstable();
+    let handoffs: usize = grants.windows(2).filter(|pair| pair[0].1 != pair[1].1).count();
+    for (metric, count) in [(ACQUISITIONS, grants.len()), (HANDOFFS, handoffs)] {
+        book.add(NAME, CONTENDED, metric, subject, count as f64 / time.as_secs_f64());
+    }
+}

@@ -1,0 +1,81 @@
+//! A PostgreSQL server on loopback. Unlike the test fixture, it flushes every commit to disk.
+
+use std::{
+    env, fs,
+    os::unix::{fs::chown, process::CommandExt},
+    path::{Path, PathBuf},
+    process::{Child, Command, Output},
+    time::Duration,
+};
+
+use rustix::process::{Pid, Signal, getuid, kill_process};
+use tempfile::TempDir;
+
+use crate::support::{
+    eventually,
+    process::{find_on_path, free_port, mortal_command, spawn},
+};
+
+/// PostgreSQL refuses to run as root.
+const NOBODY: u32 = 65_534;
+
+pub struct Postgres {
+    child: Child,
+    port: u16,
+    directory: TempDir,
+}
+
+/// Locates the server program. Debian installs it outside the `PATH`.
+pub fn binary() -> Option<PathBuf> {
+    let debian = || {
+        let versions = fs::read_dir("/usr/lib/postgresql").ok()?.flatten();
+        versions.map(|entry| entry.path().join("bin/postgres")).filter(|path| path.is_file()).max()
+    };
+    let named: Option<PathBuf> = env::var_os("QUORUMLOCK_POSTGRES").map(PathBuf::from);
+    named.or_else(|| find_on_path("postgres")).or_else(debian)?.canonicalize().ok()
+}
+
+impl Postgres {
+    pub fn start(binary: &Path) -> Self {
+        // `/tmp` is often a memory file system, on which `fsync` costs nothing.
+        let directory: TempDir = tempfile::tempdir_in("/var/tmp").expect("a data directory");
+        if getuid().is_root() {
+            chown(&directory, Some(NOBODY), Some(NOBODY)).expect("a change of owner");
+        }
+        let command = |program: &str| {
+            let mut command: Command = mortal_command(binary.with_file_name(program));
+            if getuid().is_root() {
+                command.uid(NOBODY).gid(NOBODY);
+            }
+            command.current_dir("/").arg("-D").arg(directory.path());
+            command
+        };
+        let output: Output = command("initdb")
+            .args(["-U", "bench", "-A", "trust", "-E", "UTF8", "--no-locale"])
+            .output()
+            .expect("initdb");
+        assert!(output.status.success(), "initdb: {}", String::from_utf8_lossy(&output.stderr));
+        let port: u16 = free_port();
+        let mut postgres: Command = command("postgres");
+        postgres.args(["-h", "127.0.0.1", "-p", &port.to_string(), "-k", ""]);
+        postgres.args(["--fsync=on", "--synchronous_commit=on", "--log_min_messages=fatal"]);
+        let server: Self = Self { child: spawn(postgres), port, directory };
+        eventually("PostgreSQL to start", Duration::from_secs(30), || {
+            fs::read_to_string(server.directory.path().join("postmaster.pid"))
+                .is_ok_and(|text| text.trim_end().ends_with("ready"))
+        });
+        server
+    }
+
+    pub fn url(&self) -> String {
+        format!("postgres://bench@127.0.0.1:{}/postgres?sslmode=disable", self.port)
+    }
+}
+
+impl Drop for Postgres {
+    fn drop(&mut self) {
+        // Unlike SIGKILL, SIGQUIT stops all server processes and frees their shared memory.
+        kill_process(Pid::from_child(&self.child), Signal::QUIT).ok();
+        self.child.wait().ok();
+    }
+}

@@ -1,0 +1,99 @@
+//! Records acquisitions while one node is killed and restarts without its data.
+
+use std::{
+    thread,
+    time::{Duration, Instant},
+};
+
+use tokio::{
+    runtime::Runtime,
+    task::JoinHandle,
+    time::{Interval, MissedTickBehavior, interval, timeout_at},
+};
+
+use crate::{
+    book::{Book, Metric},
+    locker::{Kind, Locker, TTL},
+    plan::{Plan, runtime},
+    support::Fleet,
+};
+
+pub const NAME: &str = "timeline";
+/// Has one sample per `BUCKET` instead of one per round.
+pub const RATE: Metric = Metric::new("acquisitions/s over time", "");
+pub const GAP: Metric = Metric::new("longest gap between acquisitions", "s");
+
+pub const BUCKET: Duration = Duration::from_millis(250);
+pub const KILL: Duration = Duration::from_secs(2);
+pub const RESTART: Duration = Duration::from_secs(5);
+pub const END: Duration = Duration::from_secs(20);
+pub const CELLS: [(Kind, usize, &str); 4] = [
+    (Kind::Ours, 3, "3 nodes"),
+    (Kind::Ours, 1, "1 node"),
+    (Kind::Rslock, 3, "3 nodes"),
+    (Kind::Rslock, 1, "1 node"),
+];
+
+/// The load is light enough for all clients to run at once, each on its own servers.
+const PERIOD: Duration = Duration::from_millis(10);
+
+pub fn run(_: Plan, book: &mut Book) {
+    let runtime: Runtime = runtime();
+    let clients: [(Locker, Fleet); 4] = CELLS.map(|(kind, nodes, _)| {
+        let fleet: Fleet = Fleet::start(nodes);
+        (runtime.block_on(connect(kind, &fleet.urls())), fleet)
+    });
+    let started: Instant = Instant::now();
+    let tasks: [JoinHandle<Vec<Duration>>; 4] =
+        clients.each_ref().map(|(locker, _)| runtime.spawn(acquisitions(locker.clone(), started)));
+    thread::scope(|scope| {
+        for (_, fleet) in &clients {
+            scope.spawn(move || {
+                thread::sleep(KILL.saturating_sub(started.elapsed()));
+                fleet[0].kill();
+                thread::sleep(RESTART.saturating_sub(started.elapsed()));
+                fleet[0].restart();
+            });
+        }
+    });
+    for ((kind, _, setting), task) in CELLS.into_iter().zip(tasks) {
+        let times: Vec<Duration> = runtime.block_on(task).expect("no panic");
+        let bucket = |time: Duration| time.as_millis() / BUCKET.as_millis();
+        for index in 0..bucket(END) {
+            let count: usize = times.iter().filter(|time| bucket(**time) == index).count();
+            book.add(NAME, setting, RATE, kind, count as f64 / BUCKET.as_secs_f64());
+        }
+        let edges: Vec<Duration> = [vec![Duration::ZERO], times, vec![END]].concat();
+        let gap: Option<Duration> =
+            edges.windows(2).map(|pair| pair[1].saturating_sub(pair[0])).max();
+        book.add(NAME, setting, GAP, kind, gap.unwrap_or(END).as_secs_f64());
+    }
+}
+
+async fn connect(kind: Kind, urls: &[String]) -> Locker {
+    let locker: Locker = Locker::connect(kind, urls, TTL).await.expect("a client");
+    if kind != Kind::Ours {
+        return locker;
+    }
+    // That client only bootstraps the fleet: its `new_fleet()` could skip the quarantine.
+    locker.shutdown().await;
+    Locker::Ours(quorumlock::Locker::open(&urls.join(",")).await.expect("a client"))
+}
+
+/// Returns the time of each acquisition. Each uses a new name, so a failed release blocks nothing.
+async fn acquisitions(locker: Locker, started: Instant) -> Vec<Duration> {
+    let mut times: Vec<Duration> = Vec::new();
+    let mut ticks: Interval = interval(PERIOD);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    let work = async {
+        loop {
+            ticks.tick().await;
+            if let Ok(held) = locker.acquire(&format!("lock-{}", times.len())).await {
+                times.push(started.elapsed());
+                locker.release(held).await.ok();
+            }
+        }
+    };
+    timeout_at((started + END).into(), work).await.ok();
+    times
+}

@@ -1,0 +1,38 @@
+//! Measures one task with the round-trip times found between availability zones.
+
+use std::time::Duration;
+
+use crate::{
+    book::{Book, Metric, OURS},
+    delay::DelayProxy,
+    locker::Kind,
+    plan::Plan,
+    support::Fleet,
+    uncontended::compare,
+};
+
+pub const NAME: &str = "zones";
+pub const SINGLE: &str = "1 node at 1 ms";
+pub const QUORUM: &str = "3 nodes at 1, 2 and 4 ms";
+pub const ERROR: Metric = Metric::new("largest round-trip error", "%");
+
+const CELLS: [(&str, &[u64]); 2] = [(SINGLE, &[1]), (QUORUM, &[1, 2, 4])];
+const KINDS: [Kind; 3] = [Kind::Ours, Kind::Rslock, Kind::OnRuntime];
+
+pub fn run(plan: Plan, book: &mut Book) {
+    for (setting, round_trips) in plan.settings(&CELLS) {
+        let fleet: Fleet = Fleet::start(round_trips.len());
+        let mut proxies: Vec<DelayProxy> = Vec::new();
+        let mut error: f64 = 0.0;
+        for (server, ms) in fleet.iter().zip(*round_trips) {
+            let nominal: Duration = Duration::from_millis(*ms);
+            let proxy: DelayProxy = DelayProxy::start(server.port(), nominal).expect("a proxy");
+            let measured: Duration = proxy.round_trip().expect("a reply");
+            error = error.max(measured.abs_diff(nominal).div_duration_f64(nominal));
+            proxies.push(proxy);
+        }
+        book.add(NAME, setting, ERROR, OURS, error * 100.0);
+        let urls: Vec<String> = proxies.iter().map(DelayProxy::url).collect();
+        compare(plan, book, (NAME, setting), &fleet, &urls, 1, &KINDS);
+    }
+}

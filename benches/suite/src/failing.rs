@@ -114,7 +114,7 @@ async fn connect(healthy: &Fleet, broken: &Broken) -> Vec<(Kind, [Worker; 2])> {
     for kind in KINDS {
         let worker = async |urls: Vec<String>| {
             let locker = Locker::connect(kind, &urls, TTL).await.expect("connected");
-            let mut worker = Worker::new(locker, setting_name(broken.fault));
+            let mut worker = Worker::new(locker, format!("{kind}-{}", setting_name(broken.fault)));
             // Open connections and load scripts before injecting the fault.
             worker.work(8, far(), &mut Pairs::default()).await;
             worker

@@ -68,7 +68,8 @@ fn method(runs: &[Run]) -> String {
     let mut paragraphs: Vec<String> = vec![format!(
         "`benches/run` took {minutes:.0} minutes. It uses Cargo's default release profile and, \
          except for the contending Redis clients, a multi-threaded runtime. Comparisons are \
-         medians of alternating rounds; the timeline is a single run. A column headed *× name* is \
+         medians of alternating rounds; `timeline`, `shared` and the held locks run once. \
+         A column headed *× name* is \
          quorumlock's result divided by that alternative's. `benches/run --update SCENARIO` \
          replaces one scenario in the raw results, `{FILE}`, and regenerates this page."
     )];

@@ -101,6 +101,14 @@ pub fn comparison(book: &Book) -> Option<String> {
         };
         let Some(ratio) = book.ratio(OURS, figure).filter(|_| is_rate || is_cost) else { continue };
         let advantage: f64 = if is_rate { ratio.median } else { ratio.median.recip() };
+        // Short gaps are scheduling jitter, not outages.
+        let is_short = |subject: &str| {
+            book.median(timeline::NAME, &figure.setting, timeline::GAP, subject)
+                .is_some_and(|gap| gap < 0.1)
+        };
+        if is(&[timeline::GAP]) && is_short(OURS) && is_short(&figure.subject) {
+            continue;
+        }
         let column: usize = usize::from(advantage >= 0.95) + usize::from(advantage > 1.05);
         let row: String = format!("{} | `{}`: {}", figure.subject, figure.scenario, figure.metric);
         rows.entry(row).or_default()[column].push(format!(
@@ -118,7 +126,7 @@ pub fn comparison(book: &Book) -> Option<String> {
         .collect();
     (!lines.is_empty()).then(|| format!(
         "Each factor compares quorumlock's default settings with the alternative: 0.50 means half \
-         the rate or twice the time.\n\n\
+         the rate or twice the time, so higher is always better.\n\n\
          | Alternative | Measurement | Losses | Ties (within 5%) | Wins |\n\
          |---|---|---|---|---|\n{}",
         lines.join("\n")

@@ -103,9 +103,8 @@ const TABLES: &[Table] = &[
     Table {
         scenario: contention::NAME,
         title: "Contended lock",
-        about: &[
-            "each contender holds the same lock on five nodes for 1 ms, then requests it again.",
-        ],
+        about: &["each contender holds the same lock on five nodes for 1 ms, then requests it \
+             again. Waits are cut off when the run ends, which understates starvation."],
         columns: &[
             Ours(ACQUISITIONS),
             Of(ACQUISITIONS, RSLOCK),

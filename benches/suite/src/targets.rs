@@ -65,14 +65,16 @@ fn relative(book: &Book) -> Vec<String> {
     add(zones::NAME, zones::SINGLE, PAIRS, OURS, rslock, AtLeast(0.93));
     add(zones::NAME, zones::QUORUM, PAIRS, OURS, rslock, AtLeast(1.5));
     add(postgres::NAME, postgres::UNCONTENDED, PAIRS, on_runtime, postgres::UPDATE, AtLeast(0.9));
-    add(
-        postgres::NAME,
-        postgres::CONTENDED,
-        postgres::HANDOFFS,
-        OURS,
-        postgres::UPDATE,
-        AtLeast(1.5),
-    );
+    for subject in [OURS, postgres::LISTENING] {
+        add(
+            postgres::NAME,
+            postgres::CONTENDED,
+            postgres::HANDOFFS,
+            subject,
+            postgres::UPDATE,
+            AtLeast(1.5),
+        );
+    }
     for nodes in overload::NODES {
         let memory = |tasks: usize| {
             book.median(overload::NAME, &setting(nodes, tasks), overload::MEMORY, OURS)

@@ -6,6 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use quorumlock::LockerBuilder;
 use tokio::task::{JoinSet, spawn_blocking};
 
 use self::{baseline::Baseline, server::Postgres};
@@ -21,6 +22,7 @@ pub mod baseline;
 pub mod server;
 
 pub const NAME: &str = "postgres";
+pub const LISTENING: &str = "quorumlock, listen_url";
 pub const UPDATE: &str = "conditional UPDATE";
 pub const ADVISORY: &str = "pg_advisory_lock";
 pub const UNCONTENDED: &str = "1 task";
@@ -46,7 +48,7 @@ pub fn run(plan: Plan, book: &mut Book) {
             locker.shutdown().await;
         }
         for round in 0..plan.pick(5, 1) {
-            for subject in in_turn(&[OURS, UPDATE, ADVISORY], round) {
+            for subject in in_turn(&[OURS, LISTENING, UPDATE, ADVISORY], round) {
                 contend(book, subject, &server, plan.ms(800, 400)).await;
             }
         }
@@ -54,6 +56,10 @@ pub fn run(plan: Plan, book: &mut Book) {
 }
 
 async fn connect(subject: &str, server: &Postgres) -> Locker {
+    if subject == LISTENING {
+        let builder: LockerBuilder = quorumlock::Locker::builder().urls(&server.url());
+        return Locker::Ours(builder.listen_url(server.url()).connect().await.expect("a client"));
+    }
     if let Some(kind) = Kind::named(subject) {
         return Locker::connect(kind, &[server.url()], TTL).await.expect("a client");
     }

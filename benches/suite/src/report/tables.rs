@@ -147,6 +147,7 @@ const TABLES: &[Table] = &[
             Of(PAIRS, UPDATE),
             Of(PAIRS, ADVISORY),
             Ours(HANDOFFS),
+            Of(HANDOFFS, postgres::LISTENING),
             Of(HANDOFFS, UPDATE),
             Of(HANDOFFS, ADVISORY),
         ],

@@ -1,11 +1,15 @@
 //! Limits how many of a client's tasks request the same lock at once, so that the others take no memory on the servers.
 
 use std::{
-    collections::BTreeMap,
     sync::{Arc, Mutex, PoisonError},
+    time::Duration,
 };
 
-use tokio::sync::{Semaphore, SemaphorePermit};
+use foldhash::HashMap;
+use tokio::{
+    sync::{Semaphore, SemaphorePermit},
+    time::timeout,
+};
 
 use crate::types::resource::Key;
 
@@ -15,7 +19,7 @@ const MAX_WAITERS: usize = 100;
 /// One semaphore for each lock that is in demand.
 #[derive(Debug)]
 pub(crate) struct LocalQueues {
-    by_key: Mutex<BTreeMap<Key, Arc<Semaphore>>>,
+    by_key: Mutex<HashMap<Key, Arc<Semaphore>>>,
     turns: usize,
 }
 
@@ -53,6 +57,14 @@ impl Waiter<'_> {
         self.queue.as_ref()?.acquire().await.ok()
     }
 
+    /// Like [`turn`](Self::turn), but returns `None` after `limit`.
+    pub(super) async fn turn_within(&self, limit: Duration) -> Option<SemaphorePermit<'_>> {
+        match self.try_turn() {
+            None => timeout(limit, self.turn()).await.ok()?,
+            turn => turn,
+        }
+    }
+
     /// Takes a turn if one is free.
     pub(super) fn try_turn(&self) -> Option<SemaphorePermit<'_>> {
         self.queue.as_ref()?.try_acquire().ok()
@@ -63,8 +75,7 @@ impl Drop for Waiter<'_> {
     fn drop(&mut self) {
         let mut queues = self.queues.by_key.lock().unwrap_or_else(PoisonError::into_inner);
         // Dropped under the lock, so that the second of two leaving tasks sees the first one gone.
-        self.queue = None;
-        if queues.get(self.key).is_some_and(|queue| Arc::strong_count(queue) == 1) {
+        if self.queue.take().is_some_and(|queue| Arc::strong_count(&queue) == 2) {
             queues.remove(self.key);
         }
     }

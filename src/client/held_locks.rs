@@ -1,11 +1,12 @@
 //! Tracks the locks that a client holds, so that an error can point out a reentrant call.
 
 use std::{
-    collections::HashMap,
     hash::BuildHasher,
     ptr,
     sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
 };
+
+use foldhash::HashMap;
 
 use crate::backend::interface::Lease;
 

@@ -1,10 +1,6 @@
 //! Batching of several operations into one command.
 
-use std::{
-    cell::RefCell,
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::{cell::RefCell, collections::BTreeSet, time::Duration};
 
 use futures::future::join_all;
 use proptest::{
@@ -134,16 +130,35 @@ fn told(outcome: &Outcome) -> String {
 
 #[test]
 fn batched_and_unbatched_requests_are_equivalent() {
+    assert_equivalent(prop::collection::vec(any_batchable_operation(), 2..40));
+}
+
+/// Repeats each operation on other locks and owners, so that the batch has groups.
+#[test]
+fn fast_paths_match_unbatched_requests() {
+    let targets = prop::collection::vec((prop::sample::select(&KEYS[..]), 0..2_usize), 2..4);
+    let group = (targets, any::<bool>(), prop::sample::select(vec![0, 0, LONG_MS]), 0..3_u32);
+    let group = group.prop_map(|(targets, is_release, idle_ms, number)| {
+        let operations = targets.into_iter().map(|(key, owner)| {
+            if is_release {
+                TestOperation::Release { key, owner }
+            } else {
+                TestOperation::Acquire { key, owner, ttl_ms: LONG_MS, idle_ms, number }
+            }
+        });
+        operations.collect::<Vec<TestOperation>>()
+    });
+    assert_equivalent(prop::collection::vec(group, 2..10).prop_map(|groups| groups.concat()));
+}
+
+fn assert_equivalent(operations: impl Strategy<Value = Vec<TestOperation>>) {
     let runtime: Runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
     let sides = runtime.block_on(async { [Side::start().await, Side::start().await] });
     let sides = RefCell::new(sides);
-    let kinds = RefCell::new(BTreeMap::<String, usize>::new());
+    let kinds = RefCell::new(BTreeSet::<String>::new());
     let config =
         ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(SEQUENCES) };
-    let sequences = (
-        prop::collection::vec(any_before(), 0..3),
-        prop::collection::vec(any_batchable_operation(), 2..40),
-    );
+    let sequences = (prop::collection::vec(any_before(), 0..3), operations);
     let tested = TestRunner::new(config).run(&sequences, |(before, mut asked)| {
         order_first_requests(asked.iter_mut());
         let owners: Vec<OwnerId> = (0..OWNERS).map(|_| OwnerId::random()).collect();
@@ -164,14 +179,12 @@ fn batched_and_unbatched_requests_are_equivalent() {
         let said_together: Vec<String> = said_together.iter().map(told).collect();
         prop_assert_eq!(&said_alone, &said_together);
         prop_assert_eq!(alone.found(), together.found());
-        for said in said_alone {
-            *kinds.borrow_mut().entry(said).or_default() += 1;
-        }
+        kinds.borrow_mut().extend(said_alone);
         Ok::<(), TestCaseError>(())
     });
     tested.unwrap_or_else(|failed| panic!("{failed}"));
     let kinds = kinds.into_inner();
-    let has = |part: &str| kinds.keys().any(|kind| kind.contains(part));
+    let has = |part: &str| kinds.iter().any(|kind| kind.contains(part));
     let all =
         ["Done", "Missing", "taken for a time", "Taken { remaining: None }", "Counted", "Queued"];
     let failures = ["WRONGTYPE", "is not a number", "cannot go beyond", "NotAdmitted"];
@@ -209,6 +222,19 @@ async fn concurrent_requests_are_batched_and_get_their_own_replies() {
         .await;
     assert!(sent() - before <= 3 * 10, "{} commands for the releases", sent() - before);
     assert!(fleet.iter().all(|server| !server.exists("quorumlock:lock:r1")));
+}
+
+#[tokio::test]
+async fn uncontended_releases_share_one_del_with_or_without_mget() {
+    for (permission, mgets) in [("+mget", 1), ("-mget", 0)] {
+        let server: Server = Server::start();
+        let builder = as_user(&server, "some", &[permission]).node_timeout(LIMIT);
+        let locker: Redlock = builder.connect().await.unwrap();
+        let all = locker.acquire_all((0..20).map(|name: u32| name.to_string())).await.unwrap();
+        all.release().await.unwrap();
+        assert_eq!((server.calls("del"), server.calls("mget")), (1, mgets));
+        assert!(!server.keys().iter().any(|key| key.contains(":lock:")));
+    }
 }
 
 /// An ACL that restricts the client to its own locks.

@@ -263,8 +263,8 @@ async fn acquire_cancelled_at_any_poll_leaves_no_key() {
     for polls in 0..6 {
         acquired.push(acquired_within(polls).await);
     }
-    // The first poll sends the requests, and each of the next three reads a reply.
-    assert_eq!(acquired, [false, false, false, false, true, true]);
+    // The first poll sends the requests, and the second reads the replies of a quorum.
+    assert_eq!(acquired, [false, false, true, true, true, true]);
 }
 
 #[tokio::test(start_paused = true)]

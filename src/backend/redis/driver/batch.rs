@@ -5,7 +5,12 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
-use crate::backend::redis::protocol::{Ballot, Operation};
+use foldhash::{HashSet, HashSetExt};
+
+use crate::{
+    backend::redis::protocol::{Ballot, Operation},
+    types::resource::Key,
+};
 
 /// An operation waiting to be sent.
 #[derive(Debug)]
@@ -17,6 +22,10 @@ pub(super) struct Queued {
 }
 
 impl Queued {
+    fn is_release(&self) -> bool {
+        matches!(self.operation, Operation::Release { .. })
+    }
+
     /// Whether the operation can join a batch that is sent in `epoch`.
     fn may_join(&self, epoch: &Arc<Ballot>) -> bool {
         self.operation.owner().is_some()
@@ -60,11 +69,29 @@ impl Outbox {
             let batched = self.0.iter().take(max_count).take_while(|queued| queued.may_join(epoch));
             let batched = batched.count();
             if batched > 1 {
-                return Some(Command::Batch(self.0.drain(..batched).collect(), epoch));
+                return Some(Command::Batch(grouped(self.0.drain(..batched).collect()), epoch));
             }
         }
         self.0.pop_front().map(Command::Single)
     }
+}
+
+/// Moves releases together, so that the server can handle them at once. The operations on each lock
+/// keep their order.
+fn grouped(mut batch: Vec<Queued>) -> Vec<Queued> {
+    let mut rest: &mut [Queued] = &mut batch;
+    while !rest.is_empty() {
+        let mut released: HashSet<Option<&Key>> = HashSet::with_capacity(rest.len());
+        let independent = rest.iter().take_while(|queued| {
+            let key: Option<&Key> = queued.operation.key();
+            if queued.is_release() { released.insert(key) } else { !released.contains(&key) }
+        });
+        let length: usize = independent.count();
+        let (segment, later) = rest.split_at_mut(length);
+        segment.sort_by_key(Queued::is_release);
+        rest = later;
+    }
+    batch
 }
 
 #[cfg(test)]
@@ -116,6 +143,14 @@ mod tests {
         assert_eq!(take_all(all(), 8, Some(&epoch)), [vec![0, 1, 2]]);
         assert_eq!(take_all(all(), 2, Some(&epoch)), [vec![0, 1], vec![2]]);
         assert_eq!(take_all(all(), 1, Some(&epoch)), [[0], [1], [2]]);
+    }
+
+    #[test]
+    fn releases_move_behind_operations_on_other_locks_only() {
+        let epoch: Arc<Ballot> = epoch();
+        let other = (Operation::Release { key: Key::new("other"), owner: OwnerId::random() }, None);
+        let all = vec![other, acquire(&epoch), release(), acquire(&epoch)];
+        assert_eq!(take_all(all, 8, Some(&epoch)), [[1, 0, 2, 3]]);
     }
 
     #[test]

@@ -1,24 +1,38 @@
 //! Collects the drivers' replies for one reader.
 
 use std::{
-    sync::{Arc, Mutex, PoisonError},
+    future::poll_fn,
+    mem,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    task::{Poll, Waker},
     time::Duration,
 };
 
-use tokio::sync::Notify;
-
-use crate::types::node::Outcome;
-
-/// Up to this length, the buffer grows by one element at a time.
-const FEW: usize = 4;
+use crate::types::node::{Answer, Outcome};
 
 /// A single-consumer reply queue. Every held lock has one, so it allocates no buffer while empty,
 /// whereas a channel would reserve dozens of slots.
 #[derive(Debug, Default)]
-pub(crate) struct Inbox {
-    replies: Mutex<Vec<Reply>>,
-    received: Notify,
+pub(crate) struct Inbox(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    replies: Vec<Reply>,
+    reader: Option<Waker>,
+    /// How many successful replies the reader is waiting for.
+    wanted: usize,
 }
+
+impl State {
+    fn is_ready(&self) -> bool {
+        let is_success =
+            |reply: &Reply| matches!(reply.outcome, Ok(Answer::Done | Answer::Counted(_)));
+        self.replies.len() >= self.wanted || !self.replies.iter().all(is_success)
+    }
+}
+
+/// Up to this length, the buffer grows by one element at a time.
+const FEW: usize = 4;
 
 /// The outcome of a call, with its round and node index.
 #[derive(Debug)]
@@ -52,33 +66,46 @@ impl ReplyTo {
 }
 
 impl Inbox {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn put(&self, reply: Reply) {
-        let mut replies = self.replies.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state: MutexGuard<'_, State> = self.state();
         // Replies that arrive after the decision may stay here for as long as the lock is held.
-        if replies.len() < FEW {
-            replies.reserve_exact(1);
+        if state.replies.len() < FEW {
+            state.replies.reserve_exact(1);
         }
-        replies.push(reply);
-        drop(replies);
-        self.received.notify_one();
+        state.replies.push(reply);
+        let reader: Option<Waker> = if state.is_ready() { state.reader.take() } else { None };
+        drop(state);
+        if let Some(reader) = reader {
+            reader.wake();
+        }
     }
 
     /// Removes and returns the replies received so far, in order.
     pub(crate) fn take(&self) -> Vec<Reply> {
-        std::mem::take(&mut *self.replies.lock().unwrap_or_else(PoisonError::into_inner))
+        mem::take(&mut self.state().replies)
     }
 
-    /// Waits for at least one reply. Cancel safe.
-    pub(crate) async fn wait(&self) -> Vec<Reply> {
+    /// Waits for `wanted` replies, or for any that is not a success. Cancel safe.
+    ///
+    /// If the task is woken for another reason, such as a timeout, this also returns fewer replies.
+    pub(crate) async fn wait(&self, wanted: usize) -> Vec<Reply> {
         // A reader that always finds replies must not starve other tasks.
         tokio::task::consume_budget().await;
-        loop {
-            let replies = self.take();
-            if !replies.is_empty() {
-                return replies;
+        poll_fn(|context| {
+            let state: &mut State = &mut self.state();
+            if !state.replies.is_empty() {
+                state.reader = None;
+                return Poll::Ready(mem::take(&mut state.replies));
             }
-            self.received.notified().await;
-        }
+            state.replies.reserve_exact(wanted);
+            (state.reader, state.wanted) = (Some(context.waker().clone()), wanted);
+            Poll::Pending
+        })
+        .await
     }
 }
 
@@ -95,14 +122,14 @@ mod tests {
         let send =
             |index| ReplyTo { round: 7, index, to: Arc::clone(&inbox) }.send(Ok(Answer::Done));
         let indices = |replies: Vec<Reply>| replies.iter().map(|r| r.index).collect::<Vec<_>>();
-        assert!(inbox.wait().now_or_never().is_none());
+        assert!(inbox.wait(1).now_or_never().is_none());
         send(2);
         send(1);
-        assert_eq!(indices(inbox.wait().await), [2, 1]);
-        assert!(inbox.wait().now_or_never().is_none(), "read twice");
-        let given_up = inbox.wait().now_or_never();
+        assert_eq!(indices(inbox.wait(1).await), [2, 1]);
+        assert!(inbox.wait(1).now_or_never().is_none(), "read twice");
+        let given_up = inbox.wait(1).now_or_never();
         assert!(given_up.is_none());
-        let (read, ()) = tokio::join!(inbox.wait(), async { send(3) });
+        let (read, ()) = tokio::join!(inbox.wait(1), async { send(3) });
         assert_eq!(indices(read), [3]);
         assert!(indices(inbox.take()).is_empty());
     }

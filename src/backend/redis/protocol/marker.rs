@@ -84,7 +84,7 @@ impl FleetKeys {
             return Key::new(name);
         }
         let kind: &str = kind.namespace();
-        Key::new(&format!("{}{kind}:{name}", self.prefix.as_str()))
+        Key::new(&[self.prefix.as_str(), kind, ":", name].concat())
     }
 
     /// The part of a queue's key between the prefix and the lock name.

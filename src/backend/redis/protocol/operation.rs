@@ -82,6 +82,18 @@ pub enum Operation {
 }
 
 impl Operation {
+    pub(crate) fn key(&self) -> Option<&Key> {
+        match self {
+            Self::Acquire { key, .. }
+            | Self::Raise { key, .. }
+            | Self::Refill { key, .. }
+            | Self::Extend { key, .. }
+            | Self::Release { key, .. }
+            | Self::Remember { key, .. } => Some(key),
+            Self::Ping { .. } => None,
+        }
+    }
+
     /// Returns the owner, if this is an operation on a lock.
     #[must_use]
     pub const fn owner(&self) -> Option<OwnerId> {

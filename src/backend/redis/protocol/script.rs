@@ -237,8 +237,9 @@ mod tests {
     fn acl_check_covers_every_script_command() {
         for script in all() {
             let text = script.text();
-            let caught =
-                text.split("redis.pcall('").skip(1).filter(|call| !call.starts_with("PUBLISH"));
+            let caught = text.split("redis.pcall('").skip(1).filter(|call| {
+                !["PUBLISH", "MGET"].iter().any(|optional| call.starts_with(optional))
+            });
             for call in text.split("redis.call('").skip(1).chain(caught) {
                 let command = call.split('\'').next().unwrap_or_default();
                 let is_checked = Script::Rights.text().contains(&format!("{{'{command}'"));

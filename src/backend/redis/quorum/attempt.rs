@@ -76,7 +76,7 @@ pub(crate) async fn acquire(
     }
     quorum.legacy_yield.wait(key).await;
     let queue_entry = quorum.throttle.waiters.enter(key);
-    let Ok(_turn) = timeout(params.wait, queue_entry.turn()).await else {
+    let Some(_turn) = queue_entry.turn_within(params.wait).await else {
         return Err(locally_contended(quorum, called));
     };
     let mut attempts: u32 = 0;
@@ -317,7 +317,7 @@ async fn queue<'q>(
     let queued: Vec<usize> = claim.votes.indices(|outcome| !outcome.is_done());
     claim.send(claim.votes.indices(NodeOutcome::is_done), params, false);
     claim.send(queued, params, true);
-    decide(claim, params).await
+    Box::pin(decide(claim, params)).await
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

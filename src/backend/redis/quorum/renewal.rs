@@ -89,6 +89,7 @@ impl Watchdog {
             renewing: BTreeSet::new(),
             timeouts: BTreeSet::new(),
             last_round: NO_ROUND,
+            last_seen_id: 0,
         };
         (Arc::new(Self(shared)), task.run())
     }
@@ -166,6 +167,7 @@ impl Shared {
         schedule.due.insert((due, id), Arc::clone(lease));
         lease.set_scheduled(Some(due));
         if schedule.next_poll.is_none_or(|next_poll| due < next_poll) {
+            schedule.next_poll = Some(due);
             self.wake.notify_one();
         }
     }
@@ -229,6 +231,8 @@ struct Task {
     /// The undecided rounds, by the end of their node timeout.
     timeouts: BTreeSet<(Moment, u64)>,
     last_round: u64,
+    /// The ID of the newest lease at the previous poll.
+    last_seen_id: u64,
 }
 
 impl Task {
@@ -240,7 +244,7 @@ impl Task {
             }
             tokio::select! {
                 biased;
-                replies = self.inbox.wait() => replies.into_iter().for_each(|reply| self.answered(reply)),
+                replies = self.inbox.wait(1) => replies.into_iter().for_each(|reply| self.answered(reply)),
                 () = self.shared.wake.notified() => {}
                 () = rest(next) => {}
             }
@@ -272,6 +276,10 @@ impl Task {
         }
         let first = schedule.due.keys().next().into_iter().chain(self.timeouts.first()).min();
         let next = first.map(|(due, _)| due.since(now).min(POLL_INTERVAL));
+        // While locks are being acquired, keep polling, so that each new one need not wake this task.
+        let last_id: u64 = shared.last_id.load(Ordering::Relaxed);
+        let is_busy: bool = mem::replace(&mut self.last_seen_id, last_id) != last_id;
+        let next: Option<Duration> = next.or(is_busy.then_some(POLL_INTERVAL));
         schedule.next_poll = next.map(|wait| now.plus(wait));
         next.map_or(Next::WhenWoken, Next::After)
     }

@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::time::timeout;
 
+use super::tally::replies_needed;
 use crate::{
     backend::redis::driver::{Inbox, Reply, ReplyTo},
     types::{node::NodeFailure, report::NodeOutcome},
@@ -39,7 +40,7 @@ impl Round {
 
     /// Waits for the next replies. Cancel safe.
     pub(super) async fn next(&mut self) {
-        let replies = self.inbox.wait().await;
+        let replies = self.inbox.wait(replies_needed(self.outcomes.iter())).await;
         self.note(replies);
     }
 

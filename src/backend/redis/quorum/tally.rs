@@ -105,6 +105,16 @@ impl Tally {
     }
 }
 
+/// How many further successes must arrive before a decision is possible. Waking the caller for each
+/// of them would be wasted work. After any other outcome, every reply matters.
+pub(super) fn replies_needed<'a>(outcomes: impl Iterator<Item = &'a NodeOutcome> + Clone) -> usize {
+    if outcomes.clone().any(|outcome| !outcome.is_done() && *outcome != NodeOutcome::Pending) {
+        return 1;
+    }
+    let done: usize = outcomes.clone().filter(|outcome| outcome.is_done()).count();
+    quorum(outcomes.count()).saturating_sub(done).max(1)
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

@@ -77,6 +77,16 @@ impl Throttle {
         if let Ok(slot) = slots.try_acquire() {
             return Some(Permit { _slot: Some(slot) });
         }
+        // Boxed, because every acquisition would otherwise pay for the size of this future.
+        Box::pin(self.wait_for_permit(slots, end, in_flight)).await
+    }
+
+    async fn wait_for_permit<'a>(
+        &self,
+        slots: &'a Semaphore,
+        end: Instant,
+        in_flight: impl Fn() -> usize,
+    ) -> Option<Permit<'a>> {
         let mut queued = pin!(slots.acquire());
         let mut recheck: Duration = MIN_RECHECK;
         loop {

@@ -31,7 +31,7 @@ pub(super) async fn confirm(
         return Some((token, false));
     }
     let (votes, raise) = claim.raise_to(token, params);
-    let raised = timeout(params.node_timeout, raise_by_quorum(votes, token, raise)).await;
+    let raised = Box::pin(timeout(params.node_timeout, raise_by_quorum(votes, token, raise))).await;
     raised.is_ok_and(|is_confirmed| is_confirmed).then_some((token, true))
 }
 

@@ -9,7 +9,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use super::ownership::Origin;
+use super::{ownership::Origin, tally::replies_needed};
 use crate::{
     backend::redis::driver::{Inbox, Reply, ReplyTo},
     runtime::clock::Moment,
@@ -87,7 +87,8 @@ impl Votes {
 
     /// Waits for the next replies, and returns their highest latency. Cancel safe.
     pub(super) async fn next(&mut self, now: impl Fn() -> Moment) -> Duration {
-        let replies = self.inbox.get_or_insert_default().wait().await;
+        let wanted: usize = replies_needed(self.outcomes());
+        let replies = self.inbox.get_or_insert_default().wait(wanted).await;
         let now = now();
         replies.into_iter().map(|reply| self.note(reply, now)).max().unwrap_or_default()
     }

@@ -59,7 +59,6 @@ pub struct RedisLink {
     pub(super) route: Arc<Route>,
     /// Notified when the server can no longer be confirmed as the master.
     pub(super) is_deposed: Arc<Notify>,
-    pub(super) max_batch: usize,
 }
 
 impl RedisLink {
@@ -106,7 +105,7 @@ impl Link for RedisLink {
     }
 
     fn most_together(&self) -> usize {
-        self.max_batch
+        request::MAX_BATCH
     }
 
     fn call_together(

@@ -50,7 +50,6 @@ use self::{
     discovery::Discovery,
     forbidden::Forbidden,
     reply::timed_out,
-    request::{MAX_BATCH, MAX_SINGLE_NODE_BATCH},
     route::Route,
     setup::cannot_serve,
     socket::{Purpose, Socket, while_open},
@@ -81,7 +80,6 @@ pub struct RedisNode {
     connector: Arc<Connector>,
     discovery: Option<Arc<Discovery>>,
     forbidden: Arc<Forbidden>,
-    max_batch: usize,
     is_serverless: bool,
 }
 
@@ -143,7 +141,7 @@ impl RedisNode {
         let discovery: Option<Arc<Discovery>> = is_deployment.then(|| {
             Arc::new(Discovery::new(&node.connector, FleetKeys::with_prefix(key_prefix).marker))
         });
-        Ok(Self { discovery, max_batch: MAX_SINGLE_NODE_BATCH, ..node })
+        Ok(Self { discovery, ..node })
     }
 
     fn new(
@@ -156,7 +154,6 @@ impl RedisNode {
             connector: Arc::new(Connector::new(endpoint, options)?),
             discovery: None,
             forbidden: Arc::default(),
-            max_batch: MAX_BATCH,
             is_serverless: options.is_serverless,
         })
     }
@@ -210,7 +207,6 @@ impl RedisNode {
             forbidden: Arc::clone(&self.forbidden),
             route: Arc::new(route),
             is_deposed: Arc::default(),
-            max_batch: self.max_batch,
         })
     }
 }

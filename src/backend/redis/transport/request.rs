@@ -1,5 +1,6 @@
 //! Encodes operations as Redis commands.
 
+use foldhash::{HashSet, HashSetExt};
 use fred::{bytes::Bytes, types::Value};
 
 use crate::{
@@ -12,8 +13,6 @@ pub(super) const CHANNEL: &str = "to:";
 
 /// The maximum batch size. A server executes such a batch in under a millisecond.
 pub(super) const MAX_BATCH: usize = 64;
-/// Smaller batches keep a single server busy while the client processes earlier replies.
-pub(super) const MAX_SINGLE_NODE_BATCH: usize = 32;
 
 /// Encodes the requests of one connection.
 pub(super) struct Encoder<'a> {
@@ -84,8 +83,7 @@ impl Encoder<'_> {
     }
 }
 
-/// Encodes the arguments of `batch.lua`. Returns `None` if an operation is not a script, or there
-/// are too many distinct kinds.
+/// Encodes the arguments of `batch.lua`. Returns `None` if an operation is not a script.
 fn batched(
     digest: &str,
     number: u64,
@@ -94,50 +92,56 @@ fn batched(
     channel: &str,
 ) -> Option<Vec<Value>> {
     let runs: Vec<Run<'_>> = operations.iter().map(Run::of).collect::<Option<_>>()?;
-    let mut kinds: Vec<&Run<'_>> = Vec::new();
-    let mut kind_of_each = String::with_capacity(runs.len());
-    for run in &runs {
-        let known = kinds.iter().position(|kind| kind.is_like(run));
-        kind_of_each.push(character_of(known.unwrap_or(kinds.len()))?);
-        if known.is_none() {
-            kinds.push(run);
-        }
-    }
+    let (groups, fleet): (Vec<&[Run<'_>]>, &FleetKeys) = (groups(&runs), &epoch.keys);
     let mut args = Arguments::of(runs.len());
     args.put(digest);
-    let fleet = &epoch.keys;
-    let more = || runs.iter().filter(|run| !run.is_for_one_key());
-    let beside = more().count().saturating_mul(2).saturating_add(2);
-    args.put_count(runs.len().saturating_add(beside));
+    let keys = runs.iter().map(|run| if run.is_for_one_key() { 1 } else { 3 });
+    args.put_count(keys.fold(2, usize::saturating_add));
     args.put(fleet.marker.as_str());
     args.put(fleet.max.as_str());
-    for run in &runs {
-        args.put(run.key.as_str());
-    }
-    for kind in ["fence:", fleet.queue_namespace()] {
-        more().for_each(|run| run.put_related_key(kind, fleet, &mut args));
+    for group in &groups {
+        for run in *group {
+            args.put(run.key.as_str());
+        }
+        for kind in ["fence:", fleet.queue_namespace()] {
+            for run in group.iter().filter(|run| !run.is_for_one_key()) {
+                run.put_related_key(kind, fleet, &mut args);
+            }
+        }
     }
     args.put_number(number);
-    let owners = runs.iter().map(|run| run.owner.text());
-    owners.for_each(|owner| args.text.push_str(owner.as_str()));
+    let start: usize = args.text.len();
+    for run in &runs {
+        args.text.extend([run.owner.text().as_str(), fleet.called.as_str()]);
+    }
     args.end();
-    args.put(&kind_of_each);
+    args.put_count(args.text.len().saturating_sub(start).checked_div(runs.len()).unwrap_or(0));
     args.put(&epoch.mark);
-    args.put(fleet.called.as_str());
     args.put(channel);
-    for kind in kinds {
-        args.put(kind.name);
-        for number in kind.numbers {
-            args.put_number(number.unwrap_or(0));
-        }
+    for group in groups {
+        let Run { name, numbers, .. } = group.first()?;
+        let [a, b, c]: [u64; 3] = numbers.map(Option::unwrap_or_default);
+        args.put(&format!("{name} {} {a} {b} {c}", group.len()));
     }
     Some(args.into_values())
 }
 
-/// Encodes a kind's index as one character, starting at `0`.
-fn character_of(kind: usize) -> Option<char> {
-    let byte = u8::try_from(kind).ok()?.checked_add(b'0')?;
-    byte.is_ascii_graphic().then_some(byte.into())
+/// Splits a batch where the parameters change. The locks of a group of releases are read together,
+/// so a repeated lock also starts a new group.
+fn groups<'r, 'a>(runs: &'r [Run<'a>]) -> Vec<&'r [Run<'a>]> {
+    let mut released: HashSet<&Key> = HashSet::with_capacity(runs.len());
+    let is_same_group = |previous: &Run<'a>, next: &Run<'a>| {
+        let is_repeat: bool = previous.script == Script::Release && {
+            released.insert(previous.key);
+            released.contains(next.key)
+        };
+        let is_same: bool = previous.is_like(next) && !is_repeat;
+        if !is_same {
+            released.clear();
+        }
+        is_same
+    };
+    runs.chunk_by(is_same_group).collect()
 }
 
 /// The arguments of one command. They share a buffer, because separate allocations would dominate
@@ -284,28 +288,22 @@ mod tests {
         };
         let operations = [
             acquire("a", 0, 0),
-            acquire("q:lock:b", 1, 9),
-            acquire("c", 2, 0),
+            acquire("q:lock:b", 1, 0),
+            acquire("c", 2, 9),
             Operation::Extend { key: Key::new("q:lock:d"), owner: owners[3], ttl_ms: 6 },
             Operation::Release { key: Key::new("q:lock:d"), owner: owners[3] },
         ];
         let response = texts(batched("digest", 8, &operations, &epoch, "c").unwrap());
-        let keys = ["15", "q:marker", "q:max", "a", "q:lock:b", "c", "q:lock:d", "q:lock:d"];
-        assert_eq!(response[1..9], keys);
-        let beside = ["a", "b", "c", "d"];
-        assert_eq!(response[9..13], beside.map(|name| format!("q:fence:{name}")));
-        assert_eq!(response[13..17], beside.map(|name| format!("q:wait:{name}")));
-        let ids: String = [1, 2, 3, 4, 4].map(|id| format!("{id:032x}")).concat();
-        assert_eq!(response[17..23], ["8", &ids, "01023", "m", "@pod-7", "c"]);
-        let kinds = ["acquire 5 0 0", "acquire 5 9 0", "extend 6 0 0", "release 0 0 0"];
-        assert_eq!(response[23..].join(" "), kinds.join(" "));
+        let keys: &str = "15 q:marker q:max a q:lock:b q:fence:a q:fence:b q:wait:a q:wait:b \
+            c q:fence:c q:wait:c q:lock:d q:lock:d q:fence:d q:wait:d";
+        assert_eq!(response[1..17].join(" "), keys);
+        let values: String = [1, 2, 3, 4, 4].map(|id| format!("{id:032x}@pod-7")).concat();
+        assert_eq!(response[17..22], ["8", &values, "38", "m", "c"]);
+        assert_eq!(
+            response[22..],
+            ["acquire 2 5 0 0", "acquire 1 5 9 0", "extend 1 6 0 0", "release 1 0 0 0"]
+        );
         assert_eq!(batched("digest", 8, &[Operation::Ping { nonce: 1 }], &epoch, "-"), None);
-    }
-
-    #[test]
-    fn kind_encoding_covers_a_full_batch() {
-        assert_eq!(character_of(MAX_BATCH - 1), Some('o'));
-        assert_eq!(character_of(usize::MAX), None);
     }
 
     #[test]

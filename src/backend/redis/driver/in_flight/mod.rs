@@ -209,21 +209,29 @@ impl Calls {
         self.unanswered.next_number()
     }
 
+    /// Returns the next reply that has already been received.
+    pub(super) fn next_received(&mut self) -> Option<(Call, CallEnd)> {
+        while let Some((id, end)) = self.received.pop_front() {
+            if let Some(call) = self.unanswered.remove(id) {
+                self.releases = self.releases.saturating_sub(call.is_release().into());
+                self.disown_before(id, &call);
+                return Some((call, end));
+            }
+            // The call has timed out, but its reply shows that the connection is broken for the
+            // others too.
+            if matches!(end, CallEnd::Outcome(Err(NodeFailure::Disconnected { .. }))) {
+                self.received
+                    .extend(self.unanswered.numbered().next().map(|(oldest, _)| (oldest, end)));
+            }
+        }
+        None
+    }
+
     /// Waits for the next reply. Stays pending if no call is in flight. Cancel safe.
     pub(super) async fn answered(&mut self) -> (Call, CallEnd) {
         loop {
-            while let Some((id, end)) = self.received.pop_front() {
-                if let Some(call) = self.unanswered.remove(id) {
-                    self.releases = self.releases.saturating_sub(call.is_release().into());
-                    self.disown_before(id, &call);
-                    return (call, end);
-                }
-                // The call has timed out, but its reply shows that the connection is broken for the
-                // others too.
-                if matches!(end, CallEnd::Outcome(Err(NodeFailure::Disconnected { .. }))) {
-                    self.received
-                        .extend(self.unanswered.numbered().next().map(|(oldest, _)| (oldest, end)));
-                }
+            if let Some(answer) = self.next_received() {
+                return answer;
             }
             match self.answers.next().await {
                 Received::Single(id, outcome) => {
@@ -279,11 +287,6 @@ impl Calls {
                 request.superseded |= is_superseded && request.operation.owner() == owner;
             }
         }
-    }
-
-    /// Whether there are replies to process before sending. Ignores calls that have timed out.
-    pub(super) fn has_answers(&self) -> bool {
-        self.received.iter().any(|(id, _)| self.unanswered.contains(*id))
     }
 
     /// Returns when to check for overdue calls.

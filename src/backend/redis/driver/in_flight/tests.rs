@@ -277,7 +277,6 @@ async fn completed_calls_are_never_overdue() {
     assert_eq!((calls.overdue_at(), calls.ends_at()), (None, None));
 }
 
-// The driver does not flush while replies are unread, so a stale reply would stall queued calls.
 #[tokio::test(start_paused = true)]
 async fn reply_to_timed_out_call_is_ignored() {
     let link = link(Some(Ok(vec![Ok(Answer::Done); 2])));
@@ -286,10 +285,10 @@ async fn reply_to_timed_out_call_is_ignored() {
     assert_eq!(calls.end(Instant::now() + Duration::from_millis(50)).len(), 1);
     let (answered, _) = calls.answered().await;
     assert_eq!(owner(&answered), owners[0]);
-    assert!(!calls.has_answers());
+    assert!(calls.next_received().is_none());
     let owners = send(&mut calls, &link, &[2_000; 2]);
     assert_eq!(owner(&calls.answered().await.0), owners[0]);
-    assert!(calls.has_answers());
+    assert!(calls.next_received().is_some());
 }
 
 // Otherwise the operation would execute without being tracked.

@@ -155,8 +155,7 @@ impl<N: Node> Worker<N> {
     pub(super) async fn run(mut self) {
         while !self.finished() {
             match self.next_event().await {
-                Event::Answered(call, CallEnd::Outcome(outcome)) => self.answered(call, outcome),
-                Event::Answered(call, CallEnd::BatchRefused) => self.resend(call),
+                Event::Answered(call, end) => self.received(call, end),
                 Event::Connection(Change::Connected(Ok(link))) => self.connected(link),
                 Event::Connection(Change::Connected(Err(failure))) => {
                     self.is_down = true;
@@ -208,11 +207,8 @@ impl<N: Node> Worker<N> {
         }
     }
 
-    /// Sends the queued calls, once all available replies have been processed.
+    /// Sends the queued calls.
     async fn flush(&mut self) {
-        if self.calls.has_answers() {
-            return;
-        }
         self.confirm();
         if self.max_batch() > 1 && self.calls.should_yield() {
             // Let other runnable tasks add their requests to the batch.

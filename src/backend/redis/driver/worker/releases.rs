@@ -55,6 +55,5 @@ impl<N: Node> Worker<N> {
                 self.pending_releases.settle(owner, outcome);
             }
         }
-        self.publish_state();
     }
 }

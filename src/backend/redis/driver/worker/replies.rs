@@ -5,13 +5,26 @@ use tokio::time::Instant;
 use super::{REPLY_TIMEOUT, Worker};
 use crate::{
     backend::redis::{
-        driver::in_flight::{Call, LockRequest},
+        driver::in_flight::{Call, CallEnd, LockRequest},
         protocol::Node,
     },
     types::node::{NodeFailure, Outcome},
 };
 
 impl<N: Node> Worker<N> {
+    /// Handles a reply, and the others of its batch.
+    pub(super) fn received(&mut self, call: Call, end: CallEnd) {
+        let mut next: Option<(Call, CallEnd)> = Some((call, end));
+        while let Some((call, end)) = next {
+            match end {
+                CallEnd::Outcome(outcome) => self.answered(call, outcome),
+                CallEnd::BatchRefused => self.resend(call),
+            }
+            next = self.calls.next_received();
+        }
+        self.publish_state();
+    }
+
     pub(super) fn answered(&mut self, call: Call, outcome: Outcome) {
         match &outcome {
             Ok(_) => self.failures = 0,
@@ -56,6 +69,7 @@ impl<N: Node> Worker<N> {
         for call in self.calls.end(Instant::now()) {
             self.answered(call, Err(NodeFailure::Timeout { after: REPLY_TIMEOUT }));
         }
+        self.publish_state();
     }
 
     /// Aborts the calls of a lost connection. Lock requests are deferred for a retry unless they

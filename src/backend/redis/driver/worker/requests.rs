@@ -120,7 +120,6 @@ impl<N: Node> Worker<N> {
             self.admission.contended();
         }
         self.count(request, outcome);
-        self.publish_state();
     }
 
     fn count(&mut self, request: LockRequest, outcome: Outcome) {

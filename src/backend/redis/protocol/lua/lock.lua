@@ -8,7 +8,6 @@
 --   epoch   The first 48 bytes of an admitted node's marker: its ID and state.
 --   value   The value of the lock key, '<owner ID>@<identity>'. The owner ID has 32 characters.
 --   idle    The counter's TTL, or '0' for an unfenced lock.
---   batch   {queues_empty = boolean}, a hint that lets later releases skip their queues, or nil outside a batch.
 --
 -- Operations return '<code> <number> ', because one string is faster than a list. A key without a TTL has -1 ms left.
 --
@@ -115,7 +114,7 @@ end
 -- notification channel, or '-'.
 -- Returns '1 token': granted, with 0 for an unfenced lock; '7 ms': held by another owner, and the waiter will be
 -- notified; '2 ms': held by another owner, and the client must retry.
-local function acquire(keys, marker, value, ttl, idle, sequence_text, channel, batch)
+local function acquire(keys, marker, value, ttl, idle, sequence_text, channel)
   local lock, queue, sequence = keys[1], keys[5], tonumber(sequence_text)
   -- pcall: a server whose memory is full can still report that a lock is held.
   local set = redis.pcall('SET', lock, value, 'NX', 'PX', ttl)
@@ -141,9 +140,6 @@ local function acquire(keys, marker, value, ttl, idle, sequence_text, channel, b
     if may_offer then
       redis.pcall('ZADD', queue, 0, record .. expired)
       redis.call('PEXPIRE', queue, 5000)
-      if batch then
-        batch.queues_empty = false
-      end
     end
   end
 
@@ -196,15 +192,26 @@ local function acquire(keys, marker, value, ttl, idle, sequence_text, channel, b
   return '1 ' .. token .. ' '
 end
 
+-- Protocol v1 waiters are not in the queue, so one release in eight notifies them. Returns whether there were any.
+-- They never use raw keys, which are shorter than their queue's key and would put the channel outside the prefix.
+local function yield_to_v1(lock, queue, value)
+  if string.byte(value, 32) >= 50 or #lock ~= #queue then
+    return false
+  end
+  local channel = lock .. '/---'
+  local receivers = tonumber(redis.pcall('PUBLISH', channel, '0 0 ' .. string.sub(value, 1, 32))) or 0
+  return receivers > 0 and receivers > pattern_subscribers(channel)
+end
+
 -- Removes the owner's queue entries and releases its key or reservation.
 -- `cached_marker` is the result of reading the marker, which may be an error, or nil to read it only if necessary.
 -- Returns '1 0': released; '1 1': released, and protocol v1 waiters were notified; '0 0': no key, or only a
 -- reservation; '2 ms': held by another owner.
-local function release(keys, epoch, value, cached_marker, queues_empty)
+local function release(keys, epoch, value, cached_marker)
   local lock, marker_key, queue = keys[1], keys[2], keys[5]
   local holder = redis.call('GET', lock)
   -- EXISTS comes first: after any write, a server whose memory is full lets the rest of the script write as well.
-  local has_queue = not queues_empty and redis.call('EXISTS', queue) == 1
+  local has_queue = redis.call('EXISTS', queue) == 1
   if has_queue then
     -- pcall: a client without queue permissions can still release.
     local owner = string.sub(value, 1, 32)
@@ -220,15 +227,9 @@ local function release(keys, epoch, value, cached_marker, queues_empty)
       return string.format('2 %.0f ', redis.call('PTTL', lock))
     end
     reply = '0 0 '
-  elseif string.byte(value, 32) < 50 and #lock == #queue then
-    -- Protocol v1 waiters are not in the queue, so one release in eight yields to them. They never use raw keys,
-    -- which are shorter than their queue's key and would put the channel outside the prefix.
-    local channel = lock .. '/---'
-    local receivers = tonumber(redis.pcall('PUBLISH', channel, '0 0 ' .. string.sub(value, 1, 32))) or 0
-    if receivers > 0 and receivers > pattern_subscribers(channel) then
-      redis.call('DEL', lock)
-      return '1 1 '
-    end
+  elseif yield_to_v1(lock, queue, value) then
+    redis.call('DEL', lock)
+    return '1 1 '
   end
 
   local entry = has_queue and redis.pcall('ZPOPMIN', queue)[1]
@@ -278,7 +279,7 @@ end
 -- If another owner has the key, the reservation '!<value>' is queued, which sorts before every owner ID. A waiter
 -- without a quorum hands the key off to it, and the next refill replaces it. A reservation is never a vote.
 -- Returns '1 0': set; '2 ms': held by another owner.
-local function refill(keys, value, ttl, idle, token, batch)
+local function refill(keys, value, ttl, idle, token)
   local lock, counter_key, max_key, queue = keys[1], keys[3], keys[4], keys[5]
   local counter, max
   if idle ~= '0' then
@@ -296,9 +297,6 @@ local function refill(keys, value, ttl, idle, token, batch)
     local entry = time[1] and table.concat({reservation, time[1], time[2], ttl, '- 0 0'}, ' ')
     if entry and redis.pcall('ZADD', queue, 0, entry) == 1 then
       redis.call('PEXPIRE', queue, 5000)
-      if batch then
-        batch.queues_empty = false
-      end
     end
     return string.format('2 %.0f ', redis.call('PTTL', lock))
   end
@@ -321,9 +319,6 @@ local function refill(keys, value, ttl, idle, token, batch)
   redis.pcall('ZREMRANGEBYLEX', queue, '[' .. owner, '(' .. owner .. '~')
   if redis.pcall('ZADD', queue, 0, owner .. '^ 0 0 0 - 0 0') == 1 then
     redis.call('PEXPIRE', queue, 5000)
-    if batch then
-      batch.queues_empty = false
-    end
   end
   return '1 0 '
 end

@@ -98,7 +98,6 @@ pub(crate) enum NewRecord {
 
 impl NewRecord {
     /// Returns the value and TTL for a store with exact expiry. A record without a TTL has already expired.
-    #[cfg(feature = "postgres")]
     pub(crate) fn encode(self, writer: String) -> (String, Option<Duration>) {
         /// Outlasts the interval of a yearly job.
         const HISTORY_TTL: Duration = Duration::from_secs(400 * 24 * 3600);

@@ -34,7 +34,7 @@ use crate::{
     },
 };
 
-/// A client for distributed locks on Redis, Valkey or etcd.
+/// A client for distributed locks on Redis, Valkey, etcd or PostgreSQL.
 ///
 /// Create one with [`Locker::open`], or with [`Locker::builder`] to set options, and share it
 /// across the application. Cloning is cheap, and clones use the same connections.

@@ -15,13 +15,8 @@ use crate::{
         owner_id::OwnerId,
         report::NodeReports,
         resource::{Key, Resource},
-        retention::Retention,
-        schedule::History,
     },
 };
-
-/// The TTL of a job's history record. It must exceed the period of a yearly job.
-const HISTORY_TTL: Duration = Duration::from_secs(400 * 24 * 3600);
 
 pub(crate) struct HeldLock {
     pub(crate) watched: Watched,
@@ -98,13 +93,7 @@ impl Lease for HeldLock {
     fn write<'a>(&'a self, key: &'a str, record: NewRecord) -> Pending<'a, (), NodeReports> {
         let copies: Copies = self.copies(record.kind(), key);
         let writer: String = copies.quorum.registry.keys().lock_value(self.owner());
-        let (value, ttl): (String, Option<Duration>) = match record {
-            NewRecord::Completion { retention, elapsed } => (writer, retention.ttl(elapsed)),
-            NewRecord::FirstAttempt { ttl } => (writer, Retention::After(ttl).ttl(Duration::ZERO)),
-            NewRecord::History(History { unix_ms, starts }) => {
-                (format!("{writer} {unix_ms} {starts}"), Some(HISTORY_TTL))
-            }
-        };
+        let (value, ttl): (String, Option<Duration>) = record.encode(writer);
         Box::pin(async move {
             let Some(ttl) = ttl else { return Ok(()) };
             copies.write(&value, ttl).await

@@ -18,7 +18,7 @@ pub(crate) use self::{
     servers::Servers,
 };
 
-/// Run commands under distributed locks on Redis, Valkey or etcd
+/// Run commands under distributed locks on Redis, Valkey, etcd or PostgreSQL
 ///
 /// A lock has one holder at a time across all machines that use the same servers.
 #[derive(Debug, Parser)]

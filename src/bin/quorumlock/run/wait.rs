@@ -107,7 +107,7 @@ pub(crate) fn no_quorum(locker: &Locker, name: &str, nodes: &str) -> Failure {
         .iter()
         .any(|node| matches!(node.state, NodeState::Quarantined { until: Some(_), .. }));
     let advice: &str = if is_quarantined {
-        "; a quarantine only elapses while a client is connected, so raise or omit -w to wait for it"
+        "; raise or omit -w to wait for it, because on Redis a quarantine only elapses while a client is connected"
     } else {
         ""
     };

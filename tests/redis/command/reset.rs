@@ -86,3 +86,15 @@ async fn reset_refuses_a_fleet_that_is_in_use() {
         assert_eq!(fleet[0].get(MARKER), marker);
     }
 }
+
+#[tokio::test]
+async fn reset_checks_for_locks_after_retiring_the_old_nodes() {
+    let (old, new) = (Fleet::start(1), Fleet::start(1));
+    run_job(&old.urls()).await;
+    old[0].ok(&["CONFIG", "SET", "slowlog-log-slower-than", "0"]);
+    assert_reset(&new, &["--from", &old[0].url(), "--yes"], 0, "waiting");
+    // The newest command comes first, and only markers are written with EVAL.
+    let log: String = format!("{:?}", old[0].command(&["SLOWLOG", "GET", "128"]));
+    let (after_retiring, _) = log.split_once("\"EVAL\"").unwrap();
+    assert!(after_retiring.contains("quorumlock:lock:*"), "{log}");
+}

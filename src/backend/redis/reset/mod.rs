@@ -122,8 +122,15 @@ impl FleetReset {
     /// After a cancellation or error, clients may refuse the nodes until the reset is repeated.
     pub async fn apply(self) -> Result<usize, ResetError> {
         sleep(self.wait()).await;
-        let (servers, survey) = survey(&self.old, &self.new).await?;
-        survey.check_unchanged(&self.survey)?;
+        let (servers, idle) = survey(&self.old, &self.new).await?;
+        idle.check_unchanged(&self.survey)?;
+        let floor: u64 = idle.floor(Clock::System.unix_ms());
+        for server in &servers {
+            server.mark(|info| self.retired_marker(server.name(), info, floor)).await?;
+        }
+        // Only now can no further lock be granted, so only this survey is final.
+        let (servers, retired) = survey(&self.old, &self.new).await?;
+        let floor: u64 = floor.max(retired.floor(Clock::System.unix_ms()));
         let new_servers = || servers.iter().take(self.new.nodes.len());
         let mut copied: usize = 0;
         for kind in [RecordKind::Completion, RecordKind::History] {
@@ -132,10 +139,6 @@ impl FleetReset {
                 server.write(kind, &records).await?;
             }
             copied = copied.saturating_add(records.len());
-        }
-        let floor: u64 = survey.floor(Clock::System.unix_ms());
-        for server in &servers {
-            server.mark(|info| self.retired_marker(server.name(), info, floor)).await?;
         }
         for server in new_servers() {
             server.mark(|info| self.admitted_marker(server.name(), info, floor)).await?;

@@ -10,7 +10,7 @@ use clap::Args;
 pub(crate) struct Servers {
     /// Comma-separated server URLs, such as redis://[[user]:password@]host[:port][/database]
     ///
-    /// For etcd, use etcd://host[:port] and a build with the etcd feature. Other users of this
+    /// etcd:// and postgres:// URLs need a build with the matching feature. Other users of this
     /// machine can read the command line, so put URLs with passwords in QUORUMLOCK_NODES or the
     /// config file.
     #[arg(long, value_name = "URL,…", global = true)]

@@ -44,7 +44,7 @@ impl FailedAttempt {
                 || why.is_caused_by(NodeFailure::CATCHING_UP)
         };
         if any(|why| matches!(why, NodeFailure::NotAdmitted { .. })) {
-            "; call wait_until_ready() first, because on Redis a quarantine only elapses while a client is connected"
+            "; call wait_until_ready() to stay connected until the quarantine ends"
         } else if any(is_slow) {
             "; if a Redis node is slow rather than down, raise node_timeout"
         } else {

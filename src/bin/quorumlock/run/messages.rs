@@ -32,7 +32,10 @@ pub(super) fn terminated(name: &str) -> String {
 /// Explains why a contended lock was not acquired.
 pub(super) async fn refusal(locker: &Locker, name: &str, mode: Mode) -> String {
     let cause: String = match mode {
-        Mode::Exclusive => format!("it is locked{}", holder_suffix(locker, name).await),
+        Mode::Exclusive => match holder_suffix(locker, name).await.as_str() {
+            "" => "it is locked, or reserved for a queued waiter".to_owned(),
+            holder => format!("it is locked{holder}"),
+        },
         Mode::Permits(permits) => format!("all permits are in use (--permits {permits})"),
         Mode::Read => "it is locked or awaited by a writer".to_owned(),
         Mode::Write => "it is locked by readers or another writer".to_owned(),
@@ -89,7 +92,7 @@ pub(super) fn report_skip(name: &str, period: Duration, cooldown: Duration) {
     }
 }
 
-/// Whether the URLs select Redis, the only backend that quarantines restarted servers.
+/// Whether the URLs select Redis, whose quarantine depends on the TTLs that clients use.
 fn is_redis(urls: &str) -> bool {
     let urls: String = urls.to_ascii_lowercase();
     urls.split_once("://")

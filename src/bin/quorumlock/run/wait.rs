@@ -107,7 +107,7 @@ pub(crate) fn no_quorum(locker: &Locker, name: &str, nodes: &str) -> Failure {
         .iter()
         .any(|node| matches!(node.state, NodeState::Quarantined { until: Some(_), .. }));
     let advice: &str = if is_quarantined {
-        "; raise or omit -w to wait for it, because on Redis a quarantine only elapses while a client is connected"
+        "; raise or omit -w to stay connected until the quarantine ends"
     } else {
         ""
     };

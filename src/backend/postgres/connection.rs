@@ -18,6 +18,10 @@ use tokio_postgres::{
 
 use crate::types::node::NodeFailure;
 
+/// Replaces the server's message, which may be translated.
+pub(super) const LOCK_TIMEOUT: &str =
+    "lock timeout: blocked by another transaction; see pg_stat_activity";
+
 pub(super) type Rows = Vec<SimpleQueryRow>;
 
 pub(super) struct Connection {
@@ -89,6 +93,9 @@ fn classify(error: &Error) -> NodeFailure {
         // A pooler can keep the connection open while its server becomes a standby.
         None | Some(&SqlState::READ_ONLY_SQL_TRANSACTION) => {
             NodeFailure::Disconnected { cause: message }
+        }
+        Some(&SqlState::LOCK_NOT_AVAILABLE) => {
+            NodeFailure::Rejected { message: LOCK_TIMEOUT.to_owned() }
         }
         // Missing privileges, objects or schema.
         Some(state) if matches!(state.code().get(..2), Some("42" | "3F")) => {

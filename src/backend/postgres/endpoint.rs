@@ -67,6 +67,7 @@ impl Endpoint {
             }
         }
         let mut config: Config = others.parse().map_err(|_| "the database name is not UTF-8")?;
+        // This check also consumes login warnings, which would otherwise fail the first transaction.
         config.target_session_attrs(TargetSessionAttrs::ReadWrite);
         if config.get_user().is_none() && !user.is_empty() {
             config.user(decode(user));

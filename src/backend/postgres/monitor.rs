@@ -102,7 +102,8 @@ impl Monitor {
 
 pub(super) fn quarantined(left: Duration) -> NodeState {
     let why: String =
-        "PostgreSQL crashed, failed over or was restored, and may have lost locks".to_owned();
+        "PostgreSQL crashed, failed over or was restored, and may have lost locks; to shorten the quarantine, \
+        lower max_ttl_ms in quorumlock.settings to the longest TTL in use, or set trust_durability if no commit can be lost".to_owned();
     NodeState::Quarantined { until: Some(due_after(left)), why }
 }
 

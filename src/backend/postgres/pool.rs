@@ -6,9 +6,11 @@
 //! 2. Renewals have their own connection, on which no statement waits for a lock's row.
 //! 3. Queued calls share a transaction. They are sorted by lock name, so transactions cannot deadlock.
 //! 4. A connection is closed after a timeout, so that later calls do not queue behind an abandoned one.
+//! 5. A renewal's timeout also limits the transaction that it shares or waits for, so that it can reconnect in time.
 
 use std::{
-    future::pending,
+    collections::VecDeque,
+    future::{pending, ready},
     hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
     iter,
     str::FromStr,
@@ -18,12 +20,12 @@ use std::{
 
 use tokio::{
     sync::{Notify, mpsc, oneshot},
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout, timeout_at},
 };
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
-    connection::{Connection, Rows},
+    connection::{Connection, LOCK_TIMEOUT, Rows},
     connector::Connector,
     sql::Bytea,
 };
@@ -32,7 +34,7 @@ use crate::{
         capacity::{Class, InFlight, Permit},
         leased::health::unavailable,
     },
-    runtime::clock::{Clock, Moment},
+    runtime::clock::{Clock, Moment, due_after},
     types::{
         error::AcquireError,
         node::{NodeFailure, NodeName, Outcome},
@@ -45,7 +47,8 @@ pub(super) const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Keeps proxies and NAT gateways from dropping an idle connection.
 pub(super) const PING_INTERVAL: Duration = Duration::from_secs(15);
 /// A batch's replies must fit in the socket buffers, or a frozen client would block its commit.
-const MAX_BATCH: usize = 128;
+/// Each call except a renewal also takes an advisory lock, and `max_locks_per_transaction` defaults to 64.
+const MAX_BATCH: usize = 64;
 pub(super) const MAX_RENEWAL_BATCH: usize = 512;
 
 /// One idempotent statement.
@@ -136,22 +139,24 @@ impl Pool {
     pub(super) fn start(connector: Connector, clock: Clock) -> Self {
         let (connector, suspected): (Arc<Connector>, Arc<Notify>) =
             (Arc::new(connector), Arc::default());
-        let queue = |max_batch: usize| {
+        let queue = |is_reserved: bool| {
             let (requests, inbox) = mpsc::unbounded_channel::<Request>();
             let driver: Driver = Driver {
                 connector: Arc::clone(&connector),
                 suspected: Arc::clone(&suspected),
                 connection: None,
                 inbox,
+                queued: VecDeque::new(),
+                is_reserved,
+                interrupted: None,
                 clock,
             };
             Queue {
                 requests,
-                driver: AbortOnDropHandle::new(connector.spawner.spawn(driver.run(max_batch))),
+                driver: AbortOnDropHandle::new(connector.spawner.spawn(driver.run())),
             }
         };
-        let (reserved, general): (Queue, [Queue; 3]) =
-            (queue(MAX_RENEWAL_BATCH), [MAX_BATCH; 3].map(queue));
+        let (reserved, general): (Queue, [Queue; 3]) = (queue(true), [false; 3].map(queue));
         Self {
             name: connector.name(),
             clock,
@@ -217,12 +222,16 @@ struct Driver {
     suspected: Arc<Notify>,
     connection: Option<Connection>,
     inbox: mpsc::UnboundedReceiver<Request>,
+    /// Requests that were taken from the inbox but not sent yet.
+    queued: VecDeque<Request>,
+    is_reserved: bool,
+    /// When an overdue renewal last closed the connection.
+    interrupted: Option<Instant>,
     clock: Clock,
 }
 
 impl Driver {
-    async fn run(mut self, max_batch: usize) {
-        let mut queued: Vec<Request> = Vec::new();
+    async fn run(mut self) {
         loop {
             tokio::select! {
                 biased;
@@ -230,19 +239,35 @@ impl Driver {
                     self.connection = None;
                     self.suspected.notify_one();
                 }
-                count = self.inbox.recv_many(&mut queued, max_batch) => if count == 0 { return },
+                () = ready(()), if !self.queued.is_empty() => self.serve_batch().await,
+                request = self.inbox.recv() => match request {
+                    Some(request) => self.queued.push_back(request),
+                    None => return,
+                },
                 () = sleep(PING_INTERVAL), if self.connection.is_some() => drop(self.execute(&[]).await),
-            }
-            queued.retain(|request| !request.reply_to.is_closed());
-            while !queued.is_empty() {
-                self.serve_batch(&mut queued).await;
             }
         }
     }
 
-    async fn serve_batch(&mut self, queued: &mut Vec<Request>) {
-        let size: usize = queued.iter().take_while(|request| request.call.can_batch).count().max(1);
-        let mut batch: Vec<Request> = queued.drain(..size).collect();
+    fn drain_inbox(&mut self) {
+        self.queued.extend(iter::from_fn(|| self.inbox.try_recv().ok()));
+    }
+
+    async fn serve_batch(&mut self) {
+        self.drain_inbox();
+        let max: usize = if self.is_reserved { MAX_RENEWAL_BATCH } else { MAX_BATCH };
+        let size: usize = self
+            .queued
+            .iter()
+            .take(max)
+            .take_while(|request| request.call.can_batch)
+            .count()
+            .max(1);
+        let mut batch: Vec<Request> =
+            self.queued.drain(..size).filter(|request| !request.reply_to.is_closed()).collect();
+        if batch.is_empty() {
+            return;
+        }
         batch.sort_by(|a, b| a.call.lock.cmp(&b.call.lock));
         match self.execute(&batch).await {
             Ok((sent, results)) => {
@@ -252,10 +277,18 @@ impl Driver {
             }
             Err(failure) => {
                 self.suspected.notify_one();
+                self.drain_inbox();
                 // During an outage, each queued batch would otherwise wait for its own timeout.
                 if self.connection.is_none() {
-                    batch.append(queued);
-                    batch.extend(iter::from_fn(|| self.inbox.try_recv().ok()));
+                    batch.extend(self.queued.drain(..));
+                } else if let Some(lock) = blocked_lock(&batch, &failure) {
+                    // Each call for this lock would otherwise occupy the connection until its own lock timeout.
+                    let blocked: VecDeque<Request>;
+                    (blocked, self.queued) = self
+                        .queued
+                        .drain(..)
+                        .partition(|request| request.call.lock.as_ref() == Some(lock));
+                    batch.extend(blocked);
                 }
                 for request in batch {
                     request.reply_to.send(Err(failure.clone())).ok();
@@ -276,15 +309,46 @@ impl Driver {
         let after: Duration =
             batch.iter().map(|request| request.call.timeout).max().unwrap_or(REQUEST_TIMEOUT);
         let sent: Moment = self.clock.now();
-        let results: Result<Vec<Rows>, NodeFailure> =
-            timeout(after, connection.transact(&statements))
-                .await
-                .unwrap_or(Err(NodeFailure::Timeout { after }));
+        // If the new connection is slow too, interrupting it again would starve the longer leases.
+        let can_interrupt: bool =
+            self.is_reserved && self.interrupted.is_none_or(|at| at.elapsed() > REQUEST_TIMEOUT);
+        let results: Result<Vec<Rows>, NodeFailure> = tokio::select! {
+            biased;
+            results = timeout(after, connection.transact(&statements)) => {
+                results.unwrap_or(Err(NodeFailure::Timeout { after }))
+            }
+            () = self.renewal_overdue(batch), if can_interrupt => {
+                self.interrupted = Some(Instant::now());
+                Err(NodeFailure::Disconnected { cause: "closed because a renewal was overdue".to_owned() })
+            }
+        };
         let is_in_doubt: bool =
             matches!(results, Err(NodeFailure::Timeout { .. } | NodeFailure::Disconnected { .. }));
         self.connection = (!is_in_doubt).then_some(connection);
         Ok((sent, results?))
     }
+
+    /// Resolves at the first timeout of a renewal that is in `batch` or waits behind it.
+    async fn renewal_overdue(&mut self, batch: &[Request]) {
+        let limit = |Request { call, .. }: &Request| {
+            if call.lock.is_some() { call.timeout } else { Duration::MAX }
+        };
+        let mut deadline: Instant =
+            due_after(batch.iter().chain(&self.queued).map(limit).min().unwrap_or(Duration::MAX));
+        while let Ok(Some(request)) = timeout_at(deadline, self.inbox.recv()).await {
+            deadline = deadline.min(due_after(limit(&request)));
+            self.queued.push_back(request);
+        }
+    }
+}
+
+/// Returns the lock that another transaction blocks, if the failure of `batch` identifies it.
+fn blocked_lock<'a>(batch: &'a [Request], failure: &NodeFailure) -> Option<&'a Bytea> {
+    let lock: &Bytea = batch.first()?.call.lock.as_ref()?;
+    let is_blocked: bool =
+        matches!(failure, NodeFailure::Rejected { message } if message == LOCK_TIMEOUT);
+    (is_blocked && batch.iter().all(|request| request.call.lock.as_ref() == Some(lock)))
+        .then_some(lock)
 }
 
 /// Resolves when the server closes an idle connection.

@@ -71,8 +71,15 @@ BEGIN
         FROM quorumlock.settings LEFT JOIN quorumlock.marker ON id WHERE version = 1);
 END $$;
 
--- Locks the row of a name until commit, creating it if necessary.
-CREATE FUNCTION quorumlock.lock_row(p_name bytea) RETURNS quorumlock.locks LANGUAGE plpgsql AS $$
+-- The key of the advisory lock that orders a name's grants, new tickets, releases and records until commit.
+-- It is taken before the row lock. Renewals need only the row lock, so contenders do not delay them.
+CREATE FUNCTION quorumlock.mutex(bytea) RETURNS bigint LANGUAGE sql IMMUTABLE AS $$
+    SELECT hashtextextended(encode($1, 'hex'), 0)
+$$;
+
+-- Takes the mutex of a name and returns its row, creating it if necessary.
+-- Also locks the row, unless another owner holds the lease.
+CREATE FUNCTION quorumlock.lock_name(p_name bytea, p_owner uuid) RETURNS quorumlock.locks LANGUAGE plpgsql AS $$
 DECLARE
     l quorumlock.locks;
 BEGIN
@@ -80,10 +87,13 @@ BEGIN
     IF current_setting('transaction_isolation') <> 'read committed' THEN
         RAISE 'quorumlock requires READ COMMITTED';
     END IF;
+    PERFORM pg_advisory_xact_lock(quorumlock.mutex(p_name));
+    SELECT * INTO l FROM quorumlock.locks WHERE name = p_name;
+    IF l.owner <> p_owner AND l.expires_at > clock_timestamp() THEN RETURN l; END IF;
     LOOP
+        IF l.name IS NULL THEN INSERT INTO quorumlock.locks (name) VALUES (p_name) ON CONFLICT DO NOTHING; END IF;
         SELECT * INTO l FROM quorumlock.locks WHERE name = p_name FOR UPDATE;
         IF FOUND THEN RETURN l; END IF;
-        INSERT INTO quorumlock.locks (name) VALUES (p_name) ON CONFLICT DO NOTHING;
     END LOOP;
 END $$;
 
@@ -126,7 +136,8 @@ BEGIN
             UPDATE quorumlock.locks SET owner = p_owner, identity = p_identity,
                 token = CASE WHEN expires_at > t THEN token ELSE 1 + greatest(token, s.token_floor, clock_token) END,
                 expires_at = greatest(expires_at, t + p_ttl_ms * interval '1 ms')
-            WHERE name = p_name AND (expires_at <= t OR owner = p_owner) AND (token > 0 OR is_locked)
+            WHERE name = p_name AND CASE WHEN (expires_at <= t OR owner = p_owner) AND (token > 0 OR is_locked)
+                THEN pg_try_advisory_xact_lock(quorumlock.mutex(p_name)) END
             RETURNING token INTO granted;
             IF FOUND THEN
                 IF granted > 9007199254740991 THEN RAISE 'fencing token % is too large; check token_floor', granted; END IF;
@@ -138,12 +149,12 @@ BEGIN
 
         EXIT WHEN is_locked;
         SELECT * INTO w FROM quorumlock.waiters WHERE owner = p_owner;
-        -- A new waiter always locks the row, so that a concurrent release cannot miss it.
+        -- A new waiter always takes the mutex, so that a concurrent release cannot miss it.
         IF FOUND OR NOT p_wait THEN
             SELECT * INTO l FROM quorumlock.locks WHERE name = p_name;
             EXIT WHEN CASE WHEN l.expires_at > t THEN l.owner <> p_owner ELSE s.head <> p_owner END;
         END IF;
-        l := quorumlock.lock_row(p_name);
+        l := quorumlock.lock_name(p_name, p_owner);
         is_locked := true;
         EXIT WHEN l.owner <> p_owner AND l.expires_at > clock_timestamp();
     END LOOP;
@@ -193,10 +204,10 @@ DECLARE
     w quorumlock.waiters;
 BEGIN
     UPDATE quorumlock.locks SET owner = NULL, identity = NULL, expires_at = 'epoch'
-    WHERE name = p_name AND owner = p_owner AND expires_at > t;
+    WHERE name = p_name AND owner = p_owner AND expires_at > t AND pg_try_advisory_xact_lock(quorumlock.mutex(p_name));
     IF NOT FOUND THEN
-        -- Waits for a grant that is still committing on an abandoned connection.
-        l := quorumlock.lock_row(p_name);
+        -- Waits for a new ticket, or for a grant that is still committing on an abandoned connection.
+        l := quorumlock.lock_name(p_name, p_owner);
         IF l.owner = p_owner AND l.expires_at > t THEN RETURN quorumlock.release(p_name, p_owner); END IF;
         DELETE FROM quorumlock.waiters WHERE owner = p_owner;
         status := 'lost';
@@ -213,8 +224,10 @@ END $$;
 
 CREATE FUNCTION quorumlock.is_held(p_name bytea, p_owner uuid, p_token bigint) RETURNS boolean LANGUAGE plpgsql AS $$
 DECLARE
-    l quorumlock.locks := quorumlock.lock_row(p_name);
+    l quorumlock.locks;
 BEGIN
+    PERFORM pg_advisory_xact_lock(quorumlock.mutex(p_name));
+    SELECT * INTO l FROM quorumlock.locks WHERE name = p_name;
     RETURN (l.owner = p_owner AND l.token = p_token AND l.expires_at > clock_timestamp()) IS TRUE;
 END $$;
 

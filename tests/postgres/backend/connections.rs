@@ -17,7 +17,7 @@ async fn frozen_client_blocks_others_only_until_its_leases_expire() {
         .await
         .unwrap();
     let old: FencedGuard = frozen.acquire_fenced("a").await.unwrap();
-    // The client freezes in the middle of a call that locks the row and takes a ticket.
+    // The client freezes in the middle of a call that takes the mutex and a ticket.
     proxy.drop_replies();
     let _waiter = spawn_acquire(&frozen, "a");
     until_rows(&server, 1, "quorumlock.waiters").await;
@@ -125,7 +125,8 @@ async fn blocked_calls_do_not_delay_renewals() {
     let admin: Client = server.connect().await;
     admin
         .batch_execute(
-            "BEGIN; SELECT FROM quorumlock.locks WHERE name <> 'quorumlock:lock:a' FOR UPDATE",
+            "BEGIN; SELECT pg_advisory_xact_lock(quorumlock.mutex(name))
+             FROM quorumlock.locks WHERE name <> 'quorumlock:lock:a' FOR UPDATE",
         )
         .await
         .unwrap();

@@ -28,6 +28,7 @@ async fn crash_keeps_leases_and_completions_but_suspends_grants() {
     renewed(&guard).await;
     let error: AcquireError = locker.try_acquire("b").await.unwrap_err();
     assert!(error.is_no_quorum() && error.to_string().contains("quarantined"), "{error}");
+    assert!(error.to_string().contains("trust_durability"), "{error}");
     assert!(is_quarantined(&locker) && is_quarantined(&connect(server.port()).await));
 
     server.sql("UPDATE quorumlock.settings SET trust_durability = true");
@@ -95,7 +96,7 @@ async fn timeout_sends_no_cancel_request() {
     let (server, locker) = start().await;
     require_standby(&server);
     assert!(locker.try_acquire("a").await.unwrap_err().is_no_quorum());
-    // The release waits for the row, which the abandoned grant still locks.
+    // The release waits for the mutex, which the abandoned grant still holds.
     until_rows(&server, 1, "pg_stat_activity WHERE wait_event_type = 'Lock'").await;
     until_rows(&server, 1, AWAITING_STANDBY).await;
     server.sql("ALTER SYSTEM RESET synchronous_standby_names");

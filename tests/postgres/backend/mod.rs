@@ -2,6 +2,7 @@
 
 mod setup;
 mod connections;
+mod interference;
 mod durability;
 mod leases;
 mod jobs;

@@ -144,3 +144,14 @@ async fn names_are_data() {
         assert_eq!(locker.delete_completion(name).await, Ok(true));
     }
 }
+
+#[tokio::test]
+async fn warning_at_login_fails_no_call() {
+    let server: Postgres = Postgres::start();
+    server.sql("ALTER ROLE quorumlock SET default_text_search_config = 'public.missing'");
+    let (_client, mut connection) =
+        tokio_postgres::connect(&server.tcp_url(), tokio_postgres::NoTls).await.unwrap();
+    let first = timeout(LIMIT, std::future::poll_fn(|cx| connection.poll_message(cx))).await;
+    assert!(format!("{first:?}").contains("WARNING"), "{first:?}");
+    connect(server.port()).await.try_acquire("a").await.unwrap().release().await.unwrap();
+}

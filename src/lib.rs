@@ -118,6 +118,7 @@
 //! | `rustls` | TLS, with `rediss://`, `valkeys://` and `etcds://` URLs or PostgreSQL's `sslmode` |
 //! | `etcd` | The etcd backend; requires `protoc` to build |
 //! | `postgres` | The PostgreSQL backend, and `fenced::postgres`, which checks fencing tokens in PostgreSQL transactions |
+//! | `sqlx` | `fenced::sqlx`, which checks fencing tokens in sqlx transactions |
 //! | `serde` | Serialization of [`FencingToken`] as a number |
 //! | `cron` | `Schedule::cron`, for cron expressions with time zones |
 //! | `metrics` | Wait times, hold times, lost locks and node states, through the `metrics` crate |

@@ -245,7 +245,8 @@ impl Locker {
 
     /// Deletes a completion record, so that its job can run again. Returns whether the record existed.
     ///
-    /// Hold the job's lock during this call; otherwise a concurrent [`once`](Self::once) can restore the record.
+    /// Prefer [`reset_completion`](Self::reset_completion), which holds the job's lock.
+    /// Without that lock, a concurrent [`once`](Self::once) can restore the record.
     ///
     /// # Errors
     ///

@@ -74,7 +74,7 @@ impl FencedGuard {
     /// Returns `true` if agreeing on the token took a second round trip.
     ///
     /// This happens when the counters of Redis nodes differ, which is rare for a lock in regular
-    /// use. It never happens on etcd.
+    /// use. It never happens on etcd or PostgreSQL.
     #[must_use]
     pub fn was_raised(&self) -> bool {
         self.was_raised

@@ -23,7 +23,8 @@ impl LockerBuilder {
     /// Waiters poll instead of queueing, to avoid starving the other library's clients. After a release, this
     /// client's waiters also leave the lock free for as long as it was held, up to 120 ms.
     ///
-    /// Metadata stays under the [`key_prefix`](Self::key_prefix). Connecting fails if the prefix is empty, or on etcd.
+    /// Metadata stays under the [`key_prefix`](Self::key_prefix). Connecting fails if the prefix is empty, or on etcd
+    /// or PostgreSQL.
     /// A call fails with a [`RawKeyError`](crate::RawKeyError) if its lock name is a metadata key, or if the prefix has
     /// a hash tag, as it always does in a Cluster, and the name is in another slot.
     ///

@@ -95,6 +95,11 @@ fn main() -> ExitCode {
             .extend(result.err().map(|error| format!("{name} ({rule}): {error}\n")));
     };
     in_parallel(switched.into_iter(), process);
+    // Individual builds overwrite the CLI binary, which the baselines need unmodified.
+    let filters = rebuilt.iter().filter_map(|mutation| killer(mutation));
+    in_parallel(filters.flat_map(|filter| runner.matching(filter)), |test| {
+        drop(runner.baseline(&test))
+    });
     rebuilt.into_iter().for_each(process);
 
     let failures: Vec<String> = failures.into_inner().unwrap();

@@ -30,6 +30,8 @@ pub const CONTENDED: &str = "8 clients, one lock";
 /// Acquisitions by a client other than the previous holder.
 pub const HANDOFFS: Metric = Metric::new("hand-offs/s", "");
 
+const SLOW_STORAGE: &str = "1 task, 0.5 ms added per flush";
+const FLUSH_DELAY: Duration = Duration::from_micros(500);
 const HOLD: Duration = Duration::from_millis(1);
 
 pub fn run(plan: Plan, book: &mut Book) {
@@ -37,22 +39,27 @@ pub fn run(plan: Plan, book: &mut Book) {
         eprintln!("skipping the postgres scenario, because PostgreSQL is not installed");
         return;
     };
-    let server: Postgres = Postgres::start(&binary);
+    let server: Postgres = Postgres::start(&binary, Duration::ZERO);
     runtime().block_on(async {
-        let mut lockers: Vec<(&str, Locker)> = Vec::new();
-        for subject in [OURS, Kind::OnRuntime.name(), UPDATE, ADVISORY] {
-            lockers.push((subject, connect(subject, &server).await));
-        }
-        alternate(plan, book, NAME, UNCONTENDED, 1, &lockers).await;
-        for (_, locker) in lockers {
-            locker.shutdown().await;
-        }
+        uncontended(plan, book, UNCONTENDED, &server).await;
+        uncontended(plan, book, SLOW_STORAGE, &Postgres::start(&binary, FLUSH_DELAY)).await;
         for round in 0..plan.pick(5, 1) {
             for subject in in_turn(&[OURS, LISTENING, UPDATE, ADVISORY], round) {
                 contend(book, subject, &server, plan.ms(800, 400)).await;
             }
         }
     });
+}
+
+async fn uncontended(plan: Plan, book: &mut Book, setting: &str, server: &Postgres) {
+    let mut lockers: Vec<(&str, Locker)> = Vec::new();
+    for subject in [OURS, Kind::OnRuntime.name(), UPDATE, ADVISORY] {
+        lockers.push((subject, connect(subject, server).await));
+    }
+    alternate(plan, book, NAME, setting, 1, &lockers).await;
+    for (_, locker) in lockers {
+        locker.shutdown().await;
+    }
 }
 
 async fn connect(subject: &str, server: &Postgres) -> Locker {

@@ -36,7 +36,8 @@ pub fn binary() -> Option<PathBuf> {
 }
 
 impl Postgres {
-    pub fn start(binary: &Path) -> Self {
+    /// `flush_delay` is added to each flush, to imitate slower storage.
+    pub fn start(binary: &Path, flush_delay: Duration) -> Self {
         // `/tmp` is often a memory file system, on which `fsync` costs nothing.
         let directory: TempDir = tempfile::tempdir_in("/var/tmp").expect("a data directory");
         if getuid().is_root() {
@@ -59,6 +60,8 @@ impl Postgres {
         let mut postgres: Command = command("postgres");
         postgres.args(["-h", "127.0.0.1", "-p", &port.to_string(), "-k", ""]);
         postgres.args(["--fsync=on", "--synchronous_commit=on", "--log_min_messages=fatal"]);
+        postgres
+            .args([&format!("--commit_delay={}", flush_delay.as_micros()), "--commit_siblings=0"]);
         let server: Self = Self { child: spawn(postgres), port, directory };
         eventually("PostgreSQL to start", Duration::from_secs(30), || {
             fs::read_to_string(server.directory.path().join("postmaster.pid"))

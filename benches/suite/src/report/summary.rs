@@ -127,6 +127,10 @@ pub fn comparison(book: &Book) -> Option<String> {
     (!lines.is_empty()).then(|| format!(
         "Each factor compares quorumlock's default settings with the alternative: 0.50 means half \
          the rate or twice the time, so higher is always better.\n\n\
+         On loopback, CPU time decides the comparison with rslock. quorumlock runs a script \
+         with several keys where rslock sends a plain `SET`, passes each request through a node \
+         driver, and registers each lock for renewal and cleanup. Batching recovers that cost \
+         only with many concurrent tasks or several nodes.\n\n\
          | Alternative | Measurement | Losses | Ties (within 5%) | Wins |\n\
          |---|---|---|---|---|\n{}",
         lines.join("\n")

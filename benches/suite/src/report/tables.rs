@@ -136,6 +136,10 @@ const TABLES: &[Table] = &[
             "one server with `fsync` on. The conditional `UPDATE` is a prepared statement on a \
              lease table, retried every 2 ms. The contended lock is held for 1 ms, and a \
              *hand-off* is an acquisition by a client other than the previous holder.\n\n\
+             quorumlock flushes once per pair and the `UPDATE` twice, but quorumlock uses more CPU: \
+             it checks the queue and the quarantine, and sends unprepared statements so that a \
+             frozen client holds no row lock. The ratio therefore depends on the storage, which \
+             the second row slows down with `commit_delay`.\n\n\
              Prefer `pg_advisory_lock`, which writes nothing to disk, when the protected work \
              runs on the connection that holds the lock. It has no expiry or fencing token, \
              occupies that connection, and does not work through PgBouncer in transaction mode. \

@@ -11,8 +11,8 @@ use crate::duration;
 /// Independent clients contend for scratch locks and check that holders never overlap and that
 /// fencing tokens increase. This command injects no faults. Ctrl-C ends the test early.
 ///
-/// Exits with status 1 if a check fails, and 69 if no lock was granted. Lost locks and outages are
-/// reported, but do not affect the exit status.
+/// Exits with status 1 if a check fails, and 69 if no lock was granted or the test ends during an
+/// outage of more than 1 s. Lost locks and earlier outages are only reported.
 #[derive(Args, Debug)]
 pub(crate) struct Verify {
     /// Length of the test, at most 1d

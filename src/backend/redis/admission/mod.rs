@@ -25,7 +25,7 @@ mod tests;
 use std::{fmt, time::Duration};
 
 pub(crate) use self::{
-    refusal::{RETIRED, Refusal},
+    refusal::Refusal,
     view::{Bootstrapped, FleetView, Known, Observation},
 };
 

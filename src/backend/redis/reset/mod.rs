@@ -17,7 +17,7 @@ use self::{
     server::{Entry, Server, failed},
 };
 use super::{
-    admission::{Fleet, RETIRED, V1_MAX_TTL_MS},
+    admission::{Fleet, V1_MAX_TTL_MS, refusal::RETIRED},
     protocol::{Facts, MarkState, Marker, Node},
     transport::RedisNode,
 };

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use super::ResetError;
 use crate::{
     backend::redis::{
-        admission::{RETIRED, UNOBSERVED_TOKENS, V1_MAX_TTL_MS, clock_floor},
+        admission::{UNOBSERVED_TOKENS, V1_MAX_TTL_MS, clock_floor, refusal::RETIRED},
         protocol::{Facts, Marker},
     },
     types::{

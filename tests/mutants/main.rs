@@ -98,7 +98,7 @@ fn main() -> ExitCode {
     // Individual builds overwrite the CLI binary, which the baselines need unmodified.
     let filters = rebuilt.iter().filter_map(|mutation| killer(mutation));
     in_parallel(filters.flat_map(|filter| runner.matching(filter)), |test| {
-        drop(runner.baseline(&test))
+        runner.baseline(&test);
     });
     rebuilt.into_iter().for_each(process);
 

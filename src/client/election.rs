@@ -34,9 +34,9 @@ impl Locker {
     /// clone of `term` when it is elected again. When `term` returns, the replica steps down and
     /// this method returns its value.
     ///
-    /// A successor is elected immediately, or after the TTL if the leader crashes. While too few
-    /// nodes are available, the call keeps waiting. Followers can find the leader with
-    /// [`watch_holder`](Self::watch_holder).
+    /// A successor is elected as soon as the leader steps down, or when its lock expires if it
+    /// crashes. While too few nodes are available, the call keeps waiting. Followers can find the
+    /// leader with [`watch_holder`](Self::watch_holder).
     ///
     /// # Errors
     ///

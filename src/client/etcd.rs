@@ -18,8 +18,8 @@
 //! # }
 //! ```
 //!
-//! In errors and status reports, a node is a member of the cluster, and one member's reply is enough. The user needs
-//! read and write permission on the prefix `quorumlock/`. `docs/guarantees.md` lists the differences from Redis.
+//! In errors and status reports, a node is a member of the cluster, and one member's reply is enough. The etcd user
+//! needs read and write permission on the prefix `quorumlock/`. `docs/guarantees.md` lists the differences from Redis.
 
 use std::{
     borrow::Borrow,
@@ -173,7 +173,7 @@ impl Etcd {
         self.0.once_as(name, Retention::After(remember), body).await
     }
 
-    /// Runs a job once per `period`, which must be at least 5 s.
+    /// Runs a job with a cooldown of about one `period`, which must be at least 5 s.
     ///
     /// # Errors
     ///

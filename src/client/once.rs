@@ -21,7 +21,7 @@ use crate::{
     },
 };
 
-/// How often a lock that is contended but has no visible holder is retried.
+/// The number of retries for a lock that is contended but has no visible holder.
 const TIE_BREAKS: u32 = 3;
 /// After an outage, a call queues for at most this long before it checks for a running job.
 const MAX_QUEUE_TIME: Duration = Duration::from_secs(2);
@@ -77,7 +77,8 @@ impl Locker {
     /// next call retries. A crash just before the record is written also causes a second run, so
     /// the job should be safe to repeat.
     ///
-    /// If another caller holds the lock, this returns [`Once::Running`] without waiting for it.
+    /// If another caller holds the lock, this does not wait. It returns [`Once::AlreadyRan`] if it
+    /// finds a completion record, and [`Once::Running`] otherwise.
     ///
     /// Completion records survive application restarts. On Redis, they also survive data loss as
     /// long as one node keeps a copy.

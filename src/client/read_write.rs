@@ -76,7 +76,8 @@ impl Locker {
     /// Acquires the read/write lock `name` for writing, waiting for any earlier readers and writers.
     ///
     /// **A read/write lock does not exclude a plain lock of the same name.** Its fencing tokens are
-    /// also a separate sequence, so check them under the guard's [`resource`](LockGuard::resource).
+    /// also a separate sequence, so pass the guard's [`resource`](LockGuard::resource) to token
+    /// checks instead of `name`.
     ///
     /// The call times out like [`acquire`](Self::acquire), after 30 s by default. The wait for
     /// readers counts towards [`max_hold`](LockOptions::max_hold).

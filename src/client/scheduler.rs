@@ -43,7 +43,7 @@ const MAX_SLEEP: Duration = Duration::from_secs(5);
 impl Locker {
     /// Runs `job` at each time in `schedule`, on one of the replicas that call this with the same `name`.
     ///
-    /// The job receives the guard of the lock `name` and its scheduled time. The lock keeps runs
+    /// The job receives a guard for the lock `name`, and the scheduled time. The lock keeps runs
     /// from overlapping, and a run is cancelled only if the lock is lost. If the job fails or its
     /// replica crashes, another replica retries it until the next occurrence is due. Each replica
     /// makes at most [`Schedule::attempts`] attempts.
@@ -55,7 +55,7 @@ impl Locker {
     ///
     /// # Errors
     ///
-    /// Returns only if the name or schedule is invalid, or when the client or its runtime shuts down.
+    /// Returns only if the name, schedule or options are invalid, or if the client or its runtime shuts down.
     /// Errors from `job` are logged and counted. A panic in `job` releases the lock and propagates.
     ///
     /// # Cancel safety

@@ -12,7 +12,7 @@ use crate::types::tls::TlsOptions;
 impl LockerBuilder {
     /// Sets a custom CA or client certificate for all connections, including those to sentinels and Cluster nodes.
     ///
-    /// Every URL must have a TLS scheme, such as `rediss://`; otherwise [`connect`](Self::connect) fails.
+    /// Every Redis or etcd URL must have a TLS scheme, such as `rediss://`; otherwise [`connect`](Self::connect) fails.
     /// On PostgreSQL, this option implies `sslmode=verify-full`, unless the URL specifies `verify-ca`.
     #[cfg(feature = "rustls")]
     #[cfg_attr(docsrs, doc(cfg(feature = "rustls")))]
@@ -28,8 +28,8 @@ impl LockerBuilder {
     ///
     /// It runs on the client's I/O runtime, so it must not block. It should cache tokens, because it is called for each
     /// retry while a server is down. If it fails or exceeds half of [`connect_timeout`](Self::connect_timeout), the
-    /// connection is retried. Discovery connections wait for at most 2 s. A slow call may continue for 30 s to fill its cache.
-    /// The text of its error appears in the client's errors and logs.
+    /// connection is retried. Discovery connections wait for at most 2 s. A callback that times out may keep running for up
+    /// to 30 s, so that it can fill its cache. Its error messages appear in the client's errors and logs.
     ///
     /// # Examples
     ///

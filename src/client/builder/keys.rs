@@ -25,8 +25,9 @@ impl LockerBuilder {
     ///
     /// Metadata stays under the [`key_prefix`](Self::key_prefix). Connecting fails if the prefix is empty, or on etcd
     /// or PostgreSQL.
-    /// A call fails with a [`RawKeyError`](crate::RawKeyError) if its lock name is a metadata key, or if the prefix has
-    /// a hash tag, as it always does in a Cluster, and the name is in another slot.
+    ///
+    /// A lock name must not be a metadata key. If the prefix has a hash tag, as it always does in a Cluster, the name
+    /// must also hash to the same slot. Other names fail with a [`RawKeyError`](crate::RawKeyError).
     ///
     /// # Examples
     ///

@@ -266,10 +266,10 @@ impl LockerBuilder {
     /// Sets the longest TTL that this client may request. Defaults to 60 s.
     ///
     /// Unless all programs and locks use the same TTL, set this to the longest TTL in use, and do
-    /// so in **every** program, including the CLI. Otherwise a node restart can allow two holders.
+    /// so in **every** program, including the CLI. Otherwise a Redis restart can allow two holders.
     ///
-    /// When this option is set explicitly, a restarted node is quarantined for at least this long.
-    /// Held locks are renewed, so long TTLs are rarely needed.
+    /// When this option is set explicitly, a restarted Redis node is quarantined for at least this
+    /// long. Held locks are renewed, so long TTLs are rarely needed.
     pub fn max_ttl(mut self, max_ttl: Duration) -> Self {
         self.defaults.max_ttl = max_ttl;
         self.max_ttl = Some(max_ttl);
@@ -310,8 +310,7 @@ impl LockerBuilder {
         self
     }
 
-    /// Limits how long automatic renewal keeps a lock, measured from the start of the attempt that
-    /// acquired it.
+    /// Limits how long automatic renewal keeps a lock, measured from its acquisition.
     ///
     /// By default there is no limit, so a hung task keeps its locks for as long as the client can
     /// renew them.
@@ -351,7 +350,7 @@ impl LockerBuilder {
 
     /// Sets the maximum number of acquire requests in flight to one node. Defaults to 1024.
     ///
-    /// Waiting acquisitions send a quarter of this number at a time, and queue in the client beyond that. A
+    /// Waiting acquisitions use at most a quarter of this limit, and queue in the client beyond that. A
     /// `try_acquire` over the limit fails with [`NodeFailure::Overloaded`](crate::NodeFailure::Overloaded). Renewals and
     /// releases each have a separate limit of the same size.
     pub fn max_in_flight(mut self, max_in_flight: usize) -> Self {
@@ -361,12 +360,12 @@ impl LockerBuilder {
 
     /// Skips the one-second startup quarantine when all nodes are empty. Intended for tests.
     ///
-    /// This also applies after a `FLUSHALL` on all nodes. **Do not leave it enabled in
+    /// This also applies after a `FLUSHALL` on all nodes. **Do not enable it in
     /// production:** if all nodes lose their data, locks that are still held can be granted again
     /// immediately.
     ///
-    /// This option also takes over servers that were used with a different node list. Stop the
-    /// clients that use the old list, and wait for their longest TTL first.
+    /// This option also takes over servers that were used with a different node list. It does not
+    /// check for held locks, so use `quorumlock fleet reset` to change the list instead.
     ///
     /// Overrides an earlier call to [`existing_fleet`](Self::existing_fleet).
     pub fn new_fleet(mut self) -> Self {

@@ -17,7 +17,7 @@ impl LockerBuilder {
     /// Checks that the Redis nodes of `old` can be replaced with those of this builder.
     ///
     /// This is the first step of `quorumlock fleet reset`, and writes nothing. The lists may overlap
-    /// or be equal. It requires the `+scan` permission.
+    /// or be equal. Requires the `cli` feature and the `+scan` ACL permission.
     ///
     /// # Errors
     ///

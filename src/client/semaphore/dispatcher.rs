@@ -31,7 +31,7 @@ const MAX_STEP: usize = 32;
 struct Window {
     slots: usize,
     step: usize,
-    /// The requests allowed beyond those per waiter.
+    /// The number of requests allowed in addition to `REQUESTS_PER_WAITER` for each waiter.
     spare: usize,
 }
 

@@ -28,10 +28,10 @@ impl Locker {
     ///
     /// At most `permits` callers hold a permit at a time, across all processes. The waiters of one
     /// client are served in arrival order; the order between clients is approximate. The call
-    /// times out after the builder's [`wait`](crate::LockerBuilder::wait), 30 s by default.
+    /// times out after the client's [`wait`](crate::LockerBuilder::wait), 30 s by default.
     ///
     /// The permits are ordinary locks named `<name>#1`, `<name>#2` and so on.
-    /// [`LockGuard::resource`] returns that name, and [`holder`](Self::holder) accepts it.
+    /// [`LockGuard::resource`] returns a permit's name, which [`holder`](Self::holder) accepts.
     ///
     /// All callers should pass the same `permits`. If they differ, the largest value is the
     /// effective limit: a caller that passes 3 competes for the first three permits only. A reduced

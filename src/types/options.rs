@@ -106,7 +106,7 @@ impl LockOptions {
     /// Limits how long renewal keeps the lock, so that a hung holder eventually loses it.
     ///
     /// The time counts from the start of the successful attempt on Redis, and from the grant on
-    /// etcd. There is no limit by default.
+    /// etcd and PostgreSQL. There is no limit by default.
     #[must_use]
     pub const fn max_hold(mut self, max_hold: Duration) -> Self {
         self.max_hold = Some(max_hold);

@@ -181,3 +181,12 @@ fn listed_peer_is_queried_before_a_quorum_needs_it() {
     let round: u64 = peers.begin_round();
     assert!(peers.dispatch(round, &[], tokio::time::Instant::now()).contains(&(at(3), round)));
 }
+
+#[test]
+fn late_replies_do_not_confirm_a_later_round() {
+    let mut peers: Peers = sentinels();
+    let (earlier, later): (u64, u64) = (peers.begin_round(), peers.begin_round());
+    peers.record(&at(1), earlier, Ok(sentinel("a", 10, 0)));
+    peers.record(&at(2), earlier, Ok(sentinel("b", 10, 0)));
+    assert!(peers.decide(earlier).is_some() && peers.decide(later).is_none());
+}

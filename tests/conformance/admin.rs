@@ -7,7 +7,9 @@ use quorumlock::{
 };
 
 use crate::{
-    context::{Context, HOUR, TTL, assert_acquirable, assert_contended, assert_waits, connect},
+    context::{
+        Context, HOUR, TTL, assert_acquirable, assert_contended, assert_waits, connect, eventually,
+    },
     runner::{Case, cases},
 };
 
@@ -125,11 +127,7 @@ async fn inspector_counts_waiters_but_cannot_acquire(cx: &Context) {
     assert!(inspector.acquire("b").await.unwrap_err().to_string().contains("inspect_only"));
     let waiters = async || inspector.holders_of(["b", "a"]).await.unwrap()[0].1.waiters();
     assert_eq!(waiters().await, Some(0));
-    let counted = async {
-        while waiters().await != Some(1) {
-            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-        }
-    };
+    let counted = eventually("one waiter", async || waiters().await == Some(1));
     tokio::select! {
         result = other.acquire("a") => panic!("the waiter was not counted: {result:?}"),
         () = counted => {}

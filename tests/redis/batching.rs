@@ -237,6 +237,23 @@ async fn uncontended_releases_share_one_del_with_or_without_mget() {
     }
 }
 
+#[tokio::test]
+async fn grouped_release_yields_to_protocol_v1_waiters() {
+    let Side { server, link } = Side::start().await;
+    let _waiter = server.send(&["SUBSCRIBE", "test:lock:a/---"]);
+    let is_subscribed = || server.command(&["PUBLISH", "test:lock:a/---", ""]).into_int() == 1;
+    eventually_async("the subscription", LIMIT, is_subscribed).await;
+    // The owner ID selects the releases that yield.
+    let mut owners = std::iter::repeat_with(OwnerId::random);
+    let owner: OwnerId = owners.find(|owner| owner.to_string().ends_with('0')).unwrap();
+    let releases: [Operation; 2] = KEYS.map(|key| {
+        server.set_raw(key, &format!("{owner}@me"), None);
+        Operation::Release { key: Key::new(key), owner }
+    });
+    let outcomes: Vec<Outcome> = link.call_together(releases.into(), LIMIT).await.unwrap();
+    assert_eq!(outcomes, [Ok(Answer::PassedOn), Ok(Answer::Done)]);
+}
+
 /// An ACL that restricts the client to its own locks.
 const OWN_ONLY: [&str; 4] =
     ["resetkeys", "~quorumlock:marker", "~quorumlock:max", "~quorumlock:*:mine*"];

@@ -25,9 +25,10 @@ mod example;
 const REPLICA_VARIABLE: &str = "QUORUMLOCK_TEST_REPLICA";
 pub(super) const POLL: Duration = Duration::from_millis(10);
 
+/// The entry point of replica processes. It does nothing in a normal test run.
+///
 /// Cargo does not build examples for a single test target, so replicas run the test binary.
 #[test]
-#[ignore = "the entry point of replica processes"]
 fn replica() {
     if env::var_os(REPLICA_VARIABLE).is_some() {
         example::main().unwrap();
@@ -80,7 +81,7 @@ impl Deployment {
     pub(super) fn start_replica(&self, port: u16) -> Process {
         let mut command: Command = mortal_command(env::current_exe().unwrap());
         command
-            .args(["--exact", "web_service::harness::replica", "--ignored", "--nocapture"])
+            .args(["--exact", "web_service::harness::replica", "--nocapture"])
             .env(REPLICA_VARIABLE, "1")
             .env("LOCK_URL", format!("redis://127.0.0.1:{}", self.redis_port))
             .env("DATABASE_URL", format!("{}&application_name={port}", self.postgres.url()))

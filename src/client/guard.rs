@@ -203,8 +203,8 @@ impl LockGuard {
     /// # Errors
     ///
     /// - [`ExtendError::Lost`] if the lock is permanently lost.
-    /// - [`ExtendError::Inconclusive`] if too few nodes replied. The previous validity still
-    ///   applies, and the call can be retried.
+    /// - [`ExtendError::Inconclusive`] if too few nodes replied, or outside a tokio runtime. The
+    ///   previous validity still applies, and the call can be retried.
     /// - [`ExtendError::Options`] if `ttl` is invalid.
     ///
     /// # Cancel safety
@@ -238,7 +238,7 @@ impl LockGuard {
     ///
     /// - [`ReleaseError::Lost`] if the lock was already lost. Another holder may have run
     ///   concurrently.
-    /// - [`ReleaseError::Unconfirmed`] if too few nodes replied.
+    /// - [`ReleaseError::Unconfirmed`] if too few nodes replied, or outside a tokio runtime.
     ///
     /// Neither error requires cleanup. The client retries the release in the background, provided
     /// the [`Locker`](crate::Locker) or one of its guards still exists. Otherwise, the lock expires

@@ -8,9 +8,9 @@
 //! 3. A warning makes the outcome unknown: an interrupted wait for synchronous replication reports success with a
 //!    warning. For the same reason, the client never sends a cancel request.
 
-use std::{error::Error as _, mem, pin::pin};
+use std::{error::Error as _, future::poll_fn, mem, pin::pin, task::Poll};
 
-use futures::{StreamExt, stream::BoxStream};
+use futures::{FutureExt, StreamExt, TryFutureExt, stream::BoxStream};
 use tokio_postgres::{
     AsyncMessage, Client, Error, SimpleQueryMessage, SimpleQueryRow,
     error::{DbError, Severity, SqlState},
@@ -41,14 +41,7 @@ impl Connection {
             "SET LOCAL synchronous_commit = off",
         ];
         let query: String = [prefix, statements].concat().join(";");
-        let mut response = pin!(self.client.simple_query(&query));
-        let response: Vec<SimpleQueryMessage> = loop {
-            tokio::select! {
-                biased;
-                result = &mut response => break result.map_err(|error| classify(&error))?,
-                message = self.messages.next() => check_message(message)?,
-            }
-        };
+        let response: Vec<SimpleQueryMessage> = self.exchange(&query).await?;
         let (mut results, mut rows): (Vec<Rows>, Rows) = (Vec::new(), Vec::new());
         for message in response {
             if let SimpleQueryMessage::Row(row) = message {
@@ -58,6 +51,35 @@ impl Connection {
             }
         }
         Ok(results.into_iter().skip(prefix.len()).collect())
+    }
+
+    /// Sends a query and performs the I/O until its whole response has arrived.
+    ///
+    /// The client and the message stream communicate through channels, and this task polls both ends. A task that
+    /// wakes itself also wakes an idle worker thread, so the channels are polled without a waker where possible.
+    async fn exchange(&mut self, query: &str) -> Result<Vec<SimpleQueryMessage>, NodeFailure> {
+        // Removes the waker that was registered while the connection was idle.
+        while let Some(message) = self.messages.next().now_or_never() {
+            check_message(message)?;
+        }
+        let mut response = pin!(self.client.simple_query(query).map_err(|error| classify(&error)));
+        poll_fn(|context| {
+            let mut is_io_pending: bool = false;
+            loop {
+                // The first poll queues the query. After that, only polling the stream advances the response.
+                if let Some(result) = response.as_mut().now_or_never() {
+                    return Poll::Ready(result);
+                }
+                if is_io_pending {
+                    return Poll::Pending;
+                }
+                match self.messages.poll_next_unpin(context) {
+                    Poll::Ready(message) => check_message(message)?,
+                    Poll::Pending => is_io_pending = true,
+                }
+            }
+        })
+        .await
     }
 
     /// Returns the payload of the next notification, or `None` once the connection is closed.

@@ -2,6 +2,8 @@
 
 use std::sync::mpsc;
 
+use tokio::{runtime::Handle, time};
+
 use super::*;
 
 #[tokio::test]
@@ -157,4 +159,37 @@ async fn release_notifies_the_channel_of_the_direct_connection() {
     direct.cut_once();
     direct.pass();
     eventually("a new connection", || direct.connections() > 1).await;
+}
+
+#[tokio::test]
+async fn idle_connection_is_pinged() {
+    let server: Postgres = Postgres::start();
+    // The client runs on this runtime, so that it follows the test's clock.
+    let builder: LockerBuilder = builder(&url_of(server.port())).runtime(Handle::current());
+    let locker: Locker = builder.connect().await.unwrap();
+    // Opens every connection, because the periodic sweep keeps one of them busy.
+    for name in 0..20_u32 {
+        locker.acquire(&name.to_string()).await.unwrap().release().await.unwrap();
+    }
+    time::pause();
+    time::advance(15 * SECOND).await;
+    time::resume();
+    // A ping consists of the transaction prefix alone.
+    let pings: &str = "SELECT count(*) FROM pg_stat_activity WHERE query LIKE 'SET % = off'";
+    eventually("a ping", || server.sql(pings) != "0").await;
+}
+
+#[tokio::test]
+async fn failing_calls_do_not_cause_a_reconnection_storm() {
+    const POOL_SIZE: u128 = 4;
+    const RETRY_DELAY_MS: u128 = 50;
+    let (_server, proxy, locker) = start_with_proxy().await;
+    let (started, before): (Instant, u64) = (Instant::now(), proxy.connections());
+    proxy.cut();
+    for _ in 0..20 {
+        locker.holder("a").await.unwrap_err();
+    }
+    let opened: u128 = (proxy.connections() - before).into();
+    let allowed: u128 = POOL_SIZE * (started.elapsed().as_millis() / RETRY_DELAY_MS + 2);
+    assert!((1..=allowed).contains(&opened), "{opened} connections, but the limit is {allowed}");
 }

@@ -114,7 +114,7 @@ impl LockOptions {
     }
 }
 
-/// An invalid option or argument, detected before any request is sent.
+/// An invalid option or argument.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum OptionsError {
@@ -146,6 +146,17 @@ pub enum OptionsError {
         /// The requested TTL.
         ttl: Duration,
         /// The maximum TTL.
+        max_ttl: Duration,
+    },
+    /// The TTL exceeds the limit that is stored in the PostgreSQL database.
+    #[error(
+        "TTL {ttl:?} exceeds the database's limit of {max_ttl:?}; use a shorter TTL (held locks are renewed \
+         automatically), or raise max_ttl_ms in quorumlock.settings, which lengthens the quarantine after a crash"
+    )]
+    TtlExceedsDatabaseLimit {
+        /// The requested TTL.
+        ttl: Duration,
+        /// The value of `max_ttl_ms` in the table `quorumlock.settings`.
         max_ttl: Duration,
     },
     /// The node timeout is so long that one unresponsive node could consume the whole validity.

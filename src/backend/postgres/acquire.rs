@@ -43,7 +43,7 @@ const MAX_INTERVAL: Duration = Duration::from_secs(1);
 enum Attempt {
     Granted { token: u64, sent: Moment },
     Busy { remaining: Duration, ahead: u32, is_repeated: bool },
-    TooLong { max_ms: usize },
+    TooLong { max_ms: u64 },
 }
 
 impl Session {

@@ -110,7 +110,6 @@ pub(super) fn ttl_ms(ttl: Duration) -> i64 {
     i64::try_from(millis(ttl)).unwrap_or(i64::MAX)
 }
 
-pub(super) fn ttl_too_long(ttl: Duration, max: usize) -> OptionsError {
-    let name: &str = "the TTL in milliseconds (see max_ttl_ms in the table quorumlock.settings)";
-    OptionsError::TooMany { name, count: usize::try_from(millis(ttl)).unwrap_or(usize::MAX), max }
+pub(super) fn ttl_too_long(ttl: Duration, max_ms: u64) -> OptionsError {
+    OptionsError::TtlExceedsDatabaseLimit { ttl, max_ttl: Duration::from_millis(max_ms) }
 }

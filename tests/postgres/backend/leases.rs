@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use quorumlock::ExtendError;
+use quorumlock::{ExtendError, OptionsError};
 
 use super::*;
 
@@ -38,7 +38,11 @@ async fn server_limits_the_ttl_and_never_shortens_or_revives_a_lease() {
     let error: AcquireError = locker.acquire_with("a", ttl(61)).await.unwrap_err();
     assert!(!error.is_retryable() && error.to_string().contains("max_ttl_ms"), "{error}");
     let mut guard: LockGuard = locker.acquire("a").await.unwrap();
-    assert!(matches!(guard.extend(HOUR).await, Err(ExtendError::Options(_))));
+    let expected: OptionsError =
+        OptionsError::TtlExceedsDatabaseLimit { ttl: HOUR, max_ttl: 60 * SECOND };
+    assert!(
+        matches!(guard.extend(HOUR).await, Err(ExtendError::Options(error)) if error == expected)
+    );
     guard.extend(SECOND).await.unwrap();
     assert!(locker.holder("a").await.unwrap().unwrap().remaining() > SECOND);
 

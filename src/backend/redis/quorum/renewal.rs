@@ -13,6 +13,7 @@ use std::{
     time::Duration,
 };
 
+use foldhash::{HashMap, HashSet};
 use tokio::{sync::Notify, time::sleep};
 
 use super::{
@@ -85,8 +86,8 @@ impl Watchdog {
             inbox: Arc::default(),
             max_count,
             waiting: BTreeMap::new(),
-            rounds: BTreeMap::new(),
-            renewing: BTreeSet::new(),
+            rounds: HashMap::default(),
+            renewing: HashSet::default(),
             timeouts: BTreeSet::new(),
             last_round: NO_ROUND,
             last_seen_id: 0,
@@ -225,9 +226,9 @@ struct Task {
     waiting: BTreeMap<(Moment, u64), SharedLease>,
     /// Renewals with outstanding replies. Each has its own number, so that a late reply is never
     /// credited with a later renewal's start time.
-    rounds: BTreeMap<u64, Round>,
+    rounds: HashMap<u64, Round>,
     /// Leases whose renewal is queued or undecided.
-    renewing: BTreeSet<u64>,
+    renewing: HashSet<u64>,
     /// The undecided rounds, by the end of their node timeout.
     timeouts: BTreeSet<(Moment, u64)>,
     last_round: u64,

@@ -11,8 +11,8 @@ use crate::{
 /// The part of a channel name between the key prefix and the connection's suffix.
 pub(super) const CHANNEL: &str = "to:";
 
-/// The maximum batch size. A server executes such a batch in under a millisecond.
-pub(super) const MAX_BATCH: usize = 64;
+/// The maximum batch size. A server executes such a batch in about a millisecond.
+pub(super) const MAX_BATCH: usize = 128;
 
 /// Encodes the requests of one connection.
 pub(super) struct Encoder<'a> {

@@ -58,9 +58,10 @@ pub async fn alternate(
     tasks: usize,
     lockers: &[(&str, Locker)],
 ) {
-    for repetition in 0..plan.pick(5, 2) {
+    // Disk and replication latency vary too much for a median of few rounds.
+    for repetition in 0..plan.pick(15, 2) {
         for (name, locker) in in_turn(&lockers.iter().collect::<Vec<_>>(), repetition) {
-            pairs(locker, tasks, plan.ms(100, 20)).await;
+            pairs(locker, tasks, plan.ms(50, 20)).await;
             let seen = pairs(locker, tasks, plan.ms(400, 50)).await;
             book.add(scenario, setting, P50, *name, seen.p50());
             book.add(scenario, setting, P99, *name, seen.p99());

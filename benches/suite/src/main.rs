@@ -150,6 +150,7 @@ impl Arguments {
         book.gauge.patience = self.plan.pick(RETRY_BUDGET, Duration::ZERO);
         for (name, run) in self.scenarios {
             let started: Instant = Instant::now();
+            let disturbed_before: usize = book.gauge.disturbed;
             book.figures.clear();
             // A failed scenario must not discard the results of the others.
             if catch_unwind(AssertUnwindSafe(|| run(self.plan, &mut book))).is_err() {
@@ -157,7 +158,14 @@ impl Arguments {
             } else if !book.figures.is_empty() {
                 println!("{}{name} took {:.0?}", book.lines(name), started.elapsed());
                 runs.retain(|run| run.scenario != name);
-                runs.push(Run::new(name, self.plan, started.elapsed(), book.figures.clone()));
+                let disturbed: usize = book.gauge.disturbed - disturbed_before;
+                runs.push(Run::new(
+                    name,
+                    self.plan,
+                    started.elapsed(),
+                    disturbed,
+                    book.figures.clone(),
+                ));
                 if let Some(out) = &self.out {
                     results::save(&runs, out)?;
                 }

@@ -26,7 +26,7 @@ pub struct Gauge {
     /// The number of repeated measurements.
     repeated: usize,
     /// The number of measurements accepted under load because the budget ran out.
-    disturbed: usize,
+    pub disturbed: usize,
 }
 
 impl Gauge {

@@ -18,11 +18,20 @@ pub struct Run {
     pub scenario: String,
     pub environment: String,
     pub seconds: f64,
+    /// The number of measurements that were kept despite background load.
+    #[serde(default)]
+    pub disturbed: usize,
     pub figures: Vec<Figure>,
 }
 
 impl Run {
-    pub fn new(scenario: &str, plan: Plan, took: Duration, figures: Vec<Figure>) -> Self {
+    pub fn new(
+        scenario: &str,
+        plan: Plan,
+        took: Duration,
+        disturbed: usize,
+        figures: Vec<Figure>,
+    ) -> Self {
         let caveat: &str = if cfg!(debug_assertions) {
             " **Debug build, indicative only.**"
         } else {
@@ -33,7 +42,13 @@ impl Run {
             machine::describe(),
             machine::versions().join("; ")
         );
-        Self { scenario: scenario.to_owned(), environment, seconds: took.as_secs_f64(), figures }
+        Self {
+            scenario: scenario.to_owned(),
+            environment,
+            seconds: took.as_secs_f64(),
+            disturbed,
+            figures,
+        }
     }
 }
 

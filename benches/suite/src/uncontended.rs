@@ -24,28 +24,30 @@ pub fn setting(nodes: usize, tasks: usize) -> String {
 }
 
 pub fn run(plan: Plan, book: &mut Book) {
-    for nodes in plan.settings(&MASTERS).iter().copied() {
-        let fleet: Fleet = Fleet::start(nodes);
-        for tasks in plan.settings(&TASKS).iter().copied() {
-            let kinds: &[Kind] = match tasks {
-                1 => &[Kind::Ours, Kind::Rslock, Kind::OnRuntime, Kind::Distributed, Kind::Fenced],
-                64 => &[Kind::Ours, Kind::Rslock, Kind::OnRuntime, Kind::Distributed],
-                _ => &[Kind::Ours, Kind::Rslock],
-            };
-            compare(
-                plan,
-                book,
-                (NAME, &setting(nodes, tasks)),
-                &fleet,
-                &fleet.urls(),
-                tasks,
-                kinds,
-            );
+    let fleets: Vec<Fleet> = plan.settings(&MASTERS).iter().copied().map(Fleet::start).collect();
+    for tasks in plan.settings(&TASKS).iter().copied() {
+        let kinds: &[Kind] = match tasks {
+            1 => &[Kind::Ours, Kind::Rslock, Kind::OnRuntime, Kind::Distributed, Kind::Fenced],
+            64 => &[Kind::Ours, Kind::Rslock, Kind::OnRuntime, Kind::Distributed],
+            _ => &[Kind::Ours, Kind::Rslock],
+        };
+        for order in rounds(plan, kinds) {
+            // The fleets alternate too, because the report compares a quorum with a single node.
+            for fleet in &fleets {
+                let urls: Vec<String> = fleet.urls();
+                let setting: String = setting(urls.len(), tasks);
+                compare(plan, book, (NAME, &setting), fleet, &urls, tasks, &order);
+            }
         }
     }
 }
 
-/// Measures the implementations in alternating rounds, each in its own process.
+/// Returns the order of the implementations in each round.
+pub fn rounds(plan: Plan, kinds: &[Kind]) -> impl Iterator<Item = Vec<Kind>> {
+    (0..plan.pick(9, 2)).map(|round| in_turn(kinds, round).collect())
+}
+
+/// Measures each implementation once, in its own process.
 pub fn compare(
     plan: Plan,
     book: &mut Book,
@@ -60,7 +62,7 @@ pub fn compare(
     let time: String = plan.ms(400, 50).as_millis().to_string();
     let (urls, tasks): (String, String) = (urls.join(","), tasks.to_string());
     let pids: Vec<u32> = fleet.iter().map(Server::pid).collect();
-    for kind in (0..plan.pick(5, 2)).flat_map(|round| in_turn(kinds, round)) {
+    for kind in kinds.iter().copied() {
         book.undisturbed(|book| {
             let mut child: Running =
                 Running::start(&["pairs", kind.name(), &urls, &tasks, &warm_up, &time]);

@@ -8,7 +8,7 @@ use crate::{
     locker::Kind,
     plan::Plan,
     support::Fleet,
-    uncontended::compare,
+    uncontended::{compare, rounds},
 };
 
 pub const NAME: &str = "zones";
@@ -33,6 +33,8 @@ pub fn run(plan: Plan, book: &mut Book) {
         }
         book.add(NAME, setting, ERROR, OURS, error * 100.0);
         let urls: Vec<String> = proxies.iter().map(DelayProxy::url).collect();
-        compare(plan, book, (NAME, setting), &fleet, &urls, 1, &KINDS);
+        for order in rounds(plan, &KINDS) {
+            compare(plan, book, (NAME, setting), &fleet, &urls, 1, &order);
+        }
     }
 }

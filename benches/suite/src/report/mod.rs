@@ -73,6 +73,13 @@ fn method(runs: &[Run]) -> String {
          quorumlock's result divided by that alternative's. `benches/run --update SCENARIO` \
          replaces one scenario in the raw results, `{FILE}`, and regenerates this page."
     )];
+    let disturbed: usize = runs.iter().map(|run| run.disturbed).sum();
+    if disturbed > 0 {
+        paragraphs.push(format!(
+            "A speed probe detected background load during {disturbed} of the measurements, so \
+             small differences are not significant. The raw results contain every round."
+        ));
+    }
     for (environment, scenarios) in &environments {
         let scope: String = if environments.len() == 1 {
             "All scenarios".to_owned()

@@ -109,7 +109,9 @@ pub fn comparison(book: &Book) -> Option<String> {
         if is(&[timeline::GAP]) && is_short(OURS) && is_short(&figure.subject) {
             continue;
         }
-        let column: usize = usize::from(advantage >= 0.95) + usize::from(advantage > 1.05);
+        // Classifies the figure as it is printed.
+        let percent: f64 = (advantage * 100.0).round();
+        let column: usize = usize::from(percent >= 95.0) + usize::from(percent > 105.0);
         let row: String = format!("{} | `{}`: {}", figure.subject, figure.scenario, figure.metric);
         rows.entry(row).or_default()[column].push(format!(
             "{}: {}",
@@ -126,11 +128,12 @@ pub fn comparison(book: &Book) -> Option<String> {
         .collect();
     (!lines.is_empty()).then(|| format!(
         "Each factor compares quorumlock's default settings with the alternative: 0.50 means half \
-         the rate or twice the time, so higher is always better.\n\n\
+         the rate or twice the time, so higher is better throughout this table.\n\n\
          On loopback, CPU time decides the comparison with rslock. quorumlock runs a script \
          with several keys where rslock sends a plain `SET`, passes each request through a node \
          driver, and registers each lock for renewal and cleanup. Batching recovers that cost \
-         only with many concurrent tasks or several nodes.\n\n\
+         only with many concurrent tasks or several nodes. The ratios also depend on the machine, \
+         because each request and reply crosses between threads.\n\n\
          | Alternative | Measurement | Losses | Ties (within 5%) | Wins |\n\
          |---|---|---|---|---|\n{}",
         lines.join("\n")

@@ -143,7 +143,8 @@ const TABLES: &[Table] = &[
              Prefer `pg_advisory_lock`, which writes nothing to disk, when the protected work \
              runs on the connection that holds the lock. It has no expiry or fencing token, \
              occupies that connection, and does not work through PgBouncer in transaction mode. \
-             For work within one transaction, `pg_advisory_xact_lock` does.",
+             For work within one transaction, use `pg_advisory_xact_lock`, which works through \
+             PgBouncer.",
         ],
         columns: &[
             Ours(PAIRS),

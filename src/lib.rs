@@ -42,7 +42,8 @@
 //!
 //! A holder that cannot reach the servers loses its lock when the *validity* expires: the TTL minus
 //! the request time and an allowance for clock drift. [`Locker::run`] then cancels your
-//! closure and returns [`RunError::Lost`]. If you hold a guard, [`LockGuard::run`] does the same.
+//! closure and returns [`RunError::Lost`]. If you hold a guard, [`LockGuard::run`] cancels a future
+//! in the same way.
 //!
 //! # Skipping work when a lock is held
 //!

@@ -65,6 +65,7 @@ pub(crate) enum Action {
     /// Write the man pages to a directory
     Man {
         /// Output directory, such as ~/.local/share/man/man1
+        #[arg(value_name = "DIRECTORY")]
         folder: PathBuf,
     },
     /// Terminate the command before its lock expires (used internally by run and lead)

@@ -114,7 +114,7 @@ pub enum AcquireError {
         /// Details of the last attempt.
         attempt: FailedAttempt,
     },
-    /// The arguments or options are invalid. No request was sent, and a retry will also fail.
+    /// The arguments or options are invalid. No lock was acquired, and a retry will also fail.
     #[error("invalid options: {0}")]
     Options(#[from] OptionsError),
     /// The [`Locker`](crate::Locker) was shut down. Keys left by an interrupted attempt expire
@@ -227,7 +227,7 @@ pub enum ExtendError {
         /// The outcome on each node.
         nodes: NodeReports,
     },
-    /// The TTL is invalid. No request was sent.
+    /// The TTL is invalid. The lock is unchanged.
     #[error("invalid options: {0}")]
     Options(#[from] OptionsError),
 }

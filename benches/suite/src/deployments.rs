@@ -58,7 +58,7 @@ pub async fn alternate(
     tasks: usize,
     lockers: &[(&str, Locker)],
 ) {
-    // Disk and replication latency vary too much for a median of few rounds.
+    // Disk and replication latency vary, so a stable median needs many rounds.
     for repetition in 0..plan.pick(15, 2) {
         for (name, locker) in in_turn(&lockers.iter().collect::<Vec<_>>(), repetition) {
             pairs(locker, tasks, plan.ms(50, 20)).await;

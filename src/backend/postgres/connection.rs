@@ -55,10 +55,10 @@ impl Connection {
 
     /// Sends a query and performs the I/O until its whole response has arrived.
     ///
-    /// The client and the message stream communicate through channels, and this task polls both ends. A task that
-    /// wakes itself also wakes an idle worker thread, so the channels are polled without a waker where possible.
+    /// [`Client`] and the message stream communicate through channels, and this task polls both ends. A task that
+    /// wakes itself also wakes an idle worker thread, so the channels are polled with a no-op waker where possible.
     async fn exchange(&mut self, query: &str) -> Result<Vec<SimpleQueryMessage>, NodeFailure> {
-        // Removes the waker that was registered while the connection was idle.
+        // Replaces the stream's waker, so that queueing the query does not wake this task.
         while let Some(message) = self.messages.next().now_or_never() {
             check_message(message)?;
         }
@@ -70,6 +70,7 @@ impl Connection {
                 if let Some(result) = response.as_mut().now_or_never() {
                     return Poll::Ready(result);
                 }
+                // The stream has this task's waker, whether it waits for the socket or for channel capacity.
                 if is_io_pending {
                     return Poll::Pending;
                 }

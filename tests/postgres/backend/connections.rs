@@ -167,7 +167,7 @@ async fn idle_connection_is_pinged() {
     // The client runs on this runtime, so that it follows the test's clock.
     let builder: LockerBuilder = builder(&url_of(server.port())).runtime(Handle::current());
     let locker: Locker = builder.connect().await.unwrap();
-    // Opens every connection, because the periodic sweep keeps one of them busy.
+    // Opens every connection, because the one that runs the periodic sweep never needs a ping.
     for name in 0..20_u32 {
         locker.acquire(&name.to_string()).await.unwrap().release().await.unwrap();
     }

@@ -76,8 +76,8 @@ fn method(runs: &[Run]) -> String {
     let disturbed: usize = runs.iter().map(|run| run.disturbed).sum();
     if disturbed > 0 {
         paragraphs.push(format!(
-            "A speed probe detected background load during {disturbed} of the measurements, so \
-             small differences are not significant. The raw results contain every round."
+            "The machine had background load during {disturbed} of the measurements, so \
+             small differences may be noise. The raw results contain every round."
         ));
     }
     for (environment, scenarios) in &environments {

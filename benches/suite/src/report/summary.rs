@@ -109,7 +109,7 @@ pub fn comparison(book: &Book) -> Option<String> {
         if is(&[timeline::GAP]) && is_short(OURS) && is_short(&figure.subject) {
             continue;
         }
-        // Classifies the figure as it is printed.
+        // Rounds first, so that the column matches the printed figure.
         let percent: f64 = (advantage * 100.0).round();
         let column: usize = usize::from(percent >= 95.0) + usize::from(percent > 105.0);
         let row: String = format!("{} | `{}`: {}", figure.subject, figure.scenario, figure.metric);

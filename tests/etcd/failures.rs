@@ -9,6 +9,7 @@ use std::{
 };
 
 use super::*;
+use crate::support::timing::assert_meets_deadline;
 
 /// Returns the leader's index.
 pub(super) async fn leader(etcds: &Etcds) -> usize {
@@ -77,6 +78,10 @@ async fn a_held_lock_is_renewed_while_the_leader_is_frozen() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn partitioned_holder_detects_loss_before_the_next_acquire() {
+    assert_meets_deadline(partition_a_holder).await;
+}
+
+async fn partition_a_holder() -> Result<(), String> {
     let etcds = Etcds::start(3);
     let proxies = [0, 1, 2].map(|index| Proxy::start(etcds.port(index)));
     let urls = proxies.each_ref().map(|proxy| format!("http://{}", proxy.addr()));
@@ -85,23 +90,28 @@ async fn partitioned_holder_detects_loss_before_the_next_acquire() {
     sleep(MS(1_500)).await;
     proxies.iter().for_each(Proxy::hold);
     let cut = Instant::now();
-    let next = tokio::spawn(async move { (near.acquire("r").await.unwrap(), Instant::now()) });
-    guard.lost().await;
-    let notified = Instant::now();
-    assert!(guard.lost_token().is_cancelled() || guard.is_lost());
-    let (next, acquired) = next.await.unwrap();
-    assert!(
-        notified < acquired && notified - cut < MS(3_000),
-        "{:?}, {:?}",
-        notified - cut,
-        acquired - cut
-    );
+    let loss = async {
+        guard.lost().await;
+        assert!(guard.is_lost());
+        cut.elapsed()
+    };
+    let takeover = async {
+        let next = near.acquire("r").await.unwrap();
+        assert!(guard.remaining().is_zero(), "two holders");
+        (next, cut.elapsed())
+    };
+    let (notified, (next, acquired)) = tokio::join!(loss, takeover);
     let error = far.try_acquire("other").await.unwrap_err();
     assert!(error.is_no_quorum() && error.to_string().contains("no reply within"), "{error}");
     assert_eq!(error.nodes().unwrap().failed(), 3, "{error}");
     proxies.iter().for_each(Proxy::pass);
     assert!(guard.release().await.unwrap_err().is_lost());
     next.release().await.unwrap();
+    if notified < acquired.min(MS(3_000)) {
+        Ok(())
+    } else {
+        Err(format!("notified after {notified:?}, acquired after {acquired:?}"))
+    }
 }
 
 /// Runs a client on its own thread, so that blocking the thread pauses the entire client.

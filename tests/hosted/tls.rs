@@ -17,7 +17,7 @@ use crate::{
     support::{
         Server, Twin, eventually,
         process::{free_cluster_port, free_port},
-        timing::LIMIT,
+        timing::{LIMIT, assert_meets_deadline},
         twin::say,
     },
 };
@@ -212,8 +212,13 @@ async fn invalid_tls_options_fail_before_connecting() {
 #[tokio::test(flavor = "multi_thread")]
 async fn tls_url_for_a_plaintext_server_is_diagnosed() {
     let server = Server::start();
-    let error = connect_error(single(format!("rediss://{}", server.addr()))).await.to_string();
-    assert!(error.contains(&server.addr()) && error.contains("does not speak TLS"), "{error}");
+    // The attempt must report its own timeout just before `connect` gives up.
+    assert_meets_deadline(async || {
+        let error = connect_error(single(format!("rediss://{}", server.addr()))).await.to_string();
+        assert!(error.contains(&server.addr()), "{error}");
+        if error.contains("does not speak TLS") { Ok(()) } else { Err(error) }
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

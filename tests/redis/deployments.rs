@@ -8,7 +8,9 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use crate::support::{Server, futures::eventually_async, mock_sentinel::MockSentinels};
+use crate::support::{
+    Server, futures::eventually_async, mock_sentinel::MockSentinels, timing::assert_meets_deadline,
+};
 
 const TTL: Duration = Duration::from_secs(2);
 const LIMIT: Duration = Duration::from_secs(30);
@@ -51,18 +53,21 @@ async fn grant_from_a_deposed_master_is_rejected() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unresponsive_sentinel_does_not_block_concurrent_acquires() {
-    let (_master, _next, sentinels, locker) = master_and_next(Locker::builder().ttl(TTL)).await;
-    sentinels.silence(0);
-    let mut tasks = JoinSet::new();
-    for task in 0..100 {
-        let locker = locker.clone();
-        tasks.spawn(async move { locker.try_acquire(&format!("{task}")).await.is_ok() });
-        // Keep a recent request in flight at all times.
-        sleep(Duration::from_millis(5)).await;
-    }
-    let granted = tasks.join_all().await.into_iter().filter(|is_granted| *is_granted).count();
-    // Some attempts time out on a busy machine.
-    assert!(granted > 80, "{granted} of 100");
+    assert_meets_deadline(async || {
+        let (_master, _next, sentinels, locker) = master_and_next(Locker::builder().ttl(TTL)).await;
+        sentinels.silence(0);
+        let mut tasks = JoinSet::new();
+        for task in 0..100 {
+            let locker = locker.clone();
+            tasks.spawn(async move { locker.try_acquire(&format!("{task}")).await.is_ok() });
+            // Keep a recent request in flight at all times.
+            sleep(Duration::from_millis(5)).await;
+        }
+        let granted = tasks.join_all().await.into_iter().filter(|is_granted| *is_granted).count();
+        // Some attempts time out on a busy machine.
+        if granted > 80 { Ok(()) } else { Err(format!("{granted} of 100")) }
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use quorumlock::{Locker, LockerBuilder};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use crate::support::{
     Fleet, Proxy, Reply,
     checks::{all_vote, node},
     client::{builder, connect_all},
     futures::eventually_async,
-    timing::{GENEROUS_TIMEOUT, HALF_TTL, LIMIT},
+    timing::{GENEROUS_TIMEOUT, HALF_TTL, LIMIT, assert_meets_deadline},
 };
 
 /// The bootstrap quarantine on empty servers.
@@ -38,9 +38,11 @@ async fn readme_example_works_on_empty_servers() {
     let builder = || Locker::builder().node_timeout(GENEROUS_TIMEOUT).nodes(fleet.urls());
     let first = program(builder()).await;
     assert!(first >= BOOTSTRAP_WAIT && first < HALF_TTL, "{first:?}");
-    // A busy machine can delay any one run, but a quarantine would delay all of them.
-    let skips_quarantine = async { while program(builder()).await >= BOOTSTRAP_WAIT {} };
-    timeout(LIMIT, skips_quarantine).await.expect("a lock without a quarantine");
+    assert_meets_deadline(async || {
+        let took = program(builder()).await;
+        if took < BOOTSTRAP_WAIT { Ok(()) } else { Err(format!("quarantined for {took:?}")) }
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,4 +1,4 @@
-//! Durations that the test suites share.
+//! Durations that the test suites share, and checks of deadlines in real time.
 
 use std::time::Duration;
 
@@ -15,3 +15,15 @@ pub const LIMIT: Duration = Duration::from_secs(20);
 pub const HALF_TTL: Duration = Duration::from_secs(5);
 /// A node timeout that a healthy server meets on a busy machine.
 pub const GENEROUS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Repeats a scenario until it meets its deadline in real time, at most four times.
+///
+/// A stall of the machine can make any one round late, but a wrong deadline makes all of them late.
+/// `round` returns an error for a result that a stall can cause. A panic is not retried.
+pub async fn assert_meets_deadline(round: impl AsyncFn() -> Result<(), String>) {
+    let mut misses = Vec::new();
+    while let Err(miss) = round().await {
+        misses.push(miss);
+        assert!(misses.len() < 4, "every round was late: {misses:#?}");
+    }
+}

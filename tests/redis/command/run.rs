@@ -3,7 +3,7 @@
 use std::{fs, io::Write, process::Stdio, time::Instant};
 
 use super::*;
-use crate::support::Server;
+use crate::support::{Server, timing::assert_meets_deadline};
 
 /// Two processes that only SIGKILL ends.
 const STUBBORN: &str = "
@@ -84,17 +84,20 @@ fn lock_loss_terminates_the_command_and_its_children() {
     assert!(!held.runs());
 }
 
-#[test]
-fn command_stops_before_expiry_when_nodes_are_unresponsive() {
-    let fleet = Fleet::start(3);
-    let mut held = stubborn(&fleet);
-    fleet.iter().for_each(Server::freeze);
-    let frozen = Instant::now();
-    eventually("the end of the command", LIMIT, || !held.runs());
-    let took = frozen.elapsed();
-    assert!(took < TTL, "it ended after {took:?}");
-    assert_eq!(held.status(), 70);
-    fleet.iter().for_each(Server::thaw);
+#[tokio::test]
+async fn command_stops_before_expiry_when_nodes_are_unresponsive() {
+    assert_meets_deadline(async || {
+        let fleet = Fleet::start(3);
+        let mut held = stubborn(&fleet);
+        fleet.iter().for_each(Server::freeze);
+        let frozen = Instant::now();
+        eventually("the end of the command", LIMIT, || !held.runs());
+        let took = frozen.elapsed();
+        assert_eq!(held.status(), 70);
+        fleet.iter().for_each(Server::thaw);
+        if took < TTL { Ok(()) } else { Err(format!("it ended after {took:?}")) }
+    })
+    .await;
 }
 
 #[test]

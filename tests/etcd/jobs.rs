@@ -68,7 +68,10 @@ async fn periodic_record_ends_at_its_deadline_even_if_its_lease_is_renewed() {
     let (locker, mut client) = (connect(&etcds).await, observer(&etcds).await);
     let run = async || locker.once_per("r", MS(5_000), async |_| Ok::<(), ()>(())).await;
     assert_eq!(run().await, Ok(Once::Ran(())));
-    assert_eq!(keys(&mut client).await, [DONE, "quorumlock/succeeded/r"]);
+    // The records are written concurrently.
+    let mut written = keys(&mut client).await;
+    written.sort_unstable();
+    assert_eq!(written, [DONE, "quorumlock/succeeded/r"]);
     // Removes the lease, as if leader elections kept restarting it.
     let value = client.get(DONE, None).await.unwrap().kvs()[0].value().to_vec();
     client.put(DONE, value, None).await.unwrap();

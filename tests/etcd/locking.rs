@@ -76,7 +76,10 @@ async fn drop_leaves_no_key_or_lease() {
         assert!(timeout(MS(after), locker.acquire("r")).await.is_err(), "it is held");
     }
     wait_for_keys(&mut client, 1).await;
+    // Otherwise, one poll can complete the call if this thread is preempted.
+    etcds.freeze(0);
     assert_eq!(guard.release().now_or_never(), None, "dropped after sending its request");
+    etcds.thaw(0);
     wait_until_clean(&mut client).await;
     drop(locker.acquire("r").await.unwrap());
     drop(locker);
@@ -186,7 +189,8 @@ async fn a_release_before_a_waiter_watches_is_not_missed() {
     guard.release().await.unwrap();
     let released = Instant::now();
     let guard = waiter.await.unwrap().unwrap();
-    assert!(released.elapsed() < MS(2_000), "{:?}", released.elapsed());
+    // The hand-off takes four delays. A missed release would last the recheck interval of 3 s.
+    assert!(released.elapsed() < MS(3_000), "{:?}", released.elapsed());
     let lost = guard.lost_token();
     guard.release().await.unwrap();
     assert!(!lost.is_cancelled(), "a release is no loss, however long it takes");

@@ -56,7 +56,7 @@ fn fail_over<T>(
     restore: impl FnOnce(usize, T),
 ) -> Change {
     let servers = deployment.servers();
-    let old = deployment.master().unwrap();
+    let old = deployment.agreed_master();
     let replicas = deployment.replicas();
     let fault = fail(&servers[old]);
     wait_for("a promotion", || replicas.iter().any(|index| is_master(&servers[*index])));

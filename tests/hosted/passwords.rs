@@ -158,7 +158,11 @@ fn password_in_a_url_without_a_host_is_not_printed() {
         // Text after an `@` is indistinguishable from a host name.
         let password = password.replace('@', "%40");
         for prefix in ["redis://:", "redis://app:", "redis://app:12", "app:"] {
-            assert_parsing_prints_no_password(&format!("{prefix}{password}"));
+            let url = format!("{prefix}{password}");
+            // Text after `app://` is also indistinguishable from a host name.
+            if !url.starts_with("app://") {
+                assert_parsing_prints_no_password(&url);
+            }
         }
     });
 }

@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::support::{
     Fleet, Proxy,
     checks::{all_vote, is_idle, no_keys, node, proxies, wait_until_clean},
+    client::connect_all,
     eventually,
     timing::{LIMIT, MINUTE, SECOND},
 };
@@ -46,7 +47,7 @@ fn all_are_back_and_clean(locker: &Locker, fleet: &Fleet, limit: Duration) {
 async fn an_acquire_that_arrives_after_its_release_is_never_executed() {
     let fleet = Fleet::start(3);
     let proxies: [Proxy; 3] = proxies(&fleet);
-    let locker = through(&proxies).connect().await.unwrap();
+    let locker = connect_all(through(&proxies)).await;
     proxies.iter().for_each(Proxy::hold_requests);
     assert_no_quorum(&locker.try_acquire("r").await.unwrap_err());
     assert!(proxies.iter().all(|proxy| proxy.held_bytes() > 0), "the acquires are on their way");
@@ -75,7 +76,7 @@ async fn an_acquire_that_arrives_after_its_release_is_never_executed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn node_frozen_past_the_connection_timeout_keeps_no_key() {
     let fleet = Fleet::start(3);
-    let locker = builder().nodes(fleet.urls()).connect().await.unwrap();
+    let locker = connect_all(builder().nodes(fleet.urls())).await;
     fleet[0].freeze();
     fleet[1].freeze();
     assert_no_quorum(&locker.try_acquire("r").await.unwrap_err());

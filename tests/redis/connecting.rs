@@ -257,7 +257,8 @@ async fn cancelled_connect_leaves_no_connection() {
     fleet[2].thaw();
     assert_no_clients(&fleet);
     let accepted: Vec<u64> = fleet.iter().map(Server::total_connections).collect();
-    assert_eq!(accepted, [1, 1, 1], "no further connection attempts");
+    // The cancellation may precede the first attempt on a frozen server.
+    assert!(matches!(accepted[..], [1, 0 | 1, 0 | 1]), "further connection attempts: {accepted:?}");
 }
 
 #[tokio::test]

@@ -102,6 +102,10 @@ async fn restarted_v1_node_is_quarantined_for_its_max_ttl() {
     }
     let locker = Locker::builder().nodes(fleet.urls()).connect().await.unwrap();
     for index in 0..3 {
+        // `connect` may return before the last node has been inspected.
+        let is_quarantined =
+            || matches!(node(&locker, index).state, NodeState::Quarantined { until: Some(_), .. });
+        eventually_async("the quarantine", LIMIT, is_quarantined).await;
         let NodeState::Quarantined { until: Some(until), .. } = node(&locker, index).state else {
             panic!("{:?}", locker.nodes());
         };

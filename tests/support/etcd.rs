@@ -61,7 +61,8 @@ impl Etcds {
     /// Starts one member with these certificate and key files, without waiting for readiness.
     #[track_caller]
     pub fn with_tls([certificate, key]: &[String; 2]) -> Self {
-        Self::launch(1, "https", &["--cert-file", certificate, "--key-file", key])
+        let arguments = ["--unsafe-no-fsync", "--cert-file", certificate, "--key-file", key];
+        Self::launch(1, "https", &arguments)
     }
 
     /// Like [`with_tls`](Self::with_tls), but clients must present the same certificate.
@@ -71,6 +72,7 @@ impl Etcds {
             1,
             "https",
             &[
+                "--unsafe-no-fsync",
                 "--cert-file",
                 certificate,
                 "--key-file",

@@ -96,11 +96,11 @@ async fn ended_quarantine_stays_ended_and_none_exceeds_its_length() {
 async fn killed_backend_costs_no_quarantine() {
     let (server, locker) = start().await;
     let guard = locker.acquire("a").await.unwrap();
-    let victim = server.connect().await;
+    let (victim, bystander) = (server.connect().await, server.connect().await);
     let id = victim.query_one("SELECT pg_backend_pid()", &[]).await.unwrap().get(0);
     let pid = rustix::process::Pid::from_raw(id).unwrap();
     rustix::process::kill_process(pid, rustix::process::Signal::KILL).unwrap();
-    eventually("the server to restart its backends", || victim.is_closed()).await;
+    eventually("the server to restart its backends", || bystander.is_closed()).await;
     // The wait timeout is shorter than this client's TTL.
     let other = locker.acquire("b").await.unwrap();
     assert!(locker.try_acquire("a").await.unwrap_err().is_contended());

@@ -48,8 +48,18 @@ pub trait Deployment: Send + Sync {
         self.peers().iter().map(tail).collect()
     }
 
+    /// Waits for a majority to report the same master, because a busy peer may not reply in time.
+    fn agreed_master(&self) -> usize {
+        let mut master = None;
+        wait_for("a majority for one master", || {
+            master = self.master();
+            master.is_some()
+        });
+        master.expect("a master")
+    }
+
     fn master_server(&self) -> &Server {
-        &self.servers()[self.master().expect("a master")]
+        &self.servers()[self.agreed_master()]
     }
 
     /// The replicas of the lock master. All servers must be running.

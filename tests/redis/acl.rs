@@ -155,6 +155,18 @@ async fn waiters_leave_no_key_without_any_one_optional_permission() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn release_without_the_time_leaves_the_queue_intact() {
+    const QUEUE: &str = "quorumlock:wait:r";
+    let server = Server::start();
+    let locker = as_user(&server, "some", &["-time"]).connect().await.unwrap();
+    let held = locker.acquire("r").await.unwrap();
+    // The entry of a waiter that may read the time.
+    server.command(&["ZADD", QUEUE, "0", &format!("{} 1 0 10000 - 1 0", "a".repeat(32))]);
+    held.release().await.unwrap();
+    assert!(server.exists(QUEUE) && !server.exists(&key("r")));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn client_that_may_not_publish_does_not_wait_for_notifications() {
     let server = Server::start();
     if !checks_permissions(&server) {

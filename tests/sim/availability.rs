@@ -20,6 +20,11 @@ async fn connect(cluster: &SimCluster, builder: LockerBuilder) -> (SimClient, Lo
     (process, locker)
 }
 
+/// A single node would get a default timeout of 1 s, within which these tests' replies are not late.
+fn impatient() -> LockerBuilder {
+    Locker::builder().node_timeout(MS(200))
+}
+
 async fn client(cluster: &SimCluster) -> Locker {
     connect(cluster, Locker::builder()).await.1
 }
@@ -56,7 +61,7 @@ async fn slow_renewal_counts_from_its_own_request() {
 #[tokio::test(start_paused = true)]
 async fn slow_replies_cost_none_of_many_locks() {
     let cluster = SimCluster::new(1);
-    let (process, locker) = connect(&cluster, Locker::builder().max_in_flight(16)).await;
+    let (process, locker) = connect(&cluster, impatient().max_in_flight(16)).await;
     let guards =
         join_all((0..100).map(async |n| locker.acquire(&format!("r{n}")).await.unwrap())).await;
     set_round_trip(&cluster, &process, 250);
@@ -67,7 +72,7 @@ async fn slow_replies_cost_none_of_many_locks() {
 #[tokio::test(start_paused = true)]
 async fn slow_reply_still_reveals_a_loss() {
     let cluster = SimCluster::new(1);
-    let (process, locker) = connect(&cluster, Locker::builder()).await;
+    let (process, locker) = connect(&cluster, impatient()).await;
     let guard = locker.acquire("r").await.unwrap();
     set_round_trip(&cluster, &process, 250);
     cluster.delete_key(0, KEY);
@@ -108,7 +113,7 @@ async fn waiters_beyond_the_capacity_leave_room_for_other_callers() {
 #[tokio::test(start_paused = true)]
 async fn renewal_is_sent_while_acquires_fill_the_capacity() {
     let cluster = SimCluster::new(1);
-    let (process, locker) = connect(&cluster, Locker::builder().max_in_flight(2)).await;
+    let (process, locker) = connect(&cluster, impatient().max_in_flight(2)).await;
     let guard = locker.acquire("r").await.unwrap();
     set_round_trip(&cluster, &process, 150);
     sleep(MS(3_250)).await;
@@ -119,7 +124,7 @@ async fn renewal_is_sent_while_acquires_fill_the_capacity() {
 #[tokio::test(start_paused = true)]
 async fn release_is_sent_while_acquires_fill_the_capacity() {
     let cluster = SimCluster::new(1);
-    let (process, locker) = connect(&cluster, Locker::builder().max_in_flight(2)).await;
+    let (process, locker) = connect(&cluster, impatient().max_in_flight(2)).await;
     let guard = locker.acquire("r").await.unwrap();
     set_round_trip(&cluster, &process, 150);
     let load = join_all(["a", "b"].map(|name| locker.try_acquire(name)));
@@ -282,7 +287,7 @@ async fn renewal_on_a_replaced_connection_outlasts_a_slow_reconnect() {
 #[tokio::test(start_paused = true)]
 async fn probes_do_not_keep_a_slow_node_unresponsive() {
     let cluster = SimCluster::new(1);
-    let (process, locker) = connect(&cluster, Locker::builder()).await;
+    let (process, locker) = connect(&cluster, impatient()).await;
     set_round_trip(&cluster, &process, 600);
     assert!(!locker.acquire("r").await.unwrap().is_lost());
 }

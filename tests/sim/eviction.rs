@@ -276,6 +276,17 @@ async fn client_without_hash_permissions_starts_a_quarantine_after_each_eviction
     }
 }
 
+/// Another client may have held the lock between its eviction and that of the marker.
+#[tokio::test(start_paused = true)]
+async fn unmirrored_lock_is_not_reclaimed_after_the_marker_is_evicted() {
+    let cluster = evicting(1, 0, "allkeys-lru");
+    cluster.deny_command(0, "HMGET");
+    let (_, locker) = connect(&cluster).await;
+    let guard = locker.acquire("x").await.unwrap();
+    evict_all(&cluster);
+    timeout(SECS(10), guard.lost()).await.unwrap();
+}
+
 #[tokio::test(start_paused = true)]
 async fn allow_eviction_causes_no_quarantine_beside_a_default_client() {
     let cluster = evicting(1, 0, "allkeys-lru");

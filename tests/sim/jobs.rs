@@ -107,6 +107,16 @@ async fn one_of_several_simultaneous_calls_runs_the_job() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn job_runs_although_abandoned_votes_are_split() {
+    let cluster = SimCluster::new(3);
+    let (_, locker) = process(&cluster).await;
+    for (node, owner) in ["a", "b", "c"].into_iter().enumerate() {
+        cluster.set_key(node, "quorumlock:lock:r", Some(owner), Some(MS(150)));
+    }
+    assert_eq!(once(&locker).await, Ok(Once::Ran(7)));
+}
+
 /// Three replicas whose timers differ by up to 400 ms, and a node that restarts now and then.
 #[tokio::test(start_paused = true)]
 async fn job_runs_once_in_each_of_a_thousand_periods() {

@@ -1,5 +1,5 @@
-//! Distributed locks for tokio on Redis, Valkey, etcd and PostgreSQL, with automatic renewal and
-//! fencing tokens. Leader election, semaphores and run-once jobs are built on the same locks.
+//! Distributed locks for tokio on Redis, Valkey, etcd, PostgreSQL and other [stores](store), with
+//! automatic renewal and fencing tokens. Leader election, semaphores and run-once jobs are built on the same locks.
 //!
 //! ```no_run
 //! use quorumlock::Locker;
@@ -28,8 +28,9 @@
 //! # Choosing a backend
 //!
 //! [`Locker::open`] selects the backend from the [URLs](LockerBuilder::urls): one Redis or Valkey
-//! server, Redlock across several, Sentinel, Redis Cluster, etcd or PostgreSQL. Create one [`Locker`]
-//! and clone it wherever you need locks.
+//! server, Redlock across several, Sentinel, Redis Cluster, etcd, PostgreSQL, MySQL, SQLite or
+//! `memory://`. [`LockerBuilder::store`] accepts any other store with compare-and-swap. Create one
+//! [`Locker`] and clone it wherever you need locks.
 //!
 //! Each server is a *node*. With Redlock, a majority of nodes, the *quorum*, must grant each lock,
 //! so three nodes tolerate one failure. A Sentinel or Cluster deployment counts as one node.
@@ -49,8 +50,7 @@
 //! ```
 //! # #[tokio::main(flavor = "current_thread", start_paused = true)]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! # let cluster = quorumlock::sim::SimCluster::new(3);
-//! # let locker = quorumlock::Locker::builder().sim(&cluster).new_fleet().connect().await?;
+//! # let locker = quorumlock::Locker::open("memory://").await?;
 //! # async fn refresh_cache() {}
 //! match locker.try_acquire("cache").await {
 //!     Ok(guard) => guard.run(refresh_cache()).await?,
@@ -66,13 +66,12 @@
 //! A paused process can resume and write after its lock has expired. To prevent that,
 //! [`Locker::acquire_fenced`] gives each holder an increasing token, and your storage rejects any
 //! token below the greatest it has seen. The [`fenced`] module implements this check for
-//! PostgreSQL, Redis and in-memory values.
+//! SQL databases, Redis and in-memory values.
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread", start_paused = true)]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! # let cluster = quorumlock::sim::SimCluster::new(3);
-//! # let locker = quorumlock::Locker::builder().sim(&cluster).new_fleet().connect().await?;
+//! # let locker = quorumlock::Locker::open("memory://").await?;
 //! let balances = quorumlock::fenced::memory::Resources::<i64>::new();
 //!
 //! let guard = locker.acquire_fenced("account:7").await?;
@@ -87,8 +86,8 @@
 //! The same client elects a leader ([`Locker::lead_with`]), runs jobs on one replica
 //! ([`Locker::schedule`], [`Locker::once`]), limits concurrency ([`Locker::permit`]), shares a lock
 //! between readers ([`Locker::read`]) and acquires multiple locks ([`Locker::acquire_all`]). See the
-//! [full table](Locker#methods-by-task). To [test your code](guide#testing) without servers, use the
-//! `sim` module.
+//! [full table](Locker#methods-by-task). To [test your code](guide#testing) without servers, use
+//! `memory://`, or the `sim` module to inject faults.
 //!
 //! # Limitations
 //!
@@ -108,8 +107,11 @@
 //! | `rustls` | TLS, with `rediss://`, `valkeys://` and `etcds://` URLs or PostgreSQL's `sslmode` |
 //! | `etcd` | The etcd backend; requires `protoc` to build |
 //! | `postgres` | The PostgreSQL backend, and `fenced::postgres`, which checks fencing tokens in PostgreSQL transactions |
-//! | `sqlx` | `fenced::sqlx`, which checks fencing tokens in sqlx transactions |
-//! | `serde` | Serialization of [`FencingToken`] as a number |
+//! | `sqlx` | `fenced::sqlx`, which checks fencing tokens in sqlx transactions on PostgreSQL |
+//! | `mysql` | Locks on MySQL and MariaDB, with TLS, and `fenced::sqlx::mysql` |
+//! | `sqlite` | Locks in an SQLite file, and `fenced::sqlx::sqlite`; requires a C compiler |
+//! | `conformance` | The test suite for your own [`Store`](store::Store) |
+//! | `serde` | Serialization of [`FencingToken`] as a number, and of [`Ticket`] as text |
 //! | `cron` | `Schedule::cron`, for cron expressions with time zones |
 //! | `metrics` | Wait times, hold times, lost locks and node states, through `metrics` 0.25, which is re-exported; the exporter must use the same version |
 //! | `cli` | The `quorumlock` command-line tool |
@@ -161,6 +163,9 @@ pub use crate::backend::postgres::schema::{POSTGRES_SCHEMA, POSTGRES_UPGRADE};
 #[cfg(feature = "cli")]
 #[cfg_attr(docsrs, doc(cfg(feature = "cli")))]
 pub use crate::backend::redis::reset::{FleetReset, ResetError};
+#[cfg(feature = "conformance")]
+#[cfg_attr(docsrs, doc(cfg(feature = "conformance")))]
+pub use crate::client::conformance;
 #[cfg(feature = "etcd")]
 #[cfg_attr(docsrs, doc(cfg(feature = "etcd")))]
 pub use crate::compat::etcd;
@@ -183,7 +188,10 @@ pub use crate::{
     types::resource::Key,
 };
 pub use crate::{
-    backend::status::{NodeEvents, NodeState, NodeStatus},
+    backend::{
+        status::{NodeEvents, NodeState, NodeStatus},
+        store,
+    },
     client::{
         builder::LockerBuilder,
         campaign::Election,

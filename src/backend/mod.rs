@@ -1,4 +1,4 @@
-//! The stores that hold locks.
+//! The backends that hold locks.
 
 pub(crate) mod capacity;
 pub(crate) mod status;
@@ -10,8 +10,9 @@ pub(crate) mod interface;
 #[cfg(feature = "cli")]
 pub(crate) mod admit;
 pub(crate) mod redis;
-#[cfg(any(feature = "etcd", feature = "postgres"))]
 mod leased;
+pub mod store;
+pub(crate) mod generic;
 #[cfg(feature = "etcd")]
 pub(crate) mod etcd;
 #[cfg(feature = "postgres")]

@@ -173,8 +173,7 @@ impl Locker {
     /// ```
     /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let cluster = quorumlock::sim::SimCluster::new(3);
-    /// # let locker = quorumlock::Locker::builder().sim(&cluster).identity("pod-7").connect().await?;
+    /// # let locker = quorumlock::Locker::builder().urls("memory://").identity("pod-7").connect().await?;
     /// # let _guard = locker.acquire("backup").await?;
     /// for (name, holder) in locker.holders().await? {
     ///     if holder.identity() == "pod-7" {
@@ -282,8 +281,7 @@ impl Locker {
     /// ```
     /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let cluster = quorumlock::sim::SimCluster::new(3);
-    /// # let locker = quorumlock::Locker::builder().sim(&cluster).new_fleet().connect().await?;
+    /// # let locker = quorumlock::Locker::open("memory://").await?;
     /// let guard = locker.acquire("report").await?;
     /// locker.delete_completion("report").await?;
     /// guard.release().await?;

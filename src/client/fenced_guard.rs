@@ -26,8 +26,7 @@ use crate::{
 /// ```
 /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # let cluster = quorumlock::sim::SimCluster::new(3);
-/// # let locker = quorumlock::Locker::builder().sim(&cluster).new_fleet().connect().await?;
+/// # let locker = quorumlock::Locker::open("memory://").await?;
 /// use quorumlock::fenced::memory::Resources;
 ///
 /// let balances = Resources::<i64>::new();
@@ -75,7 +74,7 @@ impl FencedGuard {
     /// Returns `true` if agreeing on the token took a second round trip.
     ///
     /// This happens when the counters of Redis nodes differ, which is rare for a lock in regular
-    /// use. It never happens on etcd or PostgreSQL.
+    /// use. It only happens on Redis.
     #[must_use]
     pub fn was_raised(&self) -> bool {
         self.was_raised

@@ -57,8 +57,7 @@ pub(crate) trait Guard: Borrow<LockGuard> + Into<LockGuard> {
 /// ```
 /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # let cluster = quorumlock::sim::SimCluster::new(3);
-/// # let locker = quorumlock::Locker::builder().sim(&cluster).new_fleet().connect().await?;
+/// # let locker = quorumlock::Locker::open("memory://").await?;
 /// # async fn work() {}
 /// let guard = locker.acquire("orders:42").await?;
 /// guard.run(work()).await?;

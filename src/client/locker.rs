@@ -36,7 +36,7 @@ use crate::{
     },
 };
 
-/// A client for distributed locks on Redis, Valkey, etcd or PostgreSQL.
+/// A client for distributed locks on Redis, Valkey, etcd, PostgreSQL or a [store](crate::store).
 ///
 /// # Creating a client
 ///
@@ -89,8 +89,7 @@ use crate::{
 /// ```
 /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # let cluster = quorumlock::sim::SimCluster::new(3);
-/// # let locker = quorumlock::Locker::builder().sim(&cluster).new_fleet().connect().await?;
+/// # let locker = quorumlock::Locker::open("memory://").await?;
 /// // `locker` comes from `Locker::open(urls)`.
 /// let guard = locker.acquire("orders:42").await?;
 /// println!("valid for {:?}", guard.remaining());
@@ -154,8 +153,7 @@ impl Locker {
     /// ```
     /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let cluster = quorumlock::sim::SimCluster::new(3);
-    /// # let locker = quorumlock::Locker::builder().sim(&cluster).new_fleet().connect().await?;
+    /// # let locker = quorumlock::Locker::open("memory://").await?;
     /// use std::time::Duration;
     ///
     /// use quorumlock::LockOptions;

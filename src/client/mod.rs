@@ -26,3 +26,5 @@ mod read_write;
 pub(crate) mod multi;
 pub(crate) mod readiness;
 pub(crate) mod admin;
+#[cfg(feature = "conformance")]
+pub mod conformance;

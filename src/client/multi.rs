@@ -130,8 +130,7 @@ impl Locker {
     /// ```
     /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let cluster = quorumlock::sim::SimCluster::new(3);
-    /// # let locker = quorumlock::Locker::builder().sim(&cluster).new_fleet().connect().await?;
+    /// # let locker = quorumlock::Locker::open("memory://").await?;
     /// # async fn transfer() {}
     /// let both = locker.acquire_all(["account:9", "account:7"]).await?;
     /// both.run(transfer()).await?;
@@ -181,8 +180,7 @@ impl Locker {
     /// ```
     /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let cluster = quorumlock::sim::SimCluster::new(3);
-    /// # let locker = quorumlock::Locker::builder().sim(&cluster).new_fleet().connect().await?;
+    /// # let locker = quorumlock::Locker::open("memory://").await?;
     /// use quorumlock::fenced::memory::Resources;
     ///
     /// let balances = Resources::<i64>::new();

@@ -107,8 +107,7 @@ impl Locker {
     /// ```
     /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let cluster = quorumlock::sim::SimCluster::new(3);
-    /// # let locker = quorumlock::Locker::builder().sim(&cluster).new_fleet().connect().await?;
+    /// # let locker = quorumlock::Locker::open("memory://").await?;
     /// # async fn close_the_books(_date: &str) -> Result<u32, std::io::Error> { Ok(7) }
     /// use quorumlock::Once;
     /// use std::time::Duration;

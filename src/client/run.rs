@@ -76,8 +76,7 @@ impl LockGuard {
     /// ```
     /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let cluster = quorumlock::sim::SimCluster::new(3);
-    /// # let locker = quorumlock::Locker::builder().sim(&cluster).new_fleet().connect().await?;
+    /// # let locker = quorumlock::Locker::open("memory://").await?;
     /// # async fn send_mail() {}
     /// let permit = locker.permit("smtp", 5).await?;
     /// permit.run(send_mail()).await?;
@@ -122,8 +121,7 @@ impl Locker {
     /// ```
     /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let cluster = quorumlock::sim::SimCluster::new(3);
-    /// # let locker = quorumlock::Locker::builder().sim(&cluster).new_fleet().connect().await?;
+    /// # let locker = quorumlock::Locker::open("memory://").await?;
     /// use std::error::Error;
     ///
     /// let balances = quorumlock::fenced::memory::Resources::<i64>::new();

@@ -52,8 +52,7 @@ impl LockGuard {
     /// ```
     /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let cluster = quorumlock::sim::SimCluster::new(3);
-    /// # let locker = quorumlock::Locker::builder().sim(&cluster).new_fleet().connect().await?;
+    /// # let locker = quorumlock::Locker::open("memory://").await?;
     /// use std::time::Duration;
     ///
     /// let guard = locker.acquire("export:42").await?;

@@ -21,8 +21,7 @@ use crate::{
 /// ```
 /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # let cluster = quorumlock::sim::SimCluster::new(3);
-/// # let locker = quorumlock::Locker::builder().sim(&cluster).new_fleet().connect().await?;
+/// # let locker = quorumlock::Locker::open("memory://").await?;
 /// use quorumlock::{LockOptions, WithLockError};
 ///
 /// let done = locker.with_lock("report", LockOptions::new(), async |_guard| "written").await;

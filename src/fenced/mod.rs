@@ -10,7 +10,8 @@
 //! - [`memory`] protects values in this process.
 //! - [`redis`] protects values in Redis or Valkey.
 //! - `postgres` protects PostgreSQL transactions. It requires the `postgres` feature.
-//! - `sqlx` does the same for sqlx instead of tokio-postgres. It requires the `sqlx` feature.
+//! - `sqlx` protects sqlx transactions on PostgreSQL, MySQL and SQLite. These require the `sqlx`, `mysql`
+//!   and `sqlite` feature, respectively.
 //!
 //! If you implement your own check, it must be atomic with the write. See
 //! [Checking a token](crate::guarantees#checking-a-token) for the other requirements and a plain SQL version.
@@ -20,10 +21,10 @@ pub mod redis;
 #[cfg(feature = "postgres")]
 #[cfg_attr(docsrs, doc(cfg(feature = "postgres")))]
 pub mod postgres;
-#[cfg(feature = "sqlx")]
-#[cfg_attr(docsrs, doc(cfg(feature = "sqlx")))]
+#[cfg(any(feature = "sqlx", feature = "mysql", feature = "sqlite"))]
+#[cfg_attr(docsrs, doc(cfg(any(feature = "sqlx", feature = "mysql", feature = "sqlite"))))]
 pub mod sqlx;
-#[cfg(any(feature = "postgres", feature = "sqlx"))]
+#[cfg(any(feature = "postgres", feature = "sqlx", feature = "mysql", feature = "sqlite"))]
 mod sql;
 
 use crate::types::fencing_token::FencingToken;

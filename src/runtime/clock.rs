@@ -52,6 +52,10 @@ fn nanos(duration: Duration) -> u64 {
 pub(crate) enum Clock {
     /// The clock of this machine.
     System,
+    /// tokio's clock, which tests can pause. It excludes suspend, so it only suits a store in this process.
+    Tokio,
+    /// The clock of this machine, plus any time by which a test has advanced tokio's clock.
+    Latest,
     /// The clock of a simulated machine.
     #[cfg(feature = "sim")]
     Simulated(SimClock),
@@ -62,6 +66,8 @@ impl Clock {
     pub(crate) fn now(self) -> Moment {
         match self {
             Self::System => Moment::after_origin(since_origin()),
+            Self::Latest => Moment::after_origin(since_origin().saturating_add(tokio_lead())),
+            Self::Tokio => Moment::after_origin(tokio_since_origin()),
             #[cfg(feature = "sim")]
             Self::Simulated(clock) => Moment::after_origin(clock.since_origin()),
         }
@@ -72,6 +78,10 @@ impl Clock {
     pub(crate) fn unix_ms(self) -> u64 {
         let since = match self {
             Self::System => SystemTime::now().duration_since(SystemTime::UNIX_EPOCH),
+            Self::Latest => (SystemTime::now().duration_since(SystemTime::UNIX_EPOCH))
+                .map(|wall| wall.saturating_add(tokio_lead())),
+            Self::Tokio => (SystemTime::now().duration_since(SystemTime::UNIX_EPOCH))
+                .map(|wall| shift_to_tokio(wall, std::time::Instant::now())),
             #[cfg(feature = "sim")]
             Self::Simulated(clock) => Ok(clock.epoch.saturating_add(clock.since_origin())),
         };
@@ -125,6 +135,27 @@ pub(crate) fn due_after(duration: Duration) -> tokio::time::Instant {
     const FAR: Duration = Duration::from_secs(30 * 365 * 24 * 3600);
     let now = tokio::time::Instant::now();
     now.checked_add(duration.min(FAR)).unwrap_or(now)
+}
+
+#[expect(clippy::disallowed_methods, reason = "this module wraps the system clock")]
+fn tokio_since_origin() -> Duration {
+    /// A paused clock can be behind the first reading.
+    const LEAD: Duration = Duration::from_secs(365 * 24 * 3600);
+    static FIRST: std::sync::OnceLock<std::time::Instant> = std::sync::OnceLock::new();
+    shift_to_tokio(LEAD, *FIRST.get_or_init(std::time::Instant::now))
+}
+
+/// Zero unless tokio's clock is paused.
+#[expect(clippy::disallowed_methods, reason = "this module wraps the system clock")]
+fn tokio_lead() -> Duration {
+    tokio::time::Instant::now().into_std().saturating_duration_since(std::time::Instant::now())
+}
+
+/// Converts the reading of a clock at `instant` to its reading at tokio's current time.
+fn shift_to_tokio(reading: Duration, instant: std::time::Instant) -> Duration {
+    let now = tokio::time::Instant::now().into_std();
+    let ahead = reading.saturating_add(now.saturating_duration_since(instant));
+    ahead.saturating_sub(instant.saturating_duration_since(now))
 }
 
 #[cfg(unix)]

@@ -54,7 +54,7 @@ impl FailedAttempt {
         ) {
             "; call wait_until_ready() to stay connected until the quarantine ends"
         } else if any(is_slow) {
-            "; if a Redis node is slow rather than down, raise node_timeout"
+            "; if a node is slow rather than down, raise node_timeout"
         } else {
             ""
         }
@@ -85,8 +85,7 @@ impl fmt::Display for FailedAttempt {
 /// ```
 /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # let cluster = quorumlock::sim::SimCluster::new(3);
-/// # let locker = quorumlock::Locker::builder().sim(&cluster).new_fleet().connect().await?;
+/// # let locker = quorumlock::Locker::open("memory://").await?;
 /// let held = locker.acquire("nightly-report").await?;
 /// match locker.try_acquire("nightly-report").await {
 ///     Ok(guard) => guard.release().await?,
@@ -218,8 +217,7 @@ impl AcquireError {
 /// ```
 /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # let cluster = quorumlock::sim::SimCluster::new(3);
-/// # let locker = quorumlock::Locker::builder().sim(&cluster).new_fleet().connect().await?;
+/// # let locker = quorumlock::Locker::open("memory://").await?;
 /// # let mut guard = locker.acquire("orders:42").await?;
 /// use std::time::Duration;
 ///
@@ -288,8 +286,7 @@ fn lost_before_extension(nodes: Option<&NodeReports>) -> String {
 /// ```
 /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # let cluster = quorumlock::sim::SimCluster::new(3);
-/// # let locker = quorumlock::Locker::builder().sim(&cluster).new_fleet().connect().await?;
+/// # let locker = quorumlock::Locker::open("memory://").await?;
 /// let guard = locker.acquire("orders:42").await?;
 /// if let Err(error) = guard.release().await {
 ///     if error.is_lost() {

@@ -6,6 +6,15 @@ use std::{
     str::FromStr,
 };
 
+/// Clock-based floors count from September 2020, at `FLOORS_PER_MS` tokens per millisecond.
+pub(crate) const FLOORS_SINCE_MS: u64 = 1_600_000_000_000;
+pub(crate) const FLOORS_PER_MS: u64 = 1 << 11;
+
+/// Returns the floor for tokens at a Unix time, which keeps them increasing after data loss.
+pub(crate) fn floor_at(unix_ms: u64) -> u64 {
+    unix_ms.saturating_sub(FLOORS_SINCE_MS).saturating_mul(FLOORS_PER_MS)
+}
+
 /// A number that orders the holders of a lock: a later holder has a greater token.
 ///
 /// A token only protects your data if the storage records the greatest token it has seen and

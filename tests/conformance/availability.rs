@@ -1,30 +1,35 @@
 //! Healthy holders keep their locks through routine events, and clients recover from outages.
 
 use std::{
-    env, thread,
+    env,
+    pin::{Pin, pin},
+    thread,
     time::{Duration, SystemTime},
 };
 
-use quorumlock::Schedule;
+use quorumlock::{
+    Schedule,
+    conformance::internal::{
+        Case, HOUR, LIMIT, POLL, SECOND, TTL, all_voting, assert_acquirable, assert_contended,
+        assert_waits, connect, eventually, renewed,
+    },
+};
 use tokio::{
     sync::mpsc,
     task::{AbortHandle, JoinSet},
-    time::sleep,
+    time::{sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
 
-use crate::{
-    context::{
-        Context, POLL, TTL, all_voting, assert_acquirable, assert_contended, assert_waits, connect,
-        eventually, renewed,
-    },
-    runner::{Case, cases},
-    stores::Action,
-    support::timing::{HOUR, SECOND},
-    tickets::cancelled_calls_keep_the_ticket_or_release_the_lock,
-};
+use crate::{faulty::Faulty, stores::Action};
 
-pub(crate) const CASES: &[Case] = cases![
+macro_rules! cases {
+    ($($name:ident),* $(,)?) => {
+        &[$(Case { name: stringify!($name), body: |cx| Box::pin($name(cx)) }),*]
+    };
+}
+
+pub(crate) const CASES: &[Case<Faulty>] = cases![
     lock_survives_a_one_second_stall,
     scheduled_job_survives_stalls_and_redeployments,
     lock_survives_a_blocked_worker,
@@ -35,7 +40,7 @@ pub(crate) const CASES: &[Case] = cases![
     lock_survives_a_burst_on_other_names,
 ];
 
-async fn lock_survives_a_one_second_stall(cx: &Context) {
+async fn lock_survives_a_one_second_stall(cx: &Faulty) {
     // The stall outlasts the node timeout, and covers the first renewal.
     let locker = connect(cx.builder().node_timeout(SECOND / 2)).await;
     let guard = locker.acquire("stall").await.unwrap();
@@ -47,8 +52,9 @@ async fn lock_survives_a_one_second_stall(cx: &Context) {
     assert_contended(&cx.client().await, "stall").await;
 }
 
-async fn lock_survives_a_burst_on_other_names(cx: &Context) {
-    let locker = connect(cx.builder().ttl(10 * SECOND)).await;
+async fn lock_survives_a_burst_on_other_names(cx: &Faulty) {
+    // A slow machine can take longer than the default wait to serve the burst.
+    let locker = connect(cx.builder().ttl(10 * SECOND).wait(HOUR)).await;
     let guard = locker.acquire("burst").await.unwrap();
     let stop = CancellationToken::new();
     // Virtual time does not advance with CPU load, so the simulated tasks need a pause.
@@ -70,7 +76,7 @@ async fn lock_survives_a_burst_on_other_names(cx: &Context) {
     guard.release().await.unwrap();
 }
 
-async fn lock_survives_a_blocked_worker(cx: &Context) {
+async fn lock_survives_a_blocked_worker(cx: &Faulty) {
     if cx.store.has_virtual_time() {
         // Blocking the thread would stop the clock as well.
         return;
@@ -83,7 +89,7 @@ async fn lock_survives_a_blocked_worker(cx: &Context) {
     guard.release().await.unwrap();
 }
 
-async fn clients_recover_after_an_outage(cx: &Context) {
+async fn clients_recover_after_an_outage(cx: &Faulty) {
     let locker = cx.client().await;
     let old = locker.acquire_fenced("outage").await.unwrap();
     cx.apply_to_all(Action::Kill);
@@ -104,7 +110,7 @@ async fn clients_recover_after_an_outage(cx: &Context) {
     assert_acquirable(&cx.client().await, "free").await;
 }
 
-async fn holder_and_waiters_survive_maintenance(cx: &Context) {
+async fn holder_and_waiters_survive_maintenance(cx: &Faulty) {
     let builder = || cx.builder().ttl(cx.store.maintenance_ttl()).wait(HOUR);
     let locker = connect(builder()).await;
     let guard = locker.acquire_fenced("leader").await.unwrap();
@@ -132,7 +138,7 @@ async fn holder_and_waiters_survive_maintenance(cx: &Context) {
 }
 
 /// `OCCURRENCES=n` makes the run longer and adds rolling restarts.
-async fn scheduled_job_survives_stalls_and_redeployments(cx: &Context) {
+async fn scheduled_job_survives_stalls_and_redeployments(cx: &Faulty) {
     let count: usize = env::var("OCCURRENCES").map_or(1, |count| count.parse().unwrap());
     let (sender, mut starts) = mpsc::unbounded_channel::<SystemTime>();
     let deploy = async || -> AbortHandle {
@@ -158,4 +164,31 @@ async fn scheduled_job_survives_stalls_and_redeployments(cx: &Context) {
         assert_eq!(starts.recv().await, Some(expected));
     }
     replicas.iter().for_each(AbortHandle::abort);
+}
+
+async fn cancelled_calls_keep_the_ticket_or_release_the_lock(cx: &Faulty) {
+    let locker = cx.client().await;
+    let interrupt = async |call: Pin<&mut dyn Future<Output = ()>>| {
+        cx.apply_to_all(Action::Freeze);
+        assert!(timeout(SECOND / 10, call).await.is_err());
+    };
+    let ticket = locker.acquire("lock").await.unwrap().detach(HOUR).await.unwrap();
+    // Gives an etcd client a spare lease, so that the swap is its first request.
+    assert_acquirable(&locker, "other").await;
+    interrupt(pin!(async { drop(locker.resume(&ticket).await) })).await;
+    cx.apply_to_all(Action::Thaw);
+    sleep(SECOND).await;
+    let is_restored = async || {
+        locker
+            .holder("lock")
+            .await
+            .is_ok_and(|holder| holder.is_some_and(|holder| holder.is_detached()))
+    };
+    eventually("the undo", is_restored).await;
+    assert_contended(&cx.client().await, "lock").await;
+    let guard = locker.resume(&ticket).await.unwrap();
+
+    interrupt(pin!(async { drop(guard.detach(HOUR).await) })).await;
+    cx.apply_to_all(Action::Thaw);
+    timeout(LIMIT, assert_acquirable(&locker, "lock")).await.unwrap();
 }

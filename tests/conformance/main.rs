@@ -1,7 +1,8 @@
 //! Runs the same cases through `Locker` on every backend.
 //!
-//! To add a case, write an `async fn(&Context)` and list it in its module's `CASES`. To add a backend, implement
-//! `Store` and list it below. `CASE=permit cargo test --test conformance` runs only the cases whose names match.
+//! The cases without faults are in `src/client/conformance/cases`. To add one, write an `async fn(&Context)` and list
+//! it in its module's `CASES`. To add a backend, implement `Store` and list it below.
+//! `QUORUMLOCK_CASE=permit cargo test --test conformance` runs only the cases whose names match.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -9,8 +10,7 @@
     clippy::indexing_slicing,
     clippy::arithmetic_side_effects,
     clippy::disallowed_methods,
-    clippy::print_stdout,
-    reason = "a failing test may panic, and reports its cases"
+    reason = "a failing test may panic"
 )]
 
 #[path = "../support/mod.rs"]
@@ -23,20 +23,21 @@ mod postgres_server;
 mod stores;
 #[cfg(feature = "postgres")]
 mod database;
-mod context;
-mod runner;
-mod locks;
-mod recipes;
-mod service;
-mod admin;
-mod listing;
-mod job_control;
-mod mixed_load;
-mod tickets;
+mod faulty;
 mod availability;
 
+use faulty::Faulty;
+use quorumlock::conformance::{
+    Failure,
+    internal::{LOAD_CASES, basic_cases, concurrently, sequentially},
+};
 #[cfg(feature = "postgres")]
 use support::process;
+
+fn assert_passed(failures: Vec<Failure>) {
+    let failures: Vec<String> = failures.into_iter().map(|failure| failure.to_string()).collect();
+    assert!(failures.is_empty(), "failed cases:\n{}", failures.join("\n"));
+}
 
 /// Defines three tests per backend. Servers are slow to start, so the cases of a test share them.
 macro_rules! backend {
@@ -50,27 +51,19 @@ macro_rules! backend {
 
             #[$test]
             async fn contract() {
-                let cases = [
-                    locks::CASES,
-                    recipes::CASES,
-                    service::CASES,
-                    admin::CASES,
-                    listing::CASES,
-                    job_control::CASES,
-                    tickets::CASES,
-                ]
-                .concat();
-                runner::concurrently($store, &cases).await;
+                let cx = Faulty::new($store);
+                assert_passed(concurrently(&cx, &basic_cases()).await);
             }
 
             #[$test]
             async fn mixed_workloads() {
-                runner::sequentially($store, mixed_load::CASES).await;
+                let cx = Faulty::new($store);
+                assert_passed(sequentially(&*cx, LOAD_CASES).await);
             }
 
             #[$test]
             async fn availability() {
-                runner::sequentially($store, availability::CASES).await;
+                assert_passed(sequentially(&Faulty::new($store), availability::CASES).await);
             }
         }
     };
@@ -88,3 +81,11 @@ backend!(etcd, support::etcd::Etcds::with_args(3, &[]));
 backend!(postgres, database::Database::direct());
 #[cfg(feature = "postgres")]
 backend!(pgbouncer, database::Database::pooled());
+
+/// `tests/stores` runs the other cases through the public suite.
+#[cfg(feature = "mysql")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn mysql_availability() {
+    let cx = Faulty::new(support::mysql::MySql::start());
+    assert_passed(sequentially(&cx, availability::CASES).await);
+}

@@ -12,6 +12,7 @@ use crate::support::{
     Conn, Fleet, Server,
     deployment::{Deployment, wait_for},
     etcd::Etcds,
+    mysql::MySql,
 };
 
 #[derive(Clone, Copy)]
@@ -184,7 +185,7 @@ impl<D: Deployment> Store for Replicated<D> {
 
     fn maintain(&self, _: usize) {
         self.0.settle();
-        let old = self.0.master().unwrap();
+        let old = self.0.agreed_master();
         self.0.switch_by_hand();
         wait_for("a new master", || self.0.master().is_some_and(|master| master != old));
     }
@@ -224,5 +225,28 @@ impl Store for Etcds {
 
     fn can_extend_beyond_ttl(&self) -> bool {
         false
+    }
+}
+
+impl Store for MySql {
+    fn builder(&self) -> LockerBuilder {
+        Locker::builder().urls(&self.url())
+    }
+
+    fn nodes(&self) -> usize {
+        1
+    }
+
+    fn apply(&self, _: usize, action: Action) {
+        match action {
+            Action::Freeze => self.freeze(),
+            Action::Thaw => self.thaw(),
+            Action::Kill => self.kill(),
+            Action::Start => self.restart(),
+        }
+    }
+
+    fn maintenance_ttl(&self) -> Duration {
+        Duration::from_secs(10)
     }
 }

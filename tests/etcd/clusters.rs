@@ -11,10 +11,14 @@ const REFUSAL: &str = "belong to different etcd clusters";
 #[tokio::test(flavor = "multi_thread")]
 async fn connect_refuses_two_clusters() {
     let (a, b) = (Etcds::start(1), Etcds::start(1));
+    // The first member then counts as connected before the conflict is known.
+    let slow = Proxy::start(b.port(0));
+    slow.delay(MS(20));
+    let urls = format!("{},etcd://{}", url_list(&a), slow.addr());
     // A member that is slow to reply is not compared.
     let refusal = async {
         loop {
-            if let Err(error) = open([a.urls(), b.urls()].concat()).await {
+            if let Err(error) = Locker::open(&urls).await {
                 break error;
             }
         }

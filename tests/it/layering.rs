@@ -12,8 +12,12 @@ type Crate = BTreeMap<String, String>;
 
 /// The children of these modules may only import children that are declared above them.
 const LAYERED: [&str; 3] = ["crate", "crate::backend", "crate::backend::redis"];
-const BACKENDS: [&str; 3] =
-    ["crate::backend::redis", "crate::backend::etcd", "crate::backend::postgres"];
+const BACKENDS: [&str; 4] = [
+    "crate::backend::redis",
+    "crate::backend::etcd",
+    "crate::backend::postgres",
+    "crate::backend::generic",
+];
 /// The only other modules that may name a backend.
 const MAY_NAME_BACKENDS: [&str; 3] = ["crate::client::builder", "crate::sim", "crate::compat"];
 

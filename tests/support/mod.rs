@@ -24,6 +24,7 @@ mod traffic;
 mod proxy;
 pub mod deployment;
 pub mod etcd;
+pub mod mysql;
 pub mod mock_sentinel;
 pub mod futures;
 pub mod timing;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tokio::time::{timeout, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::{
     backend::status::{NodeEvents, NodeState, NodeStatus, StatusReceiver},
@@ -16,6 +16,25 @@ use crate::{
 
 /// How long a shutdown waits for its releases.
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+
+const MIN_PROBE_INTERVAL: Duration = Duration::from_millis(200);
+const IDLE_PROBE_INTERVAL: Duration = Duration::from_secs(5);
+const REFUSED_PROBE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Returns the pause after a probe, and how much longer the next probe waits unless a call suspects a change.
+pub(crate) fn probe_intervals(state: &NodeState) -> (Duration, Duration) {
+    if let NodeState::Quarantined { until: Some(until), .. } = state {
+        let left = until.saturating_duration_since(Instant::now());
+        (MIN_PROBE_INTERVAL, left.min(REFUSED_PROBE_INTERVAL).saturating_sub(MIN_PROBE_INTERVAL))
+    } else if matches!(state, NodeState::Refused { .. } | NodeState::Unwritable { .. }) {
+        (REFUSED_PROBE_INTERVAL, Duration::ZERO)
+    } else {
+        (
+            MIN_PROBE_INTERVAL,
+            if *state == NodeState::Voting { IDLE_PROBE_INTERVAL } else { Duration::ZERO },
+        )
+    }
+}
 
 /// Waits until every node's sender is dropped.
 pub(crate) async fn wait_for_shutdown(nodes: &[StatusReceiver]) {

@@ -14,7 +14,7 @@ use super::{
 use crate::{
     backend::{
         interface::{self, NewRecord, Pending, RecordKind},
-        leased::{health::unavailable, renewal::Registration},
+        leased::{health::unavailable, outcome, renewal::Registration},
         loss::{Expiring, LossSignal},
         metrics::Reason,
     },
@@ -110,29 +110,14 @@ impl interface::Lease for HeldLock {
                 return Err(ExtendError::Lost { nodes: None });
             }
             let after = self.remaining().min(request_timeout(&params));
-            let outcome = match timeout(after, self.lease.request_extension(params.ttl)).await {
-                Ok(Ok(Extension::Confirmed(sent))) => {
-                    self.lease.extended(sent, params);
-                    Ok(Answer::Done)
-                }
-                Ok(Ok(Extension::Lost)) => {
-                    self.lease.lose(Reason::Gone);
-                    Ok(Answer::Missing)
-                }
+            let reply = match timeout(after, self.lease.request_extension(params.ttl)).await {
+                Ok(Ok(Extension::Confirmed(sent))) => Ok(Some(sent)),
+                Ok(Ok(Extension::Lost)) => Ok(None),
                 Ok(Ok(Extension::Invalid(error))) => return Err(error.into()),
                 Ok(Err(failure)) => Err(failure),
                 Err(_) => Err(NodeFailure::Timeout { after }),
             };
-            match outcome {
-                _ if self.lease.expire() => {
-                    Err(ExtendError::Lost { nodes: Some(self.report(outcome)) })
-                }
-                Ok(_) => Ok(()),
-                Err(_) => Err(ExtendError::Inconclusive {
-                    remaining: self.remaining(),
-                    nodes: self.report(outcome),
-                }),
-            }
+            outcome::extension(&self.lease, params, reply, |outcome| self.report(outcome))
         })
     }
 
@@ -148,16 +133,7 @@ impl interface::Lease for HeldLock {
                         Answer::Missing
                     }
                 });
-            match outcome {
-                Ok(Answer::Done) if was_valid => Ok(()),
-                Err(_) if was_valid => {
-                    Err(ReleaseError::Unconfirmed { nodes: self.report(outcome) })
-                }
-                Ok(_) | Err(_) => {
-                    self.loss().notify(Reason::Gone);
-                    Err(ReleaseError::Lost { nodes: self.report(outcome) })
-                }
-            }
+            outcome::release(&self.lease, was_valid, outcome, |outcome| self.report(outcome))
         })
     }
 

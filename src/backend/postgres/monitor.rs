@@ -17,6 +17,7 @@ use super::{
 };
 use crate::{
     backend::{
+        leased::health::probe_intervals,
         status::{NodeState, StatusReceiver},
         status_sender::StatusSender,
     },
@@ -24,10 +25,7 @@ use crate::{
     types::node::NodeFailure,
 };
 
-const MIN_INTERVAL: Duration = Duration::from_millis(200);
-const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-const REFUSED_INTERVAL: Duration = Duration::from_secs(1);
 const UPGRADE_INTERVAL: Duration = Duration::from_secs(10);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
 /// The longest round trip that still measures the server's clock.
@@ -65,7 +63,7 @@ impl Monitor {
                 Err(cause) => NodeState::Unreachable { cause },
             };
             self.status.publish(&state);
-            let (pause, idle) = intervals(&state);
+            let (pause, idle) = probe_intervals(&state);
             sleep(pause).await;
             timeout(idle, self.pool.suspected.notified()).await.ok();
         }
@@ -135,18 +133,6 @@ impl Monitor {
             return Err(NodeFailure::Unfit { reason: NO_SETTINGS.to_owned() });
         }
         Ok(ControlFlow::Continue(revision))
-    }
-}
-
-/// Returns the pause after a probe, and how much longer the next probe waits unless a call suspects a change.
-fn intervals(state: &NodeState) -> (Duration, Duration) {
-    if let NodeState::Quarantined { until: Some(until), .. } = state {
-        let left = until.saturating_duration_since(Instant::now());
-        (MIN_INTERVAL, left.min(REFUSED_INTERVAL).saturating_sub(MIN_INTERVAL))
-    } else if matches!(state, NodeState::Refused { .. } | NodeState::Unwritable { .. }) {
-        (REFUSED_INTERVAL, Duration::ZERO)
-    } else {
-        (MIN_INTERVAL, if *state == NodeState::Voting { IDLE_INTERVAL } else { Duration::ZERO })
     }
 }
 

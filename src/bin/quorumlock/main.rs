@@ -29,7 +29,7 @@ use crate::{
         pages, show, verbose,
     },
     run::{cron, preview},
-    settings::servers::Fleet,
+    settings::servers::{Fleet, close_connections},
 };
 
 fn main() -> ExitCode {
@@ -77,7 +77,13 @@ fn escape_arguments(mut error: clap::Error) -> clap::Error {
 }
 
 #[tokio::main(flavor = "current_thread")]
-async fn act(Arguments { servers, action }: Arguments) -> Result<End, Failure> {
+async fn act(arguments: Arguments) -> Result<End, Failure> {
+    let end = dispatch(arguments).await;
+    close_connections().await;
+    end
+}
+
+async fn dispatch(Arguments { servers, action }: Arguments) -> Result<End, Failure> {
     if servers.verbose {
         verbose::enable();
     } else if matches!(action, Action::Lead(_) | Action::Cron(_)) {

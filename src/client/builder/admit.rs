@@ -23,7 +23,7 @@ impl LockerBuilder {
     /// # Errors
     ///
     /// Returns an error if a node stores a lock with a long TTL, no quorum is reachable, a node is
-    /// unusable, no node has a marker, or the backend is etcd. On PostgreSQL, the role must own the schema.
+    /// unusable, no node has a marker, or the backend is another one. On PostgreSQL, the role must own the schema.
     ///
     /// # Cancel safety
     ///
@@ -58,6 +58,9 @@ impl LockerBuilder {
                 let fleet = self.fleet(&nodes, &identity);
                 prepare(nodes, fleet, ttl, Clock::System).await
             }
+            BackendKind::Store(_) => Err(AdmitError::Unsupported {
+                reason: "only Redis and PostgreSQL can be admitted; docs/stores.md explains how to end a quarantine on MySQL",
+            }),
             #[cfg(feature = "etcd")]
             BackendKind::Etcd => Err(AdmitError::Unsupported {
                 reason: "etcd has no quarantine, so there is nothing to admit",

@@ -23,8 +23,8 @@ impl LockerBuilder {
     /// Waiters poll instead of queueing, to avoid starving the other library's clients. After a release, this
     /// client's waiters also leave the lock free for as long as it was held, up to 120 ms.
     ///
-    /// Metadata stays under the [`key_prefix`](Self::key_prefix). Connecting fails if the prefix is empty, or on etcd
-    /// or PostgreSQL.
+    /// Metadata stays under the [`key_prefix`](Self::key_prefix). Connecting fails if the prefix is empty, or on other
+    /// backends.
     ///
     /// A lock name must not be a metadata key. If the prefix has a hash tag, as it always does in a Cluster, the name
     /// must also hash to the same slot. Other names fail with a [`RawKeyError`](crate::RawKeyError).

@@ -8,6 +8,7 @@ mod scheme;
 mod etcd;
 #[cfg(feature = "postgres")]
 mod postgres;
+mod store;
 mod start;
 #[cfg(feature = "cli")]
 mod reset;
@@ -28,7 +29,10 @@ use super::locker::Locker;
 #[cfg(feature = "sim")]
 use crate::sim::{SimClient, SimCluster};
 use crate::{
-    backend::redis::transport::{ConnectOptions, endpoint::Server},
+    backend::{
+        generic::erased::ErasedStore,
+        redis::transport::{ConnectOptions, endpoint::Server},
+    },
     runtime::spawn::Placement,
     types::{
         options::{Defaults, Renewal},
@@ -64,7 +68,8 @@ const DEFAULT_MAX_IN_FLIGHT: usize = 1024;
 /// `raw_lock_keys`, `named_nodes` or a non-default `max_in_flight` makes `connect` fail with
 /// [`OptionsError::Unsupported`](crate::OptionsError::Unsupported). The same applies to
 /// PostgreSQL, except that it supports `existing_fleet`, `credentials` and a `node_timeout` above 3 s, and rejects
-/// `trust_durability` with a `ConfigError`.
+/// `trust_durability` with a `ConfigError`. A [`store`](Self::store) rejects the same options as etcd and also `tls`, and
+/// supports a `node_timeout` above 3 s.
 ///
 /// The `Debug` output omits the URLs, because they may contain passwords.
 ///
@@ -116,6 +121,7 @@ pub struct LockerBuilder {
     inspect_only: bool,
     identity: Option<String>,
     placement: Placement,
+    store: Option<Box<dyn ErasedStore>>,
     #[cfg(feature = "postgres")]
     listen_url: Option<String>,
     #[cfg(feature = "sim")]
@@ -148,6 +154,7 @@ impl LockerBuilder {
             inspect_only: false,
             identity: None,
             placement: Placement::Auto,
+            store: None,
             #[cfg(feature = "postgres")]
             listen_url: None,
             #[cfg(feature = "sim")]
@@ -165,8 +172,12 @@ impl LockerBuilder {
     /// | one `redis-cluster://host:6379` | the Cluster master that owns the locks' hash slot |
     /// | one or more `etcd://[user:password@]host[:2379]` | an etcd cluster; requires the `etcd` feature |
     /// | one `postgres://user:password@host[,host]/database` or `host=… dbname=…` | PostgreSQL; requires the `postgres` feature |
+    /// | one `mysql://user:password@host/database` | MySQL or MariaDB; requires the `mysql` feature |
+    /// | one `sqlite://path` | an SQLite file; requires the `sqlite` feature |
+    /// | `memory://` | a new [`MemoryStore`](crate::store::MemoryStore), which only this client uses |
     ///
     /// For TLS, use `rediss`, `valkeys`, `etcds` or PostgreSQL's `sslmode`, and enable the `rustls` feature.
+    /// MySQL uses `ssl-mode`, and needs no further feature.
     ///
     /// One server, Sentinel deployment or Cluster is a single node, with a quorum of one. No locks can be
     /// acquired while its master is unavailable. After a restart with persisted data, a failover or a
@@ -259,9 +270,9 @@ impl LockerBuilder {
     /// Unless all programs and locks use the same TTL, set this to the longest TTL in use, and do
     /// so in **every** program, including the CLI. Otherwise a Redis restart can allow two holders.
     ///
-    /// **When this option is set explicitly, a Redis or PostgreSQL server grants no locks for this long
+    /// **When this option is set explicitly, a Redis, PostgreSQL or MySQL server grants no locks for this long
     /// after every possible data loss.** With a single server, that is an outage, which `quorumlock fleet
-    /// admit` can end early. Held locks are renewed, so long TTLs are rarely needed.
+    /// admit` can end early on the first two. Held locks are renewed, so long TTLs are rarely needed.
     pub fn max_ttl(mut self, max_ttl: Duration) -> Self {
         self.defaults.max_ttl = max_ttl;
         self.max_ttl = Some(max_ttl);

@@ -9,7 +9,8 @@ use crate::runtime::spawn::Placement;
 
 impl LockerBuilder {
     /// Runs connections and renewal on a thread owned by the client, so that blocking application code cannot make it
-    /// lose a lock. This is the default when [`connect`](Self::connect) is called on a multi-threaded runtime.
+    /// lose a lock. This is the default when [`connect`](Self::connect) is called on a multi-threaded runtime,
+    /// except for a [store](crate::store::Locality) in memory or on the application's connections.
     ///
     /// The thread stops when the last clone and guard of the client are dropped, on [`Locker::shutdown`], or when the
     /// runtime that called `connect` shuts down. A hung process keeps its locks unless [`max_hold`](Self::max_hold) is

@@ -15,6 +15,17 @@ pub(super) enum BackendKind {
     Etcd,
     #[cfg(feature = "postgres")]
     Postgres,
+    Store(Builtin),
+}
+
+/// A store that a URL can select.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Builtin {
+    Memory,
+    #[cfg(feature = "sqlite")]
+    Sqlite,
+    #[cfg(feature = "mysql")]
+    MySql,
 }
 
 pub(super) fn urls(servers: &[Server]) -> impl Iterator<Item = &str> {
@@ -39,13 +50,24 @@ pub(super) fn select_backend(servers: &[Server]) -> Result<BackendKind, ConfigEr
 
 #[allow(clippy::unnecessary_wraps, reason = "fails only if a backend's feature is disabled")]
 fn backend_of(url: &str) -> Result<BackendKind, &'static str> {
-    match split_scheme(url).unwrap_or_default().0.to_ascii_lowercase().as_str() {
+    // sqlx also writes `sqlite:path`.
+    let short = url.split_once(':').filter(|(scheme, _)| *scheme == "sqlite");
+    match split_scheme(url).or(short).unwrap_or_default().0.to_ascii_lowercase().as_str() {
         #[cfg(feature = "etcd")]
         "etcd" | "etcds" => Ok(BackendKind::Etcd),
         #[cfg(not(feature = "etcd"))]
         "etcd" => Err("this scheme requires the `etcd` feature"),
         #[cfg(not(feature = "etcd"))]
         "etcds" => Err("this scheme requires the `etcd` and `rustls` features"),
+        "memory" => Ok(BackendKind::Store(Builtin::Memory)),
+        #[cfg(feature = "sqlite")]
+        "sqlite" => Ok(BackendKind::Store(Builtin::Sqlite)),
+        #[cfg(not(feature = "sqlite"))]
+        "sqlite" => Err("SQLite requires the `sqlite` feature"),
+        #[cfg(feature = "mysql")]
+        "mysql" | "mariadb" => Ok(BackendKind::Store(Builtin::MySql)),
+        #[cfg(not(feature = "mysql"))]
+        "mysql" | "mariadb" => Err("MySQL and MariaDB require the `mysql` feature"),
         #[cfg(feature = "postgres")]
         _ if is_postgres(url) => Ok(BackendKind::Postgres),
         #[cfg(not(feature = "postgres"))]

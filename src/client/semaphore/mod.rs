@@ -41,8 +41,7 @@ impl Locker {
     /// ```
     /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let cluster = quorumlock::sim::SimCluster::new(3);
-    /// # let locker = quorumlock::Locker::builder().sim(&cluster).new_fleet().connect().await?;
+    /// # let locker = quorumlock::Locker::open("memory://").await?;
     /// # async fn send_mail() {}
     /// let permit = locker.permit("send mail", 5).await?; // at most five holders across all processes
     /// permit.run(send_mail()).await?;

@@ -16,8 +16,7 @@ use super::validity::{ClockDrift, validity};
 /// ```
 /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # let cluster = quorumlock::sim::SimCluster::new(3);
-/// # let locker = quorumlock::Locker::builder().sim(&cluster).new_fleet().connect().await?;
+/// # let locker = quorumlock::Locker::open("memory://").await?;
 /// use std::time::Duration;
 ///
 /// use quorumlock::LockOptions;
@@ -104,7 +103,7 @@ impl LockOptions {
     /// Limits how long renewal keeps the lock, so that a hung holder eventually loses it.
     ///
     /// The time counts from the start of the successful attempt on Redis, and from the grant on
-    /// etcd and PostgreSQL. There is no limit by default.
+    /// other backends. There is no limit by default.
     #[must_use]
     pub const fn max_hold(mut self, max_hold: Duration) -> Self {
         self.max_hold = Some(max_hold);

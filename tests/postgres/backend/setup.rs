@@ -23,7 +23,7 @@ async fn invalid_configurations_are_rejected_without_their_passwords() {
         (builder(&format!("{valid},redis://127.0.0.1")), "mixed"),
         (builder(valid).listen_url("redis://:hunter2@127.0.0.1"), "scheme"),
         (builder("redis://127.0.0.1").listen_url(valid), "listen_url"),
-        (builder("postgre://u:hunter2@127.0.0.1"), "or postgres"),
+        (builder("postgre://u:hunter2@127.0.0.1"), "etcds, postgres"),
         (builder(valid).raw_lock_keys(), "raw_lock_keys"),
         (builder(valid).trust_durability(), "quorumlock.settings"),
         (builder(valid).key_prefix("x".repeat(1_025)), "key_prefix"),

@@ -3,8 +3,8 @@
 //! Equal floors do not prove this: while tokens are ahead of the clock, a node that is readmitted
 //! after data loss receives about the same floor as the others.
 
-use super::{FLOORS_PER_MS, FLOORS_SINCE_MS};
 use crate::backend::redis::protocol::Marker;
+use crate::types::fencing_token::{FLOORS_PER_MS, FLOORS_SINCE_MS};
 
 /// Precedes the ID of a marker that a bootstrap or reset admitted. Clients copy the line into later
 /// markers, where the ID shows that it is outdated.

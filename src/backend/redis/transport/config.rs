@@ -101,7 +101,7 @@ impl Kind {
             "rediss" | "valkeys" if cfg!(feature = "rustls") => Ok((kind, true)),
             "rediss" | "valkeys" => Err("TLS requires the `rustls` feature"),
             _ => Err(
-                "unknown scheme; use redis, rediss, valkey or valkeys, optionally with -sentinel, -cluster or +unix, or else unix, etcd, etcds or postgres",
+                "unknown scheme; use redis, rediss, valkey or valkeys, optionally with -sentinel, -cluster or +unix, or else unix, etcd, etcds, postgres, mysql, sqlite or memory",
             ),
         }
     }

@@ -18,7 +18,7 @@ pub(crate) use self::{
     servers::Servers,
 };
 
-/// Run commands under distributed locks on Redis, Valkey, etcd or PostgreSQL
+/// Run commands under distributed locks on Redis, Valkey, etcd, PostgreSQL, MySQL or SQLite
 ///
 /// A lock has one holder at a time across all machines that use the same servers.
 #[derive(Debug, Parser)]

@@ -24,9 +24,9 @@ use crate::duration;
 pub(crate) struct Run {
     /// Do not wait if another process holds the lock
     ///
-    /// This still waits for a quarantine: by default, 10 s after a Redis restart and 60 s after a
-    /// PostgreSQL crash. Use -w 0 to fail instead; on Redis, such runs keep failing until a client
-    /// stays connected for the whole quarantine.
+    /// This still waits for a quarantine: with the default TTL, 10 s after a Redis or MySQL restart
+    /// or a PostgreSQL crash. Use -w 0 to fail instead; on Redis, such runs keep failing until a
+    /// client stays connected for the whole quarantine.
     #[arg(short = 'n', long, conflicts_with = "wait")]
     pub(crate) no_wait: bool,
     /// Maximum time to wait for the lock, such as 30s or 5m [default: no limit]

@@ -10,9 +10,9 @@ use clap::Args;
 pub(crate) struct Servers {
     /// Comma-separated server URLs, such as redis://[[user]:password@]host[:port][/database]
     ///
-    /// etcd:// and postgres:// URLs need a build with the matching feature. Other users of this
-    /// machine can read the command line, so put URLs with passwords in QUORUMLOCK_NODES or the
-    /// config file.
+    /// etcd://, postgres://, mysql:// and sqlite:// URLs need a build with the matching feature.
+    /// Other users of this machine can read the command line, so put URLs with passwords in
+    /// QUORUMLOCK_NODES or the config file.
     #[arg(long, value_name = "URL,…", global = true)]
     #[arg(env = "QUORUMLOCK_NODES", hide_env_values = true)]
     pub(crate) nodes: Vec<String>,

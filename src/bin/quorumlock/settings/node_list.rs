@@ -33,6 +33,26 @@ fn expand(entry: &str) -> Vec<String> {
     }
 }
 
+pub(crate) fn is_mysql(url: &str) -> bool {
+    matches!(split_scheme(url), Some(("mysql" | "mariadb", _)))
+}
+
+/// Returns the reason why other runs of the CLI might not find their locks at this URL.
+pub(crate) fn why_unshared(url: &str) -> Option<&'static str> {
+    let path = url.strip_prefix("sqlite://").or(url.strip_prefix("sqlite:"));
+    if url.starts_with("memory://") {
+        Some(
+            "memory:// does not exclude other processes; for locks without a server, use sqlite:///PATH",
+        )
+    } else if path.is_some_and(|path| !path.starts_with('/')) {
+        Some(
+            "a relative SQLite path differs between directories; use three slashes, as in sqlite:///var/lib/app/locks.db",
+        )
+    } else {
+        None
+    }
+}
+
 /// Adds the username and password to a URL, unless it has its own.
 pub(crate) fn with_credentials(url: &str, username: &str, password: &str) -> String {
     if is_keyword_string(url) {
@@ -47,7 +67,10 @@ pub(crate) fn with_credentials(url: &str, username: &str, password: &str) -> Str
             .chain([url.to_owned()])
             .collect();
     }
-    let Some((scheme, rest)) = split_scheme(url) else { return url.to_owned() };
+    // Credentials would become part of an SQLite path.
+    let Some((scheme, rest)) = split_scheme(url).filter(|(scheme, _)| *scheme != "sqlite") else {
+        return url.to_owned();
+    };
     let is_postgres = scheme.trim_start_matches("jdbc:").starts_with("postg");
     let login = login_with_question_mark(rest).filter(|_| is_postgres).unwrap_or_default();
     let end = rest.match_indices(['/', '?']).find(|(index, _)| *index >= login.len());

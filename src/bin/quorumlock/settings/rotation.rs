@@ -42,12 +42,14 @@ pub(super) fn apply(
     })
 }
 
-/// The callback is unsupported on etcd, and would replace a URL's own password.
+/// The callback is unsupported on etcd and MySQL, and would replace a URL's own password.
 fn accepts_callback(url: &str) -> bool {
     if node_list::is_keyword_string(url) {
         return !url.contains("password");
     }
-    !url.starts_with("etcd") && node_list::with_credentials(url, "", "password") != url
+    !url.starts_with("etcd")
+        && !node_list::is_mysql(url)
+        && node_list::with_credentials(url, "", "password") != url
 }
 
 impl PasswordFile {

@@ -1,6 +1,7 @@
 //! Combines the command line, the environment and the config file, and connects.
 
 use std::{
+    cell::RefCell,
     env,
     path::{Path, PathBuf},
     time::Duration,
@@ -87,6 +88,9 @@ impl Fleet {
 
     pub(crate) fn builder(&self) -> Result<LockerBuilder, Failure> {
         let Self { nodes, names, password, config, .. } = self;
+        if let Some(reason) = nodes.iter().find_map(|url| node_list::why_unshared(url)) {
+            return Err(invalid(reason));
+        }
         let urls: Vec<String> = nodes
             .iter()
             .map(|url| node_list::with_credentials(url, &config.username, password))
@@ -138,14 +142,19 @@ impl Fleet {
 
     /// Like [`connect`](Self::connect), but does not wait for a quorum. Returns `None` if the configuration is invalid.
     pub(crate) fn observe(&self) -> Option<Locker> {
-        self.for_admin(self.builder().ok()?).inspect_only().connect_lazy().ok()
+        self.for_admin(self.builder().ok()?)
+            .inspect_only()
+            .connect_lazy()
+            .ok()
+            .inspect(|locker| self.track(locker))
     }
 
     pub(crate) async fn connect_with(
         &self,
         options: impl FnOnce(LockerBuilder) -> LockerBuilder,
     ) -> Result<Locker, Failure> {
-        self.with_timeouts(options(self.builder()?)).connect().await.map_err(|error| {
+        let connected = self.with_timeouts(options(self.builder()?)).connect().await;
+        connected.inspect(|locker| self.track(locker)).map_err(|error| {
             let is_usage =
                 !matches!(error, ConnectError::NoQuorum { .. } | ConnectError::Unfit { .. });
             Failure::new(
@@ -153,6 +162,24 @@ impl Fleet {
                 &printable(&explain(&error)),
             )
         })
+    }
+
+    fn track(&self, locker: &Locker) {
+        if self.nodes.iter().any(|url| node_list::is_mysql(url)) {
+            TO_CLOSE.with_borrow_mut(|lockers| lockers.push(locker.clone()));
+        }
+    }
+}
+
+thread_local! {
+    /// MySQL logs a warning for each connection that ends with its process.
+    static TO_CLOSE: RefCell<Vec<Locker>> = const { RefCell::new(Vec::new()) };
+}
+
+/// Closes the connections that must not simply end with the process.
+pub(crate) async fn close_connections() {
+    for locker in TO_CLOSE.take() {
+        locker.shutdown().await;
     }
 }
 
@@ -179,6 +206,7 @@ fn enable(
 fn is_redis(urls: &str) -> bool {
     let urls = urls.to_ascii_lowercase();
     !node_list::is_keyword_string(&urls)
+        && !urls.starts_with("sqlite:")
         && urls.split_once("://").is_none_or(|(scheme, _)| {
             ["redis", "valkey", "unix"].iter().any(|name| scheme.contains(name))
         })

@@ -44,6 +44,17 @@ fn floor_covers_issued_tokens_after_data_loss() {
 }
 
 #[test]
+fn floor_of_a_node_that_was_admitted_during_its_inspection_counts() {
+    let mut case = Case::voting(3);
+    case.change(0, MS(0), |info| info.marker = None);
+    case.write(0, MS(0));
+    let admitted = Marker { floor: TODAYS_FLOOR + 77, ..case.marker(1) };
+    case.mark(1, WAIT, &admitted);
+    case.change(2, WAIT, |_| ());
+    assert_eq!(case.written(0, WAIT).floor, admitted.floor);
+}
+
+#[test]
 fn v1_floor_is_upgraded_in_place() {
     let mut case = Case::voting(3);
     let released = Marker { floor: 7, longest_ttl_ms: None, ..case.marker(0) };

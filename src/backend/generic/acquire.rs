@@ -1,0 +1,140 @@
+//! Acquires a lock. A waiter joins the queue, and reads the lock until it is its turn.
+
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use tokio::time::{sleep, timeout_at};
+
+use super::{
+    attempt::{Attempt, Request},
+    calls::{Class, call_timeout},
+    claim::Written,
+    claims::{ClaimGuard, Release},
+    held::HeldLock,
+    lease::Lease,
+    pacing::Pacing,
+    session::Session,
+    turn::{MAX_POLL, Turn},
+};
+use crate::{
+    backend::{
+        interface::{Grant, INSPECT_ONLY},
+        leased::{health::failed_attempt, timer::LeaseTimer},
+        loss::Expiring,
+    },
+    runtime::clock::due_after,
+    types::{
+        error::AcquireError,
+        node::{Answer, NodeFailure, Outcome},
+        options::LockParams,
+        owner_id::OwnerId,
+        resource::Key,
+    },
+};
+
+impl Session {
+    pub(super) async fn acquire(
+        self: &Arc<Self>,
+        name: &str,
+        params: &LockParams,
+    ) -> Result<Grant, AcquireError> {
+        if self.probe.is_read_only {
+            return Err(INSPECT_ONLY.into());
+        }
+        let (called, mut attempts) = (self.calls.clock.now(), 0_u32);
+        match self.wait_for_lease(name, params, &mut attempts).await {
+            Ok(lease) => Ok(HeldLock::grant(self, name, lease)),
+            Err(mut error) => {
+                error.attempt_mut().into_iter().for_each(|failed| failed.attempts = attempts);
+                Err(error.waited(self.calls.clock.now().since(called)))
+            }
+        }
+    }
+
+    async fn wait_for_lease(
+        &self,
+        name: &str,
+        params: &LockParams,
+        attempts: &mut u32,
+    ) -> Result<Lease, AcquireError> {
+        let now = || self.calls.clock.now();
+        let failed = |outcome: Outcome| failed_attempt(self.calls.report(outcome));
+        let (deadline, key) = (now().plus(params.wait), Key::new(name));
+        let waiter = self.local_queues.enter(&key);
+        let _turn = match params.wait {
+            Duration::ZERO => None,
+            wait => timeout_at(due_after(wait), waiter.turn())
+                .await
+                .map_err(|_| AcquireError::Contended(failed(Err(NodeFailure::NotAsked))))?,
+        };
+        let _polling = self.polling.token();
+        let owner = OwnerId::of_bits(self.claims.random.bits());
+        let claim = self.begin_claim(name, owner, Release { ttl: params.ttl, undo: None });
+        self.claims.after_releases(&claim.0.key).await;
+        let mut pacing = Pacing::new(now());
+        loop {
+            *attempts = attempts.saturating_add(1);
+            let attempt = self.attempt(&claim, params, &pacing, deadline.since(now())).await;
+            // A candidate for leadership outlasts even a misconfiguration.
+            let is_final =
+                matches!(attempt, Err(NodeFailure::Unfit { .. })) && params.wait != Duration::MAX;
+            let (error, refusal) = match attempt {
+                Ok(Attempt::Granted(Written { version: token, sent })) => {
+                    let timer = LeaseTimer::new(self.calls.clock, *params, sent);
+                    if !timer.remaining().is_zero() {
+                        return Ok(Lease { claim, token, timer });
+                    }
+                    let (ttl, drift) = (params.ttl, params.drift.over(params.ttl));
+                    let (elapsed, attempt) = (now().since(sent), failed(Ok(Answer::Done)));
+                    (AcquireError::ValidityUsedUp { ttl, elapsed, drift, attempt }, None)
+                }
+                Ok(Attempt::Refused(refusal)) => (self.contended(refusal.turn), Some(refusal)),
+                Err(failure) => (self.calls.unavailable(failure), None),
+            };
+            let left = deadline.since(now());
+            if left.is_zero() || is_final || !error.is_retryable() {
+                return Err(error);
+            }
+            match refusal {
+                Some(refusal) => pacing.wait(self, name, &claim, refusal, left).await,
+                None => sleep(MAX_POLL.min(left)).await,
+            }
+        }
+    }
+
+    async fn attempt(
+        &self,
+        claim: &ClaimGuard,
+        params: &LockParams,
+        pacing: &Pacing,
+        left: Duration,
+    ) -> Result<Attempt, NodeFailure> {
+        self.check_prepared().await?;
+        if self.is_backlogged.load(Ordering::Relaxed) {
+            return Err(self.calls.overloaded());
+        }
+        let (limit, tracked) = (call_timeout(params), Arc::clone(&claim.0));
+        let (store, identity) = (self.calls.timed(limit), self.identity.clone());
+        let (seen, is_starved) = (pacing.seen(), pacing.is_starved(self.calls.clock.now()));
+        let (ttl, waits, was_new_name) =
+            (params.ttl, !left.is_zero(), Arc::clone(&self.was_new_name));
+        let request = Request { store, identity, ttl, waits, is_starved, seen, was_new_name };
+        let attempt = async move { request.attempt(&mut *tracked.lock().await?).await };
+        self.calls.run(Class::Acquire, left.max(limit), attempt).await
+    }
+
+    fn contended(&self, turn: Turn) -> AcquireError {
+        let remaining = Some(match turn {
+            Turn::Held(left) | Turn::Reserved(left) => left,
+            Turn::Ours => Duration::ZERO,
+        });
+        let taken = self.calls.report(Ok(Answer::Taken { remaining }));
+        let error = AcquireError::Contended(failed_attempt(taken));
+        if let Turn::Reserved(_) = turn {
+            return error.held_because(|| "being handed to an earlier waiter".to_owned());
+        }
+        error
+    }
+}

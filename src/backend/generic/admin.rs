@@ -1,0 +1,156 @@
+//! Inspects and frees locks, and checks the store's configuration.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use futures::{StreamExt, TryStreamExt, stream};
+use tokio::time::timeout;
+
+use super::{
+    calls::{CALL_TIMEOUT, Class, SCAN_TIMEOUT, TRIES, too_many_conflicts},
+    claim::vacate,
+    holder::describe,
+    monitor::unix_ms,
+    queue::Queue,
+    session::Session,
+};
+use crate::{
+    backend::{
+        interface::{Occupancy, RecordKind},
+        store::{StoreError, Stored},
+    },
+    types::{
+        diagnosis::Diagnosis,
+        holder::Holder,
+        node::{Answer, NodeFailure, Outcome},
+    },
+};
+
+/// A semaphore with more slots is read with one listing.
+const MAX_SINGLE_READS: usize = 8;
+
+impl Session {
+    pub(super) async fn holder(
+        &self,
+        name: &str,
+        counts_waiters: bool,
+    ) -> Result<Option<Holder>, NodeFailure> {
+        let (key, queue_key) = (self.keys.of(RecordKind::Lock, name), self.keys.queue(name));
+        self.claims.after_releases(&key).await;
+        self.run(Class::Acquire, |store| async move {
+            let mut holder = store.get(&key).await?.as_ref().and_then(describe);
+            if let Some(holder) = holder.as_mut().filter(|_| counts_waiters) {
+                holder.waiters = Some(Queue::read(&store, &queue_key).await?.ids().count());
+            }
+            Ok(holder)
+        })
+        .await
+    }
+
+    pub(super) async fn holders(
+        &self,
+        names: &[String],
+        counts_waiters: bool,
+    ) -> Result<Vec<Option<Holder>>, NodeFailure> {
+        let read = |index: usize| async move {
+            self.holder(names.get(index).map_or("", String::as_str), counts_waiters).await
+        };
+        let reads = stream::iter(0..names.len()).map(read);
+        reads.buffered(self.calls.profile.concurrency).try_collect().await
+    }
+
+    /// Reads the slots `<name>#1`, `<name>#2` and so on.
+    pub(super) async fn occupancy(&self, names: &[String]) -> Result<Vec<Occupancy>, NodeFailure> {
+        let semaphore = names.first().and_then(|first| first.strip_suffix('1'));
+        let Some(prefix) = semaphore.filter(|_| names.len() > MAX_SINGLE_READS) else {
+            let holders = self.holders(names, false).await?;
+            return Ok(holders.iter().map(|holder| Occupancy::of(holder.is_some())).collect());
+        };
+        for name in names {
+            self.claims.after_releases(&self.keys.of(RecordKind::Lock, name)).await;
+        }
+        let locks = self.entries(RecordKind::Lock, prefix, CALL_TIMEOUT).await?;
+        let is_held = |name: &String| locks.get(name).and_then(describe).is_some();
+        Ok(names.iter().map(is_held).map(Occupancy::of).collect())
+    }
+
+    pub(super) async fn list(
+        &self,
+        kind: RecordKind,
+        prefix: &str,
+    ) -> Result<BTreeSet<String>, NodeFailure> {
+        let mut entries = self.entries(kind, prefix, SCAN_TIMEOUT).await?;
+        entries.retain(|_, stored| {
+            if kind == RecordKind::Lock {
+                describe(stored).is_some()
+            } else {
+                self.parse_record(kind, stored).is_some()
+            }
+        });
+        Ok(entries.into_keys().collect())
+    }
+
+    /// Returns the entries by name.
+    async fn entries(
+        &self,
+        kind: RecordKind,
+        prefix: &str,
+        limit: Duration,
+    ) -> Result<BTreeMap<String, Stored>, NodeFailure> {
+        let (directory, start) = (self.keys.of(kind, ""), self.keys.of(kind, prefix));
+        let store = self.calls.timed(limit);
+        let entries = self.run(Class::Acquire, |_| async move { store.list(&start).await }).await?;
+        let by_name = |(key, stored): (String, Stored)| {
+            Some((key.strip_prefix(&directory)?.to_owned(), stored))
+        };
+        Ok(entries.into_iter().filter_map(by_name).collect())
+    }
+
+    pub(super) async fn force_release(&self, name: &str, holder: &Holder) -> Outcome {
+        let (key, queue_key) = (self.keys.of(RecordKind::Lock, name), self.keys.queue(name));
+        let holder = Some(holder.owner.clone());
+        self.run(Class::Holder, |store| async move {
+            for _ in 0..TRIES {
+                let lock = store.get(&key).await?.filter(|lock| lock.entry.holder == holder);
+                let Some(lock) = lock else { return Ok(Answer::Missing) };
+                if vacate(&store, &key, &queue_key, Some(lock.version)).await? {
+                    return Ok(Answer::Done);
+                }
+            }
+            Err(too_many_conflicts())
+        })
+        .await
+    }
+
+    pub(super) async fn diagnose(&self) -> Diagnosis {
+        let (calls, probe, after) =
+            (Arc::clone(&self.calls), self.probe.clone(), self.connect_timeout);
+        let probe = async move {
+            let reply = timeout(after, calls.store.probe(&probe)).await;
+            reply.map_err(|_| NodeFailure::Timeout { after })
+        };
+        let address = self.calls.profile.name.clone();
+        match self.calls.run(Class::Holder, after, probe).await {
+            Ok(Ok(health)) => {
+                let offset =
+                    |ms: u64| Duration::from_millis(ms.abs_diff(self.calls.clock.unix_ms()));
+                let clock_offset = unix_ms(&health).map(offset);
+                let (version, warnings) = (health.version, health.warnings);
+                Diagnosis { address, version, clock_offset, warnings, ..Diagnosis::default() }
+            }
+            Ok(Err(StoreError::Unavailable(cause))) => Diagnosis::unreachable(address, &cause),
+            Ok(Err(error @ StoreError::Quarantined(_))) => {
+                let problem =
+                    format!("{error}; wait, or see docs/stores.md to end a long quarantine");
+                Diagnosis { address, problems: vec![problem], ..Diagnosis::default() }
+            }
+            Ok(Err(error)) => {
+                Diagnosis { address, problems: vec![error.to_string()], ..Diagnosis::default() }
+            }
+            Err(failure) => Diagnosis::unreachable(address, &failure),
+        }
+    }
+}

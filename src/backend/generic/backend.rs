@@ -1,0 +1,160 @@
+//! Implements [`Backend`] for any store.
+
+use std::{collections::BTreeSet, slice, sync::Arc, time::Duration};
+
+use futures::{FutureExt, TryFutureExt, future::BoxFuture};
+
+pub(crate) use super::session::Settings;
+use super::{calls::Class, erased::ErasedStore, held::HeldLock, holder, session::Session};
+use crate::{
+    backend::{
+        interface::{Backend, Grant, INSPECT_ONLY, Occupancy, Pending, READ_ONLY, RecordKind},
+        leased::health::wait_for_member,
+        status::StatusReceiver,
+    },
+    runtime::spawn::Environment,
+    types::{
+        diagnosis::Diagnosis,
+        error::{AcquireError, ConnectError},
+        holder::Holder,
+        node::NodeFailure,
+        options::{LockParams, OptionsError},
+        owner_id::OwnerId,
+        record::Record,
+        report::{Drained, NodeReports},
+        ticket::{ResumeError, Ticket},
+    },
+};
+
+pub(crate) struct GenericBackend(Arc<Session>);
+
+impl GenericBackend {
+    /// Starts probing in the background.
+    pub(crate) fn start(
+        store: Box<dyn ErasedStore>,
+        settings: Settings,
+        environment: &Environment,
+    ) -> Self {
+        Self(Arc::new(Session::start(store, settings, environment)))
+    }
+
+    fn request<'a, T: 'a>(
+        &'a self,
+        operation: impl Future<Output = Result<T, NodeFailure>> + Send + 'a,
+    ) -> Pending<'a, T> {
+        let operation = operation.map_err(|failure| self.0.calls.unavailable(failure));
+        Box::pin(self.0.renewals.while_open(operation))
+    }
+}
+
+impl Backend for GenericBackend {
+    fn connected(&self, limit: Duration) -> Pending<'_, (), ConnectError> {
+        Box::pin(wait_for_member(slice::from_ref(&self.0.node), limit).map_ok(drop))
+    }
+
+    fn acquire<'a>(&'a self, name: &'a str, params: &'a LockParams, _: bool) -> Pending<'a, Grant> {
+        Box::pin(self.0.renewals.while_open(self.0.acquire(name, params)))
+    }
+
+    fn resume<'a>(
+        &'a self,
+        ticket: &'a Ticket,
+        owner: OwnerId,
+        left: Duration,
+        params: &'a LockParams,
+    ) -> Pending<'a, Grant, ResumeError> {
+        Box::pin(async move {
+            if self.0.probe.is_read_only {
+                return Err(AcquireError::from(INSPECT_ONLY).into());
+            }
+            let resume = self.0.resume(ticket, owner, left, params).map(Ok);
+            Ok(HeldLock::grant(&self.0, &ticket.name, self.0.renewals.while_open(resume).await??))
+        })
+    }
+
+    fn occupancy<'a>(&'a self, names: &'a [String], _: &LockParams) -> Pending<'a, Vec<Occupancy>> {
+        self.request(self.0.occupancy(names))
+    }
+
+    fn max_fan_out(&self) -> usize {
+        self.0.calls.profile.concurrency.saturating_mul(2)
+    }
+
+    fn can_split_votes(&self) -> bool {
+        false
+    }
+
+    fn holder<'a>(&'a self, name: &'a str) -> Pending<'a, Option<Holder>> {
+        self.request(self.0.holder(name, false))
+    }
+
+    fn holders<'a>(&'a self, names: &'a [String]) -> Pending<'a, Vec<Option<Holder>>> {
+        self.request(self.0.holders(names, true))
+    }
+
+    fn unix_ms(&self) -> Option<u64> {
+        self.0.unix_ms()
+    }
+
+    fn nodes(&self) -> Vec<&StatusReceiver> {
+        vec![&self.0.node]
+    }
+
+    fn quorum_size(&self) -> usize {
+        1
+    }
+
+    fn closed(&self) -> Option<AcquireError> {
+        self.0.renewals.check_open().err()
+    }
+
+    fn shutdown(&self) -> BoxFuture<'_, Drained> {
+        Box::pin(self.0.shut_down())
+    }
+
+    fn list<'a>(&'a self, kind: RecordKind, prefix: &'a str) -> Pending<'a, BTreeSet<String>> {
+        self.request(self.0.list(kind, prefix))
+    }
+
+    fn check_force_release(&self, _: &str, holder: &Holder) -> Result<(), OptionsError> {
+        let (name, backend) = ("a forced release", "the lock of another library");
+        holder::parse(&holder.owner).map(drop).ok_or(OptionsError::Unsupported { name, backend })
+    }
+
+    fn force_release<'a>(
+        &'a self,
+        name: &'a str,
+        holder: &'a Holder,
+    ) -> BoxFuture<'a, NodeReports> {
+        Box::pin(self.0.force_release(name, holder).map(|outcome| self.0.calls.report(outcome)))
+    }
+
+    fn completion_ttl<'a>(&'a self, key: &'a str) -> Pending<'a, Option<Duration>> {
+        let record = self.0.read_record(Class::Acquire, RecordKind::Completion, key);
+        self.request(record.map_ok(|record| Some(record?.remaining)))
+    }
+
+    fn delete_completion<'a>(&'a self, key: &'a str) -> Pending<'a, bool> {
+        self.request(self.0.delete_completion(key))
+    }
+
+    fn read_state<'a>(&'a self, kind: RecordKind, name: &'a str) -> Pending<'a, Option<Record>> {
+        self.request(self.0.read_record(Class::Acquire, kind, name))
+    }
+
+    fn update_request<'a>(
+        &'a self,
+        kind: RecordKind,
+        name: &'a str,
+        record: &'a Record,
+    ) -> Pending<'a, ()> {
+        if self.0.probe.is_read_only {
+            return Box::pin(async { Err(READ_ONLY.into()) });
+        }
+        self.request(self.0.update_request(kind, name, record))
+    }
+
+    fn diagnose(&self) -> BoxFuture<'_, Vec<Diagnosis>> {
+        Box::pin(self.0.diagnose().map(|diagnosis| vec![diagnosis]))
+    }
+}

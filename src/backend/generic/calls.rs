@@ -1,0 +1,270 @@
+//! Calls the store on the client's runtime, with timeouts and limits on concurrency.
+//!
+//! An *operation* is a short sequence of calls. It runs as a task, so a caller that is cancelled or no
+//! longer polled neither interrupts a write nor keeps a connection busy.
+
+use std::{
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use tokio::{
+    sync::{Notify, Semaphore, SemaphorePermit, oneshot},
+    time::timeout,
+};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::erased::ErasedStore;
+use crate::{
+    backend::{
+        capacity::{self, InFlight, Permit},
+        leased::health::unavailable,
+        status::NodeState,
+        status_sender::StatusSender,
+        store::{Entry, Locality, Profile, StoreError, Stored},
+    },
+    runtime::{
+        clock::{Clock, due_after},
+        spawn::{Environment, Spawner},
+    },
+    types::{
+        error::AcquireError,
+        fencing_token::FencingToken,
+        node::{NodeFailure, NodeName, Outcome},
+        options::LockParams,
+        report::{NodeOutcome, NodeReport, NodeReports},
+    },
+};
+
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+/// The timeout of calls whose duration grows with the number of entries.
+pub(super) const SCAN_TIMEOUT: Duration = Duration::from_secs(50);
+/// How often an operation repeats a write that conflicts, before it fails.
+pub(super) const TRIES: usize = 8;
+
+/// Each class has its own slots, so that a burst or a stall in one cannot crowd out the others.
+#[derive(Clone, Copy)]
+pub(super) enum Class {
+    Acquire,
+    /// Releases, tickets and job records, for which a caller waits.
+    Holder,
+    Renewal,
+    /// Background releases.
+    Cleanup,
+}
+
+pub(super) struct Calls {
+    pub(super) store: Box<dyn ErasedStore>,
+    pub(super) profile: Profile,
+    pub(super) clock: Clock,
+    pub(super) spawner: Spawner,
+    /// Notified when a call fails, so that the monitor probes at once.
+    pub(super) suspected: Notify,
+    status: Weak<StatusSender>,
+    in_flight: Arc<InFlight>,
+    acquisitions: Semaphore,
+    holders: Semaphore,
+    renewals: Semaphore,
+    cleanups: Semaphore,
+}
+
+/// Makes calls with one timeout.
+#[derive(Clone)]
+pub(super) struct Timed {
+    pub(super) calls: Arc<Calls>,
+    limit: Duration,
+}
+
+impl Calls {
+    pub(super) fn new(
+        store: Box<dyn ErasedStore>,
+        profile: Profile,
+        status: &Arc<StatusSender>,
+        in_flight: Arc<InFlight>,
+        environment: &Environment,
+    ) -> Self {
+        let slots = || Semaphore::new(profile.concurrency);
+        Self {
+            store,
+            clock: environment.clock,
+            spawner: environment.spawner.clone(),
+            suspected: Notify::new(),
+            status: Arc::downgrade(status),
+            in_flight,
+            acquisitions: slots(),
+            holders: slots(),
+            renewals: slots(),
+            cleanups: slots(),
+            profile,
+        }
+    }
+
+    pub(super) fn is_in_process(&self) -> bool {
+        self.profile.locality == Locality::InProcess
+    }
+
+    pub(super) fn timed(self: &Arc<Self>, limit: Duration) -> Timed {
+        Timed { calls: Arc::clone(self), limit }
+    }
+
+    /// Runs an operation once its class has a free slot, for which it waits up to `queue_limit`.
+    ///
+    /// Dropping the future cancels the operation only if it has not started.
+    pub(super) async fn run<T: Send + 'static>(
+        self: &Arc<Self>,
+        class: Class,
+        queue_limit: Duration,
+        operation: impl Future<Output = Result<T, NodeFailure>> + Send + 'static,
+    ) -> Result<T, NodeFailure> {
+        if self.is_in_process() {
+            return operation.await;
+        }
+        let (this, (mut sender, receiver)) = (Arc::clone(self), oneshot::channel());
+        self.spawner.spawn(async move {
+            let counted_as = match class {
+                Class::Acquire => capacity::Class::Acquire,
+                Class::Holder | Class::Cleanup => capacity::Class::Holder,
+                Class::Renewal => capacity::Class::Renewal,
+            };
+            let _counted = Permit::take(&this.in_flight, counted_as, usize::MAX);
+            let slot = tokio::select! {
+                biased;
+                () = sender.closed() => return,
+                slot = timeout(queue_limit, this.slot(class)) => slot,
+            };
+            let result = if slot.is_ok() { operation.await } else { Err(this.overloaded()) };
+            sender.send(result).ok();
+        });
+        receiver.await.unwrap_or(Err(NodeFailure::ShutDown))
+    }
+
+    /// Resolves when the store reports that the key may have changed.
+    pub(super) async fn changed(self: &Arc<Self>, key: &str, seen: Option<u64>) {
+        if self.is_in_process() {
+            return self.store.changed(key, seen).await;
+        }
+        let (this, key) = (Arc::clone(self), key.to_owned());
+        let watch = self.spawner.spawn(async move { this.store.changed(&key, seen).await });
+        AbortOnDropHandle::new(watch).await.ok();
+    }
+
+    async fn slot(&self, class: Class) -> Option<SemaphorePermit<'_>> {
+        match class {
+            Class::Renewal => self.renewals.acquire().await.ok(),
+            Class::Holder => self.holders.acquire().await.ok(),
+            Class::Cleanup => self.cleanups.acquire().await.ok(),
+            Class::Acquire => {
+                let slot = self.acquisitions.acquire().await.ok();
+                // Queued renewals go first, because a store with one writer serves all classes alike.
+                drop(self.renewals.acquire().await);
+                slot
+            }
+        }
+    }
+
+    pub(super) fn overloaded(&self) -> NodeFailure {
+        NodeFailure::Overloaded { in_flight: self.in_flight.busiest() }
+    }
+
+    pub(super) fn report(&self, outcome: Outcome) -> NodeReports {
+        let outcome = outcome.map_or_else(NodeOutcome::Failed, NodeOutcome::Answered);
+        NodeReports::new(vec![NodeReport { node: NodeName::new(&self.profile.name), outcome }])
+    }
+
+    pub(super) fn unavailable(&self, failure: NodeFailure) -> AcquireError {
+        unavailable(self.report(Err(failure)))
+    }
+
+    fn failure(&self, error: &StoreError, is_write: bool) -> NodeFailure {
+        let cause = error.to_string();
+        match error {
+            StoreError::Unavailable(_) if is_write => NodeFailure::Disconnected { cause },
+            StoreError::Unavailable(_) => NodeFailure::Unreachable { cause },
+            StoreError::Rejected(_) => NodeFailure::Unfit { reason: cause },
+            StoreError::Unwritable(_) => {
+                NodeFailure::NotAdmitted { why: state_after(error).to_string() }
+            }
+            StoreError::Quarantined(_) => {
+                let state = state_after(error);
+                // Callers read the state to decide whether to wait.
+                self.status.upgrade().inspect(|status| status.publish(&state));
+                NodeFailure::NotAdmitted { why: state.to_string() }
+            }
+        }
+    }
+}
+
+impl Timed {
+    pub(super) async fn get(&self, key: &str) -> Result<Option<Stored>, NodeFailure> {
+        self.call(self.calls.store.get(key), false).await
+    }
+
+    pub(super) async fn put(
+        &self,
+        key: &str,
+        expected: Option<u64>,
+        entry: &Entry,
+    ) -> Result<Option<u64>, NodeFailure> {
+        match self.call(self.calls.store.put(key, expected, entry), true).await? {
+            Some(version) if Some(version) <= expected || version > FencingToken::MAX.get() => {
+                let message = format!("the store returned the invalid version {version}");
+                Err(NodeFailure::Rejected { message })
+            }
+            written => Ok(written),
+        }
+    }
+
+    pub(super) async fn delete(&self, key: &str, expected: u64) -> Result<bool, NodeFailure> {
+        self.call(self.calls.store.delete(key, expected), true).await
+    }
+
+    pub(super) async fn list(&self, prefix: &str) -> Result<Vec<(String, Stored)>, NodeFailure> {
+        self.call(self.calls.store.list(prefix), false).await
+    }
+
+    pub(super) async fn sweep(&self, prefix: &str) -> Result<(), NodeFailure> {
+        self.call(self.calls.store.sweep(prefix), true).await
+    }
+
+    async fn call<T>(
+        &self,
+        call: impl Future<Output = Result<T, StoreError>>,
+        is_write: bool,
+    ) -> Result<T, NodeFailure> {
+        // A timer would panic when a guard is dropped outside a runtime.
+        let reply = if self.calls.is_in_process() {
+            Ok(call.await)
+        } else {
+            timeout(self.limit, call).await
+        };
+        reply
+            .map_err(|_| NodeFailure::Timeout { after: self.limit })
+            .and_then(|reply| reply.map_err(|error| self.calls.failure(&error, is_write)))
+            .inspect_err(|_| self.calls.suspected.notify_one())
+    }
+}
+
+/// A commit can wait for a disk and for replicas, so the default `node_timeout` would be too short.
+pub(super) fn call_timeout(params: &LockParams) -> Duration {
+    params.node_timeout.max(CALL_TIMEOUT)
+}
+
+/// The failure of an operation that has used up its [`TRIES`].
+pub(super) fn too_many_conflicts() -> NodeFailure {
+    NodeFailure::Rejected { message: "the write kept conflicting with other writes".to_owned() }
+}
+
+pub(super) fn state_after(error: &StoreError) -> NodeState {
+    let why = error.to_string();
+    match error {
+        StoreError::Unavailable(_) => {
+            NodeState::Unreachable { cause: NodeFailure::Unreachable { cause: why } }
+        }
+        StoreError::Rejected(_) => NodeState::Refused { why },
+        StoreError::Unwritable(_) => NodeState::Unwritable { why },
+        StoreError::Quarantined(left) => NodeState::Quarantined {
+            until: Some(due_after(*left)),
+            why: "it may have lost locks in a restart or failover".to_owned(),
+        },
+    }
+}

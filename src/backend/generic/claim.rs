@@ -1,0 +1,241 @@
+//! The writes of one acquisition to its lock, from the first attempt to the release.
+//!
+//! Invariants:
+//!
+//! 1. One operation at a time uses a claim, so each one knows the outcome of the earlier ones.
+//! 2. If a write of the claim has applied or can still apply, [`Stake`] names a version at which a
+//!    release either replaces that write or makes it conflict.
+//! 3. A rewrite never ends the entry before a confirmed earlier write would have.
+
+use std::time::Duration;
+
+use super::{
+    calls::{TRIES, Timed, too_many_conflicts},
+    holder,
+    queue::{self, Queue, unheld},
+};
+use crate::{
+    backend::store::{Entry, Stored, key::join_key},
+    runtime::clock::Moment,
+    types::{node::NodeFailure, options::millis, owner_id::OwnerId},
+};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stake {
+    None,
+    /// The version of the claim's entry, or the version that its unanswered write expects.
+    At(Option<u64>),
+}
+
+/// A confirmed write.
+#[derive(Clone, Copy)]
+pub(super) struct Written {
+    pub(super) version: u64,
+    /// The time before the request was sent.
+    pub(super) sent: Moment,
+}
+
+pub(super) struct Claim {
+    pub(super) key: String,
+    pub(super) queue_key: String,
+    pub(super) owner: OwnerId,
+    /// Whether the wait queue may contain this claim.
+    pub(super) is_queued: bool,
+    /// Whether the claim may have requested that another waiter adds it to the queue.
+    pub(super) has_request: bool,
+    stake: Stake,
+    /// The holder in the latest confirmed write.
+    holder: Option<String>,
+    /// The owner ID of the detached lock that may have replaced this claim's entry.
+    successor: Option<OwnerId>,
+    /// The store keeps the entry at least until then.
+    promised: Moment,
+    retries: u32,
+}
+
+impl Claim {
+    pub(super) fn new(key: String, queue_key: String, owner: OwnerId) -> Self {
+        Self {
+            key,
+            queue_key,
+            owner,
+            is_queued: false,
+            has_request: false,
+            stake: Stake::None,
+            holder: None,
+            successor: None,
+            promised: Moment::default(),
+            retries: 0,
+        }
+    }
+
+    pub(super) fn needs_release(&self) -> bool {
+        self.stake != Stake::None || self.is_queued
+    }
+
+    pub(super) fn owns(&self, lock: &Stored) -> bool {
+        holder::owner_of(lock).is_some_and(|of| of == self.owner || Some(of) == self.successor)
+    }
+
+    /// Takes the lock at the `expected` version. Returns `None` on a conflict.
+    pub(super) async fn take(
+        &mut self,
+        store: &Timed,
+        expected: Option<u64>,
+        identity: &str,
+        ttl: Duration,
+    ) -> Result<Option<Written>, NodeFailure> {
+        let holder = holder::format(identity, self.owner, self.retries);
+        let written = self.write(store, expected, holder, ttl).await;
+        if self.stake != Stake::None {
+            self.retries = self.retries.wrapping_add(1);
+        }
+        written
+    }
+
+    /// Keeps the lock for at least `ttl`. Returns `None` if it is lost.
+    pub(super) async fn renew(
+        &mut self,
+        store: &Timed,
+        ttl: Duration,
+    ) -> Result<Option<Written>, NodeFailure> {
+        let Some(holder) = self.holder.clone() else { return Ok(None) };
+        let promised = self.promised.since(store.calls.clock.now());
+        let rounded_up = Duration::from_millis(millis(promised).saturating_add(1));
+        self.replace(store, &holder, if promised > ttl { rounded_up } else { ttl }).await
+    }
+
+    /// Swaps the lock for a detached one. Returns `None` if it is lost.
+    pub(super) async fn detach(
+        &mut self,
+        store: &Timed,
+        identity: &str,
+        successor: OwnerId,
+        ttl: Duration,
+    ) -> Result<Option<Written>, NodeFailure> {
+        self.successor = Some(successor);
+        let written = self.replace(store, &holder::format(identity, successor, 0), ttl).await;
+        // A renewal that was already queued must not overwrite the detached lock.
+        self.holder = None;
+        written
+    }
+
+    /// Frees the lock, or swaps it for `undo`, and leaves the queue. Returns whether it wrote the lock.
+    pub(super) async fn release(
+        &mut self,
+        store: &Timed,
+        undo: Option<&Entry>,
+    ) -> Result<bool, NodeFailure> {
+        self.holder = None;
+        let was_freed = self.free(store, undo).await?;
+        self.stake = Stake::None;
+        self.withdraw_request(store).await?;
+        if self.is_queued {
+            let queue = Queue::read(store, &self.queue_key).await?;
+            queue.remove(store, &self.queue_key, &[&queue::id_of(self.owner)]).await?;
+            self.is_queued = false;
+        }
+        Ok(was_freed)
+    }
+
+    pub(super) async fn withdraw_request(&mut self, store: &Timed) -> Result<(), NodeFailure> {
+        if self.has_request {
+            let key = join_key(&self.queue_key);
+            Queue::read(store, &key)
+                .await?
+                .remove(store, &key, &[&queue::id_of(self.owner)])
+                .await?;
+            self.has_request = false;
+        }
+        Ok(())
+    }
+
+    async fn free(&self, store: &Timed, undo: Option<&Entry>) -> Result<bool, NodeFailure> {
+        let Stake::At(mut expected) = self.stake else { return Ok(false) };
+        let is_insertion = expected.is_none();
+        for _ in 0..TRIES {
+            let is_freed = match undo {
+                Some(undo) => store.put(&self.key, expected, undo).await?.is_some(),
+                None => vacate(store, &self.key, &self.queue_key, expected).await?,
+            };
+            if is_freed {
+                return Ok(true);
+            }
+            match store.get(&self.key).await? {
+                Some(lock) if self.owns(&lock) => expected = Some(lock.version),
+                // An insertion conflicts only while the key exists, so a sweep must not be imminent.
+                Some(lock) if is_insertion && is_stale(&lock) => expected = Some(lock.version),
+                None if is_insertion => expected = None,
+                Some(_) | None => return Ok(false),
+            }
+        }
+        Err(too_many_conflicts())
+    }
+
+    /// Replaces the entry while it has this claim's holder.
+    async fn replace(
+        &mut self,
+        store: &Timed,
+        holder: &str,
+        ttl: Duration,
+    ) -> Result<Option<Written>, NodeFailure> {
+        let (Stake::At(mut expected), Some(current)) = (self.stake, self.holder.clone()) else {
+            return Ok(None);
+        };
+        for _ in 0..TRIES {
+            if let Some(written) = self.write(store, expected, holder.to_owned(), ttl).await? {
+                return Ok(Some(written));
+            }
+            // An earlier renewal may have applied without a reply.
+            match store.get(&self.key).await? {
+                Some(lock) if lock.entry.holder.as_ref() == Some(&current) => {
+                    expected = Some(lock.version);
+                }
+                Some(_) | None => return Ok(None),
+            }
+        }
+        Err(too_many_conflicts())
+    }
+
+    async fn write(
+        &mut self,
+        store: &Timed,
+        expected: Option<u64>,
+        holder: String,
+        ttl: Duration,
+    ) -> Result<Option<Written>, NodeFailure> {
+        let earlier = std::mem::replace(&mut self.stake, Stake::At(expected));
+        let (entry, sent) = (Entry::new(Some(holder), ttl, ""), store.calls.clock.now());
+        let reply = store.put(&self.key, expected, &entry).await;
+        match &reply {
+            Ok(Some(version)) => {
+                (self.stake, self.holder) = (Stake::At(Some(*version)), entry.holder);
+                self.promised = sent.plus(ttl);
+            }
+            Err(failure) if failure.may_have_run() => {}
+            Ok(None) | Err(_) => self.stake = earlier,
+        }
+        Ok(reply?.map(|version| Written { version, sent }))
+    }
+}
+
+/// Whether a lock was released long ago. An expired lock may still be valid after a failover.
+fn is_stale(lock: &Stored) -> bool {
+    lock.entry.holder.is_none() && lock.age >= queue::REFRESH_AFTER
+}
+
+/// Frees a lock at the `expected` version. Returns `false` on a conflict.
+pub(super) async fn vacate(
+    store: &Timed,
+    key: &str,
+    queue_key: &str,
+    expected: Option<u64>,
+) -> Result<bool, NodeFailure> {
+    // Within a process, no write arrives late, so only the turns of waiters need a released entry.
+    if let Some(version) = expected.filter(|_| store.calls.is_in_process()) {
+        if Queue::read(store, queue_key).await?.ids().next().is_none() {
+            return store.delete(key, version).await;
+        }
+    }
+    Ok(store.put(key, expected, &unheld(String::new())).await?.is_some())
+}

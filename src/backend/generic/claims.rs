@@ -1,0 +1,221 @@
+//! Tracks a client's claims, and releases them in the background.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicBool, AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use futures::FutureExt;
+use tokio::{
+    sync::{Mutex as AsyncMutex, MutexGuard as AsyncMutexGuard, Semaphore},
+    task::unconstrained,
+    time::{sleep, timeout},
+};
+use tokio_util::{
+    sync::{CancellationToken, DropGuard},
+    task::TaskTracker,
+};
+
+use super::{
+    calls::{CALL_TIMEOUT, Calls, Class},
+    claim::Claim,
+};
+use crate::{
+    backend::store::Entry,
+    runtime::{clock::Moment, mutex::Mutex, rng::RandomSource},
+    types::{node::NodeFailure, options::millis, owner_id::OwnerId},
+};
+
+/// A background release is retried for this long, or until its entry must have expired.
+const MIN_RELEASE_TIME: Duration = Duration::from_secs(60);
+/// Together, these bound the rate of failing releases, however many are pending.
+const CONCURRENT_RETRIES: usize = 2;
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+pub(super) struct Claims {
+    pub(super) calls: Arc<Calls>,
+    pub(super) random: RandomSource,
+    /// The background releases. A shutdown waits for them.
+    pub(super) releases: TaskTracker,
+    pub(super) pending_releases: Arc<AtomicUsize>,
+    /// Cancelled at the end of a shutdown, which stops the releases that are still pending.
+    pub(super) stopped: CancellationToken,
+    retries: Semaphore,
+    open: Mutex<BTreeMap<OwnerId, Weak<Tracked>>>,
+    /// By lock key, the background releases that have not finished their first try.
+    first_tries: Mutex<BTreeMap<(String, OwnerId), CancellationToken>>,
+}
+
+/// A claim that operations share.
+pub(super) struct Tracked {
+    pub(super) claims: Arc<Claims>,
+    pub(super) key: String,
+    pub(super) owner: OwnerId,
+    claim: AsyncMutex<Claim>,
+    release: Mutex<Release>,
+    has_ended: AtomicBool,
+}
+
+#[derive(Clone)]
+pub(super) struct Release {
+    /// The longest TTL that the claim may have written.
+    pub(super) ttl: Duration,
+    /// While the claim resumes a detached lock: that lock's holder, and when it expires.
+    pub(super) undo: Option<(String, Moment)>,
+}
+
+/// Releases its claim when dropped.
+pub(super) struct ClaimGuard(pub(super) Arc<Tracked>);
+
+/// Marks the first try of a background release as running.
+struct FirstTry {
+    tracked: Arc<Tracked>,
+    _finished: DropGuard,
+}
+
+impl Claims {
+    pub(super) fn new(calls: Arc<Calls>, random: RandomSource, pending: Arc<AtomicUsize>) -> Self {
+        Self {
+            calls,
+            random,
+            releases: TaskTracker::new(),
+            pending_releases: pending,
+            stopped: CancellationToken::new(),
+            retries: Semaphore::new(CONCURRENT_RETRIES),
+            open: Mutex::default(),
+            first_tries: Mutex::default(),
+        }
+    }
+
+    pub(super) fn begin(self: &Arc<Self>, claim: Claim, release: Release) -> ClaimGuard {
+        let tracked = Arc::new(Tracked {
+            claims: Arc::clone(self),
+            key: claim.key.clone(),
+            owner: claim.owner,
+            claim: AsyncMutex::new(claim),
+            release: Mutex::new(release),
+            has_ended: AtomicBool::new(false),
+        });
+        self.open.lock().insert(tracked.owner, Arc::downgrade(&tracked));
+        ClaimGuard(tracked)
+    }
+
+    pub(super) fn abandon_all(&self) {
+        let open: Vec<Weak<Tracked>> = self.open.lock().values().cloned().collect();
+        open.iter().filter_map(Weak::upgrade).for_each(|tracked| tracked.abandon());
+    }
+
+    /// Waits for this client's releases of a lock, so that a dropped guard does not refuse the next call.
+    pub(super) async fn after_releases(&self, key: &str) {
+        if self.first_tries.lock().is_empty() {
+            return;
+        }
+        let bound = |bits: u128| (key.to_owned(), OwnerId::of_bits(bits));
+        let running: Vec<CancellationToken> = (self.first_tries.lock())
+            .range(bound(0)..=bound(u128::MAX))
+            .map(|(_, finished)| finished.clone())
+            .collect();
+        if !running.is_empty() {
+            let all = futures::future::join_all(running.iter().map(CancellationToken::cancelled));
+            timeout(CALL_TIMEOUT, all).await.ok();
+        }
+    }
+}
+
+impl Tracked {
+    /// Waits for earlier operations. Fails once the claim has ended, so that no write follows its release.
+    pub(super) async fn lock(&self) -> Result<AsyncMutexGuard<'_, Claim>, NodeFailure> {
+        let claim = self.claim.lock().await;
+        if self.has_ended.load(Ordering::SeqCst) { Err(NodeFailure::NotAsked) } else { Ok(claim) }
+    }
+
+    pub(super) fn edit_release(&self, edit: impl FnOnce(&mut Release)) {
+        edit(&mut self.release.lock());
+    }
+
+    /// Ends the claim without a release. Returns `false` if it had already ended.
+    pub(super) fn settle(&self) -> bool {
+        !self.has_ended.swap(true, Ordering::SeqCst)
+    }
+
+    /// Makes one try to release the claim. Returns whether it wrote the lock.
+    pub(super) async fn release(
+        self: Arc<Self>,
+        class: Class,
+        limit: Duration,
+    ) -> Result<bool, NodeFailure> {
+        let calls = Arc::clone(&self.claims.calls);
+        let store = calls.timed(limit);
+        let release = async move {
+            let mut claim = self.claim.lock().await;
+            let undo = self.release.lock().undo.clone().and_then(|(holder, until)| {
+                let left = Duration::from_millis(millis(until.since(store.calls.clock.now())));
+                (!left.is_zero()).then(|| Entry::new(Some(holder), left, ""))
+            });
+            claim.release(&store, undo.as_ref()).await
+        };
+        calls.run(class, Duration::MAX, release).await
+    }
+
+    /// Releases the claim in the background. Never blocks, and works outside a runtime.
+    pub(super) fn abandon(self: &Arc<Self>) {
+        if !self.settle() || self.claim.try_lock().is_ok_and(|claim| !claim.needs_release()) {
+            return;
+        }
+        let claims = &self.claims;
+        if claims.calls.is_in_process() {
+            let release = unconstrained(Arc::clone(self).release(Class::Cleanup, CALL_TIMEOUT));
+            if matches!(release.now_or_never(), Some(Ok(_))) {
+                return;
+            }
+        }
+        let finished = CancellationToken::new();
+        claims.first_tries.lock().insert((self.key.clone(), self.owner), finished.clone());
+        let first = FirstTry { tracked: Arc::clone(self), _finished: finished.drop_guard() };
+        claims.pending_releases.fetch_add(1, Ordering::Relaxed);
+        let retries = Arc::clone(self).release_with_retries(first);
+        claims.calls.spawner.spawn(claims.releases.track_future(retries));
+    }
+
+    async fn release_with_retries(self: Arc<Self>, first: FirstTry) {
+        let limit = self.release.lock().ttl.max(MIN_RELEASE_TIME);
+        let release = || Arc::clone(&self).release(Class::Cleanup, CALL_TIMEOUT);
+        let retries = async {
+            let mut result = release().await;
+            drop(first);
+            while result.is_err() {
+                let _slot = self.claims.retries.acquire().await;
+                result = release().await;
+                if result.is_err() {
+                    sleep(RETRY_DELAY).await;
+                }
+            }
+        };
+        if self.claims.stopped.run_until_cancelled(timeout(limit, retries)).await.is_some() {
+            self.claims.pending_releases.fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+}
+
+impl Drop for Tracked {
+    fn drop(&mut self) {
+        self.claims.open.lock().remove(&self.owner);
+    }
+}
+
+impl Drop for ClaimGuard {
+    fn drop(&mut self) {
+        self.0.abandon();
+    }
+}
+
+impl Drop for FirstTry {
+    fn drop(&mut self) {
+        let Tracked { claims, key, owner, .. } = &*self.tracked;
+        claims.first_tries.lock().remove(&(key.clone(), *owner));
+    }
+}

@@ -1,0 +1,143 @@
+//! Exposes a held lock and its job records through the backend interface.
+
+use std::{sync::Arc, time::Duration};
+
+use futures::TryFutureExt;
+use tokio::time::timeout;
+
+use super::{
+    calls::{Class, call_timeout},
+    lease::Lease,
+    session::Session,
+};
+use crate::{
+    backend::{
+        interface::{self, Grant, NewRecord, Pending, RecordKind},
+        leased::{health::unavailable, outcome, renewal::Registration},
+        loss::{Expiring, LossSignal},
+        metrics::Reason,
+    },
+    types::{
+        error::{ExtendError, ReleaseError},
+        fencing_token::FencingToken,
+        node::{Answer, NodeFailure},
+        options::LockParams,
+        owner_id::OwnerId,
+        record::Record,
+        report::NodeReports,
+        ticket::{DetachError, Ticket},
+    },
+};
+
+pub(super) struct HeldLock {
+    _renewal: Registration<Lease>,
+    lease: Arc<Lease>,
+    session: Arc<Session>,
+    name: String,
+}
+
+impl HeldLock {
+    pub(super) fn grant(session: &Arc<Session>, name: &str, lease: Lease) -> Grant {
+        lease.hold();
+        let (token, lease) = (FencingToken::new(lease.token), Arc::new(lease));
+        let held = Self {
+            _renewal: session.renewals.register(Arc::clone(&lease)),
+            lease,
+            session: Arc::clone(session),
+            name: name.to_owned(),
+        };
+        Grant { lease: Arc::new(held), token, was_raised: false }
+    }
+}
+
+impl Expiring for HeldLock {
+    fn remaining(&self) -> Duration {
+        self.lease.remaining()
+    }
+
+    fn loss(&self) -> &LossSignal {
+        self.lease.loss()
+    }
+}
+
+impl interface::Lease for HeldLock {
+    fn name(&self) -> &str {
+        &self.name
+    }
+
+    fn owner(&self) -> OwnerId {
+        self.lease.claim.0.owner
+    }
+
+    fn reports(&self) -> NodeReports {
+        self.session.calls.report(Ok(Answer::Done))
+    }
+
+    fn extend(&self, params: LockParams) -> Pending<'_, (), ExtendError> {
+        Box::pin(async move {
+            if self.lease.expire() {
+                return Err(ExtendError::Lost { nodes: None });
+            }
+            let after = self.remaining().min(call_timeout(&params));
+            let request = self.lease.request_extension(Class::Renewal, params.ttl);
+            let reply =
+                timeout(after, request).await.unwrap_or(Err(NodeFailure::Timeout { after }));
+            outcome::extension(&self.lease, params, reply, |outcome| {
+                self.session.calls.report(outcome)
+            })
+        })
+    }
+
+    fn release(&self) -> Pending<'_, (), ReleaseError> {
+        Box::pin(async move {
+            let (was_valid, tracked) = (self.lease.end(), &self.lease.claim.0);
+            let after = call_timeout(&self.lease.params);
+            let release = timeout(after, Arc::clone(tracked).release(Class::Holder, after));
+            let reply = release.await.unwrap_or(Err(NodeFailure::Timeout { after }));
+            // Retries in the background after a failure, and otherwise only ends the claim.
+            tracked.abandon();
+            let reply = reply.map(|was_held| if was_held { Answer::Done } else { Answer::Missing });
+            outcome::release(&self.lease, was_valid, reply, |outcome| {
+                self.session.calls.report(outcome)
+            })
+        })
+    }
+
+    fn detach(&self, keep_for: Duration) -> Pending<'_, Ticket, DetachError> {
+        Box::pin(self.session.detach(&self.lease, &self.name, keep_for))
+    }
+
+    fn release_in_background(&self) {
+        self.lease.end();
+        self.lease.claim.0.abandon();
+    }
+
+    fn read<'a>(
+        &'a self,
+        kind: RecordKind,
+        key: &'a str,
+        _: Duration,
+    ) -> Pending<'a, Option<Record>> {
+        let read = async move {
+            let report = |outcome| self.session.calls.report(outcome);
+            let record = self.session.read_record(Class::Holder, kind, key).await;
+            let record = record.map_err(|failure| report(Err(failure)))?;
+            if self.lease.expire() { Err(report(Ok(Answer::Missing))) } else { Ok(record) }
+        };
+        Box::pin(self.session.renewals.while_open(read.map_err(unavailable)))
+    }
+
+    fn write<'a>(&'a self, key: &'a str, record: &'a NewRecord) -> Pending<'a, (), NodeReports> {
+        Box::pin(async move {
+            let outcome = match self.session.write_record(&self.lease, key, record).await {
+                Ok(true) => return Ok(()),
+                Ok(false) => {
+                    self.lease.lose(Reason::Gone);
+                    Ok(Answer::Missing)
+                }
+                Err(failure) => Err(failure),
+            };
+            Err(self.session.calls.report(outcome))
+        })
+    }
+}

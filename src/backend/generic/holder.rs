@@ -1,0 +1,37 @@
+//! The text of a lock's holder: `<identity> <owner ID>[.<retry>]`.
+//!
+//! Any other text belongs to the client of another library.
+
+use crate::{
+    backend::store::Stored,
+    types::{holder::Holder, owner_id::OwnerId},
+};
+
+/// Each retry of an acquisition is a new holder to the store, so that a quarantine refuses it even
+/// if an unanswered earlier write has survived.
+pub(super) fn format(identity: &str, owner: OwnerId, retry: u32) -> String {
+    match retry {
+        0 => format!("{identity} {owner}"),
+        _ => format!("{identity} {owner}.{retry}"),
+    }
+}
+
+pub(super) fn parse(holder: &str) -> Option<(&str, OwnerId)> {
+    let (identity, rest) = holder.rsplit_once(' ')?;
+    Some((identity, OwnerId::parse(rest.split('.').next()?)?))
+}
+
+pub(super) fn owner_of(lock: &Stored) -> Option<OwnerId> {
+    Some(parse(lock.entry.holder.as_ref()?)?.1)
+}
+
+/// Returns the holder of a lock that has not expired.
+pub(super) fn describe(lock: &Stored) -> Option<Holder> {
+    let text = lock.entry.holder.as_deref().filter(|_| !lock.remaining().is_zero())?;
+    Some(Holder {
+        owner: text.to_owned(),
+        identity: parse(text).map_or(text, |(identity, _)| identity).to_owned(),
+        remaining: lock.remaining(),
+        waiters: None,
+    })
+}

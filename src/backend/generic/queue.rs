@@ -1,0 +1,123 @@
+//! The wait queue of a lock: one entry with the waiters' IDs in arrival order.
+//!
+//! It has its own key, so that waiters cannot make a renewal conflict. Each hand-off rewrites it,
+//! so the writes of a slower client can conflict forever. That client then leaves its ID in a second
+//! entry, and the next waiter adds it to the queue.
+
+use std::time::Duration;
+
+use super::calls::{TRIES, Timed, too_many_conflicts};
+use crate::{
+    backend::store::{Entry, Stored, key::join_key},
+    types::{node::NodeFailure, owner_id::OwnerId},
+};
+
+/// The TTL of a queue and of a released lock.
+const LINGER: Duration = Duration::from_secs(60);
+/// A waiter rewrites a queue of this age.
+pub(super) const REFRESH_AFTER: Duration = Duration::from_secs(30);
+/// The TTL of the second entry.
+const REQUEST_TTL: Duration = Duration::from_secs(2);
+/// Later waiters are not queued, and count all of these as ahead.
+pub(super) const MAX_QUEUED: usize = 100;
+
+#[derive(Default)]
+pub(super) struct Queue {
+    pub(super) version: Option<u64>,
+    ids: String,
+    is_stale: bool,
+}
+
+/// Returns an entry without a holder.
+pub(super) fn unheld(data: String) -> Entry {
+    Entry::new(None, LINGER, data)
+}
+
+/// Returns a waiter's ID, which does not reveal its whole owner ID.
+pub(super) fn id_of(owner: OwnerId) -> String {
+    format!("{:016x}", owner.bits() & u128::from(u64::MAX))
+}
+
+impl Queue {
+    pub(super) async fn read(store: &Timed, key: &str) -> Result<Self, NodeFailure> {
+        Ok(store.get(key).await?.map(Self::parse).unwrap_or_default())
+    }
+
+    fn parse(stored: Stored) -> Self {
+        let (version, is_stale) = (Some(stored.version), stored.age >= REFRESH_AFTER);
+        let ids = if stored.remaining().is_zero() { String::new() } else { stored.entry.data };
+        Self { version, ids, is_stale }
+    }
+
+    pub(super) fn ids(&self) -> impl Iterator<Item = &str> {
+        self.ids.split_ascii_whitespace()
+    }
+
+    pub(super) fn ahead_of<'a>(&'a self, id: &'a str) -> impl Iterator<Item = &'a str> {
+        self.ids().take_while(move |other| *other != id)
+    }
+
+    /// Adds a waiter to this version of the queue, or refreshes it. Returns `false` on a conflict.
+    pub(super) async fn join(
+        &self,
+        store: &Timed,
+        key: &str,
+        id: &str,
+        is_starved: bool,
+    ) -> Result<bool, NodeFailure> {
+        let mut ids: Vec<&str> = self.ids().collect();
+        if !self.is_stale && (ids.contains(&id) || ids.len() >= MAX_QUEUED) {
+            return Ok(true);
+        }
+        let requests_key = join_key(key);
+        let requests = if store.calls.is_in_process() {
+            Self::default()
+        } else {
+            Self::read(store, &requests_key).await?
+        };
+        for added in requests.ids().chain([id]) {
+            if !ids.contains(&added) && ids.len() < MAX_QUEUED {
+                ids.push(added);
+            }
+        }
+        let is_queued = self.replace(store, key, &ids).await?;
+        let mut requested: Vec<&str> = requests.ids().filter(|_| !is_queued).collect();
+        if is_starved && !is_queued && !requested.contains(&id) && requested.len() < MAX_QUEUED {
+            requested.push(id);
+        }
+        if requested.len() != requests.ids().count() {
+            let entry = Entry::new(None, REQUEST_TTL, requested.join(" "));
+            store.put(&requests_key, requests.version, &entry).await?;
+        }
+        Ok(is_queued)
+    }
+
+    /// Replaces this version of the queue. Returns `false` on a conflict.
+    async fn replace(&self, store: &Timed, key: &str, ids: &[&str]) -> Result<bool, NodeFailure> {
+        match self.version {
+            Some(version) if ids.is_empty() && store.calls.is_in_process() => {
+                store.delete(key, version).await
+            }
+            version => Ok(store.put(key, version, &unheld(ids.join(" "))).await?.is_some()),
+        }
+    }
+
+    /// Removes waiters from this version of the queue or, after a conflict, from a later one.
+    pub(super) async fn remove(
+        &self,
+        store: &Timed,
+        key: &str,
+        removed: &[&str],
+    ) -> Result<(), NodeFailure> {
+        let mut latest = None;
+        for _ in 0..TRIES {
+            let queue = latest.as_ref().unwrap_or(self);
+            let rest: Vec<&str> = queue.ids().filter(|id| !removed.contains(id)).collect();
+            if rest.len() == queue.ids().count() || queue.replace(store, key, &rest).await? {
+                return Ok(());
+            }
+            latest = Some(Self::read(store, key).await?);
+        }
+        Err(too_many_conflicts())
+    }
+}

@@ -1,0 +1,221 @@
+//! The state that a client shares with its guards, its background tasks, and its shutdown.
+
+use std::{
+    slice,
+    sync::{
+        Arc, Once,
+        atomic::{AtomicBool, AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use tokio::{
+    sync::watch,
+    time::{timeout, timeout_at},
+};
+use tokio_util::task::{AbortOnDropHandle, TaskTracker};
+
+use super::{
+    calls::{CALL_TIMEOUT, Calls, Class, Timed},
+    claim::Claim,
+    claims::{ClaimGuard, Claims, Release},
+    erased::ErasedStore,
+    lease::Lease,
+    monitor::{self, Monitor, Probed},
+    queue,
+};
+use crate::{
+    backend::{
+        capacity::InFlight,
+        interface::RecordKind,
+        leased::{
+            health::{DRAIN_TIMEOUT, wait_for_shutdown},
+            renewal::Renewals,
+        },
+        local_queue::LocalQueues,
+        status::{NodeState, StatusReceiver},
+        status_sender::StatusSender,
+        store::{Probe, Profile, key::Keys},
+    },
+    runtime::{clock::due_after, spawn::Environment},
+    types::{
+        node::{NodeFailure, NodeName},
+        options::millis,
+        owner_id::OwnerId,
+        report::Drained,
+    },
+};
+
+/// How many renewals queue for each of their slots, and therefore precede an acquisition.
+const QUEUED_RENEWALS: usize = 16;
+/// How many of a client's tasks read one lock while they wait. The others queue in the client.
+const LOCAL_WAITERS: usize = 4;
+/// How long a shutdown waits for a sweep.
+const SWEEP_TIMEOUT: Duration = Duration::from_millis(700);
+
+/// The builder's options that concern a store.
+pub(crate) struct Settings {
+    pub(crate) profile: Profile,
+    pub(crate) keys: Keys,
+    pub(crate) inspect_only: bool,
+    pub(crate) longest_ttl: Duration,
+    pub(crate) connect_timeout: Duration,
+}
+
+pub(super) struct Session {
+    pub(super) calls: Arc<Calls>,
+    pub(super) claims: Arc<Claims>,
+    pub(super) renewals: Renewals<Lease>,
+    /// Whether renewals are so late that new locks must be refused.
+    pub(super) is_backlogged: Arc<AtomicBool>,
+    /// Whether the latest write that tried to take a lock created its key.
+    pub(super) was_new_name: Arc<AtomicBool>,
+    pub(super) local_queues: LocalQueues,
+    /// Counts the acquisitions that poll the store.
+    pub(super) polling: TaskTracker,
+    pub(super) node: StatusReceiver,
+    pub(super) keys: Keys,
+    pub(super) identity: String,
+    pub(super) probe: Probe,
+    pub(super) connect_timeout: Duration,
+    probed: watch::Receiver<Probed>,
+    sweeps: TaskTracker,
+    tasks: Vec<AbortOnDropHandle<()>>,
+    shutdown: Once,
+}
+
+impl Session {
+    pub(super) fn start(
+        store: Box<dyn ErasedStore>,
+        settings: Settings,
+        environment: &Environment,
+    ) -> Self {
+        let Settings { mut profile, keys, inspect_only, longest_ttl, connect_timeout } = settings;
+        let Environment { spawner, random, identity, .. } = environment;
+        profile.concurrency = profile.concurrency.clamp(1, 1_024);
+        let (in_flight, pending) = (Arc::<InFlight>::default(), Arc::<AtomicUsize>::default());
+        let name = NodeName::new(&profile.name);
+        let (status, node) =
+            StatusSender::new(name, Arc::clone(&in_flight), usize::MAX, Arc::clone(&pending));
+        let status = Arc::new(status);
+        let calls = Arc::new(Calls::new(store, profile, &status, in_flight, environment));
+        let claims = Arc::new(Claims::new(Arc::clone(&calls), random.clone(), pending));
+        let is_prepared = calls.is_in_process();
+        if is_prepared {
+            status.publish(&NodeState::Voting);
+        }
+        let (sender, probed) = watch::channel(Probed { is_prepared, clock: None });
+        let prefix = keys.root().to_owned();
+        let probe = Probe { prefix, is_read_only: inspect_only, longest_ttl };
+        let monitor = Monitor {
+            calls: Arc::clone(&calls),
+            status,
+            probed: sender,
+            probe: probe.clone(),
+            connect_timeout,
+        };
+        let sweeps = TaskTracker::new();
+        let mut tasks = vec![spawner.spawn(monitor.run())];
+        if !inspect_only {
+            let (calls, running) = (Arc::clone(&calls), sweeps.clone());
+            tasks.push(spawner.spawn(monitor::sweep(calls, keys.clone(), node.clone(), running)));
+        }
+        let local_waiters = if calls.is_in_process() { queue::MAX_QUEUED } else { LOCAL_WAITERS };
+        let is_backlogged = Arc::<AtomicBool>::default();
+        let flag = Arc::clone(&is_backlogged);
+        let pause_grants = move |is_late: bool| flag.store(is_late, Ordering::Relaxed);
+        Self {
+            renewals: Renewals::start(
+                spawner,
+                calls.profile.concurrency.saturating_mul(QUEUED_RENEWALS),
+                pause_grants,
+            ),
+            calls,
+            claims,
+            is_backlogged,
+            was_new_name: Arc::default(),
+            local_queues: LocalQueues::new(local_waiters),
+            polling: TaskTracker::new(),
+            node,
+            keys,
+            identity: identity.clone(),
+            probe,
+            connect_timeout,
+            probed,
+            sweeps,
+            tasks: tasks.into_iter().map(AbortOnDropHandle::new).collect(),
+            shutdown: Once::new(),
+        }
+    }
+
+    /// The server's wall-clock time, if it reports one.
+    pub(super) fn unix_ms(&self) -> Option<u64> {
+        let (unix_ms, received) = self.probed.borrow().clock?;
+        Some(unix_ms.saturating_add(millis(self.calls.clock.now().since(received))))
+    }
+
+    pub(super) fn now_ms(&self) -> u64 {
+        self.unix_ms().unwrap_or_else(|| self.calls.clock.unix_ms())
+    }
+
+    pub(super) fn begin_claim(&self, name: &str, owner: OwnerId, release: Release) -> ClaimGuard {
+        let (key, queue_key) = (self.keys.of(RecordKind::Lock, name), self.keys.queue(name));
+        self.claims.begin(Claim::new(key, queue_key, owner), release)
+    }
+
+    /// Fails until the store has accepted a probe. Waits for the first one.
+    pub(super) async fn check_prepared(&self) -> Result<(), NodeFailure> {
+        if self.probed.borrow().is_prepared {
+            return Ok(());
+        }
+        let mut snapshots = self.node.snapshot.clone();
+        let probed = snapshots.wait_for(|snapshot| snapshot.state != NodeState::Connecting);
+        timeout(self.connect_timeout, probed).await.ok();
+        let state = self.node.status().state;
+        if self.probed.borrow().is_prepared {
+            return Ok(());
+        }
+        if let NodeState::Refused { why } = state {
+            return Err(NodeFailure::Unfit { reason: why });
+        }
+        state.grant_failure().map_or(Ok(()), Err)
+    }
+
+    /// Runs an operation that belongs to no claim.
+    pub(super) async fn run<T, F>(
+        &self,
+        class: Class,
+        operation: impl FnOnce(Timed) -> F,
+    ) -> Result<T, NodeFailure>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, NodeFailure>> + Send + 'static,
+    {
+        self.check_prepared().await?;
+        self.calls.run(class, CALL_TIMEOUT, operation(self.calls.timed(CALL_TIMEOUT))).await
+    }
+
+    pub(super) async fn shut_down(self: &Arc<Self>) -> Drained {
+        self.shutdown.call_once(|| {
+            // Holders must see the loss before their locks are released.
+            self.renewals.shut_down();
+            self.claims.abandon_all();
+            self.claims.releases.close();
+            self.sweeps.close();
+            let this = Arc::clone(self);
+            self.calls.spawner.spawn(async move {
+                let deadline = due_after(DRAIN_TIMEOUT);
+                timeout(SWEEP_TIMEOUT, this.sweeps.wait()).await.ok();
+                timeout_at(deadline, this.claims.releases.wait()).await.ok();
+                this.claims.stopped.cancel();
+                timeout_at(deadline, this.calls.store.close()).await.ok();
+                this.tasks.iter().for_each(AbortOnDropHandle::abort);
+            });
+        });
+        wait_for_shutdown(slice::from_ref(&self.node)).await;
+        let pending = self.claims.pending_releases.load(Ordering::Relaxed);
+        Drained {
+            unanswered: Vec::from_iter((pending > 0).then(|| (self.node.name.clone(), pending))),
+        }
+    }
+}

@@ -1,0 +1,113 @@
+//! Decides when a waiter may take a lock, and when it reads the lock again.
+
+use std::time::Duration;
+
+use crate::{backend::store::Stored, runtime::clock::Moment};
+
+/// How long a free lock is reserved for each waiter ahead, up to `MAX_TURNS` waiters.
+const TURN: Duration = Duration::from_secs(1);
+const MAX_TURNS: u32 = 4;
+
+const MIN_POLL: Duration = Duration::from_millis(2);
+pub(super) const MAX_POLL: Duration = Duration::from_millis(250);
+/// Every waiter must poll within its turn.
+const SLOWEST_POLL: Duration = Duration::from_millis(800);
+/// Each of a client's waiters adds this much to the longest interval.
+const POLL_SHARE: Duration = Duration::from_millis(4);
+
+/// One version of a lock, and when its first read returned.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Observation {
+    pub(super) version: u64,
+    epoch: u64,
+    since: Moment,
+}
+
+impl Observation {
+    pub(super) fn after(previous: Option<Self>, lock: &Stored, now: Moment) -> Self {
+        let (version, epoch) = (lock.version, lock.epoch);
+        let is_same = |previous: &Self| (previous.version, previous.epoch) == (version, epoch);
+        previous.filter(is_same).unwrap_or(Self { version, epoch, since: now })
+    }
+
+    /// Returns a lower bound on the lock's age, also where the store's clock is coarse or was set back.
+    pub(super) fn age(self, lock: &Stored, now: Moment) -> Duration {
+        lock.age.max(now.since(self.since))
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Turn {
+    Ours,
+    /// The lock expires after this long, unless it is renewed.
+    Held(Duration),
+    /// The lock is free, but reserved for earlier waiters for this long.
+    Reserved(Duration),
+}
+
+pub(super) fn decide(lock: &Stored, age: Duration, ahead: usize) -> Turn {
+    let held_for = if lock.entry.holder.is_some() { lock.entry.ttl } else { Duration::ZERO };
+    let Some(free_for) = age.checked_sub(held_for) else {
+        return Turn::Held(held_for.saturating_sub(age));
+    };
+    match TURN.saturating_mul(count(ahead).min(MAX_TURNS)).saturating_sub(free_for) {
+        Duration::ZERO => Turn::Ours,
+        left => Turn::Reserved(left),
+    }
+}
+
+/// The time until the next poll, for one of a client's `waiters` whose position has been `unchanged`
+/// for that long.
+pub(super) fn poll_interval(ahead: usize, unchanged: Duration, waiters: usize) -> Duration {
+    let longest = POLL_SHARE.saturating_mul(count(waiters)).clamp(MAX_POLL, SLOWEST_POLL);
+    let step = unchanged.div_f64(4.0).max(MIN_POLL);
+    step.saturating_mul(count(ahead).saturating_add(1)).min(longest)
+}
+
+fn count(number: usize) -> u32 {
+    number.try_into().unwrap_or(u32::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backend::store::Entry;
+
+    const MS: fn(u64) -> Duration = Duration::from_millis;
+
+    fn lock(holder: Option<&str>, version: u64) -> Stored {
+        Stored::new(Entry::new(holder.map(str::to_owned), MS(10_000), ""), version, MS(0))
+    }
+
+    #[test]
+    fn free_lock_is_reserved_for_at_most_four_turns() {
+        for (holder, age, ahead, expected) in [
+            (Some("a"), 9_999, 0, Turn::Held(MS(1))),
+            (Some("a"), 10_000, 0, Turn::Ours),
+            (Some("a"), 10_400, 1, Turn::Reserved(MS(600))),
+            (None, 0, 0, Turn::Ours),
+            (None, 0, 100, Turn::Reserved(MS(4_000))),
+            (None, 4_000, 100, Turn::Ours),
+        ] {
+            assert_eq!(decide(&lock(holder, 1), MS(age), ahead), expected);
+        }
+    }
+
+    #[test]
+    fn observed_age_restarts_with_the_version_or_epoch() {
+        let (start, old) = (Moment::default(), lock(Some("a"), 1));
+        let (first, now) = (Observation::after(None, &old, start), start.plus(MS(50)));
+        let age = |lock: &Stored| Observation::after(Some(first), lock, now).age(lock, now);
+        assert_eq!(age(&old), MS(50));
+        assert_eq!(age(&lock(Some("a"), 2)), MS(0));
+        assert_eq!(age(&old.clone().with_epoch(1)), MS(0));
+    }
+
+    #[test]
+    fn polling_slows_down_but_stays_within_a_turn() {
+        assert_eq!(poll_interval(0, MS(0), 1), MS(2));
+        assert_eq!(poll_interval(2, MS(40), 1), MS(30));
+        assert_eq!(poll_interval(0, MS(9_000), 1), MS(250));
+        assert!(poll_interval(99, MS(9_000), 9_000) < TURN);
+    }
+}

@@ -1,0 +1,54 @@
+//! Applies the reply to an extension or a release to a lease, and builds the caller's result.
+
+use super::timer::LeaseTimer;
+use crate::{
+    backend::{loss::Expiring, metrics::Reason},
+    runtime::clock::Moment,
+    types::{
+        error::{ExtendError, ReleaseError},
+        node::{Answer, NodeFailure, Outcome},
+        options::LockParams,
+        report::NodeReports,
+    },
+};
+
+/// `reply` contains the time before the request was sent, or `None` if the lease is gone.
+pub(crate) fn extension(
+    lease: &LeaseTimer,
+    params: LockParams,
+    reply: Result<Option<Moment>, NodeFailure>,
+    report: impl Fn(Outcome) -> NodeReports,
+) -> Result<(), ExtendError> {
+    let outcome = reply.map(|sent| {
+        if let Some(sent) = sent {
+            lease.extended(sent, params);
+            Answer::Done
+        } else {
+            lease.lose(Reason::Gone);
+            Answer::Missing
+        }
+    });
+    match outcome {
+        _ if lease.expire() => Err(ExtendError::Lost { nodes: Some(report(outcome)) }),
+        Ok(_) => Ok(()),
+        Err(_) => {
+            Err(ExtendError::Inconclusive { remaining: lease.remaining(), nodes: report(outcome) })
+        }
+    }
+}
+
+pub(crate) fn release(
+    lease: &LeaseTimer,
+    was_valid: bool,
+    outcome: Outcome,
+    report: impl Fn(Outcome) -> NodeReports,
+) -> Result<(), ReleaseError> {
+    match outcome {
+        Ok(Answer::Done) if was_valid => Ok(()),
+        Err(_) if was_valid => Err(ReleaseError::Unconfirmed { nodes: report(outcome) }),
+        Ok(_) | Err(_) => {
+            lease.loss().notify(Reason::Gone);
+            Err(ReleaseError::Lost { nodes: report(outcome) })
+        }
+    }
+}

@@ -1,0 +1,180 @@
+//! The connections of an SQL store: the application's pool, or a few of its own.
+//!
+//! A private sqlx pool would report a refused connection as a timeout, ping after every use, and keep
+//! the connection of a cancelled call until the server replies, which a failed server never does.
+
+use std::{
+    mem,
+    sync::atomic::{AtomicUsize, Ordering},
+    time::Duration,
+};
+
+use sqlx::{ConnectOptions, Connection, Database, Error};
+use tokio::time::sleep;
+
+use super::{
+    pool::{Borrowed, SharedPool},
+    profile::Locality,
+};
+use crate::runtime::{
+    clock::{Clock, Moment},
+    mutex::Mutex,
+};
+
+/// A connection that has been idle for this long is checked before it is used.
+const PING_AFTER: Duration = Duration::from_secs(1);
+const CLOSE_AFTER: Duration = Duration::from_secs(10);
+/// The interval for checking whether a connection has become idle.
+const IDLE_POLL: Duration = Duration::from_millis(2);
+
+type Options<DB> = <<DB as Database>::Connection as Connection>::Options;
+
+pub(super) enum Connections<DB: Database> {
+    Shared(SharedPool<DB>),
+    Private(Box<Private<DB>>),
+}
+
+/// The client limits how many connections are in use.
+pub(super) struct Private<DB: Database> {
+    options: Options<DB>,
+    /// The most recently used connection is last.
+    idle: Mutex<Vec<Idle<DB>>>,
+    in_use: AtomicUsize,
+}
+
+struct Idle<DB: Database> {
+    connection: DB::Connection,
+    since: Moment,
+    generation: u64,
+}
+
+/// A connection in use. Unless it is [kept](Self::keep), a private connection is closed.
+pub(super) enum Checkout<'a, DB: Database> {
+    Shared(Borrowed<DB>),
+    Private(DB::Connection, Loan<'a, DB>),
+}
+
+pub(super) struct Loan<'a, DB: Database> {
+    private: &'a Private<DB>,
+    generation: u64,
+    is_new: bool,
+    is_healthy: bool,
+}
+
+impl<DB: Database> Connections<DB> {
+    pub(super) fn private(options: Options<DB>) -> Self {
+        let options = options.disable_statement_logging();
+        Self::Private(Box::new(Private { options, idle: Mutex::default(), in_use: 0.into() }))
+    }
+
+    pub(super) fn locality(&self) -> Locality {
+        if matches!(self, Self::Shared(_)) { Locality::Shared } else { Locality::Private }
+    }
+
+    /// Private connections of another `generation` are not reused.
+    pub(super) async fn checkout(&self, generation: u64) -> Result<Checkout<'_, DB>, Error> {
+        let private = match self {
+            Self::Shared(pool) => {
+                return pool.reserve().await?.acquire().await.map(Checkout::Shared);
+            }
+            Self::Private(private) => private,
+        };
+        if let Some(checkout) = private.reuse(generation).await {
+            return Ok(checkout);
+        }
+        let mut loan = private.lend(generation, true);
+        let error = match private.options.connect().await {
+            Ok(connection) => return Ok(Checkout::Private(connection, loan)),
+            Err(error) => error,
+        };
+        loan.is_healthy = true;
+        drop(loan);
+        // A server at its connection limit still serves the existing connections.
+        loop {
+            let may_return = private.in_use.load(Ordering::SeqCst) > 0;
+            match private.reuse(generation).await {
+                Some(checkout) => return Ok(checkout),
+                None if may_return && matches!(error, Error::Database(_)) => sleep(IDLE_POLL).await,
+                None => return Err(error),
+            }
+        }
+    }
+
+    pub(super) async fn close(&self) {
+        if let Self::Private(private) = self {
+            while private.in_use.load(Ordering::SeqCst) > 0 {
+                sleep(IDLE_POLL).await;
+            }
+            let idle = mem::take(&mut *private.idle.lock());
+            close_all(idle).await;
+        }
+    }
+}
+
+impl<DB: Database> Private<DB> {
+    fn lend(&self, generation: u64, is_new: bool) -> Loan<'_, DB> {
+        self.in_use.fetch_add(1, Ordering::SeqCst);
+        Loan { private: self, generation, is_new, is_healthy: false }
+    }
+
+    async fn reuse(&self, generation: u64) -> Option<Checkout<'_, DB>> {
+        let now = Clock::System.now();
+        let (Idle { mut connection, since, .. }, loan, unused) = {
+            let mut idle = self.idle.lock();
+            idle.retain(|idle| idle.generation == generation);
+            let latest = idle.pop()?;
+            let unused = idle.partition_point(|idle| now.since(idle.since) >= CLOSE_AFTER);
+            (latest, self.lend(generation, false), idle.drain(..unused).collect())
+        };
+        close_all(unused).await;
+        let is_alive = now.since(since) < PING_AFTER || connection.ping().await.is_ok();
+        is_alive.then_some(Checkout::Private(connection, loan))
+    }
+}
+
+/// Ends the sessions in order, so that the server logs no aborted connections.
+async fn close_all<DB: Database>(idle: Vec<Idle<DB>>) {
+    for Idle { connection, .. } in idle {
+        connection.close().await.ok();
+    }
+}
+
+#[cfg_attr(not(feature = "mysql"), expect(dead_code, reason = "SQLite has no sessions"))]
+impl<DB: Database> Checkout<'_, DB> {
+    pub(super) fn connection(&mut self) -> &mut DB::Connection {
+        match self {
+            Self::Shared(borrowed) => &mut borrowed.connection,
+            Self::Private(connection, _) => connection,
+        }
+    }
+
+    pub(super) fn is_new(&self) -> bool {
+        matches!(self, Self::Private(_, Loan { is_new: true, .. }))
+    }
+
+    /// Makes a private connection available again.
+    pub(super) fn keep(self) {
+        if let Self::Private(connection, mut loan) = self {
+            loan.is_healthy = true;
+            let (since, generation) = (Clock::System.now(), loan.generation);
+            loan.private.idle.lock().push(Idle { connection, since, generation });
+        }
+    }
+
+    /// Ends the session of a private connection in order.
+    pub(super) async fn close(self) {
+        if let Self::Private(connection, _loan) = self {
+            connection.close().await.ok();
+        }
+    }
+}
+
+impl<DB: Database> Drop for Loan<'_, DB> {
+    fn drop(&mut self) {
+        // The idle connections have probably failed too.
+        if !self.is_healthy {
+            self.private.idle.lock().clear();
+        }
+        self.private.in_use.fetch_sub(1, Ordering::SeqCst);
+    }
+}

@@ -1,0 +1,45 @@
+//! The failures of a store.
+
+use std::{error::Error, time::Duration};
+
+type Cause = Box<dyn Error + Send + Sync>;
+
+/// The result of a [`Store`](super::Store) method.
+pub type Result<T> = std::result::Result<T, StoreError>;
+
+/// The error returned by a [`Store`](super::Store). A conflict is not an error.
+///
+/// The cause appears in errors and logs, so it must not contain credentials.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum StoreError {
+    /// The call may or may not take effect, now or later. Use this variant when in doubt.
+    #[error("{0}")]
+    Unavailable(Cause),
+    /// The call had no effect, and a retry cannot help, for example because a permission is missing.
+    #[error("{0}")]
+    Rejected(Cause),
+    /// The call had no effect, because the store is currently read-only, full or locked.
+    #[error("{0}")]
+    Unwritable(Cause),
+    /// The call had no effect. The store may have lost locks, and refuses new holders for this long.
+    #[error("the store may have lost locks, and refuses new holders for {0:.1?}")]
+    Quarantined(Duration),
+}
+
+impl StoreError {
+    /// Creates an [`Unavailable`](Self::Unavailable) error from an error or a message.
+    pub fn unavailable(cause: impl Into<Cause>) -> Self {
+        Self::Unavailable(cause.into())
+    }
+
+    /// Creates a [`Rejected`](Self::Rejected) error from an error or a message.
+    pub fn rejected(cause: impl Into<Cause>) -> Self {
+        Self::Rejected(cause.into())
+    }
+
+    /// Creates an [`Unwritable`](Self::Unwritable) error from an error or a message.
+    pub fn unwritable(cause: impl Into<Cause>) -> Self {
+        Self::Unwritable(cause.into())
+    }
+}

@@ -1,0 +1,133 @@
+//! A store in the memory of this process.
+
+use std::{collections::BTreeMap, fmt, ops::Bound, sync::Arc};
+
+use tokio::sync::watch;
+
+use super::{
+    contract::Store,
+    entry::{Entry, Stored},
+    error::Result,
+    profile::{Locality, Profile},
+};
+use crate::{
+    runtime::{
+        clock::{Clock, Moment},
+        mutex::Mutex,
+    },
+    types::fencing_token::floor_at,
+};
+
+/// Locks within one process, for tests and for programs that run as a single instance.
+///
+/// `Locker::open("memory://")` creates a separate store each time. To let several clients compete,
+/// give each a clone of one `MemoryStore`. The store needs no thread or I/O, and follows tokio's
+/// paused time. Only one runtime sees that time, so a paused test must not use the store or its
+/// guards from another thread, or set [`dedicated_thread`](crate::LockerBuilder::dedicated_thread).
+///
+/// Locks, job records and tickets end with the process. Fencing tokens start from the wall clock, so
+/// they keep increasing across restarts unless that clock is set back.
+///
+/// # Examples
+///
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// use quorumlock::{Locker, store::MemoryStore};
+///
+/// let store = MemoryStore::new();
+/// let first = Locker::builder().store(store.clone()).connect().await?;
+/// let second = Locker::builder().store(store).connect().await?;
+///
+/// let _guard = first.acquire("orders:42").await?;
+/// assert!(second.try_acquire("orders:42").await.is_err());
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Default)]
+pub struct MemoryStore(Arc<Mutex<State>>);
+
+#[derive(Default)]
+struct State {
+    slots: BTreeMap<String, Slot>,
+    last_version: u64,
+}
+
+struct Slot {
+    entry: Entry,
+    version: u64,
+    written: Moment,
+    /// Dropped with the slot, which wakes the key's waiters.
+    replaced: Option<watch::Sender<()>>,
+}
+
+impl Slot {
+    fn stored(&self) -> Stored {
+        Stored::new(self.entry.clone(), self.version, Clock::Tokio.now().since(self.written))
+    }
+}
+
+impl MemoryStore {
+    /// Creates an empty store.
+    #[must_use]
+    pub fn new() -> Self {
+        Self::default()
+    }
+}
+
+impl Store for MemoryStore {
+    async fn get(&self, key: &str) -> Result<Option<Stored>> {
+        Ok(self.0.lock().slots.get(key).map(Slot::stored))
+    }
+
+    async fn put(&self, key: &str, expected: Option<u64>, entry: &Entry) -> Result<Option<u64>> {
+        let mut state = self.0.lock();
+        if state.slots.get(key).map(|slot| slot.version) != expected {
+            return Ok(None);
+        }
+        let floor = floor_at(Clock::System.unix_ms());
+        let version = state.last_version.max(floor).saturating_add(1);
+        let (entry, written) = (entry.clone(), Clock::Tokio.now());
+        state.last_version = version;
+        state.slots.insert(key.to_owned(), Slot { entry, version, written, replaced: None });
+        Ok(Some(version))
+    }
+
+    async fn delete(&self, key: &str, expected: u64) -> Result<bool> {
+        let slots = &mut self.0.lock().slots;
+        let is_current = slots.get(key).is_some_and(|slot| slot.version == expected);
+        Ok(is_current && slots.remove(key).is_some())
+    }
+
+    async fn list(&self, prefix: &str) -> Result<Vec<(String, Stored)>> {
+        let state = self.0.lock();
+        let rest = state.slots.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
+        let matches = rest.take_while(|(key, _)| key.starts_with(prefix));
+        Ok(matches.map(|(key, slot)| (key.clone(), slot.stored())).collect())
+    }
+
+    async fn changed(&self, key: &str, seen: Option<u64>) {
+        let receiver = (self.0.lock().slots.get_mut(key))
+            .filter(|slot| Some(slot.version) == seen)
+            .map(|slot| slot.replaced.get_or_insert_default().subscribe());
+        if let Some(mut receiver) = receiver {
+            receiver.changed().await.ok();
+        }
+    }
+
+    async fn sweep(&self, _: &str) -> Result<()> {
+        let now = Clock::Tokio.now();
+        self.0.lock().slots.retain(|_, slot| now.since(slot.written) < slot.entry.ttl);
+        Ok(())
+    }
+
+    fn profile(&self) -> Profile {
+        Profile { has_notifications: true, locality: Locality::InProcess, ..Profile::new("memory") }
+    }
+}
+
+impl fmt::Debug for MemoryStore {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("MemoryStore").field("entries", &self.0.lock().slots.len()).finish()
+    }
+}

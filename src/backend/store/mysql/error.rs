@@ -1,0 +1,57 @@
+//! Classifies MySQL's errors by their effect.
+
+use std::io::ErrorKind;
+
+use sqlx::{Error, mysql::MySqlDatabaseError};
+
+use crate::backend::store::error::StoreError;
+
+pub(super) const DUPLICATE_KEY: u16 = 1062;
+pub(super) const NO_SUCH_TABLE: u16 = 1146;
+pub(super) const DEADLOCK: u16 = 1213;
+
+/// Whether the server is a replica. Its address may lead to the primary by now, but only on a new connection.
+pub(super) fn is_read_only(error: &Error) -> bool {
+    matches!(number(error), Some(1290 | 1792 | 1836))
+}
+
+pub(super) fn number(error: &Error) -> Option<u16> {
+    Some(error.as_database_error()?.try_downcast_ref::<MySqlDatabaseError>()?.number())
+}
+
+pub(super) fn of_statement(error: Error) -> StoreError {
+    let message = error.as_database_error().map_or("", |error| error.message());
+    match number(&error) {
+        Some(1044 | 1142 | 1143) => StoreError::rejected(format!(
+            "{message}; grant SELECT, INSERT, UPDATE and DELETE on quorumlock_entries and quorumlock_state, \
+             and either grant CREATE or run MySqlStore::SCHEMA"
+        )),
+        Some(1046) => {
+            StoreError::rejected("no database is selected; add one, as in mysql://host/app")
+        }
+        // Authentication, an unknown database, or a server or table that does not fit the statements.
+        Some(
+            1045 | 1049 | 1054 | 1064 | 1071 | 1130 | 1176 | 1193 | 1251 | 1298 | 1305 | 1698
+            | 1709 | 1820 | 1862 | 3118 | 3159 | 4151,
+        ) => StoreError::rejected(message),
+        Some(1205) => {
+            StoreError::unwritable("another session, such as a backup, keeps the tables locked")
+        }
+        Some(1568) => StoreError::unwritable(
+            "the application has returned a connection to the pool in an open transaction",
+        ),
+        // Full or read-only. The next probe creates a missing table.
+        Some(1114 | 1290 | 1792 | 1836 | NO_SUCH_TABLE | DEADLOCK) => {
+            StoreError::unwritable(message)
+        }
+        Some(_) | None => StoreError::unavailable(error),
+    }
+}
+
+pub(super) fn of_connection(error: Error) -> StoreError {
+    // rustls reports a rejected certificate as invalid data.
+    let is_final = matches!(&error, Error::Tls(_) | Error::Configuration(_))
+        || matches!(&error, Error::Io(cause) if cause.kind() == ErrorKind::InvalidData);
+    let is_final = is_final || error.to_string().contains("authentication plugin");
+    if is_final { StoreError::rejected(error) } else { of_statement(error) }
+}

@@ -1,0 +1,203 @@
+//! Locks on MySQL and MariaDB. `sql.rs` explains how versions and quarantines work.
+
+#[rustfmt::skip]
+mod sql;
+mod error;
+mod state;
+mod entries;
+mod monitor;
+pub(crate) mod url;
+
+use std::fmt;
+
+use futures::{TryFutureExt, future::BoxFuture};
+use sqlx::{Error, Executor, MySql, MySqlConnection, MySqlPool, mysql::MySqlConnectOptions};
+use tokio::time::sleep;
+
+use self::monitor::Monitor;
+use super::{
+    connections::{Checkout, Connections},
+    contract::Store,
+    entry::{Entry, Stored},
+    error::{Result, StoreError},
+    pool::SharedPool,
+    profile::{Health, Probe, Profile},
+    row::SWEEP_PAUSE,
+};
+
+const CONCURRENCY: usize = 3;
+
+/// Locks on MySQL or MariaDB. Requires the `mysql` feature.
+///
+/// `Locker::open("mysql://user:password@host/database")` is the same as [`MySqlStore::open`]. The
+/// first client creates [two tables](Self::SCHEMA).
+///
+/// After a restart or failover, held locks are renewed, but no new lock is granted for the longest TTL
+/// in use. All clients must connect to the same primary.
+///
+/// # Examples
+///
+/// ```no_run
+/// # async fn example(pool: sqlx::MySqlPool) -> Result<(), quorumlock::ConnectError> {
+/// use quorumlock::{Locker, store::MySqlStore};
+///
+/// // Takes the pool's settings, but none of its connections.
+/// let store = MySqlStore::open(&pool.connect_options());
+/// let locker = Locker::builder().store(store).connect().await?;
+/// # Ok(())
+/// # }
+/// ```
+pub struct MySqlStore {
+    connections: Connections<MySql>,
+    name: String,
+    monitor: Monitor,
+}
+
+impl MySqlStore {
+    /// The SQL that creates the tables, for applications that use migrations.
+    pub const SCHEMA: &str = monitor::SCHEMA;
+
+    /// Uses connections of its own: one while idle, and up to 14 under load. Nothing is opened before
+    /// the first call.
+    #[must_use]
+    pub fn open(options: &MySqlConnectOptions) -> Self {
+        Self::new(Connections::private(options.clone()), options)
+    }
+
+    /// Uses up to half of the application's pool, on the application's runtime.
+    ///
+    /// Renewals then wait while the pool is exhausted or that runtime is blocked, so a busy
+    /// application can lose its locks. Prefer [`open`](Self::open).
+    #[must_use]
+    pub fn from_pool(pool: MySqlPool) -> Self {
+        let options = pool.connect_options();
+        Self::new(Connections::Shared(SharedPool::new(pool)), &options)
+    }
+
+    fn new(connections: Connections<MySql>, options: &MySqlConnectOptions) -> Self {
+        let address = || format!("{}:{}", options.get_host(), options.get_port());
+        let name = options.get_socket().map_or_else(address, |path| path.display().to_string());
+        Self { connections, name, monitor: Monitor::default() }
+    }
+
+    /// Runs statements on one connection. `context` carries the data that they borrow.
+    async fn run<C: Send + Sync, T>(
+        &self,
+        context: C,
+        statements: impl for<'c> FnOnce(
+            &'c mut MySqlConnection,
+            &'c C,
+        ) -> BoxFuture<'c, sqlx::Result<Result<T>>>,
+    ) -> Result<T> {
+        let call = self.monitor.begin_call();
+        let mut checkout = self.connections.checkout(0).await.map_err(error::of_connection)?;
+        set_up(&mut checkout).await.map_err(error::of_statement)?;
+        let result = statements(checkout.connection(), &context).await;
+        if let (Checkout::Shared(borrowed), Ok(_) | Err(Error::Database(_))) =
+            (&mut checkout, &result)
+        {
+            borrowed.is_reusable = borrowed.connection.execute(sql::RETURN).await.is_ok();
+        }
+        match &result {
+            Ok(Ok(_) | Err(StoreError::Quarantined(_))) => {
+                call.succeeded();
+                checkout.keep();
+            }
+            Err(error @ Error::Database(_)) if !error::is_read_only(error) => checkout.keep(),
+            // A new connection may reach the primary, or get corrected settings.
+            Ok(Err(_)) | Err(Error::Database(_)) => checkout.close().await,
+            Err(_) => {}
+        }
+        result.map_err(error::of_statement)?
+    }
+}
+
+/// Limits the session's waits for locks. A borrowed connection is closed unless the call completes,
+/// because the application would otherwise inherit these limits and any unread replies.
+async fn set_up(checkout: &mut Checkout<'_, MySql>) -> sqlx::Result<()> {
+    if let Checkout::Shared(borrowed) = checkout {
+        borrowed.is_reusable = false;
+        let result = borrowed.connection.execute(sql::BORROW).await;
+        borrowed.is_reusable = matches!(result, Err(Error::Database(_)));
+        return result.map(drop);
+    }
+    if checkout.is_new() {
+        checkout.connection().execute(sql::SETUP).await?;
+    }
+    Ok(())
+}
+
+impl Store for MySqlStore {
+    async fn get(&self, key: &str) -> Result<Option<Stored>> {
+        self.run(key, |connection, key| Box::pin(entries::read(connection, key).map_ok(Ok))).await
+    }
+
+    async fn put(&self, key: &str, expected: Option<u64>, entry: &Entry) -> Result<Option<u64>> {
+        self.monitor.check_not_stalled()?;
+        self.run((key, expected, entry), |connection, put| {
+            Box::pin(entries::write(connection, *put))
+        })
+        .await
+    }
+
+    async fn delete(&self, key: &str, expected: u64) -> Result<bool> {
+        self.monitor.check_not_stalled()?;
+        self.run(key, |connection, key| Box::pin(entries::delete(connection, key, expected))).await
+    }
+
+    async fn list(&self, prefix: &str) -> Result<Vec<(String, Stored)>> {
+        self.run(prefix, |connection, prefix| {
+            Box::pin(entries::list(connection, prefix).map_ok(Ok))
+        })
+        .await
+    }
+
+    async fn sweep(&self, _: &str) -> Result<()> {
+        self.monitor.check_not_stalled()?;
+        while self.run((), |connection, ()| Box::pin(entries::sweep(connection).map_ok(Ok))).await?
+        {
+            sleep(SWEEP_PAUSE).await;
+        }
+        Ok(())
+    }
+
+    async fn probe(&self, probe: &Probe) -> Result<Health> {
+        let context = (&self.monitor, probe);
+        match self
+            .run(context, |connection, (monitor, probe)| Box::pin(monitor.probe(connection, probe)))
+            .await
+        {
+            // An account that may only read can still inspect.
+            Err(StoreError::Rejected(cause))
+                if probe.is_read_only && self.get("").await.is_ok() =>
+            {
+                Err(StoreError::Unwritable(cause))
+            }
+            result => result,
+        }
+    }
+
+    fn profile(&self) -> Profile {
+        let concurrency = match &self.connections {
+            // Blocked acquisitions and releases must not queue ahead of renewals.
+            Connections::Shared(pool) => (pool.limit / 2).clamp(1, CONCURRENCY),
+            Connections::Private(_) => CONCURRENCY,
+        };
+        Profile {
+            concurrency,
+            inserts_first: true,
+            locality: self.connections.locality(),
+            ..Profile::new(&self.name)
+        }
+    }
+
+    async fn close(&self) {
+        self.connections.close().await;
+    }
+}
+
+impl fmt::Debug for MySqlStore {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("MySqlStore").field("server", &self.name).finish_non_exhaustive()
+    }
+}

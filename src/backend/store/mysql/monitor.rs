@@ -1,0 +1,111 @@
+//! The probe: checks the server and the privileges, and creates the tables.
+
+use std::{
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
+
+use sqlx::{Executor, MySqlConnection};
+
+use super::{
+    sql,
+    state::{self, Update},
+};
+use crate::{
+    backend::store::{
+        error::{Result, StoreError},
+        profile::{Health, Probe},
+    },
+    runtime::{
+        clock::{Clock, Moment},
+        mutex::Mutex,
+    },
+};
+
+pub(super) const SCHEMA: &str = include_str!("schema.sql");
+/// A restore drops each table before it creates and fills it, and fails if a client is faster.
+/// This counts from the latest successful probe, which can be 5 s before the drop.
+const RECREATE_AFTER: Duration = Duration::from_secs(15);
+
+#[derive(Default)]
+pub(super) struct Monitor {
+    /// Whether the privileges and the tables were checked since the latest failure.
+    is_checked: AtomicBool,
+    is_stalled: AtomicBool,
+    /// When a probe last found the tables.
+    installed: Mutex<Option<Moment>>,
+}
+
+/// Makes the next probe check everything, unless the call has [`succeeded`](Self::succeeded).
+pub(super) struct Call<'a>(Option<&'a Monitor>);
+
+impl Monitor {
+    pub(super) fn begin_call(&self) -> Call<'_> {
+        Call(Some(self))
+    }
+
+    pub(super) fn check_not_stalled(&self) -> Result<()> {
+        let cause = "earlier writes still wait on the server, for a semi-synchronous replica, a full disk or a table lock";
+        if self.is_stalled.load(Ordering::Relaxed) {
+            Err(StoreError::unwritable(cause))
+        } else {
+            Ok(())
+        }
+    }
+
+    pub(super) async fn probe(
+        &self,
+        connection: &mut MySqlConnection,
+        probe: &Probe,
+    ) -> sqlx::Result<Result<Health>> {
+        let mut health = match state::check_server(connection).await? {
+            Ok(health) => health,
+            refusal => return Ok(refusal),
+        };
+        let (now, installed) = (Clock::System.now(), *self.installed.lock());
+        let may_create = installed.is_none_or(|seen| now.since(seen) >= RECREATE_AFTER);
+        // Overlapping probes can set both flags.
+        if !self.is_checked.load(Ordering::Relaxed) || self.is_stalled.load(Ordering::Relaxed) {
+            self.is_stalled.store(state::is_stalled(connection).await?, Ordering::Relaxed);
+            if let Err(refusal) = self.check_not_stalled() {
+                return Ok(Err(refusal));
+            }
+            match state::check_privileges(connection).await? {
+                true => {}
+                false if probe.is_read_only => {
+                    return connection.execute(sql::CREATE_CHECK).await.map(|_| Ok(health));
+                }
+                false if may_create => connection.execute(SCHEMA).await.map(drop)?,
+                false => return Ok(Err(state::missing())),
+            }
+        }
+        let update = Update {
+            ttl: (!probe.is_read_only).then_some(probe.longest_ttl),
+            created: Some(sqlx::query_scalar(sql::CREATED).fetch_one(&mut *connection).await?),
+            creates_as_lost: may_create.then_some(installed.is_some()),
+        };
+        let Some(state) = state::synchronize(connection, update).await? else {
+            return Ok(if probe.is_read_only { Ok(health) } else { Err(state::missing()) });
+        };
+        self.is_checked.store(true, Ordering::Relaxed);
+        *self.installed.lock() = Some(now);
+        health.warnings.extend(state.warning());
+        Ok(if state.quarantine.is_zero() {
+            Ok(health)
+        } else {
+            Err(StoreError::Quarantined(state.quarantine))
+        })
+    }
+}
+
+impl Call<'_> {
+    pub(super) fn succeeded(mut self) {
+        self.0 = None;
+    }
+}
+
+impl Drop for Call<'_> {
+    fn drop(&mut self) {
+        self.0.inspect(|monitor| monitor.is_checked.store(false, Ordering::Relaxed));
+    }
+}

@@ -1,0 +1,195 @@
+//! The statements of the MySQL store. Each runs in autocommit mode.
+//!
+//! **Versions** start above the clock and `token_floor`. A deletion raises the floor first, and an
+//! insertion holds a shared lock on it, so a stalled insertion cannot reuse an old version.
+//!
+//! **Lost writes** follow a restart or a failover. `UUID_SHORT()` counts up from a value that contains
+//! the server's start time, shifted by 24 bits. The state row is therefore *current* while its `server`
+//! matches and its `serial` is a recent value of that counter. Every statement that admits a new holder
+//! checks this itself, so no reconnection or proxy can come between the check and the write.
+
+macro_rules! now {
+    () => {
+        "(TIMESTAMPDIFF(MICROSECOND, '1970-01-01 00:00:00', UTC_TIMESTAMP(6)) DIV 1000)"
+    };
+}
+macro_rules! clock_floor {
+    () => {
+        concat!("(", now!(), " - 1600000000000) * 2048")
+    };
+}
+macro_rules! server {
+    () => {
+        "CAST(CONCAT(@@global.server_id, ' ', @@global.hostname, ' ', @@global.port) AS BINARY)"
+    };
+}
+macro_rules! is_current {
+    () => {
+        concat!("(server = ", server!(), " AND UUID_SHORT() BETWEEN serial AND serial + 8388608)")
+    };
+}
+macro_rules! is_open {
+    () => {
+        concat!("(", is_current!(), " AND open_at_ms <= ", now!(), ")")
+    };
+}
+// An administrator's account could write to a replica. MariaDB 12 has further modes besides `ON`.
+macro_rules! is_primary {
+    () => {
+        "CONCAT(@@global.read_only) IN ('0', 'OFF')"
+    };
+}
+macro_rules! logs_statements {
+    () => {
+        "(@@global.log_bin AND @@session.binlog_format = 'STATEMENT')"
+    };
+}
+macro_rules! is_writable {
+    () => {
+        concat!("(", is_primary!(), " AND @@session.autocommit AND NOT ", logs_statements!(), ")")
+    };
+}
+// Whether a quarantine would outlast a lock with this TTL. No lock expires after `longest_until_ms`.
+macro_rules! covers_ttl {
+    () => {
+        concat!("LEAST(longest_ttl_ms, longest_until_ms - ", now!(), ") >= ?")
+    };
+}
+// A server that restarted has granted nothing since its start. Another server may have until now.
+macro_rules! quarantine_end {
+    () => {
+        concat!(
+            "GREATEST(open_at_ms, 1 + longest_ttl_ms + IF(server = ", server!(),
+            ", LEAST(", now!(), ", CAST((UUID_SHORT() >> 24) & 4294967295 AS SIGNED) * 1000 + 1000), ", now!(), "))"
+        )
+    };
+}
+macro_rules! columns {
+    () => {
+        concat!("name, holder, data, ttl_ms, version, CAST(", now!(), " - (expires_ms - ttl_ms) AS SIGNED)")
+    };
+}
+// Until a client has noticed a change, the epoch differs in every read.
+macro_rules! epoch {
+    () => {
+        concat!(
+            "CAST(COALESCE((SELECT epoch FROM quorumlock_state WHERE id = 1 AND ", is_current!(),
+            "), UUID_SHORT()) AS UNSIGNED)"
+        )
+    };
+}
+
+/// A call that the client has abandoned must not keep its connection waiting on the server.
+pub(super) const SETUP: &str =
+    "SET autocommit = 1, SESSION innodb_lock_wait_timeout = 2, SESSION lock_wait_timeout = 2";
+
+/// Sets the same limits on a connection of the application. Fails in a transaction that the application
+/// has left open, where a write would not be committed.
+pub(super) const BORROW: &str = "SET TRANSACTION READ WRITE; \
+    SET @quorumlock_row_wait = @@session.innodb_lock_wait_timeout, @quorumlock_table_wait = @@session.lock_wait_timeout, \
+    SESSION innodb_lock_wait_timeout = 2, SESSION lock_wait_timeout = 2";
+/// Without autocommit, even a read has opened a transaction.
+pub(super) const RETURN: &str = "ROLLBACK AND NO CHAIN NO RELEASE; \
+    SET SESSION innodb_lock_wait_timeout = @quorumlock_row_wait, SESSION lock_wait_timeout = @quorumlock_table_wait";
+
+pub(super) const GET: &str =
+    concat!("SELECT ", columns!(), ", ", epoch!(), " FROM quorumlock_entries WHERE name = ?");
+pub(super) const LIST: &str =
+    concat!("SELECT ", columns!(), " FROM quorumlock_entries WHERE name BETWEEN ? AND ?");
+pub(super) const EPOCH: &str = concat!("SELECT ", epoch!());
+
+// The parameters of both writes start with the holder, the data, the TTL twice, the name, and twice
+// the TTL of a lock, which is zero for other entries.
+pub(super) const INSERT: &str = concat!(
+    "INSERT INTO quorumlock_entries (holder, data, ttl_ms, expires_ms, name, version) ",
+    "SELECT ?, ?, ?, ? + 1 + ", now!(), ", ?, LAST_INSERT_ID(1 + GREATEST(token_floor, ", clock_floor!(), ")) ",
+    "FROM quorumlock_state WHERE id = 1 AND ", is_writable!(),
+    " AND ", covers_ttl!(), " AND (? = 0 OR ", is_open!(), ") LOCK IN SHARE MODE"
+);
+/// Also takes the holder and the expected version.
+pub(super) const UPDATE: &str = concat!(
+    "UPDATE quorumlock_entries SET holder = ?, data = ?, ttl_ms = ?, expires_ms = ? + 1 + ", now!(),
+    ", version = LAST_INSERT_ID(1 + GREATEST(version, ", clock_floor!(), ")) WHERE name = ? AND ", is_writable!(),
+    " AND EXISTS (SELECT 1 FROM quorumlock_state WHERE id = 1 AND ", covers_ttl!(),
+    " AND (? = 0 OR holder <=> ? OR ", is_open!(), ")) AND version = ?"
+);
+
+pub(super) const RAISE_FLOOR: &str = concat!(
+    "UPDATE quorumlock_state SET token_floor = GREATEST(token_floor, ?) WHERE id = 1 AND ", is_writable!()
+);
+macro_rules! may_delete {
+    () => {
+        concat!("version <= (SELECT token_floor FROM quorumlock_state WHERE id = 1) AND ", is_writable!())
+    };
+}
+pub(super) const DELETE: &str =
+    concat!("DELETE FROM quorumlock_entries WHERE name = ? AND version = ? AND ", may_delete!());
+/// Returns the greatest version and the latest expiry in a batch of expired rows, and their number.
+pub(super) const EXPIRED: &str = concat!(
+    "SELECT MAX(version), MAX(expires_ms), COUNT(*) FROM (SELECT version, expires_ms FROM quorumlock_entries ",
+    "WHERE expires_ms <= ", now!(), " ORDER BY expires_ms LIMIT ?) AS expired"
+);
+/// The index hint keeps a small table from being scanned, which would lock every row.
+pub(super) const SWEEP: &str = concat!(
+    "DELETE e FROM quorumlock_entries AS e FORCE INDEX (by_expiry) WHERE expires_ms <= ? AND ", may_delete!()
+);
+
+/// Returns the time, the version, and whether the server is a primary, commits automatically, logs
+/// statements instead of rows, and commits durably.
+pub(super) const SERVER: &str = concat!(
+    "SELECT CAST(", now!(), " AS SIGNED), CAST(VERSION() AS BINARY), CAST(", is_primary!(), " AS SIGNED), ",
+    "CAST(@@session.autocommit AS SIGNED), CAST(", logs_statements!(), " AS SIGNED), ",
+    "CAST(@@global.innodb_flush_log_at_trx_commit = 1 AND (NOT @@global.log_bin OR @@global.sync_binlog = 1) AS SIGNED)"
+);
+/// Counts the writes of any client that still wait on the server after that client's timeout.
+pub(super) const STALLED: &str = "SELECT COUNT(*) FROM information_schema.PROCESSLIST WHERE DB = DATABASE() AND TIME >= 2 \
+    AND INFO REGEXP '^(INSERT INTO|UPDATE|DELETE( e)? FROM) quorumlock_(entries|state)' AND STATE REGEXP '[Cc]ommit|Waiting|query end'";
+/// Changes when a table is created again, as in the restore of a dump.
+pub(super) const CREATED: &str = "SELECT CAST(COALESCE(SUM(UNIX_TIMESTAMP(CREATE_TIME)), 0) AS SIGNED) FROM information_schema.TABLES \
+    WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME IN ('quorumlock_entries', 'quorumlock_state')";
+/// Takes a TTL. Returns whether the row is current, whether `serial` must advance, whether that TTL is
+/// covered, `created`, the longest TTL, and the rest of the quarantine. Takes the same lock as a write.
+pub(super) const STATE: &str = concat!(
+    "SELECT CAST(", is_current!(), " AS SIGNED), CAST(UUID_SHORT() > serial + 1048576 AS SIGNED), ",
+    "CAST(", covers_ttl!(), " AS SIGNED), created, longest_ttl_ms, ",
+    "CAST(IF(", is_current!(), ", open_at_ms, ", quarantine_end!(), ") - ", now!(), " AS SIGNED) ",
+    "FROM quorumlock_state WHERE id = 1 LOCK IN SHARE MODE"
+);
+/// Takes `created`, and whether the client has used an earlier state row.
+pub(super) const CREATE_STATE: &str = concat!(
+    "INSERT INTO quorumlock_state (id, token_floor, longest_ttl_ms, longest_until_ms, open_at_ms, created, server, serial, epoch) ",
+    "SELECT 1, 0, 0, 0, 0, ?, IF(? OR EXISTS (SELECT 1 FROM quorumlock_entries), '', ", server!(),
+    "), UUID_SHORT(), UUID_SHORT() FROM DUAL WHERE ", is_writable!()
+);
+/// Takes the TTL four times, and records it for a day. A longer TTL is only replaced once its locks
+/// expire sooner than a new lock would. A running quarantine grows, because the record may have been lost.
+pub(super) const RECORD_TTL: &str = concat!(
+    "UPDATE quorumlock_state SET open_at_ms = open_at_ms + (open_at_ms > ", now!(), ") * GREATEST(0, ? - longest_ttl_ms), ",
+    "longest_ttl_ms = ?, longest_until_ms = ", now!(), " + ? + 86400000 ",
+    "WHERE id = 1 AND NOT (", covers_ttl!(), ") AND ", is_writable!()
+);
+/// Takes `created` twice, and makes the row belong to no server.
+pub(super) const NOTE_RESTORE: &str = concat!(
+    "UPDATE quorumlock_state SET server = '', created = ? WHERE id = 1 AND created <> ? AND ", is_writable!()
+);
+/// Starts a quarantine and a new epoch. `open_at_ms` comes first, because it needs the old `server`.
+pub(super) const ADOPT: &str = concat!(
+    "UPDATE quorumlock_state SET open_at_ms = ", quarantine_end!(), ", server = ", server!(),
+    ", serial = UUID_SHORT(), epoch = UUID_SHORT() WHERE id = 1 AND NOT ", is_current!(), " AND ", is_writable!()
+);
+pub(super) const ADVANCE: &str = concat!(
+    "UPDATE quorumlock_state SET serial = UUID_SHORT() WHERE id = 1 AND ", is_current!(), " AND ", is_writable!()
+);
+
+/// These fail without a privilege, even before the tables exist, and change nothing.
+pub(super) const PRIVILEGE_CHECKS: [&str; 7] = [
+    "SELECT name FROM quorumlock_entries LIMIT 0",
+    "SELECT id FROM quorumlock_state LIMIT 0",
+    "EXPLAIN INSERT INTO quorumlock_entries SELECT '', NULL, '', 0, 0, 0",
+    "EXPLAIN UPDATE quorumlock_entries SET ttl_ms = 0 WHERE name = ''",
+    "EXPLAIN DELETE FROM quorumlock_entries WHERE name = ''",
+    "EXPLAIN INSERT INTO quorumlock_state SELECT 0, 0, 0, 0, 0, 0, '', 0, 0",
+    "EXPLAIN UPDATE quorumlock_state SET token_floor = 0 WHERE id = 0",
+];
+pub(super) const CREATE_CHECK: &str =
+    "PREPARE quorumlock_check FROM 'CREATE TABLE quorumlock_state (id INT PRIMARY KEY)'";

@@ -1,0 +1,147 @@
+//! Checks the server, and keeps the state row current: it starts the quarantine after a restart or failover.
+
+use std::time::{Duration, SystemTime};
+
+use sqlx::{Executor, MySqlConnection};
+
+use super::{
+    error::{DEADLOCK, DUPLICATE_KEY, NO_SUCH_TABLE, number},
+    sql,
+};
+use crate::{
+    backend::store::{
+        error::{Result, StoreError},
+        profile::Health,
+        row::{ttl_ms, unsigned},
+    },
+    types::options::DEFAULT_TTL,
+};
+
+/// A longer recorded TTL is reported, because it is the outage after each restart.
+const LONG_TTL: Duration = Duration::from_secs(60);
+
+/// The state row, after any update.
+pub(super) struct State {
+    pub(super) was_updated: bool,
+    /// The rest of the quarantine.
+    pub(super) quarantine: Duration,
+    longest_ttl: Duration,
+}
+
+impl State {
+    pub(super) fn warning(&self) -> Option<String> {
+        (self.longest_ttl > LONG_TTL).then(|| {
+            format!(
+                "a client has used a TTL of {:?} in the last day, so a restart or failover pauses new locks for that long",
+                self.longest_ttl
+            )
+        })
+    }
+}
+
+/// Returns the server's health, or the reason why it must not be written to.
+pub(super) async fn check_server(connection: &mut MySqlConnection) -> sqlx::Result<Result<Health>> {
+    let query = sqlx::query_as::<_, (i64, Vec<u8>, i64, i64, i64, i64)>(sql::SERVER);
+    let (now_ms, version, is_primary, autocommits, logs_statements, is_durable) =
+        query.fetch_one(connection).await?;
+    let not_durable =
+        "a crash can lose job records; set innodb_flush_log_at_trx_commit = 1 and sync_binlog = 1";
+    Ok(if is_primary == 0 {
+        Err(StoreError::unwritable("the server is read-only; connect to the primary"))
+    } else if autocommits == 0 {
+        Err(StoreError::rejected("the pool disables autocommit; use MySqlStore::open"))
+    } else if logs_statements != 0 {
+        Err(StoreError::rejected(
+            "locks would break statement-based replication; set binlog_format to ROW or MIXED",
+        ))
+    } else {
+        Ok(Health {
+            version: Some(String::from_utf8_lossy(&version).into_owned()),
+            time: SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(unsigned(now_ms))),
+            warnings: Vec::from_iter((is_durable == 0).then(|| not_durable.to_owned())),
+        })
+    })
+}
+
+pub(super) fn missing() -> StoreError {
+    StoreError::unwritable(
+        "the tables are missing or empty, as during a restore; a client creates them again within 15 s",
+    )
+}
+
+/// Checks the privileges, and returns whether the tables exist.
+pub(super) async fn check_privileges(connection: &mut MySqlConnection) -> sqlx::Result<bool> {
+    let mut has_tables = true;
+    for check in sql::PRIVILEGE_CHECKS {
+        match connection.execute(check).await {
+            Err(error) if number(&error) == Some(NO_SUCH_TABLE) => has_tables = false,
+            result => result.map(drop)?,
+        }
+    }
+    Ok(has_tables)
+}
+
+/// Returns whether abandoned writes wait on the server. Each further one would leave a connection there.
+pub(super) async fn is_stalled(connection: &mut MySqlConnection) -> sqlx::Result<bool> {
+    match sqlx::query_scalar::<_, i64>(sql::STALLED).fetch_one(connection).await {
+        // Locks must keep working where the process list is unavailable.
+        Err(sqlx::Error::Database(_)) => Ok(false),
+        count => Ok(count? > 0),
+    }
+}
+
+/// What [`synchronize`] may change.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Update {
+    /// The TTL to record. Without one, nothing is changed.
+    pub(super) ttl: Option<Duration>,
+    /// When the tables were created, if that was read.
+    pub(super) created: Option<i64>,
+    /// Whether a missing row may be created, and if so, whether it was lost together with any locks.
+    pub(super) creates_as_lost: Option<bool>,
+}
+
+/// Makes the state row current, and returns it. Returns `None` if it is missing.
+pub(super) async fn synchronize(
+    connection: &mut MySqlConnection,
+    Update { ttl, created, creates_as_lost }: Update,
+) -> sqlx::Result<Option<State>> {
+    let (ms, mut state) = (ttl_ms(ttl.unwrap_or_default().max(DEFAULT_TTL)), None);
+    let record_ttl = || sqlx::query(sql::RECORD_TTL).bind(ms).bind(ms).bind(ms).bind(ms);
+    // Each statement is needed at most once, unless other clients interfere.
+    for step in 0..8 {
+        let query = sqlx::query_as::<_, (i64, i64, i64, i64, i64, i64)>(sql::STATE).bind(ms);
+        let row = query.fetch_optional(&mut *connection).await?;
+        state = row.map(|(.., longest_ms, left_ms)| State {
+            was_updated: step > 0,
+            quarantine: Duration::from_millis(unsigned(left_ms)),
+            longest_ttl: Duration::from_millis(unsigned(longest_ms)),
+        });
+        let is_restored =
+            row.zip(created).is_some_and(|((.., known, _, _), created)| known != created);
+        if let Some(state) = state.as_mut().filter(|_| is_restored) {
+            state.quarantine = state.longest_ttl;
+        }
+        let update = match (row, created, creates_as_lost) {
+            _ if ttl.is_none() => break,
+            (None, Some(created), Some(is_lost)) => {
+                sqlx::query(sql::CREATE_STATE).bind(created).bind(is_lost)
+            }
+            (_, Some(created), _) if is_restored => {
+                sqlx::query(sql::NOTE_RESTORE).bind(created).bind(created)
+            }
+            // The quarantine needs the longer of the old and the new TTL.
+            (Some((.., longest_ms, _)), ..) if longest_ms < ms => record_ttl(),
+            (Some((0, ..)), ..) => sqlx::query(sql::ADOPT),
+            (Some((_, _, 0, ..)), ..) => record_ttl(),
+            (Some((_, 1, ..)), ..) => sqlx::query(sql::ADVANCE),
+            _ => break,
+        };
+        match update.execute(&mut *connection).await {
+            // Another client was first.
+            Err(error) if matches!(number(&error), Some(DUPLICATE_KEY | DEADLOCK)) => {}
+            result => result.map(drop)?,
+        }
+    }
+    Ok(state)
+}

@@ -1,0 +1,95 @@
+//! The properties of a store, and the input and output of its health check.
+
+use std::time::{Duration, SystemTime};
+
+/// The fixed properties of a store. Create it with [`Profile::new`], and then set its fields.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Profile {
+    /// The store's name in errors, logs and metrics, such as its address.
+    pub name: String,
+    /// How many acquisitions may call the store at once. Renewals, releases and background releases
+    /// each have a separate limit of the same size. Defaults to 8.
+    pub concurrency: usize,
+    /// The most by which [`Stored::age`](super::Stored::age) understates the age of a record.
+    /// Within this margin, client clocks decide when a period of
+    /// [`once_per`](crate::Locker::once_per) ends. Defaults to zero.
+    pub age_error: Duration,
+    /// Whether [`Store::changed`](super::Store::changed) reports changes promptly. Waiters then poll
+    /// only every 5 s. Defaults to `false`.
+    pub has_notifications: bool,
+    /// Whether a client that keeps using new lock names writes before it reads, which saves one call.
+    /// Set this only if a conflicting insertion costs about as much as a read. Defaults to `false`.
+    pub inserts_first: bool,
+    /// The runtime on which the store is called. Defaults to [`Locality::Shared`].
+    pub locality: Locality,
+}
+
+/// How a store relates to the application's runtime.
+///
+/// [`dedicated_thread`](crate::LockerBuilder::dedicated_thread) and
+/// [`runtime`](crate::LockerBuilder::runtime) override the choice of runtime.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Locality {
+    /// The store uses connections of the application, so it is called on the application's runtime.
+    /// A task that blocks that runtime delays renewals.
+    Shared,
+    /// The store opens its own connections when it is first called. If the application's runtime is
+    /// multi-threaded, the store is called on a dedicated thread.
+    Private,
+    /// The store is part of this process, and measures time with [`tokio::time::Instant`]. Its calls
+    /// complete without I/O or timers. It is never probed, and its clients work in paused time.
+    InProcess,
+}
+
+impl Profile {
+    /// Creates the default profile for a store with this name.
+    #[must_use]
+    pub fn new(name: impl Into<String>) -> Self {
+        Self {
+            name: name.into(),
+            concurrency: 8,
+            age_error: Duration::ZERO,
+            has_notifications: false,
+            inserts_first: false,
+            locality: Locality::Shared,
+        }
+    }
+}
+
+/// The settings of the client that calls [`Store::probe`](super::Store::probe).
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Probe {
+    /// The start of all keys of this client.
+    pub prefix: String,
+    /// Whether the client only [inspects](crate::LockerBuilder::inspect_only). The probe must then
+    /// create and change nothing.
+    pub is_read_only: bool,
+    /// The longest lock TTL that the client is configured for. Single locks can have a longer one,
+    /// so a quarantine must outlast both this and the TTL of every [lock](super::Kind::Lock) that was
+    /// written.
+    pub longest_ttl: Duration,
+}
+
+impl Default for Probe {
+    /// Returns the settings of a default client.
+    fn default() -> Self {
+        let longest_ttl = crate::types::options::DEFAULT_TTL;
+        Self { prefix: "quorumlock:/".to_owned(), is_read_only: false, longest_ttl }
+    }
+}
+
+/// The result of a successful [`Store::probe`](super::Store::probe). All fields are optional.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Health {
+    /// The server's version, for [`Locker::diagnose`](crate::Locker::diagnose).
+    pub version: Option<String>,
+    /// The server's wall clock, if it is accurate to a few milliseconds. Schedules then follow it
+    /// instead of the client's clock.
+    pub time: Option<SystemTime>,
+    /// Risks in the server's configuration, for [`Locker::diagnose`](crate::Locker::diagnose).
+    pub warnings: Vec<String>,
+}

@@ -1,0 +1,131 @@
+//! Combines concurrent writes into one statement, because each commit waits for the disk several times.
+
+use std::mem;
+
+use sqlx::Row;
+use tokio::sync::oneshot::{self, error::TryRecvError};
+
+use super::{
+    error::{Cause, has, of_statement},
+    file::{BUSY_LIMIT, Database},
+};
+use crate::{
+    backend::store::{
+        entry::Entry,
+        error::{Result, StoreError},
+        row::{signed, ttl_ms, unsigned},
+    },
+    runtime::{
+        clock::{Clock, Moment},
+        mutex::Mutex,
+    },
+    types::fencing_token::floor_at,
+};
+
+pub(super) const MAX_WRITES: usize = 16;
+
+/// The row ID is the version, and `sqlite_sequence` keeps the greatest one after its row is deleted.
+const PUT: &str = "
+    WITH writes (slot, name, holder, data, ttl_ms, expected) AS (VALUES
+        (1,?,?,?,?,?), (2,?,?,?,?,?), (3,?,?,?,?,?), (4,?,?,?,?,?), (5,?,?,?,?,?), (6,?,?,?,?,?),
+        (7,?,?,?,?,?), (8,?,?,?,?,?), (9,?,?,?,?,?), (10,?,?,?,?,?), (11,?,?,?,?,?), (12,?,?,?,?,?),
+        (13,?,?,?,?,?), (14,?,?,?,?,?), (15,?,?,?,?,?), (16,?,?,?,?,?))
+    REPLACE INTO quorumlock_entries (version, name, holder, data, ttl_ms, expires_ms)
+    SELECT slot + max(?, coalesce((SELECT seq FROM sqlite_sequence WHERE name = 'quorumlock_entries'), 0)),
+        name, holder, data, ttl_ms, ttl_ms + ?
+    FROM writes WHERE name NOT NULL AND (SELECT version FROM quorumlock_entries e WHERE e.name = writes.name) IS expected
+    RETURNING name, version";
+
+struct Write {
+    key: String,
+    expected: Option<u64>,
+    entry: Entry,
+    requested: Moment,
+    reply: oneshot::Sender<Result<Option<u64>>>,
+}
+
+#[derive(Default)]
+pub(super) struct Batches(Mutex<Vec<Write>>);
+
+impl Batches {
+    /// Queues a write. The next caller whose turn it is sends the queued writes.
+    pub(super) async fn put(
+        &self,
+        database: &Database,
+        key: &str,
+        expected: Option<u64>,
+        entry: &Entry,
+    ) -> Result<Option<u64>> {
+        let (reply, mut receiver) = oneshot::channel();
+        let (key, entry, requested) = (key.to_owned(), entry.clone(), Clock::System.now());
+        self.0.lock().push(Write { key, expected, entry, requested, reply });
+        let interrupted = || Err(StoreError::unavailable("the write was interrupted"));
+        let mut turn = tokio::select! {
+            biased;
+            reply = &mut receiver => return reply.unwrap_or_else(|_| interrupted()),
+            turn = database.turn() => turn,
+        };
+        loop {
+            match receiver.try_recv() {
+                Ok(reply) => return reply,
+                Err(TryRecvError::Closed) => return interrupted(),
+                Err(TryRecvError::Empty) => {}
+            }
+            let mut writes = self.take();
+            turn.requested = writes.first().map_or(requested, |oldest| oldest.requested);
+            let rows = turn.fetch(|| statement(&writes)).await;
+            if rows.is_ok() {
+                turn.note_write();
+            } else if has(&rows, Cause::Busy) {
+                self.requeue_recent(&mut writes);
+            }
+            let versions: sqlx::Result<Vec<(Vec<u8>, i64)>> = rows.and_then(|rows| {
+                rows.iter().map(|row| Ok((row.try_get(0)?, row.try_get(1)?))).collect()
+            });
+            for Write { key, reply, .. } in writes {
+                let version = versions.as_ref().map(|versions| {
+                    versions
+                        .iter()
+                        .find(|(name, _)| name == key.as_bytes())
+                        .map(|(_, version)| unsigned(*version))
+                });
+                reply.send(version.map_err(of_statement)).ok();
+            }
+        }
+    }
+
+    /// Gives the writes that have not yet waited for the full time another try.
+    fn requeue_recent(&self, writes: &mut Vec<Write>) {
+        let now = Clock::System.now();
+        let expired = writes.partition_point(|write| now.since(write.requested) >= BUSY_LIMIT);
+        let mut queued = self.0.lock();
+        queued.extend(writes.drain(expired..));
+        queued.sort_by_key(|write| write.requested);
+    }
+
+    /// Takes the oldest writes. Their keys differ, because the statement compares all versions first.
+    fn take(&self) -> Vec<Write> {
+        let (mut queued, mut taken) = (self.0.lock(), Vec::<Write>::new());
+        for write in mem::take(&mut *queued).into_iter().filter(|write| !write.reply.is_closed()) {
+            let is_taken =
+                taken.len() < MAX_WRITES && taken.iter().all(|other| other.key != write.key);
+            if is_taken { taken.push(write) } else { queued.push(write) }
+        }
+        taken
+    }
+}
+
+fn statement(writes: &[Write]) -> impl sqlx::Execute<'_, sqlx::Sqlite> {
+    let mut query = sqlx::query(PUT);
+    for write in (0..MAX_WRITES).map(|slot| writes.get(slot)) {
+        query = query
+            .bind(write.map(|write| write.key.as_bytes()))
+            .bind(write.and_then(|write| write.entry.holder.as_ref()).map(String::as_bytes))
+            .bind(write.map(|write| write.entry.data.as_bytes()))
+            .bind(write.map(|write| ttl_ms(write.entry.ttl)))
+            .bind(write.and_then(|write| write.expected).map(signed));
+    }
+    let now = Clock::System.unix_ms();
+    // The time is rounded up, so that the age is a lower bound.
+    query.bind(signed(floor_at(now))).bind(signed(now.saturating_add(1)))
+}

@@ -1,0 +1,64 @@
+//! Classifies SQLite's errors by their effect.
+
+use sqlx::Error;
+
+use crate::backend::store::error::{Result, StoreError};
+
+/// The failures after which a statement has had no effect.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Cause {
+    /// The file or the table has yet to be created.
+    Missing,
+    Busy,
+    Full,
+    Denied,
+    Constraint,
+    Unusable,
+}
+
+#[expect(clippy::wildcard_enum_match_arm, reason = "the variants differ between sqlx versions")]
+pub(super) fn cause(error: &Error) -> Option<Cause> {
+    let error = match error {
+        Error::RowNotFound => return Some(Cause::Missing),
+        Error::Io(_) => return Some(Cause::Denied),
+        Error::Configuration(_) => return Some(Cause::Unusable),
+        Error::InvalidSavePointStatement => return Some(Cause::Busy),
+        error => error.as_database_error()?,
+    };
+    match error.code()?.parse::<u32>().ok()? & 0xff {
+        1 if error.message().contains("no such table") => Some(Cause::Missing),
+        1 if error.message().contains("within a transaction") => Some(Cause::Busy),
+        5 | 6 => Some(Cause::Busy),
+        13 => Some(Cause::Full),
+        3 | 8 | 14 => Some(Cause::Denied),
+        19 => Some(Cause::Constraint),
+        1 | 11 | 26 => Some(Cause::Unusable),
+        _ => None,
+    }
+}
+
+pub(super) fn has<T>(result: &sqlx::Result<T>, expected: Cause) -> bool {
+    result.as_ref().err().and_then(cause) == Some(expected)
+}
+
+pub(super) fn classify<T>(result: sqlx::Result<T>) -> Result<T> {
+    result.map_err(|error| of_statement(&error))
+}
+
+pub(super) fn of_statement(error: &Error) -> StoreError {
+    let text = error
+        .as_database_error()
+        .map_or_else(|| error.to_string(), |error| error.message().to_owned());
+    match cause(error) {
+        Some(Cause::Missing) => StoreError::unwritable("the file or its table is missing"),
+        Some(Cause::Busy) => StoreError::unwritable(
+            "another connection keeps the database locked; look for an open transaction or a stopped process",
+        ),
+        Some(Cause::Full) => StoreError::unwritable(text),
+        Some(Cause::Denied) => StoreError::rejected(format!(
+            "{text}; the directory must exist, and both it and the file must be writable"
+        )),
+        Some(Cause::Constraint | Cause::Unusable) => StoreError::rejected(text),
+        None => StoreError::unavailable(text),
+    }
+}

@@ -1,0 +1,219 @@
+//! Runs one statement at a time on the database file.
+//!
+//! No transaction spans an `await`, so a blocked runtime never keeps other processes out.
+
+use std::{
+    fs::{self, File, Metadata},
+    io::{self, ErrorKind},
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use sqlx::{
+    Connection, Error, Execute, Executor, Sqlite, SqlitePool,
+    sqlite::{SqliteConnectOptions, SqliteRow, SqliteSynchronous},
+};
+use tokio::{sync::MutexGuard, time::sleep};
+
+use super::error::{Cause, has};
+use crate::{
+    backend::store::{
+        connections::{Checkout, Connections},
+        pool::{Borrowed, SharedPool},
+    },
+    runtime::{
+        clock::{Clock, Moment},
+        mutex::Mutex,
+    },
+    types::owner_id::OwnerId,
+};
+
+/// SQLite's own waiting backs off to 100 ms, which lets a busy process starve the others.
+const BUSY_TIMEOUT: Duration = Duration::from_millis(8);
+/// Shorter than the client's timeouts, so that the error names the cause.
+pub(super) const BUSY_LIMIT: Duration = Duration::from_millis(1_500);
+const MIN_PAUSE: Duration = Duration::from_millis(1);
+
+pub(super) struct Database {
+    pub(super) connections: Connections<Sqlite>,
+    pub(super) path: PathBuf,
+    /// Queues this client's statements in order.
+    turn: tokio::sync::Mutex<Pace>,
+    /// The ID of the latest file at `path`, and when that file replaced another one.
+    file: Mutex<Option<(u64, Option<Moment>)>>,
+}
+
+#[derive(Default)]
+struct Pace {
+    /// The next statement pauses until then.
+    not_before: Moment,
+    /// Whether a statement has given up on a locked database since the latest successful write.
+    is_locked: bool,
+}
+
+pub(super) struct Turn<'a> {
+    database: &'a Database,
+    pace: MutexGuard<'a, Pace>,
+    /// When the caller of the next statement began to wait.
+    pub(super) requested: Moment,
+}
+
+impl Database {
+    pub(super) fn private(path: PathBuf) -> Self {
+        let options = SqliteConnectOptions::new().filename(&path).busy_timeout(BUSY_TIMEOUT);
+        // With a rollback journal, only `EXTRA` makes the latest commit durable.
+        Self::new(Connections::private(options.synchronous(SqliteSynchronous::Extra)), path)
+    }
+
+    pub(super) fn shared(pool: SqlitePool) -> Self {
+        let path = pool.connect_options().get_filename().to_owned();
+        Self::new(Connections::Shared(SharedPool::new(pool)), path)
+    }
+
+    fn new(connections: Connections<Sqlite>, path: PathBuf) -> Self {
+        Self { connections, path, turn: tokio::sync::Mutex::default(), file: Mutex::default() }
+    }
+
+    pub(super) async fn turn(&self) -> Turn<'_> {
+        let requested = Clock::System.now();
+        Turn { database: self, pace: self.turn.lock().await, requested }
+    }
+
+    /// Returns when this client noticed that the file, and therefore any lock, was replaced.
+    pub(super) fn replaced_at(&self) -> Option<Moment> {
+        self.identify().ok();
+        self.file.lock().and_then(|(_, replaced)| replaced)
+    }
+
+    /// Creates an empty file, unless one exists. SQLite would not give the group write access.
+    pub(super) fn create(&self) -> io::Result<()> {
+        if matches!(self.connections, Connections::Shared(_)) || self.path.exists() {
+            return Ok(());
+        }
+        // Closing the database itself would drop this process's locks on it.
+        let empty = self.path.with_file_name(format!(".quorumlock-{}", OwnerId::random()));
+        File::create_new(&empty)?;
+        let linked = fs::hard_link(&empty, &self.path);
+        fs::remove_file(&empty)?;
+        match linked.or_else(|_| File::create_new(&self.path).map(drop)) {
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
+            created => created,
+        }
+    }
+
+    /// Checks that [`create`](Self::create) would succeed.
+    pub(super) fn check_directory(&self) -> io::Result<()> {
+        #[cfg(unix)]
+        if let Some(directory) = self.path.parent().filter(|_| self.path.is_absolute()) {
+            rustix::fs::access(directory, rustix::fs::Access::WRITE_OK)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the ID of the file at `path`, so that connections follow the path to a new file.
+    fn identify(&self) -> sqlx::Result<u64> {
+        if let Connections::Shared(_) = self.connections {
+            return Ok(0);
+        }
+        let (metadata, mut known) = (self.path.metadata(), self.file.lock());
+        let id = metadata.as_ref().map_or(0, file_id);
+        match *known {
+            Some((old, _)) if old != id => *known = Some((id, Some(Clock::System.now()))),
+            None if metadata.is_ok() => *known = Some((id, None)),
+            Some(_) | None => {}
+        }
+        match metadata {
+            // The target is not created, because it may be on a volume that is not mounted.
+            Err(error) if error.kind() == ErrorKind::NotFound && self.path.is_symlink() => {
+                let cause =
+                    "the path is a symbolic link to a missing file; mount or create that file";
+                Err(Error::Configuration(cause.into()))
+            }
+            Err(error)
+                if error.kind() == ErrorKind::NotFound
+                    && self.path.parent().is_some_and(Path::is_dir) =>
+            {
+                Err(Error::RowNotFound)
+            }
+            metadata => Ok(metadata.map(|_| id)?),
+        }
+    }
+
+    async fn fetch<'q>(
+        &self,
+        query: impl Execute<'q, Sqlite> + 'q,
+    ) -> sqlx::Result<Vec<SqliteRow>> {
+        let mut checkout = match &self.connections {
+            Connections::Shared(pool) => Checkout::Shared(borrow(pool).await?),
+            private @ Connections::Private(_) => private.checkout(self.identify()?).await?,
+        };
+        let rows = checkout.connection().fetch_all(query).await;
+        // SQLite silently opens a file read-only, so a connection would outlast a change of permissions.
+        if rows.is_ok() || has(&rows, Cause::Busy) || has(&rows, Cause::Constraint) {
+            checkout.keep();
+        }
+        rows
+    }
+}
+
+impl Turn<'_> {
+    pub(super) fn note_write(&mut self) {
+        self.pace.is_locked = false;
+    }
+
+    /// Runs a statement, and repeats it while another connection has locked the database.
+    pub(super) async fn fetch<'q, E>(
+        &mut self,
+        query: impl Fn() -> E,
+    ) -> sqlx::Result<Vec<SqliteRow>>
+    where
+        E: Execute<'q, Sqlite> + 'q,
+    {
+        let Self { database, pace, requested } = self;
+        let now = || Clock::System.now();
+        let mut pause = pace.not_before.since(now());
+        // Queued statements share one wait, because a wait for each would add up to a timeout.
+        let deadline = if pace.is_locked { *requested } else { now() }.plus(BUSY_LIMIT);
+        loop {
+            if pause >= MIN_PAUSE {
+                sleep(pause).await;
+            }
+            let started = now();
+            let rows = database.fetch(query()).await;
+            if !has(&rows, Cause::Busy) || now() >= deadline {
+                pace.is_locked |= has(&rows, Cause::Busy);
+                // On a slow disk, other processes need a gap in which they can take the lock.
+                pace.not_before = now().plus(now().since(started).div_f64(16.0));
+                return rows;
+            }
+            pause = MIN_PAUSE;
+        }
+    }
+}
+
+/// Takes a connection from the application's pool, in a task that outlives a cancelled caller.
+///
+/// If sqlx were interrupted, it would close the connection, or return it to the pool in an open
+/// transaction, where the application's later writes would be lost.
+#[expect(clippy::disallowed_methods, reason = "the pool's `acquire_timeout` bounds the task")]
+async fn borrow(pool: &SharedPool<Sqlite>) -> sqlx::Result<Borrowed<Sqlite>> {
+    let reservation = pool.reserve().await?;
+    let task = tokio::spawn(async move {
+        let mut borrowed = reservation.acquire().await?;
+        // Fails if the application has left a transaction open, in which a write would not be committed.
+        borrowed.connection.begin_with("BEGIN").await?.commit().await?;
+        Ok(borrowed)
+    });
+    task.await.unwrap_or(Err(Error::WorkerCrashed))
+}
+
+#[cfg(unix)]
+fn file_id(file: &Metadata) -> u64 {
+    std::os::unix::fs::MetadataExt::ino(file)
+}
+
+/// Elsewhere, an open file cannot be deleted.
+#[cfg(not(unix))]
+fn file_id(_: &Metadata) -> u64 {
+    1
+}

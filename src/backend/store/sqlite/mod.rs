@@ -1,0 +1,266 @@
+//! Locks in an SQLite file. Each write is conditional, and part of a single statement.
+//!
+//! The store never enables write-ahead logging. In that mode, processes silently stop sharing the
+//! database if a side file is deleted or not mounted.
+
+mod error;
+mod file;
+mod batch;
+pub(crate) mod url;
+
+use std::{
+    fmt,
+    path::{self, Path},
+    sync::OnceLock,
+};
+
+use sqlx::{FromRow, SqlitePool};
+use tokio::time::sleep;
+
+use self::{
+    batch::{Batches, MAX_WRITES},
+    error::{Cause, classify, has},
+    file::Database,
+};
+use super::{
+    contract::Store,
+    entry::{Entry, Kind, Stored},
+    error::{Result, StoreError},
+    profile::{Health, Locality, Probe, Profile},
+    row::{self, Row, SWEEP_BATCH, SWEEP_PAUSE, signed},
+};
+use crate::{runtime::clock::Clock, types::options::DEFAULT_TTL};
+
+/// Fewer rows than sqlx buffers, so that the statement never waits for its caller.
+const PAGE: u8 = 48;
+const SELECT: &str = "
+    SELECT name, holder, data, ttl_ms, version, ?1 - (expires_ms - ttl_ms) FROM quorumlock_entries
+    WHERE name BETWEEN ?2 AND ?3 ORDER BY name LIMIT ?4";
+const REDATE: &str = "
+    UPDATE quorumlock_entries SET expires_ms = ?1 + 1 + ttl_ms WHERE version = ?2 AND expires_ms > ?1 + 1 + ttl_ms";
+const DELETE: &str = "DELETE FROM quorumlock_entries WHERE name = ?1 AND version = ?2 RETURNING 1";
+const SWEEP: &str = "
+    DELETE FROM quorumlock_entries
+    WHERE version IN (SELECT version FROM quorumlock_entries WHERE expires_ms <= ?1 LIMIT ?2);
+    SELECT 1 WHERE changes() = ?2";
+/// Writes one row to the journal, and is then rolled back because the second row has no name.
+const CHECK_WRITE: &str = "
+    INSERT INTO quorumlock_entries (name, data, ttl_ms, expires_ms) VALUES (x'ff', x'', 0, 0), (NULL, x'', 0, 0)";
+/// Fails during a long read, which blocks commits.
+const CHECK_COMMIT: &str = "BEGIN EXCLUSIVE; ROLLBACK";
+const SETTINGS: &str = "
+    SELECT sqlite_version(), journal_mode, synchronous, file = ''
+    FROM pragma_journal_mode, pragma_synchronous, pragma_database_list WHERE name = 'main'";
+/// An entry that is dated further ahead shows that the clock was set back.
+const MAX_LEAD_MS: i64 = 5_000;
+
+/// Locks in an SQLite database, shared by the processes of one host. Requires the `sqlite` feature.
+///
+/// `Locker::open("sqlite://PATH")` is the same as [`SqliteStore::open`]. The first client creates the
+/// file and the [table](Self::SCHEMA).
+///
+/// Prefer a file of its own, on a local disk. SQLite has one writer at a time, so the application's
+/// transactions would delay renewals. **Never open that file with ordinary file I/O in a client
+/// process**, not even to copy it: closing it drops SQLite's file locks, which allows two holders.
+///
+/// # Examples
+///
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let directory = tempfile::tempdir()?;
+/// # let path = directory.path().join("locks.db");
+/// use quorumlock::{Locker, store::SqliteStore};
+///
+/// let locker = Locker::builder().store(SqliteStore::open(path)).connect().await?;
+/// locker.acquire("orders:42").await?.release().await?;
+/// # Ok(())
+/// # }
+/// ```
+pub struct SqliteStore {
+    database: Database,
+    batches: Batches,
+    /// The settings of the first client that may write.
+    writer: OnceLock<Probe>,
+}
+
+impl SqliteStore {
+    /// The SQL that creates the table, for applications that use migrations.
+    pub const SCHEMA: &str = include_str!("schema.sql");
+
+    /// Uses the file at `path` with a connection of its own. Nothing is opened before the first call.
+    #[must_use]
+    pub fn open(path: impl AsRef<Path>) -> Self {
+        Self::new(Database::private(
+            path::absolute(&path).unwrap_or_else(|_| path.as_ref().to_owned()),
+        ))
+    }
+
+    /// Uses the application's pool, on the application's runtime.
+    ///
+    /// Renewals then wait while the pool is exhausted or that runtime is blocked.
+    #[must_use]
+    pub fn from_pool(pool: SqlitePool) -> Self {
+        Self::new(Database::shared(pool))
+    }
+
+    fn new(database: Database) -> Self {
+        Self { database, batches: Batches::default(), writer: OnceLock::new() }
+    }
+
+    async fn select(&self, first: &[u8], last: &[u8]) -> Result<Vec<Row>> {
+        let now = || signed(Clock::System.unix_ms());
+        let query = || sqlx::query(SELECT).bind(now()).bind(first).bind(last).bind(PAGE);
+        let rows = self.database.turn().await.fetch(query).await;
+        if has(&rows, Cause::Missing) {
+            return Ok(Vec::new());
+        }
+        classify(rows.and_then(|rows| rows.iter().map(Row::from_row).collect()))
+    }
+
+    /// Refuses locks for one TTL after this client has seen the file disappear or change.
+    fn check_quarantine(&self) -> Result<()> {
+        let Some(replaced) = self.database.replaced_at() else { return Ok(()) };
+        let ttl = self.writer.get().map_or(DEFAULT_TTL, |probe| probe.longest_ttl.max(DEFAULT_TTL));
+        let left = replaced.plus(ttl).since(Clock::System.now());
+        if left.is_zero() { Ok(()) } else { Err(StoreError::Quarantined(left)) }
+    }
+
+    /// Checks that a write would succeed. Returns `false` if an inspecting client finds no table.
+    async fn prepare(&self, probe: &Probe) -> sqlx::Result<bool> {
+        let mut turn = self.database.turn().await;
+        let checked = turn.fetch(|| CHECK_WRITE).await;
+        // Cancellation between the two statements would leave a pool's connection in a transaction.
+        if has(&checked, Cause::Constraint)
+            && self.database.connections.locality() == Locality::Private
+        {
+            return turn.fetch(|| CHECK_COMMIT).await.map(|_| true);
+        }
+        if !has(&checked, Cause::Missing) {
+            return if has(&checked, Cause::Constraint) { Ok(true) } else { checked.map(|_| true) };
+        }
+        if probe.is_read_only {
+            return Ok(self.database.check_directory().map(|()| false)?);
+        }
+        self.database.create()?;
+        turn.fetch(|| Self::SCHEMA).await.map(|_| true)
+    }
+}
+
+impl Store for SqliteStore {
+    async fn get(&self, key: &str) -> Result<Option<Stored>> {
+        let Some(row) = self.select(key.as_bytes(), key.as_bytes()).await?.pop() else {
+            return Ok(None);
+        };
+        let (is_ahead, stored) = (row.5 < -MAX_LEAD_MS, row::parse(row).1);
+        // Job records and tickets keep their dates, in case the clock is corrected again.
+        let is_brief = stored.entry.kind() != Kind::Detached && stored.entry.data.is_empty();
+        if is_ahead && is_brief && self.writer.get().is_some() {
+            let query = || {
+                sqlx::query(REDATE)
+                    .bind(signed(Clock::System.unix_ms()))
+                    .bind(signed(stored.version))
+            };
+            classify(self.database.turn().await.fetch(query).await)?;
+        }
+        Ok(Some(stored))
+    }
+
+    async fn put(&self, key: &str, expected: Option<u64>, entry: &Entry) -> Result<Option<u64>> {
+        if entry.kind() == Kind::Lock {
+            self.check_quarantine()?;
+        }
+        self.batches.put(&self.database, key, expected, entry).await
+    }
+
+    async fn delete(&self, key: &str, expected: u64) -> Result<bool> {
+        let query = || sqlx::query(DELETE).bind(key.as_bytes()).bind(signed(expected));
+        Ok(!classify(self.database.turn().await.fetch(query).await)?.is_empty())
+    }
+
+    async fn list(&self, prefix: &str) -> Result<Vec<(String, Stored)>> {
+        let (mut first, last, mut entries) =
+            (prefix.as_bytes().to_vec(), row::end_of(prefix), Vec::new());
+        loop {
+            let page = self.select(&first, &last).await?;
+            let next = page
+                .last()
+                .filter(|_| page.len() == usize::from(PAGE))
+                .map(|row| [&*row.0, &[0]].concat());
+            entries.extend(page.into_iter().map(row::parse));
+            let Some(next) = next else { return Ok(entries) };
+            first = next;
+        }
+    }
+
+    async fn sweep(&self, _: &str) -> Result<()> {
+        let now = signed(Clock::System.unix_ms());
+        loop {
+            let query = || sqlx::query(SWEEP).bind(now).bind(SWEEP_BATCH);
+            let is_full = !classify(self.database.turn().await.fetch(query).await)?.is_empty();
+            if !is_full {
+                return Ok(());
+            }
+            sleep(SWEEP_PAUSE).await;
+        }
+    }
+
+    async fn probe(&self, probe: &Probe) -> Result<Health> {
+        let prepared = self.prepare(probe).await;
+        if probe.is_read_only && has(&prepared, Cause::Denied) && self.get("").await.is_ok() {
+            // A user who may only read can still inspect.
+            return classify(prepared).map(|_| Health::default()).map_err(StoreError::unwritable);
+        }
+        if !classify(prepared)? {
+            let warning = "no client has used this file yet; check the path if one should have";
+            return Ok(Health { warnings: vec![warning.to_owned()], ..Health::default() });
+        }
+        if !probe.is_read_only {
+            self.writer.get_or_init(|| probe.clone());
+        }
+        self.check_quarantine()?;
+        let rows = classify(self.database.turn().await.fetch(|| SETTINGS).await)?;
+        Ok(classify(rows.first().map(FromRow::from_row).transpose())?
+            .map(health)
+            .unwrap_or_default())
+    }
+
+    fn profile(&self) -> Profile {
+        let (name, locality) =
+            (self.database.path.display().to_string(), self.database.connections.locality());
+        Profile { concurrency: MAX_WRITES, locality, ..Profile::new(name) }
+    }
+
+    async fn close(&self) {
+        self.database.connections.close().await;
+    }
+}
+
+fn health(
+    (version, journal_mode, synchronous, has_no_file): (String, String, i64, bool),
+) -> Health {
+    let is_wal = journal_mode == "wal";
+    let warnings = [
+        (
+            has_no_file,
+            "the pool can close an in-memory database while locks are held, which allows two holders; use memory:// or a file",
+        ),
+        (
+            is_wal,
+            "with write-ahead logging, a deleted or unshared side file allows two holders; give the locks a file of their own",
+        ),
+        (
+            synchronous < if is_wal { 2 } else { 3 },
+            "a power failure can lose job records; set PRAGMA synchronous = EXTRA",
+        ),
+    ];
+    let warnings = warnings.into_iter().filter(|(applies, _)| *applies);
+    let warnings = warnings.map(|(_, text)| text.to_owned()).collect();
+    Health { version: Some(version), warnings, ..Health::default() }
+}
+
+impl fmt::Debug for SqliteStore {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SqliteStore").field("path", &self.database.path).finish_non_exhaustive()
+    }
+}

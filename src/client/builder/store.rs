@@ -1,0 +1,130 @@
+//! Applies the builder's options to a store.
+
+use std::{mem, sync::Arc};
+
+use tokio::runtime::Handle;
+
+use super::{
+    LockerBuilder,
+    scheme::{Builtin, urls},
+};
+use crate::{
+    backend::{
+        generic::{
+            backend::{GenericBackend, Settings},
+            erased::ErasedStore,
+        },
+        store::{
+            self, Locality, Store,
+            key::{Keys, MAX_PREFIX_LEN},
+        },
+    },
+    client::locker::Locker,
+    runtime::{
+        clock::Clock,
+        spawn::{Environment, Placement},
+    },
+    types::{
+        config_error::ConfigError,
+        error::ConnectError,
+        options::{OptionsError, check_count},
+        urls::{redacted, split_scheme},
+    },
+};
+
+impl LockerBuilder {
+    /// Keeps the locks in a [`Store`], instead of on the servers given by [`urls`](Self::urls).
+    ///
+    /// `connect` fails if both are set. The [`store`] module lists the available stores,
+    /// and shows how to write one.
+    pub fn store(mut self, store: impl Store) -> Self {
+        self.store = Some(Box::new(store));
+        self
+    }
+
+    /// Creates the store that the only URL selects.
+    pub(super) fn open_builtin(
+        &mut self,
+        builtin: Builtin,
+    ) -> Result<Box<dyn ErasedStore>, ConnectError> {
+        self.reject_redis_options("a store")?;
+        let servers = mem::take(&mut self.servers);
+        let url = urls(&servers).next().unwrap_or_default();
+        let invalid =
+            |reason: &str| ConfigError::Url { url: redacted(url), reason: reason.to_owned() };
+        if servers.len() > 1 {
+            return Err(invalid("this backend takes one URL").into());
+        }
+        Ok(match builtin {
+            Builtin::Memory if split_scheme(url).is_some_and(|(_, rest)| !rest.is_empty()) => {
+                let reason = "nothing may follow memory://; to share locks between clients, pass clones of one MemoryStore to store()";
+                return Err(invalid(reason).into());
+            }
+            Builtin::Memory => Box::new(store::MemoryStore::new()),
+            #[cfg(feature = "sqlite")]
+            Builtin::Sqlite => {
+                Box::new(store::SqliteStore::open(store::sqlite::url::parse(url).map_err(invalid)?))
+            }
+            #[cfg(feature = "mysql")]
+            Builtin::MySql => {
+                let options = store::mysql::url::parse(url).map_err(|reason| invalid(&reason))?;
+                Box::new(store::MySqlStore::open(&options))
+            }
+        })
+    }
+
+    pub(super) fn start_store(
+        mut self,
+        store: Box<dyn ErasedStore>,
+        runtime: Handle,
+    ) -> Result<Locker, ConnectError> {
+        self.check_store_options()?;
+        let profile = store.profile();
+        let environment = self.store_environment(profile.locality, runtime)?;
+        let settings = Settings {
+            profile,
+            keys: Keys::new(self.prefix_or_default()),
+            inspect_only: self.inspect_only,
+            longest_ttl: self.defaults.ttl.max(self.max_ttl.unwrap_or_default()),
+            connect_timeout: self.connection.timeout,
+        };
+        let backend = Arc::new(GenericBackend::start(store, settings, &environment));
+        Ok(Locker::new(backend, self.defaults, self.connection.timeout, environment))
+    }
+
+    fn check_store_options(&self) -> Result<(), OptionsError> {
+        let backend = "a store";
+        self.reject_redis_options(backend)?;
+        let options = [
+            ("a list of URLs", !self.servers.is_empty()),
+            ("credentials", self.connection.credentials.is_some()),
+            #[cfg(feature = "rustls")]
+            ("the tls option", self.connection.tls.is_some()),
+            #[cfg(feature = "postgres")]
+            ("listen_url", self.listen_url.is_some()),
+        ];
+        if let Some((name, _)) = options.into_iter().find(|(_, is_set)| *is_set) {
+            return Err(OptionsError::Unsupported { name, backend });
+        }
+        let len = self.prefix_or_default().len().max(1);
+        check_count("the length of key_prefix", len, MAX_PREFIX_LEN)
+    }
+
+    fn store_environment(
+        &mut self,
+        locality: Locality,
+        runtime: Handle,
+    ) -> Result<Environment, ConnectError> {
+        #[cfg(feature = "sim")]
+        if let Some(client) = &self.sim {
+            let environment = client.environment(runtime);
+            let identity = self.identity.take().unwrap_or(environment.identity);
+            return Ok(Environment { identity, ..environment });
+        }
+        if matches!(self.placement, Placement::Auto) && locality != Locality::Private {
+            self.placement = Placement::Runtime(runtime.clone());
+        }
+        let clock = if locality == Locality::InProcess { Clock::Tokio } else { Clock::Latest };
+        Ok(Environment { clock, ..self.environment(runtime)? })
+    }
+}

@@ -1,0 +1,30 @@
+//! The cases that every backend must pass through `Locker`.
+
+mod locks;
+mod recipes;
+mod service;
+mod admin;
+mod listing;
+mod job_control;
+mod tickets;
+mod mixed_load;
+
+use super::runner::Case;
+
+/// The cases that load the store, and therefore run one at a time.
+pub const LOAD_CASES: &[Case] = mixed_load::CASES;
+
+/// Returns the cases that can run concurrently.
+#[must_use]
+pub fn basic_cases() -> Vec<Case> {
+    let modules = [
+        locks::CASES,
+        recipes::CASES,
+        service::CASES,
+        admin::CASES,
+        listing::CASES,
+        job_control::CASES,
+        tickets::CASES,
+    ];
+    modules.into_iter().flatten().map(|case| Case { ..*case }).collect()
+}

@@ -1,0 +1,364 @@
+//! Checks the rules of [`Store`] by calling a store directly.
+
+use std::{cell::Cell, collections::BTreeSet, rc::Rc, time::Duration};
+
+use futures::future::{LocalBoxFuture, join, join_all};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{
+    context::{HOUR, LIMIT, POLL, SECOND, TTL, give_up_after},
+    runner::{Case, cases},
+};
+use crate::{
+    FencingToken,
+    store::{Entry, Probe, Store, StoreError, Stored},
+};
+
+pub(super) type Disruption = Rc<dyn Fn() -> LocalBoxFuture<'static, ()>>;
+
+pub(super) struct Subject<S> {
+    pub(super) connect: Rc<dyn Fn() -> S>,
+    pub(super) prefix: String,
+    pub(super) disruption: Option<Disruption>,
+}
+
+impl<S: Store> Subject<S> {
+    pub(super) const CASES: &[Case<Self>] = cases![
+        rule_1_concurrent_updates_are_serialized,
+        rule_1_listing_is_complete,
+        rule_2_writes_need_the_expected_version,
+        rule_2_deletion_is_atomic,
+        rule_2_sweep_spares_rewritten_entries,
+        rule_3_versions_increase,
+        rule_3_versions_increase_after_a_sweep,
+        rule_4_age_is_a_lower_bound,
+        rule_5_abandoned_lock_expires,
+        rule_6_entries_survive_for_their_ttl,
+        rule_7_keys_and_values_are_preserved,
+        rule_9_dropped_calls_block_nothing,
+    ];
+    pub(super) const DISRUPTIVE_CASES: &[Case<Self>] =
+        cases![rule_6_lost_locks_stay_blocked, rule_8_unknown_outcome_is_no_conflict];
+
+    /// Returns a new connection, once the store would grant a lock.
+    async fn store(&self) -> S {
+        let (store, started) = ((self.connect)(), Instant::now());
+        let probe = Probe { prefix: self.prefix.clone(), ..Probe::default() };
+        while let Err(error) = store.probe(&probe).await {
+            let is_final = matches!(error, StoreError::Rejected(_));
+            assert!(!is_final && started.elapsed() < 2 * LIMIT, "the probe failed: {error}");
+            sleep(10 * POLL).await;
+        }
+        store
+    }
+
+    fn key(&self, name: &str) -> String {
+        format!("{}{name}", self.prefix)
+    }
+
+    async fn disrupt(&self) {
+        if let Some(disruption) = &self.disruption {
+            disruption().await;
+        }
+    }
+}
+
+fn lock(holder: &str, ttl: Duration) -> Entry {
+    Entry::new(Some(holder.to_owned()), ttl, "")
+}
+
+fn record(data: impl Into<String>) -> Entry {
+    Entry::new(None, HOUR, data)
+}
+
+async fn write(store: &impl Store, key: &str, expected: Option<u64>, entry: &Entry) -> u64 {
+    let written = store.put(key, expected, entry).await.unwrap();
+    written.unwrap_or_else(|| panic!("the write of {key:?} conflicted at version {expected:?}"))
+}
+
+async fn read(store: &impl Store, key: &str) -> Stored {
+    store.get(key).await.unwrap().unwrap_or_else(|| panic!("{key:?} is missing"))
+}
+
+fn is_held(stored: &Stored) -> bool {
+    stored.entry.holder.is_some() && !stored.remaining().is_zero()
+}
+
+async fn rule_1_concurrent_updates_are_serialized<S: Store>(cx: &Subject<S>) {
+    let (key, confirmed) = (cx.key("counter"), Cell::new(0_u32));
+    let stores = [cx.store().await, cx.store().await, cx.store().await, cx.store().await];
+    join_all(stores.iter().map(async |store| {
+        while confirmed.get() < 40 {
+            let least = confirmed.get();
+            let current = store.get(&key).await.unwrap();
+            let count = current.as_ref().map_or(0, |stored| stored.entry.data.parse().unwrap());
+            assert!(count >= least, "a read missed a confirmed write");
+            let (expected, next) = (current.map(|stored| stored.version), (count + 1).to_string());
+            if store.put(&key, expected, &record(next)).await.unwrap().is_some() {
+                confirmed.set(confirmed.get() + 1);
+            }
+        }
+    }))
+    .await;
+    let count = read(&stores[0], &key).await.entry.data;
+    assert_eq!(count, confirmed.get().to_string(), "an update was lost");
+}
+
+async fn rule_1_listing_is_complete<S: Store>(cx: &Subject<S>) {
+    let (writer, reader) = (cx.store().await, cx.store().await);
+    let keys: BTreeSet<String> = (0..150).map(|index| cx.key(&format!("list/{index}"))).collect();
+    for key in keys.iter().chain([&cx.key("list"), &cx.key("list0")]) {
+        write(&writer, key, None, &record(key)).await;
+    }
+    let listed = reader.list(&cx.key("list/")).await.unwrap();
+    assert!(listed.iter().all(|(key, stored)| stored.entry == record(key)), "an entry differs");
+    assert_eq!(listed.len(), keys.len(), "the number of listed keys");
+    assert_eq!(listed.into_iter().map(|(key, _)| key).collect::<BTreeSet<_>>(), keys);
+}
+
+async fn rule_2_writes_need_the_expected_version<S: Store>(cx: &Subject<S>) {
+    let (store, key) = (cx.store().await, cx.key("conditional"));
+    let (held, other) = (lock("a", LIMIT), lock("b", LIMIT));
+    let assert_conflicts = async |version: u64, why: &str| {
+        assert_eq!(store.put(&key, Some(version), &other).await.unwrap(), None, "an update {why}");
+        assert!(!store.delete(&key, version).await.unwrap(), "a deletion {why}");
+    };
+    let first = write(&store, &key, None, &held).await;
+    assert_eq!(store.put(&key, None, &other).await.unwrap(), None, "a key was created twice");
+    let second = write(&store, &key, Some(first), &record("")).await;
+    assert_conflicts(first, "applied at an old version").await;
+    assert!(store.delete(&key, second).await.unwrap(), "a deletion conflicted");
+    assert_conflicts(second, "applied to a deleted key").await;
+    assert_eq!(store.get(&key).await.unwrap(), None, "a deleted key exists");
+    let third = write(&store, &key, None, &held).await;
+    for old in [first, second] {
+        assert_conflicts(old, "applied at a version from before a deletion").await;
+    }
+    let stored = read(&store, &key).await;
+    assert_eq!((stored.version, stored.entry), (third, held));
+}
+
+async fn rule_2_deletion_is_atomic<S: Store>(cx: &Subject<S>) {
+    let (deleter, writer, entry) = (cx.store().await, cx.store().await, record(""));
+    for round in 0..24 {
+        let key = cx.key(&format!("atomic/{round}"));
+        let version = write(&writer, &key, None, &entry).await;
+        let rewrite = async {
+            if round % 4 > 0 {
+                sleep(Duration::from_millis(round / 4)).await;
+            }
+            writer.put(&key, Some(version), &entry).await.unwrap()
+        };
+        let (was_deleted, written) = join(deleter.delete(&key, version), rewrite).await;
+        assert_ne!(was_deleted.unwrap(), written.is_some(), "one of two writes must apply");
+        assert_eq!(writer.get(&key).await.unwrap().map(|stored| stored.version), written);
+    }
+}
+
+/// Writes each key twice, and returns the keys and versions once the entries have expired.
+async fn expired_entries(store: &impl Store, prefix: &str) -> Vec<(String, u64)> {
+    let (mut entries, brief) = (Vec::new(), Entry::new(None, Duration::from_millis(1), ""));
+    for key in (0..24).map(|index| format!("{prefix}{index}")) {
+        let first = write(store, &key, None, &record("")).await;
+        let second = write(store, &key, Some(first), &brief).await;
+        entries.push((key, second));
+    }
+    let is_live = |(_, stored): &(String, Stored)| !stored.remaining().is_zero();
+    while store.list(prefix).await.unwrap().iter().any(is_live) {
+        sleep(10 * POLL).await;
+    }
+    entries
+}
+
+async fn rule_2_sweep_spares_rewritten_entries<S: Store>(cx: &Subject<S>) {
+    let (sweeper, writer, prefix) = (cx.store().await, cx.store().await, cx.key("race/"));
+    let entries = expired_entries(&writer, &prefix).await;
+    let rewrite = async {
+        let mut rewritten = Vec::new();
+        for (key, version) in entries.iter().rev() {
+            let written = writer.put(key, Some(*version), &record("")).await.unwrap();
+            rewritten.extend(written.map(|_| key));
+        }
+        rewritten
+    };
+    let (swept, rewritten) = join(sweeper.sweep(&prefix), rewrite).await;
+    swept.unwrap();
+    for key in rewritten {
+        assert!(writer.get(key).await.unwrap().is_some(), "the sweep deleted a rewritten entry");
+    }
+}
+
+async fn rule_3_versions_increase_after_a_sweep<S: Store>(cx: &Subject<S>) {
+    let (store, prefix) = (cx.store().await, cx.key("swept/"));
+    let entries = expired_entries(&store, &prefix).await;
+    store.sweep(&prefix).await.unwrap();
+    for (key, old) in entries {
+        let version = write(&store, &key, None, &record("")).await;
+        assert!(version > old, "version {version} followed {old}");
+    }
+}
+
+async fn rule_3_versions_increase<S: Store>(cx: &Subject<S>) {
+    let (stores, key) = ([cx.store().await, cx.store().await], cx.key("versions"));
+    let (mut expected, mut greatest) = (None, 0);
+    for round in 0..12 {
+        // Identical writes need a new version too.
+        let entry = if round < 6 { lock("a", LIMIT) } else { record("") };
+        let version = write(&stores[round % 2], &key, expected, &entry).await;
+        assert!(version > greatest, "version {version} followed {greatest}");
+        assert!(version <= FencingToken::MAX.get(), "version {version} is too large");
+        assert_eq!(read(&stores[0], &key).await.version, version);
+        (expected, greatest) = (Some(version), version);
+        if round % 3 == 2 {
+            assert!(stores[0].delete(&key, version).await.unwrap());
+            expected = None;
+        }
+    }
+}
+
+async fn rule_4_age_is_a_lower_bound<S: Store>(cx: &Subject<S>) {
+    let (writer, reader, key) = (cx.store().await, cx.store().await, cx.key("age"));
+    let mut version = None;
+    // The pauses cover different phases of a clock with whole seconds.
+    for entry in [lock("a", LIMIT), lock("a", LIMIT), lock("b", LIMIT), record(""), record("")] {
+        let called = Instant::now();
+        version = Some(write(&writer, &key, version, &entry).await);
+        for _ in 0..3 {
+            let listed = reader.list(&key).await.unwrap().into_iter().map(|(_, stored)| stored);
+            for Stored { age, .. } in listed.chain([read(&reader, &key).await]) {
+                assert!(age <= called.elapsed(), "age {age:?} after {:?}", called.elapsed());
+            }
+            sleep(SECOND * 7 / 30).await;
+        }
+    }
+}
+
+async fn rule_5_abandoned_lock_expires<S: Store>(cx: &Subject<S>) {
+    let (key, started) = (cx.key("abandoned"), Instant::now());
+    write(&cx.store().await, &key, None, &lock("a", SECOND)).await;
+    while cx.store().await.get(&key).await.unwrap().as_ref().is_some_and(is_held) {
+        assert!(started.elapsed() < 2 * LIMIT, "a lock with a TTL of 1 s did not expire");
+        sleep(SECOND / 2).await;
+    }
+}
+
+async fn rule_6_entries_survive_for_their_ttl<S: Store>(cx: &Subject<S>) {
+    let (store, prefix) = (cx.store().await, cx.key("survive/"));
+    let ttl = TTL.saturating_sub(POLL);
+    let detached = lock("detached lock a", 30 * 24 * HOUR);
+    let entries = [lock("a", ttl), Entry::new(None, ttl, ""), detached, record("")];
+    let called = Instant::now();
+    for (index, entry) in entries.iter().enumerate() {
+        write(&store, &format!("{prefix}{index}"), None, entry).await;
+    }
+    while called.elapsed() < ttl {
+        store.sweep(&prefix).await.unwrap();
+        for (index, entry) in entries.iter().enumerate() {
+            let stored = store.get(&format!("{prefix}{index}")).await.unwrap();
+            let is_kept = stored.is_some_and(|stored| stored.entry == *entry);
+            assert!(is_kept || called.elapsed() >= entry.ttl, "{entry:?} ended early or changed");
+        }
+        sleep(10 * POLL).await;
+    }
+}
+
+async fn rule_7_keys_and_values_are_preserved<S: Store>(cx: &Subject<S>) {
+    let (store, prefix) = (cx.store().await, cx.key("keys/"));
+    let long = "x".repeat(2_047 - prefix.len());
+    let short = "a|A|á|a |a/|a//|a/b|a%2Fb|a\\|a'|a\0|a\0b|a\r\n|.|..|%|_|*|😀|😁".split('|');
+    let names: Vec<String> =
+        short.map(str::to_owned).chain([format!("{long}1"), format!("{long}2")]).collect();
+    for (index, name) in names.iter().enumerate() {
+        write(&store, &format!("{prefix}{name}"), None, &record(index.to_string())).await;
+    }
+    for (index, name) in names.iter().enumerate() {
+        let key = format!("{prefix}{name}");
+        assert_eq!(read(&store, &key).await.entry, record(index.to_string()), "{name:?}");
+        let listed = store.list(&key).await.unwrap();
+        let listed: BTreeSet<&str> = listed.iter().map(|(key, _)| &key[prefix.len()..]).collect();
+        let matches = names.iter().map(String::as_str).filter(|other| other.starts_with(name));
+        assert_eq!(listed, matches.collect(), "the keys that start with {name:?}");
+    }
+    let largest = Entry::new(None, 36_500 * 24 * HOUR, "'\"\\\n😀".repeat(4_096));
+    let shortest = Entry::new(None, TTL + Duration::from_millis(1), "");
+    for (name, entry) in [("1", largest), ("2", shortest), ("3", lock(&"é'\\".repeat(64), LIMIT))]
+    {
+        write(&store, &cx.key(name), None, &entry).await;
+        assert!(read(&store, &cx.key(name)).await.entry == entry, "entry {name} has changed");
+    }
+}
+
+async fn rule_9_dropped_calls_block_nothing<S: Store>(cx: &Subject<S>) {
+    let (store, other, key) = (cx.store().await, cx.store().await, cx.key("dropped"));
+    let mut version = write(&store, &key, None, &record("")).await;
+    for polls in 1..=12 {
+        give_up_after(polls, store.put(&key, Some(version), &record("dropped"))).await;
+        for (writer, reader) in [(&other, &store), (&store, &other)] {
+            // The dropped write may still apply.
+            let rewrite = async {
+                loop {
+                    let expected = Some(read(writer, &key).await.version);
+                    if let Some(version) = writer.put(&key, expected, &record("")).await.unwrap() {
+                        return version;
+                    }
+                }
+            };
+            version = timeout(LIMIT, rewrite).await.expect("a dropped call blocks the key");
+            assert_eq!(read(reader, &key).await.version, version, "a write was not committed");
+        }
+    }
+}
+
+async fn rule_6_lost_locks_stay_blocked<S: Store>(cx: &Subject<S>) {
+    // Longer than the default, so that a quarantine of a fixed length fails.
+    let (store, key, ttl) = (cx.store().await, cx.key("lost"), 14 * SECOND);
+    let probe = Probe { prefix: cx.prefix.clone(), longest_ttl: ttl, ..Probe::default() };
+    store.probe(&probe).await.unwrap();
+    let (marker, called) = (cx.key("marker"), Instant::now());
+    let version = write(&store, &key, None, &lock("a", ttl)).await;
+    write(&store, &marker, None, &record("")).await;
+    let epoch = read(&store, &key).await.epoch;
+    cx.disrupt().await;
+    let take = async || {
+        let stored = store.get(&key).await?;
+        if stored.as_ref().is_some_and(is_held) {
+            return Ok(None);
+        }
+        store.put(&key, stored.map(|stored| stored.version), &lock("b", ttl)).await
+    };
+    let next = loop {
+        store.probe(&probe).await.ok();
+        if let Ok(Some(next)) = take().await {
+            break next;
+        }
+        sleep(10 * POLL).await;
+    };
+    assert!(called.elapsed() >= ttl, "a new holder was accepted after {:?}", called.elapsed());
+    assert!(next > version, "version {next} followed {version}");
+    let is_lost = store.get(&marker).await.unwrap().is_none();
+    assert!(!is_lost || read(&store, &key).await.epoch != epoch, "the epoch has not changed");
+}
+
+async fn rule_8_unknown_outcome_is_no_conflict<S: Store>(cx: &Subject<S>) {
+    let (store, is_over) = (cx.store().await, Cell::new(false));
+    // Every key is new and is written once, so no write can conflict.
+    let writes = async {
+        let mut index = 0_u32;
+        while !is_over.get() {
+            index += 1;
+            let (key, entry) = (cx.key(&format!("unknown/{index}")), record(""));
+            let reply = timeout(TTL, store.put(&key, None, &entry)).await;
+            assert!(!matches!(reply, Ok(Ok(None))), "a failure was reported as a conflict");
+            sleep(POLL / 4).await;
+        }
+    };
+    let disrupt = async {
+        sleep(POLL).await;
+        cx.disrupt().await;
+        sleep(SECOND).await;
+        is_over.set(true);
+    };
+    join(writes, disrupt).await;
+    // Later cases must not start in a quarantine.
+    cx.store().await;
+}

@@ -1,0 +1,46 @@
+//! The error of all checks.
+
+use crate::{
+    fenced::{StaleToken, sql},
+    types::fencing_token::FencingToken,
+};
+
+/// The error returned by a check. Always roll back the transaction after it.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum CheckError {
+    /// The resource has seen a larger token.
+    #[error(transparent)]
+    Stale(#[from] StaleToken),
+    /// The token exceeds [`FencingToken::MAX`]. It was not sent, because storing it would make
+    /// every valid token stale.
+    #[error("{presented} is too large for a fencing token")]
+    TooLarge {
+        /// The rejected token.
+        presented: FencingToken,
+    },
+    /// The statement returned no row: a trigger or a rule of the table suppressed it.
+    #[error("the fencing token was not recorded; check the fence table for triggers or rules")]
+    NotRecorded,
+    /// The statement failed.
+    #[error("the fencing token could not be checked")]
+    Database(#[from] sqlx::Error),
+}
+
+impl CheckError {
+    /// Returns `true` if the token is stale because another client has since acquired the lock.
+    #[must_use]
+    pub fn is_stale(&self) -> bool {
+        matches!(self, Self::Stale(_))
+    }
+
+    /// Returns `true` if the error is a serialization failure, a deadlock or a busy SQLite database, so
+    /// that retrying the whole transaction may succeed.
+    #[must_use]
+    pub fn is_retryable(&self) -> bool {
+        let Self::Database(sqlx::Error::Database(error)) = self else { return false };
+        // SQLite reports `SQLITE_BUSY`, `SQLITE_LOCKED` and their extended codes instead of an SQLSTATE.
+        let is_busy = |code: &str| matches!(code, "5" | "6" | "261" | "262" | "517");
+        error.code().is_some_and(|code| sql::is_retryable(&code) || is_busy(&code))
+    }
+}

@@ -1,0 +1,32 @@
+//! Checks fencing tokens inside sqlx transactions, with sqlx 0.8 or 0.9.
+//!
+//! `check` and `MIGRATION` are for PostgreSQL, and require the `sqlx` feature. The modules `mysql`
+//! and `sqlite` have the same items, and require the features of those names.
+//!
+//! `MIGRATION` creates a table with one row per resource. `check` locks that row until the
+//! transaction ends, so a concurrent writer blocks in its own check and then sees the committed
+//! fence. `fenced::postgres` uses the same table, so both drivers can protect the same resource.
+//!
+//! # Choosing the sqlx version
+//!
+//! Cargo may select sqlx 0.9 for this crate even though your application uses 0.8, and the compiler
+//! then reports two different `Transaction` types. To use 0.8 for both, run
+//! `cargo update sqlx@0.9 --precise 0.8.6`.
+
+mod error;
+#[cfg(feature = "sqlx")]
+mod postgres;
+#[cfg(feature = "mysql")]
+#[cfg_attr(docsrs, doc(cfg(feature = "mysql")))]
+pub mod mysql;
+#[cfg(feature = "sqlite")]
+#[cfg_attr(docsrs, doc(cfg(feature = "sqlite")))]
+pub mod sqlite;
+
+pub use self::error::CheckError;
+#[cfg(feature = "sqlx")]
+#[cfg_attr(docsrs, doc(cfg(feature = "sqlx")))]
+pub use self::postgres::check;
+#[cfg(feature = "sqlx")]
+#[cfg_attr(docsrs, doc(cfg(feature = "sqlx")))]
+pub use super::sql::{CHECK, MIGRATION};

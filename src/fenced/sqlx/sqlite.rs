@@ -1,0 +1,81 @@
+//! Checks fencing tokens inside SQLite transactions.
+
+use sqlx::{Sqlite, SqliteConnection, Transaction};
+
+use super::error::CheckError;
+use crate::{fenced::sql, types::fencing_token::FencingToken};
+
+/// The SQL that creates the `quorumlock_fence` table. Add it to your database migrations.
+pub const MIGRATION: &str = "\
+CREATE TABLE IF NOT EXISTS quorumlock_fence (
+    resource TEXT NOT NULL PRIMARY KEY,
+    fence INTEGER NOT NULL
+);
+";
+
+const RAISE: &str = "
+    INSERT INTO quorumlock_fence (resource, fence) VALUES (?, ?)
+    ON CONFLICT (resource) DO UPDATE SET fence = max(fence, excluded.fence)
+    RETURNING fence";
+
+/// Checks a fencing token, raises the resource's fence to it, and returns the transaction.
+///
+/// Call this first in the transaction, before you read, and write in the returned transaction.
+/// Smaller tokens are blocked until it ends, and permanently rejected if it commits.
+///
+/// SQLite cannot mark a transaction as failed, so this function takes the transaction and rolls it
+/// back on any error. A stale holder therefore cannot write, even if it ignores the error.
+///
+/// The check takes the database's write lock until the transaction ends. If the locks are in the same
+/// file, they cannot be renewed during that time.
+///
+/// # Errors
+///
+/// - [`CheckError::Stale`]: a larger token was committed, or checked in this transaction.
+/// - [`CheckError::Database`]: a statement failed.
+/// - [`CheckError::NotRecorded`]: the fence was not stored.
+/// - [`CheckError::TooLarge`]: the token exceeds [`FencingToken::MAX`].
+///
+/// # Cancel safety
+///
+/// If cancelled, the transaction is rolled back when its connection is used again or returns to its pool.
+///
+/// # Examples
+///
+/// ```no_run
+/// use quorumlock::{
+///     FencingToken,
+///     fenced::sqlx::{CheckError, sqlite::check},
+/// };
+///
+/// async fn pay(pool: &sqlx::SqlitePool, token: FencingToken) -> Result<(), CheckError> {
+///     let mut transaction = check(pool.begin().await?, "account:7", token).await?;
+///     sqlx::query("UPDATE accounts SET balance = balance - 100 WHERE id = 7")
+///         .execute(&mut *transaction)
+///         .await?;
+///     Ok(transaction.commit().await?)
+/// }
+/// ```
+pub async fn check<'c>(
+    mut transaction: Transaction<'c, Sqlite>,
+    resource: &str,
+    token: FencingToken,
+) -> Result<Transaction<'c, Sqlite>, CheckError> {
+    let Err(error) = raise_fence(&mut transaction, resource, token).await else {
+        return Ok(transaction);
+    };
+    // Dropping the transaction would keep its lock until the connection is used again.
+    transaction.rollback().await.ok();
+    Err(error)
+}
+
+async fn raise_fence(
+    connection: &mut SqliteConnection,
+    resource: &str,
+    token: FencingToken,
+) -> Result<(), CheckError> {
+    let presented = sql::parameter(token).ok_or(CheckError::TooLarge { presented: token })?;
+    let raise = sqlx::query_scalar(RAISE).bind(resource).bind(presented);
+    let fence = raise.fetch_all(&mut *connection).await?.pop();
+    Ok(sql::compare(token, fence.ok_or(CheckError::NotRecorded)?)?)
+}

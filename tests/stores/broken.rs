@@ -1,0 +1,57 @@
+//! The public suite passes a correct store, and names the rule that a broken one violates.
+
+use quorumlock::conformance::Suite;
+use tokio::time::sleep;
+
+use crate::{
+    model::{Defect, Model},
+    support::timing::SECOND,
+};
+
+fn suite(defect: Option<Defect>) -> Suite<Model> {
+    let model = Model::default();
+    model.state().defect = defect;
+    let shared = model.clone();
+    Suite::new(move || shared.clone()).disruption(move || {
+        let model = model.clone();
+        async move {
+            model.state().is_down = true;
+            sleep(SECOND).await;
+            model.fail_over();
+            model.state().is_down = false;
+        }
+    })
+}
+
+#[tokio::test(start_paused = true)]
+async fn correct_store_passes() {
+    suite(None).check_contract().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_broken_rule_is_reported() {
+    for (defect, case) in [
+        (Defect::StaleReads, "rule_1_concurrent"),
+        (Defect::TruncatedList, "rule_1_listing"),
+        (Defect::UnconditionalUpdate, "rule_2"),
+        (Defect::UpdateRecreates, "rule_2"),
+        (Defect::SlowDeletion, "rule_2_deletion"),
+        (Defect::UnconditionalSweep, "rule_2_sweep"),
+        (Defect::SweepResetsVersions, "rule_3_versions_increase_after"),
+        (Defect::FixedQuarantine, "rule_6_lost"),
+        (Defect::VersionsRestart, "rule_3"),
+        (Defect::HugeVersions, "rule_3"),
+        (Defect::AgeRoundedUp, "rule_4"),
+        (Defect::NeverExpires, "rule_5"),
+        (Defect::EarlyExpiry, "rule_6_entries"),
+        (Defect::NoQuarantine, "rule_6_lost"),
+        (Defect::ConstantEpoch, "rule_6_lost"),
+        (Defect::IgnoresCase, "rule_7"),
+        (Defect::FailureIsConflict, "rule_8"),
+        (Defect::LeaksTransaction, "rule_9"),
+    ] {
+        let Err(failures) = suite(Some(defect)).run().await else { panic!("{defect:?} passed") };
+        let is_named = failures.as_slice().iter().any(|failure| failure.case.starts_with(case));
+        assert!(is_named, "{defect:?}: {failures}");
+    }
+}

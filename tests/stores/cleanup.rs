@@ -1,0 +1,94 @@
+//! Background releases, sweeps and shutdown.
+
+use futures::future::join_all;
+use quorumlock::{Once, RunError, sim::SimCluster};
+use rand::{SeedableRng, rngs::StdRng};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::{
+    model::{Fault, Model},
+    support::timing::{HOUR, MINUTE, MS, SECOND, SECS},
+};
+
+#[tokio::test(start_paused = true)]
+async fn shutdown_reports_an_unanswered_release() {
+    let model = Model::default();
+    let [a] = model.clients().await;
+    let guard = a.acquire("x").await.unwrap();
+    model.state().is_down = true;
+    let started = Instant::now();
+    assert_eq!(a.shutdown().await.unanswered.len(), 1);
+    assert!(guard.is_lost() && started.elapsed() < SECS(3));
+    let calls = model.state().calls;
+    sleep(MINUTE).await;
+    assert_eq!(model.state().calls, calls, "the client kept calling the store");
+}
+
+#[tokio::test(start_paused = true)]
+async fn queued_acquisition_writes_nothing_after_a_shutdown() {
+    let model = Model::default();
+    let [a] = model.clients().await;
+    model.state().failing = Some(("/lock/", Fault::SlowRequest(MS(200))));
+    // One more than the client runs at once.
+    let names: Vec<String> = (0..9).map(|index| index.to_string()).collect();
+    let mut unpolled = Box::pin(join_all(names.iter().map(|name| a.acquire(name))));
+    assert!(timeout(MS(50), &mut unpolled).await.is_err());
+    a.shutdown().await;
+    sleep(SECOND).await;
+    assert_eq!(names.iter().find(|name| model.holder(name).is_some()), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn clients_share_the_sweep_and_leave_only_its_record() {
+    let model = Model::default();
+    let clients: [_; 5] = model.clients().await;
+    for index in 0..100 {
+        drop(clients[index % 5].acquire(&format!("name-{index}")).await.unwrap());
+    }
+    sleep(3 * MINUTE + SECOND).await;
+    assert_eq!(model.state().slots.keys().cloned().collect::<Vec<_>>(), ["quorumlock:/sweep/"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn sweep_keeps_up_on_a_slow_and_unreliable_store() {
+    let (model, cluster) = (Model::default(), SimCluster::new(1));
+    let locker = model.slower_by(MS(50)).builder_in(&cluster.client()).connect().await.unwrap();
+    model.state().chaos = Some((StdRng::seed_from_u64(1), 0.002));
+    for second in 0..480 {
+        for index in 0..20 {
+            let (locker, name) = (locker.clone(), format!("{second}-{index}"));
+            tokio::spawn(async move { locker.run(&name, async |_| Ok::<(), RunError>(())).await });
+        }
+        sleep(SECOND).await;
+    }
+    let entries = model.state().slots.len();
+    assert!(entries < 20 * 240, "{entries} entries");
+}
+
+#[tokio::test(start_paused = true)]
+async fn failing_releases_neither_block_a_job_record_nor_flood_the_store() {
+    for fault in [Fault::SlowRequest(HOUR), Fault::LoseRequest] {
+        let model = Model::default();
+        let [a] = model.clients().await;
+        model.state().failing = Some(("/broken", fault));
+        for round in 0..10 {
+            let names = (0..8).map(|index| format!("broken-{round}-{index}")).collect::<Vec<_>>();
+            join_all(names.iter().map(|name| a.try_acquire(name))).await;
+        }
+        assert_eq!(a.once("job", HOUR, async |_| Ok::<(), ()>(())).await, Ok(Once::Ran(())));
+        sleep(SECOND).await;
+        let calls = model.state().calls;
+        sleep(SECS(10)).await;
+        assert!(model.state().calls - calls < 300, "{fault:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn full_store_is_still_swept() {
+    let model = Model::default();
+    let [a] = model.clients().await;
+    a.acquire("x").await.unwrap().release().await.unwrap();
+    model.state().is_full = true;
+    sleep(3 * MINUTE).await;
+    assert!(!a.is_ready() && model.state().slots.is_empty());
+}

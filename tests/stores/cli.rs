@@ -1,0 +1,140 @@
+//! The `quorumlock` command on SQLite and MySQL.
+
+use std::{fs, process::Stdio};
+
+use futures::future::join_all;
+use quorumlock::Locker;
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::{
+    io::{AsyncBufReadExt, BufReader},
+    process::Command,
+    time::{sleep, timeout},
+};
+
+use crate::{
+    sqlite::File,
+    support::{
+        mysql::MySql,
+        timing::{LIMIT, MS},
+    },
+};
+
+fn command(url: &str, args: &[&str]) -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_quorumlock"));
+    command.env("QUORUMLOCK_NODES", url).args(args).stdin(Stdio::null()).kill_on_drop(true);
+    command
+}
+
+async fn output(url: &str, args: &[&str]) -> String {
+    let output = command(url, args).output().await.unwrap();
+    assert!(output.status.success(), "{args:?}: {output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+async fn subcommands_work(url: &str) {
+    for subcommand in ["doctor", "status", "jobs"] {
+        output(url, &[subcommand]).await;
+    }
+    for subcommand in ["run", "lead"] {
+        assert_eq!(
+            output(url, &[subcommand, "a", "--", "printenv", "QUORUMLOCK_NAME"]).await,
+            "a\n"
+        );
+    }
+    assert!(output(url, &["doctor"]).await.contains("no problems found"));
+    for expected in ["ran\n", ""] {
+        assert_eq!(
+            output(url, &["run", "--once-per", "1h", "report", "echo", "ran"]).await,
+            expected
+        );
+    }
+    output(url, &["jobs", "reset", "report"]).await;
+    assert_eq!(output(url, &["jobs"]).await, "");
+
+    let guard = Locker::open(url).await.unwrap().acquire("backup").await.unwrap();
+    assert!(output(url, &["who"]).await.contains("backup"));
+    output(url, &["free", "--yes", "backup"]).await;
+    assert!(guard.release().await.unwrap_err().is_lost());
+
+    let args = ["cron", "tick", "* * * * * *", "--", "printenv", "QUORUMLOCK_SCHEDULED_AT"];
+    let mut cron = command(url, &args).stdout(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(cron.stdout.take().unwrap()).lines();
+    let mut next = async || timeout(LIMIT, lines.next_line()).await.unwrap().unwrap().unwrap();
+    assert!(next().await < next().await);
+    kill_process(Pid::from_raw(cron.id().unwrap().try_into().unwrap()).unwrap(), Signal::TERM)
+        .unwrap();
+    assert_eq!(cron.wait().await.unwrap().code(), Some(143));
+}
+
+#[tokio::test]
+async fn subcommands_work_on_sqlite() {
+    subcommands_work(&File::new().url()).await;
+}
+
+#[tokio::test]
+async fn subcommands_work_on_mysql() {
+    let server = MySql::start();
+    for subcommand in ["doctor", "status", "jobs"] {
+        output(&server.url(), &[subcommand]).await;
+    }
+    assert!(!server.log().contains("Aborted connection"), "{}", server.log());
+    subcommands_work(&server.url()).await;
+}
+
+#[tokio::test]
+async fn unshared_urls_are_refused_and_credentials_stay_out_of_the_path() {
+    for url in ["memory://", "sqlite://locks.db", "sqlite:./locks.db"] {
+        let refused = command(url, &["run", "a", "true"]).output().await.unwrap();
+        let message = String::from_utf8_lossy(&refused.stderr);
+        assert!(refused.status.code() == Some(64) && message.contains("sqlite:///"), "{message}");
+    }
+
+    let file = File::new();
+    let config = file.path().with_extension("toml");
+    fs::write(&config, "username = \"app\"\n").unwrap();
+    output(&file.url(), &["--config", config.to_str().unwrap(), "run", "a", "true"]).await;
+    assert!(file.path().exists());
+}
+
+/// Each command logs its token twice. Half of the processes are killed at varying times.
+#[tokio::test]
+async fn twenty_processes_share_a_file_and_survive_kills() {
+    let file = File::new();
+    let (url, log) = (file.url(), file.path().with_extension("log"));
+    assert_eq!(output(&url, &["run", "--once-per", "1h", "report", "echo", "ran"]).await, "ran\n");
+    let script = r#"echo "$QUORUMLOCK_TOKEN" >>"$0"; sleep 0.02; echo "$QUORUMLOCK_TOKEN" >>"$0""#;
+    let args = [
+        "run",
+        "--ttl",
+        "3s",
+        "--wait",
+        "2m",
+        "x",
+        "--",
+        "sh",
+        "-c",
+        script,
+        log.to_str().unwrap(),
+    ];
+    join_all((0..20).map(async |index| {
+        for _ in 0..3 {
+            output(&url, &args).await;
+        }
+        if index % 2 == 0 {
+            let mut child = command(&url, &args).spawn().unwrap();
+            sleep(MS(10 * index)).await;
+            child.kill().await.unwrap();
+        }
+    }))
+    .await;
+    output(&url, &args).await;
+    let tokens: Vec<u64> =
+        fs::read_to_string(log).unwrap().lines().map(|line| line.parse().unwrap()).collect();
+    assert!(tokens.len() >= 122 && tokens.is_sorted(), "{tokens:?}");
+    assert_eq!(output(&url, &["run", "--once-per", "1h", "report", "echo", "ran"]).await, "");
+    let pool = file.pool().await;
+    assert_eq!(
+        sqlx::query_scalar::<_, String>("PRAGMA integrity_check").fetch_one(&pool).await.unwrap(),
+        "ok"
+    );
+}

@@ -1,0 +1,34 @@
+//! The generic backend on a model store in virtual time, and the stores of this crate.
+//!
+//! `RUNS` sets the number of simulated schedules, and `FROM` the first seed.
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::panic,
+    clippy::indexing_slicing,
+    clippy::arithmetic_side_effects,
+    clippy::unchecked_time_subtraction,
+    clippy::disallowed_methods,
+    clippy::print_stdout,
+    reason = "a failing test may panic"
+)]
+
+#[path = "../support/mod.rs"]
+mod support;
+
+mod model;
+mod broken;
+mod protocol;
+mod tickets;
+mod waiting;
+mod cleanup;
+mod simulation;
+mod memory;
+#[cfg(any(feature = "mysql", feature = "sqlite"))]
+mod sql;
+#[cfg(feature = "sqlite")]
+mod sqlite;
+#[cfg(feature = "mysql")]
+mod mysql;
+#[cfg(all(feature = "cli", feature = "mysql", feature = "sqlite"))]
+mod cli;

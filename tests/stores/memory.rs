@@ -1,0 +1,136 @@
+//! `memory://`.
+
+use std::{
+    ops::Range,
+    thread,
+    time::{Duration, SystemTime},
+};
+
+use futures::{FutureExt, future::join_all};
+use quorumlock::{
+    ConnectError, Locker, RunError, Schedule, conformance,
+    store::{MemoryStore, Store},
+};
+use tokio::{
+    runtime::{Builder, Handle},
+    task::yield_now,
+    time::{Instant, sleep, timeout},
+};
+
+use crate::support::timing::{HOUR, MINUTE, SECOND};
+
+async fn client(store: &MemoryStore) -> Locker {
+    Locker::builder().store(store.clone()).connect().await.unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn passes_the_public_suite() {
+    let store = MemoryStore::new();
+    conformance::run(move || store.clone()).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn is_ready_at_once_and_runs_on_the_callers_runtime() {
+    let tasks = || Handle::current().metrics().num_alive_tasks();
+    let before = tasks();
+    let locker = Locker::open("memory://").now_or_never().unwrap().unwrap();
+    assert!(locker.is_ready());
+    assert_eq!(tasks() - before, 3, "renewal, status and sweeping need no other thread");
+    locker
+        .try_acquire("x")
+        .now_or_never()
+        .unwrap()
+        .unwrap()
+        .release()
+        .now_or_never()
+        .unwrap()
+        .unwrap();
+}
+
+#[tokio::test]
+async fn each_open_is_separate_and_tokens_survive_it() {
+    let first = Locker::open("memory://").await.unwrap().try_acquire_fenced("x").await.unwrap();
+    sleep(Duration::from_millis(2)).await;
+    let second = Locker::open("MEMORY://").await.unwrap().try_acquire_fenced("x").await.unwrap();
+    assert!(first.token() < second.token());
+}
+
+#[tokio::test]
+async fn invalid_settings_are_refused() {
+    for url in ["memory://name", "memory://,memory://", "memory://,redis://a"] {
+        assert!(matches!(Locker::open(url).await, Err(ConnectError::Config(_))), "{url}");
+    }
+    let builder = || Locker::builder().store(MemoryStore::new());
+    for builder in [
+        builder().urls("memory://"),
+        builder().raw_lock_keys(),
+        builder().key_prefix("x".repeat(257)),
+    ] {
+        assert!(matches!(builder.connect().await, Err(ConnectError::Options(_))));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn hand_offs_take_no_time() {
+    let store = MemoryStore::new();
+    let (clients, started) = ([client(&store).await, client(&store).await], Instant::now());
+    join_all((0..20).map(async |index| {
+        let _guard = clients[index % 2].acquire("x").await.unwrap();
+        sleep(SECOND).await;
+    }))
+    .await;
+    assert_eq!(started.elapsed(), 20 * SECOND);
+}
+
+#[tokio::test]
+async fn drop_releases_at_once_on_any_thread() {
+    let store = MemoryStore::new();
+    let (a, b) = (client(&store).await, client(&store).await);
+    let guard = a.acquire("x").await.unwrap();
+    thread::spawn(move || drop(guard)).join().unwrap();
+    assert_eq!(store.list("").await.unwrap(), []);
+    b.try_acquire("x").await.unwrap().release().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn schedules_follow_paused_time() {
+    let locker = Locker::open("memory://").await.unwrap();
+    let runs = std::cell::RefCell::<Vec<SystemTime>>::default();
+    let job = async |_: &_, at| {
+        runs.borrow_mut().push(at);
+        Ok::<(), &str>(())
+    };
+    assert!(
+        timeout(3 * HOUR + MINUTE, locker.schedule("job", Schedule::every(HOUR), job))
+            .await
+            .is_err()
+    );
+    let runs = runs.take();
+    assert!(runs.len() >= 3 && runs.windows(2).all(|pair| pair[0] + HOUR == pair[1]), "{runs:?}");
+}
+
+/// `NAMES=1000000` runs the test at full size.
+///
+/// Counts this thread's heap allocations, because the resident size also grows when code is paged in.
+#[test]
+fn finished_names_leave_nothing_behind() {
+    let names = std::env::var("NAMES").map_or(20_000, |count| count.parse().unwrap());
+    let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
+    let store = MemoryStore::new();
+    let locker = runtime.block_on(client(&store));
+    let retained_bytes = |orders: Range<usize>| {
+        let work = async {
+            for order in orders {
+                let name = format!("order-{order}");
+                locker.run(&name, async |_| Ok::<(), RunError>(())).await.unwrap();
+            }
+            // Lets the runtime free aborted tasks. No time passes, so no sweep can hide a leak.
+            yield_now().await;
+        };
+        allocation_counter::measure(|| runtime.block_on(work)).bytes_current
+    };
+    assert!(retained_bytes(0..1_000) > 0, "the first calls allocate reusable buffers");
+    let growth = retained_bytes(1_000..1_000 + names);
+    assert!(growth < 1_024, "{names} names retained {growth} bytes");
+    assert_eq!(runtime.block_on(store.list("")).unwrap(), []);
+}

@@ -1,0 +1,295 @@
+//! Crashes, failovers, replicas and sessions that block the tables.
+
+use quorumlock::{
+    LockOptions, Locker, NodeState, ResumeError,
+    store::{Entry, MySqlStore, Probe, Store, StoreError},
+};
+use sqlx::{Connection, Executor, MySqlConnection, mysql::MySqlPoolOptions};
+use tokio::time::timeout;
+
+use super::store;
+use crate::sql;
+use crate::support::{
+    Proxy, eventually,
+    futures::eventually_async,
+    mysql::{MySql, is_mariadb},
+    timing::{HOUR, LIMIT, SECS},
+};
+
+fn logging(id: u32) -> MySql {
+    MySql::with_args(&["--log-bin=binlog", &format!("--server-id={id}")])
+}
+
+fn wait_for_replica(primary: &MySql, replica: &MySql) {
+    let rows = |server: &MySql| {
+        server.run("app", "SELECT name, version FROM quorumlock_entries ORDER BY name")
+    };
+    eventually("replication", LIMIT, || rows(primary) == rows(replica));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn asynchronous_failover_gives_no_second_holder_and_revives_no_ticket() {
+    let (primary, replica) = (logging(1), logging(2));
+    replica.replicate_from(&primary);
+    let old = Locker::open(&primary.url()).await.unwrap();
+    let long = old.with_options(LockOptions::new().ttl(SECS(14)));
+    long.acquire("released").await.unwrap().release().await.unwrap();
+    let ticket = old.acquire("detached").await.unwrap().detach(HOUR).await.unwrap();
+    wait_for_replica(&primary, &replica);
+
+    replica.sql("STOP REPLICA; SET GLOBAL read_only = ON");
+    let new = Locker::open(&replica.url()).await.unwrap();
+    let error = new.try_acquire("absent").await.unwrap_err();
+    assert!(error.to_string().contains("read-only") && !new.is_ready(), "{error}");
+    wait_for_replica(&primary, &replica);
+
+    old.resume(&ticket).await.unwrap().release().await.unwrap();
+    let lost = [
+        long.acquire_fenced("released").await.unwrap(),
+        long.acquire_fenced("absent").await.unwrap(),
+    ];
+    primary.kill();
+    replica.sql("SET GLOBAL read_only = OFF");
+    let take_over = lost.iter().map(async |lost| {
+        let guard = new.acquire_fenced(lost.resource()).await.unwrap();
+        assert!(lost.is_lost(), "two holders of {}", lost.resource());
+        assert!(guard.token() > lost.token());
+    });
+    futures::future::join_all(take_over).await;
+    assert_eq!(new.resume(&ticket).await.unwrap_err(), ResumeError::Gone);
+}
+
+/// Without a probe in between, only the statements themselves can notice the restart.
+#[tokio::test]
+async fn writes_notice_a_crash_by_themselves() {
+    let server = MySql::with_args(&["--innodb-flush-log-at-trx-commit=0"]);
+    let (store, lock) =
+        (store(&server), |holder: &str| Entry::new(Some(holder.to_owned()), SECS(60), ""));
+    store.probe(&Probe::default()).await.unwrap();
+    let version = store.put("held", None, &lock("a")).await.unwrap();
+    server.sql("SET GLOBAL innodb_flush_log_at_trx_commit = 1; CREATE TABLE flushed (id INT)");
+    let mut epoch = store.get("held").await.unwrap().unwrap().epoch;
+    for (key, expected) in [("held", version), ("new", None)] {
+        server.restart();
+        // The first call may find a closed connection.
+        store.get("held").await.ok();
+        let refusal = store.put(key, expected, &lock("b")).await;
+        assert!(
+            matches!(refusal, Err(StoreError::Quarantined(left)) if left > SECS(30)),
+            "{refusal:?}"
+        );
+        let previous =
+            std::mem::replace(&mut epoch, store.get("held").await.unwrap().unwrap().epoch);
+        assert_ne!(previous, epoch);
+    }
+    assert!(
+        store.put("held", version, &lock("a")).await.unwrap() > version,
+        "the holder cannot renew"
+    );
+}
+
+#[tokio::test]
+async fn other_users_of_uuid_short_start_no_quarantine() {
+    let server = MySql::start();
+    let store = store(&server);
+    store.probe(&Probe::default()).await.unwrap();
+    let epoch = server.sql("SELECT epoch FROM quorumlock_state");
+    for _ in 0..3 {
+        server.sql("DO BENCHMARK(4000000, UUID_SHORT())");
+        store.probe(&Probe::default()).await.unwrap();
+    }
+    assert_eq!(server.sql("SELECT epoch FROM quorumlock_state"), epoch);
+}
+
+#[tokio::test]
+async fn dropped_tables_are_recreated_with_a_quarantine() {
+    let server = MySql::start();
+    let locker = Locker::open(&server.url()).await.unwrap();
+    let _lost = locker.acquire("x").await.unwrap();
+    server.sql("DROP TABLE quorumlock_entries, quorumlock_state");
+    let is_quarantined = || matches!(locker.nodes()[0].state, NodeState::Quarantined { .. });
+    eventually_async("a quarantine", 2 * LIMIT, is_quarantined).await;
+}
+
+#[tokio::test]
+async fn backup_lock_is_explained_and_piles_up_no_connections() {
+    let server = MySql::start();
+    let locker = Locker::open(&server.url()).await.unwrap();
+    let mut backup = MySqlConnection::connect(&server.url()).await.unwrap();
+    backup.execute("FLUSH TABLES WITH READ LOCK").await.unwrap();
+    for _ in 0..2 {
+        let error = locker.try_acquire("x").await.unwrap_err();
+        let message = error.to_string();
+        assert!(
+            message.contains("such as a backup") || message.contains("a table lock"),
+            "{error}"
+        );
+    }
+    eventually_async("the status", LIMIT, || !locker.is_ready()).await;
+    backup.close().await.unwrap();
+    locker.acquire("x").await.unwrap().release().await.unwrap();
+    locker.shutdown().await;
+    assert!(!server.log().contains("Aborted connection"), "{}", server.log());
+}
+
+#[tokio::test]
+async fn holder_survives_connections_that_stop_answering() {
+    let server = MySql::start();
+    let proxy = Proxy::start(server.port());
+    let locker = Locker::open(&format!("mysql://root@{}/app", proxy.addr())).await.unwrap();
+    let guards = locker.acquire_all(["a", "b", "c"]).await.unwrap();
+    proxy.orphan();
+    tokio::time::sleep(SECS(11)).await;
+    guards.release().await.unwrap();
+    eventually_async("the status", LIMIT, || locker.nodes()[0].state == NodeState::Voting).await;
+}
+
+#[tokio::test]
+async fn restore_is_left_alone_and_starts_a_quarantine() {
+    let server = MySql::start();
+    let locker = Locker::open(&server.url()).await.unwrap();
+    let ticket = locker.acquire("x").await.unwrap().detach(HOUR).await.unwrap();
+    // Creation times have whole seconds.
+    tokio::time::sleep(SECS(1)).await;
+    server.sql("CREATE TABLE e AS SELECT * FROM quorumlock_entries; CREATE TABLE s AS SELECT * FROM quorumlock_state");
+    locker.resume(&ticket).await.unwrap().release().await.unwrap();
+    let _lost = locker.acquire("y").await.unwrap();
+
+    server.sql("DROP TABLE quorumlock_entries, quorumlock_state");
+    locker.try_acquire("z").await.unwrap_err();
+    eventually_async("the status", LIMIT, || {
+        locker.nodes()[0].state.to_string().contains("restore")
+    })
+    .await;
+    server.sql(&MySqlStore::SCHEMA.replace("IF NOT EXISTS", ""));
+    server.sql("INSERT INTO quorumlock_entries SELECT * FROM e; INSERT INTO quorumlock_state SELECT * FROM s");
+    let new = Locker::open(&server.url()).await.unwrap();
+    assert!(new.try_acquire("y").await.unwrap_err().to_string().contains("quarantined"));
+    assert_eq!(new.resume(&ticket).await.unwrap_err(), ResumeError::Gone);
+    let mut longer = Probe::default();
+    longer.longest_ttl = SECS(60);
+    let refusal = store(&server).probe(&longer).await;
+    assert!(
+        matches!(refusal, Err(StoreError::Quarantined(left)) if left > SECS(30)),
+        "{refusal:?}"
+    );
+}
+
+#[tokio::test]
+async fn pool_connection_in_an_open_transaction_grants_nothing() {
+    let server = MySql::start();
+    let pool = MySqlPoolOptions::new().max_connections(1).connect(&server.url()).await.unwrap();
+    let locker =
+        Locker::builder().store(MySqlStore::from_pool(pool.clone())).connect().await.unwrap();
+    pool.execute("BEGIN").await.unwrap();
+    assert!(locker.try_acquire("x").await.unwrap_err().to_string().contains("open transaction"));
+    pool.execute("ROLLBACK").await.unwrap();
+    locker.try_acquire("x").await.unwrap().release().await.unwrap();
+}
+
+#[tokio::test]
+async fn blocked_writes_end_and_leave_half_of_the_pool_to_the_application() {
+    let server = MySql::start();
+    let pool = MySqlPoolOptions::new().max_connections(2).connect(&server.url()).await.unwrap();
+    let (store, entry) = (MySqlStore::from_pool(pool.clone()), Entry::new(None, HOUR, ""));
+    store.probe(&Probe::default()).await.unwrap();
+    let mut blocker = MySqlConnection::connect(&server.url()).await.unwrap();
+    blocker.execute("BEGIN; SELECT * FROM quorumlock_state FOR UPDATE").await.unwrap();
+    let error = timeout(LIMIT, store.put("x", None, &entry)).await.unwrap().unwrap_err();
+    assert!(error.to_string().contains("keeps the tables locked"), "{error}");
+    let writes = futures::future::join_all((0..40).map(|_| store.put("x", None, &entry)));
+    tokio::select! {
+        biased;
+        _ = writes => panic!("the application got no connection"),
+        connection = timeout(LIMIT, async { tokio::task::yield_now().await; pool.acquire().await }) => drop(connection.unwrap().unwrap()),
+    }
+}
+
+#[tokio::test]
+async fn concurrency_fits_the_size_of_a_shared_pool() {
+    for (connections, expected) in [(1, 1), (5, 1), (10, 2), (100, 3)] {
+        let pool = MySqlPoolOptions::new().max_connections(connections);
+        let pool = pool.connect_lazy("mysql://127.0.0.1:1/app").unwrap();
+        assert_eq!(MySqlStore::from_pool(pool).profile().concurrency, expected, "{connections}");
+    }
+}
+
+#[tokio::test]
+async fn application_never_gets_the_settings_of_a_call() {
+    let server = MySql::start();
+    let pool = MySqlPoolOptions::new().max_connections(1).connect(&server.url()).await.unwrap();
+    let store = MySqlStore::from_pool(pool.clone());
+    store.probe(&Probe::default()).await.unwrap();
+    let settings = async || {
+        let query =
+            "SELECT CAST(CONCAT(@@innodb_lock_wait_timeout, ' ', @@lock_wait_timeout) AS CHAR)";
+        sqlx::query_scalar::<_, String>(query).fetch_one(&pool).await.unwrap()
+    };
+    let expected =
+        server.sql("SELECT CONCAT(@@innodb_lock_wait_timeout, ' ', @@lock_wait_timeout)");
+    for polls in (1..15).cycle().take(42) {
+        sql::cancel_after(polls, store.get("x")).await;
+        assert_eq!(settings().await, expected);
+    }
+    pool.execute("SET autocommit = 0").await.unwrap();
+    store.get("x").await.unwrap();
+    pool.execute("SET TRANSACTION READ WRITE").await.expect("a transaction is open");
+}
+
+/// At this isolation level, a plain read would return the floor from before the deletion.
+#[tokio::test]
+async fn insertion_waits_for_a_rising_floor() {
+    let server = MySql::with_args(&["--transaction-isolation=READ-COMMITTED"]);
+    let store = store(&server);
+    store.probe(&Probe::default()).await.unwrap();
+    let mut deleter = MySqlConnection::connect(&server.url()).await.unwrap();
+    deleter.execute("BEGIN; UPDATE quorumlock_state SET token_floor = 1 << 52").await.unwrap();
+    let entry = Entry::new(None, HOUR, "");
+    store.put("x", None, &entry).await.unwrap_err();
+    deleter.execute("COMMIT").await.unwrap();
+    assert!(store.put("x", None, &entry).await.unwrap() > Some(1 << 52));
+}
+
+#[tokio::test]
+async fn client_at_its_connection_limit_keeps_working() {
+    let server = MySql::start();
+    server.sql("CREATE USER u@'127.0.0.1' WITH MAX_USER_CONNECTIONS 1; GRANT ALL ON app.* TO u@'127.0.0.1'");
+    let locker = Locker::open(&server.url().replace("root", "u")).await.unwrap();
+    let names = (0..20).map(|index| index.to_string()).collect::<Vec<_>>();
+    futures::future::try_join_all(names.iter().map(|name| locker.try_acquire(name))).await.unwrap();
+}
+
+#[tokio::test]
+async fn stalled_commits_are_reported_and_fill_no_connections() {
+    let server = logging(1);
+    let locker = Locker::open(&server.url()).await.unwrap();
+    server.sql(if is_mariadb() {
+        "SET GLOBAL rpl_semi_sync_master_timeout = 600000, GLOBAL rpl_semi_sync_master_enabled = ON"
+    } else {
+        "INSTALL PLUGIN rpl_semi_sync_source SONAME 'semisync_source.so';
+        SET GLOBAL rpl_semi_sync_source_timeout = 600000, GLOBAL rpl_semi_sync_source_enabled = ON"
+    });
+    let waiting = locker.with_options(LockOptions::new().wait_timeout(SECS(13)));
+    futures::future::join_all(["a", "b", "c"].map(|name| waiting.acquire(name))).await;
+    assert!(locker.nodes()[0].state.to_string().contains("semi-synchronous"), "{locker:?}");
+    let sessions =
+        server.sql("SELECT COUNT(*) FROM information_schema.PROCESSLIST WHERE DB = 'app'");
+    assert!(sessions.parse::<u32>().unwrap() <= 12, "{sessions} sessions");
+    let store = store(&server);
+    store.probe(&Probe::default()).await.unwrap_err();
+    assert!(store.sweep("").await.unwrap_err().to_string().contains("semi-synchronous"));
+}
+
+#[tokio::test]
+async fn unused_long_ttl_expires() {
+    let server = MySql::start();
+    let longest = || server.sql("SELECT longest_ttl_ms FROM quorumlock_state");
+    Locker::builder().urls(&server.url()).max_ttl(HOUR).connect().await.unwrap().shutdown().await;
+    let locker = Locker::open(&server.url()).await.unwrap();
+    assert!(
+        longest() == "3600000" && locker.diagnose().await[0].warnings.concat().contains("3600s")
+    );
+    server.sql("UPDATE quorumlock_state SET longest_until_ms = longest_until_ms - 25 * 3600000");
+    let _guard = locker.try_acquire("x").await.unwrap();
+    assert_eq!(longest(), "10000");
+}

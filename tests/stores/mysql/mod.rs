@@ -1,0 +1,81 @@
+//! Locks on a real MariaDB or MySQL server.
+
+mod setup;
+mod failures;
+
+use std::sync::Arc;
+
+use quorumlock::{
+    Locker,
+    conformance::Suite,
+    store::{Entry, MySqlStore, Probe, Store},
+};
+use sqlx::{MySqlPool, mysql::MySqlPoolOptions};
+use tokio::task::spawn_blocking;
+
+use crate::{
+    sql,
+    support::{mysql::MySql, timing::HOUR},
+};
+
+fn store(server: &MySql) -> MySqlStore {
+    MySqlStore::open(&server.url().parse().unwrap())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn passes_the_public_suite() {
+    let server = Arc::new(MySql::start());
+    let shared = Arc::clone(&server);
+    let restart = move || {
+        let server = Arc::clone(&server);
+        async { spawn_blocking(move || server.restart()).await.unwrap() }
+    };
+    Suite::new(move || store(&shared)).disruption(restart).run().await.unwrap();
+}
+
+#[tokio::test]
+async fn application_pool_keeps_the_contract_at_read_committed() {
+    let server = MySql::with_args(&[
+        "--transaction-isolation=READ-COMMITTED",
+        "--sql-mode=ANSI,TRADITIONAL",
+    ]);
+    let pool = MySqlPool::connect(&server.url()).await.unwrap();
+    Suite::new(move || MySqlStore::from_pool(pool.clone())).check_contract().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn thousand_locks_survive_a_busy_application() {
+    let server = MySql::start();
+    let pool = MySqlPoolOptions::new().max_connections(1).connect(&server.url()).await.unwrap();
+    let _exhausted = pool.acquire().await.unwrap();
+    let locker =
+        Locker::builder().store(MySqlStore::open(&pool.connect_options())).connect().await.unwrap();
+    sql::thousand_locks_survive_a_busy_application(&locker).await;
+    let status = server.sql("SHOW GLOBAL STATUS LIKE 'Max_used_connections'");
+    assert!(status.split('\t').nth(1).unwrap().parse::<u32>().unwrap() <= 16, "{status}");
+}
+
+#[tokio::test]
+async fn versions_increase_across_deletion_even_if_the_clock_is_behind() {
+    let server = MySql::start();
+    let (store, entry) = (store(&server), Entry::new(None, HOUR, ""));
+    sql::sweep_deletes_only_expired_rows(&store).await;
+    store.probe(&Probe::default()).await.unwrap();
+    let ahead = 1_u64 << 52;
+    server.sql(&format!("UPDATE quorumlock_entries SET version = {ahead} WHERE name = 'kept'"));
+    assert!(store.delete("kept", ahead).await.unwrap());
+    assert!(store.put("kept", None, &entry).await.unwrap() > Some(ahead));
+
+    let ahead = ahead + 100;
+    server.sql(&format!(
+        "UPDATE quorumlock_entries SET version = {ahead}, expires_ms = 0 WHERE name = 'kept'"
+    ));
+    store.sweep("").await.unwrap();
+    assert!(store.put("kept", None, &entry).await.unwrap() > Some(ahead));
+}
+
+#[tokio::test]
+async fn stale_tokens_are_rejected() {
+    let server = MySql::start();
+    sql::check_fences!(mysql, MySqlPool::connect(&server.url()).await.unwrap());
+}

@@ -1,0 +1,132 @@
+//! Installation, privileges, URLs and TLS.
+
+use std::fs;
+
+use quorumlock::{ConnectError, Locker, store::MySqlStore};
+use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
+use sqlx::{Executor, mysql::MySqlPoolOptions};
+
+use crate::{sql, support::mysql::MySql};
+
+async fn refusal(url: &str) -> String {
+    let error = Locker::open(url).await.unwrap_err();
+    assert!(matches!(error, ConnectError::Unfit { .. }), "{error}");
+    error.to_string()
+}
+
+/// Creates a user with these privileges on `app`, and returns its URL.
+fn user(server: &MySql, name: &str, privileges: &str) -> String {
+    let account = format!("'{name}'@'127.0.0.1'");
+    server.sql(&format!(
+        "CREATE USER {account} IDENTIFIED BY 'p@ss'; GRANT {privileges} ON app.* TO {account}"
+    ));
+    server.url().replace("root", &format!("{name}:p%40ss"))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn ten_clients_create_the_tables_together() {
+    let server = MySql::start();
+    for _ in 0..5 {
+        sql::ten_clients_start_together(&server.url()).await;
+        server.sql("DROP TABLE quorumlock_entries, quorumlock_state");
+    }
+}
+
+#[tokio::test]
+async fn each_missing_privilege_is_named_and_changes_nothing() {
+    let server = MySql::start();
+    let all = ["SELECT", "INSERT", "UPDATE", "DELETE", "CREATE"];
+    let mut url = String::new();
+    for missing in all {
+        let others: Vec<&str> = all.into_iter().filter(|privilege| *privilege != missing).collect();
+        url = user(&server, &format!("no_{missing}"), &others.join(","));
+        let error = refusal(&url).await;
+        assert!(
+            error.contains(&format!("{missing} command denied")) && !error.contains("p@ss"),
+            "{error}"
+        );
+        let inspector = Locker::builder().urls(&url).inspect_only().connect().await;
+        assert!(!inspector.is_ok_and(|inspector| inspector.is_ready()), "without {missing}");
+        assert_eq!(server.sql("SHOW TABLES"), "", "without {missing}");
+    }
+    let inspector = Locker::builder().urls(&server.url()).inspect_only().connect().await.unwrap();
+    assert!(inspector.is_ready() && inspector.holders().await == Ok(vec![]));
+    assert_eq!(server.sql("SHOW TABLES"), "");
+
+    server.sql(MySqlStore::SCHEMA);
+    let _guard = Locker::open(&url).await.unwrap().try_acquire("x").await.unwrap();
+    let reader = Locker::builder().urls(&user(&server, "reader", "SELECT")).inspect_only();
+    assert!(reader.connect().await.unwrap().holder("x").await.unwrap().is_some());
+}
+
+#[tokio::test]
+async fn unsafe_settings_are_refused() {
+    let server =
+        MySql::with_args(&["--log-bin=binlog", "--server-id=1", "--binlog-format=STATEMENT"]);
+    assert!(refusal(&server.url()).await.contains("binlog_format"));
+    assert!(refusal(&server.url().replace("/app", "/other")).await.contains("Unknown database"));
+    assert!(refusal(&server.url().replace("root", "root:wrong")).await.contains("Access denied"));
+
+    server.sql("SET GLOBAL binlog_format = 'ROW'");
+    let options = MySqlPoolOptions::new().after_connect(|connection, _| {
+        Box::pin(async { connection.execute("SET autocommit = 0").await.map(drop) })
+    });
+    let store = MySqlStore::from_pool(options.connect(&server.url()).await.unwrap());
+    assert!(
+        Locker::builder()
+            .store(store)
+            .connect()
+            .await
+            .unwrap_err()
+            .to_string()
+            .contains("autocommit")
+    );
+    assert_eq!(server.sql("SHOW TABLES"), "");
+
+    server.sql("SET GLOBAL autocommit = 0, GLOBAL innodb_flush_log_at_trx_commit = 2");
+    let locker = Locker::open(&server.url()).await.unwrap();
+    let _guard = locker.acquire("x").await.unwrap();
+    assert_eq!(server.sql("SELECT COUNT(holder) FROM quorumlock_entries"), "1");
+    assert!(locker.diagnose().await[0].warnings.concat().contains("can lose job records"));
+    locker.shutdown().await;
+}
+
+#[tokio::test]
+async fn invalid_urls_are_refused_without_their_password() {
+    for rest in ["h", "h/app?ssl=true", "h/app?ssl-mode=maybe", "a,b/app", "h:port/app"] {
+        let error = Locker::open(&format!("mysql://u:secret@{rest}")).await.unwrap_err();
+        assert!(
+            matches!(error, ConnectError::Config(_)) && !error.to_string().contains("secret"),
+            "{error}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn tls_verifies_the_server() {
+    let directory = tempfile::tempdir().unwrap();
+    let write = |name: &str, pem: String| {
+        fs::write(directory.path().join(name), pem).unwrap();
+        directory.path().join(name).display().to_string()
+    };
+    let [ca_key, key] = [(); 2].map(|()| KeyPair::generate().unwrap());
+    let mut params = CertificateParams::default();
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params.distinguished_name.push(DnType::CommonName, "CA");
+    let ca = write("ca", params.self_signed(&ca_key).unwrap().pem());
+    let leaf = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+    let cert = write("cert", leaf.signed_by(&key, &Issuer::new(params, ca_key)).unwrap().pem());
+    let (cert, key) =
+        (format!("--ssl-cert={cert}"), format!("--ssl-key={}", write("key", key.serialize_pem())));
+    let server = MySql::with_args(&[&cert, &key, "--require-secure-transport=ON"]);
+
+    let url = format!("{}?ssl-mode=VERIFY_IDENTITY", server.url());
+    for url in [format!("{url}&ssl-ca={ca}"), server.url()] {
+        Locker::open(&url).await.unwrap().try_acquire("x").await.unwrap().release().await.unwrap();
+    }
+    let other = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap().cert.pem();
+    for url in [url, format!("{}?ssl-ca={}", server.url(), write("other", other))] {
+        assert!(refusal(&url).await.contains("certificate"));
+    }
+    refusal(&format!("{}?ssl-mode=DISABLED", server.url())).await;
+}

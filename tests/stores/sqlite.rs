@@ -1,0 +1,292 @@
+//! Locks in an SQLite file. `cli.rs` has the tests with several processes.
+
+use std::{fs, path::PathBuf};
+
+use futures::future::join_all;
+use quorumlock::{
+    ConnectError, Locker, conformance,
+    store::{Entry, Probe, SqliteStore, Store},
+};
+use sqlx::{
+    SqlitePool,
+    sqlite::{SqliteConnectOptions, SqlitePoolOptions},
+};
+use tempfile::TempDir;
+use tokio::time::{sleep, timeout};
+
+use crate::{
+    sql,
+    support::{
+        futures::eventually_async,
+        timing::{LIMIT, SECOND},
+    },
+};
+
+pub(crate) struct File(TempDir);
+
+impl File {
+    pub(crate) fn new() -> Self {
+        Self(tempfile::tempdir().unwrap())
+    }
+
+    pub(crate) fn path(&self) -> PathBuf {
+        self.0.path().join("my locks.db")
+    }
+
+    pub(crate) fn url(&self) -> String {
+        format!("sqlite://{}", self.path().display())
+    }
+
+    pub(crate) async fn pool(&self) -> SqlitePool {
+        let options = SqliteConnectOptions::new().filename(self.path()).create_if_missing(true);
+        SqlitePool::connect_with(options).await.unwrap()
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn passes_the_public_suite() {
+    let file = File::new();
+    conformance::run(move || SqliteStore::open(file.path())).await.unwrap();
+}
+
+#[tokio::test]
+async fn pool_shares_locks_with_the_url_and_keeps_its_journal_mode() {
+    let file = File::new();
+    let pool = file.pool().await;
+    sqlx::raw_sql("PRAGMA journal_mode = WAL; CREATE TABLE accounts (id INTEGER)")
+        .execute(&pool)
+        .await
+        .unwrap();
+    let own = Locker::open(&file.url()).await.unwrap();
+    let shared =
+        Locker::builder().store(SqliteStore::from_pool(pool.clone())).connect().await.unwrap();
+    let _guard = shared.acquire("x").await.unwrap();
+    assert!(own.try_acquire("x").await.unwrap_err().is_contended());
+    assert!(own.diagnose().await[0].warnings.concat().contains("write-ahead logging"));
+    shared.shutdown().await;
+    assert!(!pool.is_closed());
+    conformance::Suite::new(move || SqliteStore::from_pool(pool.clone()))
+        .check_contract()
+        .await
+        .unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn ten_clients_create_the_file_together() {
+    for _ in 0..5 {
+        sql::ten_clients_start_together(&File::new().url()).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn thousand_locks_survive_a_busy_application() {
+    let file = File::new();
+    sql::thousand_locks_survive_a_busy_application(&Locker::open(&file.url()).await.unwrap()).await;
+}
+
+#[tokio::test]
+async fn sweep_deletes_only_expired_rows() {
+    let file = File::new();
+    sql::sweep_deletes_only_expired_rows(&SqliteStore::open(file.path())).await;
+}
+
+#[tokio::test]
+async fn stale_tokens_are_rejected() {
+    let file = File::new();
+    sql::check_fences!(sqlite, file.pool().await);
+}
+
+#[tokio::test]
+async fn inspector_creates_nothing() {
+    let file = File::new();
+    let inspector = Locker::builder().urls(&file.url()).inspect_only().connect().await.unwrap();
+    assert!(inspector.is_ready());
+    assert_eq!(inspector.holders().await, Ok(vec![]));
+    assert!(!file.path().exists());
+}
+
+#[tokio::test]
+async fn unusable_file_is_refused_and_left_unchanged() {
+    let file = File::new();
+    let text = "this is not a database\n".repeat(100);
+    fs::write(file.path(), &text).unwrap();
+    let missing = format!("{}/missing/locks.db", file.url());
+    for (url, cause) in [(file.url(), "not a database"), (missing, "the directory must exist")] {
+        let error = Locker::open(&url).await.unwrap_err();
+        assert!(
+            matches!(error, ConnectError::Unfit { .. }) && error.to_string().contains(cause),
+            "{error}"
+        );
+    }
+    assert_eq!(fs::read_to_string(file.path()).unwrap(), text);
+    for url in [
+        "sqlite://",
+        "sqlite::memory:",
+        "sqlite://a?mode=ro",
+        "sqlite://~/a",
+        "sqlite://a,sqlite://b",
+    ] {
+        assert!(matches!(Locker::open(url).await, Err(ConnectError::Config(_))), "{url}");
+    }
+}
+
+#[cfg(unix)]
+#[tokio::test]
+async fn broken_link_is_refused() {
+    let file = File::new();
+    let target = file.path().with_extension("target");
+    std::os::unix::fs::symlink(&target, file.path()).unwrap();
+    let builder = || Locker::builder().urls(&file.url());
+    for builder in [builder(), builder().inspect_only()] {
+        let message = builder.connect().await.unwrap_err().to_string();
+        assert!(message.contains("symbolic link to a missing file"), "{message}");
+    }
+    assert!(!target.exists());
+}
+
+#[tokio::test]
+async fn read_only_database_is_refused_but_can_be_inspected() {
+    let file = File::new();
+    let _guard = Locker::open(&file.url()).await.unwrap().acquire("x").await.unwrap();
+    let pool = SqlitePool::connect_lazy_with(
+        SqliteConnectOptions::new().filename(file.path()).read_only(true),
+    );
+    let builder = || Locker::builder().store(SqliteStore::from_pool(pool.clone()));
+    assert!(builder().connect().await.unwrap_err().to_string().contains("must be writable"));
+    let inspector = builder().inspect_only().connect().await.unwrap();
+    assert!(!inspector.is_ready() && inspector.holder("x").await.unwrap().is_some());
+}
+
+#[tokio::test]
+async fn write_transaction_of_the_application_shows_in_the_status() {
+    let file = File::new();
+    let locker = Locker::open(&file.url()).await.unwrap();
+    let mut application = file.pool().await.acquire().await.unwrap();
+    sqlx::query("BEGIN IMMEDIATE").execute(&mut *application).await.unwrap();
+    locker.try_acquire("x").await.unwrap_err();
+    let is_explained = || locker.nodes()[0].state.to_string().contains("keeps the database locked");
+    eventually_async("the status", LIMIT, is_explained).await;
+    sqlx::query("COMMIT").execute(&mut *application).await.unwrap();
+    locker.acquire("x").await.unwrap().release().await.unwrap();
+}
+
+#[tokio::test]
+async fn queued_calls_share_one_wait_for_a_locked_database() {
+    let file = File::new();
+    let (store, entry) = (SqliteStore::open(file.path()), Entry::new(None, LIMIT, ""));
+    store.probe(&Probe::default()).await.unwrap();
+    let mut application = file.pool().await.acquire().await.unwrap();
+    // The first transaction blocks only writes. Writes of one key are never batched.
+    for begin in ["BEGIN IMMEDIATE", "COMMIT; BEGIN EXCLUSIVE"] {
+        sqlx::raw_sql(begin).execute(&mut *application).await.unwrap();
+        let call = async |_| store.get("x").await.and(store.put("x", None, &entry).await);
+        for result in timeout(LIMIT, join_all((0..30).map(call))).await.unwrap() {
+            assert!(result.unwrap_err().to_string().contains("keeps the database locked"));
+        }
+    }
+}
+
+#[tokio::test]
+async fn clients_meet_again_after_the_file_is_deleted() {
+    let file = File::new();
+    let old = Locker::open(&file.url()).await.unwrap();
+    let lost = old.acquire_fenced("x").await.unwrap();
+    for entry in fs::read_dir(file.0.path()).unwrap() {
+        // The journal of a background write can disappear by itself.
+        fs::remove_file(entry.unwrap().path()).ok();
+    }
+    assert!(!file.path().exists());
+    let next = old.acquire_fenced("x").await.unwrap();
+    assert!(lost.is_lost(), "two holders");
+    assert!(next.token() > lost.token());
+    let new = Locker::open(&file.url()).await.unwrap();
+    assert!(new.try_acquire("x").await.unwrap_err().is_contended());
+}
+
+#[tokio::test]
+async fn hard_link_and_copy_of_the_file_do_not_split_the_clients() {
+    let file = File::new();
+    let locker = Locker::open(&file.url()).await.unwrap();
+    let _guard = locker.acquire("x").await.unwrap();
+    fs::copy(file.path(), file.path().with_extension("backup")).unwrap();
+    let link = file.path().with_extension("link");
+    fs::hard_link(file.path(), &link).unwrap();
+    let other = Locker::builder().store(SqliteStore::open(link)).connect().await.unwrap();
+    assert!(other.try_acquire("x").await.unwrap_err().is_contended());
+}
+
+#[tokio::test]
+async fn pool_connection_in_an_open_transaction_grants_nothing() {
+    let file = File::new();
+    let options = SqliteConnectOptions::new().filename(file.path()).create_if_missing(true);
+    let pool = SqlitePoolOptions::new().max_connections(1).connect_with(options).await.unwrap();
+    let locker =
+        Locker::builder().store(SqliteStore::from_pool(pool.clone())).connect().await.unwrap();
+    sqlx::query("BEGIN").execute(&pool).await.unwrap();
+    locker.try_acquire("x").await.unwrap_err();
+    sqlx::query("ROLLBACK").execute(&pool).await.unwrap();
+    locker.acquire("x").await.unwrap().release().await.unwrap();
+}
+
+/// The database is in memory, so its table shows that the connection was not closed.
+#[tokio::test]
+async fn cancelled_call_leaves_the_pool_as_it_was() {
+    let pool =
+        SqlitePoolOptions::new().max_connections(1).connect("sqlite::memory:").await.unwrap();
+    let store = SqliteStore::from_pool(pool.clone());
+    let health = store.probe(&Probe::default()).await.unwrap();
+    assert!(health.warnings.concat().contains("in-memory"), "{health:?}");
+    let entry = Entry::new(None, LIMIT, "");
+    for polls in (1..10).cycle().take(90) {
+        sql::cancel_after(polls, store.put("x", None, &entry)).await;
+        let check = "BEGIN; SELECT * FROM quorumlock_entries; COMMIT";
+        sqlx::raw_sql(check).execute(&pool).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn abandoned_lock_expires_after_the_clock_is_set_back() {
+    let file = File::new();
+    let locker =
+        Locker::builder().urls(&file.url()).ttl(SECOND).without_renewal().connect().await.unwrap();
+    let _abandoned = locker.acquire("x").await.unwrap();
+    let set_back = "UPDATE quorumlock_entries SET expires_ms = expires_ms + 86400000";
+    sqlx::query(set_back).execute(&file.pool().await).await.unwrap();
+    let tries = async {
+        while locker.try_acquire("x").await.is_err() {
+            sleep(SECOND / 10).await;
+        }
+    };
+    timeout(LIMIT, tries).await.unwrap();
+}
+
+#[tokio::test]
+async fn damaged_table_shows_in_the_status() {
+    let file = File::new();
+    Locker::open(&file.url()).await.unwrap().shutdown().await;
+    let mut bytes = fs::read(file.path()).unwrap();
+    bytes[4_096..8_192].fill(0xee);
+    fs::write(file.path(), bytes).unwrap();
+    let error = Locker::builder().urls(&file.url()).inspect_only().connect().await.unwrap_err();
+    assert!(error.to_string().contains("malformed"), "{error}");
+}
+
+#[tokio::test]
+async fn concurrent_writes_of_one_key_conflict() {
+    let file = File::new();
+    let (store, entry) = (SqliteStore::open(file.path()), Entry::new(None, LIMIT, ""));
+    store.probe(&Probe::default()).await.unwrap();
+    let writes =
+        join_all(["first", "a", "a", "b", "a"].map(|key| store.put(key, None, &entry))).await;
+    let applied: Vec<bool> = writes.into_iter().map(|version| version.unwrap().is_some()).collect();
+    assert_eq!(applied, [true, true, false, true, false]);
+}
+
+#[tokio::test]
+async fn long_reader_shows_in_the_status() {
+    let file = File::new();
+    let locker = Locker::open(&file.url()).await.unwrap();
+    let mut reader = file.pool().await.begin().await.unwrap();
+    sqlx::query("SELECT * FROM quorumlock_entries").fetch_all(&mut *reader).await.unwrap();
+    assert!(locker.diagnose().await[0].problems.concat().contains("keeps the database locked"));
+}

@@ -1,0 +1,171 @@
+//! A MariaDB or MySQL server for one test, in a temporary directory and on 127.0.0.1.
+
+use std::{
+    env,
+    fs::{self, File},
+    path::{Path, PathBuf},
+    process::{Child, Command, Stdio},
+    sync::Mutex,
+    thread,
+    time::Duration,
+};
+
+use rustix::process::{Pid, Signal, getuid, kill_process};
+use tempfile::TempDir;
+
+use super::{
+    eventually,
+    process::{find_on_path, free_port, mortal_command, spawn},
+};
+
+const SMALL: [&str; 2] = ["--innodb-buffer-pool-size=32M", "--performance-schema=OFF"];
+
+pub struct MySql {
+    child: Mutex<Option<Child>>,
+    port: u16,
+    args: Vec<String>,
+    dir: TempDir,
+}
+
+impl MySql {
+    /// Starts a server with the database `app`, and `root` without a password.
+    pub fn start() -> Self {
+        Self::with_args(&[])
+    }
+
+    pub fn with_args(args: &[&str]) -> Self {
+        let (dir, port) = (tempfile::tempdir().unwrap(), free_port());
+        let mut common = vec![format!("--datadir={}", dir.path().join("data").display())];
+        common.push(format!("--tmpdir={}", dir.path().display()));
+        common.extend(SMALL.map(str::to_owned));
+        common.extend(getuid().is_root().then(|| "--user=root".to_owned()));
+        let (program, setup): (_, &[&str]) = if is_mariadb() {
+            common.push("--innodb-log-file-size=16M".to_owned());
+            (
+                tool("mariadb-install-db"),
+                &["--auth-root-authentication-method=normal", "--skip-test-db"],
+            )
+        } else {
+            common.push("--mysqlx=OFF".to_owned());
+            (binary(), &["--initialize-insecure"])
+        };
+        let output =
+            Command::new(program).arg("--no-defaults").args(setup).args(&common).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        common.extend(args.iter().map(|arg| (*arg).to_owned()));
+        let server = Self { child: Mutex::default(), port, args: common, dir };
+        server.restart();
+        server.run("mysql", "SET sql_log_bin = 0; CREATE DATABASE app").unwrap();
+        server
+    }
+
+    /// Kills the server if it is running, and starts it.
+    pub fn restart(&self) {
+        self.kill();
+        let log = self.dir.path().join("log");
+        if log.exists() {
+            // Start times have whole seconds.
+            thread::sleep(Duration::from_secs(1));
+        }
+        let mut command = mortal_command(binary());
+        command.arg("--no-defaults").args(&self.args).arg("--bind-address=127.0.0.1");
+        command
+            .arg(format!("--port={}", self.port))
+            .arg(format!("--socket={}", self.socket().display()));
+        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(File::create(&log).unwrap());
+        let mut child = spawn(command);
+        eventually("MySQL to start", Duration::from_secs(120), || {
+            assert!(child.try_wait().unwrap().is_none(), "{}", self.log());
+            self.log().contains("ready for connections") && self.run("mysql", "DO 1").is_ok()
+        });
+        *self.child.lock().unwrap() = Some(child);
+    }
+
+    pub fn kill(&self) {
+        if let Some(mut child) = self.child.lock().unwrap().take() {
+            child.kill().ok();
+            child.wait().ok();
+        }
+    }
+
+    pub fn freeze(&self) {
+        self.signal(Signal::STOP);
+    }
+
+    pub fn thaw(&self) {
+        self.signal(Signal::CONT);
+    }
+
+    fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(self.child.lock().unwrap().as_ref().unwrap()), signal)
+            .unwrap();
+    }
+
+    /// Starts asynchronous replication. Both servers need a binary log and distinct IDs.
+    pub fn replicate_from(&self, primary: &Self) {
+        let port = primary.port;
+        self.sql(&if is_mariadb() {
+            format!("CHANGE MASTER TO MASTER_HOST='127.0.0.1', MASTER_PORT={port}, MASTER_USER='root', MASTER_USE_GTID=no")
+        } else {
+            format!("CHANGE REPLICATION SOURCE TO SOURCE_HOST='127.0.0.1', SOURCE_PORT={port}, SOURCE_USER='root'")
+        });
+        self.sql("START REPLICA");
+    }
+
+    /// Runs SQL as `root` in `app`, and returns the rows as text.
+    #[track_caller]
+    pub fn sql(&self, sql: &str) -> String {
+        self.run("app", sql).unwrap()
+    }
+
+    pub fn run(&self, database: &str, sql: &str) -> Result<String, String> {
+        let mut command = Command::new(tool(if is_mariadb() { "mariadb" } else { "mysql" }));
+        command.args(["--no-defaults", "-uroot", "-NB", "-S"]).arg(self.socket());
+        let output = command.args(["-e", sql, database]).output().unwrap();
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
+        if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
+    }
+
+    pub fn log(&self) -> String {
+        fs::read_to_string(self.dir.path().join("log")).unwrap_or_default()
+    }
+
+    pub fn port(&self) -> u16 {
+        self.port
+    }
+
+    pub fn url(&self) -> String {
+        format!("mysql://root@127.0.0.1:{}/app", self.port)
+    }
+
+    fn socket(&self) -> PathBuf {
+        self.dir.path().join("socket")
+    }
+}
+
+impl Drop for MySql {
+    fn drop(&mut self) {
+        self.kill();
+    }
+}
+
+pub fn find_binary() -> Option<PathBuf> {
+    let found =
+        env::var_os("QUORUMLOCK_MYSQL").map(PathBuf::from).or_else(|| find_on_path("mariadbd"));
+    let debian = Some(PathBuf::from("/usr/sbin/mariadbd")).filter(|path| path.exists());
+    found.or(debian)
+}
+
+fn binary() -> PathBuf {
+    find_binary()
+        .expect("these tests need mariadb-server, or QUORUMLOCK_MYSQL set to mariadbd or mysqld")
+}
+
+pub fn is_mariadb() -> bool {
+    binary().canonicalize().unwrap().ends_with("mariadbd")
+}
+
+fn tool(name: &str) -> PathBuf {
+    let beside = Some(binary().with_file_name(name)).filter(|path| Path::is_file(path));
+    beside.or_else(|| find_on_path(name)).unwrap_or_else(|| panic!("these tests need {name}"))
+}

@@ -1,0 +1,176 @@
+//! Sends requests for the Leases of one namespace, and classifies the responses.
+
+use std::{convert::Infallible, error::Error, future::ready, iter::successors};
+
+use http::{Method, Request, Response, header};
+use k8s_openapi::{
+    jiff::{Timestamp, fmt::rfc2822::DateTimeParser},
+    serde::de::DeserializeOwned,
+};
+use kube::{
+    Client,
+    client::{AuthError, Body},
+};
+use quorumlock::store::{Result, StoreError};
+use serde_json::Value;
+
+use crate::{drain::Drain, names::check_name};
+
+#[derive(Clone, Copy)]
+pub(crate) enum Verb<'a> {
+    Get,
+    List,
+    Watch,
+    Create(&'a Value),
+    /// A merge patch. A `PUT` would recreate a deleted Lease.
+    Patch(&'a Value),
+    Delete(&'a Value),
+}
+
+pub(crate) struct Reply<T> {
+    pub(crate) body: T,
+    /// The API server's clock, rounded down to a second.
+    pub(crate) date: Option<Timestamp>,
+}
+
+#[derive(Clone)]
+pub(crate) struct Api {
+    pub(crate) client: Client,
+    pub(crate) namespace: String,
+    pub(crate) drain: Drain,
+}
+
+impl Api {
+    /// Returns the path of a Lease, or of the collection.
+    pub(crate) fn path(&self, name: Option<&str>, query: &str) -> Result<String> {
+        check_name("namespace", &self.namespace)?;
+        let mut path = format!("/apis/coordination.k8s.io/v1/namespaces/{}/leases", self.namespace);
+        if let Some(name) = name {
+            check_name("Lease", name)?;
+            path.extend(["/", name]);
+        }
+        Ok(format!("{path}?{query}"))
+    }
+
+    /// Returns `None` if the Lease is absent, already exists or has another version.
+    pub(crate) async fn call<T: DeserializeOwned>(
+        &self,
+        verb: Verb<'_>,
+        name: Option<&str>,
+        query: &str,
+    ) -> Result<Option<Reply<T>>> {
+        let Some(response) = self.open(verb, name, query).await? else { return Ok(None) };
+        let date = response.headers().get(header::DATE);
+        let date = date.and_then(|date| DateTimeParser::new().parse_timestamp(date).ok());
+        let bytes = response.into_body().collect_bytes().await.map_err(|error| failed(&error))?;
+        let body = serde_json::from_slice(&bytes).map_err(|error| failed(&error))?;
+        Ok(Some(Reply { body, date }))
+    }
+
+    /// Like [`call`](Self::call), but does not read the body of a successful response.
+    pub(crate) async fn open(
+        &self,
+        verb: Verb<'_>,
+        name: Option<&str>,
+        query: &str,
+    ) -> Result<Option<Response<Body>>> {
+        let path = self.path(name, query)?;
+        let mut response = self.send(verb, &path).await?;
+        // A starting API server denies requests until it has loaded the RBAC rules. A denial is
+        // therefore only final if the server was ready before the request.
+        let was_ready = response.status() == 403
+            && self.send(Verb::Get, "/readyz").await?.status().is_success();
+        if was_ready {
+            response = self.send(verb, &path).await?;
+        }
+        if response.status().is_success() {
+            return Ok(Some(response));
+        }
+        let code = response.status().as_u16();
+        let bytes = response.into_body().collect_bytes().await.unwrap_or_default();
+        let status = serde_json::from_slice(&bytes).unwrap_or_default();
+        self.error(verb, code, &status, was_ready).map_or(Ok(None), Err)
+    }
+
+    async fn send(&self, verb: Verb<'_>, path: &str) -> Result<Response<Body>> {
+        let (method, content_type, body) = match verb {
+            Verb::Get | Verb::List | Verb::Watch => (Method::GET, "application/json", None),
+            Verb::Create(body) => (Method::POST, "application/json", Some(body)),
+            Verb::Patch(body) => (Method::PATCH, "application/merge-patch+json", Some(body)),
+            Verb::Delete(body) => (Method::DELETE, "application/json", Some(body)),
+        };
+        let body = if let Some(body) = body { single_use(body).await? } else { Body::empty() };
+        let request = Request::builder().method(method).uri(path);
+        let request = request.header(header::CONTENT_TYPE, content_type).body(body);
+        let request = request.map_err(|error| failed(&error))?;
+        let response = self.drain.on_stall(&self.client, self.client.send(request)).await;
+        response.map_err(|error| failed(&error))
+    }
+
+    /// Returns `None` only for a status about the Lease itself. Proxies and quotas use the same codes.
+    fn error(&self, verb: Verb, code: u16, status: &Value, was_ready: bool) -> Option<StoreError> {
+        let text = |pointer| status.pointer(pointer).and_then(Value::as_str);
+        let (namespace, verb) = (&self.namespace, verb.name());
+        let message = text("/message").unwrap_or("no Kubernetes status in the response");
+        let cause =
+            format!("cannot {verb} Leases in namespace {namespace:?}: HTTP {code}: {message}");
+        Some(match (code, text("/details/kind")) {
+            (404 | 409, Some("leases" | "Lease")) => return None,
+            (404, Some("namespaces")) => StoreError::rejected(cause + "; create the namespace"),
+            (401, _) => StoreError::unavailable(cause + "; check the client's credentials"),
+            (403, _) if message.contains("exceeded quota") => StoreError::unwritable(cause),
+            // A new quota denies requests until its controller has counted the Leases.
+            (403, _) if message.contains("status unknown for quota") => {
+                StoreError::unwritable(cause)
+            }
+            (403, _) => {
+                let fix = format!(
+                    "; check that the namespace exists, and that a Role grants {verb:?} on \
+                     leases.coordination.k8s.io in it"
+                );
+                let cause = if message.contains(" cannot ") { cause + &fix } else { cause };
+                if was_ready { StoreError::rejected(cause) } else { StoreError::unavailable(cause) }
+            }
+            (400 | 413 | 422, _) => StoreError::rejected(cause),
+            _ => StoreError::unavailable(cause),
+        })
+    }
+}
+
+impl Verb<'_> {
+    /// The verb as RBAC names it.
+    fn name(self) -> &'static str {
+        match self {
+            Self::Get => "get",
+            Self::List => "list",
+            Self::Watch => "watch",
+            Self::Create(_) => "create",
+            Self::Patch(_) => "patch",
+            Self::Delete(_) => "delete",
+        }
+    }
+}
+
+/// Returns a streaming body, which kube's retry layer cannot resend.
+///
+/// By default, kube resends a request after a 503 or 504. If the first write had applied, the second
+/// would report a conflict. kube only creates streaming bodies for responses, hence the echo service.
+async fn single_use(body: &Value) -> Result<Body> {
+    let echo =
+        |request: Request<Body>| ready(Ok::<_, Infallible>(Response::new(request.into_body())));
+    let request = Request::new(Body::from(body.to_string().into_bytes()));
+    let response = Client::new(tower::service_fn(echo), "").send(request).await;
+    response.map(Response::into_body).map_err(|error| failed(&error))
+}
+
+fn failed(error: &(dyn Error + 'static)) -> StoreError {
+    let causes = || successors(Some(error), |&error| error.source());
+    // An authentication error can quote the environment and output of a credential plugin.
+    if causes().any(<dyn Error>::is::<AuthError>) {
+        return StoreError::unavailable(
+            "cannot load the Kubernetes credentials: check the kubeconfig",
+        );
+    }
+    let cause = causes().last().unwrap_or(error);
+    StoreError::unavailable(format!("the request to the API server failed: {cause}"))
+}

@@ -1,0 +1,87 @@
+//! Checks that the API server would accept each kind of request, without changing anything.
+
+use std::{
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
+};
+
+use futures_util::future::{join, join_all};
+use k8s_openapi::jiff::Timestamp;
+use quorumlock::store::{Entry, Health, Probe, Result};
+use serde_json::{Value, json};
+
+use crate::{
+    api::{Api, Verb},
+    lease,
+    names::{Names, hashed},
+};
+
+/// How long a full check remains valid. Until then, a probe is a single read.
+const CHECK_INTERVAL: Duration = Duration::from_mins(1);
+
+#[derive(Default)]
+pub(crate) struct Prober(Mutex<Option<Passed>>);
+
+#[derive(Clone)]
+struct Passed {
+    at: Instant,
+    is_read_only: bool,
+    health: Health,
+}
+
+impl Prober {
+    pub(crate) async fn probe(&self, api: &Api, names: &Names, probe: &Probe) -> Result<Health> {
+        let key = format!("{}probe/", probe.prefix);
+        let name = hashed(&key);
+        let passed = self.passed().clone();
+        if let Some(passed) = passed
+            && passed.at.elapsed() < CHECK_INTERVAL
+            && (probe.is_read_only || !passed.is_read_only)
+        {
+            self.observe(api.call::<Value>(Verb::Get, Some(&name), "").await)?;
+            return Ok(passed.health);
+        }
+        let selector = format!("fieldSelector=metadata.name%3D{name}");
+        let watch = format!("watch=1&resourceVersion=0&{selector}");
+        let entry = Entry::new(None, CHECK_INTERVAL, "");
+        let create = lease::encode(&name, &key, None, &entry, Timestamp::now());
+        let (patch, delete) = (json!({}), json!({ "dryRun": ["All"] }));
+        let mut checks = vec![(Verb::Get, Some(&*name), ""), (Verb::List, None, &*selector)];
+        if !probe.is_read_only {
+            // The dry run of a creation also covers the namespace, quotas and admission. A patch or
+            // deletion only reaches admission if the Lease exists, which only a shared one may.
+            let patched = names.0.values().next().unwrap_or(&name);
+            checks.extend([
+                (Verb::Create(&create), None, "dryRun=All"),
+                (Verb::Patch(&patch), Some(&**patched), "dryRun=All"),
+                (Verb::Delete(&delete), Some(&*name), ""),
+                (Verb::Watch, None, &*watch),
+            ]);
+        }
+        // The requests are concurrent, because they share the time limit of a single call.
+        let mut requests = Vec::new();
+        for (verb, name, query) in checks {
+            requests.push(async move {
+                match verb {
+                    Verb::Watch => api.open(verb, name, query).await.map(drop),
+                    _ => api.call::<Value>(verb, name, query).await.map(drop),
+                }
+            });
+        }
+        let (results, version) = join(join_all(requests), api.client.apiserver_version()).await;
+        self.observe(results.into_iter().collect::<Result<()>>())?;
+        let mut health = Health::default();
+        health.version = version.ok().map(|info| info.git_version);
+        let passed = Passed { at: Instant::now(), is_read_only: probe.is_read_only, health };
+        Ok(self.passed().insert(passed).health.clone())
+    }
+
+    /// Makes the next probe a full check if a call has failed.
+    pub(crate) fn observe<T>(&self, result: Result<T>) -> Result<T> {
+        result.inspect_err(|_| *self.passed() = None)
+    }
+
+    fn passed(&self) -> MutexGuard<'_, Option<Passed>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

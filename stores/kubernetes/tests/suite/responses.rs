@@ -1,0 +1,123 @@
+//! Sends scripted responses to a default kube client.
+
+use std::time::Duration;
+
+use kube::{Client, Config};
+use quorumlock::store::{Result, Store, StoreError};
+use quorumlock_kubernetes::KubernetesStore;
+use serde_json::{Value, json};
+use tokio::{
+    io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
+    net::{TcpListener, TcpStream},
+};
+
+use crate::{SECOND, lock};
+
+const DATE: &str = "Thu, 01 Jan 2026 00:00:20 GMT";
+
+/// Returns `false` if the client has closed the connection.
+pub(crate) async fn read_request(stream: &mut BufReader<TcpStream>) -> bool {
+    let (mut line, mut length) = (String::new(), 0);
+    while stream.read_line(&mut line).await.unwrap_or(0) > "\r\n".len() {
+        if let Some(value) = std::mem::take(&mut line).strip_prefix("content-length:") {
+            length = value.trim().parse().unwrap();
+        }
+    }
+    stream.read_exact(&mut vec![0; length]).await.unwrap();
+    !line.is_empty()
+}
+
+async fn scripted(responses: Vec<(u16, Value)>) -> KubernetesStore {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    tokio::spawn(async move {
+        for (code, body) in responses {
+            let mut stream = BufReader::new(listener.accept().await.unwrap().0);
+            read_request(&mut stream).await;
+            let response =
+                format!("HTTP/1.1 {code} -\r\nconnection: close\r\ndate: {DATE}\r\n\r\n{body}");
+            stream.write_all(response.as_bytes()).await.unwrap();
+        }
+    });
+    KubernetesStore::new(Config::new(url.parse().unwrap()).try_into().unwrap(), "app")
+}
+
+async fn put(responses: Vec<(u16, Value)>) -> Result<Option<u64>> {
+    scripted(responses).await.put("a/b", Some(1), &lock("a", SECOND)).await
+}
+
+fn about(kind: &str) -> Value {
+    json!({ "kind": "Status", "details": { "kind": kind } })
+}
+
+fn written_at(seconds: &[u8]) -> Value {
+    let time = |second| json!({ "time": format!("2026-01-01T00:00:{second:02}Z"), "fieldsV1": { "f:spec": {} } });
+    let fields: Vec<_> = seconds.iter().map(time).collect();
+    json!({ "metadata": { "resourceVersion": "2", "managedFields": fields } })
+}
+
+#[tokio::test]
+async fn write_is_not_resent_after_an_unknown_outcome() {
+    for code in [503, 504] {
+        let reply = put(vec![(code, Value::Null), (409, about("leases"))]).await;
+        assert!(matches!(reply, Err(StoreError::Unavailable(_))), "{reply:?}");
+    }
+}
+
+#[tokio::test]
+async fn only_a_status_about_the_lease_is_a_conflict() {
+    assert_eq!(put(vec![(409, about("leases"))]).await.unwrap(), None);
+    for response in
+        [(409, about("resourcequotas")), (404, json!("no route")), (500, about("leases"))]
+    {
+        let reply = put(vec![response]).await;
+        assert!(matches!(reply, Err(StoreError::Unavailable(_))), "{reply:?}");
+    }
+}
+
+#[tokio::test]
+async fn denial_is_only_final_on_a_ready_server() {
+    let empty = |code| (code, Value::Null);
+    for readiness in [403, 500] {
+        let reply = put(vec![empty(403), empty(readiness), empty(403)]).await;
+        assert!(matches!(reply, Err(StoreError::Unavailable(_))), "{reply:?}");
+    }
+    assert_eq!(put(vec![empty(403), empty(200), (200, written_at(&[]))]).await.unwrap(), Some(2));
+    let reply = put(vec![empty(403), empty(200), empty(403)]).await;
+    assert!(matches!(reply, Err(StoreError::Rejected(_))), "{reply:?}");
+    for message in ["exceeded quota: leases", "status unknown for quota: leases"] {
+        let denial = (403, json!({ "message": message }));
+        let reply = put(vec![denial.clone(), empty(200), denial]).await;
+        assert!(matches!(reply, Err(StoreError::Unwritable(_))), "{reply:?}");
+    }
+}
+
+#[tokio::test]
+async fn label_edit_does_not_reset_the_age() {
+    let mut lease = written_at(&[10, 19]);
+    lease["metadata"]["managedFields"][1]["fieldsV1"] = json!({ "f:metadata": {} });
+    let store = scripted(vec![(200, lease)]).await;
+    assert_eq!(store.get("a/b").await.unwrap().unwrap().age, 8 * SECOND);
+}
+
+#[tokio::test]
+async fn age_subtracts_rounding_and_skew_from_the_latest_write() {
+    let cases: [(&[u8], u64, u64); 5] =
+        [(&[10], 0, 9), (&[10], 3, 6), (&[2, 10, 4], 0, 9), (&[30], 0, 0), (&[], 0, 0)];
+    for (times, skew, age) in cases {
+        let store = scripted(vec![(200, written_at(times))]).await;
+        let store = store.max_clock_skew(Duration::from_secs(skew));
+        assert_eq!(store.get("a/b").await.unwrap().unwrap().age, Duration::from_secs(age));
+        assert_eq!(store.profile().age_error, Duration::from_secs(2 + 2 * skew));
+    }
+}
+
+#[tokio::test]
+async fn error_omits_the_output_of_a_credential_plugin() {
+    let fail = tower::service_fn(async |_| {
+        let error = kube::client::AuthError::AuthExec("secret".to_owned());
+        Err::<http::Response<kube::client::Body>, _>(kube::Error::Auth(error))
+    });
+    let error = KubernetesStore::new(Client::new(fail, "app"), "app").get("a/b").await.unwrap_err();
+    assert!(!format!("{error:?}").contains("secret"), "{error:?}");
+}

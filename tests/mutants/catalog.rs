@@ -25,7 +25,7 @@ pub(crate) struct Mutant {
 #[derive(Clone, Deserialize, PartialEq, Eq, PartialOrd, Ord)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Killer {
-    /// `lib`, or the name of an integration test target.
+    /// `lib`, the name of an integration test target, or the directory of a crate in `stores`.
     pub(crate) target: String,
     /// A substring of the test's path.
     pub(crate) test: String,

@@ -12,7 +12,8 @@
 //! To direct a search, record a target and a broad filter as the killer first.
 //!
 //! Most mutants share one build in `target/mutants` and are selected at run time. The others, such as edits to
-//! constants, each cost an incremental build. Only one run can use that directory at a time.
+//! constants, each cost an incremental build. Only one run can use that directory at a time. The mutants of the
+//! crates in `stores` need those crates' servers, and their killers cannot be searched for.
 #![allow(
     clippy::unwrap_used,
     clippy::panic,
@@ -29,16 +30,27 @@ mod schema;
 mod tree;
 mod runner;
 mod search;
+mod adapters;
 
 use std::{
-    collections::BTreeSet, env, fmt::Write, fs, path::Path, process::ExitCode, sync::Mutex,
+    cell::LazyCell,
+    collections::{BTreeMap, BTreeSet},
+    env,
+    fmt::Write,
+    fs,
+    path::Path,
+    process::ExitCode,
+    sync::Mutex,
     time::Instant,
 };
 
+use adapters::Adapters;
 use catalog::Killer;
 use runner::{Runner, Trial, in_parallel};
 use schema::Mutation;
 use tree::Tree;
+
+type Failures = Mutex<Vec<String>>;
 
 fn main() -> ExitCode {
     let started = Instant::now();
@@ -50,15 +62,43 @@ fn main() -> ExitCode {
         let site = source::locate(&sources, &mutant).unwrap();
         mutations.push(Mutation::new(mutant, site, &sources));
     }
-    let selected = selection(&mutations);
+    let (in_adapters, in_library): (Vec<usize>, Vec<usize>) = selection(&mutations)
+        .into_iter()
+        .partition(|index| adapters::contains(mutations[*index].site.source));
+    let total = in_adapters.len() + in_library.len();
+    let failures = Failures::default();
+    if !in_library.is_empty() {
+        run_library(&Tree::new(root(), &sources), &mut mutations, &in_library, &killers, &failures);
+    }
+    let copy = LazyCell::new(|| Adapters::new(root()));
+    for mutation in in_adapters.iter().map(|index| &mutations[*index]) {
+        report(mutation, &failures, || {
+            let killer = killers.get(&mutation.mutant.name).ok_or("no killer is recorded")?;
+            copy.check(mutation, killer).map(|()| killer.clone())
+        });
+    }
+
+    let failures = failures.into_inner().unwrap();
+    let count = total - failures.len();
+    println!("\n{}killed {count} of {total} in {:.0?}", failures.concat(), started.elapsed());
+    if failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+fn run_library(
+    tree: &Tree<'_>,
+    mutations: &mut [Mutation<'_>],
+    selected: &[usize],
+    killers: &BTreeMap<String, Killer>,
+    failures: &Failures,
+) {
+    let started = Instant::now();
     let killer = |mutation: &Mutation<'_>| killers.get(&mutation.mutant.name);
     let mut needed: BTreeSet<&str> =
         selected.iter().flat_map(|index| targets(killer(&mutations[*index]))).collect();
     if is_search() {
         needed.extend(search::IN_PROCESS);
     }
-    let tree = Tree::new(root(), &sources);
-    let runner = Runner::new(&tree.path, tree.build_shared(&mut mutations, &needed));
+    let runner = Runner::new(&tree.path, tree.build_shared(mutations, &needed));
     let (switched, rebuilt): (Vec<&Mutation<'_>>, Vec<&Mutation<'_>>) =
         selected.iter().map(|index| &mutations[*index]).partition(|mutation| mutation.is_switched);
     println!(
@@ -68,24 +108,15 @@ fn main() -> ExitCode {
         rebuilt.len()
     );
 
-    let failures = Mutex::new(Vec::new());
     let process = |mutation: &Mutation<'_>| {
-        let started = Instant::now();
-        let built = if mutation.is_switched {
-            Ok(runner.shared.clone())
-        } else {
-            tree.build(&mutations, Some(mutation), &targets(killer(mutation)))
-        };
-        let result = built.and_then(|executables| {
+        report(mutation, failures, || {
+            let executables = if mutation.is_switched {
+                runner.shared.clone()
+            } else {
+                tree.build(mutations, Some(mutation), &targets(killer(mutation)))?
+            };
             kill(&Trial { runner: &runner, mutation, executables: &executables }, killer(mutation))
         });
-        let (name, rule) = (&mutation.mutant.name, &mutation.mutant.rule);
-        let status = result.as_ref().map_or("NOT KILLED", |killer| &killer.test);
-        println!("{:5.1} s  {name}: {status}", started.elapsed().as_secs_f64());
-        failures
-            .lock()
-            .unwrap()
-            .extend(result.err().map(|error| format!("{name} ({rule}): {error}\n")));
     };
     in_parallel(switched.into_iter(), process);
     // Individual builds overwrite the CLI binary, which the baselines need unmodified.
@@ -94,16 +125,21 @@ fn main() -> ExitCode {
         runner.baseline(&test);
     });
     rebuilt.into_iter().for_each(process);
+}
 
-    let failures = failures.into_inner().unwrap();
-    let count = selected.len() - failures.len();
-    println!(
-        "\n{}killed {count} of {} in {:.0?}",
-        failures.concat(),
-        selected.len(),
-        started.elapsed()
-    );
-    if failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+fn report(
+    mutation: &Mutation<'_>,
+    failures: &Failures,
+    kill: impl FnOnce() -> Result<Killer, String>,
+) {
+    let (started, result) = (Instant::now(), kill());
+    let (name, rule) = (&mutation.mutant.name, &mutation.mutant.rule);
+    let status = result.as_ref().map_or("NOT KILLED", |killer| &killer.test);
+    println!("{:5.1} s  {name}: {status}", started.elapsed().as_secs_f64());
+    failures
+        .lock()
+        .unwrap()
+        .extend(result.err().map(|error| format!("{name} ({rule}): {error}\n")));
 }
 
 fn root() -> &'static Path {

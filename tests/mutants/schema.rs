@@ -3,6 +3,7 @@
 use std::{cmp::Reverse, ops::Range};
 
 use crate::{
+    adapters,
     catalog::Mutant,
     source::{Site, Source},
 };
@@ -27,6 +28,7 @@ impl<'a> Mutation<'a> {
             nearby.any(|other| !script_assemblers(other).is_empty())
         } else {
             !source.path.starts_with("src/bin")
+                && !adapters::contains(source)
                 && enclosing(&site).is_some_and(|(_, body)| {
                     body.start <= site.range.start && site.range.end <= body.end
                 })
@@ -60,7 +62,7 @@ impl<'a> Mutation<'a> {
             .any(|line| error.starts_with(&format!("{}:{line}:", generated.path.display())))
     }
 
-    fn mutated(&self, outer: Range<usize>) -> String {
+    pub(crate) fn mutated(&self, outer: Range<usize>) -> String {
         let Site { source: Source { text, .. }, range } = &self.site;
         [&text[outer.start..range.start], &self.mutant.replace, &text[range.end..outer.end]]
             .concat()

@@ -1,4 +1,4 @@
-//! Finds patterns in `src`, ignoring whitespace, comments, trailing commas and test modules. Shared with `tests/it`.
+//! Finds patterns in the sources, ignoring whitespace, comments, trailing commas and test modules. Shared with `tests/it`.
 //!
 //! Functions and modules are delimited by indentation, so the sources must be formatted.
 #![allow(clippy::indexing_slicing, clippy::arithmetic_side_effects, reason = "offsets into a text")]
@@ -32,22 +32,25 @@ pub(crate) struct Function<'a> {
     pub(crate) range: Range<usize>,
 }
 
+/// Skips build output.
 pub(crate) fn files_under(path: &Path) -> Vec<PathBuf> {
     let Ok(entries) = fs::read_dir(path) else { return vec![path.to_owned()] };
-    let mut files: Vec<PathBuf> =
-        entries.flat_map(|entry| files_under(&entry.unwrap().path())).collect();
+    let paths = entries.map(|entry| entry.unwrap().path()).filter(|path| !path.ends_with("target"));
+    let mut files: Vec<PathBuf> = paths.flat_map(|path| files_under(&path)).collect();
     files.sort();
     files
 }
 
 pub(crate) fn sources(root: &Path) -> Vec<Source> {
-    let mut sources: Vec<Source> = files_under(&root.join("src"))
-        .iter()
+    let adapters = fs::read_dir(root.join("stores")).unwrap().map(|entry| entry.unwrap().path());
+    let crates = adapters.chain([root.to_owned()]);
+    let mut sources: Vec<Source> = crates
+        .flat_map(|path| files_under(&path.join("src")))
         .filter(|path| {
             path.extension().is_some_and(|kind| kind == "rs" || kind == "lua" || kind == "sql")
         })
         .map(|path| {
-            Source::new(path.strip_prefix(root).unwrap(), fs::read_to_string(path).unwrap())
+            Source::new(path.strip_prefix(root).unwrap(), fs::read_to_string(&path).unwrap())
         })
         .collect();
     let tests: Vec<PathBuf> = sources.iter().flat_map(Source::test_modules).collect();

@@ -10,12 +10,22 @@ use std::{
 use serde_json::Value;
 
 use crate::{
+    adapters,
     schema::{Mutation, generate},
     source::{Source, files_under},
 };
 
-const COPIED: [&str; 8] =
-    ["Cargo.toml", "Cargo.lock", "README.md", "src", "tests", "examples", "docs", "docker"];
+const COPIED: [&str; 9] = [
+    "Cargo.toml",
+    "Cargo.lock",
+    "README.md",
+    "src",
+    "tests",
+    "examples",
+    "docs",
+    "docker",
+    "stores",
+];
 
 /// Test executables by target.
 pub(crate) type Executables = BTreeMap<String, PathBuf>;
@@ -33,14 +43,7 @@ impl<'a> Tree<'a> {
             copy_dependencies(&root.join("target/debug"), &target.join("debug"));
         }
         let path = target.join("tree");
-        for file in relative_files(&path, &COPIED).iter().filter(|file| !root.join(file).exists()) {
-            fs::remove_file(path.join(file)).unwrap();
-        }
-        for file in relative_files(root, &COPIED) {
-            if !sources.iter().any(|source| source.path == file) {
-                write_if_changed(&path.join(&file), &fs::read(root.join(&file)).unwrap());
-            }
-        }
+        copy_files(root, &path, sources);
         Self { path, target, sources }
     }
 
@@ -87,7 +90,7 @@ impl<'a> Tree<'a> {
         applied: Option<&Mutation<'_>>,
         targets: &BTreeSet<&str>,
     ) -> Result<Executables, String> {
-        for source in self.sources {
+        for source in self.sources.iter().filter(|source| !adapters::contains(source)) {
             write_if_changed(
                 &self.path.join(&source.path),
                 generate(source, mutations, applied).as_bytes(),
@@ -109,6 +112,18 @@ impl<'a> Tree<'a> {
             return Err(String::from_utf8_lossy(&output.stderr).into_owned());
         }
         Ok(String::from_utf8_lossy(&output.stdout).lines().filter_map(test_executable).collect())
+    }
+}
+
+/// Updates a copy of the repository, except for the files that are `generated`.
+pub(crate) fn copy_files(root: &Path, copy: &Path, generated: &[Source]) {
+    for file in relative_files(copy, &COPIED).iter().filter(|file| !root.join(file).exists()) {
+        fs::remove_file(copy.join(file)).unwrap();
+    }
+    for file in relative_files(root, &COPIED) {
+        if !generated.iter().any(|source| source.path == file) {
+            write_if_changed(&copy.join(&file), &fs::read(root.join(&file)).unwrap());
+        }
     }
 }
 

@@ -10,7 +10,10 @@ use rslock::LockManager;
 
 #[cfg(feature = "etcd")]
 use crate::baselines::etcd::Session;
-use crate::{baselines::postgres::Baseline, error::Failure};
+use crate::{
+    baselines::{postgres::Baseline, sqlx::LeaseTable},
+    error::Failure,
+};
 
 /// The default TTL for all scenarios.
 pub const TTL: Duration = Duration::from_secs(10);
@@ -104,6 +107,8 @@ pub enum AnyLocker {
     /// One client per hash tag of a Cluster.
     Sharded(Arc<[Locker]>),
     Sql(Arc<Baseline>),
+    /// Only runs uncontended pairs.
+    Table(Arc<tokio::sync::Mutex<LeaseTable>>),
     Rslock(LockManager),
     Distributed(Arc<RedisLockProvider>),
     #[cfg(feature = "etcd")]
@@ -159,7 +164,7 @@ impl AnyLocker {
 
     /// Returns `true` if each task keeps one lock name. A lease table needs a row per name.
     pub fn reuses_names(&self) -> bool {
-        matches!(self, Self::Acquire(_) | Self::Sql(_))
+        matches!(self, Self::Acquire(_) | Self::Sql(_) | Self::Table(_))
     }
 
     /// Acquires and releases a lock, with no work in between.
@@ -168,6 +173,7 @@ impl AnyLocker {
             Self::Ours(locker) => Ok(run(locker, name).await?),
             Self::Sharded(lockers) => Ok(run(shard(lockers, name), name).await?),
             Self::Dropped(locker) => Ok(locker.acquire_fenced(name).await?.run(async {}).await?),
+            Self::Table(table) => table.lock().await.pair(name).await,
             _ => self.release(self.acquire(name).await?).await,
         }
     }
@@ -192,6 +198,7 @@ impl AnyLocker {
                 let delay = rand::rng().random_range(Duration::ZERO..RETRY);
                 tokio::time::sleep(delay).await;
             },
+            Self::Table(_) => Err("a lease table cannot hold a lock".into()),
             Self::Sql(baseline) => {
                 baseline.acquire(resource).await?;
                 Ok(Held::Sql(resource.into()))

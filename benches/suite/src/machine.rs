@@ -27,12 +27,16 @@ pub fn versions() -> Vec<String> {
         format!("quorumlock {}", locked("quorumlock")),
         format!("Redis {}, persistence disabled", server.unwrap_or_else(|| "unknown".to_owned())),
     ];
-    let libraries = ["fred", "rslock", "redis", "distributed-lock-redis", "tokio"];
+    let libraries = ["fred", "rslock", "redis", "distributed-lock-redis", "sqlx", "tokio"];
     versions.extend(libraries.iter().map(|name| format!("{name} {}", locked(name))));
     if let Some(postgres) = crate::postgres::server::binary() {
         let version = output(&postgres.to_string_lossy(), "--version");
         versions
             .extend(version.split_whitespace().nth(2).map(|number| format!("PostgreSQL {number}")));
+    }
+    if let Some(mysql) = crate::support::mysql::find_binary() {
+        let version = output(&mysql.to_string_lossy(), "--version");
+        versions.extend(version.split_whitespace().nth(2).map(|number| format!("mysqld {number}")));
     }
     if cfg!(feature = "etcd") {
         let etcd = output("etcd", "--version");

@@ -41,6 +41,7 @@ mod results;
 mod second_round;
 mod sharding;
 mod shared;
+mod stores;
 mod targets;
 mod timeline;
 mod uncontended;
@@ -80,6 +81,7 @@ const SCENARIOS: &[(&str, Scenario)] = &[
     (renewals::NAME, renewals::run),
     (wide_area::NAME, wide_area::run),
     (postgres::NAME, postgres::run),
+    (stores::NAME, stores::run),
     #[cfg(feature = "etcd")]
     (etcd::NAME, etcd::run),
 ];

@@ -8,7 +8,7 @@ use crate::{
     latency,
     locker::Kind,
     measure::{PAIRS, SERVER_CPU},
-    overload, postgres, renewals, shared,
+    overload, postgres, renewals, shared, stores,
     uncontended::{self, LOADS, setting},
     zones,
 };
@@ -60,6 +60,9 @@ fn relative(data: &Dataset) -> Vec<String> {
     add(zones::NAME, zones::SINGLE, PAIRS, OURS, rslock, AtLeast(0.93));
     add(zones::NAME, zones::QUORUM, PAIRS, OURS, rslock, AtLeast(1.5));
     add(postgres::NAME, postgres::UNCONTENDED, PAIRS, on_runtime, postgres::UPDATE, AtLeast(0.9));
+    for store in [stores::SQLITE, stores::MYSQL] {
+        add(stores::NAME, store, PAIRS, OURS, postgres::UPDATE, AtLeast(0.5));
+    }
     for subject in [OURS, postgres::LISTENING] {
         add(
             postgres::NAME,

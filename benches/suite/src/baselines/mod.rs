@@ -3,3 +3,4 @@
 #[cfg(feature = "etcd")]
 pub mod etcd;
 pub mod postgres;
+pub mod sqlx;

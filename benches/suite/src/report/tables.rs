@@ -9,7 +9,7 @@ use crate::{
     measure::{FAILED, P50, PAIRS, SERVER_CPU},
     memory, overload,
     postgres::{self, ADVISORY, HANDOFFS, UPDATE},
-    profile, renewals, second_round, sharding, shared, uncontended, wide_area, zones,
+    profile, renewals, second_round, sharding, shared, stores, uncontended, wide_area, zones,
 };
 
 const RSLOCK: &str = Kind::Rslock.name();
@@ -236,6 +236,23 @@ const TABLES: &[Table] = &[
             Named("with `listen_url`", HANDOFFS, postgres::LISTENING),
             Named("with `UPDATE`", HANDOFFS, UPDATE),
             Named("with advisory", HANDOFFS, ADVISORY),
+        ],
+    },
+    Table {
+        scenario: stores::NAME,
+        title: "Memory, SQLite and MySQL",
+        about: &[
+            "one task, with durable commits. The conditional `UPDATE` is a prepared statement on a \
+             lease table, sent over one connection without a pool, and reuses one name.\n\n\
+             Both commit twice per pair. quorumlock also reads the lock and its queue if the name \
+             is reused, and sends each request through its I/O thread. That buys waiting in \
+             arrival order, fencing tokens, renewal while the application is blocked, cleanup \
+             after cancellation and, on MySQL, the quarantine after a failover.",
+        ],
+        columns: &[
+            Ours(PAIRS),
+            Ratio("`run` × `UPDATE`", PAIRS, OURS, UPDATE),
+            Ratio("`acquire` × `UPDATE`", PAIRS, ACQUIRE, UPDATE),
         ],
     },
     Table {

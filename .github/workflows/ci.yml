@@ -104,12 +104,25 @@ jobs:
       - run: tests/run --test redis --test hosted --test failover --test conformance
       - run: cargo test --all-features --test chaos
 
+  stores:
+    strategy:
+      fail-fast: false
+      matrix:
+        store: [consul, kubernetes, zookeeper]
+    runs-on: ubuntu-latest
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v4
+      - uses: mamba-org/setup-micromamba@v2
+      - run: stores/${{ matrix.store }}/tests/run
+
   full:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     runs-on: ubuntu-latest
     timeout-minutes: 240
     steps:
       - uses: actions/checkout@v4
+      - uses: mamba-org/setup-micromamba@v2
       - run: .ci/run --full
 
   # Detects upcoming breakage from the nightly compiler and the latest dependency versions.

@@ -2,7 +2,7 @@
 
 use std::{
     env,
-    pin::{Pin, pin},
+    fmt::Debug,
     thread,
     time::{Duration, SystemTime},
 };
@@ -168,15 +168,10 @@ async fn scheduled_job_survives_stalls_and_redeployments(cx: &Faulty) {
 
 async fn cancelled_calls_keep_the_ticket_or_release_the_lock(cx: &Faulty) {
     let locker = cx.client().await;
-    let interrupt = async |call: Pin<&mut dyn Future<Output = ()>>| {
-        cx.apply_to_all(Action::Freeze);
-        assert!(timeout(SECOND / 10, call).await.is_err());
-    };
     let ticket = locker.acquire("lock").await.unwrap().detach(HOUR).await.unwrap();
     // Gives an etcd client a spare lease, so that the swap is its first request.
     assert_acquirable(&locker, "other").await;
-    interrupt(pin!(async { drop(locker.resume(&ticket).await) })).await;
-    cx.apply_to_all(Action::Thaw);
+    cancel_during_a_stall(cx, locker.resume(&ticket)).await;
     sleep(SECOND).await;
     let is_restored = async || {
         locker
@@ -188,7 +183,13 @@ async fn cancelled_calls_keep_the_ticket_or_release_the_lock(cx: &Faulty) {
     assert_contended(&cx.client().await, "lock").await;
     let guard = locker.resume(&ticket).await.unwrap();
 
-    interrupt(pin!(async { drop(guard.detach(HOUR).await) })).await;
-    cx.apply_to_all(Action::Thaw);
+    cancel_during_a_stall(cx, guard.detach(HOUR)).await;
     timeout(LIMIT, assert_acquirable(&locker, "lock")).await.unwrap();
+}
+
+async fn cancel_during_a_stall(cx: &Faulty, call: impl Future<Output: Debug>) {
+    cx.apply_to_all(Action::Freeze);
+    let result = timeout(SECOND / 10, call).await;
+    cx.apply_to_all(Action::Thaw);
+    result.expect_err("the call completed on frozen servers");
 }

@@ -15,7 +15,7 @@ use std::{
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
-use super::process::{find_on_path, free_port, mortal_command, process_state, spawn};
+use super::process::{find_on_path, free_port, freeze, mortal_command, spawn};
 
 /// Names the `etcd` binary to test against; without it, the one on the PATH.
 const BINARY_VARIABLE: &str = "QUORUMLOCK_ETCD";
@@ -155,10 +155,7 @@ impl Etcds {
     /// Pauses a member. Its connections stay open.
     #[track_caller]
     pub fn freeze(&self, index: usize) {
-        let pid = self.members[index].signal(Signal::STOP);
-        while process_state(pid) != Some('T') {
-            thread::sleep(Duration::from_millis(1));
-        }
+        freeze(self.members[index].child().as_ref().expect("the member is killed").id());
     }
 
     #[track_caller]
@@ -233,11 +230,10 @@ impl Member {
     }
 
     #[track_caller]
-    fn signal(&self, signal: Signal) -> u32 {
+    fn signal(&self, signal: Signal) {
         let child = self.child();
         let child = child.as_ref().expect("the member is killed");
         kill_process(Pid::from_child(child), signal).expect("the member takes signals");
-        child.id()
     }
 
     fn kill(&self) {

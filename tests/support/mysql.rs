@@ -15,7 +15,7 @@ use tempfile::TempDir;
 
 use super::{
     eventually,
-    process::{find_on_path, free_port, mortal_command, spawn},
+    process::{find_on_path, free_port, freeze, mortal_command, spawn},
 };
 
 const SMALL: [&str; 2] = ["--innodb-buffer-pool-size=32M", "--performance-schema=OFF"];
@@ -89,15 +89,11 @@ impl MySql {
     }
 
     pub fn freeze(&self) {
-        self.signal(Signal::STOP);
+        freeze(self.child.lock().unwrap().as_ref().unwrap().id());
     }
 
     pub fn thaw(&self) {
-        self.signal(Signal::CONT);
-    }
-
-    fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(self.child.lock().unwrap().as_ref().unwrap()), signal)
+        kill_process(Pid::from_child(self.child.lock().unwrap().as_ref().unwrap()), Signal::CONT)
             .unwrap();
     }
 

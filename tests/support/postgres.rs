@@ -25,7 +25,7 @@ use quorumlock::fenced::postgres::{
 use rustix::process::{Pid, Signal, getuid, kill_process};
 use tempfile::TempDir;
 
-use super::process::{dies_with_us, find_on_path, free_port, spawn};
+use super::process::{dies_with_us, find_on_path, free_port, freeze, spawn};
 
 /// Names the `postgres` binary to test against; without it, the one on the PATH or Debian's.
 const BINARY_VARIABLE: &str = "QUORUMLOCK_POSTGRES";
@@ -155,17 +155,20 @@ impl Postgres {
     }
 
     pub fn freeze(&self) {
-        self.signal_all(Signal::STOP);
+        self.for_each_process(freeze);
     }
 
     pub fn thaw(&self) {
-        self.signal_all(Signal::CONT);
+        self.for_each_process(|id| {
+            kill_process(Pid::from_raw(id.try_into().unwrap()).unwrap(), Signal::CONT).ok();
+        });
     }
 
-    /// Signals the postmaster and its children, which each have their own process group.
-    fn signal_all(&self, signal: Signal) {
+    /// Visits the postmaster before listing its children, so that a frozen server forks no more.
+    /// Each child has its own process group.
+    fn for_each_process(&self, visit: impl Fn(u32)) {
         let Some(child) = &*self.child.lock().unwrap() else { return };
-        kill_process(Pid::from_child(child), signal).ok();
+        visit(child.id());
         let id = child.id().to_string();
         let children = fs::read(format!("/proc/{id}/task/{id}/children"))
             .or_else(|_| {
@@ -173,7 +176,7 @@ impl Postgres {
             })
             .expect("/proc or pgrep");
         for id in String::from_utf8_lossy(&children).split_whitespace() {
-            kill_process(Pid::from_raw(id.parse().unwrap()).unwrap(), signal).ok();
+            visit(id.parse().unwrap());
         }
     }
 

@@ -1,5 +1,5 @@
-//! Finding a server binary and a port for it, and starting a process that does not outlive the test
-//! process.
+//! Finding a server binary and a port for it, starting a process that does not outlive the test
+//! process, and pausing it.
 
 use std::{
     collections::hash_map::RandomState,
@@ -11,7 +11,10 @@ use std::{
     process::{Child, Command, Stdio},
     sync::{OnceLock, mpsc},
     thread,
+    time::{Duration, Instant},
 };
+
+use rustix::process::{Pid, Signal, kill_process};
 
 /// Names the server binary to test against; without it, the first of [`BINARIES`] on the PATH.
 const BINARY_VARIABLE: &str = "QUORUMLOCK_SERVER";
@@ -22,6 +25,8 @@ const PORTS_FROM: u16 = 10_000;
 /// How many ports there are to choose from.
 const PORTS: u64 = 22_000;
 const PORT_PROBES: u32 = 100;
+
+const FREEZE_LIMIT: Duration = Duration::from_secs(60);
 
 /// Returns a free TCP port. Reserves it against other tests by binding the same UDP port until this
 /// process exits.
@@ -127,7 +132,28 @@ pub fn spawn(command: Command) -> Child {
     child.recv().expect("the spawner answers").expect("the server can be started")
 }
 
-/// The state letter of a process, 'T' for a stopped one; `None` if there is no such process.
+/// Pauses a process, and waits until all its threads have stopped or exited.
+///
+/// `SIGSTOP` is delivered to one thread. The others keep serving requests until that thread is
+/// scheduled.
+#[track_caller]
+pub fn freeze(pid: u32) {
+    kill_process(Pid::from_raw(pid.try_into().unwrap()).unwrap(), Signal::STOP).ok();
+    let started = Instant::now();
+    while !thread_ids(pid).into_iter().filter_map(process_state).all(|state| "TZX".contains(state))
+    {
+        assert!(started.elapsed() < FREEZE_LIMIT, "process {pid} did not stop");
+        thread::sleep(Duration::from_millis(1));
+    }
+}
+
+/// Without `/proc`, the process stands for its threads.
+fn thread_ids(pid: u32) -> Vec<u32> {
+    let Ok(tasks) = fs::read_dir(format!("/proc/{pid}/task")) else { return vec![pid] };
+    tasks.filter_map(|task| task.ok()?.file_name().to_str()?.parse().ok()).collect()
+}
+
+/// The state letter of a process or thread, 'T' for a stopped one; `None` if it does not exist.
 pub fn process_state(pid: u32) -> Option<char> {
     if !Path::new("/proc/self/stat").exists() {
         return process_state_from_ps(pid);

@@ -24,8 +24,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
 use super::{
-    POLL, holds_within,
-    process::{free_cluster_port, free_port, mortal_command, process_state, server_binary, spawn},
+    POLL,
+    process::{free_cluster_port, free_port, freeze, mortal_command, server_binary, spawn},
     resp::{Conn, Reply},
     wall_clock::{WallClock, build_shim},
 };
@@ -152,13 +152,7 @@ impl Server {
     /// still accepts new ones.
     #[track_caller]
     pub fn freeze(&self) {
-        self.signal(Signal::STOP);
-        let pid = self.pid();
-        assert!(
-            holds_within(START_LIMIT, || process_state(pid) == Some('T')),
-            "server {pid} did not stop, its state is {:?}",
-            process_state(pid)
-        );
+        freeze(self.pid());
     }
 
     /// Moves the wall clock by `ms` milliseconds, which may be negative.

@@ -13,7 +13,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::{
     Server, holds_within,
-    process::{dies_with_us, mortal_command, process_state, spawn},
+    process::{dies_with_us, freeze, mortal_command, process_state, spawn},
 };
 
 /// The prefix that distinguishes the child's messages from test harness output.
@@ -75,9 +75,7 @@ impl Twin {
     /// Pauses the process and waits until it has stopped.
     #[track_caller]
     pub fn freeze(&self) {
-        self.signal(Signal::STOP);
-        let is_stopped = || process_state(self.child.id()) == Some('T');
-        assert!(holds_within(STOP_LIMIT, is_stopped), "the twin did not stop");
+        freeze(self.child.id());
     }
 
     /// Resumes the process.

@@ -13,7 +13,7 @@ use crate::support::{
     Proxy, eventually,
     futures::eventually_async,
     mysql::{MySql, is_mariadb},
-    timing::{HOUR, LIMIT, SECS},
+    timing::{HOUR, LIMIT, MS, SECS},
 };
 
 fn logging(id: u32) -> MySql {
@@ -25,6 +25,20 @@ fn wait_for_replica(primary: &MySql, replica: &MySql) {
         server.run("app", "SELECT name, version FROM quorumlock_entries ORDER BY name")
     };
     eventually("replication", LIMIT, || rows(primary) == rows(replica));
+}
+
+/// The availability cases rely on this. MySQL serves each connection on a thread of its own.
+#[tokio::test]
+async fn frozen_server_sends_no_reply() {
+    let server = MySql::start();
+    let mut connection = MySqlConnection::connect(&server.url()).await.unwrap();
+    for _ in 0..200 {
+        server.freeze();
+        let mut query = connection.execute("DO 1");
+        timeout(MS(5), &mut query).await.expect_err("a reply from a frozen server");
+        server.thaw();
+        query.await.unwrap();
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

@@ -87,8 +87,7 @@ async fn acquisitions_pause_while_renewals_are_backlogged() {
     while !locker.try_acquire("r").await.unwrap_err().to_string().contains("overloaded") {
         assert!(guards[0].remaining() > MS(10_000), "acquisitions were never paused");
     }
-    proxy.cut_once();
-    proxy.pass();
+    proxy.cut_and_pass();
     locker.acquire("r").await.unwrap().release().await.unwrap();
     wait_for_renewal(&guards).await;
 }

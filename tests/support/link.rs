@@ -31,6 +31,8 @@ pub(super) enum Direction {
 pub(super) enum Fate {
     /// The proxy's mode applies.
     Connected,
+    /// Both sides stay connected, and all traffic is held.
+    Stalled,
     /// The client was disconnected, and its requests are held.
     Orphaned,
     /// The client was disconnected, and its requests are forwarded.
@@ -78,19 +80,16 @@ impl Mode {
             (Self::DropReplies, Direction::Replies) | (Self::DropRequests, Direction::Requests) => {
                 Verdict::Swallow
             }
-            (Self::Hold, _) | (Self::HoldRequests, Direction::Requests) => Verdict::Hold,
+            (Self::Cut | Self::Hold, _) | (Self::HoldRequests, Direction::Requests) => {
+                Verdict::Hold
+            }
             (Self::Delay(delay), _) => match delay.checked_sub(age) {
                 Some(rest) if !rest.is_zero() => Verdict::Delay(rest),
                 Some(_) | None => Verdict::Deliver,
             },
-            (
-                Self::Pass
-                | Self::DropReplies
-                | Self::DropRequests
-                | Self::Cut
-                | Self::HoldRequests,
-                _,
-            ) => Verdict::Deliver,
+            (Self::Pass | Self::DropReplies | Self::DropRequests | Self::HoldRequests, _) => {
+                Verdict::Deliver
+            }
         }
     }
 }
@@ -152,7 +151,7 @@ impl Link {
         };
         let verdict = match (fate, direction) {
             (Fate::Connected, _) => mode.verdict(direction, piece.arrived.elapsed()),
-            (Fate::Orphaned, Direction::Requests) => Verdict::Hold,
+            (Fate::Stalled, _) | (Fate::Orphaned, Direction::Requests) => Verdict::Hold,
             (Fate::Released, Direction::Requests) => Verdict::Deliver,
             (Fate::Orphaned | Fate::Released, Direction::Replies) => Verdict::Swallow,
         };

@@ -91,16 +91,24 @@ impl Proxy {
 
     /// Closes existing connections, except orphans, and discards their buffers. Keeps the mode.
     pub fn cut_once(&self) {
+        drop(self.close_links());
+    }
+
+    /// Combines [`cut_once`](Self::cut_once) and [`pass`](Self::pass) atomically, so that the previous
+    /// mode cannot affect a client that reconnects.
+    pub fn cut_and_pass(&self) {
+        self.close_links().mode = Mode::Pass;
+    }
+
+    /// Stops forwarding on existing connections, but leaves them open. The mode still applies to
+    /// new connections.
+    pub fn stall_existing(&self) {
         self.settle_accepts();
         let mut state = self.shared.lock();
-        state.links.retain(|_, link| {
-            let is_orphan = link.fate != Fate::Connected;
-            if !is_orphan {
-                link.close();
-            }
-            is_orphan
-        });
-        self.shared.changed.notify_all();
+        for link in state.links.values_mut().filter(|link| link.fate == Fate::Connected) {
+            link.fate = Fate::Stalled;
+        }
+        self.settle_writes(state);
     }
 
     /// Buffers traffic in both directions, in order, until the mode changes.
@@ -178,6 +186,20 @@ impl Proxy {
     /// Counts dropped bytes, including replies to orphans.
     pub fn swallowed_bytes(&self) -> usize {
         self.shared.lock().swallowed
+    }
+
+    fn close_links(&self) -> Locked<'_> {
+        self.settle_accepts();
+        let mut state = self.shared.lock();
+        state.links.retain(|_, link| {
+            let is_orphan = matches!(link.fate, Fate::Orphaned | Fate::Released);
+            if !is_orphan {
+                link.close();
+            }
+            is_orphan
+        });
+        self.shared.changed.notify_all();
+        state
     }
 
     fn switch(&self, mode: Mode) {

@@ -28,8 +28,7 @@ async fn frozen_client_blocks_others_only_until_its_leases_expire() {
 
     let new = other.acquire_fenced("a").await.unwrap();
     assert!(old.is_lost() && new.token() > old.token());
-    proxy.cut_once();
-    proxy.pass();
+    proxy.cut_and_pass();
     drop(thaw);
     assert!(old.release().await.unwrap_err().is_lost());
     new.release().await.unwrap();
@@ -79,8 +78,7 @@ async fn cancelled_acquisition_is_released_after_its_call_ends() {
     until_rows(&server, 1, "quorumlock.holders").await;
     attempt.abort();
     attempt.await.unwrap_err();
-    proxy.cut_once();
-    proxy.pass();
+    proxy.cut_and_pass();
     until_rows(&server, 0, "quorumlock.holders").await;
 
     // The grant is delayed before it locks the row, so a release on another connection would overtake it.
@@ -103,8 +101,7 @@ async fn repeated_grant_keeps_its_token_and_a_late_release_spares_the_next() {
     let token = server.sql("SELECT token FROM quorumlock.holders");
     let waiter = spawn_acquire(&connect(server.port()).await, "a");
     until_rows(&server, 1, "quorumlock.waiters").await;
-    proxy.cut_once();
-    proxy.pass();
+    proxy.cut_and_pass();
     let first = attempt.await.unwrap().unwrap();
     assert_eq!(server.sql("SELECT token FROM quorumlock.holders"), token);
 
@@ -154,8 +151,7 @@ async fn release_notifies_the_channel_of_the_direct_connection() {
     // The waiter succeeds even though its notification is lost.
     drop(waiter.await.unwrap().unwrap());
     eventually("the notification", || direct.swallowed_bytes() > 0).await;
-    direct.cut_once();
-    direct.pass();
+    direct.cut_and_pass();
     eventually("a new connection", || direct.connections() > 1).await;
 }
 

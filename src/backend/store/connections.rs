@@ -161,10 +161,14 @@ impl<DB: Database> Checkout<'_, DB> {
         }
     }
 
-    /// Ends the session of a private connection in order.
+    /// Ends the sessions of a private connection and of the idle ones, in order.
     pub(super) async fn close(self) {
-        if let Self::Private(connection, _loan) = self {
+        if let Self::Private(connection, mut loan) = self {
+            // Otherwise, dropping the loan would abort a connection that becomes idle meanwhile.
+            loan.is_healthy = true;
+            let idle = mem::take(&mut *loan.private.idle.lock());
             connection.close().await.ok();
+            close_all(idle).await;
         }
     }
 }

@@ -20,11 +20,8 @@ fn logging(id: u32) -> MySql {
     MySql::with_args(&["--log-bin=binlog", &format!("--server-id={id}")])
 }
 
-fn wait_for_replica(primary: &MySql, replica: &MySql) {
-    let rows = |server: &MySql| {
-        server.run("app", "SELECT name, version FROM quorumlock_entries ORDER BY name")
-    };
-    eventually("replication", LIMIT, || rows(primary) == rows(replica));
+fn rows(server: &MySql) -> Result<String, String> {
+    server.run("app", "SELECT name, version FROM quorumlock_entries ORDER BY name")
 }
 
 /// The availability cases rely on this. MySQL serves each connection on a thread of its own.
@@ -49,13 +46,14 @@ async fn asynchronous_failover_gives_no_second_holder_and_revives_no_ticket() {
     let long = old.with_options(LockOptions::new().ttl(SECS(14)));
     long.acquire("released").await.unwrap().release().await.unwrap();
     let ticket = old.acquire("detached").await.unwrap().detach(HOUR).await.unwrap();
-    wait_for_replica(&primary, &replica);
+    eventually("replication", LIMIT, || rows(&primary) == rows(&replica));
 
     replica.sql("STOP REPLICA; SET GLOBAL read_only = ON");
+    let replicated = rows(&replica).unwrap();
     let new = Locker::open(&replica.url()).await.unwrap();
     let error = new.try_acquire("absent").await.unwrap_err();
     assert!(error.to_string().contains("read-only") && !new.is_ready(), "{error}");
-    wait_for_replica(&primary, &replica);
+    assert_eq!(rows(&replica).unwrap(), replicated);
 
     old.resume(&ticket).await.unwrap().release().await.unwrap();
     let lost = [
@@ -147,12 +145,28 @@ async fn backup_lock_is_explained_and_piles_up_no_connections() {
 }
 
 #[tokio::test]
+async fn refusal_closes_idle_connections_without_aborting_them() {
+    let server = MySql::start();
+    let store = store(&server);
+    store.probe(&Probe::default()).await.unwrap();
+    let connections =
+        || server.sql("SELECT COUNT(*) FROM information_schema.PROCESSLIST WHERE HOST LIKE '%:%'");
+    tokio::try_join!(store.get("a"), store.get("b"), store.get("c")).unwrap();
+    assert_ne!(connections(), "1");
+
+    server.sql("SET GLOBAL read_only = ON");
+    store.probe(&Probe::default()).await.unwrap_err();
+    eventually("the connections to close", LIMIT, || connections() == "0");
+    assert_eq!(server.sql("SHOW GLOBAL STATUS LIKE 'Aborted_clients'"), "Aborted_clients\t0");
+}
+
+#[tokio::test]
 async fn holder_survives_connections_that_stop_answering() {
     let server = MySql::start();
     let proxy = Proxy::start(server.port());
     let locker = Locker::open(&format!("mysql://root@{}/app", proxy.addr())).await.unwrap();
     let guards = locker.acquire_all(["a", "b", "c"]).await.unwrap();
-    proxy.orphan();
+    proxy.stall_existing();
     tokio::time::sleep(SECS(11)).await;
     guards.release().await.unwrap();
     eventually_async("the status", LIMIT, || locker.nodes()[0].state == NodeState::Voting).await;

@@ -183,7 +183,10 @@ impl Postgres {
     /// Runs SQL as the superuser, and returns the rows as text.
     #[track_caller]
     pub fn sql(&self, sql: &str) -> String {
-        output_of(Command::new(binary("psql")).args(["-XqAt", "-d", &self.url(), "-c", sql]))
+        let mut command = Command::new(binary("psql"));
+        // DDL can deadlock with a client's background calls. The client must be the one to retry.
+        command.env("PGOPTIONS", "-c deadlock_timeout=1min");
+        output_of(command.args(["-XqAt", "-d", &self.url(), "-c", sql]))
     }
 
     /// Runs `pg_dump` as the user in `url`, and returns SQL that [`sql`](Self::sql) can load.

@@ -14,7 +14,7 @@ use crate::{
     client::conformance::{
         context::{
             Context, HOUR, POLL, SECOND, TTL, assert_acquirable, assert_contended, assert_waits,
-            connect, give_up_after, renewed,
+            connect, eventually, give_up_after, renewed,
         },
         runner::{Case, cases},
     },
@@ -128,13 +128,23 @@ async fn waiters_acquire_in_arrival_order(cx: &Context) {
         order.borrow_mut().push(position);
     };
     let mut one = pin!(enter(&d, 1));
-    assert_waits(&mut one).await;
+    until_queued(&a, 1, &mut one).await;
     let mut two = pin!(join(enter(&b, 2), one));
-    assert_waits(&mut two).await;
+    until_queued(&a, 2, &mut two).await;
     let mut three = pin!(join(enter(&c, 3), two));
-    assert_waits(&mut three).await;
+    until_queued(&a, 3, &mut three).await;
     join(guard.release(), three).await.0.unwrap();
     assert_eq!(order.take(), [1, 2, 3]);
+}
+
+/// Polls `calls` until the queue of "lock" has `count` waiters.
+async fn until_queued(locker: &Locker, count: usize, mut calls: impl Future + Unpin) {
+    eventually("the waiter to queue", async || {
+        assert_waits(&mut calls).await;
+        let holders = locker.holders_of(["lock"]).await;
+        holders.is_ok_and(|holders| holders.iter().any(|(_, held)| held.waiters() == Some(count)))
+    })
+    .await;
 }
 
 async fn extend_outlasts_the_original_expiry(cx: &Context) {

@@ -13,7 +13,7 @@ use crate::{
     support::{
         Fleet, Server,
         checks::key,
-        client::builder,
+        client::{builder, connect_all},
         futures::eventually_async,
         timing::{HALF_TTL, LIMIT, SECOND},
     },
@@ -125,7 +125,7 @@ async fn error_message_includes_its_cause_once() {
 #[tokio::test(flavor = "multi_thread")]
 async fn releasing_a_lost_lock_reports_node_replies() {
     let fleet = Fleet::start(3);
-    let locker = builder().nodes(fleet.urls()).connect().await.unwrap();
+    let locker = connect_all(builder().nodes(fleet.urls())).await;
     for lasts in [Duration::ZERO, LIMIT] {
         let options = LockOptions::new().ttl(Duration::from_secs(6));
         let guard = locker.with_options(options).acquire("r").await.unwrap();

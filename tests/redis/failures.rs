@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use crate::support::{
     Fleet, Proxy, Server,
     checks::{all_vote, indices, is_failure, key, no_keys, node, proxies, wait_until_clean},
+    client::connect_all,
     eventually,
     timing::{HALF_TTL, LIMIT, SECOND},
 };
@@ -28,7 +29,7 @@ fn no_quorum(error: &AcquireError) -> &FailedAttempt {
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_that_are_down_do_not_lower_the_quorum() {
     let fleet = Fleet::start(5);
-    let locker = builder(&fleet).connect().await.unwrap();
+    let locker = connect_all(builder(&fleet)).await;
     fleet[0].kill();
     fleet[1].kill();
     let mut guard = locker.try_acquire("r").await.unwrap();
@@ -84,7 +85,7 @@ async fn acquire_backs_off_and_times_out_when_all_nodes_are_down() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_frozen_node_costs_its_timeout_once_and_votes_again_when_it_is_back() {
     let fleet = Fleet::start(3);
-    let locker = builder(&fleet).connect().await.unwrap();
+    let locker = connect_all(builder(&fleet)).await;
     fleet[0].freeze();
     fleet[1].freeze();
     let started = Instant::now();

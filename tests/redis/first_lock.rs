@@ -93,7 +93,7 @@ async fn all_clients_and_admissions_of_a_process_share_one_set_of_scripts() {
     let fleet = Fleet::start(3);
     let scripts = || fleet[1].info("memory")["number_of_cached_scripts"].parse::<u64>().unwrap();
     let run = async || {
-        let locker = builder().nodes(fleet.urls()).connect().await.unwrap();
+        let locker = connect_all(builder().nodes(fleet.urls())).await;
         locker.acquire("r").await.unwrap().release().await.unwrap();
         locker.acquire_fenced("r").await.unwrap().release().await.unwrap();
         locker.shutdown().await;
@@ -112,7 +112,7 @@ async fn all_clients_and_admissions_of_a_process_share_one_set_of_scripts() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_connection_that_was_closed_is_opened_again_within_the_call() {
     let fleet = Fleet::start(3);
-    let locker = builder().nodes(fleet.urls()).connect().await.unwrap();
+    let locker = connect_all(builder().nodes(fleet.urls())).await;
     for round in 0..20 {
         for server in &fleet {
             server.command(&["CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes"]);

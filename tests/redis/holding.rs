@@ -74,7 +74,7 @@ async fn with_a_majority_frozen_the_lock_is_lost_at_its_own_deadline_and_not_bef
     eventually("all nodes", LIMIT, || fleet.iter().all(|server| server.exists(&key("r"))));
     fleet[0].freeze();
     fleet[1].freeze();
-    let (left, started) = (guard.remaining(), Instant::now());
+    let (started, left) = (Instant::now(), guard.remaining());
     assert!(left + RENEW_EVERY + SLACK > TTL, "{left:?}");
     let risk = guard.at_risk().await;
     assert!(risk > Duration::ZERO && !guard.is_lost(), "reported earlier");

@@ -9,6 +9,7 @@ use tokio::time::{sleep, timeout};
 use crate::support::{
     Fleet, Proxy, Server,
     checks::{all_vote, no_keys},
+    client::connect_all,
     eventually,
     timing::LIMIT,
 };
@@ -16,7 +17,7 @@ use crate::support::{
 async fn patient(fleet: &Fleet) -> Locker {
     // Long enough that a timeout cannot mask the behaviour under test.
     let builder = Locker::builder().new_fleet().node_timeout(Duration::from_secs(4));
-    builder.nodes(fleet.urls()).connect().await.unwrap()
+    connect_all(builder.nodes(fleet.urls())).await
 }
 
 // A disconnect between two handshake commands is the hardest to detect, because no request is in

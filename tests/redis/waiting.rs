@@ -20,8 +20,8 @@ use crate::{
     acl::user_url,
     support::{
         Fleet, Server,
-        checks::{is_idle, no_keys, wait_until_clean},
-        client::builder,
+        checks::{all_vote, is_idle, key, no_keys, wait_until_clean},
+        client::{builder, connect_all},
         futures::eventually_async,
         timing::HALF_TTL,
     },
@@ -36,11 +36,19 @@ const PROMPTLY: Duration = Duration::from_millis(1_500);
 const LONG: Duration = Duration::from_secs(60);
 
 async fn connect(fleet: &Fleet) -> Locker {
-    builder().nodes(fleet.urls()).connect().await.unwrap()
+    connect_all(builder().nodes(fleet.urls())).await
 }
 
 async fn hold(locker: &Locker) -> LockGuard {
     locker.with_options(LockOptions::new().ttl(LONG)).acquire("r").await.unwrap()
+}
+
+/// Also waits for the slowest node, where a waiter could otherwise overtake the holder.
+async fn hold_on_all(locker: &Locker, fleet: &Fleet) -> LockGuard {
+    let guard = hold(locker).await;
+    let is_everywhere = || fleet.iter().all(|server| server.exists(&key("r")));
+    eventually_async("the lock on all nodes", HALF_TTL, is_everywhere).await;
+    guard
 }
 
 /// Spawns a waiter that returns its guard and acquisition time.
@@ -92,7 +100,7 @@ fn connections(fleet: &Fleet) -> Vec<usize> {
 async fn waiter_uses_one_connection_per_node_and_leaves_no_queue_entry() {
     let fleet = Fleet::start(3);
     let (holder, waiter) = (connect(&fleet).await, connect(&fleet).await);
-    let held = hold(&holder).await;
+    let held = hold_on_all(&holder, &fleet).await;
     let waiting = wait(&waiter);
     all_wait(&fleet, 1).await;
     assert_eq!(connections(&fleet), [2; 3], "one of each");
@@ -105,14 +113,15 @@ async fn waiter_uses_one_connection_per_node_and_leaves_no_queue_entry() {
 async fn disconnected_waiter_rejoins_the_queue() {
     let fleet = Fleet::start(3);
     let (holder, waiter) = (connect(&fleet).await, connect(&fleet).await);
-    let held = hold(&holder).await;
+    let held = hold_on_all(&holder, &fleet).await;
     let waiting = wait(&waiter);
     all_wait(&fleet, 1).await;
     for server in &fleet {
         server.command(&["CLIENT", "KILL", "TYPE", "pubsub"]).into_int();
     }
     eventually_async("new connections", HALF_TTL, || connections(&fleet) == [2; 3]).await;
-    // The holder was also disconnected, but keeps its lock.
+    // The holder was also disconnected, but keeps its lock. It hands off only on nodes that vote.
+    eventually_async("all votes", HALF_TTL, || all_vote(&holder) && all_vote(&waiter)).await;
     sleep(Duration::from_millis(250)).await;
     let guard = hand_over(held, waiting).await;
     guard.release().await.unwrap();
@@ -125,7 +134,7 @@ async fn local_waiters_acquire_in_order_with_two_operations_each() {
     const WAITERS: usize = 150;
     let fleet = Fleet::start(3);
     let (holder, waiter) = (connect(&fleet).await, connect(&fleet).await);
-    let held = hold(&holder).await;
+    let held = hold_on_all(&holder, &fleet).await;
     let acquired = Arc::default();
     let grants = || fleet.iter().map(|server| server.calls("zpopmin")).sum::<u64>();
     let waiting: Vec<_> = (0..WAITERS).map(|number| pass_on(&waiter, number, &acquired)).collect();
@@ -145,7 +154,7 @@ async fn local_waiters_acquire_in_order_with_two_operations_each() {
 async fn cancelled_waiter_does_not_block_the_queue() {
     let fleet = Fleet::start(3);
     let (holder, waiter) = (connect(&fleet).await, connect(&fleet).await);
-    let held = hold(&holder).await;
+    let held = hold_on_all(&holder, &fleet).await;
     let acquired = Arc::default();
     let waiting: Vec<_> = (0..5).map(|number| pass_on(&waiter, number, &acquired)).collect();
     all_wait(&fleet, 5).await;
@@ -168,7 +177,7 @@ async fn cancelled_waiter_does_not_block_the_queue() {
 async fn queued_waiter_times_out_with_the_cause() {
     let fleet = Fleet::start(3);
     let (holder, waiter) = (connect(&fleet).await, connect(&fleet).await);
-    let _held = hold(&holder).await;
+    let _held = hold_on_all(&holder, &fleet).await;
     let first = wait(&waiter);
     all_wait(&fleet, 1).await;
     let wait_timeout = Duration::from_millis(300);
@@ -187,14 +196,14 @@ async fn queued_waiter_times_out_with_the_cause() {
 /// Connects as a user with the documented ACL plus `changes`.
 async fn with_permissions(fleet: &Fleet, changes: &[&str]) -> Locker {
     let urls = fleet.iter().map(|server| user_url(server, "locks", changes));
-    builder().nodes(urls).connect().await.unwrap()
+    connect_all(builder().nodes(urls)).await
 }
 
 /// Asserts that a waiter acquires within `limit` of the release.
 async fn acquires_within(limit: Duration, fleet: &Fleet, changes: &[&str]) {
     let (holder, waiter) =
         (with_permissions(fleet, changes).await, with_permissions(fleet, changes).await);
-    let held = hold(&holder).await;
+    let held = hold_on_all(&holder, fleet).await;
     let waiting = wait(&waiter);
     sleep(Duration::from_millis(700)).await;
     let released = Instant::now();

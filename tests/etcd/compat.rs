@@ -100,7 +100,14 @@ async fn a_member_with_tls_is_trusted_by_its_certificate() {
 
     let trusting = TlsOptions::new().ca_certificate(Certificate::from_pem(certified.cert.pem()));
     let options = ConnectOptions::new().with_tls(trusting);
-    let etcd = Etcd::connect_with(etcds.urls(), options).await.unwrap();
+    // The member may still be starting.
+    let started = Instant::now();
+    let etcd = loop {
+        match Etcd::connect_with(etcds.urls(), options.clone()).await {
+            Ok(etcd) => break etcd,
+            Err(error) => assert!(started.elapsed() < LIMIT, "{error}"),
+        }
+    };
     etcd.acquire("r").await.unwrap().release().await.unwrap();
     let error = refused(&[&etcds.urls()[0]]).await.to_string();
     assert!(error.contains("certificate"), "{error}");

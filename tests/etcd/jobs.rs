@@ -1,12 +1,12 @@
 //! Scoped locks, run-once jobs and leader election.
 
-use std::time::Duration;
+use std::{future::pending, time::Duration};
 
 use quorumlock::{FencedGuard, Once, OnceError, RunError};
 use tokio::time::timeout;
 
 use super::*;
-use crate::support::timing::HOUR;
+use crate::support::timing::{HOUR, assert_meets_deadline};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lock_loss_cancels_the_body() {
@@ -83,16 +83,28 @@ async fn periodic_record_ends_at_its_deadline_even_if_its_lease_is_renewed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn job_does_not_start_if_the_ownership_check_fails() {
-    let etcds = Etcds::start(1);
-    let ((locker, proxy), mut client) = (connect_by_proxy(&etcds).await, observer(&etcds).await);
-    // Leaves time to delete the key between the grant and the read of the record.
-    proxy.delay(MS(300));
-    let delete = async {
-        wait_for_keys(&mut client, 1).await;
-        delete_key(&mut client).await;
-    };
-    let (result, ()) = tokio::join!(locker.once("r", HOUR, async |_| Ok::<(), ()>(())), delete);
-    assert!(matches!(result, Err(OnceError::Acquire(_))), "{result:?}");
+    assert_meets_deadline(async || {
+        let etcds = Etcds::start(1);
+        let ((locker, proxy), mut client) =
+            (connect_by_proxy(&etcds).await, observer(&etcds).await);
+        // Leaves time to delete the key between the grant and the read of the record.
+        proxy.delay(MS(300));
+        let delete = async {
+            wait_for_keys(&mut client, 1).await;
+            delete_key(&mut client).await;
+            pending().await
+        };
+        let result = tokio::select! {
+            result = locker.once("r", HOUR, async |_| Ok::<(), ()>(())) => result,
+            never = delete => never,
+        };
+        if matches!(result, Err(OnceError::Acquire(_))) {
+            Ok(())
+        } else {
+            Err(format!("{result:?}"))
+        }
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -132,7 +132,7 @@ impl<DB: Database> Private<DB> {
     }
 }
 
-/// Ends the sessions in order, so that the server logs no aborted connections.
+/// Closes the connections gracefully, so that the server logs no aborted connections.
 async fn close_all<DB: Database>(idle: Vec<Idle<DB>>) {
     for Idle { connection, .. } in idle {
         connection.close().await.ok();
@@ -161,7 +161,7 @@ impl<DB: Database> Checkout<'_, DB> {
         }
     }
 
-    /// Ends the sessions of a private connection and of the idle ones, in order.
+    /// Closes a private connection and the idle ones gracefully.
     pub(super) async fn close(self) {
         if let Self::Private(connection, mut loan) = self {
             // Otherwise, dropping the loan would abort a connection that becomes idle meanwhile.

@@ -24,6 +24,19 @@ fn rows(server: &MySql) -> Result<String, String> {
     server.run("app", "SELECT name, version FROM quorumlock_entries ORDER BY name")
 }
 
+/// Counts TCP connections. `MySql::sql` uses the Unix socket.
+fn connections(server: &MySql) -> u32 {
+    let count = "SELECT COUNT(*) FROM information_schema.PROCESSLIST WHERE HOST LIKE '%:%'";
+    server.sql(count).parse().unwrap()
+}
+
+#[track_caller]
+fn assert_closed_gracefully(server: &MySql) {
+    eventually("the connections to close", LIMIT, || connections(server) == 0);
+    let aborted = server.sql("SHOW GLOBAL STATUS LIKE 'Aborted_clients'");
+    assert_eq!(aborted, "Aborted_clients\t0", "{}", server.log());
+}
+
 /// The availability cases rely on this. MySQL serves each connection on a thread of its own.
 #[tokio::test]
 async fn frozen_server_sends_no_reply() {
@@ -141,7 +154,7 @@ async fn backup_lock_is_explained_and_piles_up_no_connections() {
     backup.close().await.unwrap();
     locker.acquire("x").await.unwrap().release().await.unwrap();
     locker.shutdown().await;
-    assert!(!server.log().contains("Aborted connection"), "{}", server.log());
+    assert_closed_gracefully(&server);
 }
 
 #[tokio::test]
@@ -149,15 +162,28 @@ async fn refusal_closes_idle_connections_without_aborting_them() {
     let server = MySql::start();
     let store = store(&server);
     store.probe(&Probe::default()).await.unwrap();
-    let connections =
-        || server.sql("SELECT COUNT(*) FROM information_schema.PROCESSLIST WHERE HOST LIKE '%:%'");
-    tokio::try_join!(store.get("a"), store.get("b"), store.get("c")).unwrap();
-    assert_ne!(connections(), "1");
+    // Calls share one connection if each completes in its first poll.
+    while connections(&server) == 1 {
+        tokio::try_join!(store.get("a"), store.get("b"), store.get("c")).unwrap();
+    }
 
     server.sql("SET GLOBAL read_only = ON");
     store.probe(&Probe::default()).await.unwrap_err();
-    eventually("the connections to close", LIMIT, || connections() == "0");
-    assert_eq!(server.sql("SHOW GLOBAL STATUS LIKE 'Aborted_clients'"), "Aborted_clients\t0");
+    assert_closed_gracefully(&server);
+}
+
+#[tokio::test]
+async fn refused_session_settings_abort_no_connection() {
+    let server = MySql::start();
+    // The driver's own settings use up the limit.
+    server.sql(
+        "CREATE USER limited@'127.0.0.1' WITH MAX_QUERIES_PER_HOUR 1; \
+         GRANT ALL ON app.* TO limited@'127.0.0.1'",
+    );
+    let store = MySqlStore::open(&server.url().replace("root", "limited").parse().unwrap());
+    let error = store.get("a").await.unwrap_err();
+    assert!(error.to_string().contains("max_que"), "{error}");
+    assert_closed_gracefully(&server);
 }
 
 #[tokio::test]

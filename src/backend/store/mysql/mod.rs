@@ -91,7 +91,12 @@ impl MySqlStore {
     ) -> Result<T> {
         let call = self.monitor.begin_call();
         let mut checkout = self.connections.checkout(0).await.map_err(error::of_connection)?;
-        set_up(&mut checkout).await.map_err(error::of_statement)?;
+        if let Err(error) = set_up(&mut checkout).await {
+            if matches!(error, Error::Database(_)) {
+                checkout.close().await;
+            }
+            return Err(error::of_statement(error));
+        }
         let result = statements(checkout.connection(), &context).await;
         if let (Checkout::Shared(borrowed), Ok(_) | Err(Error::Database(_))) =
             (&mut checkout, &result)

@@ -25,7 +25,7 @@ use quorumlock::fenced::postgres::{
 use rustix::process::{Pid, Signal, getuid, kill_process};
 use tempfile::TempDir;
 
-use super::process::{dies_with_us, find_on_path, free_port, freeze, spawn};
+use super::process::{dies_with_us, find_on_path, free_port, freeze_if_alive, spawn};
 
 /// Names the `postgres` binary to test against; without it, the one on the PATH or Debian's.
 const BINARY_VARIABLE: &str = "QUORUMLOCK_POSTGRES";
@@ -155,7 +155,8 @@ impl Postgres {
     }
 
     pub fn freeze(&self) {
-        self.for_each_process(freeze);
+        // A backend may exit at any time.
+        self.for_each_process(freeze_if_alive);
     }
 
     pub fn thaw(&self) {

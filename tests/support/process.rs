@@ -132,12 +132,19 @@ pub fn spawn(command: Command) -> Child {
     child.recv().expect("the spawner answers").expect("the server can be started")
 }
 
+/// Like [`freeze_if_alive`], but panics if the process has exited.
+#[track_caller]
+pub fn freeze(pid: u32) {
+    freeze_if_alive(pid);
+    assert_eq!(process_state(pid), Some('T'), "process {pid} has exited");
+}
+
 /// Pauses a process, and waits until all its threads have stopped or exited.
 ///
 /// `SIGSTOP` is delivered to one thread. The others keep serving requests until that thread is
 /// scheduled.
 #[track_caller]
-pub fn freeze(pid: u32) {
+pub fn freeze_if_alive(pid: u32) {
     kill_process(Pid::from_raw(pid.try_into().unwrap()).unwrap(), Signal::STOP).ok();
     let started = Instant::now();
     while !thread_ids(pid).into_iter().filter_map(process_state).all(|state| "TZX".contains(state))
@@ -147,7 +154,7 @@ pub fn freeze(pid: u32) {
     }
 }
 
-/// Without `/proc`, the process stands for its threads.
+/// Without `/proc`, returns only the process ID.
 fn thread_ids(pid: u32) -> Vec<u32> {
     let Ok(tasks) = fs::read_dir(format!("/proc/{pid}/task")) else { return vec![pid] };
     tasks.filter_map(|task| task.ok()?.file_name().to_str()?.parse().ok()).collect()

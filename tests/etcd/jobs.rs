@@ -89,16 +89,18 @@ async fn job_does_not_start_if_the_ownership_check_fails() {
             (connect_by_proxy(&etcds).await, observer(&etcds).await);
         // Leaves time to delete the key between the grant and the read of the record.
         proxy.delay(MS(300));
+        let mut is_deleted = false;
         let delete = async {
             wait_for_keys(&mut client, 1).await;
             delete_key(&mut client).await;
+            is_deleted = true;
             pending().await
         };
         let result = tokio::select! {
             result = locker.once("r", HOUR, async |_| Ok::<(), ()>(())) => result,
             never = delete => never,
         };
-        if matches!(result, Err(OnceError::Acquire(_))) {
+        if is_deleted && matches!(result, Err(OnceError::Acquire(_))) {
             Ok(())
         } else {
             Err(format!("{result:?}"))

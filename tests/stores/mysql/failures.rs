@@ -5,7 +5,7 @@ use quorumlock::{
     store::{Entry, MySqlStore, Probe, Store, StoreError},
 };
 use sqlx::{Connection, Executor, MySqlConnection, mysql::MySqlPoolOptions};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::store;
 use crate::sql;
@@ -163,7 +163,9 @@ async fn refusal_closes_idle_connections_without_aborting_them() {
     let store = store(&server);
     store.probe(&Probe::default()).await.unwrap();
     // Calls share one connection if each completes in its first poll.
-    while connections(&server) == 1 {
+    let started = Instant::now();
+    while connections(&server) < 2 {
+        assert!(started.elapsed() < LIMIT, "concurrent calls open no second connection");
         tokio::try_join!(store.get("a"), store.get("b"), store.get("c")).unwrap();
     }
 

@@ -7,7 +7,7 @@ use quorumlock::{Locker, Once, OnceError};
 use crate::{
     support::{
         Fleet, Proxy,
-        checks::all_vote,
+        checks::{all_vote, is_idle},
         client::{builder, connect_all},
         eventually,
         timing::{HOUR, LIMIT, SECOND},
@@ -34,7 +34,9 @@ async fn frozen_node_receives_the_completion_record() {
     assert_eq!(once(&a).await, Ok(Once::Ran(7)));
     assert_eq!(once(&b).await, Ok(Once::AlreadyRan));
     fleet[2].thaw();
-    eventually("the third to vote", LIMIT, || all_vote(&b));
+    // The repair needs the lock on the third node, where late requests may have left a key.
+    let has_caught_up = |locker| all_vote(locker) && is_idle(locker);
+    eventually("the third to catch up", LIMIT, || has_caught_up(&a) && has_caught_up(&b));
     assert_eq!(once(&b).await, Ok(Once::AlreadyRan));
     for server in &fleet {
         eventually("all to know", LIMIT, || server.exists(DONE));

@@ -94,6 +94,9 @@ async fn textbook(builder: impl Fn() -> LockerBuilder) -> (bool, Vec<usize>) {
     let options = LockOptions::new().wait_timeout(Duration::ZERO).without_renewal();
     let held = a.with_options(options).acquire("r").await.unwrap();
     assert!([0, 1, 2].iter().all(|index| is_ours_on(&fleet[*index], &held)));
+    eventually("n3 and n4 to refuse", LIMIT, || {
+        held.nodes().iter().all(|report| report.outcome != NodeOutcome::Pending)
+    });
     for index in [3, 4] {
         fleet[index].del(&key("r"));
     }

@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::support::{
     Fleet, Proxy, Reply,
-    checks::{all_vote, node},
+    checks::{all_vote, is_idle, node},
     client::{builder, connect_all},
     futures::eventually_async,
     timing::{GENEROUS_TIMEOUT, HALF_TTL, LIMIT, assert_meets_deadline},
@@ -114,8 +114,15 @@ async fn a_connection_that_was_closed_is_opened_again_within_the_call() {
     let fleet = Fleet::start(3);
     let locker = connect_all(builder().nodes(fleet.urls())).await;
     for round in 0..20 {
+        // The previous round returned at a quorum.
+        let is_settled = || {
+            all_vote(&locker)
+                && is_idle(&locker)
+                && fleet.iter().all(|server| server.clients() == 1)
+        };
+        eventually_async("all nodes to reconnect", LIMIT, is_settled).await;
         for server in &fleet {
-            server.command(&["CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes"]);
+            assert_eq!(server.command(&["CLIENT", "KILL", "TYPE", "pubsub"]).into_int(), 1);
         }
         // Before and after the client has noticed.
         sleep(Duration::from_millis(round % 4)).await;

@@ -149,6 +149,8 @@ async fn a_foreign_server_at_the_dead_sentinel_masters_address_is_not_written_to
     let foreign = Server::with_args(&[&["--requirepass", "other", "--user"], user].concat());
     let clients = Clients::connect(ours.url().replace("://", "://locks:s3cret@")).await;
     ours.servers()[0].kill();
+    // Until a sentinel notices the failure, it confirms any server at the master's address.
+    ours.wait_until_master_is_missed();
     foreign.restart_on(ours.servers()[0].port());
     clients.assert_unavailable().await;
     assert_untouched(&foreign);

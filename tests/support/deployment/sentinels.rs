@@ -103,6 +103,16 @@ impl Sentinels {
         self.settle();
     }
 
+    /// Waits until every sentinel has lost its connection to the master, and has an unanswered ping.
+    pub fn wait_until_master_is_missed(&self) {
+        wait_for("the sentinels to miss the master", || {
+            self.peers.iter().all(|sentinel| {
+                let report = fields(sentinel.command(&["SENTINEL", "MASTER", "mymaster"]));
+                report["flags"].contains("disconnected") && report["last-ping-sent"] != "0"
+            })
+        });
+    }
+
     /// Runs `SENTINEL RESET` on one sentinel at a time.
     pub fn reset(&self) {
         for sentinel in &self.peers {

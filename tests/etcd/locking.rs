@@ -221,6 +221,25 @@ async fn tokens_fence_memory_postgres_and_redis() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn swap_that_arrives_after_its_undo_keeps_the_ticket() {
+    let etcds = Etcds::start(3);
+    let locker = connect(&etcds).await;
+    let mut guard = locker.acquire_fenced("r").await.unwrap();
+    // After a stall, etcd handles the swap and its undo concurrently.
+    for _ in 0..100 {
+        let ticket = guard.detach(HOUR).await.unwrap();
+        // Leaves a spare lease, so that the swap is the first request.
+        locker.acquire("other").await.unwrap().release().await.unwrap();
+        (0..3).for_each(|member| etcds.freeze(member));
+        timeout(MS(10), locker.resume(&ticket)).await.unwrap_err();
+        sleep(MS(10)).await;
+        (0..3).for_each(|member| etcds.thaw(member));
+        sleep(MS(30)).await;
+        guard = locker.resume(&ticket).await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn shutdown_restores_the_ticket_of_an_unfinished_resume() {
     let etcds = Etcds::start(1);
     let (sender, (receiver, proxy)) = (connect(&etcds).await, connect_by_proxy(&etcds).await);

@@ -1,6 +1,6 @@
 //! The layout of keys: `<prefix>lock/<escaped name>/<owner ID>` and `<prefix>done/<key>`.
 
-use crate::backend::interface::RecordKind;
+use crate::{backend::interface::RecordKind, types::owner_id::OwnerId};
 
 pub(super) struct Keys {
     pub(super) prefix: String,
@@ -28,6 +28,11 @@ impl Keys {
 
     pub(super) fn record(&self, kind: RecordKind, key: &str) -> String {
         format!("{}{key}", self.directory(kind))
+    }
+
+    /// The key that marks an attempt to resume as undone.
+    pub(super) fn tombstone(&self, owner: OwnerId) -> String {
+        format!("{}undone/{owner}", self.prefix)
     }
 
     /// Extracts the lock name or completion key from a stored key.

@@ -3,6 +3,9 @@
 //! A swap creates a new key, because a token is a create revision. It also deletes the waiters'
 //! keys, which would have smaller tokens; the waiters then join again. The detached lock's lease has
 //! the ticket's ID and outlives its key, so that an undo keeps the original expiry.
+//!
+//! etcd may apply a swap after its undo. The undo therefore leaves a tombstone that refuses the swap
+//! until the attempt's lease is revoked, which then refuses it instead.
 
 use std::{sync::Arc, time::Duration};
 
@@ -37,8 +40,8 @@ use crate::{
 /// How long an undo is retried in the background.
 const UNDO_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Replaces the whole queue with `key` if `condition` holds. Otherwise, reads its first key.
-fn swap(queue: &str, condition: Compare, key: &str, value: &str, lease: i64) -> Txn {
+/// Replaces the whole queue with `key` if all `conditions` hold. Otherwise, reads its first key.
+fn swap(queue: &str, conditions: &[Compare], key: &str, value: &str, lease: i64) -> Txn {
     let delete =
         |from: Vec<u8>, to: Vec<u8>| TxnOp::delete(from, Some(DeleteOptions::new().with_range(to)));
     let (start, own) = (queue.as_bytes(), key.as_bytes());
@@ -49,7 +52,7 @@ fn swap(queue: &str, condition: Compare, key: &str, value: &str, lease: i64) -> 
         TxnOp::put(key, value, Some(PutOptions::new().with_lease(lease))),
     ];
     let first = sorted_range(queue, GetOptions::new().with_limit(1), SortOrder::Ascend);
-    Txn::new().when([condition]).and_then(replace).or_else([first])
+    Txn::new().when(conditions).and_then(replace).or_else([first])
 }
 
 fn exists(key: &str) -> Compare {
@@ -85,7 +88,7 @@ impl Claim {
         let swapped = members.txn(
             Class::Release,
             RETRY_TIMEOUT,
-            swap(&queue, is_held, &key, DETACHED, lease.id),
+            swap(&queue, &[is_held], &key, DETACHED, lease.id),
         );
         let swapped = timeout(after, swapped).await;
         let swapped =
@@ -138,8 +141,14 @@ impl Session {
         let queue = self.keys.queue(&ticket.name);
         let (detached, key) = (format!("{queue}{}", ticket.id.owner()), format!("{queue}{owner}"));
         let claim = self.new_claim(&ticket.name, owner, params, Duration::ZERO).await?;
-        let take = swap(&queue, exists(&detached), &key, &self.identity, claim.lease.id);
-        let undo = swap(&queue, exists(&key), &detached, DETACHED, lease_id(ticket.id));
+        let tombstone = self.keys.tombstone(owner);
+        let may_take =
+            [exists(&detached), Compare::create_revision(&*tombstone, CompareOp::Equal, 0)];
+        let take = swap(&queue, &may_take, &key, &self.identity, claim.lease.id);
+        let undo = Txn::new().and_then([
+            TxnOp::put(tombstone, "", Some(PutOptions::new().with_lease(claim.lease.id))),
+            TxnOp::txn(swap(&queue, &[exists(&key)], &detached, DETACHED, lease_id(ticket.id))),
+        ]);
         self.undos.lock().insert(claim.lease.id, undo);
         // The lease must outlast the undo, even if its validity ends first.
         claim.lease.defer_revocation(true);
@@ -189,7 +198,7 @@ impl Session {
 
     async fn undo(&self, lease: i64) {
         let Some(undo) = self.undos.lock().get(&lease).cloned() else { return };
-        // The ticket's lease is not found once it has expired.
+        // Either lease may have expired, and then there is nothing to restore.
         let undo = move |client: Arc<Client>| {
             let undo = undo.clone();
             async move { none_if(client.kv_client().txn(undo).await, NOT_FOUND) }

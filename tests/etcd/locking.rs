@@ -14,6 +14,7 @@ use quorumlock::{
 use tokio::time::timeout;
 
 use super::*;
+use crate::support::timing::assert_meets_deadline;
 use crate::{
     postgres::Postgres,
     support::{Proxy, Server, timing::HOUR},
@@ -222,7 +223,8 @@ async fn tokens_fence_memory_postgres_and_redis() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn swap_that_arrives_after_its_undo_keeps_the_ticket() {
-    let etcds = Etcds::start(3);
+    // The smallest limit that tickets support.
+    let etcds = Etcds::with_args(3, &["--unsafe-no-fsync", "--max-txn-ops", "4"]);
     let locker = connect(&etcds).await;
     let mut guard = locker.acquire_fenced("r").await.unwrap();
     // After a stall, etcd handles the swap and its undo concurrently.
@@ -237,6 +239,26 @@ async fn swap_that_arrives_after_its_undo_keeps_the_ticket() {
         sleep(MS(30)).await;
         guard = locker.resume(&ticket).await.unwrap();
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn refused_resume_writes_nothing() {
+    let etcds = Etcds::start(1);
+    let (holder, client) = (connect(&etcds).await, observer(&etcds).await);
+    let ticket = holder.acquire("r").await.unwrap().detach(HOUR).await.unwrap();
+    let _guard = holder.resume(&ticket).await.unwrap();
+    let revision =
+        async || client.kv_client().get("r", None).await.unwrap().header().unwrap().revision();
+    // A request that is slow enough to be repeated needs an undo.
+    assert_meets_deadline(async || {
+        let (rival, before) = (connect(&etcds).await, revision().await);
+        let impatient = rival.with_options(LockOptions::new().wait_timeout(MS(0)));
+        impatient.resume(&ticket).await.unwrap_err();
+        rival.shutdown().await;
+        let writes = revision().await - before;
+        if writes == 0 { Ok(()) } else { Err(format!("{writes} new revisions")) }
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

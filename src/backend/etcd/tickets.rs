@@ -40,19 +40,23 @@ use crate::{
 /// How long an undo is retried in the background.
 const UNDO_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Replaces the whole queue with `key` if all `conditions` hold. Otherwise, reads its first key.
-fn swap(queue: &str, conditions: &[Compare], key: &str, value: &str, lease: i64) -> Txn {
+/// Replaces the whole queue with `key`.
+fn replace(queue: &str, key: &str, value: &str, lease: i64) -> Vec<TxnOp> {
     let delete =
         |from: Vec<u8>, to: Vec<u8>| TxnOp::delete(from, Some(DeleteOptions::new().with_range(to)));
     let (start, own) = (queue.as_bytes(), key.as_bytes());
     // A transaction cannot delete a range that contains a key that it writes.
-    let replace = [
+    vec![
         delete(start.to_vec(), own.to_vec()),
         delete([own, &[0]].concat(), [start, &[0xff]].concat()),
         TxnOp::put(key, value, Some(PutOptions::new().with_lease(lease))),
-    ];
+    ]
+}
+
+/// Replaces the queue if all `conditions` hold. Otherwise, reads its first key.
+fn swap(queue: &str, conditions: &[Compare], key: &str, value: &str, lease: i64) -> Txn {
     let first = sorted_range(queue, GetOptions::new().with_limit(1), SortOrder::Ascend);
-    Txn::new().when(conditions).and_then(replace).or_else([first])
+    Txn::new().when(conditions).and_then(replace(queue, key, value, lease)).or_else([first])
 }
 
 fn exists(key: &str) -> Compare {
@@ -141,15 +145,15 @@ impl Session {
         let queue = self.keys.queue(&ticket.name);
         let (detached, key) = (format!("{queue}{}", ticket.id.owner()), format!("{queue}{owner}"));
         let claim = self.new_claim(&ticket.name, owner, params, Duration::ZERO).await?;
-        let tombstone = self.keys.tombstone(owner);
+        let (lease, tombstone) = (claim.lease.id, self.keys.tombstone(owner));
         let may_take =
             [exists(&detached), Compare::create_revision(&*tombstone, CompareOp::Equal, 0)];
-        let take = swap(&queue, &may_take, &key, &self.identity, claim.lease.id);
-        let undo = Txn::new().and_then([
-            TxnOp::put(tombstone, "", Some(PutOptions::new().with_lease(claim.lease.id))),
-            TxnOp::txn(swap(&queue, &[exists(&key)], &detached, DETACHED, lease_id(ticket.id))),
-        ]);
-        self.undos.lock().insert(claim.lease.id, undo);
+        let take = swap(&queue, &may_take, &key, &self.identity, lease);
+        let mark = TxnOp::put(tombstone, "", Some(PutOptions::new().with_lease(lease)));
+        let mut restore = replace(&queue, &detached, DETACHED, lease_id(ticket.id));
+        restore.push(mark.clone());
+        let undo = Txn::new().when([exists(&key)]).and_then(restore).or_else([mark]);
+        self.undos.lock().insert(lease, undo);
         // The lease must outlast the undo, even if its validity ends first.
         claim.lease.defer_revocation(true);
         let mut attempt = Attempt(Some(claim));
@@ -162,6 +166,10 @@ impl Session {
         let expired =
             || unavailable(self.members.report(&NodeFailure::Timeout { after: params.ttl }));
         let reply = response.value.as_ref().ok_or_else(expired)?;
+        if !reply.succeeded() && !response.is_repeated {
+            // The only copy of the swap was refused, so there is nothing to undo.
+            self.undos.lock().remove(&lease);
+        }
         let first = found(reply).next();
         let revision = match &first {
             _ if reply.succeeded() => {
@@ -187,7 +195,7 @@ impl Session {
         };
         let is_valid = |claim: &mut Claim| !claim.lease.remaining().is_zero();
         let mut claim = attempt.0.take_if(is_valid).ok_or_else(expired)?;
-        self.undos.lock().remove(&claim.lease.id);
+        self.undos.lock().remove(&lease);
         claim.lease.defer_revocation(false);
         (claim.revision, claim.reports) = (revision, response.report(Answer::Done));
         claim.lease.attach(key, revision);

@@ -13,6 +13,8 @@ use quorumlock::{
 };
 use tokio::time::timeout;
 
+use quorumlock::{AcquireError, ResumeError};
+
 use super::*;
 use crate::support::timing::assert_meets_deadline;
 use crate::{
@@ -253,7 +255,8 @@ async fn refused_resume_writes_nothing() {
     assert_meets_deadline(async || {
         let (rival, before) = (connect(&etcds).await, revision().await);
         let impatient = rival.with_options(LockOptions::new().wait_timeout(MS(0)));
-        impatient.resume(&ticket).await.unwrap_err();
+        let error = impatient.resume(&ticket).await.unwrap_err();
+        assert!(matches!(error, ResumeError::Acquire(AcquireError::Contended(_))), "{error}");
         rival.shutdown().await;
         let writes = revision().await - before;
         if writes == 0 { Ok(()) } else { Err(format!("{writes} new revisions")) }

@@ -166,17 +166,18 @@ impl Session {
         let expired =
             || unavailable(self.members.report(&NodeFailure::Timeout { after: params.ttl }));
         let reply = response.value.as_ref().ok_or_else(expired)?;
-        if !reply.succeeded() && !response.is_repeated {
+        let first = found(reply).next();
+        let is_own = first.as_ref().is_some_and(|first| first.key() == key.as_bytes());
+        if !reply.succeeded() && !is_own && !response.is_repeated {
             // The only copy of the swap was refused, so there is nothing to undo.
             self.undos.lock().remove(&lease);
         }
-        let first = found(reply).next();
         let revision = match &first {
             _ if reply.succeeded() => {
                 reply.header().map_or(0, etcd_client::ResponseHeader::revision)
             }
             // An earlier copy of the request created the key.
-            Some(own) if own.key() == key.as_bytes() => own.create_revision(),
+            Some(own) if is_own => own.create_revision(),
             _ if ticket.origin
                 != self.origin(reply.header().map(etcd_client::ResponseHeader::cluster_id)) =>
             {

@@ -7,19 +7,20 @@ use std::sync::{
 
 use futures::FutureExt;
 use quorumlock::{
+    AcquireError, ResumeError,
     etcd::etcd_client::PutOptions,
     fenced::{memory, postgres::check, redis::Fence},
     fred::{clients::Client as Redis, interfaces::ClientLike as _, types::config::Config},
 };
 use tokio::time::timeout;
 
-use quorumlock::{AcquireError, ResumeError};
-
 use super::*;
-use crate::support::timing::assert_meets_deadline;
 use crate::{
     postgres::Postgres,
-    support::{Proxy, Server, timing::HOUR},
+    support::{
+        Proxy, Server,
+        timing::{HOUR, assert_meets_deadline},
+    },
 };
 
 #[tokio::test(flavor = "multi_thread")]

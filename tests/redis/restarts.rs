@@ -42,3 +42,24 @@ async fn holders_keep_their_locks_through_restarts_and_flushes() {
     }
     assert!(other.acquire_fenced("lock0").await.unwrap().token() > token);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn holder_keeps_its_lock_through_the_restart_of_a_full_server() {
+    for persistence in [&["--appendonly", "yes", "--appendfsync", "always"][..], &[]] {
+        let server = Server::with_args(&[persistence, &["--maxmemory", "1"]].concat());
+        server.ok(&["CONFIG", "SET", "maxmemory", "0"]);
+        let locker = builder(&server).connect().await.unwrap();
+        let mut guard = locker.acquire_fenced("x").await.unwrap();
+        server.restart();
+        let run_id = server.info("server")["run_id"].clone();
+        let is_marked =
+            || server.get("quorumlock:marker").is_some_and(|text| text.contains(&run_id));
+        eventually_async("the marker", LIMIT, || is_marked() && server.exists(&key("x"))).await;
+        guard.extend(Duration::from_secs(10)).await.unwrap();
+        guard.release().await.unwrap();
+        // Released clients recognize a server that has had a marker by this script.
+        let cached =
+            server.command(&["SCRIPT", "EXISTS", "158b22afe3ae53b39a1a431a66f848db1e8a5749"]);
+        assert_eq!(cached.into_array().remove(0).into_int(), 1);
+    }
+}

@@ -9,7 +9,12 @@ use std::{
 use fred::types::Value;
 use futures::future::try_join_all;
 
-use super::{commands::Commands, reply::mismatched_reply, subscription::Subscription};
+use super::{
+    commands::Commands,
+    reply::mismatched_reply,
+    subscription::Subscription,
+    write_refusal::{is_out_of_memory, unused_key},
+};
 use crate::{
     backend::redis::protocol::{
         FleetKeys, Inspection, InspectionScope, Marker,
@@ -216,18 +221,19 @@ impl Commands {
         marker: Marker,
     ) -> Result<bool, NodeFailure> {
         let (text, floor) = (marker.to_string(), marker.floor.to_string());
-        let args = [
-            // `EVAL` caches the script and writes the marker atomically, which `had_marker` relies
-            // on.
-            &Script::Mark.text_for(keys.prefix.as_str()),
-            "2",
-            keys.marker.as_str(),
-            keys.max.as_str(),
-            observed.as_deref().unwrap_or_default(),
-            &text,
-            &floor,
-        ];
-        let reply = self.send("EVAL", &args).await?;
+        let args = [observed.as_deref().unwrap_or_default(), &text, &floor];
+        // `EVAL` caches the script and writes the marker atomically, which `had_marker` relies on.
+        let mark = Script::Mark.text_for(keys.prefix.as_str());
+        let start = [&mark, "2", keys.marker.as_str(), keys.max.as_str()];
+        let reply = match self.send("EVAL", &[&start[..], &args].concat()).await {
+            // Holders cannot renew without a marker. The refused call has cached the script.
+            Err(failure) if is_out_of_memory(&failure) => {
+                let unused = unused_key(&keys);
+                let keys = [&keys.marker, &keys.max, &unused];
+                self.eval_on(script::mark_when_full(), &keys, &args).await?
+            }
+            reply => reply?,
+        };
         let reply = reply.into_string().ok_or_else(mismatched_reply)?;
         let response = Response::read(&reply).filter(|response| response.to == marker.id);
         match response.map(|response| response.code) {

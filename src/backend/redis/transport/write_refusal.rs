@@ -10,9 +10,11 @@ use crate::{
     types::{node::NodeFailure, resource::Key},
 };
 
+const OUT_OF_MEMORY: &str = "OOM command not allowed";
+
 /// The text of each error reply, and its explanation.
 const REFUSALS: [(&str, &str); 3] = [
-    ("OOM command not allowed", "it is out of memory (OOM); free memory or raise maxmemory"),
+    (OUT_OF_MEMORY, "it is out of memory (OOM); free memory or raise maxmemory"),
     (
         "MISCONF ",
         "it cannot save its snapshot or append-only file (MISCONF); fix the disk error in its log",
@@ -28,6 +30,15 @@ pub(crate) fn explain(failure: &NodeFailure) -> Option<&'static str> {
     let NodeFailure::Rejected { message } = failure else { return None };
     // Redis before 7.0 prefixes the errors of a script.
     REFUSALS.into_iter().find(|(text, _)| message.contains(text)).map(|(_, why)| why)
+}
+
+pub(super) fn is_out_of_memory(failure: &NodeFailure) -> bool {
+    matches!(failure, NodeFailure::Rejected { message } if message.contains(OUT_OF_MEMORY))
+}
+
+/// Returns a key of the fleet that never exists.
+pub(super) fn unused_key(keys: &FleetKeys) -> Key {
+    Key::new(&format!("{}:probe", keys.marker.as_str()))
 }
 
 /// Whether an `INFO` reply leaves a refusal possible. Hosted services omit fields, which rules out nothing.
@@ -51,8 +62,7 @@ impl Commands {
         if !is_usable || !may_refuse(info) || self.forbidden.has("SET") {
             return Ok(None);
         }
-        let key = Key::new(&format!("{}:probe", keys.marker.as_str()));
-        match self.eval(include_str!("lua/probe_write.lua"), &key, &[]).await {
+        match self.eval(include_str!("lua/probe_write.lua"), &unused_key(keys), &[]).await {
             Ok(_) => Ok(None),
             Err(ref failure @ NodeFailure::Rejected { ref message }) => {
                 let why = explain(failure);

@@ -44,8 +44,10 @@ pub enum AdmitError {
         /// A lower bound on the lock's TTL.
         ttl: Duration,
     },
-    /// A node stopped, lost data or was admitted by another operator during the wait.
-    #[error("{node} stopped, lost data or changed during the wait; try again")]
+    /// A node stopped or lost data during the wait, or another operator ran the same command.
+    #[error(
+        "{node} stopped, lost data or changed during the wait, or another `fleet admit` has started; try again"
+    )]
     Changed {
         /// The node.
         node: NodeName,

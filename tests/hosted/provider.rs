@@ -34,6 +34,8 @@ pub(crate) enum Quirk {
     ScriptsNeedKeys,
     /// A command is unknown, and the error echoes its arguments.
     UnknownCommand(&'static str),
+    /// A command always arrives while a slow script is running.
+    Busy(&'static str),
 }
 
 /// Accepts connections until dropped. Each connection lasts until either peer closes it.
@@ -205,6 +207,9 @@ impl Quirk {
             }
             Self::ScriptsNeedKeys if name.starts_with("EVAL") && keys.is_empty() => {
                 Some("ERR Lua scripts without any input keys are not supported".to_owned())
+            }
+            Self::Busy(busy) if busy == name => {
+                Some("BUSY Redis is busy running a script".to_owned())
             }
             Self::UnknownCommand(unknown) if unknown == name => Some(format!(
                 "ERR unknown command '{name}', with args beginning with: '{}'",

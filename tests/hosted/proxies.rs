@@ -103,6 +103,18 @@ async fn locks_work_through_a_resp2_only_proxy() {
     assert_locks_work(single(provider.url())).await;
 }
 
+#[cfg(feature = "cli")]
+#[tokio::test(flavor = "multi_thread")]
+async fn admit_fails_if_a_node_is_too_busy_to_list_its_locks() {
+    let server = Server::start();
+    assert_locks_work(single(server.url())).await;
+    for (quirk, is_skipped) in [(Quirk::UnknownCommand("SCAN"), true), (Quirk::Busy("SCAN"), false)]
+    {
+        let provider = Provider::start(&server, &[quirk]);
+        assert_eq!(single(provider.url()).prepare_admit().await.is_ok(), is_skipped, "{quirk:?}");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn password_echoed_by_a_proxy_is_not_printed() {
     capture_logs();

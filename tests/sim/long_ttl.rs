@@ -233,3 +233,46 @@ async fn errors_state_the_cost_of_a_long_ttl_and_the_remedy() {
     sleep(SECS(1)).await;
     assert!(locker.is_ready());
 }
+
+#[tokio::test(start_paused = true)]
+async fn admit_fails_if_a_second_command_erases_an_objection() {
+    let cluster = SimCluster::new(1);
+    let process = cluster.client();
+    let locker = Locker::builder().sim_client(&process).without_renewal().connect().await.unwrap();
+    let guard = locker.with_options(long()).acquire("long").await.unwrap();
+    restart(&cluster, [0]).await;
+    let second = async {
+        sleep(SECS(9)).await;
+        assert!(marker(&cluster, 0).contains("held_ttl_ms: 59000"));
+        // The holder does not repeat its objection before the first command has finished.
+        process.pause();
+        let resume = async {
+            sleep(SECS(2)).await;
+            process.resume();
+        };
+        tokio::join!(admit(&cluster), resume).0
+    };
+    let (first, second) = tokio::join!(admit(&cluster), second);
+    assert!(matches!(first, Err(AdmitError::Changed { .. })), "{first:?}");
+    assert_eq!(second, Err(AdmitError::Held { lock: None, ttl: LONG }));
+    assert!(!guard.is_lost() && quarantine(&locker, 0) > 30);
+}
+
+#[tokio::test(start_paused = true)]
+async fn admit_changes_no_node_if_one_announcement_was_replaced() {
+    let cluster = SimCluster::new(3);
+    former_holder(&cluster).await.shutdown().await;
+    restart(&cluster, 0..3).await;
+    drop(builder(&cluster).max_ttl(LONG).existing_fleet().connect().await.unwrap());
+    // The command of version 0.1.3 replaces every line that begins like its number.
+    let announce = async {
+        sleep(SECS(5)).await;
+        let announced = marker(&cluster, 2);
+        let lines = announced.lines().filter(|line| !line.starts_with("held_ttl_ms: "));
+        let replaced = lines.chain(["held_ttl_ms: 10000"]).collect::<Vec<_>>().join("\n");
+        cluster.set_key(2, MARKER, Some(&replaced), None);
+    };
+    let (result, ()) = tokio::join!(admit(&cluster), announce);
+    assert!(matches!(result, Err(AdmitError::Changed { .. })), "{result:?}");
+    assert!((0..3).all(|node| marker(&cluster, node).contains("state: waiting")));
+}

@@ -4,7 +4,7 @@
 //! 2. [Announce](Fleet::announcement) the wait in each marker. A connected client that holds a lock
 //!    with a long TTL [reports it there](super::admission::long_ttl), even if the nodes lost its key.
 //! 3. Wait until every lost lock with an ordinary TTL has expired, and repeat the check.
-//! 4. [Admit](Fleet::cleared_marker) each node that has lost no data since step 2.
+//! 4. [Admit](Fleet::cleared_marker) the nodes, unless one has lost data or its announcement since step 2.
 //!
 //! Only step 4 shortens a quarantine, so an interrupted command can be repeated.
 
@@ -17,6 +17,7 @@ use super::{
     admission::{At, Fleet, FleetView, Observation},
     protocol::{Marker, Node, admin::Admin},
     reset::server::{Failed, Server, failed},
+    transport::reply::is_transient,
 };
 use crate::{
     backend::{
@@ -48,6 +49,8 @@ struct Nodes<N> {
     /// The longest TTL that a held lock may have.
     ttl: Duration,
     clock: Clock,
+    /// Identifies this command in its announcements.
+    command: OwnerId,
 }
 
 /// The connections to the reachable nodes, with their indexes.
@@ -67,7 +70,7 @@ pub(crate) async fn prepare<N: Node + Admin>(
         ttl.saturating_add(extra).saturating_add(drift.over(ttl.saturating_add(extra)))
     };
     let fleet = Fleet { is_new: false, is_existing: true, makes_wait: true, ..fleet };
-    let nodes = Nodes { all, fleet, ttl, clock };
+    let nodes = Nodes { all, fleet, ttl, clock, command: OwnerId::random() };
     let (unreachable, extra) = nodes.check().await?;
     let apply = Box::pin(async move {
         let (announced, extra) = nodes.announce().await?;
@@ -85,7 +88,7 @@ impl<N: Node + Admin> Nodes<N> {
         let (view, at) = self.inspect(&servers).await?;
         let mut extra = Duration::ZERO;
         for (index, server) in &servers {
-            let marker = self.fleet.announcement(*index, &view, &at);
+            let marker = self.fleet.announcement(*index, &view, &at, self.command);
             let marker = marker.map_err(|refusal| failed(server.node, refusal))?;
             extra = extra.max(marker.as_ref().map(Marker::unmirrored_for).unwrap_or_default());
         }
@@ -103,7 +106,7 @@ impl<N: Node + Admin> Nodes<N> {
         let (mut announced, mut extra) = (Vec::new(), Duration::ZERO);
         for (index, server) in &servers {
             let announcement = |view: &FleetView, at: &At| {
-                let marker = self.fleet.announcement(*index, view, at);
+                let marker = self.fleet.announcement(*index, view, at, self.command);
                 Ok(marker.map_err(|refusal| failed(server.node, refusal))?)
             };
             let marker = self.replace(&servers, *index, server, announcement).await?;
@@ -118,17 +121,23 @@ impl<N: Node + Admin> Nodes<N> {
         self.check_locks(&servers).await?;
         let (view, at) = self.inspect(&servers).await?;
         let clearing = self.fleet.next_clearing(&view, at.unix_ms);
+        let mut admissions = Vec::new();
         for (index, id) in announced {
+            let node = self.all.get(index).map_or_else(|| NodeName::new(""), |n| n.name().clone());
             let Some((_, server)) = servers.iter().find(|(other, _)| *other == index) else {
-                let node =
-                    self.all.get(index).map_or_else(|| NodeName::new(""), |n| n.name().clone());
                 return Err(AdmitError::Changed { node });
             };
-            let admission = |view: &FleetView, at: &At| {
+            let admission = move |view: &FleetView, at: &At| -> Result<_, AdmitError> {
                 self.check_holders(view)?;
-                let marker = self.fleet.cleared_marker(index, view, at, &id, clearing);
+                let marker =
+                    self.fleet.cleared_marker(index, view, at, &id, self.command, clearing);
                 Ok(marker.map_err(|refusal| failed(server.node, refusal))?)
             };
+            // An objection that was erased on one node also concerns the others.
+            admission(&view, &at)?.ok_or(AdmitError::Changed { node })?;
+            admissions.push((index, server, admission));
+        }
+        for (index, server, admission) in admissions {
             self.replace(&servers, index, server, admission).await?;
         }
         Ok(())
@@ -194,7 +203,7 @@ impl<N: Node + Admin> Nodes<N> {
         for (_, server) in servers {
             let names = match server.node.scan(&self.fleet.keys.key(RecordKind::Lock, "")).await {
                 Ok(names) => names,
-                Err(NodeFailure::Rejected { .. }) => continue,
+                Err(NodeFailure::Rejected { message }) if !is_transient(&message) => continue,
                 Err(cause) => return Err(failed(server.node, cause).into()),
             };
             let locks = server.read_named(RecordKind::Lock, &names).await?;

@@ -4,13 +4,22 @@ use super::{
     At, Fleet, FleetView, Node, Refusal, V1_MAX_TTL_MS, Verdict, by_clock,
     long_ttl::{CLEARED, HELD},
 };
-use crate::backend::redis::protocol::{MarkState, Marker};
+use crate::{
+    backend::redis::protocol::{MarkState, Marker},
+    types::owner_id::OwnerId,
+};
 
 impl Marker {
     /// Returns the longest TTL that a holder has reported to a waiting `fleet admit`.
     pub(crate) fn held_ttl_ms(&self) -> u64 {
         self.number(HELD).unwrap_or(0)
     }
+}
+
+/// Returns the line that identifies one `fleet admit`. It begins like the [`HELD`] number, so that a
+/// client of any release removes it when it replaces that number.
+fn command_line(command: OwnerId) -> String {
+    format!("{HELD}announced by {command}")
 }
 
 impl Fleet {
@@ -32,19 +41,24 @@ impl Fleet {
     }
 
     /// Returns the marker that announces the wait for `view.requested_ms`. It shortens no quarantine,
-    /// and begins one if the node may have lost data.
+    /// and begins one if the node may have lost data. It erases the objections to an earlier command,
+    /// which therefore fails.
     pub(crate) fn announcement(
         &self,
         index: usize,
         view: &FleetView,
         at: &At,
+        command: OwnerId,
     ) -> Result<Option<Marker>, Refusal> {
-        let marker = self.next_marker(index, view, at)?;
-        Ok(marker.map(|marker| marker.with_number(HELD, Some(view.requested_ms))))
+        let Some(marker) = self.next_marker(index, view, at)? else { return Ok(None) };
+        let mut marker = marker.with_number(HELD, Some(view.requested_ms));
+        marker.others.push(command_line(command));
+        Ok(Some(marker))
     }
 
     /// Returns the marker that admits the node with no TTL above `view.requested_ms`, or `None` if the
-    /// node may have lost data since it received the marker with the ID `announced`.
+    /// node may have lost data since it received the marker with the ID `announced`, or another
+    /// command has replaced the announcement of this `command`.
     ///
     /// The nodes in `view` must have been inspected at `at.now`, after the wait.
     pub(crate) fn cleared_marker(
@@ -53,9 +67,11 @@ impl Fleet {
         view: &FleetView,
         at: &At,
         announced: &str,
+        command: OwnerId,
         clearing: u64,
     ) -> Result<Option<Marker>, Refusal> {
         let marker = self.next_marker(index, view, at)?.filter(|marker| marker.id == announced);
+        let marker = marker.filter(|marker| marker.others.contains(&command_line(command)));
         let Some((marker, observed)) = marker.zip(view.reachable(index)) else { return Ok(None) };
         let floor = match marker.state {
             MarkState::Admitted => marker.floor,

@@ -148,7 +148,7 @@ pub(crate) fn failed_call(error: &Error, timeout: Duration) -> NodeFailure {
 }
 
 /// Whether an error reply reports a temporary server state instead of refusing the command.
-pub(super) fn is_transient(error: &str) -> bool {
+pub(crate) fn is_transient(error: &str) -> bool {
     const PREFIXES: [&str; 8] = [
         "BUSY",
         "LOADING",

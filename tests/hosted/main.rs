@@ -25,6 +25,7 @@ mod addresses;
 #[cfg(feature = "cli")]
 mod cli;
 mod credentials;
+mod eviction;
 mod failover;
 mod passwords;
 mod proxies;

@@ -66,6 +66,7 @@ mod raw_keys;
 mod restarts;
 mod restart_search;
 mod eviction;
+mod eviction_count;
 mod ties;
 mod token_order;
 mod optional_commands;

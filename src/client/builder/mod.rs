@@ -393,7 +393,7 @@ impl LockerBuilder {
     }
 
     /// Skips the restart quarantine for nodes configured with `appendonly yes` and `appendfsync
-    /// always`.
+    /// always`, unless they can evict unprotected locks.
     ///
     /// The client can only check the *current* configuration. **Two clients can hold the same
     /// lock** if the server had different settings before the restart, if its disk lost writes, or

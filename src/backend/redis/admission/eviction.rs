@@ -1,9 +1,10 @@
 //! Decides whether an eviction can have cost a node a lock.
 //!
-//! A marker records the server's eviction count, and any change starts a quarantine. A client that
-//! mirrors records [`PROTECTED`] instead, and ignores the count while that value stands. Every other
-//! client takes it for a changed count and replaces it before it votes, so it proves that all locks
-//! on the node are in the mirror.
+//! A marker records the server's eviction count, and any change starts a quarantine. This includes
+//! `noeviction`, because the policy can change twice between inspections. A client that mirrors
+//! records [`PROTECTED`] instead, and ignores the count while that value stands. Every other client
+//! takes it for a changed count and replaces it before it votes, so it proves that all locks on the
+//! node are in the mirror.
 
 use std::time::Duration;
 
@@ -23,7 +24,7 @@ const UNMIRRORED_FOR: Duration = Duration::from_secs(5);
 /// into their own markers, where the ID shows that it is outdated.
 const CAUSE: &str = "cause: ";
 
-/// What started a quarantine on a server that can evict.
+/// What started a quarantine on a server that reports its eviction count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Cause {
     /// A restart, flush or failover.
@@ -62,7 +63,7 @@ impl Marker {
 
     /// Records how the node is protected from now on. No earlier lock may be valid once it votes.
     pub(crate) fn with_protection(mut self, info: &Inspection) -> Self {
-        self.evicted = info.evictions();
+        self.evicted = info.evicted;
         if let Some(id) = &info.mirror {
             self.others.retain(|line| !line.starts_with(MIRROR_LINE));
             if !info.is_mirror_drained {
@@ -73,6 +74,12 @@ impl Marker {
             }
         }
         self
+    }
+
+    /// Carries the record of evictions over to a new server process, whose count starts at 0.
+    pub(super) fn restarted(self) -> Self {
+        let evicted = self.evicted.map(|count| if count == PROTECTED { count } else { 0 });
+        Self { evicted, ..self }
     }
 
     /// Removes the lines that only apply to a quarantine.
@@ -87,8 +94,9 @@ impl Observation {
         !self.was_protected && self.has_evicted()
     }
 
+    /// Whether the node may have evicted keys since it was last admitted.
     pub(super) fn has_evicted(&self) -> bool {
-        self.info.evictions().is_some_and(|evicted| evicted > 0)
+        self.info.evicted.is_some_and(|count| count > 0 && Some(count) != self.evicted_before)
     }
 
     fn has_lost_mirror(&self, marker: &Marker) -> bool {
@@ -106,19 +114,27 @@ impl Node<'_> {
         // A client that only inspects has no locks to mirror.
         let is_safe =
             marker.is_protected() && (info.mirror.is_some() || self.fleet.keys.is_read_only);
-        let evicted = info.evictions().filter(|_| !is_safe && !self.fleet.allows_eviction);
-        match (marker.evicted, evicted) {
-            (Some(before), Some(now)) if before != now => {
-                return Some(self.begin_quarantine(Some(marker)));
-            }
-            (None, Some(_)) => return Some(write(Marker { evicted, ..marker.clone() })),
-            _ => {}
+        if marker.evicted != info.evicted && !is_safe && !self.fleet.allows_eviction {
+            // Earlier releases record no count under `noeviction`.
+            let is_unchanged = info.evicted == Some(0) || info.forbids_eviction();
+            return Some(if marker.evicted.is_none() && is_unchanged {
+                write(Marker { evicted: info.evicted, ..marker.clone() })
+            } else {
+                self.begin_quarantine(Some(marker))
+            });
         }
         let lacks_line = marker.state == MarkState::Admitted && marker.mirror_id().is_none();
         let line = format!("{MIRROR_LINE}{}", info.mirror.as_ref().filter(|_| lacks_line)?);
         // The new ID makes the other clients inspect the node before their next vote.
         let others = marker.others.iter().cloned().chain([line]).collect();
-        Some(write(Marker { id: self.at.new_id.clone(), others, ..marker.clone() }))
+        Some(write(
+            Marker { id: self.at.new_id.clone(), others, ..marker.clone() }.continuing(marker),
+        ))
+    }
+
+    /// Whether an earlier server process may have evicted a lock. Its count is lost.
+    pub(super) fn may_have_evicted_before_restart(self, marker: &Marker) -> bool {
+        self.observed.info.may_evict && !marker.is_protected() && !self.fleet.allows_eviction
     }
 
     /// Completes the `waiting` marker that replaces `old`.

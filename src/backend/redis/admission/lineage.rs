@@ -1,6 +1,7 @@
 //! Identifies the period in which a node has lost no writes. A ticket is only valid within it.
 //!
-//! A new marker ID starts a new lineage, except after a restart that `trust_durability` covers.
+//! A new marker ID starts a new lineage, except when a client adds the mirror, and after a restart
+//! that `trust_durability` covers.
 
 use crate::backend::redis::protocol::Marker;
 

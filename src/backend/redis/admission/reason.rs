@@ -41,8 +41,9 @@ impl fmt::Display for QuarantineReason {
             }
             Self::Evicts => {
                 "it can evict locks, and is used by a client that cannot protect them (an earlier release, \
-                 raw keys, or an ACL without +time +hmget +hset +hdel +hscan): fix that client, set \
-                 maxmemory-policy noeviction, or accept the risk of two holders with allow_eviction()"
+                 raw keys, an ACL without +time +hmget +hset +hdel +hscan, or a server that forbids \
+                 TIME in scripts): fix that, set maxmemory-policy noeviction, or accept the risk of \
+                 two holders with allow_eviction()"
             }
             Self::FirstEviction => {
                 "it evicted keys before all locks were protected; later evictions cause no quarantine"
@@ -60,6 +61,7 @@ impl Node<'_> {
         // Earlier releases record no cause, and replace a marker that relies on the mirror.
         let is_unmirrored = self.observed.has_evicted() || marker.mirror_id().is_some();
         let cause = marker.cause().or(is_unmirrored.then_some(Cause::KeysEvicted));
+        let is_final = marker.is_protected() || self.observed.info.forbids_eviction();
         let is_bootstrap = marker.max_ttl_ms == 0 && self.view.known.is_none();
         if is_bootstrap && self.fleet.young_until(self.observed).is_some() {
             QuarantineReason::YoungServer
@@ -67,7 +69,7 @@ impl Node<'_> {
             QuarantineReason::NewFleet
         } else if cause == Some(Cause::StateEvicted) {
             QuarantineReason::StateEvicted
-        } else if cause == Some(Cause::KeysEvicted) && marker.is_protected() {
+        } else if cause == Some(Cause::KeysEvicted) && is_final {
             QuarantineReason::FirstEviction
         } else if cause == Some(Cause::KeysEvicted) {
             QuarantineReason::Evicts

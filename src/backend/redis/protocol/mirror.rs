@@ -14,6 +14,8 @@ use crate::types::{fencing_token, resource::Key};
 
 /// Precedes the ID of the mirror that a marker's votes depend on.
 pub(crate) const MIRROR_LINE: &str = "mirror: ";
+/// The ACL permissions that a client needs to use the mirror.
+pub(crate) const MIRROR_PERMISSIONS: &str = "+time +hmget +hset +hdel +hscan";
 /// Precedes the cursor in the second part of a scan, which covers the evicted keys.
 const MIRROR_CURSOR: &str = "m";
 
@@ -118,10 +120,9 @@ impl Mirroring {
 
 impl Mode {
     fn of(info: &Inspection, keys: &FleetKeys) -> Self {
-        let is_in_use = || info.parsed_marker().is_some_and(|marker| marker.mirror_id().is_some());
         match &info.mirror {
             Some(_) => Self::On,
-            None if info.needs_mirror(keys) && is_in_use() => Self::Denied,
+            None if info.is_mirror_denied(keys) => Self::Denied,
             None => Self::Off,
         }
     }
@@ -136,8 +137,17 @@ impl Marker {
 impl Inspection {
     /// Whether to inspect the mirror. Raw keys are shared with other libraries, which do not mirror.
     pub(crate) fn needs_mirror(&self, keys: &FleetKeys) -> bool {
-        let is_in_use = self.parsed_marker().is_some_and(|marker| marker.mirror_id().is_some());
-        (self.may_evict || is_in_use) && self.is_master && !keys.is_raw
+        (self.may_evict || self.names_mirror()) && self.is_master && !keys.is_raw
+    }
+
+    /// Whether other clients use the mirror, but this one cannot. They would restore what it deletes.
+    pub(crate) fn is_mirror_denied(&self, keys: &FleetKeys) -> bool {
+        let is_in_use = self.needs_mirror(keys) && self.names_mirror() && !self.is_mirror_drained;
+        is_in_use && self.mirror.is_none()
+    }
+
+    fn names_mirror(&self) -> bool {
+        self.parsed_marker().is_some_and(|marker| marker.mirror_id().is_some())
     }
 
     fn parsed_marker(&self) -> Option<Marker> {
@@ -153,8 +163,8 @@ impl Inspection {
             )
         } else if self.may_evict && !is_mirrored {
             Some(
-                "may evict locks, which allows two holders: grant +time +hmget +hset +hdel +hscan and \
-                 avoid raw keys, or CONFIG SET maxmemory-policy noeviction",
+                "may evict locks, which allows two holders: grant +time +hmget +hset +hdel +hscan, \
+                 allow TIME in scripts and avoid raw keys, or CONFIG SET maxmemory-policy noeviction",
             )
         } else if self.may_evict && self.eviction.as_deref() == Some("volatile-ttl") {
             Some(
@@ -177,8 +187,9 @@ impl Inspection {
     /// Records the reply to `inspect`. Returns `None` if it is malformed.
     pub(crate) fn note_mirror(&mut self, reply: &str) -> Option<()> {
         let stored = reply.strip_prefix("mirror")?;
-        if let [id, max, rest @ ..] = &*stored.split_whitespace().collect::<Vec<_>>() {
-            self.is_mirror_drained = rest == ["drained"];
+        let words: Vec<_> = stored.split_whitespace().collect();
+        self.is_mirror_drained = matches!(words.last(), Some(&("drained" | "unusable")));
+        if let [id, max, ..] = &*words {
             self.mirror = Some((*id).to_owned());
             self.max = self.max.map(|own| own.max(fencing_token::number(max).unwrap_or(0)));
         }

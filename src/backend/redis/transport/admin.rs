@@ -22,7 +22,7 @@ use crate::{
         redis::protocol::{
             FleetKeys, Inspection, Marker, Node,
             admin::{Admin, Page, StoredLock},
-            mirror::{mirror_cursor, next_cursor},
+            mirror::{MIRROR_PERMISSIONS, mirror_cursor, next_cursor},
             remaining_ttl,
             server_info::info_field,
         },
@@ -38,8 +38,8 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 const MAX_CLOCK_OFFSET: Duration = Duration::from_secs(1);
 /// The number of locks per script call, which blocks the server while it runs.
 const READ_BATCH: usize = 250;
-const MIRROR_DENIED: &str =
-    "NOPERM the mirror would restore the key; deleting it requires +time +hmget +hset +hdel +hscan";
+const TIME_FORBIDDEN: &str = "forbids TIME in scripts, so waiters poll and locks are not protected from eviction: \
+    ask the provider to allow it";
 
 pub(crate) const READ_LOCKS: &str =
     concat!(include_str!("../protocol/lua/mirror_entry.lua"), include_str!("lua/read_locks.lua"));
@@ -157,7 +157,10 @@ impl Admin for RedisNode {
         Box::pin(async move {
             let (commands, _link) = self.key_connection().await?;
             if self.mirroring.is_denied() {
-                return Err(NodeFailure::Rejected { message: MIRROR_DENIED.to_owned() });
+                let message = format!(
+                    "NOPERM the mirror would restore the key; deleting it requires {MIRROR_PERMISSIONS}"
+                );
+                return Err(NodeFailure::Rejected { message });
             }
             let deleted = match (self.mirroring.key(), expected) {
                 (Some(mirror), _) => {
@@ -204,10 +207,13 @@ pub(crate) fn parse_lock(line: &str) -> Option<StoredLock> {
 
 fn diagnosis(info: &str, missing: &str, unix_ms: u64, is_mirrored: bool) -> Diagnosis {
     let server = Inspection::parse(info, None);
+    let (missing, forbids_time) =
+        missing.strip_suffix("TIME").map_or((missing, false), |rest| (rest.trim_end(), true));
     let clock_offset = server.unix_ms.map(|ms| Duration::from_millis(ms.abs_diff(unix_ms)));
     let problems = [
         (!server.is_master).then(|| "is a replica: use the address of its master".to_owned()),
         server.eviction_problem(is_mirrored).map(str::to_owned),
+        forbids_time.then(|| TIME_FORBIDDEN.to_owned()),
         (!missing.is_empty())
             .then(|| format!("the user lacks permissions: ACL SETUSER … {missing}")),
         (clock_offset.filter(|offset| *offset > MAX_CLOCK_OFFSET)).map(|offset| {

@@ -23,7 +23,8 @@ end
 
 -- Gives a new mirror `new_id`, and sweeps. With an empty `new_id`, writes nothing.
 -- `mode` is 'drain' if the client is about to abandon the mirror.
--- Returns 'mirror <ID or -> <copy of the max> [drained]', or 'mirror' if the client cannot use it.
+-- Returns 'mirror <ID or -> <copy of the max> [drained]', 'mirror' if this client cannot use it, or 'mirror unusable'
+-- if no client can.
 function commands.inspect(mirror, _, new_id, mode)
   local probes = {{'TIME'}, {'HMGET', mirror, 'id'}, {'HSCAN', mirror, 0}}
   if new_id ~= '' then
@@ -36,6 +37,10 @@ function commands.inspect(mirror, _, new_id, mode)
     if not (exists and result) or string.find(message, "can't run") or string.find(message, 'Unknown') then
       return 'mirror'
     end
+  end
+  -- Some services forbid TIME in scripts although the ACL allows it.
+  if not pcall(now_ms) then
+    return 'mirror unusable'
   end
   local stored, is_drained = redis.call('HMGET', mirror, 'id', 'max'), false
   if new_id ~= '' then

@@ -1,0 +1,64 @@
+//! Providers that evict keys without reporting their policy.
+
+use quorumlock::{Locker, LockerBuilder};
+
+use crate::{
+    common::{run, single},
+    provider::{Provider, Quirk},
+    support::{
+        Server,
+        checks::key,
+        eventually,
+        timing::{HOUR, LIMIT},
+    },
+};
+
+const NO_POLICY: Quirk = Quirk::MissingInfoField("maxmemory_policy");
+
+fn cache() -> Server {
+    Server::with_args(&["--maxmemory", "100mb", "--maxmemory-policy", "volatile-lru"])
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn first_eviction_under_an_unknown_policy_frees_no_lock() {
+    let server = cache();
+    let provider = Provider::start(&server, &[NO_POLICY]);
+    let connect = async || {
+        let builder = Locker::builder().single_node(provider.url()).node_timeout(LIMIT / 10);
+        builder.ttl(2 * LIMIT).without_renewal().connect().await.unwrap()
+    };
+    let (holder, rival) = (connect().await, connect().await);
+    let guard = holder.acquire("x").await.unwrap();
+    run(&server, &["CONFIG", "SET", "maxmemory", "1"]);
+    eventually("the eviction", LIMIT, || !server.exists(&key("x")));
+    run(&server, &["CONFIG", "SET", "maxmemory", "100mb"]);
+    assert!(rival.try_acquire("x").await.unwrap_err().is_contended());
+    guard.release().await.unwrap();
+
+    run(&server, &["ACL", "SETUSER", "default", "-hset"]);
+    let problems = connect().await.diagnose().await.remove(0).problems.concat();
+    assert!(problems.contains("may evict locks"), "{problems}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn first_client_that_mirrors_keeps_the_tickets() {
+    let no_run_id = Quirk::ConstantInfoField("run_id", "0");
+    let cases: [(&[Quirk], fn(_) -> _); 2] =
+        [(&[], |builder| builder), (&[no_run_id], LockerBuilder::serverless)];
+    for (quirks, configure) in cases {
+        let server = cache();
+        let connect =
+            async |provider: &Provider| configure(single(provider.url())).connect().await.unwrap();
+        // Version 0.1.3 treats an unknown policy as this client treats a server without a limit.
+        let unlimited = Quirk::ConstantInfoField("maxmemory", "0");
+        let before = Provider::start(&server, &[quirks, &[NO_POLICY, unlimited]].concat());
+        let old = connect(&before).await;
+        let ticket = old.acquire("x").await.unwrap().detach(HOUR).await.unwrap();
+        old.shutdown().await;
+        assert!(!server.exists("quorumlock:mirror"));
+
+        let after = Provider::start(&server, &[quirks, &[NO_POLICY]].concat());
+        connect(&after).await.resume(&ticket).await.unwrap().release().await.unwrap();
+        assert!(server.exists("quorumlock:mirror"));
+    }
+}

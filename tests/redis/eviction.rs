@@ -10,7 +10,7 @@ use std::{
 };
 
 use futures::future::join_all;
-use quorumlock::{Locker, LockerBuilder, NodeState, Once};
+use quorumlock::{Locker, LockerBuilder, NodeState, Once, ResumeError};
 use tokio::time::sleep;
 
 use crate::{
@@ -158,6 +158,44 @@ async fn inspector_without_hash_permissions_reports_the_true_state_and_frees_not
         let error = client.force_release("x", &holder).await.unwrap_err().to_string();
         assert!(error.contains("+hmget") && server.exists(&key("x")), "{error}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn client_that_cannot_mirror_leaves_a_mirrored_ticket_alone() {
+    // The mirror of a server that could not evict at first is shared without a quarantine.
+    let server = Server::with_args(&["--maxmemory", "100mb"]);
+    builder(server.url()).connect().await.unwrap().shutdown().await;
+    server.ok(&["CONFIG", "SET", "maxmemory-policy", "volatile-lru"]);
+    let locker = builder(server.url()).connect().await.unwrap();
+    let ticket = locker.acquire("x").await.unwrap().detach(HOUR).await.unwrap();
+    let worker = builder(user_url(&server, "old", &[])).wait(Duration::ZERO);
+    let error = worker.connect().await.unwrap().resume(&ticket).await.unwrap_err().to_string();
+    assert!(error.contains("+hmget +hset +hdel +hscan"), "{error}");
+    locker.resume(&ticket).await.unwrap().release().await.unwrap();
+    assert_eq!(locker.resume(&ticket).await.unwrap_err(), ResumeError::Gone);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn locks_and_tickets_work_unprotected_if_scripts_cannot_call_time() {
+    // ROLE is permitted by the ACL, but not in scripts.
+    let renamed = "--rename-command TIME  --rename-command ROLE TIME";
+    let args = format!("--maxmemory 100mb --maxmemory-policy volatile-lru {renamed}");
+    let server = Server::with_args(&args.split(' ').collect::<Vec<_>>());
+    builder(server.url()).connect().await.unwrap().shutdown().await;
+    // Version 0.1.3 has added this line, although it could not lock.
+    let marker = server.get("quorumlock:marker").unwrap();
+    server.set_raw("quorumlock:marker", &format!("{marker}\nmirror: 1f"), None);
+
+    let locker = builder(server.url()).connect().await.unwrap();
+    let ticket = locker.acquire_fenced("x").await.unwrap().detach(HOUR).await.unwrap();
+    locker.resume(&ticket).await.unwrap().release().await.unwrap();
+    let diagnosis = locker.diagnose().await.remove(0);
+    let problems = diagnosis.problems.join("\n");
+    assert!(
+        problems.contains("may evict locks") && problems.contains("forbids TIME"),
+        "{problems}"
+    );
+    assert_eq!(diagnosis.missing_permissions, [""; 0]);
 }
 
 /// Writes as much as the server's memory limit in every `turnover`.

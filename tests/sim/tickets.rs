@@ -232,3 +232,38 @@ async fn leftover_is_listed_and_is_removed_by_an_operator_or_a_holder() {
     sleep(SECS(7)).await;
     assert_eq!(value(&cluster, 2), value(&cluster, 0));
 }
+
+#[tokio::test(start_paused = true)]
+async fn worker_that_slept_through_a_restart_resumes_a_later_ticket() {
+    let cluster = SimCluster::new(1);
+    let (client, worker) = process(&cluster).await;
+    client.pause();
+    restart(&cluster, 0);
+    let (_, ticket) = detached(&cluster).await;
+    let resumed = worker.resume(&ticket);
+    let (resumed, ()) = tokio::join!(resumed, async { client.resume() });
+    drop(resumed.unwrap());
+}
+
+#[cfg(feature = "cli")]
+#[tokio::test(start_paused = true)]
+async fn tickets_work_before_clients_have_noticed_fleet_admit() {
+    for nodes in [1, 3] {
+        let cluster = SimCluster::new(nodes);
+        let (holder, worker) = (process(&cluster).await.1, process(&cluster).await.1);
+        let guard = holder.acquire("x").await.unwrap();
+        Locker::builder().sim(&cluster).prepare_admit().await.unwrap().apply().await.unwrap();
+        let ticket = guard.detach(HOUR).await.unwrap();
+        drop(worker.resume(&ticket).await.unwrap());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn ticket_survives_the_addition_of_the_mirror() {
+    let cluster = SimCluster::new(1);
+    let (locker, ticket) = detached(&cluster).await;
+    cluster.set_eviction_policy(0, "volatile-lru");
+    sleep(SECS(6)).await;
+    assert!(cluster.keys(0)["quorumlock:marker"].contains("\nmirror: "));
+    drop(locker.resume(&ticket).await.unwrap());
+}

@@ -76,30 +76,31 @@ impl Lease {
         // A key that is not a counted vote may have arrived after another client held the lock.
         let is_counted =
             |index: usize| votes.get(index).is_some_and(|until| quorum.clock.now() < *until);
-        let epoch = |index: usize| quorum.registry.lineage(index).filter(|_| is_counted(index));
-        let mut epochs: Vec<Option<u64>> = (0..votes.len()).map(epoch).collect();
-        let initial = |(epoch, driver): (&Option<u64>, &NodeDriver)| match epoch {
-            Some(_) => NodeOutcome::Pending,
-            None => NodeOutcome::Failed(
-                driver.view().status().state.grant_failure().unwrap_or(NodeFailure::NotAsked),
-            ),
+        let initial = |(index, driver): (usize, &NodeDriver)| {
+            let failure = || driver.view().status().state.grant_failure();
+            if is_counted(index) {
+                NodeOutcome::Pending
+            } else {
+                NodeOutcome::Failed(failure().unwrap_or(NodeFailure::NotAsked))
+            }
         };
         let mut round =
-            Round::start(epochs.iter().zip(&quorum.drivers).map(initial).collect(), |reply_to| {
-                if let (Some(driver), Some(&Some(epoch))) =
-                    (quorum.drivers.get(reply_to.index), epochs.get(reply_to.index))
-                {
+            Round::start(quorum.drivers.iter().enumerate().map(initial).collect(), |reply_to| {
+                if let Some(driver) = quorum.drivers.get(reply_to.index) {
                     let (key, ticket, keep_ms) = (key.clone(), id.owner(), millis(keep_for));
-                    let swap = Operation::Detach { key, owner, ticket, keep_ms, epoch };
+                    let swap = Operation::Detach { key, owner, ticket, keep_ms, epoch: 0 };
                     driver.request(swap, self.params.node_timeout, reply_to);
                 }
             });
         round.decided(self.params.node_timeout, all_replied).await;
 
+        // The swap has checked the marker, so the lineage is no older than the swap. A later one is
+        // as good, because no other owner can have had the node while the vote counts.
         let outcomes = round.outcomes();
-        for (index, (epoch, outcome)) in epochs.iter_mut().zip(outcomes).enumerate() {
-            epoch.take_if(|_| !(outcome.is_done() && is_counted(index)));
-        }
+        let epoch = |(index, outcome): (usize, &NodeOutcome)| {
+            quorum.registry.lineage(index).filter(|_| outcome.is_done() && is_counted(index))
+        };
+        let epochs: Vec<_> = outcomes.iter().enumerate().map(epoch).collect();
         cleanup.is_issued =
             epochs.iter().flatten().count() >= quorum.size() && quorum.closed().is_none();
         if cleanup.is_issued {

@@ -50,7 +50,7 @@ impl Request {
                     "the schema quorumlock records no TTLs; run the output of `quorumlock schema --upgrade` first",
                 );
             }
-            Some(Revision::Current) => {}
+            Some(Revision::Second | Revision::Current) => {}
         }
         let sql = "SELECT has_table_privilege('quorumlock.admission', 'UPDATE')
             AND has_table_privilege('quorumlock.ttls', 'DELETE')";
@@ -77,10 +77,11 @@ impl Request {
     async fn apply(self) -> Result<(), AdmitError> {
         self.check().await?;
         // The review starts a pending countdown, and holds its lock until the commit.
+        // The operator has not ruled out shorter TTLs, so an unused schema counts as a replacement.
         let ms = ttl_ms(self.ttl);
         self.value(format!(
             "DO $$ BEGIN
-                PERFORM quorumlock.review(false, 0), {DURABLE};
+                PERFORM quorumlock.review(true, 0), {DURABLE};
                 DELETE FROM quorumlock.ttls WHERE ttl_ms > {ms};
                 PERFORM quorumlock.record_ttl({ms});
                 UPDATE quorumlock.admission SET length_ms = least(length_ms, {ms}) WHERE single;
@@ -101,7 +102,8 @@ impl Request {
     }
 
     async fn remaining(&self) -> Result<Duration, AdmitError> {
-        Ok(duration(&self.value("SELECT quorumlock.quarantine_ms(false)".to_owned()).await?))
+        let sql = "SELECT split_part(quorumlock.probe(false, true, 0, 0), ' ', 1)";
+        Ok(duration(&self.value(sql.to_owned()).await?))
     }
 
     /// Returns the first value of the result, or an empty string.

@@ -118,7 +118,7 @@ impl Monitor {
         }
         let mut revision = survey.revision;
         self.next_upgrade = due_after(UPGRADE_INTERVAL);
-        if revision == Some(Revision::First) && survey.can_change() && !self.inspect_only {
+        if survey.can_upgrade() && !self.inspect_only {
             if let Err(error) = schema::upgrade(pool).await {
                 tracing::info!(node = %pool.name, %error, "cannot upgrade the schema yet");
             }

@@ -28,8 +28,11 @@ impl Expectation {
     pub(super) fn probe(self, revision: Revision, starts: bool) -> String {
         let Self { is_existing, ttl, recorded } = self;
         match revision {
-            Revision::First => format!("quorumlock.quarantine_ms({starts}) || ' outdated 0'"),
-            Revision::Current => format!(
+            // The revision is cached. If a new schema has replaced this one, starting would accept it as a first use.
+            Revision::First => format!(
+                "quorumlock.quarantine_ms({starts} AND to_regclass('quorumlock.admission') IS NULL) || ' outdated 0'"
+            ),
+            Revision::Second | Revision::Current => format!(
                 "quorumlock.probe({starts}, {is_existing}, {}, {})",
                 ttl_ms(ttl),
                 ttl_ms(recorded)

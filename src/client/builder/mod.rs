@@ -384,7 +384,8 @@ impl LockerBuilder {
     /// The client cannot distinguish new servers from servers that have all lost their data. With
     /// this option it assumes that locks may still be held, and waits for them to expire. The
     /// protection is only effective if every client enables it, and it delays the first lock on new
-    /// servers by the same amount. On PostgreSQL, it applies to a database without the schema.
+    /// servers by the same amount. On PostgreSQL, it applies to a database whose schema is missing or
+    /// unused, and the quarantine lasts for the database's `max_ttl_ms`.
     ///
     /// Overrides an earlier call to [`new_fleet`](Self::new_fleet).
     pub fn existing_fleet(mut self) -> Self {

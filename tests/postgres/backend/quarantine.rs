@@ -116,22 +116,42 @@ async fn existing_fleet_distrusts_a_new_schema_however_it_was_installed() {
             if is_migrated {
                 server.sql(POSTGRES_SCHEMA);
             }
-            let builder = default(&server).ttl(30 * SECOND);
+            let builder = default(&server);
             let builder = if is_existing { builder.existing_fleet() } else { builder };
             let locker = builder.connect().await.unwrap();
             assert_eq!(locker.try_acquire("a").await.is_err(), is_existing);
-            assert_eq!(latest(&server), if is_existing { "restore 30" } else { "install 0" });
+            assert_eq!(latest(&server), if is_existing { "restore 60" } else { "install 0" });
+            assert_eq!(server.sql("SELECT quorumlock.length_ms(0)"), "10000", "the next one");
             locker.shutdown().await;
         }
     }
 }
 
 #[tokio::test]
-async fn connected_client_remembers_the_ttls_of_a_lost_schema() {
+async fn standby_that_missed_the_first_use_is_quarantined_for_any_ttl() {
+    let primary = Postgres::start();
+    primary.sql(POSTGRES_SCHEMA);
+    primary.sql("CREATE DATABASE copy TEMPLATE postgres");
+    let standby = Postgres::standby_of(primary.port());
+    standby.sql("SELECT pg_promote()");
+    primary.restart();
+    for (server, is_promoted) in [(&primary, false), (&standby, true)] {
+        for url in [server.tcp_url(), format!("{}?dbname=copy", server.tcp_url())] {
+            let locker = builder(&url).ttl(SECOND).connect().await.unwrap();
+            assert_eq!(locker.try_acquire("a").await.is_err(), is_promoted, "{url}");
+        }
+    }
+    assert_eq!(latest(&standby), "failover 60");
+}
+
+#[tokio::test]
+async fn connected_client_remembers_the_ttls_that_a_backup_lacks() {
     let server = Postgres::start();
+    use_ttl(&server, 1).await;
+    let dump = Postgres::dump(&server.tcp_url(), &[]);
     use_ttl(&server, 40).await;
     let locker = default(&server).connect().await.unwrap();
-    server.sql(&format!("DROP SCHEMA quorumlock CASCADE; {POSTGRES_SCHEMA}"));
+    server.sql(&format!("DROP SCHEMA quorumlock CASCADE; {dump}"));
     assert!(locker.try_acquire("a").await.unwrap_err().to_string().contains("quarantined"));
     eventually("the recorded TTL", || latest(&server) == "restore 40").await;
 }
@@ -251,6 +271,22 @@ async fn leases_get_their_full_ttl_on_a_new_servers_clock() {
 }
 
 #[tokio::test]
+async fn leases_count_from_the_review_if_a_promotion_keeps_the_timeline() {
+    let primary = Postgres::start();
+    use_ttl(&primary, 1).await;
+    primary.sql(TRUST);
+    let standby = Postgres::standby_of(primary.port());
+    let is_old = "pg_postmaster_start_time() started WHERE started < now() - interval '2 s'";
+    until_rows(&standby, 1, is_old).await;
+    primary.sql("SELECT quorumlock.acquire('a', md5('a')::uuid, '', 2000, false, NULL)");
+    until_rows(&standby, 1, "quorumlock.locks WHERE name = 'a'").await;
+    primary.crash();
+    standby.sql("SELECT pg_promote()");
+    standby.sql("UPDATE quorumlock.admission SET timeline = (quorumlock.server()).timeline");
+    assert_eq!(acquire_by_sql(&standby, "a"), "busy");
+}
+
+#[tokio::test]
 async fn failover_does_not_end_a_running_quarantine() {
     let primary = Postgres::start();
     use_ttl(&primary, 1).await;
@@ -335,4 +371,17 @@ async fn operator_shortens_a_long_quarantine_unless_a_long_lock_is_held() {
     );
     drop(locker.try_acquire("a").await.unwrap());
     assert_eq!(server.sql("SELECT quorumlock.length_ms(0)"), "10000");
+}
+
+#[cfg(feature = "cli")]
+#[tokio::test]
+async fn admitting_an_unused_schema_still_waits_for_short_locks() {
+    let server = Postgres::start();
+    server.sql(POSTGRES_SCHEMA);
+    let plan = default(&server).prepare_admit().await.unwrap();
+    assert_eq!(plan.wait(), 10 * SECOND);
+    tokio::select! {
+        result = plan.apply() => panic!("the command did not wait: {result:?}"),
+        () = eventually("a short quarantine", || latest(&server) == "restore 10") => {}
+    }
 }

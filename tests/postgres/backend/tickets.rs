@@ -85,3 +85,26 @@ async fn swap_is_refused_after_its_undo() {
     assert_eq!(server.sql(&swap), "gone");
     drop(locker.resume(&ticket).await.unwrap());
 }
+
+#[tokio::test]
+async fn late_copy_of_a_grant_keeps_the_token_and_shortens_nothing() {
+    let (server, locker) = start().await;
+    let locker = locker.with_options(ttl(10).without_renewal());
+    let ticket = detach(&locker, "resumed").await;
+    let resumed = locker.resume(&ticket).await.unwrap();
+    assert!(locker.holder("resumed").await.unwrap().unwrap().remaining() <= 10 * SECOND);
+    let acquired = locker.acquire_fenced("acquired").await.unwrap();
+    for (name, mut guard, call) in [
+        ("resumed", resumed, "resume(name, owner, identity, 10000, owner, deployment, epoch)"),
+        ("acquired", acquired, "acquire(name, owner, identity, 10000, false, NULL)"),
+    ] {
+        guard.extend(60 * SECOND).await.unwrap();
+        let row = format!("quorumlock.locks WHERE name = 'quorumlock:lock:{name}'");
+        let lease = || server.sql(&format!("SELECT token, expires_at, ttl_ms FROM {row}"));
+        let before = lease();
+        let reply =
+            server.sql(&format!("SELECT quorumlock.{call} FROM quorumlock.origin(), {row}"));
+        assert_eq!(reply, format!("granted {}", before.split('|').next().unwrap()));
+        assert_eq!(lease(), before, "{call}");
+    }
+}

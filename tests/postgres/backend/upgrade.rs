@@ -1,16 +1,21 @@
-//! Schema revision 1, whose released SQL is in `released/schema-1.sql`, and databases with publications.
+//! Earlier schema revisions, whose released SQL is in `released/`, and databases with publications.
 
 use quorumlock::{POSTGRES_SCHEMA, POSTGRES_UPGRADE};
 
 use super::*;
 
 const REVISION_1: &str = include_str!("../released/schema-1.sql");
+const REVISION_2: &str = include_str!("../released/schema-2.sql");
 
-/// Installs revision 1 as the role `owner`, whose functions are private by default. Returns the URL of `app`.
 fn install_revision_1(server: &Postgres) -> String {
+    install(server, REVISION_1)
+}
+
+/// Installs a revision as the role `owner`, whose functions are private by default. Returns the URL of `app`.
+fn install(server: &Postgres, revision: &str) -> String {
     server.sql("CREATE USER owner; GRANT CREATE ON DATABASE postgres TO owner");
     server.sql(&format!(
-        "SET ROLE owner; ALTER DEFAULT PRIVILEGES REVOKE EXECUTE ON FUNCTIONS FROM PUBLIC; {REVISION_1}"
+        "SET ROLE owner; ALTER DEFAULT PRIVILEGES REVOKE EXECUTE ON FUNCTIONS FROM PUBLIC; {revision}"
     ));
     let url = add_app(server);
     server.sql("GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA quorumlock TO app");
@@ -18,7 +23,8 @@ fn install_revision_1(server: &Postgres) -> String {
 }
 
 fn is_upgraded(server: &Postgres) -> bool {
-    server.sql("SELECT to_regclass('quorumlock.admission') IS NOT NULL") == "t"
+    server.sql("SELECT count(*) FROM pg_proc WHERE prosrc LIKE '%revision CONSTANT int := 3;%'")
+        == "1"
 }
 
 async fn warnings(locker: &Locker) -> String {
@@ -26,9 +32,18 @@ async fn warnings(locker: &Locker) -> String {
 }
 
 #[tokio::test]
-async fn owner_upgrades_under_load_and_other_roles_keep_working() {
+async fn owner_upgrades_under_load_from_revision_1() {
+    upgrade_while_another_role_works(REVISION_1).await;
+}
+
+#[tokio::test]
+async fn owner_upgrades_revision_2_under_load() {
+    upgrade_while_another_role_works(REVISION_2).await;
+}
+
+async fn upgrade_while_another_role_works(revision: &str) {
     let server = Postgres::start();
-    let url = install_revision_1(&server);
+    let url = install(&server, revision);
     let app = builder(&url).ttl(10 * SECOND).connect().await.unwrap();
     let held = app.acquire_with("held", ttl(50).without_renewal()).await.unwrap();
     assert!(!is_upgraded(&server) && warnings(&app).await.contains("outdated"));
@@ -69,6 +84,48 @@ async fn owner_upgrades_under_load_and_other_roles_keep_working() {
 }
 
 #[tokio::test]
+async fn revision_2_is_upgraded_despite_a_publication_and_keeps_its_tickets() {
+    let server = Postgres::start();
+    let app = builder(&install(&server, REVISION_2)).connect().await.unwrap();
+    server.sql("CREATE PUBLICATION everything FOR ALL TABLES");
+    let released_upgrade = &REVISION_2[REVISION_2.find("-- Revision 2").unwrap()
+        ..REVISION_2.rfind("UPDATE quorumlock.admission").unwrap()];
+    for name in ["upgrade", "upgrade after a released script has replaced the functions"] {
+        let ticket = app.acquire(name).await.unwrap().detach(HOUR).await.unwrap();
+        assert!(warnings(&app).await.contains("two holders"), "{name}");
+        let owner = builder(&url_as("owner", &server)).connect().await.unwrap();
+        eventually(name, || is_upgraded(&server)).await;
+        owner.shutdown().await;
+        drop(app.resume(&ticket).await.unwrap());
+        server.sql(&format!("SET ROLE owner; {released_upgrade}"));
+    }
+}
+
+#[tokio::test]
+async fn unused_revision_2_gets_the_full_quarantine_with_existing_fleet() {
+    let server = Postgres::start();
+    server.sql(REVISION_2);
+    let locker = builder(&server.tcp_url()).ttl(SECOND).existing_fleet().connect().await.unwrap();
+    assert!(is_quarantined(&locker) && quarantine(&server) > 30);
+}
+
+#[tokio::test]
+async fn client_of_revision_1_distrusts_a_schema_that_replaces_it() {
+    let server = Postgres::start();
+    let app = builder(&install_revision_1(&server)).connect().await.unwrap();
+    let grants: String = documented_grants().collect();
+    server.sql(&format!("DROP SCHEMA quorumlock CASCADE; {POSTGRES_SCHEMA} {grants}"));
+    // Each probe that finds no quarantine ends with this query.
+    let checked = format!(
+        "SELECT count(*) FROM pg_stat_activity WHERE usename = 'app'
+        AND query LIKE '%synchronous_standby_names%' AND query_start > '{}'",
+        server.sql("SELECT now()")
+    );
+    eventually("a probe", || is_quarantined(&app) || server.sql(&checked) != "0").await;
+    assert!(app.try_acquire("a").await.unwrap_err().to_string().contains("quarantined"));
+}
+
+#[tokio::test]
 async fn role_that_cannot_upgrade_gets_the_full_quarantine_which_the_upgrade_keeps() {
     let server = Postgres::start();
     let url = install_revision_1(&server);
@@ -101,6 +158,12 @@ async fn half_restored_schema_is_not_upgraded() {
         .sql(&format!("{REVISION_1}; ALTER TABLE quorumlock.records DROP CONSTRAINT records_pkey"));
     builder(&server.tcp_url()).connect().await.unwrap().shutdown().await;
     assert!(!is_upgraded(&server));
+
+    server.sql(&format!("DROP SCHEMA quorumlock CASCADE; {REVISION_2}"));
+    let definitions = Postgres::dump(&server.tcp_url(), &["--section", "pre-data"]);
+    server.sql(&format!("DROP SCHEMA quorumlock CASCADE; {definitions}"));
+    let error = server.connect().await.batch_execute(POSTGRES_UPGRADE).await.unwrap_err();
+    assert!(format!("{error:?}").contains("restored completely"), "{error:?}");
 }
 
 #[tokio::test]

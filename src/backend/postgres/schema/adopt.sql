@@ -1,15 +1,15 @@
 
--- USAGE on the schema still controls access. Without these grants, the upgrade could lock out existing roles.
-GRANT SELECT ON quorumlock.admission, quorumlock.ttls, quorumlock.state, quorumlock.waiters_ticket_seq TO PUBLIC;
-GRANT EXECUTE ON FUNCTION quorumlock.server, quorumlock.loss, quorumlock.length_ms, quorumlock.record_ttl,
-    quorumlock.review, quorumlock.catch_up, quorumlock.probe, quorumlock.check_caller, quorumlock.request_quarantine,
-    quorumlock.origin, quorumlock.detach, quorumlock.resume, quorumlock.undo TO PUBLIC;
-
 -- Takes over the quarantine and the leases of revision 1, which recorded no TTLs.
 DO $$ BEGIN
     IF EXISTS (SELECT FROM pg_trigger WHERE tgrelid = 'quorumlock.marker'::regclass AND tgname = 'emptied') THEN
         RETURN;
     END IF;
+    -- USAGE on the schema still controls access. Without these grants, the upgrade could lock out existing roles.
+    GRANT SELECT ON quorumlock.admission, quorumlock.ttls, quorumlock.state, quorumlock.waiters_ticket_seq TO PUBLIC;
+    GRANT EXECUTE ON FUNCTION quorumlock.server, quorumlock.loss, quorumlock.length_ms, quorumlock.record_ttl,
+        quorumlock.review, quorumlock.catch_up, quorumlock.probe, quorumlock.check_caller, quorumlock.request_quarantine,
+        quorumlock.origin, quorumlock.detach, quorumlock.resume, quorumlock.undo TO PUBLIC;
+
     CREATE TRIGGER emptied AFTER DELETE OR TRUNCATE ON quorumlock.marker
         EXECUTE FUNCTION quorumlock.request_quarantine();
     CREATE TRIGGER emptied AFTER TRUNCATE ON quorumlock.locks EXECUTE FUNCTION quorumlock.request_quarantine();

@@ -67,10 +67,12 @@ BEGIN
         IF is_admitted AND (coalesce(s.head, p_owner) = p_owner OR l.owner = p_owner AND l.expires_at > t) THEN
             clock_token := (date_part('epoch', t) * 1000 - 1600000000000) * 2048;
             -- A retry by the holder writes again, so that it also waits for replication.
+            -- It may arrive after an extension, so it shortens nothing.
             -- A row without a token may replace a swept one, so the floor must be read after locking it.
             UPDATE quorumlock.locks SET owner = p_owner, identity = p_identity,
                 token = CASE WHEN expires_at > t THEN token ELSE 1 + greatest(token, s.token_floor, clock_token) END,
-                expires_at = greatest(expires_at, t + p_ttl_ms * interval '1 ms'), ttl_ms = p_ttl_ms
+                expires_at = greatest(expires_at, t + p_ttl_ms * interval '1 ms'),
+                ttl_ms = greatest(p_ttl_ms, CASE WHEN expires_at > t THEN coalesce(ttl_ms, s.max_ttl_ms) END)
             WHERE name = p_name AND CASE WHEN (expires_at <= t OR owner = p_owner) AND (token > 0 OR is_locked)
                 THEN pg_try_advisory_xact_lock(quorumlock.mutex(p_name)) END
             RETURNING token INTO granted;

@@ -2,6 +2,14 @@
 //!
 //! `settings.version` is the interface that clients rely on, and is still 1. A *revision* adds tables and replaces
 //! function bodies behind that interface. Every installation runs `base.sql`, which is revision 1, and then the upgrade.
+//!
+//! | Revision | Change |
+//! |---|---|
+//! | 2 | Adds the tables `admission` and `ttls`, the column `locks.ttl_ms`, and tickets |
+//! | 3 | Replaces function bodies |
+//!
+//! One script upgrades every earlier revision: `revision.sql` and `adopt.sql` act only on revision 1, and the other files
+//! can be repeated. `installed.sql` reads the revision.
 
 mod survey;
 
@@ -35,14 +43,16 @@ pub const POSTGRES_SCHEMA: &str = concat!(
     include_str!("base.sql"),
     upgrade!(),
     "\nUPDATE quorumlock.admission SET cause = 'install', since = NULL WHERE single;\n",
+    include_str!("unused.sql"),
 );
 
 /// The SQL that upgrades an earlier [`POSTGRES_SCHEMA`] to the current one.
 ///
 /// A client that connects as the schema's owner runs it automatically. As a migration, run it in one transaction. It is
 /// idempotent, and clients of any release may keep running. `quorumlock schema --upgrade` prints it.
-pub const POSTGRES_UPGRADE: &str = upgrade!();
+pub const POSTGRES_UPGRADE: &str = concat!(upgrade!(), include_str!("unused.sql"));
 
+const INSTALLED: &str = include_str!("installed.sql");
 const SETTINGS: &str = "pg_tables WHERE schemaname = 'quorumlock' AND tablename = 'settings'";
 /// The advisory lock that serializes installers.
 const INSTALL_LOCK: i64 = i64::from_be_bytes(*b"quorumlk");
@@ -58,11 +68,18 @@ const MISSING_PRIVILEGES: &str = "
     WHERE pronamespace = 'quorumlock'::regnamespace AND NOT has_function_privilege(oid, 'EXECUTE')";
 
 pub(super) async fn survey(pool: &Pool) -> Result<Survey, NodeFailure> {
-    let reply = pool.call(Call::new(include_str!("survey.sql")).reserved()).await?;
+    let sql = format!("WITH installed (revision) AS ({INSTALLED})\n{}", include_str!("survey.sql"));
+    let reply = pool.call(Call::new(sql).reserved()).await?;
     let row = reply.rows.first().ok_or_else(|| reply.unexpected())?;
     let is = |column: usize| row.get(column) == Some("t");
+    let revision = match row.get(1).and_then(|number| number.parse::<u32>().ok()) {
+        Some(1) => Revision::First,
+        Some(2) => Revision::Second,
+        Some(3..) => Revision::Current,
+        _ => return Err(reply.unexpected()),
+    };
     Ok(Survey {
-        revision: is(0).then(|| if is(1) { Revision::Current } else { Revision::First }),
+        revision: is(0).then_some(revision),
         may_change: is(2),
         publication: row.get(3).map(str::to_owned),
     })
@@ -86,13 +103,13 @@ pub(super) async fn install(pool: &Pool) -> Result<(), NodeFailure> {
 
 /// Upgrades the schema as its owner, so that a superuser's client creates no functions with a superuser's privileges.
 ///
-/// Other calls queue behind the table lock that this needs, so it gives up quickly, for example during a `pg_dump`.
+/// Other calls queue behind the locks that this needs, so it gives up quickly, for example during a `pg_dump`.
 pub(super) async fn upgrade(pool: &Pool) -> Result<(), NodeFailure> {
     let sql = format!(
         "DO $install$ BEGIN
             PERFORM pg_advisory_xact_lock({INSTALL_LOCK}), set_config('role', tableowner, true) FROM {SETTINGS};
             SET LOCAL lock_timeout = 100;
-            IF to_regclass('quorumlock.admission') IS NULL THEN {POSTGRES_UPGRADE} END IF;
+            IF ({INSTALLED}) < 3 THEN {POSTGRES_UPGRADE} END IF;
         END $install$"
     );
     pool.call(Call::new(sql).timeout(INSTALL_TIMEOUT)).await.map(drop)

@@ -35,9 +35,11 @@ END $$;
 CREATE OR REPLACE FUNCTION quorumlock.loss(p_is_existing boolean) RETURNS text LANGUAGE sql AS $$
     SELECT CASE
         WHEN a.id IS NULL OR NOT EXISTS (SELECT FROM quorumlock.settings) THEN 'restore'
-        WHEN a.since IS NULL THEN CASE WHEN (a.cause <> 'install' OR p_is_existing) THEN 'restore' END
-        WHEN a.relation <> 'quorumlock.locks'::regclass::oid OR a.database <> here.database THEN 'restore'
-        WHEN a.system <> here.system THEN 'restore'
+        WHEN a.since IS NULL AND (a.cause <> 'install' OR p_is_existing) THEN 'restore'
+        -- A copy of an unused schema is a new installation. The later checks still apply to an unused schema,
+        -- because a standby may have missed its first use.
+        WHEN a.since IS NOT NULL AND (a.relation <> 'quorumlock.locks'::regclass::oid
+            OR a.database <> here.database OR a.system <> here.system) THEN 'restore'
         -- If only a backend died, the same process has recovered every commit from the same files.
         WHEN a.started = pg_postmaster_start_time() THEN NULL
         WHEN (a.timeline = here.timeline) IS NOT TRUE THEN 'failover'
@@ -70,6 +72,7 @@ END $$;
 CREATE OR REPLACE FUNCTION quorumlock.review(p_is_existing boolean, p_min_ms bigint) RETURNS void LANGUAGE plpgsql
 SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET enable_seqscan = on SET jit = off AS $$
 DECLARE
+    revision CONSTANT int := 3;  -- Clients read this line from the catalog.
     t timestamptz;
     lost text;
     was_running boolean;
@@ -97,10 +100,10 @@ BEGIN
         IS NOT FALSE;
 
     -- Another server process may have another clock, so each lease gets its full TTL on this one.
-    -- A promoted standby has been running beside the old primary, so its start time is no bound.
+    -- Its start time is no bound: it may have been a standby, even if it reports the same timeline.
     IF a.started <> pg_postmaster_start_time() AND lost IS DISTINCT FROM 'restore' THEN
-        UPDATE quorumlock.locks SET expires_at = CASE WHEN lost = 'failover' THEN t ELSE pg_postmaster_start_time() END
-            + coalesce(ttl_ms, (SELECT max_ttl_ms FROM quorumlock.settings)) * interval '1 ms'
+        UPDATE quorumlock.locks
+        SET expires_at = t + coalesce(ttl_ms, (SELECT max_ttl_ms FROM quorumlock.settings)) * interval '1 ms'
         WHERE owner IS NOT NULL AND ttl_ms IS DISTINCT FROM 0;
     END IF;
     -- A backup can contain a detached lock whose ticket has been used.

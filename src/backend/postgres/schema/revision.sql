@@ -1,9 +1,13 @@
 
--- Revision 2 of the quorumlock schema. Run it in one transaction, as the schema's owner. It can be repeated.
+-- Revision 3 of the quorumlock schema. Run it in one transaction, as the schema's owner. It can be repeated.
 
+-- Adds the tables of revision 2. A restore creates keys and triggers last, and must finish first.
 DO $$ BEGIN
-    IF to_regclass('quorumlock.admission') IS NOT NULL THEN RETURN; END IF;
-    -- A restore creates the keys last.
+    IF to_regclass('quorumlock.admission') IS NOT NULL THEN
+        PERFORM FROM pg_trigger WHERE tgrelid = 'quorumlock.marker'::regclass AND tgname = 'emptied';
+        IF NOT FOUND THEN RAISE 'the schema quorumlock lacks triggers; wait until it is restored completely'; END IF;
+        RETURN;
+    END IF;
     IF (SELECT count(*) FROM pg_constraint WHERE connamespace = 'quorumlock'::regnamespace AND contype = 'p') < 5 THEN
         RAISE 'the schema quorumlock lacks keys; wait until it is restored completely';
     END IF;

@@ -7,6 +7,9 @@ pub(super) const GRANT_CREATE: &str =
 pub(in super::super) enum Revision {
     /// Records no TTLs and no server identity.
     First,
+    /// Has the current tables and signatures, but function bodies that can allow two holders.
+    Second,
+    /// Revision 3 or later.
     Current,
 }
 
@@ -15,13 +18,17 @@ pub(in super::super) struct Survey {
     pub(in super::super) revision: Option<Revision>,
     /// Whether the role has the privileges to install the schema, or to upgrade it if it exists.
     pub(super) may_change: bool,
-    /// A publication that replicates the schema's tables, or would do so.
+    /// A publication whose subscribers would lack the tables or columns that this change adds.
     pub(super) publication: Option<String>,
 }
 
 impl Survey {
-    pub(in super::super) fn can_change(&self) -> bool {
+    fn can_change(&self) -> bool {
         self.may_change && self.publication.is_none()
+    }
+
+    pub(in super::super) fn can_upgrade(&self) -> bool {
+        matches!(self.revision, Some(Revision::First | Revision::Second)) && self.can_change()
     }
 
     /// Explains why the schema is missing, if this role cannot install it.
@@ -41,6 +48,15 @@ impl Survey {
 
     /// Explains how to upgrade an outdated schema.
     pub(in super::super) fn warning(&self) -> Option<String> {
+        let effect = match self.revision? {
+            Revision::First => {
+                "each quarantine lasts max_ttl_ms and some restores and failovers go unnoticed"
+            }
+            Revision::Second => {
+                "a failover, a replaced server or a delayed request can give a lock two holders"
+            }
+            Revision::Current => return None,
+        };
         let how = match &self.publication {
             Some(name) => format!(
                 "run the output of `quorumlock schema --upgrade` on the subscribers of the publication {name}, and then here"
@@ -50,11 +66,6 @@ impl Survey {
                     .to_owned()
             }
         };
-        (self.revision == Some(Revision::First)).then(|| {
-            format!(
-                "the schema quorumlock is outdated, so each quarantine lasts max_ttl_ms and some restores and \
-                 failovers go unnoticed: {how}"
-            )
-        })
+        Some(format!("the schema quorumlock is outdated, so {effect}: {how}"))
     }
 }

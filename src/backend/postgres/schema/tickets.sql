@@ -46,9 +46,12 @@ BEGIN
     IF NOT FOUND THEN RETURN 'gone'; END IF;
     -- The other attempt may still undo.
     IF l.owner NOT IN (p_ticket, p_owner) THEN RETURN 'busy ' || quorumlock.ms_until(l.expires_at); END IF;
-    UPDATE quorumlock.locks SET owner = p_owner, identity = p_identity, ttl_ms = p_ttl_ms,
-        token = 1 + greatest(token, s.token_floor, ((date_part('epoch', t) * 1000 - 1600000000000) * 2048)::bigint),
-        expires_at = t + p_ttl_ms * interval '1 ms'
+    -- A repeated call writes again, so that it also waits for replication. It may arrive after the holder has used
+    -- its token or extended its lease, so it keeps the token and shortens nothing.
+    UPDATE quorumlock.locks SET owner = p_owner, identity = p_identity, ttl_ms = greatest(ttl_ms, p_ttl_ms),
+        token = CASE WHEN owner = p_owner THEN token
+            ELSE 1 + greatest(token, s.token_floor, ((date_part('epoch', t) * 1000 - 1600000000000) * 2048)::bigint) END,
+        expires_at = greatest(CASE WHEN owner = p_owner THEN expires_at END, t + p_ttl_ms * interval '1 ms')
     WHERE name = p_name AND owner = l.owner AND expires_at > t RETURNING * INTO l;
     IF NOT FOUND THEN RETURN 'gone'; END IF;
     IF l.token > 9007199254740991 THEN RAISE 'fencing token % is too large; check token_floor', l.token; END IF;

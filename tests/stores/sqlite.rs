@@ -1,11 +1,11 @@
 //! Locks in an SQLite file. `cli.rs` has the tests with several processes.
 
-use std::{fs, path::PathBuf};
+use std::{fs, path::PathBuf, pin::pin, time::Duration};
 
-use futures::future::join_all;
+use futures::{future::join_all, poll};
 use quorumlock::{
     ConnectError, Locker, conformance,
-    store::{Entry, Probe, SqliteStore, Store},
+    store::{Entry, Probe, SqliteStore, Store, StoreError},
 };
 use sqlx::{
     SqlitePool,
@@ -18,7 +18,7 @@ use crate::{
     sql,
     support::{
         futures::eventually_async,
-        timing::{LIMIT, SECOND},
+        timing::{HOUR, LIMIT, SECOND},
     },
 };
 
@@ -201,6 +201,77 @@ async fn clients_meet_again_after_the_file_is_deleted() {
     assert!(next.token() > lost.token());
     let new = Locker::open(&file.url()).await.unwrap();
     assert!(new.try_acquire("x").await.unwrap_err().is_contended());
+}
+
+fn lock(ttl: Duration) -> Entry {
+    Entry::new(Some("a".to_owned()), ttl, "")
+}
+
+#[tokio::test]
+async fn lost_table_starts_a_quarantine_whichever_client_recreates_it() {
+    for loss in
+        [Some("DROP TABLE quorumlock_entries"), Some("DELETE FROM quorumlock_entries"), None]
+    {
+        let file = File::new();
+        let (holder, reader) =
+            (SqliteStore::open(file.path()), SqliteStore::from_pool(file.pool().await));
+        // After the truncation, the file reaches the count of commits that this store has cached.
+        let idle = SqliteStore::open(file.path());
+        for store in [&holder, &reader, &idle] {
+            store.probe(&Probe::default()).await.unwrap();
+        }
+        holder.put("x", None, &lock(HOUR)).await.unwrap().unwrap();
+        reader.get("x").await.unwrap().unwrap();
+        match loss {
+            Some(sql) => drop(sqlx::raw_sql(sql).execute(&file.pool().await).await.unwrap()),
+            None => fs::write(file.path(), "").unwrap(),
+        }
+
+        let recreated = holder.probe(&Probe::default()).await.map(drop);
+        assert!(matches!(
+            idle.put("x", None, &lock(SECOND)).await,
+            Err(StoreError::Quarantined(_))
+        ));
+        let taken = reader.put("x", None, &lock(SECOND)).await.map(drop);
+        for refusal in [recreated, taken] {
+            let outlasts_the_lock =
+                matches!(refusal, Err(StoreError::Quarantined(left)) if left > HOUR / 2);
+            assert!(outlasts_the_lock, "{loss:?}: {refusal:?}");
+        }
+        assert_eq!(holder.list("").await.unwrap(), []);
+    }
+}
+
+#[tokio::test]
+async fn sweep_and_vacuum_start_no_quarantine() {
+    let file = File::new();
+    let store = SqliteStore::open(file.path());
+    store.probe(&Probe::default()).await.unwrap();
+    store.sweep("").await.unwrap();
+    sqlx::raw_sql("CREATE TABLE other (id); VACUUM").execute(&file.pool().await).await.unwrap();
+    assert!(store.put("x", None, &lock(HOUR)).await.unwrap().is_some());
+}
+
+#[cfg(unix)]
+#[tokio::test]
+async fn queued_write_grants_nothing_in_a_restored_file() {
+    let file = File::new();
+    let (store, backup) = (SqliteStore::open(file.path()), file.path().with_extension("backup"));
+    store.probe(&Probe::default()).await.unwrap();
+    fs::copy(file.path(), &backup).unwrap();
+    let entry = lock(HOUR);
+    store.put("x", None, &entry).await.unwrap().unwrap();
+
+    // The read keeps the write queued until the file is replaced.
+    let (mut read, mut write) = (pin!(store.get("x")), pin!(store.put("x", None, &entry)));
+    let mut application = file.pool().await.acquire().await.unwrap();
+    sqlx::query("BEGIN EXCLUSIVE").execute(&mut *application).await.unwrap();
+    assert!(poll!(&mut read).is_pending() && poll!(&mut write).is_pending());
+    sqlx::query("ROLLBACK").execute(&mut *application).await.unwrap();
+    read.await.unwrap();
+    fs::rename(backup, file.path()).unwrap();
+    let error = write.await.unwrap_err();
+    assert!(error.to_string().contains("may have lost locks"), "{error}");
 }
 
 #[tokio::test]

@@ -26,20 +26,22 @@ pub(super) const MAX_WRITES: usize = 16;
 
 /// The row ID is the version, and `sqlite_sequence` keeps the greatest one after its row is deleted.
 const PUT: &str = "
-    WITH writes (slot, name, holder, data, ttl_ms, expected) AS (VALUES
-        (1,?,?,?,?,?), (2,?,?,?,?,?), (3,?,?,?,?,?), (4,?,?,?,?,?), (5,?,?,?,?,?), (6,?,?,?,?,?),
-        (7,?,?,?,?,?), (8,?,?,?,?,?), (9,?,?,?,?,?), (10,?,?,?,?,?), (11,?,?,?,?,?), (12,?,?,?,?,?),
-        (13,?,?,?,?,?), (14,?,?,?,?,?), (15,?,?,?,?,?), (16,?,?,?,?,?))
+    WITH writes (slot, name, holder, data, ttl_ms, expected, marker) AS (VALUES
+        (1,?,?,?,?,?,?), (2,?,?,?,?,?,?), (3,?,?,?,?,?,?), (4,?,?,?,?,?,?), (5,?,?,?,?,?,?), (6,?,?,?,?,?,?),
+        (7,?,?,?,?,?,?), (8,?,?,?,?,?,?), (9,?,?,?,?,?,?), (10,?,?,?,?,?,?), (11,?,?,?,?,?,?), (12,?,?,?,?,?,?),
+        (13,?,?,?,?,?,?), (14,?,?,?,?,?,?), (15,?,?,?,?,?,?), (16,?,?,?,?,?,?))
     REPLACE INTO quorumlock_entries (version, name, holder, data, ttl_ms, expires_ms)
     SELECT slot + max(?, coalesce((SELECT seq FROM sqlite_sequence WHERE name = 'quorumlock_entries'), 0)),
         name, holder, data, ttl_ms, ttl_ms + ?
     FROM writes WHERE name NOT NULL AND (SELECT version FROM quorumlock_entries e WHERE e.name = writes.name) IS expected
+        AND (marker IS NULL OR EXISTS (SELECT 1 FROM quorumlock_entries WHERE version = marker))
     RETURNING name, version";
 
 struct Write {
     key: String,
     expected: Option<u64>,
     entry: Entry,
+    marker: Option<i64>,
     requested: Moment,
     reply: oneshot::Sender<Result<Option<u64>>>,
 }
@@ -49,16 +51,19 @@ pub(super) struct Batches(Mutex<Vec<Write>>);
 
 impl Batches {
     /// Queues a write. The next caller whose turn it is sends the queued writes.
+    ///
+    /// With a `marker`, the write also conflicts unless the table has that marker.
     pub(super) async fn put(
         &self,
         database: &Database,
         key: &str,
         expected: Option<u64>,
         entry: &Entry,
+        marker: Option<i64>,
     ) -> Result<Option<u64>> {
         let (reply, mut receiver) = oneshot::channel();
         let (key, entry, requested) = (key.to_owned(), entry.clone(), Clock::System.now());
-        self.0.lock().push(Write { key, expected, entry, requested, reply });
+        self.0.lock().push(Write { key, expected, entry, marker, requested, reply });
         let interrupted = || Err(StoreError::unavailable("the write was interrupted"));
         let mut turn = tokio::select! {
             biased;
@@ -123,7 +128,8 @@ fn statement(writes: &[Write]) -> impl sqlx::Execute<'_, sqlx::Sqlite> {
             .bind(write.and_then(|write| write.entry.holder.as_ref()).map(String::as_bytes))
             .bind(write.map(|write| write.entry.data.as_bytes()))
             .bind(write.map(|write| ttl_ms(write.entry.ttl)))
-            .bind(write.and_then(|write| write.expected).map(signed));
+            .bind(write.and_then(|write| write.expected).map(signed))
+            .bind(write.and_then(|write| write.marker));
     }
     let now = Clock::System.unix_ms();
     // The time is rounded up, so that the age is a lower bound.

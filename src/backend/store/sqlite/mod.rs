@@ -6,12 +6,13 @@
 mod error;
 mod file;
 mod batch;
+mod quarantine;
 pub(crate) mod url;
 
 use std::{
     fmt,
     path::{self, Path},
-    sync::OnceLock,
+    sync::atomic::{AtomicBool, Ordering},
 };
 
 use sqlx::{FromRow, SqlitePool};
@@ -21,6 +22,7 @@ use self::{
     batch::{Batches, MAX_WRITES},
     error::{Cause, classify, has},
     file::Database,
+    quarantine::Quarantine,
 };
 use super::{
     contract::Store,
@@ -29,7 +31,7 @@ use super::{
     profile::{Health, Locality, Probe, Profile},
     row::{self, Row, SWEEP_BATCH, SWEEP_PAUSE, signed},
 };
-use crate::{runtime::clock::Clock, types::options::DEFAULT_TTL};
+use crate::runtime::clock::Clock;
 
 /// Fewer rows than sqlx buffers, so that the statement never waits for its caller.
 const PAGE: u8 = 48;
@@ -80,8 +82,9 @@ const MAX_LEAD_MS: i64 = 5_000;
 pub struct SqliteStore {
     database: Database,
     batches: Batches,
-    /// The settings of the first client that may write.
-    writer: OnceLock<Probe>,
+    quarantine: Quarantine,
+    /// Whether a client that may write has prepared the file.
+    has_writer: AtomicBool,
 }
 
 impl SqliteStore {
@@ -105,7 +108,12 @@ impl SqliteStore {
     }
 
     fn new(database: Database) -> Self {
-        Self { database, batches: Batches::default(), writer: OnceLock::new() }
+        Self {
+            database,
+            batches: Batches::default(),
+            quarantine: Quarantine::default(),
+            has_writer: AtomicBool::new(false),
+        }
     }
 
     async fn select(&self, first: &[u8], last: &[u8]) -> Result<Vec<Row>> {
@@ -118,12 +126,26 @@ impl SqliteStore {
         classify(rows.and_then(|rows| rows.iter().map(Row::from_row).collect()))
     }
 
-    /// Refuses locks for one TTL after this client has seen the file disappear or change.
-    fn check_quarantine(&self) -> Result<()> {
-        let Some(replaced) = self.database.replaced_at() else { return Ok(()) };
-        let ttl = self.writer.get().map_or(DEFAULT_TTL, |probe| probe.longest_ttl.max(DEFAULT_TTL));
-        let left = replaced.plus(ttl).since(Clock::System.now());
-        if left.is_zero() { Ok(()) } else { Err(StoreError::Quarantined(left)) }
+    /// Writes a lock, unless the file or its table may have lost other locks.
+    async fn put_lock(
+        &self,
+        key: &str,
+        expected: Option<u64>,
+        entry: &Entry,
+    ) -> Result<Option<u64>> {
+        let Self { database, quarantine, .. } = self;
+        let marker = match quarantine.check(database)? {
+            Some(marker) => marker,
+            None => quarantine.refresh(database).await?,
+        };
+        let Some(version) = self.batches.put(database, key, expected, entry, Some(marker)).await?
+        else {
+            return quarantine.refresh(database).await.map(|_| None);
+        };
+        quarantine.cover(entry.ttl);
+        // A copy with the same marker may have replaced the file while the write was queued.
+        quarantine.check(database).map_err(StoreError::unavailable)?;
+        Ok(Some(version))
     }
 
     /// Checks that a write would succeed. Returns `false` if an inspecting client finds no table.
@@ -153,9 +175,12 @@ impl Store for SqliteStore {
             return Ok(None);
         };
         let (is_ahead, stored) = (row.5 < -MAX_LEAD_MS, row::parse(row).1);
+        if stored.entry.kind() == Kind::Lock {
+            self.quarantine.cover(stored.entry.ttl);
+        }
         // Job records and tickets keep their dates, in case the clock is corrected again.
         let is_brief = stored.entry.kind() != Kind::Detached && stored.entry.data.is_empty();
-        if is_ahead && is_brief && self.writer.get().is_some() {
+        if is_ahead && is_brief && self.has_writer.load(Ordering::Relaxed) {
             let query = || {
                 sqlx::query(REDATE)
                     .bind(signed(Clock::System.unix_ms()))
@@ -168,9 +193,9 @@ impl Store for SqliteStore {
 
     async fn put(&self, key: &str, expected: Option<u64>, entry: &Entry) -> Result<Option<u64>> {
         if entry.kind() == Kind::Lock {
-            self.check_quarantine()?;
+            return self.put_lock(key, expected, entry).await;
         }
-        self.batches.put(&self.database, key, expected, entry).await
+        self.batches.put(&self.database, key, expected, entry, None).await
     }
 
     async fn delete(&self, key: &str, expected: u64) -> Result<bool> {
@@ -206,6 +231,7 @@ impl Store for SqliteStore {
     }
 
     async fn probe(&self, probe: &Probe) -> Result<Health> {
+        self.quarantine.cover(probe.longest_ttl);
         let prepared = self.prepare(probe).await;
         if probe.is_read_only && has(&prepared, Cause::Denied) && self.get("").await.is_ok() {
             // A user who may only read can still inspect.
@@ -215,10 +241,12 @@ impl Store for SqliteStore {
             let warning = "no client has used this file yet; check the path if one should have";
             return Ok(Health { warnings: vec![warning.to_owned()], ..Health::default() });
         }
-        if !probe.is_read_only {
-            self.writer.get_or_init(|| probe.clone());
+        if probe.is_read_only {
+            self.quarantine.check(&self.database)?;
+        } else {
+            self.has_writer.store(true, Ordering::Relaxed);
+            self.quarantine.refresh(&self.database).await?;
         }
-        self.check_quarantine()?;
         let rows = classify(self.database.turn().await.fetch(|| SETTINGS).await)?;
         Ok(classify(rows.first().map(FromRow::from_row).transpose())?
             .map(health)

@@ -1,0 +1,75 @@
+//! Refuses locks after this client has seen the file or its table replaced.
+//!
+//! The table has one *marker*, a row with a random negative version. Each write of a lock requires the
+//! marker that its client knows, so a client detects a loss even if another process has already created
+//! the table again. The marker's name sorts after every key and it never expires, so clients that use
+//! no marker neither list nor sweep it.
+
+use std::time::Duration;
+
+use sqlx::Row;
+
+use super::{error::classify, file::Database};
+use crate::{
+    backend::store::error::{Result, StoreError},
+    runtime::{
+        clock::{Clock, Moment},
+        mutex::Mutex,
+    },
+    types::options::DEFAULT_TTL,
+};
+
+const READ_MARKER: &str = "SELECT version FROM quorumlock_entries WHERE name = x'ff00'";
+const CREATE_MARKER: &str = "
+    INSERT OR IGNORE INTO quorumlock_entries (version, name, data, ttl_ms, expires_ms)
+    VALUES (-1 - abs(random() >> 1), x'ff00', x'', 0, 1 << 62);
+    SELECT version FROM quorumlock_entries WHERE name = x'ff00'";
+
+#[derive(Default)]
+pub(super) struct Quarantine(Mutex<State>);
+
+#[derive(Clone, Copy, Default)]
+struct State {
+    marker: Option<i64>,
+    /// When this client found another marker than before.
+    emptied: Option<Moment>,
+    longest_ttl: Duration,
+}
+
+impl Quarantine {
+    /// Makes a quarantine outlast a lock with this TTL.
+    pub(super) fn cover(&self, ttl: Duration) {
+        let mut state = self.0.lock();
+        state.longest_ttl = state.longest_ttl.max(ttl);
+    }
+
+    /// Fails during a quarantine. Otherwise, returns the marker if one is known.
+    pub(super) fn check(&self, database: &Database) -> Result<Option<i64>> {
+        let State { marker, emptied, longest_ttl } = *self.0.lock();
+        let left = emptied.max(database.replaced_at()).map_or(Duration::ZERO, |lost| {
+            lost.plus(longest_ttl.max(DEFAULT_TTL)).since(Clock::System.now())
+        });
+        if left.is_zero() { Ok(marker) } else { Err(StoreError::Quarantined(left)) }
+    }
+
+    /// Reads or creates the marker, and returns it. Fails during a quarantine, which a new marker starts.
+    pub(super) async fn refresh(&self, database: &Database) -> Result<i64> {
+        // The turn lasts until the marker is noted, so that an older read cannot replace a newer one.
+        let mut turn = database.turn().await;
+        let mut rows = classify(turn.fetch(|| READ_MARKER).await)?;
+        if rows.is_empty() {
+            rows = classify(turn.fetch(|| CREATE_MARKER).await)?;
+        }
+        let row = rows.first().ok_or(sqlx::Error::RowNotFound);
+        let marker = classify(row.and_then(|row| row.try_get(0)))?;
+        self.note(marker);
+        self.check(database).map(|_| marker)
+    }
+
+    fn note(&self, marker: i64) {
+        let mut state = self.0.lock();
+        if state.marker.replace(marker).is_some_and(|previous| previous != marker) {
+            state.emptied = Some(Clock::System.now());
+        }
+    }
+}

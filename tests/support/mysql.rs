@@ -81,6 +81,14 @@ impl MySql {
         *self.child.lock().unwrap() = Some(child);
     }
 
+    /// Shuts the server down cleanly, and starts it with one more option.
+    pub fn restart_with(&mut self, arg: &str) {
+        self.sql("SHUTDOWN");
+        self.child.lock().unwrap().take().unwrap().wait().unwrap();
+        self.args.push(arg.to_owned());
+        self.restart();
+    }
+
     pub fn kill(&self) {
         if let Some(mut child) = self.child.lock().unwrap().take() {
             child.kill().ok();

@@ -161,6 +161,14 @@ impl<DB: Database> Checkout<'_, DB> {
         }
     }
 
+    /// Like [`close`](Self::close), but also removes a borrowed connection from its pool.
+    pub(super) async fn discard(mut self) {
+        if let Self::Shared(borrowed) = &mut self {
+            borrowed.is_reusable = false;
+        }
+        self.close().await;
+    }
+
     /// Closes a private connection and the idle ones gracefully.
     pub(super) async fn close(self) {
         if let Self::Private(connection, mut loan) = self {

@@ -67,8 +67,7 @@ impl LockerBuilder {
             }
             #[cfg(feature = "mysql")]
             Builtin::MySql => {
-                let options = store::mysql::url::parse(url).map_err(|reason| invalid(&reason))?;
-                Box::new(store::MySqlStore::open(&options))
+                Box::new(store::mysql::url::parse(url).map_err(|reason| invalid(&reason))?)
             }
         })
     }

@@ -7,7 +7,7 @@ use quorumlock::{
 use sqlx::{Connection, Executor, MySqlConnection, mysql::MySqlPoolOptions};
 use tokio::time::{Instant, timeout};
 
-use super::store;
+use super::{logging, rows, store};
 use crate::sql;
 use crate::support::{
     Proxy, eventually,
@@ -15,14 +15,6 @@ use crate::support::{
     mysql::{MySql, is_mariadb},
     timing::{HOUR, LIMIT, MS, SECS},
 };
-
-fn logging(id: u32) -> MySql {
-    MySql::with_args(&["--log-bin=binlog", &format!("--server-id={id}")])
-}
-
-fn rows(server: &MySql) -> Result<String, String> {
-    server.run("app", "SELECT name, version FROM quorumlock_entries ORDER BY name")
-}
 
 /// Counts TCP connections. `MySql::sql` uses the Unix socket.
 fn connections(server: &MySql) -> u32 {

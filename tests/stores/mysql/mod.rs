@@ -2,6 +2,7 @@
 
 mod setup;
 mod failures;
+mod replicas;
 
 use std::sync::Arc;
 
@@ -20,6 +21,14 @@ use crate::{
 
 fn store(server: &MySql) -> MySqlStore {
     MySqlStore::open(&server.url().parse().unwrap())
+}
+
+fn logging(id: u32) -> MySql {
+    MySql::with_args(&["--log-bin=binlog", &format!("--server-id={id}")])
+}
+
+fn rows(server: &MySql) -> Result<String, String> {
+    server.run("app", "SELECT name, version FROM quorumlock_entries ORDER BY name")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

@@ -93,7 +93,14 @@ async fn unsafe_settings_are_refused() {
 
 #[tokio::test]
 async fn invalid_urls_are_refused_without_their_password() {
-    for rest in ["h", "h/app?ssl=true", "h/app?ssl-mode=maybe", "a,b/app", "h:port/app"] {
+    for rest in [
+        "h",
+        "h/app?ssl=true",
+        "h/app?ssl-mode=maybe",
+        "h/app?allow-replica=1",
+        "a,b/app",
+        "h:port/app",
+    ] {
         let error = Locker::open(&format!("mysql://u:secret@{rest}")).await.unwrap_err();
         assert!(
             matches!(error, ConnectError::Config(_)) && !error.to_string().contains("secret"),

@@ -1,11 +1,12 @@
-//! Reads and writes entries. The inner result of a write is the server's refusal.
+//! Reads and writes entries. The inner result is the server's refusal.
 
 use std::time::Duration;
 
-use sqlx::MySqlConnection;
+use sqlx::{FromRow, MySqlConnection, Row as _, ValueRef, mysql::MySqlRow};
 
 use super::{
     error::{DEADLOCK, DUPLICATE_KEY, NO_SUCH_TABLE, number},
+    role::Role,
     sql,
     state::{self, Update},
 };
@@ -20,6 +21,7 @@ const TRIES: usize = 8;
 
 pub(super) async fn write(
     connection: &mut MySqlConnection,
+    role: &Role,
     (key, expected, entry): (&str, Option<u64>, &Entry),
 ) -> sqlx::Result<Result<Option<u64>>> {
     let lock_ttl = if entry.kind() == Kind::Lock { entry.ttl } else { Duration::ZERO };
@@ -42,18 +44,20 @@ pub(super) async fn write(
             Err(error) if number(&error) == Some(DEADLOCK) => continue,
             result => result.map(drop)?,
         }
-        // A replica's rows prove no conflict.
-        if let Err(refusal) = state::check_server(connection).await? {
+        let previous = match read(connection, role, key).await? {
+            Ok(stored) if stored.as_ref().map(|stored| stored.version) == expected => stored,
+            other => return Ok(other.map(|_| None)),
+        };
+        if let Err(refusal) = state::check_server(connection, role).await? {
             return Ok(Err(refusal));
-        }
-        if read(connection, key).await?.map(|stored| stored.version) != expected {
-            return Ok(Ok(None));
         }
         let update = Update { ttl: Some(lock_ttl), ..Update::default() };
         let Some(state) = state::synchronize(connection, update).await? else {
             return Ok(Err(state::missing()));
         };
-        if !state.was_updated && !state.quarantine.is_zero() && !lock_ttl.is_zero() {
+        // Another client may have made the state row current since a renewal was refused.
+        let is_renewal = previous.is_some_and(|previous| previous.entry.holder == entry.holder);
+        if !state.was_updated && !state.quarantine.is_zero() && !lock_ttl.is_zero() && !is_renewal {
             return Ok(Err(StoreError::Quarantined(state.quarantine)));
         }
     }
@@ -64,53 +68,87 @@ pub(super) async fn write(
 
 pub(super) async fn read(
     connection: &mut MySqlConnection,
+    role: &Role,
     key: &str,
-) -> sqlx::Result<Option<Stored>> {
-    let query = sqlx::query_as(sql::GET).bind(key.as_bytes());
-    let row = or_empty(query.fetch_all(connection).await)?.pop();
-    Ok(row.map(|(name, holder, data, ttl_ms, version, age_ms, epoch)| {
-        row::parse((name, holder, data, ttl_ms, version, age_ms)).1.with_epoch(epoch)
-    }))
+) -> sqlx::Result<Result<Option<Stored>>> {
+    let query = |sql: &'static str| sqlx::query(sql).bind(key.as_bytes());
+    let mut rows = or_empty(query(sql::GET_CONFIRMED).fetch_all(&mut *connection).await)?;
+    if rows.is_empty() {
+        if let Err(refusal) = role.check(connection).await? {
+            return Ok(Err(refusal));
+        }
+        rows = or_empty(query(sql::GET).fetch_all(connection).await)?;
+    }
+    rows.first().map_or(Ok(None), parse).map(Ok)
+}
+
+fn parse(row: &MySqlRow) -> sqlx::Result<Option<Stored>> {
+    if row.try_get_raw(0)?.is_null() {
+        return Ok(None);
+    }
+    let epoch = row.try_get(6)?;
+    Ok(Some(row::parse(Row::from_row(row)?).1.with_epoch(epoch)))
+}
+
+/// Refuses a server that is not the primary.
+async fn confirm(connection: &mut MySqlConnection, role: &Role) -> sqlx::Result<Result<()>> {
+    if or_empty(sqlx::query(sql::CONFIRMED).fetch_all(&mut *connection).await)?.is_empty() {
+        return Ok(role.check(connection).await?.map(drop));
+    }
+    Ok(Ok(()))
 }
 
 pub(super) async fn list(
     connection: &mut MySqlConnection,
+    role: &Role,
     prefix: &str,
-) -> sqlx::Result<Vec<(String, Stored)>> {
+) -> sqlx::Result<Result<Vec<(String, Stored)>>> {
+    if let Err(refusal) = confirm(connection, role).await? {
+        return Ok(Err(refusal));
+    }
     let query =
         sqlx::query_as::<_, Row>(sql::LIST).bind(prefix.as_bytes()).bind(row::end_of(prefix));
     let rows = or_empty(query.fetch_all(&mut *connection).await)?;
     let epoch = or_empty(sqlx::query_scalar(sql::EPOCH).fetch_all(connection).await)?.pop();
     let with_epoch = |(key, stored): (String, Stored)| (key, stored.with_epoch(epoch.unwrap_or(0)));
-    Ok(rows.into_iter().map(row::parse).map(with_epoch).collect())
+    Ok(Ok(rows.into_iter().map(row::parse).map(with_epoch).collect()))
 }
 
 pub(super) async fn delete(
     connection: &mut MySqlConnection,
+    role: &Role,
     key: &str,
     expected: u64,
 ) -> sqlx::Result<Result<bool>> {
-    if read(connection, key).await?.is_some_and(|stored| stored.version == expected) {
-        sqlx::query(sql::RAISE_FLOOR).bind(signed(expected)).execute(&mut *connection).await?;
-        let query = sqlx::query(sql::DELETE).bind(key.as_bytes()).bind(signed(expected));
-        if query.execute(&mut *connection).await?.rows_affected() > 0 {
-            return Ok(Ok(true));
-        }
+    match read(connection, role, key).await? {
+        Ok(Some(stored)) if stored.version == expected => {}
+        other => return Ok(other.map(|_| false)),
     }
-    Ok(state::check_server(connection).await?.map(|_| false))
+    sqlx::query(sql::RAISE_FLOOR).bind(signed(expected)).execute(&mut *connection).await?;
+    let query = sqlx::query(sql::DELETE).bind(key.as_bytes()).bind(signed(expected));
+    if query.execute(&mut *connection).await?.rows_affected() > 0 {
+        return Ok(Ok(true));
+    }
+    Ok(state::check_server(connection, role).await?.map(|_| false))
 }
 
 /// Deletes one batch of expired rows. Returns whether there may be more.
-pub(super) async fn sweep(connection: &mut MySqlConnection) -> sqlx::Result<bool> {
+pub(super) async fn sweep(
+    connection: &mut MySqlConnection,
+    role: &Role,
+) -> sqlx::Result<Result<bool>> {
+    if let Err(refusal) = confirm(connection, role).await? {
+        return Ok(Err(refusal));
+    }
     let query =
         sqlx::query_as::<_, (Option<i64>, Option<i64>, i64)>(sql::EXPIRED).bind(SWEEP_BATCH);
     let (Some(version), Some(expiry), count) = query.fetch_one(&mut *connection).await? else {
-        return Ok(false);
+        return Ok(Ok(false));
     };
     sqlx::query(sql::RAISE_FLOOR).bind(version).execute(&mut *connection).await?;
     match sqlx::query(sql::SWEEP).bind(expiry).execute(connection).await {
-        Err(error) if number(&error) == Some(DEADLOCK) => Ok(true),
-        deleted => Ok(deleted?.rows_affected() > 0 && count == i64::from(SWEEP_BATCH)),
+        Err(error) if number(&error) == Some(DEADLOCK) => Ok(Ok(true)),
+        deleted => Ok(Ok(deleted?.rows_affected() > 0 && count == i64::from(SWEEP_BATCH))),
     }
 }
 

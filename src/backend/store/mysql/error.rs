@@ -12,7 +12,12 @@ pub(super) const DEADLOCK: u16 = 1213;
 
 /// Whether the server is a replica. Its address may lead to the primary by now, but only on a new connection.
 pub(super) fn is_read_only(error: &Error) -> bool {
-    matches!(number(error), Some(1290 | 1792 | 1836))
+    matches!(number(error), Some(1015 | 1036 | 1290 | 1792 | 1836 | 1874))
+}
+
+/// Whether the server does not know the statement, or the account lacks a privilege for it.
+pub(super) fn is_unsupported_or_denied(error: &Error) -> bool {
+    matches!(number(error), Some(1064 | 1142 | 1227 | 1235))
 }
 
 pub(super) fn number(error: &Error) -> Option<u16> {
@@ -40,10 +45,9 @@ pub(super) fn of_statement(error: Error) -> StoreError {
         Some(1568) => StoreError::unwritable(
             "the application has returned a connection to the pool in an open transaction",
         ),
-        // Full or read-only. The next probe creates a missing table.
-        Some(1114 | 1290 | 1792 | 1836 | NO_SUCH_TABLE | DEADLOCK) => {
-            StoreError::unwritable(message)
-        }
+        // 1114 is a full table. The next probe creates a missing one.
+        Some(1114 | NO_SUCH_TABLE | DEADLOCK) => StoreError::unwritable(message),
+        Some(_) if is_read_only(&error) => StoreError::unwritable(message),
         Some(_) | None => StoreError::unavailable(error),
     }
 }

@@ -3,6 +3,7 @@
 #[rustfmt::skip]
 mod sql;
 mod error;
+mod role;
 mod state;
 mod entries;
 mod monitor;
@@ -10,11 +11,11 @@ pub(crate) mod url;
 
 use std::fmt;
 
-use futures::{TryFutureExt, future::BoxFuture};
+use futures::future::BoxFuture;
 use sqlx::{Error, Executor, MySql, MySqlConnection, MySqlPool, mysql::MySqlConnectOptions};
 use tokio::time::sleep;
 
-use self::monitor::Monitor;
+use self::{monitor::Monitor, role::Role};
 use super::{
     connections::{Checkout, Connections},
     contract::Store,
@@ -33,7 +34,8 @@ const CONCURRENCY: usize = 3;
 /// first client creates [two tables](Self::SCHEMA).
 ///
 /// After a restart or failover, held locks are renewed, but no new lock is granted for the longest TTL
-/// in use. All clients must connect to the same primary.
+/// in use. All clients must connect to the same primary. A read-only server or a running replica is
+/// neither read nor written.
 ///
 /// # Examples
 ///
@@ -50,6 +52,7 @@ const CONCURRENCY: usize = 3;
 pub struct MySqlStore {
     connections: Connections<MySql>,
     name: String,
+    role: Role,
     monitor: Monitor,
 }
 
@@ -74,10 +77,21 @@ impl MySqlStore {
         Self::new(Connections::Shared(SharedPool::new(pool)), &options)
     }
 
+    /// Accepts a writable server that replicates from another one, as a primary does in circular
+    /// replication. The URL parameter `allow-replica=true` has the same effect.
+    ///
+    /// By default, such a server is refused, provided that the account can detect it. If clients
+    /// connect to different servers, a lock can have two holders, and replication can stop.
+    #[must_use]
+    pub fn allow_replica(mut self) -> Self {
+        self.role.allows_replica = true;
+        self
+    }
+
     fn new(connections: Connections<MySql>, options: &MySqlConnectOptions) -> Self {
         let address = || format!("{}:{}", options.get_host(), options.get_port());
         let name = options.get_socket().map_or_else(address, |path| path.display().to_string());
-        Self { connections, name, monitor: Monitor::default() }
+        Self { connections, name, role: Role::default(), monitor: Monitor::default() }
     }
 
     /// Runs statements on one connection. `context` carries the data that they borrow.
@@ -86,6 +100,7 @@ impl MySqlStore {
         context: C,
         statements: impl for<'c> FnOnce(
             &'c mut MySqlConnection,
+            &'c Role,
             &'c C,
         ) -> BoxFuture<'c, sqlx::Result<Result<T>>>,
     ) -> Result<T> {
@@ -97,7 +112,11 @@ impl MySqlStore {
             }
             return Err(error::of_statement(error));
         }
-        let result = statements(checkout.connection(), &context).await;
+        let result = match self.role.recheck(checkout.connection()).await {
+            Ok(Ok(())) => statements(checkout.connection(), &self.role, &context).await,
+            Ok(Err(refusal)) => Ok(Err(refusal)),
+            Err(error) => Err(error),
+        };
         if let (Checkout::Shared(borrowed), Ok(_) | Err(Error::Database(_))) =
             (&mut checkout, &result)
         {
@@ -110,7 +129,7 @@ impl MySqlStore {
             }
             Err(error @ Error::Database(_)) if !error::is_read_only(error) => checkout.keep(),
             // A new connection may reach the primary, or get corrected settings.
-            Ok(Err(_)) | Err(Error::Database(_)) => checkout.close().await,
+            Ok(Err(_)) | Err(Error::Database(_)) => checkout.discard().await,
             Err(_) => {}
         }
         result.map_err(error::of_statement)?
@@ -134,32 +153,37 @@ async fn set_up(checkout: &mut Checkout<'_, MySql>) -> sqlx::Result<()> {
 
 impl Store for MySqlStore {
     async fn get(&self, key: &str) -> Result<Option<Stored>> {
-        self.run(key, |connection, key| Box::pin(entries::read(connection, key).map_ok(Ok))).await
+        self.run(key, |connection, role, key| Box::pin(entries::read(connection, role, key))).await
     }
 
     async fn put(&self, key: &str, expected: Option<u64>, entry: &Entry) -> Result<Option<u64>> {
         self.monitor.check_not_stalled()?;
-        self.run((key, expected, entry), |connection, put| {
-            Box::pin(entries::write(connection, *put))
+        self.run((key, expected, entry), |connection, role, put| {
+            Box::pin(entries::write(connection, role, *put))
         })
         .await
     }
 
     async fn delete(&self, key: &str, expected: u64) -> Result<bool> {
         self.monitor.check_not_stalled()?;
-        self.run(key, |connection, key| Box::pin(entries::delete(connection, key, expected))).await
+        self.run(key, |connection, role, key| {
+            Box::pin(entries::delete(connection, role, key, expected))
+        })
+        .await
     }
 
     async fn list(&self, prefix: &str) -> Result<Vec<(String, Stored)>> {
-        self.run(prefix, |connection, prefix| {
-            Box::pin(entries::list(connection, prefix).map_ok(Ok))
+        self.run(prefix, |connection, role, prefix| {
+            Box::pin(entries::list(connection, role, prefix))
         })
         .await
     }
 
     async fn sweep(&self, _: &str) -> Result<()> {
         self.monitor.check_not_stalled()?;
-        while self.run((), |connection, ()| Box::pin(entries::sweep(connection).map_ok(Ok))).await?
+        while self
+            .run((), |connection, role, ()| Box::pin(entries::sweep(connection, role)))
+            .await?
         {
             sleep(SWEEP_PAUSE).await;
         }
@@ -169,7 +193,9 @@ impl Store for MySqlStore {
     async fn probe(&self, probe: &Probe) -> Result<Health> {
         let context = (&self.monitor, probe);
         match self
-            .run(context, |connection, (monitor, probe)| Box::pin(monitor.probe(connection, probe)))
+            .run(context, |connection, role, (monitor, probe)| {
+                Box::pin(monitor.probe(connection, role, probe))
+            })
             .await
         {
             // An account that may only read can still inspect.

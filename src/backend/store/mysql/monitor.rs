@@ -8,6 +8,7 @@ use std::{
 use sqlx::{Executor, MySqlConnection};
 
 use super::{
+    role::Role,
     sql,
     state::{self, Update},
 };
@@ -56,9 +57,10 @@ impl Monitor {
     pub(super) async fn probe(
         &self,
         connection: &mut MySqlConnection,
+        role: &Role,
         probe: &Probe,
     ) -> sqlx::Result<Result<Health>> {
-        let mut health = match state::check_server(connection).await? {
+        let mut health = match state::check_server(connection, role).await? {
             Ok(health) => health,
             refusal => return Ok(refusal),
         };

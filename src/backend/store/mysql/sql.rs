@@ -5,7 +5,7 @@
 //!
 //! **Lost writes** follow a restart or a failover. `UUID_SHORT()` counts up from a value that contains
 //! the server's start time, shifted by 24 bits. The state row is therefore *current* while its `server`
-//! matches and its `serial` is a recent value of that counter. Every statement that admits a new holder
+//! matches and its `serial` is a recent value of that counter. Every statement that writes an entry
 //! checks this itself, so no reconnection or proxy can come between the check and the write.
 
 macro_rules! now {
@@ -30,13 +30,20 @@ macro_rules! is_current {
 }
 macro_rules! is_open {
     () => {
-        concat!("(", is_current!(), " AND open_at_ms <= ", now!(), ")")
+        concat!("open_at_ms <= ", now!())
     };
 }
 // An administrator's account could write to a replica. MariaDB 12 has further modes besides `ON`.
+// Aurora's readers set only `innodb_read_only`.
 macro_rules! is_primary {
     () => {
-        "CONCAT(@@global.read_only) IN ('0', 'OFF')"
+        "(CONCAT(@@global.read_only) IN ('0', 'OFF') AND NOT @@global.innodb_read_only)"
+    };
+}
+// Selects the state row if this server has passed the check of its role, and is still writable.
+macro_rules! is_confirmed {
+    () => {
+        concat!("id = 1 AND ", is_current!(), " AND ", is_primary!())
     };
 }
 macro_rules! logs_statements {
@@ -92,6 +99,11 @@ pub(super) const BORROW: &str = "SET TRANSACTION READ WRITE; \
 pub(super) const RETURN: &str = "ROLLBACK AND NO CHAIN NO RELEASE; \
     SET SESSION innodb_lock_wait_timeout = @quorumlock_row_wait, SESSION lock_wait_timeout = @quorumlock_table_wait";
 
+/// Returns no row unless the server is confirmed, and a null name if the entry is absent.
+pub(super) const GET_CONFIRMED: &str = concat!(
+    "SELECT ", columns!(), ", epoch FROM quorumlock_state LEFT JOIN quorumlock_entries ON name = ? WHERE ", is_confirmed!()
+);
+pub(super) const CONFIRMED: &str = concat!("SELECT 1 FROM quorumlock_state WHERE ", is_confirmed!());
 pub(super) const GET: &str =
     concat!("SELECT ", columns!(), ", ", epoch!(), " FROM quorumlock_entries WHERE name = ?");
 pub(super) const LIST: &str =
@@ -103,14 +115,14 @@ pub(super) const EPOCH: &str = concat!("SELECT ", epoch!());
 pub(super) const INSERT: &str = concat!(
     "INSERT INTO quorumlock_entries (holder, data, ttl_ms, expires_ms, name, version) ",
     "SELECT ?, ?, ?, ? + 1 + ", now!(), ", ?, LAST_INSERT_ID(1 + GREATEST(token_floor, ", clock_floor!(), ")) ",
-    "FROM quorumlock_state WHERE id = 1 AND ", is_writable!(),
+    "FROM quorumlock_state WHERE id = 1 AND ", is_writable!(), " AND ", is_current!(),
     " AND ", covers_ttl!(), " AND (? = 0 OR ", is_open!(), ") LOCK IN SHARE MODE"
 );
 /// Also takes the holder and the expected version.
 pub(super) const UPDATE: &str = concat!(
     "UPDATE quorumlock_entries SET holder = ?, data = ?, ttl_ms = ?, expires_ms = ? + 1 + ", now!(),
     ", version = LAST_INSERT_ID(1 + GREATEST(version, ", clock_floor!(), ")) WHERE name = ? AND ", is_writable!(),
-    " AND EXISTS (SELECT 1 FROM quorumlock_state WHERE id = 1 AND ", covers_ttl!(),
+    " AND EXISTS (SELECT 1 FROM quorumlock_state WHERE id = 1 AND ", is_current!(), " AND ", covers_ttl!(),
     " AND (? = 0 OR holder <=> ? OR ", is_open!(), ")) AND version = ?"
 );
 
@@ -134,10 +146,23 @@ pub(super) const SWEEP: &str = concat!(
     "DELETE e FROM quorumlock_entries AS e FORCE INDEX (by_expiry) WHERE expires_ms <= ? AND ", may_delete!()
 );
 
-/// Returns the time, the version, and whether the server is a primary, commits automatically, logs
-/// statements instead of rows, and commits durably.
+/// Returns whether the server accepts writes, and whether it is MariaDB.
+pub(super) const ROLE: &str =
+    concat!("SELECT CAST(", is_primary!(), " AS SIGNED), CAST(VERSION() LIKE '%MariaDB%' AS SIGNED)");
+/// Each returns the replication channels, with a `*_Running` column for each thread. The second is for
+/// versions before 8.0.22. Both need `REPLICATION CLIENT`.
+pub(super) const MYSQL_CHANNELS: [&str; 2] = ["SHOW REPLICA STATUS", "SHOW SLAVE STATUS"];
+/// The first needs `SLAVE MONITOR`. The second needs no privilege, but misses a stopped applier.
+/// `Slave_running` alone would also miss named channels, and a replica that is cut off from its source.
+pub(super) const MARIADB_CHANNELS: [&str; 2] = [
+    "SHOW ALL SLAVES STATUS",
+    "SELECT IF(VARIABLE_VALUE IN ('0', 'OFF'), 'No', 'Yes') AS Slave_SQL_Running \
+    FROM information_schema.GLOBAL_STATUS WHERE VARIABLE_NAME IN ('SLAVE_RUNNING', 'SLAVES_RUNNING')",
+];
+/// Returns the time, the version, and whether the server commits automatically, logs statements
+/// instead of rows, and commits durably.
 pub(super) const SERVER: &str = concat!(
-    "SELECT CAST(", now!(), " AS SIGNED), CAST(VERSION() AS BINARY), CAST(", is_primary!(), " AS SIGNED), ",
+    "SELECT CAST(", now!(), " AS SIGNED), CAST(VERSION() AS BINARY), ",
     "CAST(@@session.autocommit AS SIGNED), CAST(", logs_statements!(), " AS SIGNED), ",
     "CAST(@@global.innodb_flush_log_at_trx_commit = 1 AND (NOT @@global.log_bin OR @@global.sync_binlog = 1) AS SIGNED)"
 );

@@ -6,6 +6,7 @@ use sqlx::{Executor, MySqlConnection};
 
 use super::{
     error::{DEADLOCK, DUPLICATE_KEY, NO_SUCH_TABLE, number},
+    role::Role,
     sql,
 };
 use crate::{
@@ -40,15 +41,21 @@ impl State {
 }
 
 /// Returns the server's health, or the reason why it must not be written to.
-pub(super) async fn check_server(connection: &mut MySqlConnection) -> sqlx::Result<Result<Health>> {
-    let query = sqlx::query_as::<_, (i64, Vec<u8>, i64, i64, i64, i64)>(sql::SERVER);
-    let (now_ms, version, is_primary, autocommits, logs_statements, is_durable) =
+pub(super) async fn check_server(
+    connection: &mut MySqlConnection,
+    role: &Role,
+) -> sqlx::Result<Result<Health>> {
+    let unchecked = match role.check(connection).await? {
+        Ok(warning) => warning,
+        Err(refusal) => return Ok(Err(refusal)),
+    };
+    let query = sqlx::query_as::<_, (i64, Vec<u8>, i64, i64, i64)>(sql::SERVER);
+    let (now_ms, version, autocommits, logs_statements, is_durable) =
         query.fetch_one(connection).await?;
     let not_durable =
         "a crash can lose job records; set innodb_flush_log_at_trx_commit = 1 and sync_binlog = 1";
-    Ok(if is_primary == 0 {
-        Err(StoreError::unwritable("the server is read-only; connect to the primary"))
-    } else if autocommits == 0 {
+    let warnings = [unchecked, (is_durable == 0).then_some(not_durable)];
+    Ok(if autocommits == 0 {
         Err(StoreError::rejected("the pool disables autocommit; use MySqlStore::open"))
     } else if logs_statements != 0 {
         Err(StoreError::rejected(
@@ -58,7 +65,7 @@ pub(super) async fn check_server(connection: &mut MySqlConnection) -> sqlx::Resu
         Ok(Health {
             version: Some(String::from_utf8_lossy(&version).into_owned()),
             time: SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(unsigned(now_ms))),
-            warnings: Vec::from_iter((is_durable == 0).then(|| not_durable.to_owned())),
+            warnings: warnings.into_iter().flatten().map(str::to_owned).collect(),
         })
     })
 }

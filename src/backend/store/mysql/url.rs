@@ -8,12 +8,14 @@ use sqlx::{
 };
 use url::Url;
 
+use super::MySqlStore;
+
 /// sqlx ignores other parameters, which could silently leave a connection without TLS.
 const PARAMETERS: &str = "ssl-mode ssl-ca ssl-cert ssl-key sslmode sslca sslcert sslkey socket \
-    charset collation timezone time-zone statement-cache-capacity";
+    charset collation timezone time-zone statement-cache-capacity allow-replica";
 
-/// Returns the connection options, or the reason why the URL is invalid.
-pub(crate) fn parse(text: &str) -> Result<MySqlConnectOptions, String> {
+/// Returns the store, or the reason why the URL is invalid.
+pub(crate) fn parse(text: &str) -> Result<MySqlStore, String> {
     let advice = "expected mysql://user:password@host:port/database, with any / ? # @ in the password percent-encoded";
     let mut url = Url::parse(text).map_err(|error| format!("{error}; {advice}"))?;
     if url.fragment().is_some() || url.path().contains('@') {
@@ -30,7 +32,8 @@ pub(crate) fn parse(text: &str) -> Result<MySqlConnectOptions, String> {
     // The name of an unknown parameter may be part of a password.
     if url.query_pairs().any(|(name, _)| !PARAMETERS.split(' ').any(|known| known == name)) {
         return Err(
-            "unknown parameter; use ssl-mode, ssl-ca, ssl-cert, ssl-key or socket".to_owned()
+            "unknown parameter; use ssl-mode, ssl-ca, ssl-cert, ssl-key, socket or allow-replica"
+                .to_owned(),
         );
     }
     let options = MySqlConnectOptions::from_url(&url).map_err(|error| error.to_string())?;
@@ -40,5 +43,12 @@ pub(crate) fn parse(text: &str) -> Result<MySqlConnectOptions, String> {
     }
     // sqlx would ignore the CA.
     let must_verify = value("sslca").is_some() && value("sslmode").is_none();
-    Ok(if must_verify { options.ssl_mode(MySqlSslMode::VerifyIdentity) } else { options })
+    let options =
+        if must_verify { options.ssl_mode(MySqlSslMode::VerifyIdentity) } else { options };
+    let store = MySqlStore::open(&options);
+    match value("allowreplica").as_ref().map(|(_, text)| &**text) {
+        Some("true") => Ok(store.allow_replica()),
+        Some("false") | None => Ok(store),
+        Some(_) => Err("allow-replica must be true or false".to_owned()),
+    }
 }

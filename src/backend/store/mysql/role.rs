@@ -1,0 +1,83 @@
+//! Checks that a connection leads to the primary.
+//!
+//! A replica is writable by default, and no variable identifies it, so a statement cannot check this
+//! itself. Statements instead require a current state row, which names a server that has passed
+//! [`Role::check`]. On any other server, each call makes that check again.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use sqlx::{Column, Executor, MySqlConnection, Row, mysql::MySqlRow};
+
+use super::{error::is_unsupported_or_denied, sql};
+use crate::backend::store::error::{Result, StoreError};
+
+const REPLICA: &str = "the server is a running replica, where locks would not exclude the primary's \
+    clients; connect to the primary, or if this is the primary in circular replication, add \
+    allow-replica=true to the URL or call MySqlStore::allow_replica";
+const UNCHECKED: &str = "cannot check whether the server is a replica, which would allow two holders; \
+    grant REPLICATION CLIENT, or set read_only on every replica";
+
+#[derive(Default)]
+pub(super) struct Role {
+    pub(super) allows_replica: bool,
+    /// Whether the latest check found a replica. A former primary's state row can still be current.
+    was_replica: AtomicBool,
+}
+
+impl Role {
+    /// Refuses a read-only server or a running replica. Returns a warning if the latter is unknown.
+    pub(super) async fn check(
+        &self,
+        connection: &mut MySqlConnection,
+    ) -> sqlx::Result<Result<Option<&'static str>>> {
+        let query = sqlx::query_as::<_, (i64, i64)>(sql::ROLE);
+        let (is_primary, is_mariadb) = query.fetch_one(&mut *connection).await?;
+        if is_primary == 0 {
+            let cause = "the server is read-only; connect to the primary";
+            return Ok(Err(StoreError::unwritable(cause)));
+        }
+        if self.allows_replica {
+            return Ok(Ok(None));
+        }
+        let queries = if is_mariadb == 0 { sql::MYSQL_CHANNELS } else { sql::MARIADB_CHANNELS };
+        let is_replica = is_replicating(connection, queries).await?;
+        self.was_replica.store(is_replica == Some(true), Ordering::Relaxed);
+        Ok(match is_replica {
+            Some(true) => Err(StoreError::rejected(REPLICA)),
+            Some(false) => Ok(None),
+            None => Ok(Some(UNCHECKED)),
+        })
+    }
+
+    /// Repeats the check if the latest one found a replica.
+    pub(super) async fn recheck(
+        &self,
+        connection: &mut MySqlConnection,
+    ) -> sqlx::Result<Result<()>> {
+        if self.was_replica.load(Ordering::Relaxed) {
+            return Ok(self.check(connection).await?.map(drop));
+        }
+        Ok(Ok(()))
+    }
+}
+
+/// Uses the first query that the server allows. Returns `None` if it allows neither.
+async fn is_replicating(
+    connection: &mut MySqlConnection,
+    queries: [&'static str; 2],
+) -> sqlx::Result<Option<bool>> {
+    for query in queries {
+        match connection.fetch_all(query).await {
+            Err(error) if is_unsupported_or_denied(&error) => {}
+            channels => return Ok(Some(channels?.iter().any(has_running_thread))),
+        }
+    }
+    Ok(None)
+}
+
+/// A thread that is still connecting to its source counts as running.
+fn has_running_thread(channel: &MySqlRow) -> bool {
+    let mut threads = channel.columns().iter().filter(|column| column.name().ends_with("_Running"));
+    threads
+        .any(|thread| !matches!(channel.try_get_unchecked::<&[u8], _>(thread.ordinal()), Ok(b"No")))
+}

@@ -237,7 +237,8 @@ impl Locker {
         let (retention, earlier) =
             first_attempt(&*lease, retention, self.clock.now().since(called)).await;
         let began = self.clock.now();
-        let ended = while_held(&lease, pin!(body(&mut guard))).await;
+        // The lock may have expired since its grant, and calling `body` may already start the job.
+        let ended = while_held(&lease, pin!(async { body(&mut guard).await })).await;
         let value: T =
             match ended.map_or(Err(OnceError::Lost), |result| result.map_err(OnceError::Body)) {
                 Ok(value) => value,

@@ -54,6 +54,7 @@ mod campaign;
 mod lazy;
 mod service;
 mod several;
+mod paused_calls;
 mod permits;
 mod permit_load;
 mod mixed_load;

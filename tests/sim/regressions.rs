@@ -13,6 +13,8 @@ const FOUND: &[(u64, &str)] = &[
     (24_777, "a duplicated acquire handed away a vote that the client still counted"),
     (18_048, "mismatched replies to expired requests were ignored, which delayed the reconnect"),
     (17_179_873_304, "a paused waiter's expired vote supplied a token below the previous holder's"),
+    (9_359_934_897, "a reader that was paused while it released the gate returned an expired slot"),
+    (9_359_935_583, "the same, on another schedule"),
 ];
 
 #[test]

@@ -10,11 +10,13 @@
 //! 2. The drain acquires each slot, because reading its holder can miss a valid lock.
 //! 3. Readers and writers wait in the gate's queue, so neither starves.
 //! 4. The gate is not the plain lock `<name>`, whose holders would exclude writers but not readers.
+//! 5. The validity of the returned guard is checked last, because the process may pause at any await.
 
 mod drain;
 
 use std::time::Duration;
 
+use futures::TryFutureExt;
 use tokio::time::sleep;
 
 use super::{
@@ -72,12 +74,9 @@ impl Locker {
         let (slots, params) = (&self.read_slots(name)?, self.default_params()?);
         let take_slot = async |wait: Duration| {
             let full = || format!("it already has {READ_SLOTS} readers, which is the limit");
-            self.take_slot(slots, wait).await.map_err(|error| error.held_because(full))
+            self.take_slot(slots, wait).await.map(Some).map_err(|error| error.held_because(full))
         };
-        let brief = params.shortened_to(READER_GATE_TTL);
-        let (gate, slot): (LockGuard, _) = self.behind_gate(name, brief, take_slot).await?;
-        gate.release().await.ok();
-        Ok(slot)
+        self.behind_gate(name, params.shortened_to(READER_GATE_TTL), take_slot).await
     }
 
     /// Acquires the read/write lock `name` for writing, waiting for any earlier readers and writers.
@@ -111,9 +110,8 @@ impl Locker {
     /// ```
     pub async fn write(&self, name: &str) -> Result<FencedGuard, AcquireError> {
         let slots = &self.read_slots(name)?;
-        let drain = |wait: Duration| self.drain(slots, wait);
-        let (gate, ()): (FencedGuard, _) = self.behind_gate(name, None, drain).await?;
-        Ok(gate)
+        let drain = |wait: Duration| self.drain(slots, wait).map_ok(|()| None);
+        self.behind_gate(name, None, drain).await
     }
 
     fn read_slots(&self, name: &str) -> Result<Slots, OptionsError> {
@@ -121,14 +119,16 @@ impl Locker {
         Slots::new(&format!("{name}#read"), READ_SLOTS, self.default_params()?)
     }
 
-    /// Runs `step` within one uninterrupted hold of the gate, starting over if the gate is lost.
+    /// Runs `step` within one uninterrupted hold of the gate. Returns the slot that `step` took, or
+    /// else the gate, and starts over if that guard is no longer valid.
+    ///
     /// `step` receives the remainder of the wait timeout. The first hold uses `brief`, if set.
-    async fn behind_gate<G: Guard, T, F: Future<Output = Result<T, AcquireError>>>(
+    async fn behind_gate<G: Guard, F: Future<Output = Result<Option<G>, AcquireError>>>(
         &self,
         name: &str,
         mut brief: Option<LockParams>,
         step: impl Fn(Duration) -> F,
-    ) -> Result<(G, T), AcquireError> {
+    ) -> Result<G, AcquireError> {
         let (params, called) = (self.default_params()?, self.clock.now());
         let waited = || self.clock.now().since(called);
         let left = || params.wait.saturating_sub(waited());
@@ -151,17 +151,24 @@ impl Locker {
                 gate => gate,
             }
             .map_err(explain)?;
-            let result: Option<Result<T, AcquireError>> =
-                gate.borrow().run(Box::pin(step(left()))).await.ok();
-            if G::IS_FENCED && matches!(result, Some(Ok(_))) {
-                gate.borrow().refresh(&params).await;
-            }
-            match result.filter(|_| !gate.borrow().is_lost()) {
-                Some(result) => return Ok((gate, result.map_err(explain)?)),
-                None if left().is_zero() => {
-                    return Err(explain(self.expired(gate.borrow(), &params, waited())));
+            let result = gate.borrow().run(Box::pin(step(left()))).await.ok();
+            let guard = match result.transpose().map_err(explain)? {
+                Some(Some(slot)) => {
+                    gate.into().release().await.ok();
+                    slot
                 }
-                None => {}
+                Some(None) => {
+                    gate.borrow().refresh(&params).await;
+                    gate
+                }
+                // The gate is lost, which is permanent.
+                None => gate,
+            };
+            if !guard.borrow().is_lost() {
+                return Ok(guard);
+            }
+            if left().is_zero() {
+                return Err(explain(self.expired(guard.borrow(), &params, waited())));
             }
         }
     }

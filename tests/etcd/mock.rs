@@ -88,6 +88,11 @@ impl Mock {
         });
     }
 
+    /// Reports every transaction as successful, in a reply without a header.
+    pub(super) fn fake_transactions(&self) {
+        self.handle("Txn", |_, _| ready(Ok(response(&[0x10, 1]))).boxed());
+    }
+
     /// Forwards grants, and replaces the TTL in their replies.
     pub(super) fn shorten_grants(&self, ttl: u8) {
         self.handle("LeaseGrant", move |request, member| {

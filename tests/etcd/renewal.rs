@@ -138,3 +138,17 @@ async fn renewals_fit_into_a_small_transaction_limit() {
     let extensions = guards.iter_mut().map(|guard| guard.extend(MS(60_000)));
     futures::future::try_join_all(extensions).await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reply_without_a_revision_grants_nothing() {
+    let etcds = Etcds::start(1);
+    let (locker, mock, _) = connect_by_mock(&etcds).await;
+    let ticket = locker.acquire("detached").await.unwrap().detach(LIMIT).await.unwrap();
+    mock.fake_transactions();
+    let hasty = locker.with_options(LockOptions::new().wait_timeout(MS(0)));
+    let acquired = hasty.acquire("r").await.unwrap_err().to_string();
+    let resumed = hasty.resume(&ticket).await.unwrap_err().to_string();
+    for error in [acquired, resumed] {
+        assert!(error.contains("no revision"), "{error}");
+    }
+}

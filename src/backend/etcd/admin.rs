@@ -286,28 +286,40 @@ async fn inspect(member: &Member, write: &Txn, prefix: &str) -> Result<Diagnosis
     }
     Ok(Diagnosis {
         address: member.name.to_string(),
-        warnings: status.iter().filter_map(|status| version_warning(status.version())).collect(),
+        warnings: vec![stall_warning(status.as_ref().map(StatusResponse::version))],
         version: status.map(|status| status.version().to_owned()),
         problems,
         ..Diagnosis::default()
     })
 }
 
-fn version_warning(version: &str) -> Option<String> {
-    let numbers = version.split(['.', '-']).take(3).map(|number| number.parse().ok());
-    (numbers.collect::<Option<Vec<u32>>>()? < vec![3, 5, 13]).then(|| {
-        format!(
-            "etcd {version} may expire locks early if its leader stalls: upgrade to 3.5.13 or later"
-        )
-    })
+/// A deposed leader can revoke leases that its successor has renewed, because a revocation carries no Raft term.
+///
+/// Since 3.5.13, the leader first confirms its role, which covers a stalled disk. Current versions skip that step if
+/// their Raft loop has just ticked, as it does when a paused process continues.
+fn stall_warning(version: Option<&str>) -> String {
+    let is_old = |version: &str| {
+        let numbers = version.split(['.', '-']).take(3).map(|number| number.parse().ok());
+        numbers.collect::<Option<Vec<u32>>>().is_some_and(|numbers| numbers < vec![3, 5, 13])
+    };
+    let risk = "in every etcd version, a leader that is paused for most of a TTL can revoke held locks \
+                when it continues: protect writes with fencing tokens";
+    match version.filter(|version| is_old(version)) {
+        Some(old) => {
+            format!("{risk}; in {old}, a stalled disk is enough: upgrade to 3.5.13 or later")
+        }
+        None => risk.to_owned(),
+    }
 }
 
 #[cfg(test)]
 mod tests {
     #[test]
-    fn versions_before_3_5_13_get_a_warning() {
+    fn every_version_gets_a_warning_and_old_ones_an_upgrade() {
         let versions = ["3.4.23", "3.5.9", "3.5.12", "3.5.13", "3.6.0-rc.1", ""];
-        let warns = versions.map(|version| super::version_warning(version).is_some());
-        assert_eq!(warns, [true, true, true, false, false, false]);
+        let warnings = versions.map(|version| super::stall_warning(Some(version)));
+        assert!(warnings.iter().all(|warning| warning.starts_with(&super::stall_warning(None))));
+        let upgrades = warnings.map(|warning| warning.contains("upgrade"));
+        assert_eq!(upgrades, [true, true, true, false, false, false]);
     }
 }

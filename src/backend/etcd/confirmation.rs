@@ -7,6 +7,8 @@
 //! 2. After that reply, [`Reader::read`] reads the lock's key on any member.
 //! 3. [`judge`] requires the key and the same term. No later leader had then taken over when the keep-alive was
 //!    executed, and a leader that takes over afterwards restarts the TTL.
+//!
+//! This does not stop a deposed leader from revoking the lease later, which etcd allows after a pause of that leader.
 
 use std::{
     sync::{
@@ -40,6 +42,9 @@ const TOO_MANY_OPS: &str = "too many operations";
 /// Enough for all concurrent renewals. Reads accumulate into a batch while this many are in flight.
 const CONCURRENT_BATCHES: usize = 4;
 
+/// Protobuf decodes a missing term as zero, and Raft terms start at one.
+const NO_TERM: u64 = 0;
+
 /// The result of a linearizable read of one key.
 #[derive(Clone, Copy)]
 pub(super) struct Observation {
@@ -52,7 +57,7 @@ pub(super) struct Observation {
 pub(super) enum Verdict {
     Confirmed,
     KeyIsGone,
-    /// The keep-alive may have reached a deposed leader.
+    /// The keep-alive may have reached a deposed leader: the terms differ or are missing.
     TermChanged,
 }
 
@@ -60,7 +65,7 @@ pub(super) enum Verdict {
 pub(super) fn judge(raft_term: u64, revision: Option<i64>, read: Observation) -> Verdict {
     if revision.is_some() && read.create_revision != revision {
         Verdict::KeyIsGone
-    } else if read.raft_term == raft_term {
+    } else if read.raft_term == raft_term && raft_term != NO_TERM {
         Verdict::Confirmed
     } else {
         Verdict::TermChanged
@@ -154,7 +159,7 @@ fn is_too_large(failures: &NodeReports) -> bool {
 }
 
 pub(super) fn raft_term(header: Option<&ResponseHeader>) -> u64 {
-    header.map_or(0, ResponseHeader::raft_term)
+    header.map_or(NO_TERM, ResponseHeader::raft_term)
 }
 
 #[cfg(test)]
@@ -175,5 +180,11 @@ mod tests {
         ] {
             assert_eq!(judge(2, revision, Observation { raft_term, create_revision }), expected);
         }
+    }
+
+    #[test]
+    fn missing_terms_confirm_nothing() {
+        let read = Observation { raft_term: raft_term(None), create_revision: Some(7) };
+        assert_eq!(judge(raft_term(None), Some(7), read), Verdict::TermChanged);
     }
 }

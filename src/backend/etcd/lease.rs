@@ -174,7 +174,8 @@ impl Lease {
                 }
                 Verdict::TermChanged if Instant::now() < end => sleep(POLL_INTERVAL).await,
                 Verdict::TermChanged => {
-                    return Err(response.reject("the leader changed during the renewal".to_owned()));
+                    let why = "the leader changed during the renewal, or a reply had no Raft term";
+                    return Err(response.reject(why.to_owned()));
                 }
             }
         }

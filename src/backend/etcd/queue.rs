@@ -215,7 +215,7 @@ impl Claim {
         self.reports = response.report(Answer::Done);
         let mut found = found(entered);
         if entered.succeeded() {
-            self.revision = revision(entered);
+            self.revision = created_at(entered, &response)?;
             let before = found.find(|found| found.key() != self.key.as_bytes());
             return Ok(before.map(|before| (before, self.revision)));
         }
@@ -343,6 +343,12 @@ impl Claim {
 /// Reads the keys under `prefix`, sorted by create revision.
 pub(super) fn sorted_range(prefix: &str, options: GetOptions, order: SortOrder) -> TxnOp {
     TxnOp::get(prefix, Some(options.with_prefix().with_sort(SortTarget::Create, order)))
+}
+
+/// The create revision of the key that a transaction has written, which becomes a fencing token.
+pub(super) fn created_at<T>(reply: &TxnResponse, response: &Response<T>) -> Result<i64> {
+    let missing = || unavailable(response.reject("the reply has no revision".to_owned()));
+    Some(revision(reply)).filter(|revision| *revision > 0).ok_or_else(missing)
 }
 
 /// The revision of etcd after a transaction.

@@ -19,7 +19,7 @@ use super::{
     lease::Lease,
     member::{NOT_FOUND, none_if},
     members::{Class, RETRY_TIMEOUT, found},
-    queue::{Claim, sorted_range},
+    queue::{Claim, created_at, sorted_range},
     rounding::round_up,
     session::Session,
 };
@@ -173,9 +173,7 @@ impl Session {
             self.undos.lock().remove(&lease);
         }
         let revision = match &first {
-            _ if reply.succeeded() => {
-                reply.header().map_or(0, etcd_client::ResponseHeader::revision)
-            }
+            _ if reply.succeeded() => created_at(reply, &response)?,
             // An earlier copy of the request created the key.
             Some(own) if is_own => own.create_revision(),
             _ if ticket.origin

@@ -1,9 +1,10 @@
 //! The public suite passes a correct store, and names the rule that a broken one violates.
 
-use quorumlock::conformance::Suite;
+use quorumlock::conformance::{Failures, Suite};
 use tokio::time::sleep;
 
 use crate::{
+    directory::{Directory, Race},
     model::{Defect, Model},
     support::timing::SECOND,
 };
@@ -53,5 +54,28 @@ async fn each_broken_rule_is_reported() {
         let Err(failures) = suite(Some(defect)).run().await else { panic!("{defect:?} passed") };
         let is_named = failures.as_slice().iter().any(|failure| failure.case.starts_with(case));
         assert!(is_named, "{defect:?}: {failures}");
+    }
+}
+
+async fn check_directory(race: Option<Race>) -> Result<(), Failures> {
+    let store = Directory::new(race);
+    Suite::new(move || store.clone()).check_contract().await
+}
+
+#[tokio::test(start_paused = true)]
+async fn correct_store_without_awaits_passes() {
+    check_directory(None).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_race_between_threads_is_reported() {
+    for (race, case) in [
+        (Race::NoLock, "rule_1_concurrent"),
+        (Race::RewritesInPlace, "rule_1_reads"),
+        (Race::VersionBeforeLock, "rule_3_concurrent"),
+    ] {
+        let Err(failures) = check_directory(Some(race)).await else { panic!("{race:?} passed") };
+        let is_named = failures.as_slice().iter().any(|failure| failure.case.starts_with(case));
+        assert!(is_named, "{race:?}: {failures}");
     }
 }

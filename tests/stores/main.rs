@@ -17,6 +17,7 @@
 mod support;
 
 mod model;
+mod directory;
 mod broken;
 mod protocol;
 mod tickets;

@@ -2,7 +2,7 @@
 
 use std::{cell::Cell, collections::BTreeSet, rc::Rc, time::Duration};
 
-use futures::future::{LocalBoxFuture, join, join_all};
+use futures::future::{LocalBoxFuture, join};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
@@ -24,7 +24,6 @@ pub(super) struct Subject<S> {
 
 impl<S: Store> Subject<S> {
     pub(super) const CASES: &[Case<Self>] = cases![
-        rule_1_concurrent_updates_are_serialized,
         rule_1_listing_is_complete,
         rule_2_writes_need_the_expected_version,
         rule_2_deletion_is_atomic,
@@ -41,7 +40,7 @@ impl<S: Store> Subject<S> {
         cases![rule_6_lost_locks_stay_blocked, rule_8_unknown_outcome_is_no_conflict];
 
     /// Returns a new connection, once the store would grant a lock.
-    async fn store(&self) -> S {
+    pub(super) async fn store(&self) -> S {
         let (store, started) = ((self.connect)(), Instant::now());
         let probe = Probe { prefix: self.prefix.clone(), ..Probe::default() };
         while let Err(error) = store.probe(&probe).await {
@@ -52,7 +51,7 @@ impl<S: Store> Subject<S> {
         store
     }
 
-    fn key(&self, name: &str) -> String {
+    pub(super) fn key(&self, name: &str) -> String {
         format!("{}{name}", self.prefix)
     }
 
@@ -67,7 +66,7 @@ fn lock(holder: &str, ttl: Duration) -> Entry {
     Entry::new(Some(holder.to_owned()), ttl, "")
 }
 
-fn record(data: impl Into<String>) -> Entry {
+pub(super) fn record(data: impl Into<String>) -> Entry {
     Entry::new(None, HOUR, data)
 }
 
@@ -76,32 +75,12 @@ async fn write(store: &impl Store, key: &str, expected: Option<u64>, entry: &Ent
     written.unwrap_or_else(|| panic!("the write of {key:?} conflicted at version {expected:?}"))
 }
 
-async fn read(store: &impl Store, key: &str) -> Stored {
+pub(super) async fn read(store: &impl Store, key: &str) -> Stored {
     store.get(key).await.unwrap().unwrap_or_else(|| panic!("{key:?} is missing"))
 }
 
 fn is_held(stored: &Stored) -> bool {
     stored.entry.holder.is_some() && !stored.remaining().is_zero()
-}
-
-async fn rule_1_concurrent_updates_are_serialized<S: Store>(cx: &Subject<S>) {
-    let (key, confirmed) = (cx.key("counter"), Cell::new(0_u32));
-    let stores = [cx.store().await, cx.store().await, cx.store().await, cx.store().await];
-    join_all(stores.iter().map(async |store| {
-        while confirmed.get() < 40 {
-            let least = confirmed.get();
-            let current = store.get(&key).await.unwrap();
-            let count = current.as_ref().map_or(0, |stored| stored.entry.data.parse().unwrap());
-            assert!(count >= least, "a read missed a confirmed write");
-            let (expected, next) = (current.map(|stored| stored.version), (count + 1).to_string());
-            if store.put(&key, expected, &record(next)).await.unwrap().is_some() {
-                confirmed.set(confirmed.get() + 1);
-            }
-        }
-    }))
-    .await;
-    let count = read(&stores[0], &key).await.entry.data;
-    assert_eq!(count, confirmed.get().to_string(), "an update was lost");
 }
 
 async fn rule_1_listing_is_complete<S: Store>(cx: &Subject<S>) {

@@ -16,6 +16,10 @@
 //!
 //! On a real server, the suite takes about a minute and leaves entries under a random key prefix, so
 //! use a test server. `QUORUMLOCK_CASE=permit` runs only the cases whose names contain that text.
+//!
+//! The checks of concurrent writes call the store from several threads of tokio's blocking pool, for
+//! a second each. They find a race only if it occurs in that time, and cannot find one between
+//! processes or after a crash. [Writing a store](crate::store#testing-a-store) lists these limits.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -35,6 +39,8 @@ mod context;
 mod runner;
 mod cases;
 mod contract;
+mod threads;
+mod races;
 
 use std::{fmt, rc::Rc};
 
@@ -136,8 +142,8 @@ impl<S: Store> Suite<S> {
     ///
     /// Cancel safe.
     pub async fn check_contract(&self) -> Result<(), Failures> {
-        let rules =
-            Subject::<S>::CASES.iter().chain(Subject::DISRUPTIVE_CASES).map(|case| case.name);
+        let rules = [Subject::<S>::CASES, Subject::RACES, Subject::DISRUPTIVE_CASES];
+        let rules = rules.into_iter().flatten().map(|case| case.name);
         let basic = cases::basic_cases();
         let mut names = rules.chain(basic.iter().chain(cases::LOAD_CASES).map(|case| case.name));
         if !names.any(runner::is_selected) {
@@ -149,7 +155,8 @@ impl<S: Store> Suite<S> {
         let checks = Subject::CASES.iter().map(|case| runner::run(case, &subject));
         let results = futures::future::join_all(checks).await;
         let mut failures: Vec<Failure> = results.into_iter().filter_map(Result::err).collect();
-        for case in Subject::DISRUPTIVE_CASES.iter().filter(|_| self.disruption.is_some()) {
+        let disruptive = Subject::DISRUPTIVE_CASES.iter().filter(|_| self.disruption.is_some());
+        for case in Subject::RACES.iter().chain(disruptive) {
             failures.extend(runner::run(case, &subject).await.err());
         }
         Failures::check(failures)

@@ -1,0 +1,75 @@
+//! Calls a store from several threads at once, because a method without an `await` is atomic within one task.
+
+use std::{
+    panic::resume_unwind,
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering::SeqCst},
+    },
+    task::{Context, Poll, Wake, Waker},
+    time::{self, Duration},
+};
+
+use futures::future::{BoxFuture, join_all};
+use tokio::{sync::Notify, task::spawn_blocking, time::Instant};
+use tokio_util::sync::CancellationToken;
+
+/// Spans many time slices, so that threads also interleave on one core.
+const MIN_DURATION: Duration = Duration::from_secs(1);
+const MIN_WRITES: u32 = 40;
+
+/// One round of a thread, on its own connection and the shared state. Returns whether it wrote.
+pub(super) type Step<S, T> = for<'a> fn(&'a S, &'a T) -> BoxFuture<'a, bool>;
+
+/// Repeats each step on a separate thread, for at least [`MIN_DURATION`] and [`MIN_WRITES`].
+pub(super) async fn race<S, T>(steps: Vec<(S, Step<S, T>)>, state: &Arc<T>)
+where
+    S: Send + Sync + 'static,
+    T: Send + Sync + 'static,
+{
+    let (writes, stop) = (Arc::new(AtomicU32::new(0)), CancellationToken::new());
+    let _stop_on_drop = stop.clone().drop_guard();
+    let (started, really_started) = (Instant::now(), time::Instant::now());
+    spawn_blocking(|| ()).await.unwrap();
+    let is_paused = started.elapsed().is_zero();
+    // A store that advances paused time is simulated, and its timers already interleave the calls.
+    let is_due = move || {
+        really_started.elapsed() >= MIN_DURATION || is_paused && !started.elapsed().is_zero()
+    };
+    let threads = steps.into_iter().map(|(store, step)| {
+        let (state, writes, stop) = (Arc::clone(state), Arc::clone(&writes), stop.clone());
+        poll_on_threads(Box::pin(async move {
+            while !stop.is_cancelled() && (writes.load(SeqCst) < MIN_WRITES || !is_due()) {
+                let has_written = step(&store, &state).await;
+                writes.fetch_add(has_written.into(), SeqCst);
+            }
+        }))
+    });
+    join_all(threads).await;
+}
+
+struct Woken(Notify);
+
+impl Wake for Woken {
+    fn wake(self: Arc<Self>) {
+        self.0.notify_one();
+    }
+}
+
+/// Runs each poll as a blocking task, and propagates its panic.
+///
+/// tokio advances paused time only while no blocking task runs. One task for the whole future would
+/// therefore stall the store's timers, and a plain thread would let every timeout elapse at once.
+async fn poll_on_threads(mut future: BoxFuture<'static, ()>) {
+    let woken = Arc::new(Woken(Notify::new()));
+    loop {
+        let waker = Waker::from(Arc::clone(&woken));
+        let poll = move || (future.as_mut().poll(&mut Context::from_waker(&waker)), future);
+        match spawn_blocking(poll).await {
+            Ok((Poll::Ready(()), _)) => return,
+            Ok((Poll::Pending, pending)) => future = pending,
+            Err(error) => resume_unwind(error.into_panic()),
+        }
+        woken.0.notified().await;
+    }
+}

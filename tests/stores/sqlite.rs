@@ -215,8 +215,12 @@ async fn lost_table_starts_a_quarantine_whichever_client_recreates_it() {
         let file = File::new();
         let (holder, reader) =
             (SqliteStore::open(file.path()), SqliteStore::from_pool(file.pool().await));
-        // After the truncation, the file reaches the count of commits that this store has cached.
         let idle = SqliteStore::open(file.path());
+        // The recreated file must not reach the count of commits that validates a cached page.
+        holder.probe(&Probe::default()).await.unwrap();
+        for key in 0..8 {
+            holder.put(&key.to_string(), None, &lock(SECOND)).await.unwrap().unwrap();
+        }
         for store in [&holder, &reader, &idle] {
             store.probe(&Probe::default()).await.unwrap();
         }
@@ -240,6 +244,19 @@ async fn lost_table_starts_a_quarantine_whichever_client_recreates_it() {
         }
         assert_eq!(holder.list("").await.unwrap(), []);
     }
+}
+
+#[tokio::test]
+async fn lock_that_was_not_lost_does_not_lengthen_a_quarantine() {
+    let file = File::new();
+    let (old, new) = (SqliteStore::open(file.path()), SqliteStore::open(file.path()));
+    old.probe(&Probe::default()).await.unwrap();
+    sqlx::raw_sql("DELETE FROM quorumlock_entries").execute(&file.pool().await).await.unwrap();
+    old.probe(&Probe::default()).await.unwrap_err();
+    new.put("x", None, &lock(HOUR)).await.unwrap().unwrap();
+    old.get("x").await.unwrap().unwrap();
+    let probed = old.probe(&Probe::default()).await;
+    assert!(!matches!(probed, Err(StoreError::Quarantined(left)) if left > LIMIT), "{probed:?}");
 }
 
 #[tokio::test]

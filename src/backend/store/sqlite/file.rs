@@ -147,8 +147,6 @@ impl Database {
             Connections::Shared(pool) => Checkout::Shared(borrow(pool).await?),
             private @ Connections::Private(_) => private.checkout(self.identify()?).await?,
         };
-        // SQLite validates its page cache by a count of commits, which restarts in a truncated file.
-        checkout.connection().execute("PRAGMA shrink_memory").await?;
         let rows = checkout.connection().fetch_all(query).await;
         // SQLite silently opens a file read-only, so a connection would outlast a change of permissions.
         if rows.is_ok() || has(&rows, Cause::Busy) || has(&rows, Cause::Constraint) {

@@ -4,6 +4,9 @@
 //! marker that its client knows, so a client detects a loss even if another process has already created
 //! the table again. The marker's name sorts after every key and it never expires, so clients that use
 //! no marker neither list nor sweep it.
+//!
+//! SQLite validates its page cache by the file's count of commits. A connection therefore misses a
+//! truncation if the new database has reached exactly the old count when it next reads.
 
 use std::time::Duration;
 
@@ -28,16 +31,20 @@ const CREATE_MARKER: &str = "
 #[derive(Default)]
 pub(super) struct Quarantine(Mutex<State>);
 
-#[derive(Clone, Copy, Default)]
+#[derive(Default)]
 struct State {
     marker: Option<i64>,
     /// When this client found another marker than before.
     emptied: Option<Moment>,
     longest_ttl: Duration,
+    /// The latest loss that has started a quarantine.
+    lost: Option<Moment>,
+    /// The end of that quarantine. Later TTLs do not move it, because their locks were not lost.
+    until: Moment,
 }
 
 impl Quarantine {
-    /// Makes a quarantine outlast a lock with this TTL.
+    /// Makes any future quarantine outlast a lock with this TTL.
     pub(super) fn cover(&self, ttl: Duration) {
         let mut state = self.0.lock();
         state.longest_ttl = state.longest_ttl.max(ttl);
@@ -45,11 +52,12 @@ impl Quarantine {
 
     /// Fails during a quarantine. Otherwise, returns the marker if one is known.
     pub(super) fn check(&self, database: &Database) -> Result<Option<i64>> {
-        let State { marker, emptied, longest_ttl } = *self.0.lock();
-        let left = emptied.max(database.replaced_at()).map_or(Duration::ZERO, |lost| {
-            lost.plus(longest_ttl.max(DEFAULT_TTL)).since(Clock::System.now())
-        });
-        if left.is_zero() { Ok(marker) } else { Err(StoreError::Quarantined(left)) }
+        let (replaced, mut state) = (database.replaced_at(), self.0.lock());
+        if let Some(lost) = state.emptied.max(replaced).filter(|lost| Some(*lost) > state.lost) {
+            (state.lost, state.until) = (Some(lost), lost.plus(state.longest_ttl.max(DEFAULT_TTL)));
+        }
+        let left = state.until.since(Clock::System.now());
+        if left.is_zero() { Ok(state.marker) } else { Err(StoreError::Quarantined(left)) }
     }
 
     /// Reads or creates the marker, and returns it. Fails during a quarantine, which a new marker starts.

@@ -161,10 +161,10 @@ impl<DB: Database> Checkout<'_, DB> {
         }
     }
 
-    /// Like [`close`](Self::close), but also removes a borrowed connection from its pool.
-    pub(super) async fn discard(mut self) {
-        if let Self::Shared(borrowed) = &mut self {
-            borrowed.is_reusable = false;
+    /// Like [`close`](Self::close), but also removes a borrowed connection from its pool, at a limited rate.
+    pub(super) async fn discard(mut self, connections: &Connections<DB>) {
+        if let (Self::Shared(borrowed), Connections::Shared(pool)) = (&mut self, connections) {
+            borrowed.is_reusable = borrowed.is_reusable && !pool.may_discard();
         }
         self.close().await;
     }

@@ -1,9 +1,17 @@
 //! Borrows connections from the application's sqlx pool.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use sqlx::{Database, Error, Pool, pool::PoolConnection};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::runtime::{
+    clock::{Clock, Moment},
+    mutex::Mutex,
+};
+
+/// The shortest time in which the store replaces all of a pool's connections.
+const DISCARD_PERIOD: Duration = Duration::from_secs(1);
 
 /// Limits the store to half of the connections, so that its blocked calls cannot starve the application.
 pub(super) struct SharedPool<DB: Database> {
@@ -14,6 +22,8 @@ pub(super) struct SharedPool<DB: Database> {
     )]
     pub(super) limit: usize,
     permits: Arc<Semaphore>,
+    /// When the current [`DISCARD_PERIOD`] ends, and how many more connections it allows.
+    discards: Mutex<(Moment, u32)>,
 }
 
 /// A permit to acquire one connection.
@@ -33,7 +43,17 @@ impl<DB: Database> SharedPool<DB> {
     pub(super) fn new(pool: Pool<DB>) -> Self {
         let half = (pool.options().get_max_connections() / 2).clamp(1, 1_024);
         let limit = half.try_into().unwrap_or(1);
-        Self { pool, limit, permits: Arc::new(Semaphore::new(limit)) }
+        Self { pool, limit, permits: Arc::new(Semaphore::new(limit)), discards: Mutex::default() }
+    }
+
+    /// Whether a healthy connection may be closed now, in the hope that the next reaches another server.
+    pub(super) fn may_discard(&self) -> bool {
+        let (now, mut discards) = (Clock::System.now(), self.discards.lock());
+        let (until, left) = &mut *discards;
+        if now >= *until {
+            (*until, *left) = (now.plus(DISCARD_PERIOD), self.pool.options().get_max_connections());
+        }
+        left.checked_sub(1).map(|fewer| *left = fewer).is_some()
     }
 
     pub(super) async fn reserve(&self) -> Result<Reservation<DB>, Error> {

@@ -1,12 +1,19 @@
 //! Connections that lead to a replica or to a demoted primary.
 
-use std::fmt::Debug;
+use std::{
+    fmt::Debug,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
 
 use quorumlock::{
     ConnectError, Locker,
     store::{Entry, MySqlStore, Probe, Store, StoreError},
 };
 use sqlx::{MySqlPool, mysql::MySqlPoolOptions};
+use tokio::time::Instant;
 
 use super::{logging, rows, store};
 use crate::support::{
@@ -96,7 +103,7 @@ async fn running_replica_is_refused_unless_allowed() {
 #[tokio::test]
 async fn diagnosis_reports_an_unchecked_role() {
     let server = MySql::start();
-    for (url, can_check) in [(server.url(), true), (unprivileged(&server), is_mariadb())] {
+    for (url, can_check) in [(server.url(), true), (unprivileged(&server), false)] {
         let warnings = Locker::open(&url).await.unwrap().diagnose().await[0].warnings.concat();
         assert_eq!(warnings.contains("REPLICATION CLIENT"), !can_check, "{warnings}");
     }
@@ -140,4 +147,24 @@ async fn pool_discards_its_connections_to_a_demoted_primary() {
         }
         assert_eq!(store.get("job").await.unwrap().unwrap().entry, record);
     }
+}
+
+#[tokio::test]
+async fn read_only_server_costs_a_pool_few_connections() {
+    let server = MySql::start();
+    store(&server).probe(&Probe::default()).await.unwrap();
+    server.sql("SET GLOBAL read_only = ON");
+    let opened = Arc::new(AtomicU64::new(0));
+    let counter = Arc::clone(&opened);
+    let pool = MySqlPoolOptions::new().max_connections(2).after_connect(move |_, _| {
+        counter.fetch_add(1, Ordering::Relaxed);
+        Box::pin(async { Ok(()) })
+    });
+    let store = MySqlStore::from_pool(pool.connect(&server.url()).await.unwrap());
+    let started = Instant::now();
+    for _ in 0..50 {
+        assert_refused(store.get("job").await, "read-only");
+    }
+    let (opened, seconds) = (opened.load(Ordering::Relaxed), started.elapsed().as_secs());
+    assert!(opened <= 2 * (seconds + 2), "{opened} connections in {seconds} s");
 }

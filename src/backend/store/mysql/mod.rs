@@ -129,7 +129,7 @@ impl MySqlStore {
             }
             Err(error @ Error::Database(_)) if !error::is_read_only(error) => checkout.keep(),
             // A new connection may reach the primary, or get corrected settings.
-            Ok(Err(_)) | Err(Error::Database(_)) => checkout.discard().await,
+            Ok(Err(_)) | Err(Error::Database(_)) => checkout.discard(&self.connections).await,
             Err(_) => {}
         }
         result.map_err(error::of_statement)?

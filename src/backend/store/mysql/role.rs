@@ -14,8 +14,8 @@ use crate::backend::store::error::{Result, StoreError};
 const REPLICA: &str = "the server is a running replica, where locks would not exclude the primary's \
     clients; connect to the primary, or if this is the primary in circular replication, add \
     allow-replica=true to the URL or call MySqlStore::allow_replica";
-const UNCHECKED: &str = "cannot check whether the server is a replica, which would allow two holders; \
-    grant REPLICATION CLIENT, or set read_only on every replica";
+const UNCHECKED: &str = "cannot rule out that the server is a replica, which would allow two holders; \
+    grant REPLICATION CLIENT, or SLAVE MONITOR on MariaDB, or ignore this if every replica sets read_only";
 
 #[derive(Default)]
 pub(super) struct Role {
@@ -61,7 +61,7 @@ impl Role {
     }
 }
 
-/// Uses the first query that the server allows. Returns `None` if it allows neither.
+/// Uses the first query that the server allows. Returns `None` if it allows none that is conclusive.
 async fn is_replicating(
     connection: &mut MySqlConnection,
     queries: [&'static str; 2],
@@ -69,7 +69,10 @@ async fn is_replicating(
     for query in queries {
         match connection.fetch_all(query).await {
             Err(error) if is_unsupported_or_denied(&error) => {}
-            channels => return Ok(Some(channels?.iter().any(has_running_thread))),
+            channels => {
+                let is_running = channels?.iter().any(has_running_thread);
+                return Ok((is_running || query != sql::MARIADB_APPLIERS).then_some(is_running));
+            }
         }
     }
     Ok(None)

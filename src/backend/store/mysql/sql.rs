@@ -152,13 +152,13 @@ pub(super) const ROLE: &str =
 /// Each returns the replication channels, with a `*_Running` column for each thread. The second is for
 /// versions before 8.0.22. Both need `REPLICATION CLIENT`.
 pub(super) const MYSQL_CHANNELS: [&str; 2] = ["SHOW REPLICA STATUS", "SHOW SLAVE STATUS"];
-/// The first needs `SLAVE MONITOR`. The second needs no privilege, but misses a stopped applier.
-/// `Slave_running` alone would also miss named channels, and a replica that is cut off from its source.
-pub(super) const MARIADB_CHANNELS: [&str; 2] = [
-    "SHOW ALL SLAVES STATUS",
+/// The first needs `SLAVE MONITOR`.
+pub(super) const MARIADB_CHANNELS: [&str; 2] = ["SHOW ALL SLAVES STATUS", MARIADB_APPLIERS];
+/// Needs no privilege, but misses a stopped applier. `Slave_running` alone would also miss named
+/// channels, and a replica that is cut off from its source.
+pub(super) const MARIADB_APPLIERS: &str =
     "SELECT IF(VARIABLE_VALUE IN ('0', 'OFF'), 'No', 'Yes') AS Slave_SQL_Running \
-    FROM information_schema.GLOBAL_STATUS WHERE VARIABLE_NAME IN ('SLAVE_RUNNING', 'SLAVES_RUNNING')",
-];
+    FROM information_schema.GLOBAL_STATUS WHERE VARIABLE_NAME IN ('SLAVE_RUNNING', 'SLAVES_RUNNING')";
 /// Returns the time, the version, and whether the server commits automatically, logs statements
 /// instead of rows, and commits durably.
 pub(super) const SERVER: &str = concat!(

@@ -1,6 +1,9 @@
 //! The public suite passes a correct store, and names the rule that a broken one violates.
 
-use quorumlock::conformance::{Failures, Suite};
+use quorumlock::{
+    conformance::{Failures, Suite},
+    store::{self, Entry, MemoryStore, Store, Stored},
+};
 use tokio::time::sleep;
 
 use crate::{
@@ -27,6 +30,40 @@ fn suite(defect: Option<Defect>) -> Suite<Model> {
 #[tokio::test(start_paused = true)]
 async fn correct_store_passes() {
     suite(None).check_contract().await.unwrap();
+}
+
+/// Its writes wait for a timer, and its reads never await.
+#[derive(Clone, Default)]
+struct SlowWrites(MemoryStore);
+
+impl Store for SlowWrites {
+    async fn get(&self, key: &str) -> store::Result<Option<Stored>> {
+        self.0.get(key).await
+    }
+
+    async fn put(
+        &self,
+        key: &str,
+        expected: Option<u64>,
+        entry: &Entry,
+    ) -> store::Result<Option<u64>> {
+        sleep(SECOND / 1_000).await;
+        self.0.put(key, expected, entry).await
+    }
+
+    async fn delete(&self, key: &str, expected: u64) -> store::Result<bool> {
+        self.0.delete(key, expected).await
+    }
+
+    async fn list(&self, prefix: &str) -> store::Result<Vec<(String, Stored)>> {
+        self.0.list(prefix).await
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn store_that_awaits_only_in_writes_passes_in_paused_time() {
+    let store = SlowWrites::default();
+    Suite::new(move || store.clone()).check_contract().await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]

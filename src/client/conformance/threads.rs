@@ -11,7 +11,11 @@ use std::{
 };
 
 use futures::future::{BoxFuture, join_all};
-use tokio::{sync::Notify, task::spawn_blocking, time::Instant};
+use tokio::{
+    sync::Notify,
+    task::spawn_blocking,
+    time::{Instant, sleep},
+};
 use tokio_util::sync::CancellationToken;
 
 /// Spans many time slices, so that threads also interleave on one core.
@@ -42,6 +46,10 @@ where
             while !stop.is_cancelled() && (writes.load(SeqCst) < MIN_WRITES || !is_due()) {
                 let has_written = step(&store, &state).await;
                 writes.fetch_add(has_written.into(), SeqCst);
+                // A reader that never awaits would keep paused time, and so the writer, from advancing.
+                if !has_written && really_started.elapsed() >= MIN_DURATION {
+                    sleep(Duration::from_millis(1)).await;
+                }
             }
         }))
     });

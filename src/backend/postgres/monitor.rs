@@ -120,7 +120,7 @@ impl Monitor {
         self.next_upgrade = due_after(UPGRADE_INTERVAL);
         if survey.can_upgrade() && !self.inspect_only {
             if let Err(error) = schema::upgrade(pool).await {
-                tracing::info!(node = %pool.name, %error, "cannot upgrade the schema yet");
+                tracing::warn!(node = %pool.name, %error, "cannot upgrade the schema yet");
             }
             revision = None;
         }

@@ -211,7 +211,7 @@ async fn documented_installation_keeps_a_subscriber_replicating() {
         publisher.tcp_url()
     ));
     subscriber.sql(POSTGRES_SCHEMA);
-    subscriber.sql("TRUNCATE quorumlock.settings, quorumlock.admission");
+    subscriber.sql("TRUNCATE quorumlock.settings, quorumlock.admission, quorumlock.ttls");
     publisher.sql(POSTGRES_SCHEMA);
     let locker = connect(publisher.port()).await;
     assert_eq!(run_once(&locker).await, Once::Ran(()));
@@ -221,4 +221,5 @@ async fn documented_installation_keeps_a_subscriber_replicating() {
     subscriber.sql("ALTER SUBSCRIPTION copy REFRESH PUBLICATION");
     until_rows(&subscriber, 0, "pg_subscription_rel WHERE srsubstate NOT IN ('r', 's')").await;
     assert!(is_quarantined(&connect(subscriber.port()).await), "a switch to the subscriber");
+    assert_eq!(subscriber.sql("SELECT length_ms FROM quorumlock.admission"), "10000");
 }

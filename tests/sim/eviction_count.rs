@@ -32,7 +32,9 @@ fn restart(cluster: &SimCluster) {
 
 #[tokio::test(start_paused = true)]
 async fn eviction_around_a_policy_change_starts_a_quarantine() {
-    for policy in ["volatile-lru", "noeviction"] {
+    for (policy, cause) in
+        [("volatile-lru", "it evicted keys"), ("noeviction", "count has changed")]
+    {
         let cluster = SimCluster::new(1);
         let connect = async || builder(&cluster).ttl(SECS(60)).connect().await.unwrap();
         let (holder, rival) = (connect().await, connect().await);
@@ -40,7 +42,7 @@ async fn eviction_around_a_policy_change_starts_a_quarantine() {
         evict(&cluster, true, policy);
         sleep(SECS(6)).await;
         let error = rival.try_acquire("x").await.unwrap_err().to_string();
-        assert!(error.contains("evicted keys"), "{policy}: {error}");
+        assert!(error.contains(cause), "{policy}: {error}");
         sleep(SECS(70)).await;
         assert!(guard.is_lost(), "{policy}");
         assert!(rival.try_acquire_fenced("x").await.unwrap().token() > guard.token());
@@ -102,4 +104,18 @@ async fn trusted_restart_skips_the_quarantine_unless_a_lock_may_have_been_evicte
         assert_eq!(is_quarantined(&locker), !is_trusted, "{policy} {is_mirrored}");
         locker.try_acquire("x").await.unwrap_err();
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn trusted_restart_that_reverts_the_policy_starts_a_quarantine() {
+    let cluster = SimCluster::new(1);
+    cluster.set_persistence(0, Persistence::Always);
+    let locker = builder(&cluster).ttl(SECS(60)).trust_durability().connect().await.unwrap();
+    let _guard = locker.acquire("x").await.unwrap();
+    cluster.set_eviction_policy(0, "volatile-lru");
+    sleep(SECS(6)).await;
+    evict(&cluster, true, "noeviction");
+    restart(&cluster);
+    sleep(SECS(1)).await;
+    assert!(is_quarantined(&locker));
 }

@@ -267,3 +267,30 @@ async fn ticket_survives_the_addition_of_the_mirror() {
     assert!(cluster.keys(0)["quorumlock:marker"].contains("\nmirror: "));
     drop(locker.resume(&ticket).await.unwrap());
 }
+
+#[tokio::test(start_paused = true)]
+async fn ended_ticket_is_gone_after_one_round_trip() {
+    let cluster = SimCluster::new(3);
+    let (_, ticket) = detached(&cluster).await;
+    (0..3).for_each(|node| restart(&cluster, node));
+    let (client, worker) = process(&cluster).await;
+    sleep(SECS(15)).await;
+    (0..3).for_each(|node| client.set_link(node, LinkFaults::latency(45, 45)));
+    assert_eq!(
+        timeout(MS(100), worker.resume(&ticket)).await.unwrap().unwrap_err(),
+        ResumeError::Gone
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn deposed_master_does_not_end_a_later_ticket() {
+    let cluster = SimCluster::deployment(2, 0);
+    let (client, worker) = process(&cluster).await;
+    client.pause();
+    cluster.fail_over(1);
+    let (_, ticket) = detached(&cluster).await;
+    // Slow peers keep the next inspection from revealing the failover first.
+    client.set_peer_latency(MS(100));
+    let (resumed, ()) = tokio::join!(worker.resume(&ticket), async { client.resume() });
+    drop(resumed.unwrap());
+}

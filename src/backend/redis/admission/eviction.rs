@@ -134,7 +134,8 @@ impl Node<'_> {
 
     /// Whether an earlier server process may have evicted a lock. Its count is lost.
     pub(super) fn may_have_evicted_before_restart(self, marker: &Marker) -> bool {
-        self.observed.info.may_evict && !marker.is_protected() && !self.fleet.allows_eviction
+        let could_evict = self.observed.info.may_evict || marker.mirror_id().is_some();
+        could_evict && !marker.is_protected() && !self.fleet.allows_eviction
     }
 
     /// Completes the `waiting` marker that replaces `old`.

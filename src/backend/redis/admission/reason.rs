@@ -23,6 +23,8 @@ pub(crate) enum QuarantineReason {
     Evicts,
     /// It evicted keys before all locks were mirrored.
     FirstEviction,
+    /// Its eviction count changed, although its current policy evicts nothing.
+    CountChanged,
     /// It evicted the marker or the mirror.
     StateEvicted,
 }
@@ -48,6 +50,9 @@ impl fmt::Display for QuarantineReason {
             Self::FirstEviction => {
                 "it evicted keys before all locks were protected; later evictions cause no quarantine"
             }
+            Self::CountChanged => {
+                "its eviction count has changed, under an earlier maxmemory-policy or through CONFIG RESETSTAT"
+            }
             Self::StateEvicted => {
                 "it evicted this library's own state, or was flushed: set maxmemory-policy volatile-lru \
                  or noeviction"
@@ -61,7 +66,6 @@ impl Node<'_> {
         // Earlier releases record no cause, and replace a marker that relies on the mirror.
         let is_unmirrored = self.observed.has_evicted() || marker.mirror_id().is_some();
         let cause = marker.cause().or(is_unmirrored.then_some(Cause::KeysEvicted));
-        let is_final = marker.is_protected() || self.observed.info.forbids_eviction();
         let is_bootstrap = marker.max_ttl_ms == 0 && self.view.known.is_none();
         if is_bootstrap && self.fleet.young_until(self.observed).is_some() {
             QuarantineReason::YoungServer
@@ -69,8 +73,10 @@ impl Node<'_> {
             QuarantineReason::NewFleet
         } else if cause == Some(Cause::StateEvicted) {
             QuarantineReason::StateEvicted
-        } else if cause == Some(Cause::KeysEvicted) && is_final {
+        } else if cause == Some(Cause::KeysEvicted) && marker.is_protected() {
             QuarantineReason::FirstEviction
+        } else if cause == Some(Cause::KeysEvicted) && self.observed.info.forbids_eviction() {
+            QuarantineReason::CountChanged
         } else if cause == Some(Cause::KeysEvicted) {
             QuarantineReason::Evicts
         } else if marker.max_ttl_ms > millis(LONG_QUARANTINE) {

@@ -38,6 +38,8 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 const MAX_CLOCK_OFFSET: Duration = Duration::from_secs(1);
 /// The number of locks per script call, which blocks the server while it runs.
 const READ_BATCH: usize = 250;
+const NO_EVICTION_COUNT: &str = "does not report evicted_keys, so the eviction of an unprotected lock goes \
+    unnoticed and allows two holders: give every client the same version and ACL, and avoid raw keys";
 const TIME_FORBIDDEN: &str = "forbids TIME in scripts, so waiters poll and locks are not protected from eviction: \
     ask the provider to allow it";
 
@@ -220,6 +222,7 @@ fn diagnosis(info: &str, missing: &str, unix_ms: u64, is_mirrored: bool) -> Diag
             format!("its clock differs from this host's by {offset:.1?}: run NTP on both")
         }),
     ];
+    let hides_evictions = server.may_evict && server.evicted.is_none();
     let version = info_field(info, "valkey_version").or_else(|| info_field(info, "redis_version"));
     Diagnosis {
         version: version.map(str::to_owned),
@@ -228,6 +231,7 @@ fn diagnosis(info: &str, missing: &str, unix_ms: u64, is_mirrored: bool) -> Diag
         missing_permissions: missing.split_whitespace().map(str::to_owned).collect(),
         clock_offset,
         problems: problems.into_iter().flatten().collect(),
+        warnings: Vec::from_iter(hides_evictions.then(|| NO_EVICTION_COUNT.to_owned())),
         ..Diagnosis::default()
     }
 }
@@ -235,6 +239,15 @@ fn diagnosis(info: &str, missing: &str, unix_ms: u64, is_mirrored: bool) -> Diag
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn missing_eviction_count_is_reported_unless_nothing_is_evicted() {
+        let warns = |info| !diagnosis(info, "", 0, true).warnings.is_empty();
+        assert_eq!(
+            ["", "evicted_keys:0", "maxmemory_policy:noeviction"].map(warns),
+            [true, false, false]
+        );
+    }
 
     #[test]
     fn each_problem_names_its_fix() {

@@ -90,6 +90,16 @@ async fn running_replica_is_refused_unless_allowed() {
     assert_refused(old.probe(&Probe::default()).await, "running replica");
     assert_refused(old.put("absent", None, &lock()).await, "running replica");
 
+    // A check of another connection does not clear the former primary.
+    let pool = MySqlPoolOptions::new().max_connections(1).connect_lazy(&primary.url()).unwrap();
+    let mixed = MySqlStore::from_pool(pool.clone());
+    assert_refused(mixed.probe(&Probe::default()).await, "running replica");
+    for (server, is_primary) in [(&replica, true), (&primary, false)] {
+        pool.set_connect_options(server.url().parse().unwrap());
+        pool.acquire().await.unwrap().close().await.unwrap();
+        assert_eq!(mixed.get("held").await.is_ok(), is_primary);
+    }
+
     let by_url = Locker::open(&format!("{}?allow-replica=true", primary.url())).await.unwrap();
     let pool = MySqlPool::connect(&primary.url()).await.unwrap();
     let by_pool = Locker::builder().store(MySqlStore::from_pool(pool).allow_replica());

@@ -4,13 +4,21 @@
 //! itself. Statements instead require a current state row, which names a server that has passed
 //! [`Role::check`]. On any other server, each call makes that check again.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use sqlx::{Column, Executor, MySqlConnection, Row, mysql::MySqlRow};
 
 use super::{error::is_unsupported_or_denied, sql};
-use crate::backend::store::error::{Result, StoreError};
+use crate::{
+    backend::store::error::{Result, StoreError},
+    runtime::{
+        clock::{Clock, Moment},
+        mutex::Mutex,
+    },
+};
 
+/// How long every call checks the role after a replica was found. Other connections may lead to it too.
+const RECHECK_FOR: Duration = Duration::from_secs(60);
 const REPLICA: &str = "the server is a running replica, where locks would not exclude the primary's \
     clients; connect to the primary, or if this is the primary in circular replication, add \
     allow-replica=true to the URL or call MySqlStore::allow_replica";
@@ -20,8 +28,8 @@ const UNCHECKED: &str = "cannot rule out that the server is a replica, which wou
 #[derive(Default)]
 pub(super) struct Role {
     pub(super) allows_replica: bool,
-    /// Whether the latest check found a replica. A former primary's state row can still be current.
-    was_replica: AtomicBool,
+    /// The end of [`RECHECK_FOR`]. A former primary's state row can still be current.
+    recheck_until: Mutex<Moment>,
 }
 
 impl Role {
@@ -40,21 +48,23 @@ impl Role {
             return Ok(Ok(None));
         }
         let queries = if is_mariadb == 0 { sql::MYSQL_CHANNELS } else { sql::MARIADB_CHANNELS };
-        let is_replica = is_replicating(connection, queries).await?;
-        self.was_replica.store(is_replica == Some(true), Ordering::Relaxed);
-        Ok(match is_replica {
-            Some(true) => Err(StoreError::rejected(REPLICA)),
+        Ok(match is_replicating(connection, queries).await? {
+            Some(true) => {
+                *self.recheck_until.lock() = Clock::System.now().plus(RECHECK_FOR);
+                Err(StoreError::rejected(REPLICA))
+            }
             Some(false) => Ok(None),
             None => Ok(Some(UNCHECKED)),
         })
     }
 
-    /// Repeats the check if the latest one found a replica.
+    /// Repeats the check if a recent one found a replica.
     pub(super) async fn recheck(
         &self,
         connection: &mut MySqlConnection,
     ) -> sqlx::Result<Result<()>> {
-        if self.was_replica.load(Ordering::Relaxed) {
+        let is_due = Clock::System.now() < *self.recheck_until.lock();
+        if is_due {
             return Ok(self.check(connection).await?.map(drop));
         }
         Ok(Ok(()))

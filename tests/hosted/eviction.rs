@@ -1,6 +1,6 @@
 //! Providers that evict keys without reporting their policy.
 
-use quorumlock::{Locker, LockerBuilder};
+use quorumlock::Locker;
 
 use crate::{
     common::{run, single},
@@ -43,12 +43,13 @@ async fn first_eviction_under_an_unknown_policy_frees_no_lock() {
 #[tokio::test(flavor = "multi_thread")]
 async fn first_client_that_mirrors_keeps_the_tickets() {
     let no_run_id = Quirk::ConstantInfoField("run_id", "0");
-    let cases: [(&[Quirk], fn(_) -> _); 2] =
-        [(&[], |builder| builder), (&[no_run_id], LockerBuilder::serverless)];
-    for (quirks, configure) in cases {
+    for quirks in [&[][..], &[no_run_id]] {
         let server = cache();
-        let connect =
-            async |provider: &Provider| configure(single(provider.url())).connect().await.unwrap();
+        let connect = async |provider: &Provider| {
+            let builder = single(provider.url());
+            let builder = if quirks.is_empty() { builder } else { builder.serverless() };
+            builder.connect().await.unwrap()
+        };
         // Version 0.1.3 treats an unknown policy as this client treats a server without a limit.
         let unlimited = Quirk::ConstantInfoField("maxmemory", "0");
         let before = Provider::start(&server, &[quirks, &[NO_POLICY, unlimited]].concat());

@@ -34,7 +34,8 @@ fn unprivileged(server: &MySql) -> String {
 
 #[track_caller]
 fn assert_refused<T: Debug>(result: Result<T, StoreError>, cause: &str) {
-    assert!(result.as_ref().is_err_and(|error| error.to_string().contains(cause)), "{result:?}");
+    let error = result.unwrap_err().to_string();
+    assert!(error.contains(cause), "{error}");
 }
 
 /// Each call gets a store of its own, which has not probed the server.

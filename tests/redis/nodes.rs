@@ -69,21 +69,6 @@ async fn attached_replicas_are_reported_with_one_warning() {
 // Nodes that reject inspection or writes.
 
 #[tokio::test(flavor = "multi_thread")]
-async fn out_of_memory_node_reports_failed_admission() {
-    let server = Server::start();
-    ok(&server.command(&["CONFIG", "SET", "maxmemory", "1"]));
-    let locker = builder().single_node(server.url()).connect().await.unwrap();
-    let is_told =
-        || matches!(&locker.nodes()[0].state, NodeState::Unwritable { why } if why.contains("OOM"));
-    eventually("the reason", LIMIT, is_told);
-    let error = locker.try_acquire("r").await.unwrap_err().to_string();
-    assert!(error.contains("cannot be written to") && error.contains("OOM command"), "{error}");
-    ok(&server.command(&["CONFIG", "SET", "maxmemory", "0"]));
-    eventually("its vote", LIMIT, || all_vote(&locker));
-    locker.acquire("r").await.unwrap().release().await.unwrap();
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn busy_node_reports_failed_inspection() {
     let server = Server::with_args(&["--lua-time-limit", "50"]);
     let locker = builder().single_node(server.url()).connect().await.unwrap();

@@ -96,6 +96,22 @@ async fn new_inspecting_client_reports_the_refusal_without_writing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn new_server_reports_the_refusal_and_votes_afterwards() {
+    // Only a full server accepts a marker.
+    for (cause, failure) in [("OOM", "OOM command"), ("MISCONF", "cannot be written to")] {
+        let server = Server::start();
+        set_refusal(&server, cause, true);
+        let locker = builder(server.url()).connect().await.unwrap();
+        eventually("the state", LIMIT, || is_unwritable(&locker, cause));
+        let error = locker.try_acquire("r").await.unwrap_err().to_string();
+        assert!(error.contains(cause) && error.contains(failure), "{error}");
+        set_refusal(&server, cause, false);
+        eventually("the recovery", LIMIT, || locker.is_ready());
+        locker.acquire("r").await.unwrap().release().await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn rejected_release_does_not_hide_the_cause() {
     let server = Server::start();
     let locker = builder(server.url()).connect().await.unwrap();

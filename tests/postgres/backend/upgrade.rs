@@ -220,6 +220,7 @@ async fn documented_installation_keeps_a_subscriber_replicating() {
 
     subscriber.sql("ALTER SUBSCRIPTION copy REFRESH PUBLICATION");
     until_rows(&subscriber, 0, "pg_subscription_rel WHERE srsubstate NOT IN ('r', 's')").await;
+    let longest_ttl = "SELECT max(ttl_ms) FROM quorumlock.ttls";
+    assert_eq!(subscriber.sql(longest_ttl), publisher.sql(longest_ttl));
     assert!(is_quarantined(&connect(subscriber.port()).await), "a switch to the subscriber");
-    assert_eq!(subscriber.sql("SELECT length_ms FROM quorumlock.admission"), "10000");
 }

@@ -166,6 +166,15 @@ impl Plan {
         })
     }
 
+    /// Whether a node loses its scripts, and a link to that node loses requests.
+    pub(crate) fn may_lose_a_script_reload(&self) -> bool {
+        let faults = || self.faults.iter().map(|(_, fault)| fault);
+        faults().any(|fault| {
+            matches!(fault, Fault::Link { node, faults: link, .. } if link.lose_request > 0
+                && faults().any(|other| matches!(other, Fault::FlushScripts(flushed) if flushed == node)))
+        })
+    }
+
     pub(crate) fn has_late_duplicates(&self) -> bool {
         let is_late = |fault: &Fault| matches!(fault, Fault::Link { faults, .. } if faults.duplicate_delay_ms > 0);
         self.faults.iter().any(|(_, fault)| is_late(fault))

@@ -15,6 +15,7 @@ const FOUND: &[(u64, &str)] = &[
     (17_179_873_304, "a paused waiter's expired vote supplied a token below the previous holder's"),
     (9_359_934_897, "a reader that was paused while it released the gate returned an expired slot"),
     (9_359_935_583, "the same, on another schedule"),
+    (1_459_962_679, "a lost reload of the scripts delayed a release until the reply timeout"),
 ];
 
 #[test]

@@ -32,6 +32,8 @@ pub(crate) struct Report {
 
 /// The time limit for removing unowned keys after the last fault.
 const CLEAN_WITHIN: Duration = Duration::from_secs(1);
+/// The time without a reply after which a client reconnects, according to the guarantees.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum time to detect data loss on an idle node.
 const MAX_INSPECTION_INTERVAL: Duration = Duration::from_secs(6);
 /// An upper bound on any operation, regardless of faults.
@@ -193,6 +195,11 @@ impl<'a> Schedule<'a> {
         // A client that is copying job records releases a lock of its own.
         for _ in (0..10).take_while(|_| pending().is_some()) {
             sleep(Duration::from_millis(1)).await;
+        }
+        // Releases wait for the inspection that reloads the scripts. If that request is lost together with
+        // the last probe, only the reply timeout replaces the connection.
+        if self.plan.may_lose_a_script_reload() && pending().is_some() {
+            sleep(REPLY_TIMEOUT).await;
         }
         if let Some(status) = pending() {
             self.violation(format!("not recovered: {status:?}"));

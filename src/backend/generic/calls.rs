@@ -179,7 +179,9 @@ impl Calls {
         let cause = error.to_string();
         match error {
             StoreError::Unavailable(_) if is_write => NodeFailure::Disconnected { cause },
-            StoreError::Unavailable(_) => NodeFailure::Unreachable { cause },
+            StoreError::Unavailable(_) | StoreError::Throttled(..) => {
+                NodeFailure::Unreachable { cause }
+            }
             StoreError::Rejected(_) => NodeFailure::Unfit { reason: cause },
             StoreError::Unwritable(_) => {
                 NodeFailure::NotAdmitted { why: state_after(error).to_string() }
@@ -257,7 +259,7 @@ pub(super) fn too_many_conflicts() -> NodeFailure {
 pub(super) fn state_after(error: &StoreError) -> NodeState {
     let why = error.to_string();
     match error {
-        StoreError::Unavailable(_) => {
+        StoreError::Unavailable(_) | StoreError::Throttled(..) => {
             NodeState::Unreachable { cause: NodeFailure::Unreachable { cause: why } }
         }
         StoreError::Rejected(_) => NodeState::Refused { why },

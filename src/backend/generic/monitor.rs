@@ -70,7 +70,7 @@ impl Monitor {
         if sample.is_none() || received.since(sent) < TOLERANCE {
             sample = reply.as_ref().ok().and_then(unix_ms).map(|ms| (ms, received)).or(sample);
         }
-        if !matches!(reply, Err(StoreError::Unavailable(_) | StoreError::Rejected(_))) {
+        if matches!(reply, Ok(_) | Err(StoreError::Unwritable(_) | StoreError::Quarantined(_))) {
             self.probed.send_replace(Probed { is_prepared: true, clock: sample });
         }
         reply.map_or_else(|error| state_after(&error), |_| NodeState::Voting)

@@ -25,6 +25,9 @@ pub enum StoreError {
     /// The call had no effect. The store may have lost locks, and refuses new holders for this long.
     #[error("the store may have lost locks, and refuses new holders for {0:.1?}")]
     Quarantined(Duration),
+    /// The call had no effect, because the store limits requests. Holds the store's `Retry-After`.
+    #[error("{0}")]
+    Throttled(Cause, Duration),
 }
 
 impl StoreError {
@@ -41,5 +44,10 @@ impl StoreError {
     /// Creates an [`Unwritable`](Self::Unwritable) error from an error or a message.
     pub fn unwritable(cause: impl Into<Cause>) -> Self {
         Self::Unwritable(cause.into())
+    }
+
+    /// Creates a [`Throttled`](Self::Throttled) error. The client postpones its retries by `retry_after`.
+    pub fn throttled(cause: impl Into<Cause>, retry_after: Duration) -> Self {
+        Self::Throttled(cause.into(), retry_after)
     }
 }

@@ -27,9 +27,9 @@ pub(crate) fn breaks(action: Action) -> bool {
 
 /// Returns whether this action can explain two overlapping holders.
 ///
-/// A majority had the first holder's key at `since`, the start of its last confirmed round. A
-/// majority had granted the second holder's by `notified`. The two majorities share a master, which
-/// must have lost the key in between.
+/// Each holder counts a majority of votes that were cast between `since` and `notified`. The two
+/// majorities share a master, which must have lost one of the keys in between. That can be the
+/// second holder's key, because a waiter collects its votes over time.
 pub(crate) fn explains(done: &Done, since: Duration, notified: Duration) -> bool {
     breaks(done.action)
         && matches!(done.target, Target::Master(_) | Target::Clock(_))

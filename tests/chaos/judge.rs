@@ -81,8 +81,9 @@ pub(crate) fn judge(
     let holds: Vec<Hold> = held.iter().map(|held| held.hold.clone()).collect();
     for double in double_holds(&holds) {
         let notified = double.second.from;
-        let first = held.iter().find(|held| held.hold == double.first).expect("one of them");
-        let since = first.last_round(notified);
+        let [first, second] = [&double.first, &double.second]
+            .map(|hold| held.iter().find(|held| held.hold == *hold).expect("one of them"));
+        let since = first.last_round(notified).min(second.began);
         let by = done.iter().find(|done| explains(done, since, notified));
         let what = format!("two holders: {:?} and {:?}", double.first, double.second);
         match by {

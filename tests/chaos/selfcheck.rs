@@ -15,6 +15,7 @@ use crate::{
 pub(crate) fn all() {
     two_holders_are_found();
     a_clock_that_jumped_excuses_two_holders_until_the_next_renewal();
+    a_clock_that_jumped_can_expire_a_vote_of_the_second_holder();
     data_loss_does_not_excuse_two_holders();
     confirmed_release_implies_exclusive_hold();
     a_death_ends_a_hold();
@@ -75,6 +76,15 @@ fn a_clock_that_jumped_excuses_two_holders_until_the_next_renewal() {
     check(&both, &jump(240, 1_000), 1, 0);
     check(&both, &jump(360, 1_000), 1, 0);
     check(&both, &jump(260, -1_000), 1, 0);
+}
+
+/// The second holder's oldest vote dates from 50 ms, before the first holder's attempt.
+fn a_clock_that_jumped_can_expire_a_vote_of_the_second_holder() {
+    let waiter = ["20ms try 0 false", "110ms granted 0 50ms 550ms -", "200ms releasing"];
+    let both = [seen(0, &FIRST), seen(1, &waiter)];
+    let jump = |at| [done(Target::Clock(2), Action::Jump(1_000), at)];
+    check(&both, &jump(60), 0, 1);
+    check(&both, &jump(40), 1, 0);
 }
 
 fn data_loss_does_not_excuse_two_holders() {

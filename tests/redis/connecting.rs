@@ -201,6 +201,41 @@ async fn web_server_is_rejected_and_unresponsive_server_counts_as_down() {
     }
 }
 
+/// Accepts `AUTH` and closes the connection at any other command, as twemproxy does for `HELLO` and `INFO`.
+async fn serve_like_twemproxy(mut stream: TcpStream) -> io::Result<()> {
+    let mut buffer = [0; 1024];
+    loop {
+        let count = stream.read(&mut buffer).await?;
+        if !String::from_utf8_lossy(&buffer[..count]).contains("AUTH") {
+            return Ok(());
+        }
+        stream.write_all(b"+OK\r\n").await?;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn connection_closed_during_the_handshake_suggests_an_unsupported_proxy() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let addr = listener.local_addr().unwrap();
+    let mut tasks = JoinSet::new();
+    tasks.spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            serve_like_twemproxy(stream).await.ok();
+        }
+    });
+    for url in [format!("redis://{addr}"), format!("redis://:secret@{addr}")] {
+        let builder = || builder().connect_timeout(CONNECT).single_node(&url);
+        let error = builder().connect().await.unwrap_err().to_string();
+        assert!(error.contains("unsupported proxy"), "{error}");
+        let locker = builder().connect_lazy().unwrap();
+        let problems = locker.diagnose().await.remove(0).problems.concat();
+        assert!(
+            problems.contains("unsupported proxy") && !problems.contains("credentials"),
+            "{problems}"
+        );
+    }
+}
+
 // Nodes that are down.
 
 #[tokio::test(flavor = "multi_thread")]

@@ -14,7 +14,7 @@ use super::{
     RedisNode,
     commands::Commands,
     connection::RedisLink,
-    reply::{mismatched_reply, timed_out},
+    reply::{CLOSED_IN_HANDSHAKE, mismatched_reply, timed_out},
 };
 use crate::{
     backend::{
@@ -186,7 +186,12 @@ impl Admin for RedisNode {
                 if self.discovery.is_some() { seeds.join(" ") } else { self.name.to_string() };
             match self.check(keys).await {
                 Ok(diagnosis) => Diagnosis { address, ..diagnosis },
-                Err(NodeFailure::Unreachable { cause }) => Diagnosis::unreachable(address, &cause),
+                // A closed handshake has its own advice.
+                Err(NodeFailure::Unreachable { cause })
+                    if !cause.starts_with(CLOSED_IN_HANDSHAKE) =>
+                {
+                    Diagnosis::unreachable(address, &cause)
+                }
                 Err(failure) => Diagnosis {
                     address,
                     problems: vec![failure.to_string()],

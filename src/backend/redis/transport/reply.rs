@@ -21,6 +21,9 @@ use crate::{
 };
 
 pub(super) const CLOSED: &str = "the connection was closed";
+/// twemproxy closes the connection when it receives a command that it does not support, such as `INFO`.
+pub(super) const CLOSED_IN_HANDSHAKE: &str = "the connection was closed during the handshake; the address may lead to \
+    an unsupported proxy, such as twemproxy, or to a proxy whose server is down";
 
 /// Decodes a reply, and verifies that it belongs to this operation.
 ///
@@ -195,12 +198,15 @@ pub(super) fn not_connected(
     #[expect(clippy::wildcard_enum_match_arm, reason = "the variants depend on fred features")]
     match error.kind() {
         ErrorKind::Timeout => timed_out(uses_tls),
-        ErrorKind::IO if !uses_tls && details.contains("ConnectionReset") => unreachable(
-            "connection reset by peer; if the server expects TLS on this port, use rediss://",
-        ),
+        ErrorKind::IO if !uses_tls && details.contains("ConnectionReset") => unreachable(&format!(
+            "{CLOSED_IN_HANDSHAKE}; if the server expects TLS on this port, use rediss://"
+        )),
+        ErrorKind::IO | ErrorKind::Canceled if is_closed(&io_message(details)) => {
+            unreachable(CLOSED_IN_HANDSHAKE)
+        }
         ErrorKind::IO => unreachable(&io_message(details)),
         // fred reports this when the connection closes during `AUTH`.
-        ErrorKind::Protocol if details == "Expected string." => unreachable(CLOSED),
+        ErrorKind::Protocol if details == "Expected string." => unreachable(CLOSED_IN_HANDSHAKE),
         ErrorKind::Protocol | ErrorKind::Parse => {
             unfit("not a Redis or Valkey server: its reply is not valid RESP".to_owned())
         }
@@ -210,6 +216,13 @@ pub(super) fn not_connected(
         _ if is_permanent => unfit(without_password(details, sent)),
         _ => unreachable(&without_password(details, sent)),
     }
+}
+
+/// Whether a result of [`io_message`] means that the peer closed the connection.
+pub(super) fn is_closed(message: &str) -> bool {
+    [CLOSED, "Broken pipe", "Connection reset", "Connection closed", "Canceled"]
+        .iter()
+        .any(|start| message.starts_with(start))
 }
 
 /// The failure of a connection attempt that timed out. A plaintext server does not reply to a TLS

@@ -1,6 +1,9 @@
 //! Identifies a new connection and kills its predecessors on the server.
 
-use super::{commands::Commands, reply::unreachable};
+use super::{
+    commands::Commands,
+    reply::{CLOSED_IN_HANDSHAKE, is_closed, unreachable},
+};
 use crate::{
     backend::redis::protocol::{
         LinkId,
@@ -56,6 +59,10 @@ impl Commands {
 
 /// Classifies a setup failure as permanent or retryable.
 pub(super) fn cannot_serve(failure: &NodeFailure) -> NodeFailure {
+    if matches!(failure, NodeFailure::Unreachable { cause } | NodeFailure::Disconnected { cause } if is_closed(cause))
+    {
+        return unreachable(CLOSED_IN_HANDSHAKE);
+    }
     if let NodeFailure::Unreachable { .. } = failure {
         return failure.clone();
     }

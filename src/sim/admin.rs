@@ -18,7 +18,7 @@ use crate::{
                 admin::{Admin, Page, SCAN_START, StoredLock},
                 mirror::{mirror_cursor, next_cursor},
             },
-            transport::admin::{READ_LOCKS, parse_lock},
+            transport::admin::{READ_LOCKS, WAKE, parse_lock},
         },
     },
     types::{diagnosis::Diagnosis, node::NodeFailure, resource::Key},
@@ -103,16 +103,20 @@ impl Admin for SimNode {
         &'a self,
         key: &'a Key,
         expected: Option<&'a str>,
+        queue: Option<&'a Key>,
     ) -> Pending<'a, bool, NodeFailure> {
         Box::pin(ready(self.on_server(|server| {
-            if let Some(mirror) = self.mirroring.key() {
+            let is_deleted = if let Some(mirror) = self.mirroring.key() {
                 let arguments: Vec<_> = ["delete"].into_iter().chain(expected).collect();
-                return server
-                    .on_mirror(&[mirror, key], &arguments)
-                    .is_ok_and(|reply| reply == ["1"]);
+                server.on_mirror(&[mirror, key], &arguments).is_ok_and(|reply| reply == ["1"])
+            } else {
+                (expected.is_none() || server.master.text(key, server.now).as_deref() == expected)
+                    && server.master.delete(key.as_str(), server.now)
+            };
+            if let Some(queue) = queue.filter(|_| is_deleted) {
+                eval(server, WAKE, &[queue.as_str()], &[]).ok();
             }
-            (expected.is_none() || server.master.text(key, server.now).as_deref() == expected)
-                && server.master.delete(key.as_str(), server.now)
+            is_deleted
         })))
     }
 

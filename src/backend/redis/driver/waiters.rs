@@ -19,6 +19,8 @@ struct Waiting {
     number: u32,
     /// The request could offer a vote, and is not known to have been executed.
     is_in_doubt: bool,
+    /// The node has confirmed the queue entry.
+    is_queued: bool,
     requested: Moment,
     reply_to: ReplyTo,
 }
@@ -54,7 +56,8 @@ impl Queue {
         reply_to: &ReplyTo,
     ) {
         let reply_to = reply_to.clone();
-        self.0.insert(owner, Waiting { number, is_in_doubt: number > 1, requested, reply_to });
+        let (is_in_doubt, is_queued) = (number > 1, false);
+        self.0.insert(owner, Waiting { number, is_in_doubt, is_queued, requested, reply_to });
     }
 
     /// Records the outcome of a request, unless the owner has sent a later one.
@@ -62,6 +65,7 @@ impl Queue {
         let Some(latest) = self.0.get_mut(&owner).filter(|latest| latest.number == number) else {
             return;
         };
+        latest.is_queued = matches!(outcome, Ok(Answer::Queued { .. }));
         match outcome {
             Ok(Answer::Queued { .. } | Answer::Taken { .. }) => latest.is_in_doubt = false,
             Err(NodeFailure::Timeout { .. }) => {}
@@ -71,6 +75,14 @@ impl Queue {
 
     pub(super) fn leave(&mut self, owner: OwnerId) {
         self.0.remove(&owner);
+    }
+
+    /// Reports that the key has no time left, so that the owner repeats its request. A request that
+    /// is still in flight needs no repetition.
+    pub(super) fn wake(&self, owner: OwnerId) {
+        if let Some(waiting) = self.0.get(&owner).filter(|waiting| waiting.is_queued) {
+            waiting.reply_to.clone().send(Ok(Answer::Queued { remaining: Some(Duration::ZERO) }));
+        }
     }
 
     /// Matches a hand-off to its owner's latest request. Returns `None` if it is stale.

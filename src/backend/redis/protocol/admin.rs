@@ -56,10 +56,12 @@ pub(crate) trait Admin: Send + Sync {
     ) -> BoxStream<'a, Result<Page, NodeFailure>>;
 
     /// Deletes a key, unless it differs from the `expected` value or digest. Returns whether it was deleted.
+    /// If so, tries to wake the first waiter in `queue`.
     fn delete<'a>(
         &'a self,
         key: &'a Key,
         expected: Option<&'a str>,
+        queue: Option<&'a Key>,
     ) -> Pending<'a, bool, NodeFailure>;
 
     fn diagnose<'a>(&'a self, keys: &'a FleetKeys) -> BoxFuture<'a, Diagnosis>;

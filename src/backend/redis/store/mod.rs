@@ -168,8 +168,14 @@ impl RedisBackend {
         self.quorum.registry.keys().resource(name)
     }
 
-    async fn delete(&self, key: Key, expected: Option<&str>) -> NodeReports {
-        let replies = join_all(self.admins.iter().map(|node| node.delete(&key, expected))).await;
+    fn queue(&self, name: &str) -> Key {
+        let fleet = self.quorum.registry.keys();
+        Key::new(&[fleet.prefix.as_str(), fleet.queue_namespace(), name].concat())
+    }
+
+    async fn delete(&self, key: Key, expected: Option<&str>, queue: Option<Key>) -> NodeReports {
+        let deletions = self.admins.iter().map(|node| node.delete(&key, expected, queue.as_ref()));
+        let replies = join_all(deletions).await;
         let answer = |is_deleted: bool| if is_deleted { Answer::Done } else { Answer::Missing };
         let outcomes: Vec<NodeOutcome> =
             replies.into_iter().map(|reply| reply.map(answer).into()).collect();
@@ -275,11 +281,9 @@ impl Backend for RedisBackend {
 
     fn holders<'a>(&'a self, names: &'a [String]) -> Pending<'a, Vec<Option<Holder>>> {
         Box::pin(async move {
-            let fleet = self.quorum.registry.keys();
             let mut keys = Vec::with_capacity(names.len());
             for name in names {
-                let queue = [fleet.prefix.as_str(), fleet.queue_namespace(), name].concat();
-                keys.push([self.resource(name)?.lock_key().clone(), Key::new(&queue)]);
+                keys.push([self.resource(name)?.lock_key().clone(), self.queue(name)]);
             }
             holders(&self.quorum, &self.admins, &keys).await
         })
@@ -376,13 +380,14 @@ impl Backend for RedisBackend {
         name: &'a str,
         holder: &'a Holder,
     ) -> BoxFuture<'a, NodeReports> {
-        Box::pin(self.delete(self.key(RecordKind::Lock, name), Some(&holder.owner)))
+        let (key, queue) = (self.key(RecordKind::Lock, name), self.queue(name));
+        Box::pin(self.delete(key, Some(&holder.owner), Some(queue)))
     }
 
     fn delete_completion<'a>(&'a self, key: &'a str) -> Pending<'a, bool> {
         Box::pin(async move {
             let started = self.quorum.clock.now();
-            let nodes = self.delete(self.key(RecordKind::Completion, key), None).await;
+            let nodes = self.delete(self.key(RecordKind::Completion, key), None, None).await;
             // Readers repair the record from any remaining copy.
             if nodes.failed() == 0 {
                 return Ok(nodes.done() > 0);

@@ -45,6 +45,7 @@ const TIME_FORBIDDEN: &str = "forbids TIME in scripts, so waiters poll and locks
 
 pub(crate) const READ_LOCKS: &str =
     concat!(include_str!("../protocol/lua/mirror_entry.lua"), include_str!("lua/read_locks.lua"));
+pub(crate) const WAKE: &str = include_str!("lua/wake.lua");
 
 impl RedisNode {
     /// The connection closes when the link is dropped.
@@ -155,6 +156,7 @@ impl Admin for RedisNode {
         &'a self,
         key: &'a Key,
         expected: Option<&'a str>,
+        queue: Option<&'a Key>,
     ) -> Pending<'a, bool, NodeFailure> {
         Box::pin(async move {
             let (commands, _link) = self.key_connection().await?;
@@ -174,7 +176,12 @@ impl Admin for RedisNode {
                 }
                 (None, None) => commands.send("DEL", &[key.as_str()]).await?,
             };
-            Ok(deleted.as_i64() == Some(1))
+            let is_deleted = deleted.as_i64() == Some(1);
+            if let Some(queue) = queue.filter(|_| is_deleted) {
+                // After a failure, the waiter finds the lock free at its next poll.
+                commands.eval(WAKE, queue, &[]).await.ok();
+            }
+            Ok(is_deleted)
         })
     }
 

@@ -39,6 +39,10 @@ impl Context<'_> {
         if command.first().is_some_and(|name| self.master.denied.contains(*name)) {
             return Err("ERR The user executing the script can't run this command".to_owned());
         }
+        let is_spared = || self.master.fails_with("OOM") && command.first() != Some(&"SET");
+        if let Some(error) = self.master.error.clone().filter(|_| !is_spared()) {
+            return Err(error);
+        }
         Ok(match *command {
             // These two stand in for functions of the Lua API.
             ["ACL", "DRYRUN", name] => count(usize::from(!self.master.denied.contains(name))),

@@ -103,6 +103,10 @@ impl Context<'_> {
     }
 
     fn send(&mut self, command: &str, arguments: &[Resp]) -> Result<String, NodeFailure> {
+        if let Some(message) = self.master.error.clone().filter(|_| !self.master.fails_with("OOM"))
+        {
+            return Err(NodeFailure::Rejected { message });
+        }
         let arguments =
             arguments.iter().filter_map(|value| std::str::from_utf8(value.as_bytes()?).ok());
         let command: Vec<&str> = std::iter::once(command).chain(arguments).collect();

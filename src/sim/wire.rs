@@ -104,6 +104,12 @@ impl PendingReply {
             (Self::Inspect(requested), Answer::Inspect(info)) if is_in_step => {
                 drop(requested.send(Ok(*info)));
             }
+            (
+                Self::Inspect(requested),
+                Answer::Call(Err(failure @ NodeFailure::Rejected { .. })),
+            ) if is_in_step => {
+                drop(requested.send(Err(failure)));
+            }
             (Self::Mark(requested), Answer::Mark(written)) if is_in_step => {
                 drop(requested.send(Ok(written)));
             }

@@ -224,3 +224,21 @@ async fn force_release_fails_if_the_server_accepts_no_connection() {
     admin.command(&["CONFIG", "SET", "maxclients", "100"]).unwrap();
     assert_eq!(locker.force_release("r", &holder).await.unwrap().done(), 1);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn longer_extension_succeeds_or_names_the_cause() {
+    for cause in causes() {
+        let server = Server::start();
+        let locker = builder(server.url()).connect().await.unwrap();
+        let mut guard = locker.acquire("r").await.unwrap();
+        set_refusal(&server, cause, true);
+        // The marker must record a longer TTL first, and only a full server accepts that write.
+        match guard.extend(TTL * 2).await {
+            Ok(()) => assert_eq!(*cause, "OOM"),
+            Err(error) => assert!(error.to_string().contains(cause), "{error}"),
+        }
+        set_refusal(&server, cause, false);
+        eventually("the recovery", LIMIT, || locker.is_ready());
+        guard.extend(TTL * 2).await.unwrap();
+    }
+}

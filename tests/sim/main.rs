@@ -39,6 +39,7 @@ mod assumptions;
 mod waiting;
 mod far;
 mod availability;
+mod failing_servers;
 mod force_release;
 mod late_renewals;
 mod confirmation;

@@ -44,13 +44,16 @@ struct PendingRelease {
 pub(super) struct PendingReleases {
     entries: BTreeMap<OwnerId, PendingRelease>,
     to_send: VecDeque<OwnerId>,
+    /// The rejected releases that await a retry, in the order of their rejection.
+    to_retry: VecDeque<OwnerId>,
     missed: usize,
     count: Arc<AtomicUsize>,
 }
 
 impl PendingReleases {
     pub(super) fn new(count: Arc<AtomicUsize>) -> Self {
-        Self { entries: BTreeMap::new(), to_send: VecDeque::new(), missed: 0, count }
+        let (entries, to_send, to_retry) = Default::default();
+        Self { entries, to_send, to_retry, missed: 0, count }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -97,6 +100,10 @@ impl PendingReleases {
         if let Some(entry) = self.entries.remove(&owner) {
             self.missed = self.missed.saturating_sub(usize::from(entry.missed));
             self.count.store(self.entries.len(), Ordering::Relaxed);
+            if entry.missed {
+                // The node accepts releases again.
+                self.to_send.append(&mut self.to_retry);
+            }
             if let Some(reply_to) = entry.reply_to {
                 reply_to.send(outcome);
             }
@@ -126,11 +133,18 @@ impl PendingReleases {
         if let Some(entry) = self.entries.get_mut(&owner) {
             self.missed = self.missed.saturating_add(usize::from(!entry.missed));
             entry.missed = true;
+            self.to_retry.push_back(owner);
         }
+    }
+
+    /// Queues one rejected release. The others follow if it completes.
+    pub(super) fn retry_one(&mut self) {
+        self.to_send.extend(self.to_retry.pop_front());
     }
 
     /// Queues every release that is not in flight.
     pub(super) fn send_again(&mut self) {
+        self.to_retry.clear();
         self.to_send = self
             .entries
             .iter()

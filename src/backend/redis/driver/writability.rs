@@ -52,6 +52,10 @@ impl Writability {
         }
     }
 
+    pub(super) fn is_refusing(&self) -> bool {
+        self.refusal.is_some()
+    }
+
     pub(super) fn next_inspection(&self) -> Option<Instant> {
         self.refusal.map(|(_, at)| at)
     }

@@ -21,7 +21,10 @@ use super::{
     throttle::Request,
 };
 use crate::{
-    backend::{redis::driver::NodeDriver, status::NodeStatus},
+    backend::{
+        redis::driver::NodeDriver,
+        status::{NodeState, NodeStatus},
+    },
     runtime::{
         backoff::Backoff,
         clock::{Moment, due_after},
@@ -124,7 +127,27 @@ pub(crate) async fn acquire(
         request = if is_polling { Request::Poll } else { Request::First };
         let backoff = if is_polling { RAW_POLL } else { RETRY };
         sleep(backoff.random_delay(attempts, &quorum.random).min(left)).await;
+        // The drivers' inspections detect the recovery, once for all waiters.
+        while Instant::now() < end && is_still_unwritable(quorum, &error) {
+            drop(permit.take());
+            warn_of_outage(quorum, &error, quorum.clock.now().since(called));
+            let left = end.saturating_duration_since(Instant::now());
+            sleep(RETRY.random_delay(u32::MAX, &quorum.random).min(left)).await;
+        }
     }
+}
+
+/// Whether a node that rejected the attempt still refuses writes, and too few others are voting.
+fn is_still_unwritable(quorum: &Quorum, error: &AcquireError) -> bool {
+    let AcquireError::NoQuorum(attempt) = error else { return false };
+    let states = || quorum.drivers.iter().map(|driver| driver.view().status().state);
+    let still_refuses = states().zip(attempt.nodes.iter()).any(|(state, node)| {
+        matches!(state, NodeState::Unwritable { .. })
+            && matches!(node.outcome, NodeOutcome::Failed(NodeFailure::Rejected { .. }))
+    });
+    still_refuses
+        && states().filter(|state| *state == NodeState::Voting).count() < quorum.size()
+        && quorum.closed().is_none()
 }
 
 /// Logs one warning for each period without a quorum of voting nodes.

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use super::{PROBE, RECONNECT, REPLY_TIMEOUT, Worker};
 use crate::{
     backend::redis::{
-        driver::connection::Connection,
+        driver::{connection::Connection, pause::Pause},
         protocol::{Link, Node},
     },
     runtime::clock::due_after,
@@ -22,6 +22,7 @@ impl<N: Node> Worker<N> {
         self.admission.inspect(&link, REPLY_TIMEOUT);
         self.connection = Connection::Open { link, probe_again: None };
         self.is_down = false;
+        self.pause = Pause::default();
         self.stale.clear();
         self.resume();
     }

@@ -47,6 +47,7 @@ impl<N: Node> Worker<N> {
             }
             Err(failure @ NodeFailure::Rejected { .. }) if !failure.is_key_error() => {
                 self.retry_releases.get_or_insert_with(|| due_after(RETRY_RELEASE));
+                self.pause.failed(&self.common.random);
                 self.writability.failed(&failure);
                 self.pending_releases.rejected(owner, failure);
             }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::entry::{Entry, Stored};
+use super::entry::{Entry, Kind, Stored};
 use crate::types::options::millis;
 
 /// The columns `name`, `holder`, `data`, `ttl_ms` and `version`, and the age in milliseconds.
@@ -12,6 +12,15 @@ pub(super) type Row = (Vec<u8>, Option<Vec<u8>>, Vec<u8>, i64, i64, i64);
 pub(super) const SWEEP_BATCH: u32 = 500;
 /// The pause between those statements, in which other writers get their turn.
 pub(super) const SWEEP_PAUSE: Duration = Duration::from_millis(5);
+/// An entry that is dated further ahead shows that the clock was set back.
+const MAX_LEAD_MS: i64 = 5_000;
+
+/// Whether an entry's TTL should count from now, because the clock was set back since its write.
+///
+/// Job records and tickets keep their dates, in case the clock is corrected again.
+pub(super) fn needs_new_date(entry: &Entry, age_ms: i64) -> bool {
+    age_ms < -MAX_LEAD_MS && entry.kind() != Kind::Detached && entry.data.is_empty()
+}
 
 pub(super) fn parse((name, holder, data, ttl_ms, version, age_ms): Row) -> (String, Stored) {
     let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();

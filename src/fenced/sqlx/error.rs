@@ -34,11 +34,19 @@ impl CheckError {
         matches!(self, Self::Stale(_))
     }
 
-    /// Returns `true` if the error is a serialization failure, a deadlock or a busy SQLite database, so
-    /// that retrying the whole transaction may succeed.
+    /// Returns `true` if the error is a serialization failure, a deadlock, a lock wait timeout on MySQL
+    /// or a busy SQLite database, so that retrying the whole transaction may succeed.
     #[must_use]
     pub fn is_retryable(&self) -> bool {
         let Self::Database(sqlx::Error::Database(error)) = self else { return false };
+        // These have a general SQLSTATE: a conflict under MariaDB's snapshot isolation, a lock wait
+        // timeout, and a conflict in Group Replication.
+        #[cfg(feature = "mysql")]
+        if let Some(error) = error.try_downcast_ref::<sqlx::mysql::MySqlDatabaseError>() {
+            if matches!(error.number(), 1020 | 1205 | 3101) {
+                return true;
+            }
+        }
         // SQLite reports `SQLITE_BUSY`, `SQLITE_LOCKED` and their extended codes instead of an SQLSTATE.
         let is_busy = |code: &str| matches!(code, "5" | "6" | "261" | "262" | "517");
         error.code().is_some_and(|code| sql::is_retryable(&code) || is_busy(&code))

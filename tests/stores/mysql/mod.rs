@@ -3,6 +3,9 @@
 mod setup;
 mod failures;
 mod replicas;
+mod cluster;
+mod clock;
+mod errors;
 
 use std::sync::Arc;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use sqlx::{FromRow, MySqlConnection, Row as _, ValueRef, mysql::MySqlRow};
 
 use super::{
-    error::{DEADLOCK, DUPLICATE_KEY, NO_SUCH_TABLE, number},
+    error::{DUPLICATE_KEY, NO_SUCH_TABLE, is_collision, number},
     role::Role,
     sql,
     state::{self, Update},
@@ -41,10 +41,10 @@ pub(super) async fn write(
         match query.execute(&mut *connection).await {
             Ok(done) if done.rows_affected() > 0 => return Ok(Ok(Some(done.last_insert_id()))),
             Err(error) if number(&error) == Some(DUPLICATE_KEY) => return Ok(Ok(None)),
-            Err(error) if number(&error) == Some(DEADLOCK) => continue,
+            Err(error) if is_collision(&error) => continue,
             result => result.map(drop)?,
         }
-        let previous = match read(connection, role, key).await? {
+        let previous = match get(connection, role, key, false).await? {
             Ok(stored) if stored.as_ref().map(|stored| stored.version) == expected => stored,
             other => return Ok(other.map(|_| None)),
         };
@@ -52,8 +52,10 @@ pub(super) async fn write(
             return Ok(Err(refusal));
         }
         let update = Update { ttl: Some(lock_ttl), ..Update::default() };
-        let Some(state) = state::synchronize(connection, update).await? else {
-            return Ok(Err(state::missing()));
+        let state = match state::synchronize(connection, &role.route, update).await? {
+            Ok(Some(state)) => state,
+            Ok(None) => return Ok(Err(state::missing())),
+            Err(refusal) => return Ok(Err(refusal)),
         };
         // Another client may have made the state row current since a renewal was refused.
         let is_renewal = previous.is_some_and(|previous| previous.entry.holder == entry.holder);
@@ -66,10 +68,12 @@ pub(super) async fn write(
     )))
 }
 
-pub(super) async fn read(
+/// With `may_redate`, also corrects an entry from before the clock was set back.
+pub(super) async fn get(
     connection: &mut MySqlConnection,
     role: &Role,
     key: &str,
+    may_redate: bool,
 ) -> sqlx::Result<Result<Option<Stored>>> {
     let query = |sql: &'static str| sqlx::query(sql).bind(key.as_bytes());
     let mut rows = or_empty(query(sql::GET_CONFIRMED).fetch_all(&mut *connection).await)?;
@@ -77,17 +81,22 @@ pub(super) async fn read(
         if let Err(refusal) = role.check(connection).await? {
             return Ok(Err(refusal));
         }
-        rows = or_empty(query(sql::GET).fetch_all(connection).await)?;
+        rows = or_empty(query(sql::GET).fetch_all(&mut *connection).await)?;
     }
-    rows.first().map_or(Ok(None), parse).map(Ok)
+    let Some((row, epoch)) = rows.first().map_or(Ok(None), decode)? else { return Ok(Ok(None)) };
+    let (age_ms, stored) = (row.5, row::parse(row).1.with_epoch(epoch));
+    if may_redate && row::needs_new_date(&stored.entry, age_ms) {
+        query(sql::REDATE).bind(signed(stored.version)).execute(connection).await?;
+    }
+    Ok(Ok(Some(stored)))
 }
 
-fn parse(row: &MySqlRow) -> sqlx::Result<Option<Stored>> {
+/// Returns the entry's columns and the epoch.
+fn decode(row: &MySqlRow) -> sqlx::Result<Option<(Row, u64)>> {
     if row.try_get_raw(0)?.is_null() {
         return Ok(None);
     }
-    let epoch = row.try_get(6)?;
-    Ok(Some(row::parse(Row::from_row(row)?).1.with_epoch(epoch)))
+    Ok(Some((Row::from_row(row)?, row.try_get(6)?)))
 }
 
 /// Refuses a server that is not the primary.
@@ -120,7 +129,7 @@ pub(super) async fn delete(
     key: &str,
     expected: u64,
 ) -> sqlx::Result<Result<bool>> {
-    match read(connection, role, key).await? {
+    match get(connection, role, key, false).await? {
         Ok(Some(stored)) if stored.version == expected => {}
         other => return Ok(other.map(|_| false)),
     }
@@ -147,7 +156,7 @@ pub(super) async fn sweep(
     };
     sqlx::query(sql::RAISE_FLOOR).bind(version).execute(&mut *connection).await?;
     match sqlx::query(sql::SWEEP).bind(expiry).execute(connection).await {
-        Err(error) if number(&error) == Some(DEADLOCK) => Ok(Ok(true)),
+        Err(error) if is_collision(&error) => Ok(Ok(true)),
         deleted => Ok(Ok(deleted?.rows_affected() > 0 && count == i64::from(SWEEP_BATCH))),
     }
 }

@@ -8,11 +8,23 @@ use crate::backend::store::error::StoreError;
 
 pub(super) const DUPLICATE_KEY: u16 = 1062;
 pub(super) const NO_SUCH_TABLE: u16 = 1146;
-pub(super) const DEADLOCK: u16 = 1213;
 
-/// Whether the server is a replica. Its address may lead to the primary by now, but only on a new connection.
-pub(super) fn is_read_only(error: &Error) -> bool {
+/// Whether the statement was rolled back in favour of another one: in a deadlock, a Galera conflict, or
+/// under MariaDB's `innodb_snapshot_isolation`.
+pub(super) fn is_collision(error: &Error) -> bool {
+    matches!(number(error), Some(1020 | 1213))
+}
+
+fn is_read_only(error: &Error) -> bool {
     matches!(number(error), Some(1015 | 1036 | 1290 | 1792 | 1836 | 1874))
+}
+
+/// Whether the session has ended, or the server is a replica or has left its cluster. The address may
+/// lead to the primary by now, but only on a new connection.
+pub(super) fn needs_new_connection(error: &Error) -> bool {
+    // Galera reports 1047 outside the primary component. With a single primary, Group Replication
+    // reports 3101 for a commit that the group did not confirm.
+    is_read_only(error) || matches!(number(error), Some(1047 | 1053 | 1927 | 3101 | 4031))
 }
 
 /// Whether the server does not know the statement, or the account lacks a privilege for it.
@@ -36,8 +48,8 @@ pub(super) fn of_statement(error: Error) -> StoreError {
         }
         // Authentication, an unknown database, or a server or table that does not fit the statements.
         Some(
-            1045 | 1049 | 1054 | 1064 | 1071 | 1130 | 1176 | 1193 | 1251 | 1298 | 1305 | 1698
-            | 1709 | 1820 | 1862 | 3118 | 3159 | 4151,
+            1045 | 1049 | 1054 | 1064 | 1071 | 1130 | 1176 | 1193 | 1251 | 1298 | 1305 | 1524
+            | 1698 | 1709 | 1820 | 1862 | 3118 | 3159 | 3955 | 4150 | 4151,
         ) => StoreError::rejected(message),
         Some(1205) => {
             StoreError::unwritable("another session, such as a backup, keeps the tables locked")
@@ -46,8 +58,8 @@ pub(super) fn of_statement(error: Error) -> StoreError {
             "the application has returned a connection to the pool in an open transaction",
         ),
         // 1114 is a full table. The next probe creates a missing one.
-        Some(1114 | NO_SUCH_TABLE | DEADLOCK) => StoreError::unwritable(message),
-        Some(_) if is_read_only(&error) => StoreError::unwritable(message),
+        Some(1114 | NO_SUCH_TABLE) => StoreError::unwritable(message),
+        Some(_) if is_read_only(&error) || is_collision(&error) => StoreError::unwritable(message),
         Some(_) | None => StoreError::unavailable(error),
     }
 }

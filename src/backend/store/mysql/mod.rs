@@ -3,19 +3,20 @@
 #[rustfmt::skip]
 mod sql;
 mod error;
+mod route;
 mod role;
 mod state;
 mod entries;
 mod monitor;
 pub(crate) mod url;
 
-use std::fmt;
+use std::{fmt, sync::Arc};
 
 use futures::future::BoxFuture;
 use sqlx::{Error, Executor, MySql, MySqlConnection, MySqlPool, mysql::MySqlConnectOptions};
 use tokio::time::sleep;
 
-use self::{monitor::Monitor, role::Role};
+use self::{monitor::Monitor, role::Role, route::Route};
 use super::{
     connections::{Checkout, Connections},
     contract::Store,
@@ -64,7 +65,7 @@ impl MySqlStore {
     /// the first call.
     #[must_use]
     pub fn open(options: &MySqlConnectOptions) -> Self {
-        Self::new(Connections::private(options.clone()), options)
+        Self::new(Connections::private(options.clone()), Route::Fixed(Arc::new(options.clone())))
     }
 
     /// Uses up to half of the application's pool, on the application's runtime.
@@ -73,8 +74,7 @@ impl MySqlStore {
     /// application can lose its locks. Prefer [`open`](Self::open).
     #[must_use]
     pub fn from_pool(pool: MySqlPool) -> Self {
-        let options = pool.connect_options();
-        Self::new(Connections::Shared(SharedPool::new(pool)), &options)
+        Self::new(Connections::Shared(SharedPool::new(pool.clone())), Route::Pool(pool))
     }
 
     /// Accepts a writable server that replicates from another one, as a primary does in circular
@@ -88,10 +88,11 @@ impl MySqlStore {
         self
     }
 
-    fn new(connections: Connections<MySql>, options: &MySqlConnectOptions) -> Self {
+    fn new(connections: Connections<MySql>, route: Route) -> Self {
+        let options = route.options();
         let address = || format!("{}:{}", options.get_host(), options.get_port());
         let name = options.get_socket().map_or_else(address, |path| path.display().to_string());
-        Self { connections, name, role: Role::default(), monitor: Monitor::default() }
+        Self { connections, name, role: Role::new(route), monitor: Monitor::default() }
     }
 
     /// Runs statements on one connection. `context` carries the data that they borrow.
@@ -107,7 +108,9 @@ impl MySqlStore {
         let call = self.monitor.begin_call();
         let mut checkout = self.connections.checkout(0).await.map_err(error::of_connection)?;
         if let Err(error) = set_up(&mut checkout).await {
-            if matches!(error, Error::Database(_)) {
+            if error::needs_new_connection(&error) {
+                checkout.discard(&self.connections).await;
+            } else if matches!(error, Error::Database(_)) {
                 checkout.close().await;
             }
             return Err(error::of_statement(error));
@@ -127,7 +130,9 @@ impl MySqlStore {
                 call.succeeded();
                 checkout.keep();
             }
-            Err(error @ Error::Database(_)) if !error::is_read_only(error) => checkout.keep(),
+            Err(error @ Error::Database(_)) if !error::needs_new_connection(error) => {
+                checkout.keep()
+            }
             // A new connection may reach the primary, or get corrected settings.
             Ok(Err(_)) | Err(Error::Database(_)) => checkout.discard(&self.connections).await,
             Err(_) => {}
@@ -153,7 +158,11 @@ async fn set_up(checkout: &mut Checkout<'_, MySql>) -> sqlx::Result<()> {
 
 impl Store for MySqlStore {
     async fn get(&self, key: &str) -> Result<Option<Stored>> {
-        self.run(key, |connection, role, key| Box::pin(entries::read(connection, role, key))).await
+        let may_write = self.monitor.may_write();
+        self.run(key, |connection, role, key| {
+            Box::pin(entries::get(connection, role, key, may_write))
+        })
+        .await
     }
 
     async fn put(&self, key: &str, expected: Option<u64>, entry: &Entry) -> Result<Option<u64>> {

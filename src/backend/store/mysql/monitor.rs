@@ -33,6 +33,8 @@ pub(super) struct Monitor {
     /// Whether the privileges and the tables were checked since the latest failure.
     is_checked: AtomicBool,
     is_stalled: AtomicBool,
+    /// Whether a client that may write has prepared the tables.
+    has_writer: AtomicBool,
     /// When a probe last found the tables.
     installed: Mutex<Option<Moment>>,
 }
@@ -43,6 +45,11 @@ pub(super) struct Call<'a>(Option<&'a Monitor>);
 impl Monitor {
     pub(super) fn begin_call(&self) -> Call<'_> {
         Call(Some(self))
+    }
+
+    /// Whether a read may also correct its entry.
+    pub(super) fn may_write(&self) -> bool {
+        self.has_writer.load(Ordering::Relaxed) && self.check_not_stalled().is_ok()
     }
 
     pub(super) fn check_not_stalled(&self) -> Result<()> {
@@ -86,9 +93,13 @@ impl Monitor {
             created: Some(sqlx::query_scalar(sql::CREATED).fetch_one(&mut *connection).await?),
             creates_as_lost: may_create.then_some(installed.is_some()),
         };
-        let Some(state) = state::synchronize(connection, update).await? else {
-            return Ok(if probe.is_read_only { Ok(health) } else { Err(state::missing()) });
+        let state = match state::synchronize(connection, &role.route, update).await? {
+            Ok(Some(state)) => state,
+            Ok(None) if probe.is_read_only => return Ok(Ok(health)),
+            Ok(None) => return Ok(Err(state::missing())),
+            Err(refusal) => return Ok(Err(refusal)),
         };
+        self.has_writer.fetch_or(!probe.is_read_only, Ordering::Relaxed);
         self.is_checked.store(true, Ordering::Relaxed);
         *self.installed.lock() = Some(now);
         health.warnings.extend(state.warning());

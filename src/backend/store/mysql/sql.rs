@@ -71,6 +71,13 @@ macro_rules! quarantine_end {
         )
     };
 }
+// The end of the quarantine, corrected for a clock that is set back. An elapsed quarantine cannot
+// return, and a running one lasts no longer than one that starts now.
+macro_rules! settled_end {
+    () => {
+        concat!("IF(", is_open!(), ", 0, LEAST(open_at_ms, 1 + longest_ttl_ms + ", now!(), "))")
+    };
+}
 macro_rules! columns {
     () => {
         concat!("name, holder, data, ttl_ms, version, CAST(", now!(), " - (expires_ms - ttl_ms) AS SIGNED)")
@@ -87,17 +94,20 @@ macro_rules! epoch {
 }
 
 /// A call that the client has abandoned must not keep its connection waiting on the server.
+/// Safe update mode refuses statements by their query plan, even if they name a key.
 pub(super) const SETUP: &str =
-    "SET autocommit = 1, SESSION innodb_lock_wait_timeout = 2, SESSION lock_wait_timeout = 2";
+    "SET autocommit = 1, SESSION innodb_lock_wait_timeout = 2, SESSION lock_wait_timeout = 2, SESSION sql_safe_updates = 0";
 
 /// Sets the same limits on a connection of the application. Fails in a transaction that the application
 /// has left open, where a write would not be committed.
 pub(super) const BORROW: &str = "SET TRANSACTION READ WRITE; \
     SET @quorumlock_row_wait = @@session.innodb_lock_wait_timeout, @quorumlock_table_wait = @@session.lock_wait_timeout, \
-    SESSION innodb_lock_wait_timeout = 2, SESSION lock_wait_timeout = 2";
+    @quorumlock_safe_updates = @@session.sql_safe_updates, \
+    SESSION sql_safe_updates = 0, SESSION innodb_lock_wait_timeout = 2, SESSION lock_wait_timeout = 2";
 /// Without autocommit, even a read has opened a transaction.
 pub(super) const RETURN: &str = "ROLLBACK AND NO CHAIN NO RELEASE; \
-    SET SESSION innodb_lock_wait_timeout = @quorumlock_row_wait, SESSION lock_wait_timeout = @quorumlock_table_wait";
+    SET SESSION innodb_lock_wait_timeout = @quorumlock_row_wait, SESSION lock_wait_timeout = @quorumlock_table_wait, \
+    SESSION sql_safe_updates = @quorumlock_safe_updates";
 
 /// Returns no row unless the server is confirmed, and a null name if the entry is absent.
 pub(super) const GET_CONFIRMED: &str = concat!(
@@ -125,6 +135,12 @@ pub(super) const UPDATE: &str = concat!(
     " AND EXISTS (SELECT 1 FROM quorumlock_state WHERE id = 1 AND ", is_current!(), " AND ", covers_ttl!(),
     " AND (? = 0 OR holder <=> ? OR ", is_open!(), ")) AND version = ?"
 );
+/// Takes a name and a version that was read before, so that the new date cannot precede that write.
+pub(super) const REDATE: &str = concat!(
+    "UPDATE quorumlock_entries SET expires_ms = LEAST(expires_ms, ttl_ms + 1 + ", now!(),
+    ") WHERE name = ? AND version = ? AND ", is_writable!(),
+    " AND EXISTS (SELECT 1 FROM quorumlock_state WHERE ", is_confirmed!(), ")"
+);
 
 pub(super) const RAISE_FLOOR: &str = concat!(
     "UPDATE quorumlock_state SET token_floor = GREATEST(token_floor, ?) WHERE id = 1 AND ", is_writable!()
@@ -146,6 +162,10 @@ pub(super) const SWEEP: &str = concat!(
     "DELETE e FROM quorumlock_entries AS e FORCE INDEX (by_expiry) WHERE expires_ms <= ? AND ", may_delete!()
 );
 
+pub(super) const IDENTITY: &str = concat!("SELECT ", server!());
+/// Returns no row if the state row names this server.
+pub(super) const IDENTITY_IF_FOREIGN: &str =
+    concat!("SELECT ", server!(), " FROM quorumlock_state WHERE id = 1 AND server <> ", server!());
 /// Returns whether the server accepts writes, and whether it is MariaDB.
 pub(super) const ROLE: &str =
     concat!("SELECT CAST(", is_primary!(), " AS SIGNED), CAST(VERSION() LIKE '%MariaDB%' AS SIGNED)");
@@ -173,10 +193,12 @@ pub(super) const STALLED: &str = "SELECT COUNT(*) FROM information_schema.PROCES
 pub(super) const CREATED: &str = "SELECT CAST(COALESCE(SUM(UNIX_TIMESTAMP(CREATE_TIME)), 0) AS SIGNED) FROM information_schema.TABLES \
     WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME IN ('quorumlock_entries', 'quorumlock_state')";
 /// Takes a TTL. Returns whether the row is current, whether `serial` must advance, whether that TTL is
-/// covered, `created`, the longest TTL, and the rest of the quarantine. Takes the same lock as a write.
+/// covered, the epoch if [`SETTLE`] is due, `created`, the longest TTL, and the rest of the quarantine.
+/// Takes the same lock as a write.
 pub(super) const STATE: &str = concat!(
     "SELECT CAST(", is_current!(), " AS SIGNED), CAST(UUID_SHORT() > serial + 1048576 AS SIGNED), ",
-    "CAST(", covers_ttl!(), " AS SIGNED), created, longest_ttl_ms, ",
+    "CAST(", covers_ttl!(), " AS SIGNED), CAST(IF(open_at_ms <> ", settled_end!(), ", epoch, NULL) AS UNSIGNED), ",
+    "created, longest_ttl_ms, ",
     "CAST(IF(", is_current!(), ", open_at_ms, ", quarantine_end!(), ") - ", now!(), " AS SIGNED) ",
     "FROM quorumlock_state WHERE id = 1 LOCK IN SHARE MODE"
 );
@@ -197,10 +219,16 @@ pub(super) const RECORD_TTL: &str = concat!(
 pub(super) const NOTE_RESTORE: &str = concat!(
     "UPDATE quorumlock_state SET server = '', created = ? WHERE id = 1 AND created <> ? AND ", is_writable!()
 );
-/// Starts a quarantine and a new epoch. `open_at_ms` comes first, because it needs the old `server`.
+/// Starts a quarantine and a new epoch. The times come first, because they need the old `server`.
+/// The longest TTL stays recorded throughout the quarantine, because [`SETTLE`] relies on it.
 pub(super) const ADOPT: &str = concat!(
-    "UPDATE quorumlock_state SET open_at_ms = ", quarantine_end!(), ", server = ", server!(),
+    "UPDATE quorumlock_state SET longest_until_ms = GREATEST(longest_until_ms, longest_ttl_ms + ", quarantine_end!(),
+    "), open_at_ms = ", quarantine_end!(), ", server = ", server!(),
     ", serial = UUID_SHORT(), epoch = UUID_SHORT() WHERE id = 1 AND NOT ", is_current!(), " AND ", is_writable!()
+);
+/// Takes an epoch that was read before, so that a stalled statement cannot shorten a later quarantine.
+pub(super) const SETTLE: &str = concat!(
+    "UPDATE quorumlock_state SET open_at_ms = ", settled_end!(), " WHERE epoch = ? AND ", is_confirmed!(), " AND ", is_writable!()
 );
 pub(super) const ADVANCE: &str = concat!(
     "UPDATE quorumlock_state SET serial = UUID_SHORT() WHERE id = 1 AND ", is_current!(), " AND ", is_writable!()

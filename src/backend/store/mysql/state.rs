@@ -5,8 +5,9 @@ use std::time::{Duration, SystemTime};
 use sqlx::{Executor, MySqlConnection};
 
 use super::{
-    error::{DEADLOCK, DUPLICATE_KEY, NO_SUCH_TABLE, number},
+    error::{DUPLICATE_KEY, NO_SUCH_TABLE, is_collision, number},
     role::Role,
+    route::Route,
     sql,
 };
 use crate::{
@@ -111,17 +112,23 @@ pub(super) struct Update {
 /// Makes the state row current, and returns it. Returns `None` if it is missing.
 pub(super) async fn synchronize(
     connection: &mut MySqlConnection,
+    route: &Route,
     Update { ttl, created, creates_as_lost }: Update,
-) -> sqlx::Result<Option<State>> {
+) -> sqlx::Result<Result<Option<State>>> {
     let (ms, mut state) = (ttl_ms(ttl.unwrap_or_default().max(DEFAULT_TTL)), None);
     let record_ttl = || sqlx::query(sql::RECORD_TTL).bind(ms).bind(ms).bind(ms).bind(ms);
     // Each statement is needed at most once, unless other clients interfere.
     for step in 0..8 {
-        let query = sqlx::query_as::<_, (i64, i64, i64, i64, i64, i64)>(sql::STATE).bind(ms);
+        let query =
+            sqlx::query_as::<_, (i64, i64, i64, Option<u64>, i64, i64, i64)>(sql::STATE).bind(ms);
         let row = query.fetch_optional(&mut *connection).await?;
+        if matches!(row, Some((0, ..))) && route.has_left(connection).await? {
+            let cause = "new connections reach another server, so the client is reconnecting";
+            return Ok(Err(StoreError::unwritable(cause)));
+        }
         state = row.map(|(.., longest_ms, left_ms)| State {
             was_updated: step > 0,
-            quarantine: Duration::from_millis(unsigned(left_ms)),
+            quarantine: Duration::from_millis(unsigned(left_ms.min(longest_ms.saturating_add(1)))),
             longest_ttl: Duration::from_millis(unsigned(longest_ms)),
         });
         let is_restored =
@@ -142,13 +149,14 @@ pub(super) async fn synchronize(
             (Some((0, ..)), ..) => sqlx::query(sql::ADOPT),
             (Some((_, _, 0, ..)), ..) => record_ttl(),
             (Some((_, 1, ..)), ..) => sqlx::query(sql::ADVANCE),
+            (Some((_, _, _, Some(epoch), ..)), ..) => sqlx::query(sql::SETTLE).bind(epoch),
             _ => break,
         };
         match update.execute(&mut *connection).await {
             // Another client was first.
-            Err(error) if matches!(number(&error), Some(DUPLICATE_KEY | DEADLOCK)) => {}
+            Err(error) if number(&error) == Some(DUPLICATE_KEY) || is_collision(&error) => {}
             result => result.map(drop)?,
         }
     }
-    Ok(state)
+    Ok(Ok(state))
 }

@@ -53,8 +53,6 @@ const CHECK_COMMIT: &str = "BEGIN EXCLUSIVE; ROLLBACK";
 const SETTINGS: &str = "
     SELECT sqlite_version(), journal_mode, synchronous, file = ''
     FROM pragma_journal_mode, pragma_synchronous, pragma_database_list WHERE name = 'main'";
-/// An entry that is dated further ahead shows that the clock was set back.
-const MAX_LEAD_MS: i64 = 5_000;
 
 /// Locks in an SQLite database, shared by the processes of one host. Requires the `sqlite` feature.
 ///
@@ -174,13 +172,11 @@ impl Store for SqliteStore {
         let Some(row) = self.select(key.as_bytes(), key.as_bytes()).await?.pop() else {
             return Ok(None);
         };
-        let (is_ahead, stored) = (row.5 < -MAX_LEAD_MS, row::parse(row).1);
+        let (age_ms, stored) = (row.5, row::parse(row).1);
         if stored.entry.kind() == Kind::Lock {
             self.quarantine.cover(stored.entry.ttl);
         }
-        // Job records and tickets keep their dates, in case the clock is corrected again.
-        let is_brief = stored.entry.kind() != Kind::Detached && stored.entry.data.is_empty();
-        if is_ahead && is_brief && self.has_writer.load(Ordering::Relaxed) {
+        if row::needs_new_date(&stored.entry, age_ms) && self.has_writer.load(Ordering::Relaxed) {
             let query = || {
                 sqlx::query(REDATE)
                     .bind(signed(Clock::System.unix_ms()))

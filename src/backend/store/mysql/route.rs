@@ -1,0 +1,41 @@
+//! Detects connections that a proxy has left on a server that it no longer selects.
+//!
+//! All nodes of a Galera cluster stay writable. If clients on two nodes each adopted the state row,
+//! they would restart the quarantine in turn. Only the node that new connections reach may adopt it.
+
+use std::sync::Arc;
+
+use sqlx::{ConnectOptions, Connection, MySqlConnection, MySqlPool, mysql::MySqlConnectOptions};
+
+use super::sql;
+
+/// The source of the options for a new connection.
+pub(super) enum Route {
+    Fixed(Arc<MySqlConnectOptions>),
+    /// The application can change a pool's options.
+    Pool(MySqlPool),
+}
+
+impl Route {
+    pub(super) fn options(&self) -> Arc<MySqlConnectOptions> {
+        match self {
+            Self::Fixed(options) => Arc::clone(options),
+            Self::Pool(pool) => pool.connect_options(),
+        }
+    }
+
+    /// Whether neither the state row nor a new connection leads to this connection's server.
+    pub(super) async fn has_left(&self, connection: &mut MySqlConnection) -> sqlx::Result<bool> {
+        let query = sqlx::query_scalar::<_, Vec<u8>>(sql::IDENTITY_IF_FOREIGN);
+        let Some(server) = query.fetch_optional(connection).await? else { return Ok(false) };
+        // Adoption is always safe, so a client at its connection limit proceeds.
+        Ok(self.destination().await.is_ok_and(|destination| destination != server))
+    }
+
+    async fn destination(&self) -> sqlx::Result<Vec<u8>> {
+        let mut connection = self.options().connect().await?;
+        let server = sqlx::query_scalar(sql::IDENTITY).fetch_one(&mut connection).await;
+        connection.close().await.ok();
+        server
+    }
+}

@@ -1,0 +1,78 @@
+//! Two writable servers behind a proxy. Circular replication stands in for Galera.
+
+use quorumlock::store::{Entry, MySqlStore, Probe, Store, StoreError};
+use sqlx::mysql::MySqlPoolOptions;
+use tokio::{
+    io::copy_bidirectional,
+    net::{TcpListener, TcpStream},
+    sync::watch,
+};
+
+use super::{logging, store};
+use crate::support::{
+    eventually,
+    mysql::MySql,
+    timing::{LIMIT, SECS},
+};
+
+/// Returns the URL of a proxy that sends new connections to the latest port, and closes no old ones.
+async fn proxy(port: watch::Receiver<u16>) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("mysql://root@{}/app", listener.local_addr().unwrap());
+    tokio::spawn(async move {
+        while let Ok((mut client, _)) = listener.accept().await {
+            let address = ("127.0.0.1", *port.borrow());
+            let mut server = TcpStream::connect(address).await.unwrap();
+            tokio::spawn(async move { copy_bidirectional(&mut client, &mut server).await });
+        }
+    });
+    url
+}
+
+#[tokio::test]
+async fn clients_follow_a_proxy_that_keeps_old_connections() {
+    let (first, second) = (logging(1), logging(2));
+    first.replicate_from(&second);
+    second.replicate_from(&first);
+    let state = |server: &MySql| server.run("app", "SELECT server, epoch FROM quorumlock_state");
+    let replicated = || eventually("replication", LIMIT, || state(&first) == state(&second));
+    let (selected, port) = watch::channel(first.port());
+    let url = proxy(port).await;
+    let open = || MySqlStore::open(&url.parse().unwrap()).allow_replica();
+    let pool = MySqlPoolOptions::new().max_connections(1).connect(&url).await.unwrap();
+    let (prober, writer, pooled) = (open(), open(), MySqlStore::from_pool(pool).allow_replica());
+    for store in [&prober, &writer, &pooled] {
+        store.probe(&Probe::default()).await.unwrap();
+    }
+    let lock = Entry::new(Some("a".to_owned()), SECS(10), "");
+    let held = writer.put("held", None, &lock).await.unwrap();
+    eventually("replication", LIMIT, || super::rows(&first) == super::rows(&second));
+
+    selected.send_replace(second.port());
+    let adopted = open().probe(&Probe::default()).await;
+    assert!(matches!(adopted, Err(StoreError::Quarantined(_))), "{adopted:?}");
+    replicated();
+    let expected = state(&second);
+    for store in [&prober, &pooled] {
+        let error = store.probe(&Probe::default()).await.unwrap_err();
+        assert!(error.to_string().contains("another server"), "{error}");
+        let probed = store.probe(&Probe::default()).await;
+        assert!(matches!(probed, Ok(_) | Err(StoreError::Quarantined(_))), "{probed:?}");
+    }
+    writer.put("held", held, &lock).await.unwrap_err();
+    assert!(writer.put("held", held, &lock).await.unwrap() > held, "the holder cannot renew");
+    assert_eq!((state(&first), state(&second)), (expected.clone(), expected));
+}
+
+#[tokio::test]
+async fn client_at_its_connection_limit_adopts_a_new_server() {
+    let server = MySql::start();
+    store(&server).probe(&Probe::default()).await.unwrap();
+    server.sql(
+        "CREATE USER u@'127.0.0.1' WITH MAX_USER_CONNECTIONS 1; GRANT ALL ON app.* TO u@'127.0.0.1'; \
+         UPDATE quorumlock_state SET server = 'other'",
+    );
+    let limited = MySqlStore::open(&server.url().replace("root", "u").parse().unwrap());
+    let probed = limited.probe(&Probe::default()).await;
+    assert!(matches!(probed, Err(StoreError::Quarantined(_))), "{probed:?}");
+}

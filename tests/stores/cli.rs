@@ -1,6 +1,6 @@
 //! The `quorumlock` command on SQLite and MySQL.
 
-use std::{fs, process::Stdio};
+use std::{fs, process::Stdio, time::UNIX_EPOCH};
 
 use futures::future::join_all;
 use quorumlock::Locker;
@@ -136,5 +136,38 @@ async fn twenty_processes_share_a_file_and_survive_kills() {
     assert_eq!(
         sqlx::query_scalar::<_, String>("PRAGMA integrity_check").fetch_one(&pool).await.unwrap(),
         "ok"
+    );
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn thirty_jobs_start_together_on_a_slow_disk() {
+    let (file, directory) = (File::new(), tempfile::tempdir().unwrap());
+    let shim =
+        crate::support::wall_clock::build("tests/support/slow_sync_shim.c", directory.path())
+            .unwrap();
+    let jobs = (0..30).map(async |index| {
+        let mut job = command(&file.url(), &["run", "-n", &format!("job-{index}"), "true"]);
+        job.env("LD_PRELOAD", &shim).output().await.unwrap()
+    });
+    let mut failures = join_all(jobs).await;
+    failures.retain(|job| !job.status.success() || !job.stderr.is_empty());
+    assert!(failures.is_empty(), "{} jobs: {failures:?}", failures.len());
+    assert_eq!(Locker::open(&file.url()).await.unwrap().holders().await, Ok(vec![]));
+}
+
+#[tokio::test]
+async fn run_does_not_wait_for_a_stuck_file() {
+    let file = File::new();
+    output(&file.url(), &["run", "-n", "a", "true"]).await;
+    fs::File::open(file.path()).unwrap().set_modified(UNIX_EPOCH).unwrap();
+    let mut application = file.pool().await.acquire().await.unwrap();
+    sqlx::query("BEGIN IMMEDIATE").execute(&mut *application).await.unwrap();
+    let run = command(&file.url(), &["run", "-n", "a", "true"]).output();
+    let refused = timeout(LIMIT, run).await.unwrap().unwrap();
+    let message = String::from_utf8_lossy(&refused.stderr);
+    assert!(
+        !refused.status.success() && message.contains("keeps the database locked"),
+        "{message}"
     );
 }

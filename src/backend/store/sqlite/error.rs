@@ -52,7 +52,7 @@ pub(super) fn of_statement(error: &Error) -> StoreError {
     match cause(error) {
         Some(Cause::Missing) => StoreError::unwritable("the file or its table is missing"),
         Some(Cause::Busy) => StoreError::unwritable(
-            "another connection keeps the database locked; look for an open transaction or a stopped process",
+            "another connection keeps the database locked; look for an open transaction, a stopped process or many writers on a slow disk",
         ),
         Some(Cause::Full) => StoreError::unwritable(text),
         Some(Cause::Denied) => StoreError::rejected(format!(

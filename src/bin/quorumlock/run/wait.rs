@@ -1,8 +1,8 @@
 //! How long a run may wait before its command starts.
 
-use std::time::Duration;
+use std::{path::Path, time::Duration};
 
-use quorumlock::{ConnectError, Locker, LockerBuilder, NodeState};
+use quorumlock::{AcquireError, ConnectError, Locker, LockerBuilder, NodeState};
 use tokio::time::{sleep, timeout};
 
 use crate::{
@@ -20,6 +20,10 @@ const MIN_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How far a connection attempt can overrun its timeout, unless it waits for a young server.
 const CONNECT_OVERRUN: Duration = Duration::from_secs(1);
+/// How long a run waits for its turn on an SQLite file that other processes keep writing.
+const MAX_BUSY_WAIT: Duration = Duration::from_secs(30);
+/// A file without a commit for this long is stuck or full. This outlasts the client's pauses between retries.
+const IDLE_AFTER: Duration = Duration::from_secs(4);
 const YOUNG_SERVER: &str =
     "the server has just started without data, and grants no locks until it has run for about 11 s";
 
@@ -30,12 +34,15 @@ pub(crate) struct Wait {
     quarantine: Duration,
     /// Until when a failed first connection is retried.
     reconnect: Duration,
+    /// Until when requests are retried on a busy SQLite file.
+    busy: Duration,
 }
 
 impl Wait {
-    /// `-n` waits only for a quarantine, which would never elapse if every run exited immediately.
+    /// `-n` waits only for a busy file, and for a quarantine, which would never elapse if every run exited immediately.
     pub(crate) fn none() -> Self {
-        Self { lock: Duration::ZERO, quarantine: Duration::MAX, reconnect: Duration::ZERO }
+        let busy = clock::now().saturating_add(MAX_BUSY_WAIT);
+        Self { lock: Duration::ZERO, quarantine: Duration::MAX, reconnect: Duration::ZERO, busy }
     }
 
     /// A plain `run` fails if the servers are unreachable, so that cron jobs do not pile up during an outage.
@@ -46,7 +53,7 @@ impl Wait {
     /// `-w` bounds all waiting, starting now.
     pub(crate) fn up_to(limit: Duration) -> Self {
         let deadline = clock::now().saturating_add(limit);
-        Self { lock: deadline, quarantine: deadline, reconnect: deadline }
+        Self { lock: deadline, quarantine: deadline, reconnect: deadline, busy: deadline }
     }
 
     pub(crate) fn for_lock(self) -> Duration {
@@ -91,12 +98,36 @@ impl Wait {
                     }
                     sleep(clock::POLL_INTERVAL).await;
                 }
+                Err(ConnectError::NoQuorum { .. }) if self.retries_busy_file(locker).await => {}
                 Err(error @ (ConnectError::NoQuorum { .. } | ConnectError::Unfit { .. })) => {
                     return Err(Failure::new(End::NoQuorum, &explain(&error)));
                 }
                 Err(error) => return Err(Failure::new(End::Usage, &explain(&error))),
             }
         }
+    }
+
+    /// Repeats an acquisition that fails because other processes keep an SQLite file busy.
+    pub(crate) async fn outlast_busy_file<T>(
+        self,
+        locker: &Locker,
+        acquire: impl AsyncFn() -> Result<T, AcquireError>,
+    ) -> Result<T, AcquireError> {
+        loop {
+            match acquire().await {
+                Err(error) if error.is_no_quorum() && self.retries_busy_file(locker).await => {}
+                result => return result,
+            }
+        }
+    }
+
+    /// Returns whether a failed request should be repeated because the file is busy, after a pause.
+    pub(crate) async fn retries_busy_file(self, locker: &Locker) -> bool {
+        if !pause_while_busy(locker, self.busy).await {
+            return false;
+        }
+        // An attempt that timed out may hold the lock until it is undone.
+        finish_releases(locker, self.busy).await
     }
 
     /// Resolves if the deadline passes while `connect` waits for a single Redis server that has just
@@ -132,6 +163,44 @@ impl Wait {
         // Voting nodes can still fail every attempt, for example when their disks are full.
         timeout(MAX_CONNECT_TIMEOUT, lost_quorum).await.ok();
     }
+}
+
+/// Gives a failed release its turn on a busy SQLite file. Returns whether it has then succeeded.
+pub(crate) async fn released_late(locker: &Locker) -> bool {
+    is_busy_file(locker)
+        && finish_releases(locker, clock::now().saturating_add(MAX_BUSY_WAIT)).await
+}
+
+/// Waits for the background releases while the file is busy. Returns whether they have finished.
+async fn finish_releases(locker: &Locker, deadline: Duration) -> bool {
+    while locker.nodes().iter().any(|node| node.owed_releases > 0) {
+        if !pause_while_busy(locker, deadline).await {
+            return false;
+        }
+    }
+    true
+}
+
+async fn pause_while_busy(locker: &Locker, deadline: Duration) -> bool {
+    let is_busy = clock::now() < deadline && is_busy_file(locker);
+    if is_busy {
+        sleep(clock::POLL_INTERVAL).await;
+    }
+    is_busy
+}
+
+/// Whether the store is an SQLite file with a recent commit. Only such a node is named after a regular file.
+fn is_busy_file(locker: &Locker) -> bool {
+    let is_recent = |path: &Path| {
+        let file = path.metadata().ok().filter(|file| path.is_absolute() && file.is_file());
+        file.and_then(|file| file.modified().ok()?.elapsed().ok())
+            .is_some_and(|age| age < IDLE_AFTER)
+    };
+    let names = locker.nodes().into_iter().map(|status| status.node);
+    // With write-ahead logging, commits change only the log.
+    names
+        .flat_map(|name| [name.to_string(), format!("{name}-wal")])
+        .any(|path| is_recent(path.as_ref()))
 }
 
 /// Reports a missing quorum. The library's own message recommends methods that the command line does not have.

@@ -12,7 +12,7 @@ use super::{
     messages::{announce_wait, report_skip, terminated},
     mode::Mode,
     session::Session,
-    wait::{Wait, no_quorum, node_states},
+    wait::{Wait, no_quorum, node_states, released_late},
 };
 use crate::{
     clock,
@@ -32,6 +32,10 @@ impl Session<'_> {
         let mut waited = Duration::ZERO;
         loop {
             let end = self.once_now(period, wait, waited).await;
+            let is_unavailable = end.as_ref().is_err_and(|failure| failure.end == End::NoQuorum);
+            if is_unavailable && wait.retries_busy_file(&self.locker).await {
+                continue;
+            }
             let may_pass = |failure: &Failure| matches!(failure.end, End::Held(_) | End::NoQuorum);
             let left = wait.for_lock();
             if left.is_zero() || !end.as_ref().is_err_and(may_pass) {
@@ -108,6 +112,7 @@ impl Session<'_> {
             }
             note(&terminated(&task.name));
         }
+        released_late(locker).await;
         Ok(end)
     }
 }

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use super::{
     messages::{refusal, report_waiting, terminated, warn_of_long_ttl},
     mode::{Mode, acquire},
-    wait::{Wait, no_quorum},
+    wait::{Wait, no_quorum, released_late},
 };
 use crate::{
     args::Task,
@@ -80,10 +80,11 @@ impl<'a> Session<'a> {
     pub(super) async fn locked(&mut self, wait: Wait, mode: Mode) -> Result<End, Failure> {
         let Self { locker, signals, task, .. } = self;
         let acquired = async {
-            match acquire(locker, &task.name, mode, wait).await {
+            let attempt = async || acquire(locker, &task.name, mode, wait).await;
+            match wait.outlast_busy_file(locker, &attempt).await {
                 Err(error) if error.is_no_quorum() && !wait.for_quarantine().is_zero() => {
                     locker.wait_until_ready().await?;
-                    acquire(locker, &task.name, mode, wait).await
+                    wait.outlast_busy_file(locker, &attempt).await
                 }
                 result => result,
             }
@@ -103,6 +104,7 @@ impl<'a> Session<'a> {
         };
         match lock.release().await {
             _ if end == End::Lost => note(&terminated(&task.name)),
+            Err(error) if !error.is_lost() && released_late(locker).await => {}
             // The release may reveal a loss that went undetected while the command ran.
             Err(error) => {
                 note(&error.to_string());

@@ -19,7 +19,8 @@ impl Holder {
         self.identity == super::ticket::DETACHED
     }
 
-    /// Returns the holder's [`identity`](crate::LockerBuilder::identity). It is empty for protocol v1 clients.
+    /// Returns the holder's [`identity`](crate::LockerBuilder::identity). It is empty for protocol v1 clients, and
+    /// for other programs that store none, such as `etcdctl lock`.
     #[must_use]
     pub fn identity(&self) -> &str {
         &self.identity

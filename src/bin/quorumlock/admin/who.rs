@@ -10,7 +10,7 @@ use crate::{
     exit::End,
     output::{
         failure::{Failure, note},
-        show::{lifetime, printable, show, write},
+        show::{holder_name, lifetime, printable, show, write},
     },
     settings::servers::Fleet,
 };
@@ -111,7 +111,7 @@ pub(crate) async fn free(fleet: &Fleet, free: Free) -> Result<End, Failure> {
         ));
         return Ok(End::Exited(1));
     }
-    let identity = printable(identity(&holder));
+    let identity = printable(holder_name(&holder));
     if !free.yes && !confirm(&name, &identity)? {
         return Ok(End::Exited(1));
     }

@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use quorumlock::Holder;
 use serde_json::Value;
 
 /// The limits on the length of a message and of a cell, in characters.
@@ -100,6 +101,11 @@ pub(crate) fn lifetime(ttl: Duration, as_json: bool) -> Value {
 /// Escapes and truncates untrusted text, such as lock names, identities and server errors.
 pub(crate) fn printable(text: &str) -> String {
     escape(text, MAX_TEXT)
+}
+
+/// Names a holder in a sentence. Keys that other programs write, such as `etcdctl lock`, have no identity.
+pub(crate) fn holder_name(holder: &Holder) -> &str {
+    if holder.identity().is_empty() { "an unidentified client" } else { holder.identity() }
 }
 
 fn escape(text: &str, limit: usize) -> String {

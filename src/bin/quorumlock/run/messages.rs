@@ -11,6 +11,7 @@ use super::{mode::Mode, wait::node_states};
 use crate::{
     output::{
         failure::{note, note_if_interactive},
+        show::holder_name,
         verbose::prints_warnings,
     },
     process::is_ancestor,
@@ -98,5 +99,5 @@ pub(super) fn report_skip(name: &str, period: Duration, cooldown: Duration) {
 /// Returns a message suffix that names the holder, or an empty string if it is unknown.
 async fn holder_suffix(locker: &Locker, name: &str) -> String {
     let holder = locker.holder(name).await.ok().flatten();
-    holder.map_or(String::new(), |holder| format!(" (held by {})", holder.identity()))
+    holder.map_or(String::new(), |holder| format!(" (held by {})", holder_name(&holder)))
 }

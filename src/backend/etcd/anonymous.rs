@@ -9,7 +9,8 @@
 
 use std::future::ready;
 
-use http_body_util::{BodyExt, Full};
+use futures::{StreamExt, stream};
+use http_body_util::{BodyExt, BodyStream, Full, StreamBody};
 use tonic::{
     Code, Status,
     body::Body,
@@ -23,6 +24,20 @@ pub(super) const LOGIN_PATH: &str = "/etcdserverpb.Auth/Authenticate";
 const TOKEN_HEADER: &str = "token";
 /// A gRPC message in which every field has its default value.
 const EMPTY_MESSAGE: &[u8] = &[0; 5];
+
+/// Moves the status of a response without a message into its headers.
+///
+/// Over TLS, etcd sends the headers first and the status of an error in the trailers.
+pub(super) async fn hoist_status(response: Response<Body>) -> Response<Body> {
+    let (mut head, mut body) = response.into_parts();
+    let first = body.frame().await;
+    if let Some(trailers) = first.as_ref().and_then(|frame| frame.as_ref().ok()?.trailers_ref()) {
+        head.headers.extend(trailers.clone());
+        return Response::from_parts(head, Body::empty());
+    }
+    let frames = stream::iter(first).chain(BodyStream::new(body));
+    Response::from_parts(head, Body::new(StreamBody::new(frames)))
+}
 
 fn fails_with(response: &Response<Body>, messages: &[&str]) -> bool {
     Status::from_header_map(response.headers())

@@ -37,15 +37,15 @@ impl BalancedChannelBuilder for ChannelBuilder {
             let is_keep_alive = request.uri().path() == KEEP_ALIVE_PATH;
             let is_login = request.uri().path() == anonymous::LOGIN_PATH;
             let is_anonymous = anonymous::strip_empty_token(&mut request);
-            let adapt = move |mut response: Response<Body>| {
+            let adapt = move |mut response: Response<Body>| async move {
                 if is_login {
-                    response = anonymous::accept_login(response);
+                    response = anonymous::accept_login(anonymous::hoist_status(response).await);
                 } else if is_anonymous {
-                    response = anonymous::expire_login(response);
+                    response = anonymous::expire_login(anonymous::hoist_status(response).await);
                 }
-                if is_keep_alive { response.map(repeat_reply) } else { response }
+                Ok(if is_keep_alive { response.map(repeat_reply) } else { response })
             };
-            channel.clone().oneshot(request).map_ok(adapt).map_err(BoxError::from)
+            channel.clone().oneshot(request).map_err(BoxError::from).and_then(adapt)
         });
         Ok((Channel::Custom(BoxCloneSyncService::new(service)), endpoints))
     }

@@ -35,6 +35,10 @@ const PAGE_SIZE: u16 = 1_000;
 const CONCURRENT_READS: usize = 64;
 /// How long an administrative request is retried.
 const ADMIN_TIMEOUT: Duration = HEDGE_DELAY.saturating_mul(2);
+/// Part of the message with which a learner refuses logins, writes and linearizable reads.
+const LEARNER_REFUSAL: &str = "not supported for learner";
+const LEARNER: &str = "is a learner, which cannot serve locks: promote it with `etcdctl member promote`, \
+                       or remove its URL";
 
 impl Session {
     async fn execute(&self, txn: Txn) -> Outcome<TxnResponse> {
@@ -258,7 +262,30 @@ impl Session {
             Ok(Err(_)) => NodeFailure::ShutDown,
             Ok(Ok(Err(_))) | Err(_) => NodeFailure::Timeout { after },
         };
+        if is_learner(&failure) {
+            return Diagnosis {
+                address,
+                problems: vec![LEARNER.to_owned()],
+                ..Diagnosis::default()
+            };
+        }
         Diagnosis::unreachable(address, &failure)
+    }
+}
+
+fn is_learner(failure: &NodeFailure) -> bool {
+    matches!(failure, NodeFailure::Rejected { message } if message.contains(LEARNER_REFUSAL))
+}
+
+fn write_problem(failure: &NodeFailure, prefix: &str) -> String {
+    if is_learner(failure) {
+        LEARNER.to_owned()
+    } else if matches!(failure, NodeFailure::Unfit { .. }) {
+        format!(
+            "cannot write ({failure}): check the credentials, and grant readwrite on the prefix {prefix:?}"
+        )
+    } else {
+        format!("cannot write ({failure}): check `etcdctl endpoint health` and the member's log")
     }
 }
 
@@ -281,7 +308,7 @@ async fn inspect(member: &Member, write: &Txn, prefix: &str) -> Result<Diagnosis
         let write =
             |client: Arc<Client>| async move { client.kv_client().txn(write.clone()).await };
         if let Err(failure) = member.call(&write).await {
-            problems.push(format!("cannot write ({failure}): check the credentials, and grant readwrite on the prefix {prefix:?}"));
+            problems.push(write_problem(&failure, prefix));
         }
     }
     Ok(Diagnosis {
@@ -314,6 +341,16 @@ fn stall_warning(version: Option<&str>) -> String {
 
 #[cfg(test)]
 mod tests {
+    use super::{NodeFailure, write_problem};
+
+    #[test]
+    fn only_a_denied_write_blames_the_credentials() {
+        let denied = NodeFailure::Unfit { reason: "permission denied".to_owned() };
+        let busy = NodeFailure::Rejected { message: "too many requests".to_owned() };
+        assert!(write_problem(&denied, "").contains("credentials"));
+        assert!(!write_problem(&busy, "").contains("credentials"));
+    }
+
     #[test]
     fn every_version_gets_a_warning_and_old_ones_an_upgrade() {
         let versions = ["3.4.23", "3.5.9", "3.5.12", "3.5.13", "3.6.0-rc.1", ""];

@@ -65,3 +65,20 @@ async fn every_subcommand_works_on_etcd() {
     stalled.hold();
     assert!(output(&format!("etcd://{},{urls}", stalled.addr()), &["status"]).contains("voting"));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn holder_without_an_identity_is_described() {
+    let etcds = Etcds::start(1);
+    let (mut client, urls) = (observer(&etcds).await, url_list(&etcds));
+    // The request behind `etcdctl lock`.
+    client.lock("quorumlock/lock/backup", None).await.unwrap();
+    let refused = Command::new(env!("CARGO_BIN_EXE_quorumlock"))
+        .env("QUORUMLOCK_NODES", &urls)
+        .args(["run", "-n", "backup", "true"])
+        .output()
+        .unwrap();
+    let freed = output(&urls, &["free", "--yes", "backup"]);
+    for message in [String::from_utf8(refused.stderr).unwrap(), freed] {
+        assert!(message.contains("(held by an unidentified client)"), "{message}");
+    }
+}

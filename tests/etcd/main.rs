@@ -22,6 +22,8 @@ mod jobs;
 mod inputs;
 mod availability;
 mod renewal;
+mod backoff;
+mod slow;
 mod clusters;
 mod load;
 mod runtimes;

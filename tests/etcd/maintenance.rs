@@ -1,11 +1,12 @@
-//! A full database, and enabling authentication while clients run.
+//! A full database, a learner, and enabling authentication while clients run.
 
 use quorumlock::{
-    NodeState,
+    LockerBuilder, NodeState,
     etcd::{
         Etcd,
         etcd_client::{
-            AlarmAction, AlarmOptions, AlarmType, CompactionOptions, ConnectOptions, PutOptions,
+            AlarmAction, AlarmOptions, AlarmType, CompactionOptions, ConnectOptions,
+            MemberAddOptions, PutOptions,
         },
     },
 };
@@ -83,12 +84,42 @@ async fn forced_release_on_a_full_database_ends_the_lease() {
 #[tokio::test(flavor = "multi_thread")]
 async fn credentials_work_before_and_after_authentication_is_enabled() {
     let etcds = Etcds::start(1);
-    let mut root = observer(&etcds).await;
+    enable_authentication_while_locked(&etcds, ConnectOptions::new(), Locker::builder()).await;
+}
+
+#[cfg(feature = "rustls")]
+#[tokio::test(flavor = "multi_thread")]
+async fn credentials_work_over_tls_before_authentication_is_enabled() {
+    use quorumlock::{
+        TlsOptions,
+        etcd::etcd_client::{self, Certificate},
+    };
+
+    let certified = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+    let (certificate, files) = (certified.cert.pem(), tempfile::tempdir().unwrap());
+    let paths = ["cert.pem", "key.pem"].map(|name| files.path().join(name).display().to_string());
+    std::fs::write(&paths[0], &certificate).unwrap();
+    std::fs::write(&paths[1], certified.signing_key.serialize_pem()).unwrap();
+    let etcds = Etcds::with_tls(&paths);
+    let builder = || Locker::builder().tls(TlsOptions::new().ca_pem(&*certificate));
+    builder().urls(&url_list(&etcds)).connect_timeout(LIMIT).connect().await.unwrap();
+    let tls = etcd_client::TlsOptions::new().ca_certificate(Certificate::from_pem(&certificate));
+    enable_authentication_while_locked(&etcds, ConnectOptions::new().with_tls(tls), builder())
+        .await;
+}
+
+async fn enable_authentication_while_locked(
+    etcds: &Etcds,
+    options: ConnectOptions,
+    builder: LockerBuilder,
+) {
+    let mut root = Client::connect(etcds.urls(), Some(options.clone())).await.unwrap();
     root.user_add("root", "secret", None).await.unwrap();
     root.user_grant_role("root", "root").await.unwrap();
-    let options = ConnectOptions::new().with_user("root", "secret");
+    let options = options.with_user("root", "secret");
     let by_options = Locker::from(Etcd::connect_with(etcds.urls(), options.clone()).await.unwrap());
-    let by_url = open([etcds.urls()[0].replace("://", "://root:secret@")]).await.unwrap();
+    let url = url_list(etcds).replace("://", "://root:secret@");
+    let by_url = builder.urls(&url).connect().await.unwrap();
     let mut guard = by_options.acquire("r").await.unwrap();
     let waiter = tokio::spawn(async move { by_url.acquire("r").await.unwrap() });
     wait_for_keys(&mut root, 2).await;
@@ -101,4 +132,27 @@ async fn credentials_work_before_and_after_authentication_is_enabled() {
     Client::connect(etcds.urls(), Some(options)).await.unwrap().auth_disable().await.unwrap();
     guard.extend(MS(10_000)).await.unwrap();
     guard.release().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn diagnosis_names_a_learner() {
+    let mut etcds = Etcds::start(1);
+    let peer = format!("http://127.0.0.1:{}", process::free_port());
+    let as_learner = MemberAddOptions::new().with_is_learner();
+    observer(&etcds).await.member_add([&*peer], Some(as_learner)).await.unwrap();
+    etcds.join(&peer);
+    // A learner also refuses the login.
+    for scheme in ["etcd://", "etcd://root:secret@"] {
+        let url = etcds.urls()[1].replace("http://", scheme);
+        let locker = Locker::builder().urls(&url).inspect_only().connect_lazy().unwrap();
+        let started = Instant::now();
+        loop {
+            let problems = locker.diagnose().await.remove(0).problems.concat();
+            if problems.contains("member promote") && !problems.contains("credentials") {
+                break;
+            }
+            assert!(started.elapsed() < LIMIT, "{problems}");
+            sleep(MS(50)).await;
+        }
+    }
 }

@@ -4,11 +4,12 @@ use std::{
     collections::BTreeMap,
     future::ready,
     sync::{Arc, Mutex},
+    time::Duration,
 };
 
 use futures::{FutureExt, future::BoxFuture};
 use http_body_util::{BodyExt, Full};
-use tokio::net::TcpListener;
+use tokio::{net::TcpListener, time::sleep};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{
     Status,
@@ -29,6 +30,7 @@ type Handler = Box<dyn Fn(Request<Body>, Channel) -> Reply + Send>;
 pub(super) struct Mock {
     port: u16,
     handlers: Arc<Mutex<BTreeMap<&'static str, Handler>>>,
+    calls: Arc<Mutex<BTreeMap<String, u32>>>,
     _server: AbortOnDropHandle<Result<(), transport::Error>>,
 }
 
@@ -39,19 +41,38 @@ impl Mock {
         let port = listener.local_addr().unwrap().port();
         let handlers = Arc::new(Mutex::new(BTreeMap::<&str, Handler>::new()));
         let (shared, member) = (Arc::clone(&handlers), channel(etcds));
+        let calls = Arc::new(Mutex::new(BTreeMap::new()));
+        let counts = Arc::clone(&calls);
         let service = service_fn(move |request: Request<Body>| {
             let method = request.uri().path().rsplit('/').next().unwrap().to_owned();
+            *counts.lock().unwrap().entry(method.clone()).or_default() += 1;
             match shared.lock().unwrap().get(&*method) {
                 Some(handler) => handler(request, member.clone()),
                 None => member.clone().oneshot(request).boxed(),
             }
         });
         let server = Server::builder().serve_with_incoming(service, TcpIncoming::from(listener));
-        Self { port, handlers, _server: AbortOnDropHandle::new(tokio::spawn(server)) }
+        Self { port, handlers, calls, _server: AbortOnDropHandle::new(tokio::spawn(server)) }
     }
 
     pub(super) fn url(&self) -> String {
         format!("http://127.0.0.1:{}", self.port)
+    }
+
+    /// The number of calls to `method` so far.
+    pub(super) fn calls(&self, method: &str) -> u32 {
+        self.calls.lock().unwrap().get(method).copied().unwrap_or(0)
+    }
+
+    /// Forwards `method` at once, and delays its replies.
+    pub(super) fn delay(&self, method: &'static str, delay: Duration) {
+        self.handle(method, move |request, member| {
+            Box::pin(async move {
+                let reply = member.oneshot(request).await;
+                sleep(delay).await;
+                reply
+            })
+        });
     }
 
     /// Forwards `method` to the member again.

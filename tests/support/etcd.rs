@@ -119,6 +119,28 @@ impl Etcds {
         Self { members: members.collect(), scheme, data }
     }
 
+    /// Starts another member, without waiting for readiness. `peer` is the URL with which the cluster has added it.
+    pub fn join(&mut self, peer: &str) {
+        let (name, port) = (format!("m{}", self.members.len()), free_port());
+        let client = format!("{}://127.0.0.1:{port}", self.scheme);
+        let mut arguments = self.members[0].arguments.iter();
+        let cluster = arguments.find(|argument| argument.starts_with("m0=")).expect("a cluster");
+        let arguments = [
+            ["--name", &name],
+            ["--data-dir", &self.data.path().join(&name).display().to_string()],
+            ["--initial-cluster", &format!("{cluster},{name}={peer}")],
+            ["--initial-cluster-state", "existing"],
+            ["--listen-peer-urls", peer],
+            ["--initial-advertise-peer-urls", peer],
+            ["--listen-client-urls", &client],
+            ["--advertise-client-urls", &client],
+        ]
+        .map(|pair| pair.map(str::to_owned));
+        let member = Member { port, arguments: arguments.concat(), child: Mutex::default() };
+        member.start();
+        self.members.push(member);
+    }
+
     /// Waits until every member that runs has a leader.
     #[track_caller]
     pub fn wait_until_healthy(&self) {

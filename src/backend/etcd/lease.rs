@@ -11,13 +11,13 @@ use std::{
 };
 
 use etcd_client::{Client, Error, LeaseGrantOptions, LeaseKeepAliveResponse};
-use futures::{TryFutureExt, future::join_all};
+use futures::{FutureExt, TryFutureExt, future::join_all};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     confirmation::{Reader, Verdict, judge, raft_term},
     member::{EXISTS, NOT_FOUND, none_if},
-    members::{Class, Members, Outcome, POLL_INTERVAL},
+    members::{Class, HEDGE_DELAY, Members, Outcome, POLL_INTERVAL},
 };
 use crate::{
     backend::{
@@ -34,6 +34,8 @@ use crate::{
 
 /// How long a background revocation is retried.
 const REVOKE_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a waiter's keep-alive is retried. It occupies a renewal slot, which a holder may need.
+const WAITER_TIMEOUT: Duration = HEDGE_DELAY.saturating_mul(2);
 
 /// Grants, reuses and revokes the leases of one client.
 pub(super) struct LeasePool {
@@ -57,6 +59,9 @@ pub(super) struct Lease {
     key: OnceLock<(String, i64)>,
     /// Whether this value is no longer responsible for revoking the lease.
     is_detached: AtomicBool,
+    is_held: AtomicBool,
+    /// Since when the renewals of a waiter have been failing.
+    failing_since: Mutex<Option<Instant>>,
 }
 
 /// The ID, last confirmation and TTL of a released lock's lease. Reusing it saves the next lock a grant and a revocation.
@@ -72,9 +77,11 @@ impl Deref for Lease {
 
 impl Renewable for Lease {
     async fn renew(&self) {
-        let request =
-            self.keep_alive(self.params.ttl, self.remaining()).map_ok(|response| response.value);
-        self.timer.await_renewal(Box::pin(request)).await;
+        if self.is_held.load(Ordering::Relaxed) {
+            self.refresh().await;
+        } else {
+            self.keep_place().await;
+        }
     }
 }
 
@@ -102,7 +109,7 @@ impl Lease {
     ) -> Result<Self, NodeReports> {
         // Created first, so that a cancelled request leaves no long lease behind.
         let lease = Self::new(pool, params, Class::Grant, id, pool.clock.now());
-        pool.grant(id, params.ttl, Class::Release, limit).await?;
+        pool.grant(id, params.ttl, Class::Record, limit).await?;
         Ok(lease)
     }
 
@@ -118,7 +125,36 @@ impl Lease {
             timer,
             key: OnceLock::new(),
             is_detached: AtomicBool::new(false),
+            is_held: AtomicBool::new(false),
+            failing_since: Mutex::default(),
         }
+    }
+
+    /// Marks the lock as held, which starts `max_hold` and exempts its renewals from the backoff.
+    pub(super) fn hold(&self) {
+        self.is_held.store(true, Ordering::Relaxed);
+        self.timer.hold();
+    }
+
+    /// Renews the lease, and retries for as long as it is valid.
+    pub(super) async fn refresh(&self) {
+        let request =
+            self.keep_alive(self.params.ttl, self.remaining()).map_ok(|response| response.value);
+        self.timer.await_renewal(Box::pin(request)).await;
+    }
+
+    /// Renews the lease of a waiter. After a failure, does nothing until it gets a turn.
+    async fn keep_place(&self) {
+        let mut since = *self.failing_since.lock();
+        if since.as_mut().is_some_and(|since| self.pool.members.backoff.try_turn(since).is_err()) {
+            return;
+        }
+        let request = self.keep_alive_as(Class::Wait, self.params.ttl, WAITER_TIMEOUT);
+        let request = request.map_ok(|response| response.value).inspect(|result| {
+            *self.failing_since.lock() =
+                result.is_err().then(|| since.unwrap_or_else(Instant::now));
+        });
+        self.timer.await_renewal(Box::pin(request)).await;
     }
 
     /// Makes later renewals require this key.
@@ -152,15 +188,26 @@ impl Lease {
         ttl: Duration,
         limit: Duration,
     ) -> Outcome<Option<Moment>> {
+        self.keep_alive_as(Class::Renew, ttl, limit).await
+    }
+
+    async fn keep_alive_as(
+        &self,
+        class: Class,
+        ttl: Duration,
+        limit: Duration,
+    ) -> Outcome<Option<Moment>> {
         let end = due_after(limit);
+        // Reads are batched with those of holders, so their retries cannot back off.
+        let read_limit = if class.backs_off() { Duration::ZERO } else { limit };
         loop {
-            let response = self.send_keep_alive(limit).await?;
+            let response = self.send_keep_alive(class, limit).await?;
             let Some((sent, reply)) = &response.value else { return Ok(response.with(None)) };
             let (key, revision) = match self.key.get() {
                 Some((key, revision)) => (key, Some(*revision)),
                 None => (&self.pool.probe_key, None),
             };
-            let read = self.pool.reader.read(key, limit).await?;
+            let read = self.pool.reader.read(key, read_limit).await?;
             let left = from_seconds(reply.ttl());
             match judge(raft_term(reply.header()), revision, read.value) {
                 Verdict::KeyIsGone => return Ok(read.with(None)),
@@ -184,6 +231,7 @@ impl Lease {
     /// Returns the reply and when its request was sent, or `None` if the lease is gone.
     async fn send_keep_alive(
         &self,
+        class: Class,
         limit: Duration,
     ) -> Outcome<Option<(Moment, LeaseKeepAliveResponse)>> {
         let (clock, id) = (self.pool.clock, self.id);
@@ -199,7 +247,7 @@ impl Lease {
             let reply = replies.message().await?.ok_or_else(missing)?;
             Ok(Some((sent, reply)))
         };
-        self.pool.members.call(Class::Renew, limit, renew).await
+        self.pool.members.call(class, limit, renew).await
     }
 
     /// Revokes the lease, unless it is detached or already being revoked.

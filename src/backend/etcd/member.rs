@@ -17,6 +17,7 @@ use super::{
     channel::ChannelBuilder,
     cluster::{ClusterIds, Reply},
     endpoint::Endpoint,
+    members::{HEDGE_DELAY, RETRY_TIMEOUT},
 };
 use crate::{
     backend::capacity::InFlight,
@@ -52,6 +53,8 @@ struct State {
     is_closed: bool,
     login: Option<Login>,
     last_reply: Option<Instant>,
+    /// How long the latest successful request took.
+    latency: Duration,
     last_reconnect: Option<Instant>,
 }
 
@@ -106,15 +109,22 @@ impl Member {
         call: &impl Fn(Arc<Client>) -> F,
     ) -> Result<T, NodeFailure> {
         let client = self.client().await?;
+        let sent = Instant::now();
         let mut reply = call(Arc::clone(&client)).await;
         if reply.as_ref().is_err_and(is_stale_token) {
             self.discard(&client);
             reply = call(self.client().await?).await;
         }
         let value = reply.map_err(|error| failure(&error))?;
-        self.state().last_reply = Some(Instant::now());
         self.cluster_ids.record(&self.name, &value);
+        let mut state = self.state();
+        (state.last_reply, state.latency) = (Some(Instant::now()), sent.elapsed());
         Ok(value)
+    }
+
+    /// How long a reply may take before the member counts as unresponsive. A slow member gets more time.
+    pub(super) fn reply_delay(&self) -> Duration {
+        self.state().latency.saturating_mul(2).clamp(HEDGE_DELAY, RETRY_TIMEOUT)
     }
 
     async fn client(&self) -> LoginResult {

@@ -9,20 +9,20 @@ use std::{
 };
 
 use etcd_client::{Client, Error, KeyValue, Txn, TxnOpResponse, TxnResponse};
-use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::{
     sync::{Semaphore, SemaphorePermit, oneshot, watch},
-    time::{Instant, sleep_until, timeout, timeout_at},
+    time::{timeout, timeout_at},
 };
 use tracing::Instrument;
 
 use super::{
+    backoff::Backoff,
     cluster::{ClusterIds, Reply},
     dispatcher::Dispatcher,
     member::Member,
 };
 use crate::{
-    backend::capacity::{self, Permit},
+    backend::capacity,
     runtime::{clock::due_after, spawn::Spawner},
     types::{
         node::{Answer, NodeFailure, NodeName},
@@ -32,7 +32,7 @@ use crate::{
 
 /// The interval between retries, and between reads of the clock. Timers do not advance while the machine is suspended.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long to wait for one member before also trying the next.
+/// How long to wait for one member before also trying the next, unless all of them are slow.
 pub(super) const HEDGE_DELAY: Duration = Duration::from_secs(1);
 /// How long essential requests are retried. Covers a leader election.
 pub(super) const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -44,19 +44,32 @@ pub(super) enum Class {
     Grant,
     /// The remaining requests of an acquisition.
     Acquire,
-    /// Releases, lease revocations and completion records.
+    /// Releases and lease revocations.
     Release,
+    /// Job records and detaching.
+    Record,
     Renew,
+    /// The keep-alive of a waiter, which shares the capacity of renewals.
+    Wait,
 }
 
 impl Class {
     /// The class under which node status counts the request.
-    const fn reported_as(self) -> capacity::Class {
+    pub(super) const fn reported_as(self) -> capacity::Class {
         match self {
             Self::Grant | Self::Acquire => capacity::Class::Acquire,
-            Self::Release => capacity::Class::Holder,
-            Self::Renew => capacity::Class::Renewal,
+            Self::Release | Self::Record => capacity::Class::Holder,
+            Self::Renew | Self::Wait => capacity::Class::Renewal,
         }
+    }
+
+    pub(super) const fn is_renewal(self) -> bool {
+        matches!(self, Self::Renew | Self::Wait)
+    }
+
+    /// Whether retries wait for the client's [`Backoff`]. A holder's cannot, because its lock expires.
+    pub(super) const fn backs_off(self) -> bool {
+        !matches!(self, Self::Record | Self::Renew)
     }
 
     /// The maximum number of concurrent requests.
@@ -64,8 +77,8 @@ impl Class {
         match self {
             // The smallest, so that a burst queues before it has leases to renew.
             Self::Grant => 32,
-            Self::Acquire | Self::Release => 64,
-            Self::Renew => 256,
+            Self::Acquire | Self::Release | Self::Record => 64,
+            Self::Renew | Self::Wait => 256,
         }
     }
 }
@@ -74,19 +87,21 @@ pub(super) struct Members {
     pub(super) all: Vec<Arc<Member>>,
     pub(super) cluster_ids: Arc<ClusterIds>,
     /// The index of the member that replied last, which is tried first.
-    preferred: AtomicUsize,
+    pub(super) preferred: AtomicUsize,
+    pub(super) backoff: Backoff,
     pub(super) dispatcher: Dispatcher,
     are_grants_paused: watch::Sender<bool>,
     grants: Semaphore,
     acquires: Semaphore,
     releases: Semaphore,
+    records: Semaphore,
     renewals: Semaphore,
 }
 
 /// A member's reply.
 pub(super) struct Response<T> {
     pub(super) value: T,
-    node: NodeName,
+    pub(super) node: NodeName,
     /// The request was sent more than once. The other copies may have been executed, or may still be.
     pub(super) is_repeated: bool,
 }
@@ -120,6 +135,7 @@ impl Members {
         spawner: &Spawner,
     ) -> Self {
         Self {
+            backoff: Backoff::new(all.len()),
             all,
             cluster_ids,
             preferred: AtomicUsize::new(0),
@@ -128,6 +144,7 @@ impl Members {
             grants: Semaphore::new(Class::Grant.capacity()),
             acquires: Semaphore::new(Class::Acquire.capacity()),
             releases: Semaphore::new(Class::Release.capacity()),
+            records: Semaphore::new(Class::Record.capacity()),
             renewals: Semaphore::new(Class::Renew.capacity()),
         }
     }
@@ -148,16 +165,15 @@ impl Members {
     {
         let (members, end) = (Arc::clone(self), due_after(limit));
         let queue_timeout = limit.max(RETRY_TIMEOUT);
-        let reply_timeout = if class == Class::Renew { limit } else { RETRY_TIMEOUT };
         let (mut sender, receiver) = oneshot::channel::<Outcome<T>>();
         let request = async move {
-            let Ok(_slot) = timeout(queue_timeout, members.slot(class)).await else {
+            let Ok(slot) = timeout(queue_timeout, members.slot(class)).await else {
                 return Err(
                     members.report(&NodeFailure::Overloaded { in_flight: class.capacity() })
                 );
             };
             members.check_cluster()?;
-            let response = members.send(class, end, reply_timeout, call).await?;
+            let response = members.send(class, slot, end, call).await?;
             // This reply may be the first from another cluster.
             members.check_cluster().map(|()| response)
         };
@@ -180,7 +196,12 @@ impl Members {
 
     /// The time that it takes to try every member once.
     pub(super) fn round(&self) -> Duration {
-        HEDGE_DELAY.saturating_mul(u32::try_from(self.all.len()).unwrap_or(u32::MAX))
+        self.hedge_delay().saturating_mul(u32::try_from(self.all.len()).unwrap_or(u32::MAX))
+    }
+
+    /// Follows the fastest member, so that requests move away from a slow one.
+    pub(super) fn hedge_delay(&self) -> Duration {
+        self.all.iter().map(|member| member.reply_delay()).min().unwrap_or(HEDGE_DELAY)
     }
 
     /// Fails while the members belong to different clusters.
@@ -202,12 +223,13 @@ impl Members {
         self.call(class, limit, send).await
     }
 
-    async fn slot(&self, class: Class) -> Option<SemaphorePermit<'_>> {
+    pub(super) async fn slot(&self, class: Class) -> Option<SemaphorePermit<'_>> {
         let slots = match class {
             Class::Grant => &self.grants,
             Class::Acquire => &self.acquires,
             Class::Release => &self.releases,
-            Class::Renew => &self.renewals,
+            Class::Record => &self.records,
+            Class::Renew | Class::Wait => &self.renewals,
         };
         let slot = slots.acquire().await.ok();
         if class == Class::Grant {
@@ -225,70 +247,6 @@ impl Members {
         self.are_grants_paused.send_replace(is_paused);
     }
 
-    /// Sends a hedged request: after [`HEDGE_DELAY`] the next member is tried, but an earlier reply is still accepted.
-    async fn send<T: Reply, F: Future<Output = Result<T, Error>>>(
-        &self,
-        class: Class,
-        end: Instant,
-        reply_timeout: Duration,
-        call: impl Fn(Arc<Client>) -> F,
-    ) -> Outcome<T> {
-        let mut failed = NodeReports::new(Vec::new());
-        let mut next_round = due_after(POLL_INTERVAL);
-        let mut pending = FuturesUnordered::new();
-        let first = self.preferred.load(Ordering::Relaxed);
-        for (turn, (index, member)) in self.all.iter().enumerate().cycle().skip(first).enumerate() {
-            let (sent, hedge_at) = (Instant::now(), due_after(HEDGE_DELAY));
-            let reply = timeout(reply_timeout, member.call(&call));
-            let permit = Permit::take(&member.in_flight, class.reported_as(), usize::MAX);
-            pending.push(async move {
-                let _permit = permit;
-                (turn, index, member, reply.await)
-            });
-            let (member, failure) = loop {
-                match timeout_at(hedge_at, pending.next()).await {
-                    Ok(Some((_, index, member, Ok(Ok(value))))) => {
-                        self.prefer(index);
-                        return Ok(Response {
-                            value,
-                            node: member.name.clone(),
-                            is_repeated: turn > 0,
-                        });
-                    }
-                    Ok(Some((of_turn, _, member, Ok(Err(failure)))))
-                        if of_turn == turn || is_final(&failure) =>
-                    {
-                        break (member, failure);
-                    }
-                    // Already reported as a timeout.
-                    Ok(Some(_)) => {}
-                    Ok(None) | Err(_) => {
-                        break (member, NodeFailure::Timeout { after: HEDGE_DELAY });
-                    }
-                }
-            };
-            let is_final = is_final(&failure);
-            if !is_final {
-                member.suspected.notify_one();
-                member.reconnect_if_unresponsive(sent);
-            }
-            failed.reports.push(member.report(failure));
-            let has_tried_all = failed.reports.len() == self.all.len();
-            if is_final || has_tried_all && Instant::now() >= end {
-                break;
-            }
-            if has_tried_all {
-                if turn < self.all.len() && !member.is_closed() {
-                    tracing::warn!("no etcd member replied: {failed}");
-                }
-                failed.reports.clear();
-                sleep_until(next_round).await;
-                next_round = due_after(POLL_INTERVAL);
-            }
-        }
-        Err(failed)
-    }
-
     /// Reports the same failure for every member.
     pub(super) fn report(&self, failure: &NodeFailure) -> NodeReports {
         NodeReports::new(self.all.iter().map(|member| member.report(failure.clone())).collect())
@@ -301,8 +259,4 @@ pub(super) fn found(response: &TxnResponse) -> impl Iterator<Item = KeyValue> + 
         TxnOpResponse::Get(mut found) => found.take_kvs(),
         TxnOpResponse::Put(_) | TxnOpResponse::Delete(_) | TxnOpResponse::Txn(_) => Vec::new(),
     })
-}
-
-fn is_final(failure: &NodeFailure) -> bool {
-    matches!(failure, NodeFailure::Unfit { .. })
 }

@@ -1,7 +1,7 @@
 //! Probes each member and publishes its status.
 //!
 //! A probe is a linearizable read, so it only succeeds if the member can reach a quorum of the cluster. A member that
-//! can is then checked for the `NOSPACE` alarm.
+//! can is then checked for the `NOSPACE` alarm. While the alarm lasts, that check is the whole probe.
 
 use std::{
     pin::pin,
@@ -13,9 +13,10 @@ use etcd_client::Client;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
+    backoff::{GROWTH, pause},
     comparison::compare_twins,
     member::Member,
-    members::{Class, HEDGE_DELAY, RETRY_TIMEOUT},
+    members::{Class, Members, RETRY_TIMEOUT},
     quota,
 };
 use crate::{
@@ -23,6 +24,7 @@ use crate::{
         status::{NodeState, StatusReceiver},
         status_sender::StatusSender,
     },
+    runtime::rng::RandomSource,
     types::node::NodeFailure,
 };
 
@@ -48,18 +50,19 @@ impl Monitor {
         (Self { member, status }, receiver)
     }
 
-    pub(super) async fn run(self, key: String, all: Vec<Arc<Member>>, may_write: bool) {
-        let mut is_full = false;
+    pub(super) async fn run(self, key: String, members: Arc<Members>, may_write: bool) {
+        let (mut is_full, mut previous, mut failing_since) = (false, NodeState::Connecting, None);
         loop {
             let sent = Instant::now();
-            let probed = self.probe(&key).await;
-            if probed == NodeState::Voting {
-                compare_twins(&self.member, &all, &key, may_write).await;
-                let checked =
-                    timeout(HEDGE_DELAY, Box::pin(quota::is_exceeded(&self.member))).await;
-                is_full = checked.ok().and_then(Result::ok).unwrap_or(is_full);
-            } else {
+            let is_still_full = is_full && self.is_full().await == Some(true);
+            let probed = if is_still_full { NodeState::Voting } else { self.probe(&key).await };
+            let is_serving = probed == NodeState::Voting;
+            if !is_serving {
                 self.member.cluster_ids.record_failure(&self.member.name);
+                is_full = false;
+            } else if !is_still_full {
+                compare_twins(&self.member, &members.all, &key, may_write).await;
+                is_full = self.is_full().await.unwrap_or(is_full);
             }
             let conflict = self.member.cluster_ids.conflict();
             let state = match (probed, &conflict) {
@@ -72,25 +75,42 @@ impl Monitor {
                 (state, _) => state,
             };
             self.status.publish(&state);
-            // Rejected credentials are retried slowly, because each login costs the server a bcrypt hash.
-            if matches!(state, NodeState::Voting | NodeState::Refused { .. }) {
-                tokio::select! {
-                    () = sleep(IDLE_INTERVAL) => {}
-                    () = self.member.suspected.notified() => {}
-                    () = self.member.cluster_ids.changed(conflict.as_ref()) => {}
+            if is_serving && state != previous {
+                members.backoff.recover();
+            }
+            failing_since = (state != NodeState::Voting).then(|| failing_since.unwrap_or(sent));
+            let after =
+                |failing_for| pause(failing_for, members.all.len(), RandomSource::System.percent());
+            let interval = match failing_since {
+                None => IDLE_INTERVAL,
+                // Rejected credentials are retried slowly, because each login costs the server a bcrypt hash.
+                Some(_) if matches!(state, NodeState::Refused { .. }) => after(GROWTH),
+                Some(since) => {
+                    self.member.reconnect_if_unresponsive(sent);
+                    after(since.elapsed())
                 }
-            } else {
-                self.member.reconnect_if_unresponsive(sent);
+            };
+            tokio::select! {
+                () = sleep(interval.saturating_sub(MIN_INTERVAL)) => {}
+                () = self.member.suspected.notified(), if failing_since.is_none() => {}
+                () = self.member.cluster_ids.changed(conflict.as_ref()) => {}
             }
             sleep(MIN_INTERVAL).await;
+            previous = state;
         }
+    }
+
+    /// Returns `None` if the member does not reply.
+    async fn is_full(&self) -> Option<bool> {
+        let check = Box::pin(quota::is_exceeded(&self.member));
+        timeout(self.member.reply_delay(), check).await.ok()?.ok()
     }
 
     async fn probe(&self, key: &str) -> NodeState {
         let read = |client: Arc<Client>| async move { client.kv_client().get(key, None).await };
         let limit = self.member.connect_timeout.max(RETRY_TIMEOUT);
         let mut request = pin!(timeout(limit, self.member.call(&read)));
-        let reply = if let Ok(reply) = timeout(HEDGE_DELAY, &mut request).await {
+        let reply = if let Ok(reply) = timeout(self.member.reply_delay(), &mut request).await {
             reply
         } else {
             self.status.publish(&NodeState::Unresponsive);

@@ -13,7 +13,7 @@ use etcd_client::{
 };
 use tokio::{
     sync::{Semaphore, SemaphorePermit},
-    time::{sleep, timeout, timeout_at},
+    time::{Instant, sleep, timeout, timeout_at},
 };
 
 use super::{
@@ -26,7 +26,7 @@ use crate::{
     backend::{
         leased::{
             health::{failed_attempt, unavailable},
-            renewal::{Registration, Renewable},
+            renewal::Registration,
         },
         loss::Expiring,
         metrics::Reason,
@@ -100,9 +100,8 @@ impl Session {
             timeout_at(due_after(params.wait), waiter.turn()).await.map_err(contended)?
         };
         loop {
-            let mut claim =
-                Box::pin(self.attempt(name, brief.map_or(params, |(brief, _)| brief), until))
-                    .await?;
+            let queued = brief.map_or(params, |(brief, _)| brief);
+            let mut claim = Box::pin(self.attempt_until_accepted(name, queued, until)).await?;
             // Only once, because the members may be too slow for the brief lease.
             if let Some((first, turns)) =
                 brief.take().and_then(|(_, turns)| Some((claim.take()?, turns)))
@@ -153,16 +152,45 @@ impl Session {
         })
     }
 
+    /// Repeats an attempt that the cluster refuses, for example until the client's permissions are restored.
+    async fn attempt_until_accepted(
+        self: &Arc<Self>,
+        name: &str,
+        params: LockParams,
+        until: Moment,
+    ) -> Result<Option<Claim>> {
+        let mut failing_since = None;
+        loop {
+            let attempted = self.attempt(name, params, until, failing_since.is_some()).await;
+            let left = until.since(self.clock.now());
+            let Err(error @ AcquireError::NoQuorum(_)) = &attempted else { return attempted };
+            if left.is_zero() {
+                return attempted;
+            }
+            let since = failing_since.get_or_insert_with(|| {
+                tracing::warn!(name, %error, "etcd refused the lock; retrying");
+                Instant::now()
+            });
+            if timeout_at(due_after(left), self.members.backoff.turn(since)).await.is_err() {
+                return attempted;
+            }
+        }
+    }
+
     /// Returns `None` if the lease ended before the lock was acquired.
     async fn attempt(
         self: &Arc<Self>,
         name: &str,
         params: LockParams,
         until: Moment,
+        is_retry: bool,
     ) -> Result<Option<Claim>> {
         let limit = until.since(self.clock.now());
         let mut claim = self.new_claim(name, OwnerId::random(), params, limit).await?;
         let mut earlier = claim.enter(until).await?;
+        if is_retry {
+            self.members.backoff.recover();
+        }
         claim.lease.attach(claim.key.clone(), claim.revision);
         // A lock without renewal must start with a full TTL, however long it waited.
         let needs_refresh = earlier.is_some() && params.renew_every.is_none();
@@ -173,7 +201,7 @@ impl Session {
             earlier = claim.read(until).await?;
         }
         if needs_refresh {
-            claim.lease.renew().await;
+            claim.lease.refresh().await;
         }
         claim.lease.hold();
         Ok((!claim.lease.remaining().is_zero()).then_some(claim))

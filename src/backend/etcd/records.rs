@@ -64,7 +64,7 @@ pub(super) async fn write(claim: &Claim, key: &str, record: &NewRecord) -> Resul
     let mut lease: Option<Lease> = None;
     if let Some(ttl) = ttl {
         let params = LockParams { ttl, renew_every: None, ..claim.lease.params };
-        lease = Some(Lease::grant(leases, params, Class::Release, RETRY_TIMEOUT).await?);
+        lease = Some(Lease::grant(leases, params, Class::Record, RETRY_TIMEOUT).await?);
     }
     if lease.is_some() || record.kind() == RecordKind::History {
         let options = lease.as_ref().map(|lease| PutOptions::new().with_lease(lease.id));
@@ -86,7 +86,7 @@ pub(super) async fn write(claim: &Claim, key: &str, record: &NewRecord) -> Resul
 
 /// Applies an operation if the lock's key still exists. Otherwise signals the loss and fails.
 async fn as_holder(claim: &Claim, operation: TxnOp) -> Result<TxnResponse, NodeReports> {
-    let reply = claim.if_present(Class::Release, RETRY_TIMEOUT, operation).await?;
+    let reply = claim.if_present(Class::Record, RETRY_TIMEOUT, operation).await?;
     if !reply.value.succeeded() {
         claim.lease.lose(Reason::Gone);
         return Err(reply.report(Answer::Missing));

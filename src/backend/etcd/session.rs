@@ -70,7 +70,7 @@ impl Session {
         let monitor = |member: &Arc<Member>| {
             let (monitor, status) =
                 Monitor::new(Arc::clone(member), Arc::clone(&leases.pending_revocations));
-            let probes = monitor.run(probe_key.clone(), members.all.clone(), !inspect_only);
+            let probes = monitor.run(probe_key.clone(), Arc::clone(&members), !inspect_only);
             (AbortOnDropHandle::new(spawner.spawn(probes)), status)
         };
         let (monitors, nodes) = members.all.iter().map(monitor).unzip();
@@ -122,6 +122,7 @@ impl Session {
         self.shutdown.call_once(|| {
             // Holders must see the loss before their keys are deleted.
             self.renewals.shut_down();
+            self.members.backoff.disable();
             self.members.dispatcher.submit(Arc::clone(self).drain());
         });
         wait_for_shutdown(&self.nodes).await;

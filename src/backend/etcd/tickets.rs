@@ -90,7 +90,7 @@ impl Claim {
         );
         let key = format!("{queue}{}", id.owner());
         let swapped = members.txn(
-            Class::Release,
+            Class::Record,
             RETRY_TIMEOUT,
             swap(&queue, &[is_held], &key, DETACHED, lease.id),
         );

@@ -1,0 +1,38 @@
+//! A cluster that replies slowly is still used.
+
+use super::{mock::Mock, *};
+use crate::support::{eventually, timing::assert_meets_deadline};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn single_attempt_waits_for_a_slow_write() {
+    let etcds = Etcds::start(1);
+    let mock = Mock::start(&etcds).await;
+    let locker = open([mock.url()]).await.unwrap();
+    mock.delay("Txn", MS(1_500));
+    let _guard = locker.try_acquire("r").await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn slow_member_stays_ready_and_gets_no_duplicates() {
+    assert_meets_deadline(async || {
+        let etcds = Etcds::start(1);
+        let mock = Mock::start(&etcds).await;
+        for method in ["Range", "Status", "Txn"] {
+            mock.delay(method, MS(1_200));
+        }
+        let url = mock.url().replace("http", "etcd");
+        let locker = Locker::builder().urls(&url).connect_lazy().unwrap();
+        eventually("the first probe", LIMIT, || locker.is_ready());
+        locker.holder("r").await.unwrap();
+        // A failure triggers the next probe.
+        mock.refuse("LeaseGrant", 14, "unavailable");
+        let probes = mock.calls("Status");
+        locker.try_acquire("r").await.unwrap_err();
+        while mock.calls("Status") == probes && locker.is_ready() {
+            sleep(MS(10)).await;
+        }
+        let (is_ready, reads) = (locker.is_ready(), mock.calls("Txn"));
+        (is_ready && reads == 1).then_some(()).ok_or(format!("ready: {is_ready}, reads: {reads}"))
+    })
+    .await;
+}

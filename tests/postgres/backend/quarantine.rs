@@ -271,6 +271,49 @@ async fn leases_get_their_full_ttl_on_a_new_servers_clock() {
 }
 
 #[tokio::test]
+async fn dead_holder_does_not_outlast_repeated_restarts() {
+    let server = Postgres::start();
+    use_ttl(&server, 1).await;
+    server.sql(TRUST);
+    // Has the effect of time passing.
+    let age = |interval: &str| {
+        server.sql(&format!(
+            "SET synchronous_commit = on; UPDATE quorumlock.admission SET since = since - interval '{interval}';
+             UPDATE quorumlock.locks SET expires_at = expires_at - interval '{interval}'"
+        ))
+    };
+    let holder = |name: &str| format!("'{name}', md5('a')::uuid");
+    let hold = |name: &str| {
+        server.sql(&format!("SELECT quorumlock.acquire({}, '', 60000, false, NULL)", holder(name)))
+    };
+    let held_after_review = |server: &Postgres| {
+        server.sql("SET synchronous_commit = on; SELECT quorumlock.catch_up(0)");
+        server.sql("SELECT encode(name, 'escape') FROM quorumlock.holders ORDER BY name")
+    };
+    hold("old");
+    age("20 s");
+    hold("dead");
+    let token = hold("renewed").replace("granted ", "");
+    age("341 s");
+    server.restart();
+    assert_eq!(held_after_review(&server), "dead\nrenewed");
+
+    server.sql(&format!("SELECT quorumlock.extend({}, {token}, 60000)", holder("renewed")));
+    age("61 s");
+    crash(&server);
+    assert_eq!(held_after_review(&server), "renewed");
+    server.restart();
+    assert_eq!(held_after_review(&server), "renewed", "it has not expired yet");
+
+    age("61 s");
+    let standby = Postgres::standby_of(server.port());
+    standby.sql("SELECT pg_promote()");
+    assert_eq!(held_after_review(&standby), "renewed", "the standby's clock may be ahead");
+    server.restart();
+    assert_eq!(held_after_review(&server), "");
+}
+
+#[tokio::test]
 async fn leases_count_from_the_review_if_a_promotion_keeps_the_timeline() {
     let primary = Postgres::start();
     use_ttl(&primary, 1).await;

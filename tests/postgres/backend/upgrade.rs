@@ -180,6 +180,46 @@ async fn blocked_upgrade_does_not_block_locks() {
 }
 
 #[tokio::test]
+async fn migration_gives_up_during_a_dump_and_keeps_the_callers_lock_timeout() {
+    for revision in [REVISION_1, REVISION_2] {
+        let server = Postgres::start();
+        server.sql(revision);
+        let (dump, migration) = (server.connect().await, server.connect().await);
+        dump.batch_execute("BEGIN; TABLE quorumlock.locks").await.unwrap();
+        if revision == REVISION_2 {
+            dump.batch_execute("TABLE quorumlock.state").await.unwrap();
+        }
+        let result = timeout(LIMIT, migration.batch_execute(POSTGRES_UPGRADE)).await.unwrap();
+        assert!(format!("{result:?}").contains("lock timeout") && !is_upgraded(&server));
+        dump.batch_execute("COMMIT").await.unwrap();
+        let sql = format!("SET lock_timeout = '7s'; {POSTGRES_UPGRADE} SHOW lock_timeout");
+        assert!(server.sql(&sql) == "7s" && is_upgraded(&server));
+    }
+}
+
+#[tokio::test]
+async fn schema_works_without_md5() {
+    for is_new in [true, false] {
+        let server = Postgres::start();
+        if is_new {
+            server.sql("CREATE USER owner; GRANT CREATE ON DATABASE postgres TO owner");
+        } else {
+            install(&server, REVISION_2);
+            server.sql(&format!("SET ROLE owner; {POSTGRES_UPGRADE}"));
+        }
+        server.sql("REVOKE EXECUTE ON FUNCTION md5(text), md5(bytea) FROM PUBLIC");
+        let locker = builder(&url_as("owner", &server)).connect().await.unwrap();
+        let detach = async |name| locker.acquire(name).await.unwrap().detach(HOUR).await.unwrap();
+        drop(locker.resume(&detach("a").await).await.unwrap());
+
+        let origin = || server.sql("SET ROLE owner; SELECT epoch FROM quorumlock.origin()");
+        let before = origin();
+        server.sql("DELETE FROM quorumlock.marker; SELECT quorumlock.catch_up(0)");
+        assert_ne!(origin(), before);
+    }
+}
+
+#[tokio::test]
 async fn publications_prevent_automatic_changes() {
     let server = Postgres::start();
     let version: u32 = server.sql("SHOW server_version_num").parse().unwrap();

@@ -16,10 +16,7 @@ mod survey;
 use std::time::Duration;
 
 pub(super) use self::survey::{Revision, Survey};
-use super::{
-    pool::{Call, Pool},
-    sql::DURABLE,
-};
+use super::pool::{Call, Pool};
 use crate::types::node::NodeFailure;
 
 macro_rules! upgrade {
@@ -50,7 +47,17 @@ pub const POSTGRES_SCHEMA: &str = concat!(
 ///
 /// A client that connects as the schema's owner runs it automatically. As a migration, run it in one transaction. It is
 /// idempotent, and clients of any release may keep running. `quorumlock schema --upgrade` prints it.
-pub const POSTGRES_UPGRADE: &str = concat!(upgrade!(), include_str!("unused.sql"));
+///
+/// It fails with a lock timeout instead of delaying renewals for long, for example during a `pg_dump`. Repeat it later.
+pub const POSTGRES_UPGRADE: &str = concat!(
+    include_str!("guard_start.sql"),
+    upgrade!(),
+    include_str!("unused.sql"),
+    include_str!("guard_end.sql"),
+);
+
+/// The upgrade without a lock timeout of its own.
+const BARE_UPGRADE: &str = concat!(upgrade!(), include_str!("unused.sql"));
 
 const INSTALLED: &str = include_str!("installed.sql");
 const SETTINGS: &str = "pg_tables WHERE schemaname = 'quorumlock' AND tablename = 'settings'";
@@ -90,10 +97,12 @@ pub(super) async fn is_installed(pool: &Pool) -> Result<bool, NodeFailure> {
 }
 
 /// Installs the schema, unless another client has just done so.
+///
+/// It does not wait for a standby, which may be missing. The first grant waits for a later position in the log.
 pub(super) async fn install(pool: &Pool) -> Result<(), NodeFailure> {
     let sql = format!(
         "DO $install$ BEGIN
-            PERFORM pg_advisory_xact_lock({INSTALL_LOCK}), {DURABLE};
+            PERFORM pg_advisory_xact_lock({INSTALL_LOCK}), set_config('synchronous_commit', 'local', true);
             IF NOT EXISTS (SELECT FROM {SETTINGS}) THEN {POSTGRES_SCHEMA} END IF;
         END $install$"
     );
@@ -109,7 +118,7 @@ pub(super) async fn upgrade(pool: &Pool) -> Result<(), NodeFailure> {
         "DO $install$ BEGIN
             PERFORM pg_advisory_xact_lock({INSTALL_LOCK}), set_config('role', tableowner, true) FROM {SETTINGS};
             SET LOCAL lock_timeout = 100;
-            IF ({INSTALLED}) < 3 THEN {POSTGRES_UPGRADE} END IF;
+            IF ({INSTALLED}) < 3 THEN {BARE_UPGRADE} END IF;
         END $install$"
     );
     pool.call(Call::new(sql).timeout(INSTALL_TIMEOUT)).await.map(drop)

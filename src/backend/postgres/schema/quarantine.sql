@@ -73,8 +73,11 @@ CREATE OR REPLACE FUNCTION quorumlock.review(p_is_existing boolean, p_min_ms big
 SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET enable_seqscan = on SET jit = off AS $$
 DECLARE
     revision CONSTANT int := 3;  -- Clients read this line from the catalog.
+    -- The column's default needs MD5 if revision 2 created the table.
+    new_id CONSTANT uuid := left(encode(sha256(float8send(random()) || timestamptz_send(clock_timestamp())), 'hex'), 32)::uuid;
     t timestamptz;
     lost text;
+    is_restarted boolean;
     was_running boolean;
     a quorumlock.admission;
 BEGIN
@@ -93,7 +96,8 @@ BEGIN
     IF NOT EXISTS (SELECT FROM quorumlock.state) THEN
         RAISE 'the schema quorumlock has an unknown version; upgrade the client' USING ERRCODE = 'undefined_object';
     END IF;
-    INSERT INTO quorumlock.admission (cause, length_ms) VALUES ('restore', quorumlock.length_ms(0)) ON CONFLICT DO NOTHING;
+    INSERT INTO quorumlock.admission (cause, length_ms, id) VALUES ('restore', quorumlock.length_ms(0), new_id)
+    ON CONFLICT DO NOTHING;
     SELECT * INTO a FROM quorumlock.admission FOR UPDATE;
     -- After a failover, `since` refers to another clock.
     was_running := (SELECT admitted_at > CASE WHEN lost = 'failover' THEN 'epoch' ELSE t END FROM quorumlock.state)
@@ -101,7 +105,15 @@ BEGIN
 
     -- Another server process may have another clock, so each lease gets its full TTL on this one.
     -- Its start time is no bound: it may have been a standby, even if it reports the same timeline.
-    IF a.started <> pg_postmaster_start_time() AND lost IS DISTINCT FROM 'restore' THEN
+    is_restarted := a.started <> pg_postmaster_start_time();
+    IF is_restarted AND lost IS DISTINCT FROM 'restore' THEN
+        -- Otherwise, a dead holder would keep its lock for good on a server that restarts before each use.
+        -- A lease that ends exactly one TTL after `since` got that TTL here, and has not been renewed.
+        -- It gets another after a promotion, which can follow a restart at once and brings another clock.
+        UPDATE quorumlock.locks SET owner = NULL, identity = NULL, expires_at = 'epoch'
+        WHERE owner IS NOT NULL AND expires_at <= t AND (expires_at < t - interval '5 min'
+            OR expires_at = a.since + coalesce(ttl_ms, (SELECT max_ttl_ms FROM quorumlock.settings)) * interval '1 ms'
+                AND (a.timeline <> (quorumlock.server()).timeline) IS NOT TRUE);
         UPDATE quorumlock.locks
         SET expires_at = t + coalesce(ttl_ms, (SELECT max_ttl_ms FROM quorumlock.settings)) * interval '1 ms'
         WHERE owner IS NOT NULL AND ttl_ms IS DISTINCT FROM 0;
@@ -113,13 +125,13 @@ BEGIN
 
     IF lost IS NOT NULL THEN
         -- A quarantine that is still running is neither shortened nor made subject to trust_durability.
-        UPDATE quorumlock.admission SET id = DEFAULT, since = t,
+        UPDATE quorumlock.admission SET id = new_id, since = t,
             cause = CASE WHEN was_running AND cause = 'restore' THEN cause ELSE lost END,
             length_ms = quorumlock.length_ms(greatest(p_min_ms, CASE WHEN was_running THEN length_ms END))
         WHERE single;
     ELSE
-        -- A clock that was set back restarts the countdown.
-        UPDATE quorumlock.admission SET since = least(since, t),
+        -- A clock that was set back restarts the countdown. Without a countdown, `since` records the new TTLs' start.
+        UPDATE quorumlock.admission SET since = CASE WHEN is_restarted AND NOT was_running THEN t ELSE least(since, t) END,
             length_ms = CASE WHEN was_running THEN quorumlock.length_ms(greatest(p_min_ms, length_ms)) ELSE 0 END
         WHERE single;
     END IF;

@@ -18,7 +18,8 @@ DO $$ BEGIN
     -- The server that last used this schema, and the latest quarantine.
     CREATE TABLE quorumlock.admission (
         single    boolean PRIMARY KEY DEFAULT true CHECK (single),
-        id        uuid NOT NULL DEFAULT md5(random()::text || clock_timestamp()::text)::uuid,
+        id        uuid NOT NULL
+            DEFAULT left(encode(sha256(float8send(random()) || timestamptz_send(clock_timestamp())), 'hex'), 32)::uuid,
         cause     text NOT NULL CHECK (cause IN ('install', 'crash', 'failover', 'restore')),
         since     timestamptz,  -- NULL until a client starts the countdown
         length_ms bigint NOT NULL DEFAULT 0,  -- 0 once the quarantine has ended

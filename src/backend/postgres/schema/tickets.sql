@@ -3,9 +3,22 @@
 -- attempt to resume it shares the other 16 digits. Each swap takes the mutex first and commits durably.
 
 -- Identifies this database, and its latest quarantine. Both are 16 hexadecimal digits.
-CREATE OR REPLACE FUNCTION quorumlock.origin(OUT deployment text, OUT epoch text) LANGUAGE sql AS $$
-    SELECT left(md5(concat(system, ' ', current_database())), 16), left(md5(id::text), 16) FROM quorumlock.admission
-$$;
+CREATE OR REPLACE FUNCTION quorumlock.origin(OUT deployment text, OUT epoch text) LANGUAGE plpgsql AS $$
+DECLARE
+    place text;
+    quarantine text;
+BEGIN
+    SELECT concat(system, ' ', current_database()), id::text INTO place, quarantine FROM quorumlock.admission;
+    BEGIN
+        -- Existing tickets contain these values.
+        deployment := left(md5(place), 16);
+        epoch := left(md5(quarantine), 16);
+    -- A host in FIPS mode refuses MD5, with an error code that depends on the server's version.
+    EXCEPTION WHEN OTHERS THEN
+        deployment := left(encode(sha256(convert_to(place, getdatabaseencoding())), 'hex'), 16);
+        epoch := left(encode(sha256(convert_to(quarantine, getdatabaseencoding())), 'hex'), 16);
+    END;
+END $$;
 
 -- Returns: detached <deployment> <epoch>, lost, or quarantined.
 CREATE OR REPLACE FUNCTION quorumlock.detach(p_name bytea, p_owner uuid, p_token bigint, p_ticket uuid, p_keep_ms bigint)

@@ -32,6 +32,11 @@ impl Terminations {
         *self.0.lock()
     }
 
+    /// Called when a durable commit has completed.
+    pub(super) fn clear(&self) {
+        *self.0.lock() = None;
+    }
+
     fn record(&self) {
         *self.0.lock() = Some(Instant::now());
     }

@@ -1,6 +1,9 @@
 //! Acquires a lock. A waiter takes a ticket, and polls until its ticket is first and the lock is free.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use tokio::time::{timeout, timeout_at};
 
@@ -35,11 +38,14 @@ const MAX_STEP: Duration = Duration::from_millis(100);
 const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// A third of a ticket's lifetime.
 const MAX_INTERVAL: Duration = Duration::from_secs(1);
+/// How many unusable grants one owner ID may cause. Each can extend a lease that keeps the lock from other clients.
+const MAX_WASTED: u32 = 2;
 
 enum Attempt {
     Granted { token: u64, sent: Moment },
     Busy { remaining: Duration, ahead: u32, is_repeated: bool },
     TooLong { max_ms: u64 },
+    Quarantined { why: String },
 }
 
 impl Session {
@@ -81,24 +87,23 @@ impl Session {
                 .map_err(|_| AcquireError::Contended(failed(Err(NodeFailure::NotAsked))))?,
         };
         let _polling = self.polling.token();
-        let claim = self.claims.begin_claim(self.key(RecordKind::Lock, name));
+        let begin_claim = || self.claims.begin_claim(self.key(RecordKind::Lock, name));
+        let (mut claim, mut wasted) = (begin_claim(), 0_u32);
         let (mut position, mut moved): (u32, Moment) = (0, now());
         loop {
             *attempts = attempts.saturating_add(1);
             let mut interval = RECHECK_INTERVAL;
-            let error = match self.request_grant(&claim, params).await {
+            let attempt = self.request_grant(&claim, params).await;
+            self.observe(&attempt);
+            let has_failed = attempt.is_err();
+            wasted = count_wasted(wasted, &attempt);
+            let error = match attempt {
                 Ok(Attempt::Granted { token, sent }) => {
                     let timer = LeaseTimer::new(self.pool.clock, *params, sent);
                     if !timer.remaining().is_zero() {
                         return Ok(Lease { claim, token, timer });
                     }
-                    let LockParams { ttl, drift, .. } = *params;
-                    AcquireError::ValidityUsedUp {
-                        ttl,
-                        elapsed: now().since(sent),
-                        drift: drift.over(ttl),
-                        attempt: failed(Ok(Answer::Done)),
-                    }
+                    self.validity_used_up(params, sent)
                 }
                 Ok(Attempt::Busy { remaining, ahead, is_repeated }) => {
                     if params.wait.is_zero() && !is_repeated {
@@ -107,31 +112,71 @@ impl Session {
                     if ahead != position {
                         (position, moved) = (ahead, now());
                     }
-                    let is_listening =
-                        self.listener.as_ref().is_some_and(|listener| listener.is_connected());
-                    interval =
-                        poll_interval(ahead, now().since(moved), self.polling.len(), is_listening);
-                    if ahead == 0 {
-                        interval = interval.min(remaining.max(MIN_STEP));
-                    }
-                    AcquireError::Contended(failed(Ok(Answer::Taken {
-                        remaining: Some(remaining),
-                    })))
+                    interval = self.busy_interval(ahead, now().since(moved), remaining);
+                    let taken = Answer::Taken { remaining: Some(remaining) };
+                    AcquireError::Contended(failed(Ok(taken)))
                 }
                 Ok(Attempt::TooLong { max_ms }) => {
                     return Err(ttl_too_long(params.ttl, max_ms).into());
                 }
+                Ok(Attempt::Quarantined { why }) => {
+                    self.pool.unavailable(NodeFailure::NotAdmitted { why })
+                }
                 Err(failure) => self.pool.unavailable(failure),
             };
             let left = deadline.since(now());
-            if left.is_zero() || !error.is_retryable() {
-                // A schema that this client has never accepted must not be changed, even by a release.
-                if !self.has_accepted_schema() {
-                    claim.settle();
+            if !left.is_zero() && error.is_retryable() {
+                if wasted >= MAX_WASTED && self.has_accepted_schema() {
+                    // Releases the lease, and goes to the end of the queue.
+                    (claim, wasted) = (begin_claim(), 0);
                 }
-                return Err(error);
+                timeout(interval.min(left), claim.turn.notified()).await.ok();
+                if !has_failed || self.may_retry_by(deadline).await {
+                    continue;
+                }
             }
-            timeout(interval.min(left), claim.turn.notified()).await.ok();
+            // A schema that this client has never accepted must not be changed, even by a release.
+            if !self.has_accepted_schema() {
+                claim.settle();
+            }
+            return Err(error);
+        }
+    }
+
+    fn validity_used_up(&self, params: &LockParams, sent: Moment) -> AcquireError {
+        AcquireError::ValidityUsedUp {
+            ttl: params.ttl,
+            elapsed: self.pool.clock.now().since(sent),
+            drift: params.drift.over(params.ttl),
+            attempt: failed_attempt(self.pool.report(Ok(Answer::Done))),
+        }
+    }
+
+    /// The time until the next poll for a lock whose lease has `remaining` left.
+    fn busy_interval(&self, ahead: u32, unchanged: Duration, remaining: Duration) -> Duration {
+        let is_listening = self.listener.as_ref().is_some_and(|listener| listener.is_connected());
+        let interval = poll_interval(ahead, unchanged, self.polling.len(), is_listening);
+        if ahead == 0 { interval.min(remaining.max(MIN_STEP)) } else { interval }
+    }
+
+    /// Waits for the client's pause. If the deadline comes first, only a brief outage is worth a last attempt.
+    async fn may_retry_by(&self, deadline: Moment) -> bool {
+        let (left, pause) = (deadline.since(self.pool.clock.now()), &self.pool.pause);
+        timeout_at(due_after(left), pause.before_retry()).await.is_ok() || pause.is_brief()
+    }
+
+    /// Records what an attempt reveals about the server's health.
+    fn observe(&self, attempt: &Result<Attempt, NodeFailure>) {
+        match attempt {
+            Ok(Attempt::Granted { .. }) => {
+                self.pool.terminations.clear();
+                self.pool.pause.end();
+            }
+            Ok(_) => self.pool.pause.end(),
+            Err(_) => {
+                self.pool.doubts_writes.store(true, Ordering::Relaxed);
+                self.pool.suspected.notify_one();
+            }
         }
     }
 
@@ -173,7 +218,7 @@ impl Session {
                 let state = self.node.status().state;
                 let is_known = matches!(state, NodeState::Quarantined { .. });
                 let state = if is_known { state } else { quarantine::state(&state, left, "") };
-                Err(NodeFailure::NotAdmitted { why: state.to_string() })
+                Ok(Attempt::Quarantined { why: state.to_string() })
             }
             _ => Err(reply.unexpected()),
         }
@@ -204,6 +249,18 @@ impl Session {
     async fn wait_for_state(&self, limit: Duration, is_awaited: fn(&NodeState) -> bool) {
         let mut snapshots = self.node.snapshot.clone();
         timeout(limit, snapshots.wait_for(|snapshot| is_awaited(&snapshot.state))).await.ok();
+    }
+}
+
+/// Counts the attempts that may have been granted, since the server last refused one. A usable grant ends the wait.
+fn count_wasted(wasted: u32, attempt: &Result<Attempt, NodeFailure>) -> u32 {
+    match attempt {
+        Ok(Attempt::Granted { .. })
+        | Err(NodeFailure::Timeout { .. } | NodeFailure::Disconnected { .. }) => {
+            wasted.saturating_add(1)
+        }
+        Ok(_) => 0,
+        Err(_) => wasted,
     }
 }
 

@@ -92,11 +92,14 @@ impl Claims {
     }
 
     /// Queues a release immediately. The future retries it until it is confirmed.
+    ///
+    /// Unless `is_urgent`, the retries also wait for the client's pause.
     fn release_with_retries(
         self: &Arc<Self>,
         lock: &Bytea,
         owner: OwnerId,
         undo_until: Option<u64>,
+        is_urgent: bool,
     ) -> impl Future<Output = ()> + use<> {
         let call = undo_until
             .map_or_else(|| release_call(lock, owner), |until| undo_call(lock, owner, until));
@@ -107,14 +110,21 @@ impl Claims {
             for failures in 0..u32::MAX {
                 match result {
                     Ok(reply) => {
+                        // The release of an expired lease writes nothing, so it proves no recovery of writes.
+                        if failures > 0 && !this.pool.doubts_writes.load(Ordering::Relaxed) {
+                            this.pool.pause.end();
+                        }
                         this.by_owner().remove(&owner);
                         return this.wake(reply.word(1));
                     }
                     Err(NodeFailure::ShutDown) => return,
                     // The first retry keeps its position ahead of a retried acquisition of the same lock.
-                    Err(_) if failures == 0 => {}
+                    Err(_) if failures == 0 && this.pool.pause.is_brief() => {}
                     Err(_) => {
                         sleep(RELEASE_BACKOFF.random_delay(failures, &RandomSource::System)).await;
+                        if !is_urgent {
+                            this.pool.pause.before_retry().await;
+                        }
                     }
                 }
                 result = this.pool.call(call.clone()).await;
@@ -126,7 +136,7 @@ impl Claims {
         let releases: FuturesUnordered<_> = self
             .by_owner()
             .iter()
-            .map(|(owner, (lock, _, undo))| self.release_with_retries(lock, *owner, *undo))
+            .map(|(owner, (lock, _, undo))| self.release_with_retries(lock, *owner, *undo, true))
             .collect();
         // With a shared cooperative budget, most polls of a large set would make no progress.
         unconstrained(releases.collect::<()>()).await;
@@ -159,7 +169,7 @@ impl Claim {
             return;
         }
         let (claims, owner) = (Arc::clone(&self.claims), self.owner);
-        let release = claims.release_with_retries(&self.lock, owner, self.undo_until);
+        let release = claims.release_with_retries(&self.lock, owner, self.undo_until, false);
         claims.pending_releases.fetch_add(1, Ordering::Relaxed);
         self.claims.pool.connector.spawner.spawn(async move {
             if timeout(RELEASE_TIMEOUT, release).await.is_err() {

@@ -37,6 +37,8 @@ pub(crate) struct Connector {
     pub(crate) tls: Tls,
     pub(crate) callback: Option<CredentialsCallback>,
     pub(crate) timeout: Duration,
+    /// The configured `node_timeout`, or zero. It is the least that probes and inspections may take.
+    pub(crate) node_timeout: Duration,
     pub(crate) spawner: Spawner,
     /// Whether a primary whose sessions are read-only by default will do, if no host accepts writes.
     pub(crate) accepts_read_only: bool,

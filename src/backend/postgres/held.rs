@@ -109,8 +109,9 @@ impl interface::Lease for HeldLock {
             if self.lease.expire() {
                 return Err(ExtendError::Lost { nodes: None });
             }
-            let after = self.remaining().min(request_timeout(&params));
-            let reply = match timeout(after, self.lease.request_extension(params.ttl)).await {
+            let cap = request_timeout(&params);
+            let after = self.remaining().min(cap);
+            let reply = match timeout(after, self.lease.request_extension(params.ttl, cap)).await {
                 Ok(Ok(Extension::Confirmed(sent))) => Ok(Some(sent)),
                 Ok(Ok(Extension::Lost)) => Ok(None),
                 Ok(Ok(Extension::Invalid(error))) => return Err(error.into()),

@@ -52,14 +52,17 @@ impl Lease {
     }
 
     /// Extends the lease on the server. Retries for as long as another transaction has locked its row.
-    pub(super) async fn request_extension(&self, ttl: Duration) -> Result<Extension, NodeFailure> {
+    ///
+    /// Each request may take half the remaining validity, up to `cap`.
+    pub(super) async fn request_extension(
+        &self,
+        ttl: Duration,
+        cap: Duration,
+    ) -> Result<Extension, NodeFailure> {
         let mut delay = ROW_LOCKED_DELAY;
         loop {
             // Leaves time to reconnect if the connection was dropped silently.
-            let limit = self
-                .remaining()
-                .div_f64(2.0)
-                .clamp(MIN_RENEWAL_TIMEOUT, request_timeout(&self.params));
+            let limit = self.remaining().div_f64(2.0).clamp(MIN_RENEWAL_TIMEOUT, cap);
             let call = self.call("extend", &ttl_ms(ttl).to_string()).reserved().timeout(limit);
             let reply = self.pool().call(call).await?;
             match reply.word(0) {
@@ -86,7 +89,7 @@ impl Renewable for Lease {
     /// A failed renewal stays due, so the scheduler repeats it.
     async fn renew(&self) {
         let request = async {
-            let cause = match self.request_extension(self.params.ttl).await {
+            let cause = match self.request_extension(self.params.ttl, Duration::MAX).await {
                 Ok(Extension::Confirmed(sent)) => return Ok(Some(sent)),
                 Ok(Extension::Lost) => return Ok(None),
                 Ok(Extension::Invalid(error)) => error.to_string(),

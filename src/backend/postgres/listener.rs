@@ -16,9 +16,12 @@ use super::{
     connector::Connector,
     pool::{PING_INTERVAL, REQUEST_TIMEOUT},
 };
-use crate::types::{node::NodeFailure, owner_id::OwnerId};
+use crate::{
+    runtime::{backoff::Backoff, rng::RandomSource},
+    types::{node::NodeFailure, owner_id::OwnerId},
+};
 
-const RECONNECT_DELAY: Duration = Duration::from_secs(1);
+const RECONNECT: Backoff = Backoff { first: Duration::from_secs(1), cap: Duration::from_secs(8) };
 
 pub(super) struct Listener {
     connector: Connector,
@@ -37,14 +40,15 @@ impl Listener {
     }
 
     pub(super) async fn run(self: Arc<Self>, claims: Arc<Claims>) {
-        let mut is_first = true;
+        let mut failures = 0_u32;
         loop {
             let Err(error) = self.listen(&claims).await;
-            if self.is_connected.swap(false, Ordering::Relaxed) || is_first {
+            if self.is_connected.swap(false, Ordering::Relaxed) || failures == 0 {
+                failures = 0;
                 tracing::warn!(node = %self.connector.name(), %error, "LISTEN failed; waiters will fall back to polling");
             }
-            is_first = false;
-            sleep(RECONNECT_DELAY).await;
+            failures = failures.saturating_add(1);
+            sleep(RECONNECT.random_delay(failures, &RandomSource::System)).await;
         }
     }
 

@@ -14,6 +14,7 @@ mod connection;
 mod negotiation;
 pub(crate) mod connector;
 mod abandoned;
+mod pause;
 mod pool;
 mod replication;
 pub(crate) mod schema;

@@ -2,7 +2,11 @@
 //!
 //! Probes use the connection for renewals, so that it is open and tested before a lock depends on it.
 
-use std::{ops::ControlFlow, sync::Arc, time::Duration};
+use std::{
+    ops::ControlFlow,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use tokio::{
     sync::watch,
@@ -22,7 +26,7 @@ use crate::{
         status_sender::StatusSender,
     },
     runtime::clock::{Moment, due_after},
-    types::node::NodeFailure,
+    types::{node::NodeFailure, owner_id::OwnerId},
 };
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -53,9 +57,12 @@ pub(super) struct Monitor {
 
 impl Monitor {
     pub(super) async fn run(mut self) {
-        let mut state = NodeState::Connecting;
+        let (mut state, mut has_failed) = (NodeState::Connecting, false);
         loop {
-            state = match self.probe(&state).await {
+            let result = self.probe(&state).await;
+            let has_recovered = has_failed && result.is_ok();
+            has_failed = result.is_err();
+            state = match result {
                 Ok(state) => state,
                 Err(NodeFailure::Unfit { reason }) => NodeState::Refused { why: reason },
                 Err(NodeFailure::NotAdmitted { why }) => NodeState::Unwritable { why },
@@ -63,8 +70,15 @@ impl Monitor {
                 Err(cause) => NodeState::Unreachable { cause },
             };
             self.status.publish(&state);
+            if has_recovered {
+                self.pool.pause.end();
+            }
             let (pause, idle) = probe_intervals(&state);
-            sleep(pause).await;
+            let rested = sleep(pause);
+            if has_failed {
+                self.pool.pause.before_probe().await;
+            }
+            rested.await;
             timeout(idle, self.pool.suspected.notified()).await.ok();
         }
     }
@@ -91,18 +105,39 @@ impl Monitor {
         }
         (self.revision, self.expectation) = (Some(revision), self.expectation.after(left, longest));
         if left.is_zero() {
+            self.check_writes().await?;
             replication::check(&self.pool).await?;
         }
         Ok(quarantine::state(previous, left, reply.word(2)))
+    }
+
+    /// After a failed acquisition, locks a scratch name to tell the error of one lock from that of every write.
+    ///
+    /// The commit waits for no standby, because a client that exits would leave its backend behind.
+    async fn check_writes(&self) -> Result<(), NodeFailure> {
+        if !self.pool.doubts_writes.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let owner = OwnerId::random();
+        let claim = format!("'quorumlock probe {owner}', '{owner}'");
+        let sql = format!(
+            "SELECT quorumlock.acquire({claim}, '', 1, false, NULL), quorumlock.release({claim}),
+                set_config('synchronous_commit', 'off', true)"
+        );
+        self.pool.call(Call::new(sql).reserved()).await.map_err(|failure| match failure {
+            NodeFailure::Rejected { message: why } | NodeFailure::Unfit { reason: why } => {
+                NodeFailure::NotAdmitted { why }
+            }
+            failure => failure,
+        })?;
+        self.pool.doubts_writes.store(false, Ordering::Relaxed);
+        Ok(())
     }
 
     /// Installs or upgrades the schema as far as this client may. Breaks if there is no schema to probe.
     async fn prepare_schema(&mut self) -> Result<ControlFlow<NodeState, Revision>, NodeFailure> {
         let pool = &*self.pool;
         let survey = schema::survey(pool).await?;
-        if survey.revision.is_none() {
-            replication::check(pool).await?;
-        }
         match (survey.revision, survey.problem()) {
             (Some(_), _) => {}
             (None, Some(why)) if self.inspect_only => {

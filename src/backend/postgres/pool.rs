@@ -8,14 +8,16 @@
 //! 4. A connection is closed after a timeout, so that later calls do not queue behind an abandoned one.
 //! 5. A renewal's timeout also limits the transaction that it shares or waits for, so that it can reconnect in time.
 //! 6. A new connection first ends the replication wait of the one that it replaces, so backends do not accumulate.
+//! 7. A probe that times out closes its connection only later, because renewals may be unable to open a slow one.
 
 use std::{
     collections::VecDeque,
     future::{pending, ready},
     hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
     iter,
+    pin::pin,
     str::FromStr,
-    sync::Arc,
+    sync::{Arc, atomic::AtomicBool},
     time::Duration,
 };
 
@@ -29,6 +31,7 @@ use super::{
     abandoned::{Label, Terminations},
     connection::{Connection, LOCK_TIMEOUT, Rows},
     connector::Connector,
+    pause::Pause,
     sql::Bytea,
 };
 use crate::{
@@ -50,6 +53,9 @@ pub(super) const RETRY_DELAY: Duration = Duration::from_millis(50);
 pub(super) const PING_INTERVAL: Duration = Duration::from_secs(15);
 /// How long an idle queue waits before it reconnects to clean up after an abandoned transaction.
 const CLEANUP_DELAY: Duration = Duration::from_secs(1);
+const MAX_CLEANUP_DELAY: Duration = Duration::from_secs(30);
+/// How long the connection for renewals stays open after a probe has timed out.
+const PROBE_GRACE: Duration = Duration::from_secs(4);
 /// A batch's replies must fit in the socket buffers, or a frozen client would block its commit.
 /// Each call except a renewal also takes an advisory lock, and `max_locks_per_transaction` defaults to 64.
 const MAX_BATCH: usize = 64;
@@ -139,6 +145,9 @@ pub(super) struct Pool {
     pub(super) in_flight: Arc<InFlight>,
     /// Notified when the server's state may have changed.
     pub(super) suspected: Arc<Notify>,
+    /// Set from a failed acquisition until a scratch write succeeds.
+    pub(super) doubts_writes: AtomicBool,
+    pub(super) pause: Pause,
     pub(super) terminations: Arc<Terminations>,
     reserved: Queue,
     general: [Queue; 3],
@@ -176,6 +185,8 @@ impl Pool {
             connector,
             in_flight: Arc::default(),
             suspected,
+            doubts_writes: AtomicBool::new(false),
+            pause: Pause::new(),
             terminations,
             reserved,
             general,
@@ -202,6 +213,9 @@ impl Pool {
 
     /// Runs the call. Retries if its connection was stale, or if another call may have aborted its batch.
     pub(super) async fn call(&self, mut call: Call) -> Result<Reply, NodeFailure> {
+        if call.lock.is_none() {
+            call.timeout = call.timeout.max(self.connector.node_timeout);
+        }
         // The driver's runtime may be blocked, so its own timeouts are not enough.
         let after = call.timeout.saturating_add(self.connector.timeout);
         let mut is_repeated = false;
@@ -249,7 +263,11 @@ struct Driver {
 
 impl Driver {
     async fn run(mut self) {
+        let mut cleanup_delay = CLEANUP_DELAY;
         loop {
+            if !self.has_abandoned {
+                cleanup_delay = CLEANUP_DELAY;
+            }
             tokio::select! {
                 biased;
                 () = closed(self.connection.as_mut()) => {
@@ -261,10 +279,17 @@ impl Driver {
                     Some(request) => self.queued.push_back(request),
                     None => return,
                 },
-                () = sleep(PING_INTERVAL), if self.connection.is_some() => drop(self.execute(&[]).await),
-                () = sleep(CLEANUP_DELAY), if self.has_abandoned => drop(self.execute(&[]).await),
+                () = sleep(PING_INTERVAL), if self.connection.is_some() => self.ping().await,
+                () = sleep(cleanup_delay), if self.has_abandoned => {
+                    self.ping().await;
+                    cleanup_delay = cleanup_delay.saturating_mul(2).min(MAX_CLEANUP_DELAY);
+                }
             }
         }
+    }
+
+    async fn ping(&mut self) {
+        self.execute(&mut Vec::new()).await.ok();
     }
 
     fn drain_inbox(&mut self) {
@@ -287,7 +312,7 @@ impl Driver {
             return;
         }
         batch.sort_by(|a, b| a.call.lock.cmp(&b.call.lock));
-        match self.execute(&batch).await {
+        match self.execute(&mut batch).await {
             Ok((sent, results)) => {
                 for (request, rows) in batch.into_iter().zip(results) {
                     request.reply_to.send(Ok(Reply { rows, sent, is_repeated: false })).ok();
@@ -318,18 +343,24 @@ impl Driver {
         }
     }
 
-    async fn execute(&mut self, batch: &[Request]) -> Result<(Moment, Vec<Rows>), NodeFailure> {
+    /// Removes the requests from `batch` that it has already answered.
+    async fn execute(
+        &mut self,
+        batch: &mut Vec<Request>,
+    ) -> Result<(Moment, Vec<Rows>), NodeFailure> {
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
             None => self.connector.open().await?,
         };
-        let statements: Vec<&str> = batch.iter().map(|request| &*request.call.sql).collect();
+        let sql: Vec<Arc<str>> =
+            batch.iter().map(|request| Arc::clone(&request.call.sql)).collect();
+        let statements: Vec<&str> = sql.iter().map(|sql| &**sql).collect();
         let after =
             batch.iter().map(|request| request.call.timeout).max().unwrap_or(REQUEST_TIMEOUT);
         let sent = self.clock.now();
-        // If the new connection is slow too, interrupting it again would starve the longer leases.
-        let can_interrupt =
-            self.is_reserved && self.interrupted.is_none_or(|at| at.elapsed() > REQUEST_TIMEOUT);
+        let can_interrupt = self.is_reserved;
+        let is_probe = self.is_reserved && batch.iter().all(|request| request.call.lock.is_none());
+        let limit = batch.iter().chain(&self.queued).map(renewal_limit).min();
         let (label, mut has_abandoned) = (self.label.clone(), self.has_abandoned);
         let terminations = Arc::clone(&self.terminations);
         let transaction = async {
@@ -339,12 +370,22 @@ impl Driver {
             }
             connection.transact_with(label.as_str(), &statements, |_| ()).await
         };
+        let bounded = async {
+            let mut transaction = pin!(transaction);
+            match timeout(after, &mut transaction).await {
+                Err(_) if is_probe => {
+                    for request in batch.drain(..) {
+                        request.reply_to.send(Err(NodeFailure::Timeout { after })).ok();
+                    }
+                    timeout(PROBE_GRACE, transaction).await
+                }
+                results => results,
+            }
+        };
         let results = tokio::select! {
             biased;
-            results = timeout(after, transaction) => {
-                results.unwrap_or(Err(NodeFailure::Timeout { after }))
-            }
-            () = self.renewal_overdue(batch), if can_interrupt => {
+            results = bounded => results.unwrap_or(Err(NodeFailure::Timeout { after })),
+            () = self.renewal_overdue(limit.unwrap_or(Duration::MAX)), if can_interrupt => {
                 self.interrupted = Some(Instant::now());
                 Err(NodeFailure::Disconnected { cause: "closed because a renewal was overdue".to_owned() })
             }
@@ -356,18 +397,23 @@ impl Driver {
         Ok((sent, results?))
     }
 
-    /// Resolves at the first timeout of a renewal that is in `batch` or waits behind it.
-    async fn renewal_overdue(&mut self, batch: &[Request]) {
-        let limit = |Request { call, .. }: &Request| {
-            if call.lock.is_some() { call.timeout } else { Duration::MAX }
-        };
-        let mut deadline =
-            due_after(batch.iter().chain(&self.queued).map(limit).min().unwrap_or(Duration::MAX));
-        while let Ok(Some(request)) = timeout_at(deadline, self.inbox.recv()).await {
-            deadline = deadline.min(due_after(limit(&request)));
+    /// Resolves after `limit`, or at the first timeout of a renewal that arrives in the meantime.
+    async fn renewal_overdue(&mut self, limit: Duration) {
+        // If the new connection is slow too, interrupting it again at once would starve the longer leases.
+        let spared = self
+            .interrupted
+            .map_or(Duration::ZERO, |at| REQUEST_TIMEOUT.saturating_sub(at.elapsed()));
+        let (earliest, mut deadline) = (due_after(spared), due_after(limit));
+        while let Ok(Some(request)) = timeout_at(deadline.max(earliest), self.inbox.recv()).await {
+            deadline = deadline.min(due_after(renewal_limit(&request)));
             self.queued.push_back(request);
         }
     }
+}
+
+/// How long a request on the connection for renewals tolerates a transaction.
+fn renewal_limit(Request { call, .. }: &Request) -> Duration {
+    if call.lock.is_some() { call.timeout } else { Duration::MAX }
 }
 
 /// Identifies the general connection that serves a lock.

@@ -1,6 +1,9 @@
 //! Determines whether commits can complete, and whether a failover could lose them.
 //!
 //! A role without `pg_read_all_stats` sees only the names of replication clients, and the waits of its own backends.
+//! Some services confirm commits through a client that `pg_stat_replication` omits, so only waits decide the state.
+
+use std::time::Duration;
 
 use super::{
     abandoned::IS_LABELLED,
@@ -8,13 +11,17 @@ use super::{
     pool::{Call, Pool, REQUEST_TIMEOUT},
     sql::from_hex,
 };
-use crate::types::{diagnosis::Diagnosis, node::NodeFailure};
+use crate::types::{diagnosis::Diagnosis, node::NodeFailure, options::millis};
 
 /// The default names of clients that stream the log but cannot be promoted.
 const ARCHIVERS: [&str; 2] = ["pg_receivewal", "barman_receive_wal"];
 /// The default names of clients that never confirm a commit.
 const BACKUPS: [&str; 2] = ["pg_basebackup", "barman_streaming_backup"];
 const ADVICE: &str = "restore the standby, or change synchronous_standby_names";
+/// A commit counts as stalled this long before its request would time out.
+const STALL_MARGIN: Duration = Duration::from_secs(1);
+/// Bridges the time until the transaction that replaces a terminated one is old enough to be noticed.
+const STALL_MEMORY: Duration = Duration::from_secs(6);
 
 pub(super) struct Replication {
     required: Requirement,
@@ -50,12 +57,14 @@ pub(super) async fn check(pool: &Pool) -> Result<(), NodeFailure> {
 
 impl Replication {
     pub(super) async fn read(pool: &Pool) -> Result<Self, NodeFailure> {
+        let limit = pool.connector.node_timeout.max(REQUEST_TIMEOUT);
+        let stall_ms = millis(limit.saturating_sub(STALL_MARGIN));
         // The start of a query bounds its wait closely only if the query itself is short.
         // A hidden `state` is NULL. Only logical replication connects to a database.
         let sql = format!(
             "SELECT encode(convert_to(names, 'UTF8'), 'hex'),
                 names <> '' AND EXISTS (SELECT FROM pg_stat_activity WHERE wait_event = 'SyncRep'
-                    AND query_start < now() - interval '2 s' AND {IS_LABELLED}),
+                    AND now() - query_start > {stall_ms} * interval '1 ms' AND {IS_LABELLED}),
                 r.pid, r.application_name,
                 r.state IS NULL OR r.state IN ('streaming', 'stopping') AND r.flush_lsn IS NOT NULL,
                 (r.state IS NULL OR r.replay_lsn IS NOT NULL)
@@ -73,9 +82,8 @@ impl Replication {
                 is_standby: text(row, 5) == "t" && !is_backup && !ARCHIVERS.contains(&name),
             }
         });
-        // Bridges the time until the transaction that replaced a terminated one is old enough to be noticed.
         let has_terminated =
-            pool.terminations.latest().is_some_and(|at| at.elapsed() < REQUEST_TIMEOUT);
+            pool.terminations.latest().is_some_and(|at| at.elapsed() < STALL_MEMORY);
         Ok(Self {
             required: Requirement::parse(&from_hex(first(0))),
             clients: clients.collect(),
@@ -85,22 +93,28 @@ impl Replication {
 
     /// Returns the reason that commits cannot complete, if any.
     fn obstacle(&self) -> Option<String> {
-        let Self { required, clients, is_stalled } = self;
+        (self.is_stalled && self.required.count > 0).then(|| {
+            format!("commits wait for a synchronous standby that does not confirm them: {ADVICE}")
+        })
+    }
+
+    /// Returns a warning if fewer standbys are visible than commits need.
+    fn shortage(&self) -> Option<String> {
+        let Self { required, clients, .. } = self;
         let connected =
             clients.iter().filter(|client| client.can_confirm && required.lists(client)).count();
-        if connected < required.count {
-            let count = required.count;
-            return Some(format!(
-                "commits wait for a missing synchronous standby ({connected} of {count} connected): {ADVICE}"
-            ));
-        }
-        (*is_stalled && required.count > 0).then(|| {
-            format!("commits wait for a synchronous standby that does not confirm them: {ADVICE}")
+        (connected < required.count).then(|| {
+            format!(
+                "pg_stat_replication suggests a missing synchronous standby ({connected} of {} connected): \
+                 if acquisitions time out, {ADVICE}",
+                required.count
+            )
         })
     }
 
     pub(super) fn add_findings(&self, diagnosis: &mut Diagnosis, trusts_durability: bool) {
         diagnosis.problems.extend(self.obstacle());
+        diagnosis.warnings.extend(self.shortage());
         let (listed, unlisted): (Vec<&Client>, Vec<&Client>) = self
             .clients
             .iter()
@@ -176,7 +190,8 @@ mod tests {
             ("archiver", false, &["asynchronous"], 0),
             ("A", false, &[], 1),
             ("ANY 3 (*)", false, &[], 0),
-            ("ANY 3 (a, b, c)", false, &["2 of 3"], 0),
+            ("ANY 3 (a, b, c)", false, &[], 1),
+            ("ANY 3 (a, b, c)", true, &["does not confirm"], 1),
             ("a, b", true, &["does not confirm"], 0),
         ] {
             let clients = ["a", "b", "archiver"].map(|name| Client {

@@ -4,6 +4,7 @@ mod setup;
 mod connections;
 mod interference;
 mod standbys;
+mod struggling;
 mod doctor;
 mod durability;
 mod quarantine;

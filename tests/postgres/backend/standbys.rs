@@ -81,8 +81,6 @@ async fn missing_standby_does_not_accumulate_backends() {
         require_standby(&server, "walreceiver");
         let pooler = is_pooled.then(|| PgBouncer::start(&server));
         let locker = connect(pooler.as_ref().map_or(server.port(), PgBouncer::port)).await;
-        until_unwritable(&locker, "missing synchronous standby").await;
-        assert!(!locker.is_ready());
         for round in 0..2 {
             let names: Vec<String> = names().iter().map(|name| format!("{round}:{name}")).collect();
             let results = join_all(names.iter().map(|name| locker.try_acquire(name))).await;
@@ -91,6 +89,7 @@ async fn missing_standby_does_not_accumulate_backends() {
             );
             let waiting = server.sql(&format!("SELECT count(*) FROM {WAITING}"));
             assert!(waiting.parse::<u32>().unwrap() <= 4, "{waiting}");
+            until_unwritable(&locker, "synchronous standby").await;
         }
         until_rows(&server, 0, WAITING).await;
         until_rows(&server, 0, "quorumlock.holders").await;
@@ -144,14 +143,30 @@ async fn unresponsive_standby_is_reported_until_the_failover() {
 }
 
 #[tokio::test]
-async fn schema_is_installed_once_the_standby_is_there() {
+async fn schema_is_installed_without_waiting_for_the_standby() {
     let server = Postgres::start();
     require_standby(&server, "*");
     let locker = connect(server.port()).await;
-    until_unwritable(&locker, "0 of 1").await;
     until_rows(&server, 0, WAITING).await;
     let _standby = Postgres::standby_of(server.port());
     drop(locker.acquire("a").await.unwrap());
+}
+
+#[tokio::test]
+async fn standby_that_confirms_commits_need_not_be_visible() {
+    let server = Postgres::start();
+    require_standby(&server, "*");
+    let _standby = Postgres::standby_of(server.port());
+    server.sql(
+        "ALTER VIEW pg_stat_replication RENAME TO hidden;
+         CREATE VIEW public.pg_stat_replication AS SELECT * FROM hidden WHERE false",
+    );
+    let locker = connect(server.port()).await;
+    assert!(locker.is_ready());
+    assert_eq!(run_once(&locker).await, Once::Ran(()));
+    let diagnosis = locker.diagnose().await.remove(0);
+    assert!(!diagnosis.problems.concat().contains("standby"), "{diagnosis:?}");
+    assert!(diagnosis.warnings.concat().contains("0 of 1"), "{diagnosis:?}");
 }
 
 #[cfg(feature = "cli")]
@@ -159,12 +174,15 @@ async fn schema_is_installed_once_the_standby_is_there() {
 async fn commands_report_a_missing_standby_and_leave_no_backend() {
     let (server, _) = start().await;
     require_standby(&server, "absent");
-    for args in [&["status"][..], &["doctor"], &["run", "-w", "1s", "a", "--", "true"]] {
+    for args in [&["doctor"][..], &["run", "-w", "1s", "a", "--", "true"]] {
         let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_quorumlock"));
         command.env("QUORUMLOCK_NODES", server.tcp_url()).args(args).kill_on_drop(true);
         let output = command.output().await.unwrap();
         let is_reported = String::from_utf8_lossy(&output.stdout).contains("synchronous standby");
-        assert!(!output.status.success() && (is_reported || args[0] == "run"), "{output:?}");
+        assert!(
+            if args[0] == "run" { !output.status.success() } else { is_reported },
+            "{output:?}"
+        );
         until_rows(&server, 0, WAITING).await;
     }
 }

@@ -1,0 +1,132 @@
+//! Servers that are slow, or that fail every call or every write.
+
+use std::pin::pin;
+
+use tokio::{runtime::Handle, time};
+
+use super::*;
+
+/// Longer than the request timeout.
+const SLOW: Duration = Duration::from_millis(3_500);
+
+/// Runs `action` whenever a transaction grants or renews a lock to an identity that matches `pattern`.
+fn on_write(server: &Postgres, pattern: &str, action: &str) {
+    server.sql(&format!(
+        "CREATE FUNCTION act() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN {action}; RETURN NULL; END $$;
+         CREATE TRIGGER act AFTER UPDATE ON quorumlock.locks
+         FOR EACH ROW WHEN (NEW.identity LIKE '{pattern}') EXECUTE FUNCTION act()"
+    ));
+}
+
+#[tokio::test]
+async fn lock_survives_replies_that_outlast_the_request_timeout() {
+    let server = Postgres::start();
+    let proxy = Proxy::start(server.port());
+    let locker = builder(&url_of(proxy.port())).renew_every(SECOND / 10).connect().await.unwrap();
+    let guard = locker.acquire("a").await.unwrap();
+    renewed(&guard).await;
+    proxy.delay(SLOW / 2);
+    // The first reply may already have been on its way.
+    guard.at_risk().await;
+    renewed(&guard).await;
+}
+
+#[tokio::test]
+async fn slow_probe_keeps_the_connection_for_renewals() {
+    let (server, _) = start().await;
+    let proxy = Proxy::start(server.port());
+    let observer = builder(&url_of(proxy.port())).inspect_only().connect().await.unwrap();
+    let connections = proxy.connections();
+    proxy.hold();
+    eventually("a timeout", || observer.nodes()[0].state == NodeState::Unresponsive).await;
+    proxy.pass();
+    eventually("readiness", || observer.is_ready()).await;
+    assert_eq!(proxy.connections(), connections);
+}
+
+#[tokio::test]
+async fn probe_may_take_the_node_timeout() {
+    let (server, _) = start().await;
+    server.sql(
+        "ALTER FUNCTION quorumlock.probe RENAME TO fast;
+         CREATE FUNCTION quorumlock.probe(boolean, boolean, bigint, bigint) RETURNS text LANGUAGE sql
+         AS 'SELECT quorumlock.fast($1, $2, $3, $4) FROM pg_sleep(2.2)'",
+    );
+    let locker = builder(&server.tcp_url()).node_timeout(LIMIT).connect().await.unwrap();
+    assert!(locker.is_ready());
+}
+
+#[tokio::test]
+async fn candidate_whose_grants_are_unusable_gives_way() {
+    let (server, standby) = start().await;
+    let slow = builder(&server.tcp_url()).identity("slow").wait(HOUR).connect().await.unwrap();
+    // Each reply arrives after the client's validity has ended, but the server keeps the lease.
+    on_write(
+        &server,
+        "slow",
+        "PERFORM pg_sleep(0.3); UPDATE quorumlock.locks SET identity = 'late', expires_at = now() + interval '1 h'",
+    );
+    let slow = slow.with_options(LockOptions::new().ttl(SECOND / 4));
+    let candidate = spawn_acquire(&slow, "a");
+    until_rows(&server, 1, "quorumlock.holders").await;
+    let _guard = standby.acquire("a").await.unwrap();
+    assert!(!candidate.is_finished());
+}
+
+#[tokio::test]
+async fn server_that_rejects_every_grant_is_unwritable_until_a_write_succeeds() {
+    let (server, locker) = start().await;
+    on_write(&server, "%", "RAISE 'no space left' USING ERRCODE = 'disk_full'");
+    locker.try_acquire("a").await.unwrap_err();
+    let state = || locker.nodes().remove(0).state;
+    eventually(
+        "the cause",
+        || matches!(state(), NodeState::Unwritable { why } if why.contains("no space")),
+    )
+    .await;
+    server.sql("DROP FUNCTION act CASCADE");
+    eventually("readiness", || locker.is_ready()).await;
+    assert_eq!(server.sql("SELECT count(*) FROM quorumlock.holders"), "0");
+
+    server.sql("ALTER SYSTEM SET default_transaction_read_only = on");
+    server.sql("SELECT pg_reload_conf()");
+    eventually("the reload", || server.sql("SHOW transaction_read_only") == "on").await;
+    locker.try_acquire("a").await.unwrap_err();
+    eventually("a read-only server", || !locker.is_ready()).await;
+}
+
+#[tokio::test]
+async fn long_outage_causes_at_most_three_connections_per_second() {
+    let server = Postgres::start();
+    let proxy = Proxy::start(server.port());
+    // The client runs on this runtime, so that it follows the test's clock.
+    let builder = builder(&url_of(proxy.port())).runtime(Handle::current()).wait(HOUR);
+    let locker = builder.connect().await.unwrap();
+    let names: Vec<String> = (0..40).map(|index: u32| index.to_string()).collect();
+    let guards = try_join_all(names.iter().map(|name| locker.acquire(name))).await.unwrap();
+    proxy.cut();
+    drop(guards);
+    let mut waiters = pin!(try_join_all(names.iter().map(|name| locker.acquire(name))));
+    // Leaves real time for the I/O between the steps.
+    let pass = async |seconds: u32| {
+        for _ in 0..seconds * 10 {
+            time::pause();
+            time::advance(SECOND / 10).await;
+            time::resume();
+            sleep(SECOND / 200).await;
+        }
+    };
+    let measure = async {
+        pass(12).await;
+        let (started, before) = (Instant::now(), proxy.connections());
+        pass(20).await;
+        (proxy.connections() - before, started.elapsed().as_secs())
+    };
+    let (opened, seconds) = tokio::select! {
+        result = &mut waiters => panic!("{result:?}"),
+        measured = measure => measured,
+    };
+    assert!((1..=3 * seconds).contains(&opened), "{opened} connections in {seconds} s");
+    proxy.pass();
+    timeout(LIMIT, waiters).await.unwrap().unwrap();
+}

@@ -94,6 +94,7 @@ impl LockerBuilder {
             tls: tls.map_err(|reason| ConfigError::Tls { reason })?,
             callback: self.connection.credentials.clone(),
             timeout: self.connection.timeout,
+            node_timeout: self.defaults.node_timeout.unwrap_or_default(),
             spawner: environment.spawner.clone(),
             accepts_read_only: self.inspect_only,
             primary: 0.into(),

@@ -25,6 +25,7 @@ mod stores;
 mod database;
 mod faulty;
 mod availability;
+mod misconfigured;
 
 use faulty::Faulty;
 use quorumlock::conformance::{

@@ -41,7 +41,11 @@ async fn subcommands_work(url: &str) {
             "a\n"
         );
     }
-    assert!(output(url, &["doctor"]).await.contains("no problems found"));
+    let report = output(url, &["doctor"]).await;
+    assert!(
+        report.contains("no problems found") && report.contains("quorumlock verify"),
+        "{report}"
+    );
     for expected in ["ran\n", ""] {
         assert_eq!(
             output(url, &["run", "--once-per", "1h", "report", "echo", "ran"]).await,

@@ -23,6 +23,8 @@ mod protocol;
 mod tickets;
 mod waiting;
 mod cleanup;
+mod outages;
+mod slow;
 mod simulation;
 mod memory;
 #[cfg(any(feature = "mysql", feature = "sqlite"))]

@@ -34,6 +34,9 @@ pub(crate) enum Fault {
     /// Another client writes first.
     Conflict,
     SlowReply(Duration),
+    /// Fails without an effect, with this `Retry-After`.
+    Throttle(Duration),
+    Reject,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -74,6 +77,12 @@ pub(crate) struct State {
     pub(crate) is_full: bool,
     /// Every write to a key that contains the text has this fault.
     pub(crate) failing: Option<(&'static str, Fault)>,
+    /// Every call has this fault.
+    pub(crate) outage: Option<Fault>,
+    /// Once set, every call fails until a probe has reached the store.
+    pub(crate) needs_probe: bool,
+    /// Insertions fail, and the probe does not notice.
+    pub(crate) is_over_quota: bool,
     /// The store's clock runs fast by this fraction.
     pub(crate) drift: f64,
     pub(crate) calls: usize,
@@ -92,9 +101,9 @@ pub(crate) struct State {
     longest_ttl: Duration,
 }
 
-/// The second field is the extra latency of this connection.
+/// The other fields are the extra latency of this connection, and the fault of all its writes.
 #[derive(Clone, Default)]
-pub(crate) struct Model(Arc<Mutex<State>>, Duration);
+pub(crate) struct Model(Arc<Mutex<State>>, Duration, Option<Fault>);
 
 impl Model {
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
@@ -102,7 +111,11 @@ impl Model {
     }
 
     pub(crate) fn slower_by(&self, latency: Duration) -> Self {
-        Self(Arc::clone(&self.0), latency)
+        Self(Arc::clone(&self.0), latency, self.2)
+    }
+
+    pub(crate) fn with_writes(&self, fault: Fault) -> Self {
+        Self(Arc::clone(&self.0), self.1, Some(fault))
     }
 
     /// A simulated process makes the client follow virtual time.
@@ -147,13 +160,19 @@ impl Model {
 
     /// Waits for the network, and returns the call's fault.
     async fn begin(&self, written: Option<&str>) -> Result<Option<Fault>> {
-        let fault = self.state().fault(written);
+        let fault = self.state().fault(written).or(written.and(self.2));
         if let Some(Fault::SlowRequest(delay)) = fault {
             sleep(delay).await;
         }
         sleep(MS(1) + self.1).await;
         let defect = self.state().defect;
         assert_ne!(defect, Some(Defect::Panics));
+        match fault {
+            Some(Fault::Throttle(delay)) => return Err(StoreError::throttled("HTTP 429", delay)),
+            Some(Fault::Reject) => return Err(StoreError::rejected("HTTP 403")),
+            _ if self.state().needs_probe => return Err(StoreError::unavailable("disconnected")),
+            _ => {}
+        }
         let is_lost = fault == Some(Fault::LoseRequest) || self.state().is_down;
         if is_lost { Err(StoreError::unavailable("lost request")) } else { Ok(fault) }
     }
@@ -192,6 +211,9 @@ impl Model {
 impl State {
     fn fault(&mut self, written: Option<&str>) -> Option<Fault> {
         self.calls += 1;
+        if self.outage.is_some() {
+            return self.outage;
+        }
         if let Some((_, fault)) =
             self.failing.filter(|(text, _)| written.is_some_and(|key| key.contains(text)))
         {
@@ -253,6 +275,9 @@ impl State {
         }
         let Some(entry) = entry else { return Ok(self.slots.remove(&key).map(|slot| slot.1)) };
         self.room()?;
+        if self.is_over_quota && current.is_none() {
+            return Err(StoreError::unwritable("over quota"));
+        }
         if entry.kind() == Kind::Lock && current.is_none_or(|slot| slot.0.holder != entry.holder) {
             self.quarantine()?;
         }
@@ -344,6 +369,8 @@ impl Store for Model {
     }
 
     async fn probe(&self, probe: &Probe) -> Result<Health> {
+        let is_down = self.state().is_down;
+        self.state().needs_probe &= is_down;
         self.begin(None).await?;
         let longest = self.state().longest_ttl.max(probe.longest_ttl);
         self.state().longest_ttl = longest;

@@ -5,18 +5,20 @@ use std::{
     time::Duration,
 };
 
-use tokio::time::{sleep, timeout_at};
+use tokio::time::timeout_at;
 
 use super::{
     attempt::{Attempt, Request},
-    calls::{Class, call_timeout},
+    calls::{CALL_TIMEOUT, Class, call_timeout},
     claim::Written,
     claims::{ClaimGuard, Release},
     held::HeldLock,
     lease::Lease,
+    outage::Lane,
     pacing::Pacing,
+    retries::Streak,
     session::Session,
-    turn::{MAX_POLL, Turn},
+    turn::Turn,
 };
 use crate::{
     backend::{
@@ -70,16 +72,19 @@ impl Session {
                 .map_err(|_| AcquireError::Contended(failed(Err(NodeFailure::NotAsked))))?,
         };
         let _polling = self.polling.token();
-        let owner = OwnerId::of_bits(self.claims.random.bits());
-        let claim = self.begin_claim(name, owner, Release { ttl: params.ttl, undo: None });
+        let begin = || {
+            let owner = OwnerId::of_bits(self.claims.random.bits());
+            self.begin_claim(name, owner, Release { ttl: params.ttl, undo: None })
+        };
+        let mut claim = begin();
         self.claims.after_releases(&claim.0.key).await;
-        let mut pacing = Pacing::new(now());
+        let (mut pacing, mut streak) = (Pacing::new(now()), Streak::default());
+        // The latest claim that gave way, and its failure.
+        let mut given_up: Option<(OwnerId, AcquireError)> = None;
         loop {
             *attempts = attempts.saturating_add(1);
-            let attempt = self.attempt(&claim, params, &pacing, deadline.since(now())).await;
-            // A candidate for leadership outlasts even a misconfiguration.
-            let is_final =
-                matches!(attempt, Err(NodeFailure::Unfit { .. })) && params.wait != Duration::MAX;
+            let (gives_way, left) = (given_up.is_some(), deadline.since(now()));
+            let attempt = self.attempt(&claim, params, &pacing, gives_way, left).await;
             let (error, refusal) = match attempt {
                 Ok(Attempt::Granted(Written { version: token, sent })) => {
                     let timer = LeaseTimer::new(self.calls.clock, *params, sent);
@@ -90,16 +95,31 @@ impl Session {
                     let (elapsed, attempt) = (now().since(sent), failed(Ok(Answer::Done)));
                     (AcquireError::ValidityUsedUp { ttl, elapsed, drift, attempt }, None)
                 }
-                Ok(Attempt::Refused(refusal)) => (self.contended(refusal.turn), Some(refusal)),
+                Ok(Attempt::Refused(refusal)) => {
+                    // The waiter's own entry is no contention: `once` would skip its job.
+                    let own = (given_up.as_ref())
+                        .filter(|(owner, _)| refusal.owner.is_none_or(|other| other == *owner));
+                    let error = own.map(|(_, error)| error.clone());
+                    (error.unwrap_or_else(|| self.contended(refusal.turn)), Some(refusal))
+                }
                 Err(failure) => (self.calls.unavailable(failure), None),
             };
             let left = deadline.since(now());
-            if left.is_zero() || is_final || !error.is_retryable() {
+            if left.is_zero() || !error.is_retryable() {
                 return Err(error);
             }
-            match refusal {
-                Some(refusal) => pacing.wait(self, name, &claim, refusal, left).await,
-                None => sleep(MAX_POLL.min(left)).await,
+            if let Some(refusal) = refusal {
+                streak = Streak::default();
+                pacing.wait(self, name, &claim, refusal, left).await;
+                continue;
+            }
+            // Further rewrites would keep the lock from others without granting it.
+            if claim.0.lock().await.is_ok_and(|claim| claim.is_rewriting) {
+                given_up = Some((claim.0.owner, error.clone()));
+                claim = begin();
+            }
+            if !self.calls.retries.wait(Lane::Attempt, &mut streak, left).await {
+                return Err(error);
             }
         }
     }
@@ -109,18 +129,20 @@ impl Session {
         claim: &ClaimGuard,
         params: &LockParams,
         pacing: &Pacing,
+        gives_way: bool,
         left: Duration,
     ) -> Result<Attempt, NodeFailure> {
         self.check_prepared().await?;
         if self.is_backlogged.load(Ordering::Relaxed) {
-            return Err(self.calls.overloaded());
+            return Err(self.calls.congested(CALL_TIMEOUT));
         }
         let (limit, tracked) = (call_timeout(params), Arc::clone(&claim.0));
         let (store, identity) = (self.calls.timed(limit), self.identity.clone());
         let (seen, is_starved) = (pacing.seen(), pacing.is_starved(self.calls.clock.now()));
         let (ttl, waits, was_new_name) =
             (params.ttl, !left.is_zero(), Arc::clone(&self.was_new_name));
-        let request = Request { store, identity, ttl, waits, is_starved, seen, was_new_name };
+        let request =
+            Request { store, identity, ttl, waits, is_starved, gives_way, seen, was_new_name };
         let attempt = async move { request.attempt(&mut *tracked.lock().await?).await };
         self.calls.run(Class::Acquire, left.max(limit), attempt).await
     }

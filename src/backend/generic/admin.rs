@@ -7,13 +7,12 @@ use std::{
 };
 
 use futures::{StreamExt, TryStreamExt, stream};
-use tokio::time::timeout;
 
 use super::{
-    calls::{CALL_TIMEOUT, Class, SCAN_TIMEOUT, TRIES, too_many_conflicts},
+    calls::{Class, SCAN_TIMEOUT, TRIES, too_many_conflicts},
     claim::vacate,
     holder::describe,
-    monitor::unix_ms,
+    monitor::{unix_ms, write_scratch},
     queue::Queue,
     session::Session,
 };
@@ -72,7 +71,7 @@ impl Session {
         for name in names {
             self.claims.after_releases(&self.keys.of(RecordKind::Lock, name)).await;
         }
-        let locks = self.entries(RecordKind::Lock, prefix, CALL_TIMEOUT).await?;
+        let locks = self.entries(RecordKind::Lock, prefix, self.calls.timeout).await?;
         let is_held = |name: &String| locks.get(name).and_then(describe).is_some();
         Ok(names.iter().map(is_held).map(Occupancy::of).collect())
     }
@@ -126,12 +125,10 @@ impl Session {
     }
 
     pub(super) async fn diagnose(&self) -> Diagnosis {
-        let (calls, probe, after) =
-            (Arc::clone(&self.calls), self.probe.clone(), self.connect_timeout);
-        let probe = async move {
-            let reply = timeout(after, calls.store.probe(&probe)).await;
-            reply.map_err(|_| NodeFailure::Timeout { after })
-        };
+        let (calls, probe) = (Arc::clone(&self.calls), self.probe.clone());
+        let after = self.connect_timeout.max(calls.timeout);
+        let probe =
+            async move { calls.probe(&probe, after).await.ok_or(NodeFailure::Timeout { after }) };
         let address = self.calls.profile.name.clone();
         match self.calls.run(Class::Holder, after, probe).await {
             Ok(Ok(health)) => {
@@ -139,7 +136,15 @@ impl Session {
                     |ms: u64| Duration::from_millis(ms.abs_diff(self.calls.clock.unix_ms()));
                 let clock_offset = unix_ms(&health).map(offset);
                 let (version, warnings) = (health.version, health.warnings);
-                Diagnosis { address, version, clock_offset, warnings, ..Diagnosis::default() }
+                let problems = Vec::from_iter(self.write_problem().await);
+                Diagnosis {
+                    address,
+                    version,
+                    clock_offset,
+                    problems,
+                    warnings,
+                    ..Diagnosis::default()
+                }
             }
             Ok(Err(StoreError::Unavailable(cause))) => Diagnosis::unreachable(address, &cause),
             Ok(Err(error @ StoreError::Quarantined(_))) => {
@@ -147,10 +152,28 @@ impl Session {
                     format!("{error}; wait, or see docs/stores.md to end a long quarantine");
                 Diagnosis { address, problems: vec![problem], ..Diagnosis::default() }
             }
+            Ok(Err(StoreError::Throttled(cause, _))) => {
+                let problem = format!(
+                    "limits the requests of this client ({cause}): raise the limit, or reduce the load"
+                );
+                Diagnosis { address, problems: vec![problem], ..Diagnosis::default() }
+            }
             Ok(Err(error)) => {
                 Diagnosis { address, problems: vec![error.to_string()], ..Diagnosis::default() }
             }
             Err(failure) => Diagnosis::unreachable(address, &failure),
         }
+    }
+
+    async fn write_problem(&self) -> Option<String> {
+        if self.probe.is_read_only {
+            return None;
+        }
+        let key = self.keys.scratch(self.claims.random.bits());
+        let store = self.calls.timed(self.calls.timeout);
+        let write = async move { Ok(write_scratch(&store, &key).await) };
+        let written = self.calls.run(Class::Holder, self.calls.timeout, write).await;
+        let why = written.unwrap_or_else(|failure| Err(failure.to_string())).err()?;
+        Some(format!("{}: {why}", NodeFailure::UNWRITABLE))
     }
 }

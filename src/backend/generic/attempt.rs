@@ -14,10 +14,11 @@ use tokio::time::timeout;
 use super::{
     calls::{TRIES, Timed},
     claim::{Claim, Written},
+    holder::owner_of,
     queue::{self, Queue},
     turn::{self, Observation, Turn},
 };
-use crate::types::node::NodeFailure;
+use crate::types::{node::NodeFailure, owner_id::OwnerId};
 
 pub(super) enum Attempt {
     Granted(Written),
@@ -29,6 +30,7 @@ pub(super) struct Refusal {
     /// [`Turn::Ours`] if other clients kept writing first.
     pub(super) turn: Turn,
     pub(super) lock: Option<Observation>,
+    pub(super) owner: Option<OwnerId>,
     pub(super) queue: Option<u64>,
     pub(super) ahead: usize,
     /// Whether the waiter's write to the queue conflicted.
@@ -42,6 +44,8 @@ pub(super) struct Request {
     pub(super) ttl: Duration,
     pub(super) waits: bool,
     pub(super) is_starved: bool,
+    /// Whether the waiter has had to give up a lock that it could not confirm.
+    pub(super) gives_way: bool,
     pub(super) seen: Option<Observation>,
     pub(super) was_new_name: Arc<AtomicBool>,
 }
@@ -49,8 +53,14 @@ pub(super) struct Request {
 impl Request {
     pub(super) async fn attempt(mut self, claim: &mut Claim) -> Result<Attempt, NodeFailure> {
         let (store, id) = (&self.store, queue::id_of(claim.owner));
-        let mut refusal =
-            Refusal { turn: Turn::Ours, lock: None, queue: None, ahead: 0, must_join: true };
+        let mut refusal = Refusal {
+            turn: Turn::Ours,
+            lock: None,
+            owner: None,
+            queue: None,
+            ahead: 0,
+            must_join: true,
+        };
         // If the lock has an entry after all, the write conflicts, as it would after an outdated read.
         let mut skips_read = store.calls.profile.inserts_first
             && !claim.needs_release()
@@ -71,11 +81,15 @@ impl Request {
             let turn = match lock.as_ref().zip(self.seen) {
                 // An earlier write of this claim is repeated, because the validity needs a send time.
                 Some((lock, seen)) if !claim.owns(lock) => {
-                    turn::decide(lock, seen.age(lock, now), ahead)
+                    let handicap = turn::handicap(self.gives_way, ahead);
+                    turn::decide(lock, seen.age(lock, now).saturating_sub(handicap), ahead)
                 }
                 Some(_) | None => Turn::Ours,
             };
-            refusal = Refusal { turn, lock: self.seen, queue: queue.version, ahead, ..refusal };
+            let owner = lock.as_ref().and_then(owner_of);
+            claim.is_rewriting |= owner == Some(claim.owner);
+            refusal =
+                Refusal { turn, lock: self.seen, owner, queue: queue.version, ahead, ..refusal };
             if turn == Turn::Ours {
                 let expected = lock.as_ref().map(|lock| lock.version);
                 let taken = claim.take(store, expected, &self.identity, self.ttl).await;

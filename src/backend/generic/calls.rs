@@ -14,17 +14,18 @@ use tokio::{
 };
 use tokio_util::task::AbortOnDropHandle;
 
-use super::erased::ErasedStore;
+use super::{erased::ErasedStore, outage::Evidence, retries::Retries};
 use crate::{
     backend::{
         capacity::{self, InFlight, Permit},
         leased::health::unavailable,
         status::NodeState,
         status_sender::StatusSender,
-        store::{Entry, Locality, Profile, StoreError, Stored},
+        store::{Entry, Health, Locality, Probe, Profile, StoreError, Stored},
     },
     runtime::{
-        clock::{Clock, due_after},
+        clock::{Clock, Moment, due_after},
+        mutex::Mutex,
         spawn::{Environment, Spawner},
     },
     types::{
@@ -53,13 +54,28 @@ pub(super) enum Class {
     Cleanup,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Access {
+    Read,
+    Put,
+    /// Proves nothing about other writes, because a full store still deletes.
+    Delete,
+}
+
 pub(super) struct Calls {
     pub(super) store: Box<dyn ErasedStore>,
     pub(super) profile: Profile,
     pub(super) clock: Clock,
     pub(super) spawner: Spawner,
-    /// Notified when a call fails, so that the monitor probes at once.
+    /// Notified when a call fails, so that the monitor probes early.
     pub(super) suspected: Notify,
+    /// Notified when a renewal fails, because a store may reconnect only when it is probed.
+    pub(super) renewal_failed: Notify,
+    pub(super) retries: Retries,
+    /// The timeout of a call that belongs to no lock.
+    pub(super) timeout: Duration,
+    /// When the latest operation succeeded.
+    succeeded: Mutex<Moment>,
     status: Weak<StatusSender>,
     in_flight: Arc<InFlight>,
     acquisitions: Semaphore,
@@ -81,6 +97,7 @@ impl Calls {
         profile: Profile,
         status: &Arc<StatusSender>,
         in_flight: Arc<InFlight>,
+        node_timeout: Duration,
         environment: &Environment,
     ) -> Self {
         let slots = || Semaphore::new(profile.concurrency);
@@ -89,6 +106,10 @@ impl Calls {
             clock: environment.clock,
             spawner: environment.spawner.clone(),
             suspected: Notify::new(),
+            renewal_failed: Notify::new(),
+            retries: Retries::new(environment.clock, environment.random.clone()),
+            timeout: node_timeout.max(CALL_TIMEOUT),
+            succeeded: Mutex::default(),
             status: Arc::downgrade(status),
             in_flight,
             acquisitions: slots(),
@@ -132,7 +153,11 @@ impl Calls {
                 () = sender.closed() => return,
                 slot = timeout(queue_limit, this.slot(class)) => slot,
             };
-            let result = if slot.is_ok() { operation.await } else { Err(this.overloaded()) };
+            let result =
+                if slot.is_ok() { operation.await } else { Err(this.congested(queue_limit)) };
+            if result.is_ok() {
+                *this.succeeded.lock() = this.clock.now();
+            }
             sender.send(result).ok();
         });
         receiver.await.unwrap_or(Err(NodeFailure::ShutDown))
@@ -162,8 +187,24 @@ impl Calls {
         }
     }
 
-    pub(super) fn overloaded(&self) -> NodeFailure {
+    /// The failure of an operation that could not start. A store that has completed none for `waited`
+    /// is at fault, and not the client's load.
+    pub(super) fn congested(&self, waited: Duration) -> NodeFailure {
+        if self.clock.now().since(*self.succeeded.lock()) >= waited {
+            return NodeFailure::Unresponsive;
+        }
         NodeFailure::Overloaded { in_flight: self.in_flight.busiest() }
+    }
+
+    /// Returns `None` after `limit`.
+    pub(super) async fn probe(
+        &self,
+        probe: &Probe,
+        limit: Duration,
+    ) -> Option<Result<Health, StoreError>> {
+        let reply = timeout(limit, self.store.probe(probe)).await.ok();
+        self.retries.record(evidence(reply.as_ref(), false));
+        reply
     }
 
     pub(super) fn report(&self, outcome: Outcome) -> NodeReports {
@@ -178,9 +219,9 @@ impl Calls {
     fn failure(&self, error: &StoreError, is_write: bool) -> NodeFailure {
         let cause = error.to_string();
         match error {
-            StoreError::Unavailable(_) if is_write => NodeFailure::Disconnected { cause },
+            StoreError::Unavailable(_) if is_write => NodeFailure::Unconfirmed { cause },
             StoreError::Unavailable(_) | StoreError::Throttled(..) => {
-                NodeFailure::Unreachable { cause }
+                NodeFailure::Unavailable { cause }
             }
             StoreError::Rejected(_) => NodeFailure::Unfit { reason: cause },
             StoreError::Unwritable(_) => {
@@ -198,7 +239,7 @@ impl Calls {
 
 impl Timed {
     pub(super) async fn get(&self, key: &str) -> Result<Option<Stored>, NodeFailure> {
-        self.call(self.calls.store.get(key), false).await
+        self.call(self.calls.store.get(key), Access::Read).await
     }
 
     pub(super) async fn put(
@@ -207,31 +248,31 @@ impl Timed {
         expected: Option<u64>,
         entry: &Entry,
     ) -> Result<Option<u64>, NodeFailure> {
-        match self.call(self.calls.store.put(key, expected, entry), true).await? {
+        match self.call(self.calls.store.put(key, expected, entry), Access::Put).await? {
             Some(version) if Some(version) <= expected || version > FencingToken::MAX.get() => {
                 let message = format!("the store returned the invalid version {version}");
                 Err(NodeFailure::Rejected { message })
             }
-            written => Ok(written),
+            written => Ok(written.inspect(|_| self.calls.retries.record(Evidence::Stored))),
         }
     }
 
     pub(super) async fn delete(&self, key: &str, expected: u64) -> Result<bool, NodeFailure> {
-        self.call(self.calls.store.delete(key, expected), true).await
+        self.call(self.calls.store.delete(key, expected), Access::Delete).await
     }
 
     pub(super) async fn list(&self, prefix: &str) -> Result<Vec<(String, Stored)>, NodeFailure> {
-        self.call(self.calls.store.list(prefix), false).await
+        self.call(self.calls.store.list(prefix), Access::Read).await
     }
 
     pub(super) async fn sweep(&self, prefix: &str) -> Result<(), NodeFailure> {
-        self.call(self.calls.store.sweep(prefix), true).await
+        self.call(self.calls.store.sweep(prefix), Access::Delete).await
     }
 
     async fn call<T>(
         &self,
         call: impl Future<Output = Result<T, StoreError>>,
-        is_write: bool,
+        access: Access,
     ) -> Result<T, NodeFailure> {
         // A timer would panic when a guard is dropped outside a runtime.
         let reply = if self.calls.is_in_process() {
@@ -239,11 +280,23 @@ impl Timed {
         } else {
             timeout(self.limit, call).await
         };
+        self.calls.retries.record(evidence(reply.as_ref().ok(), access == Access::Put));
+        let is_write = access != Access::Read;
         reply
             .map_err(|_| NodeFailure::Timeout { after: self.limit })
             .and_then(|reply| reply.map_err(|error| self.calls.failure(&error, is_write)))
             .inspect_err(|_| self.calls.suspected.notify_one())
     }
+}
+
+/// `reply` is `None` after a timeout.
+fn evidence<T>(reply: Option<&Result<T, StoreError>>, is_put: bool) -> Evidence {
+    let retry_after = match reply {
+        Some(Ok(_) | Err(StoreError::Quarantined(_))) => return Evidence::Replied,
+        Some(Err(StoreError::Throttled(_, retry_after))) => *retry_after,
+        Some(Err(_)) | None => Duration::ZERO,
+    };
+    Evidence::Failed { is_put, retry_after }
 }
 
 /// A commit can wait for a disk and for replicas, so the default `node_timeout` would be too short.
@@ -260,7 +313,7 @@ pub(super) fn state_after(error: &StoreError) -> NodeState {
     let why = error.to_string();
     match error {
         StoreError::Unavailable(_) | StoreError::Throttled(..) => {
-            NodeState::Unreachable { cause: NodeFailure::Unreachable { cause: why } }
+            NodeState::Unreachable { cause: NodeFailure::Unavailable { cause: why } }
         }
         StoreError::Rejected(_) => NodeState::Refused { why },
         StoreError::Unwritable(_) => NodeState::Unwritable { why },

@@ -43,6 +43,10 @@ pub(super) struct Claim {
     pub(super) is_queued: bool,
     /// Whether the claim may have requested that another waiter adds it to the queue.
     pub(super) has_request: bool,
+    /// Whether an attempt has found the claim's own unanswered write in the store.
+    pub(super) is_rewriting: bool,
+    /// Whether a release has been tried. Its write may have conflicted without a reply.
+    is_releasing: bool,
     stake: Stake,
     /// The holder in the latest confirmed write.
     holder: Option<String>,
@@ -61,6 +65,8 @@ impl Claim {
             owner,
             is_queued: false,
             has_request: false,
+            is_rewriting: false,
+            is_releasing: false,
             stake: Stake::None,
             holder: None,
             successor: None,
@@ -150,11 +156,14 @@ impl Claim {
         Ok(())
     }
 
-    async fn free(&self, store: &Timed, undo: Option<&Entry>) -> Result<bool, NodeFailure> {
+    async fn free(&mut self, store: &Timed, undo: Option<&Entry>) -> Result<bool, NodeFailure> {
         let Stake::At(mut expected) = self.stake else { return Ok(false) };
         let is_insertion = expected.is_none();
+        // If replies to writes are too slow, only a read reveals the version to replace.
+        let mut skips_write = std::mem::replace(&mut self.is_releasing, true);
         for _ in 0..TRIES {
             let is_freed = match undo {
+                _ if std::mem::take(&mut skips_write) => false,
                 Some(undo) => store.put(&self.key, expected, undo).await?.is_some(),
                 None => vacate(store, &self.key, &self.queue_key, expected).await?,
             };
@@ -162,6 +171,8 @@ impl Claim {
                 return Ok(true);
             }
             match store.get(&self.key).await? {
+                // The claim's unanswered write can still apply.
+                Some(lock) if Some(lock.version) == expected => {}
                 Some(lock) if self.owns(&lock) => expected = Some(lock.version),
                 // An insertion conflicts only while the key exists, so a sweep must not be imminent.
                 Some(lock) if is_insertion && is_stale(&lock) => expected = Some(lock.version),

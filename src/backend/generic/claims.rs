@@ -11,7 +11,7 @@ use std::{
 
 use futures::FutureExt;
 use tokio::{
-    sync::{Mutex as AsyncMutex, MutexGuard as AsyncMutexGuard, Semaphore},
+    sync::{Mutex as AsyncMutex, MutexGuard as AsyncMutexGuard, Notify, Semaphore},
     task::unconstrained,
     time::{sleep, timeout},
 };
@@ -23,6 +23,8 @@ use tokio_util::{
 use super::{
     calls::{CALL_TIMEOUT, Calls, Class},
     claim::Claim,
+    outage::Lane,
+    retries::Streak,
 };
 use crate::{
     backend::store::Entry,
@@ -32,9 +34,9 @@ use crate::{
 
 /// A background release is retried for this long, or until its entry must have expired.
 const MIN_RELEASE_TIME: Duration = Duration::from_secs(60);
-/// Together, these bound the rate of failing releases, however many are pending.
+/// Together, these bound the rate of releases that fail on a healthy store or during a shutdown.
 const CONCURRENT_RETRIES: usize = 2;
-const RETRY_DELAY: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 pub(super) struct Claims {
     pub(super) calls: Arc<Calls>,
@@ -42,6 +44,8 @@ pub(super) struct Claims {
     /// The background releases. A shutdown waits for them.
     pub(super) releases: TaskTracker,
     pub(super) pending_releases: Arc<AtomicUsize>,
+    /// Cancelled at the start of a shutdown, which has no time for pauses.
+    pub(super) closing: CancellationToken,
     /// Cancelled at the end of a shutdown, which stops the releases that are still pending.
     pub(super) stopped: CancellationToken,
     retries: Semaphore,
@@ -58,6 +62,8 @@ pub(super) struct Tracked {
     claim: AsyncMutex<Claim>,
     release: Mutex<Release>,
     has_ended: AtomicBool,
+    /// Notified when a release starts to wait for the earlier operations.
+    pub(super) releasing: Notify,
 }
 
 #[derive(Clone)]
@@ -84,6 +90,7 @@ impl Claims {
             random,
             releases: TaskTracker::new(),
             pending_releases: pending,
+            closing: CancellationToken::new(),
             stopped: CancellationToken::new(),
             retries: Semaphore::new(CONCURRENT_RETRIES),
             open: Mutex::default(),
@@ -99,6 +106,7 @@ impl Claims {
             claim: AsyncMutex::new(claim),
             release: Mutex::new(release),
             has_ended: AtomicBool::new(false),
+            releasing: Notify::new(),
         });
         self.open.lock().insert(tracked.owner, Arc::downgrade(&tracked));
         ClaimGuard(tracked)
@@ -121,7 +129,7 @@ impl Claims {
             .collect();
         if !running.is_empty() {
             let all = futures::future::join_all(running.iter().map(CancellationToken::cancelled));
-            timeout(CALL_TIMEOUT, all).await.ok();
+            timeout(self.calls.timeout, all).await.ok();
         }
     }
 }
@@ -151,6 +159,7 @@ impl Tracked {
         let calls = Arc::clone(&self.claims.calls);
         let store = calls.timed(limit);
         let release = async move {
+            self.releasing.notify_one();
             let mut claim = self.claim.lock().await;
             let undo = self.release.lock().undo.clone().and_then(|(holder, until)| {
                 let left = Duration::from_millis(millis(until.since(store.calls.clock.now())));
@@ -183,11 +192,15 @@ impl Tracked {
 
     async fn release_with_retries(self: Arc<Self>, first: FirstTry) {
         let limit = self.release.lock().ttl.max(MIN_RELEASE_TIME);
-        let release = || Arc::clone(&self).release(Class::Cleanup, CALL_TIMEOUT);
+        let calls = &self.claims.calls;
+        let release = || Arc::clone(&self).release(Class::Cleanup, calls.timeout);
         let retries = async {
             let mut result = release().await;
             drop(first);
+            let mut streak = Streak::default();
             while result.is_err() {
+                let pause = calls.retries.wait(Lane::Release, &mut streak, Duration::MAX);
+                self.claims.closing.run_until_cancelled(pause).await;
                 let _slot = self.claims.retries.acquire().await;
                 result = release().await;
                 if result.is_err() {

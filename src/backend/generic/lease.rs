@@ -2,6 +2,8 @@
 
 use std::{ops::Deref, sync::Arc, time::Duration};
 
+use tokio::time::sleep;
+
 use super::{
     calls::{Class, call_timeout},
     claims::ClaimGuard,
@@ -16,6 +18,8 @@ use crate::{
 };
 
 const MIN_RENEWAL_TIMEOUT: Duration = Duration::from_millis(500);
+/// A renewal occupies a slot that other locks need, however long its own TTL is.
+const MAX_RENEWAL_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) struct Lease {
     pub(super) claim: ClaimGuard,
@@ -35,8 +39,21 @@ impl Lease {
         // Leaves time to reconnect if the connection was dropped silently.
         let half = self.remaining().div_f64(2.0);
         let calls = &self.claim.0.claims.calls;
-        let store = calls.timed(half.clamp(MIN_RENEWAL_TIMEOUT, call_timeout(&self.params)));
-        let renew = async move { tracked.lock().await?.renew(&store, ttl).await };
+        let after = call_timeout(&self.params);
+        let store = calls.timed(half.clamp(MIN_RENEWAL_TIMEOUT, MAX_RENEWAL_TIMEOUT.max(after)));
+        let renew = async move {
+            let mut claim = tracked.lock().await?;
+            // The release covers the unanswered write, and need not wait longer than for any other.
+            let is_obsolete = async {
+                sleep(after).await;
+                tracked.releasing.notified().await;
+            };
+            tokio::select! {
+                biased;
+                renewed = claim.renew(&store, ttl) => renewed,
+                () = is_obsolete => Err(NodeFailure::Timeout { after }),
+            }
+        };
         Ok(calls.run(class, self.remaining(), renew).await?.map(|written| written.sent))
     }
 }
@@ -55,6 +72,10 @@ impl Renewable for Lease {
         let request = async {
             self.request_extension(Class::Renewal, self.params.ttl).await.inspect_err(|cause| {
                 tracing::debug!(key = self.claim.0.key, %cause, "renewal failed");
+                // A refusal, such as a rate limit, shows that the store is connected.
+                if cause.may_have_run() {
+                    self.claim.0.claims.calls.renewal_failed.notify_waiters();
+                }
             })
         };
         self.timer.await_renewal(request).await;

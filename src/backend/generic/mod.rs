@@ -9,10 +9,13 @@
 //!    of the two can apply, so the client never has to wait for the outcome ([`claim`]).
 //! 4. Job records are separate entries, which the holder writes before it releases ([`records`]).
 //! 5. One client per minute deletes the expired entries ([`monitor`]).
+//! 6. Repeated attempts, releases and probes share a growing pause ([`outage`]).
 //!
 //! Mutual exclusion depends only on the lock's key. The queue only decides who tries first.
 
 pub(crate) mod erased;
+mod outage;
+mod retries;
 mod calls;
 mod monitor;
 mod holder;

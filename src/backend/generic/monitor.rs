@@ -2,6 +2,7 @@
 
 use std::{
     future::pending,
+    mem,
     sync::Arc,
     time::{Duration, SystemTime},
 };
@@ -12,7 +13,11 @@ use tokio::{
 };
 use tokio_util::task::TaskTracker;
 
-use super::calls::{CALL_TIMEOUT, Calls, SCAN_TIMEOUT, state_after};
+use super::{
+    calls::{Calls, SCAN_TIMEOUT, Timed, state_after, too_many_conflicts},
+    outage::Lane,
+    retries::Streak,
+};
 use crate::{
     backend::{
         leased::health::probe_intervals,
@@ -27,6 +32,8 @@ use crate::{
 const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 /// The longest round trip that still measures the server's clock.
 const TOLERANCE: Duration = Duration::from_millis(250);
+/// A scratch write follows a failed write of another key, so these prove that the fault is general.
+const SCRATCH_FAILURES: u32 = 2;
 
 /// The results of all probes so far.
 #[derive(Clone, Copy, Default)]
@@ -42,6 +49,7 @@ pub(super) struct Monitor {
     pub(super) status: Arc<StatusSender>,
     pub(super) probed: watch::Sender<Probed>,
     pub(super) probe: Probe,
+    pub(super) scratch_key: String,
     pub(super) connect_timeout: Duration,
 }
 
@@ -50,20 +58,67 @@ impl Monitor {
         if self.calls.is_in_process() {
             return pending().await;
         }
+        let (mut streak, mut failed_scratches, mut was_voting) = (Streak::default(), 0, false);
         loop {
-            let state = self.probe().await;
+            let mut state = self.probe().await;
+            if state == NodeState::Voting {
+                state = self.check_writes(&mut failed_scratches).await;
+            }
             self.status.publish(&state);
-            let (pause, idle) = probe_intervals(&state);
-            sleep(pause).await;
-            timeout(idle, self.calls.suspected.notified()).await.ok();
+            if !mem::replace(&mut was_voting, state == NodeState::Voting) && was_voting {
+                streak = Streak::default();
+                self.calls.retries.recovered.notify_waiters();
+            }
+            self.wait_for_next_probe(&state, &mut streak).await;
         }
+    }
+
+    async fn wait_for_next_probe(&self, state: &NodeState, streak: &mut Streak) {
+        let Calls { retries, suspected, renewal_failed, .. } = &*self.calls;
+        let (pause, idle) = probe_intervals(state);
+        if matches!(state, NodeState::Voting | NodeState::Quarantined { .. }) {
+            sleep(pause).await;
+            let early = async {
+                suspected.notified().await;
+                retries.wait(Lane::Probe, streak, Duration::MAX).await;
+            };
+            if timeout(idle, early).await.is_err() {
+                *streak = Streak::default();
+            }
+            return;
+        }
+        let due = async {
+            tokio::select! {
+                biased;
+                _ = retries.wait(Lane::Probe, streak, Duration::MAX) => {}
+                () = retries.outage_over() => {}
+                () = renewal_failed.notified() => {}
+            }
+        };
+        tokio::join!(sleep(pause), due);
+    }
+
+    /// Returns the state of a store that has passed its probe, which need not have written anything.
+    async fn check_writes(&self, failures: &mut u32) -> NodeState {
+        let is_suspect = *failures > 0 || self.calls.retries.has_failed_put();
+        if self.probe.is_read_only || !is_suspect {
+            return NodeState::Voting;
+        }
+        let store = self.calls.timed(self.calls.timeout);
+        let Err(why) = write_scratch(&store, &self.scratch_key).await else {
+            *failures = 0;
+            return NodeState::Voting;
+        };
+        *failures = failures.saturating_add(1);
+        if *failures < SCRATCH_FAILURES { NodeState::Voting } else { NodeState::Unwritable { why } }
     }
 
     async fn probe(&self) -> NodeState {
         let Probed { is_prepared, clock: mut sample } = *self.probed.borrow();
-        let limit = if is_prepared { CALL_TIMEOUT } else { self.connect_timeout.max(CALL_TIMEOUT) };
+        let regular = self.calls.timeout;
+        let limit = if is_prepared { regular } else { self.connect_timeout.max(regular) };
         let sent = self.calls.clock.now();
-        let Ok(reply) = timeout(limit, self.calls.store.probe(&self.probe)).await else {
+        let Some(reply) = self.calls.probe(&self.probe, limit).await else {
             return NodeState::Unresponsive;
         };
         let received = self.calls.clock.now();
@@ -75,6 +130,29 @@ impl Monitor {
         }
         reply.map_or_else(|error| state_after(&error), |_| NodeState::Voting)
     }
+}
+
+/// Checks that the store accepts a new entry. Returns the cause if it does not.
+pub(super) async fn write_scratch(store: &Timed, key: &str) -> Result<(), String> {
+    let entry = Entry::new(None, Duration::from_secs(1), "");
+    let write = async {
+        let mut written = store.put(key, None, &entry).await?;
+        // An earlier write may have applied without a reply.
+        if written.is_none() {
+            let expected = store.get(key).await?.map(|stored| stored.version);
+            written = store.put(key, expected, &entry).await?;
+        }
+        written.ok_or_else(too_many_conflicts)
+    };
+    let version = write.await.map_err(|failure| match failure {
+        NodeFailure::NotAdmitted { why } => {
+            why.trim_start_matches(NodeFailure::UNWRITABLE).trim_start_matches(": ").to_owned()
+        }
+        other => other.to_string(),
+    })?;
+    // A sweep deletes it otherwise.
+    store.delete(key, version).await.ok();
+    Ok(())
 }
 
 pub(super) fn unix_ms(health: &Health) -> Option<u64> {
@@ -108,7 +186,7 @@ pub(super) async fn sweep(
 
 async fn sweep_if_due(calls: &Arc<Calls>, keys: &Keys) -> Result<(), NodeFailure> {
     if !calls.is_in_process() {
-        let (store, key) = (calls.timed(CALL_TIMEOUT), keys.sweep());
+        let (store, key) = (calls.timed(calls.timeout), keys.sweep());
         let latest = store.get(&key).await?;
         if latest.as_ref().is_some_and(|latest| !latest.remaining().is_zero()) {
             return Ok(());

@@ -16,7 +16,7 @@ use tokio::{
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use super::{
-    calls::{CALL_TIMEOUT, Calls, Class, Timed},
+    calls::{Calls, Class, Timed},
     claim::Claim,
     claims::{ClaimGuard, Claims, Release},
     erased::ErasedStore,
@@ -60,6 +60,7 @@ pub(crate) struct Settings {
     pub(crate) inspect_only: bool,
     pub(crate) longest_ttl: Duration,
     pub(crate) connect_timeout: Duration,
+    pub(crate) node_timeout: Duration,
 }
 
 pub(super) struct Session {
@@ -90,7 +91,14 @@ impl Session {
         settings: Settings,
         environment: &Environment,
     ) -> Self {
-        let Settings { mut profile, keys, inspect_only, longest_ttl, connect_timeout } = settings;
+        let Settings {
+            mut profile,
+            keys,
+            inspect_only,
+            longest_ttl,
+            connect_timeout,
+            node_timeout,
+        } = settings;
         let Environment { spawner, random, identity, .. } = environment;
         profile.concurrency = profile.concurrency.clamp(1, 1_024);
         let (in_flight, pending) = (Arc::<InFlight>::default(), Arc::<AtomicUsize>::default());
@@ -98,7 +106,8 @@ impl Session {
         let (status, node) =
             StatusSender::new(name, Arc::clone(&in_flight), usize::MAX, Arc::clone(&pending));
         let status = Arc::new(status);
-        let calls = Arc::new(Calls::new(store, profile, &status, in_flight, environment));
+        let calls =
+            Arc::new(Calls::new(store, profile, &status, in_flight, node_timeout, environment));
         let claims = Arc::new(Claims::new(Arc::clone(&calls), random.clone(), pending));
         let is_prepared = calls.is_in_process();
         if is_prepared {
@@ -112,6 +121,7 @@ impl Session {
             status,
             probed: sender,
             probe: probe.clone(),
+            scratch_key: keys.scratch(random.bits()),
             connect_timeout,
         };
         let sweeps = TaskTracker::new();
@@ -192,7 +202,8 @@ impl Session {
         F: Future<Output = Result<T, NodeFailure>> + Send + 'static,
     {
         self.check_prepared().await?;
-        self.calls.run(class, CALL_TIMEOUT, operation(self.calls.timed(CALL_TIMEOUT))).await
+        let limit = self.calls.timeout;
+        self.calls.run(class, limit, operation(self.calls.timed(limit))).await
     }
 
     pub(super) async fn shut_down(self: &Arc<Self>) -> Drained {
@@ -200,6 +211,7 @@ impl Session {
             // Holders must see the loss before their locks are released.
             self.renewals.shut_down();
             self.claims.abandon_all();
+            self.claims.closing.cancel();
             self.claims.releases.close();
             self.sweeps.close();
             let this = Arc::clone(self);

@@ -9,7 +9,7 @@ const TURN: Duration = Duration::from_secs(1);
 const MAX_TURNS: u32 = 4;
 
 const MIN_POLL: Duration = Duration::from_millis(2);
-pub(super) const MAX_POLL: Duration = Duration::from_millis(250);
+const MAX_POLL: Duration = Duration::from_millis(250);
 /// Every waiter must poll within its turn.
 const SLOWEST_POLL: Duration = Duration::from_millis(800);
 /// Each of a client's waiters adds this much to the longest interval.
@@ -54,6 +54,12 @@ pub(super) fn decide(lock: &Stored, age: Duration, ahead: usize) -> Turn {
         Duration::ZERO => Turn::Ours,
         left => Turn::Reserved(left),
     }
+}
+
+/// How much later a waiter's turn begins if it gives way. Behind `MAX_TURNS` dead waiters, it would
+/// otherwise tie with the live ones that are ahead of it.
+pub(super) fn handicap(gives_way: bool, ahead: usize) -> Duration {
+    if gives_way && count(ahead) > MAX_TURNS { TURN } else { Duration::ZERO }
 }
 
 /// The time until the next poll, for one of a client's `waiters` whose position has been `unchanged`

@@ -34,8 +34,8 @@ use super::{
 /// 7. Distinct UTF-8 keys of up to 2,048 bytes remain distinct, whichever characters they contain,
 ///    including NUL. Hash them if necessary, and store the original.
 /// 8. An unknown outcome is [`Unavailable`](super::StoreError::Unavailable), never a conflict.
-/// 9. Dropping a future leaves no transaction open. The client drops a call after 3 s, and a `list`
-///    or `sweep` after up to 50 s.
+/// 9. Dropping a future leaves no transaction open. The client drops most calls after 3 s or a
+///    longer `node_timeout`, a renewal after up to 30 s, and a `list` or `sweep` after up to 50 s.
 ///
 /// The `conformance` feature checks these rules. Methods that are added later will have defaults.
 pub trait Store: Send + Sync + 'static {
@@ -98,6 +98,9 @@ pub trait Store: Send + Sync + 'static {
     /// A client probes before its first call, after a failed call, and every 5 s. The result becomes
     /// its [`NodeState`](crate::NodeState), so return the error that an acquisition would get. The
     /// default reads one key, so it detects neither a read-only store nor a quarantine.
+    ///
+    /// While calls keep failing, probes are up to 2.5 s apart. After a failed `put`, the client follows
+    /// each successful probe with a `put` of its own below `probe/`, until one succeeds.
     fn probe(&self, probe: &Probe) -> impl Future<Output = Result<Health>> + Send {
         async move { self.get(&format!("{}probe/", probe.prefix)).await.map(|_| Health::default()) }
     }

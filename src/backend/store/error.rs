@@ -46,7 +46,8 @@ impl StoreError {
         Self::Unwritable(cause.into())
     }
 
-    /// Creates a [`Throttled`](Self::Throttled) error. The client postpones its retries by `retry_after`.
+    /// Creates a [`Throttled`](Self::Throttled) error. The client postpones its retries by
+    /// `retry_after`, or by at most 5 minutes. It still renews its locks, and sends new calls once.
     pub fn throttled(cause: impl Into<Cause>, retry_after: Duration) -> Self {
         Self::Throttled(cause.into(), retry_after)
     }

@@ -51,6 +51,11 @@ impl Keys {
         [&self.0, "wait/", name].concat()
     }
 
+    /// A key with which one client checks that the store accepts writes.
+    pub(crate) fn scratch(&self, id: u128) -> String {
+        format!("{}probe/{id:032x}", self.0)
+    }
+
     /// The key that records the latest sweep.
     pub(crate) fn sweep(&self) -> String {
         [&self.0, "sweep/"].concat()

@@ -86,6 +86,7 @@ impl LockerBuilder {
             inspect_only: self.inspect_only,
             longest_ttl: self.defaults.ttl.max(self.max_ttl.unwrap_or_default()),
             connect_timeout: self.connection.timeout,
+            node_timeout: self.defaults.node_timeout.unwrap_or_default(),
         };
         let backend = Arc::new(GenericBackend::start(store, settings, &environment));
         Ok(Locker::new(backend, self.defaults, self.connection.timeout, environment))

@@ -20,6 +20,8 @@ use crate::{
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The same limit for a second client, once the first has waited for slow nodes.
 const OBSERVER_TIMEOUT: Duration = Duration::from_millis(500);
+/// A server can pass every check and still fail writes, for example when its disk is full.
+const UNCHECKED: &str = "not checked: whether writes succeed, because doctor stores nothing; run `quorumlock verify` to test them";
 
 /// Fails if too few servers vote.
 pub(crate) async fn status(fleet: &Fleet, format: Format) -> Result<End, Failure> {
@@ -103,6 +105,7 @@ pub(crate) async fn doctor(fleet: &Fleet, format: Format) -> Result<End, Failure
     show(format.json, &all, "/nodes", &columns);
     if !format.json {
         advice.extend(refusal.map(|why| format!("cannot acquire locks: {why}")));
+        advice.extend((is_healthy && !fleet.is_redis()).then(|| UNCHECKED.to_owned()));
         advice.extend(is_healthy.then(|| "no problems found".to_owned()));
         write("\n");
         for line in advice {

@@ -1,0 +1,96 @@
+//! Decides when a client may repeat a failed operation.
+//!
+//! Each operation pauses for a fifth of the time for which it has been failing. While the store as a
+//! whole is failing, each [`Lane`] also admits only one operation per pause, so the load does not
+//! depend on the number of callers. Errors of one key therefore do not hold up other keys.
+
+use std::time::Duration;
+
+use crate::runtime::clock::Moment;
+
+const MIN_PAUSE: Duration = Duration::from_millis(250);
+/// With jitter, a client still recovers within 3 s.
+const MAX_PAUSE: Duration = Duration::from_secs(2);
+/// A wrong `Retry-After` must not disable the client for good.
+const MAX_RETRY_AFTER: Duration = Duration::from_secs(300);
+
+/// The kinds of repeated operation. They take turns separately, so that none can starve another.
+#[derive(Clone, Copy)]
+pub(super) enum Lane {
+    Attempt,
+    Release,
+    Probe,
+}
+
+/// The evidence of one call about the store's health.
+#[derive(Clone, Copy)]
+pub(super) enum Evidence {
+    Stored,
+    /// Any other reply, including a conflict and a quarantine.
+    Replied,
+    Failed {
+        is_put: bool,
+        retry_after: Duration,
+    },
+}
+
+#[derive(Clone, Copy, Default)]
+pub(super) struct Outage {
+    since: Option<Moment>,
+    /// Whether a `put` has failed since the latest one succeeded. Reads then prove no recovery.
+    pub(super) has_failed_put: bool,
+    throttled_until: Moment,
+    next_attempt: Moment,
+    next_release: Moment,
+    next_probe: Moment,
+}
+
+impl Outage {
+    pub(super) fn is_over(&self) -> bool {
+        self.since.is_none()
+    }
+
+    /// Returns whether the evidence ends an outage.
+    pub(super) fn record(&mut self, evidence: Evidence, now: Moment) -> bool {
+        match evidence {
+            Evidence::Replied if self.has_failed_put => false,
+            Evidence::Stored | Evidence::Replied => {
+                self.has_failed_put = false;
+                self.since.take().is_some()
+            }
+            Evidence::Failed { is_put, retry_after } => {
+                self.since = self.since.or(Some(now));
+                self.has_failed_put |= is_put;
+                let until = now.plus(retry_after.min(MAX_RETRY_AFTER));
+                self.throttled_until = self.throttled_until.max(until);
+                false
+            }
+        }
+    }
+
+    /// Takes the lane's turn, or returns how long to wait for it.
+    pub(super) fn take_turn(
+        &mut self,
+        lane: Lane,
+        now: Moment,
+        randomness: u32,
+    ) -> Result<(), Duration> {
+        let next = match lane {
+            Lane::Attempt => &mut self.next_attempt,
+            Lane::Release => &mut self.next_release,
+            Lane::Probe => &mut self.next_probe,
+        };
+        let due = self.since.map_or(now, |_| *next).max(self.throttled_until);
+        if now < due {
+            return Err(due.since(now));
+        }
+        *next = self.since.map_or(now, |since| now.plus(pause(now.since(since), randomness)));
+        Ok(())
+    }
+}
+
+/// Returns the pause with a jitter of ±25%. `randomness` is in `0..=100`.
+pub(super) fn pause(failing_for: Duration, randomness: u32) -> Duration {
+    let jitter = 0.75 + f64::from(randomness.min(100)) / 200.0;
+    failing_for.div_f64(5.0).clamp(MIN_PAUSE, MAX_PAUSE).mul_f64(jitter)
+}

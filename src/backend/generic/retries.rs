@@ -1,0 +1,77 @@
+//! Delays repeated operations as the [`outage`](super::outage) module decides.
+//!
+//! A waiting operation holds no lock or permit, because its caller may stop polling it.
+
+use std::time::Duration;
+
+use tokio::{
+    sync::{Notify, watch},
+    time::timeout,
+};
+
+use super::outage::{Evidence, Lane, Outage, pause};
+use crate::runtime::{
+    clock::{Clock, Moment},
+    rng::RandomSource,
+};
+
+pub(super) struct Retries {
+    clock: Clock,
+    random: RandomSource,
+    /// Notifies only when an outage ends.
+    outage: watch::Sender<Outage>,
+    /// Notified when the node votes again, which ends the pause of each operation.
+    pub(super) recovered: Notify,
+}
+
+/// The consecutive failures of one operation.
+#[derive(Default)]
+pub(super) struct Streak {
+    since: Option<Moment>,
+    /// The pause counts from the start of a try, so that a timeout does not lengthen it.
+    retried: Option<Moment>,
+}
+
+impl Retries {
+    pub(super) fn new(clock: Clock, random: RandomSource) -> Self {
+        Self { clock, random, outage: watch::Sender::default(), recovered: Notify::new() }
+    }
+
+    pub(super) fn record(&self, evidence: Evidence) {
+        self.outage.send_if_modified(|outage| outage.record(evidence, self.clock.now()));
+    }
+
+    pub(super) fn has_failed_put(&self) -> bool {
+        self.outage.borrow().has_failed_put
+    }
+
+    /// Resolves once the latest calls have succeeded.
+    pub(super) async fn outage_over(&self) {
+        self.outage.subscribe().wait_for(Outage::is_over).await.ok();
+    }
+
+    /// Waits until a failed operation may be repeated. Returns `false` if `limit` elapses first.
+    pub(super) async fn wait(&self, lane: Lane, streak: &mut Streak, limit: Duration) -> bool {
+        let (called, randomness) = (self.clock.now(), self.random.percent());
+        let failing_for = called.since(*streak.since.get_or_insert(called));
+        let due = streak.retried.unwrap_or(called).plus(pause(failing_for, randomness));
+        timeout(due.since(called).min(limit), self.recovered.notified()).await.ok();
+        let mut ended = self.outage.subscribe();
+        loop {
+            let (now, mut turn) = (self.clock.now(), Ok(()));
+            self.outage.send_if_modified(|outage| {
+                turn = outage.take_turn(lane, now, randomness);
+                false
+            });
+            let Err(delay) = turn else {
+                streak.retried = Some(now);
+                return true;
+            };
+            let left = limit.saturating_sub(now.since(called));
+            if left.is_zero() {
+                return false;
+            }
+            timeout(delay.min(left), ended.changed()).await.ok();
+        }
+    }
+}

@@ -82,7 +82,7 @@ async fn probe_and_acquisition_reject_the_same_tokens() {
             assert!(!format!("{error:?} {store:?} {builder:?}").contains(&token));
         }
         let client = Locker::builder().store(store).connect_lazy().unwrap();
-        let error = client.acquire(name).await.unwrap_err();
+        let error = client.try_acquire(name).await.unwrap_err();
         assert!(error.to_string().contains(cause) && !client.is_ready(), "{error}");
         assert!(client.diagnose().await[0].problems[0].contains(cause));
     }

@@ -97,7 +97,7 @@ async fn retries_wait_for_retry_after() {
         assert_eq!(calls_during(&model, SECS(13)).await, 0);
     };
     let (guard, ()) = join(timeout(SECS(27), locker.acquire("x")), outage).await;
-    guard.unwrap().unwrap();
+    drop(guard.unwrap().unwrap());
 }
 
 #[tokio::test(start_paused = true)]
@@ -155,7 +155,7 @@ async fn broken_keys_neither_delay_others_nor_make_the_node_unwritable() {
                 assert!(locker.is_ready(), "{fault:?}: {locker:?}");
             }
             model.on_next_write("/lock/x", Fault::LoseRequest);
-            timeout(SECS(3), locker.acquire("x")).await.unwrap().unwrap();
+            drop(timeout(SECS(3), locker.acquire("x")).await.unwrap().unwrap());
         };
         let broken = names("broken", 10);
         tokio::select! {

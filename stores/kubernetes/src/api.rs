@@ -1,8 +1,8 @@
 //! Sends requests for the Leases of one namespace, and classifies the responses.
 
-use std::{convert::Infallible, error::Error, future::ready, iter::successors};
+use std::{error::Error, iter::successors, time::Duration};
 
-use http::{Method, Request, Response, header};
+use http::{Method, Request, Response, header, response::Parts};
 use k8s_openapi::{
     jiff::{Timestamp, fmt::rfc2822::DateTimeParser},
     serde::de::DeserializeOwned,
@@ -14,7 +14,10 @@ use kube::{
 use quorumlock::store::{Result, StoreError};
 use serde_json::Value;
 
-use crate::{drain::Drain, names::check_name};
+use crate::{drain::Drain, names::check_name, once::without_retries};
+
+/// How many characters of a response that is not a Kubernetes status an error quotes.
+const MAX_QUOTE: usize = 300;
 
 #[derive(Clone, Copy)]
 pub(crate) enum Verb<'a> {
@@ -86,10 +89,9 @@ impl Api {
         if response.status().is_success() {
             return Ok(Some(response));
         }
-        let code = response.status().as_u16();
-        let bytes = response.into_body().collect_bytes().await.unwrap_or_default();
-        let status = serde_json::from_slice(&bytes).unwrap_or_default();
-        self.error(verb, code, &status, was_ready).map_or(Ok(None), Err)
+        let (head, body) = response.into_parts();
+        let body = body.collect_bytes().await.unwrap_or_default();
+        self.error(verb, &head, &body, was_ready).map_or(Ok(None), Err)
     }
 
     async fn send(&self, verb: Verb<'_>, path: &str) -> Result<Response<Body>> {
@@ -99,22 +101,24 @@ impl Api {
             Verb::Patch(body) => (Method::PATCH, "application/merge-patch+json", Some(body)),
             Verb::Delete(body) => (Method::DELETE, "application/json", Some(body)),
         };
-        let body = if let Some(body) = body { single_use(body).await? } else { Body::empty() };
+        let body = body.map_or_else(Body::empty, |body| body.to_string().into_bytes().into());
         let request = Request::builder().method(method).uri(path);
         let request = request.header(header::CONTENT_TYPE, content_type).body(body);
         let request = request.map_err(|error| failed(&error))?;
-        let response = self.drain.on_stall(&self.client, self.client.send(request)).await;
+        let client = without_retries(&self.client);
+        let response = self.drain.around(&self.client, client.send(request)).await;
         response.map_err(|error| failed(&error))
     }
 
     /// Returns `None` only for a status about the Lease itself. Proxies and quotas use the same codes.
-    fn error(&self, verb: Verb, code: u16, status: &Value, was_ready: bool) -> Option<StoreError> {
+    fn error(&self, verb: Verb, head: &Parts, body: &[u8], was_ready: bool) -> Option<StoreError> {
+        let status: Value = serde_json::from_slice(body).unwrap_or_default();
         let text = |pointer| status.pointer(pointer).and_then(Value::as_str);
-        let (namespace, verb) = (&self.namespace, verb.name());
-        let message = text("/message").unwrap_or("no Kubernetes status in the response");
+        let (namespace, verb, code) = (&self.namespace, verb.name(), head.status);
+        let message = text("/message").map_or_else(|| quote(body), str::to_owned);
         let cause =
             format!("cannot {verb} Leases in namespace {namespace:?}: HTTP {code}: {message}");
-        Some(match (code, text("/details/kind")) {
+        Some(match (code.as_u16(), text("/details/kind")) {
             (404 | 409, Some("leases" | "Lease")) => return None,
             (404, Some("namespaces")) => StoreError::rejected(cause + "; create the namespace"),
             (401, _) => StoreError::unavailable(cause + "; check the client's credentials"),
@@ -132,6 +136,7 @@ impl Api {
                 if was_ready { StoreError::rejected(cause) } else { StoreError::unavailable(cause) }
             }
             (400 | 413 | 422, _) => StoreError::rejected(cause),
+            (429, _) => StoreError::throttled(cause, retry_after(head).unwrap_or_default()),
             _ => StoreError::unavailable(cause),
         })
     }
@@ -151,16 +156,17 @@ impl Verb<'_> {
     }
 }
 
-/// Returns a streaming body, which kube's retry layer cannot resend.
-///
-/// By default, kube resends a request after a 503 or 504. If the first write had applied, the second
-/// would report a conflict. kube only creates streaming bodies for responses, hence the echo service.
-async fn single_use(body: &Value) -> Result<Body> {
-    let echo =
-        |request: Request<Body>| ready(Ok::<_, Infallible>(Response::new(request.into_body())));
-    let request = Request::new(Body::from(body.to_string().into_bytes()));
-    let response = Client::new(tower::service_fn(echo), "").send(request).await;
-    response.map(Response::into_body).map_err(|error| failed(&error))
+/// Proxies, and the API server when it throttles or panics, respond with plain text.
+fn quote(body: &[u8]) -> String {
+    let text = String::from_utf8_lossy(body).split_whitespace().collect::<Vec<_>>().join(" ");
+    if text.is_empty() {
+        return "the response is empty".to_owned();
+    }
+    text.chars().take(MAX_QUOTE).collect()
+}
+
+fn retry_after(head: &Parts) -> Option<Duration> {
+    head.headers.get(header::RETRY_AFTER)?.to_str().ok()?.parse().ok().map(Duration::from_secs)
 }
 
 fn failed(error: &(dyn Error + 'static)) -> StoreError {

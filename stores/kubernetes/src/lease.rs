@@ -3,6 +3,10 @@
 //! The spec holds the fields that client-go reads, and annotations hold the key, the exact TTL and
 //! the data. client-go preserves annotations when it takes a Lease over, so they only count while
 //! their checksum matches the spec.
+//!
+//! The checksum covers the entry's holder, which is absent where a released shared Lease has an empty
+//! one. Clients of quorumlock 0.1.3 therefore take that Lease for a foreign, free one. With a matching
+//! checksum, they would read the empty text as a holder.
 
 use std::time::Duration;
 
@@ -26,23 +30,34 @@ const ROUNDING: Duration = Duration::from_secs(1);
 /// The TTL of a foreign Lease that states no duration.
 const UNLIMITED: Duration = Duration::from_hours(100 * 365 * 24);
 
+/// Returns the fields that every Lease has.
+pub(crate) fn spec(entry: &Entry, now: Timestamp) -> LeaseSpec {
+    // client-go misses a renewal within the same second as the previous one, so it needs 1 s more.
+    let seconds = entry.ttl.as_millis().div_ceil(1_000).saturating_add(1);
+    LeaseSpec {
+        holder_identity: entry.holder.clone(),
+        lease_duration_seconds: Some(seconds.try_into().unwrap_or(i32::MAX)),
+        renew_time: Some(MicroTime(now)),
+        ..LeaseSpec::default()
+    }
+}
+
 /// Returns a body that serves both to create a Lease and as a merge patch.
 pub(crate) fn encode(
     name: &str,
     key: &str,
     expected: Option<u64>,
     entry: &Entry,
-    now: Timestamp,
+    spec: &LeaseSpec,
 ) -> Value {
-    // client-go misses a renewal within the same second as the previous one, so it needs 1 s more.
-    let seconds = entry.ttl.as_millis().div_ceil(1_000).saturating_add(1);
-    let spec = LeaseSpec {
-        holder_identity: entry.holder.clone(),
-        lease_duration_seconds: Some(seconds.try_into().unwrap_or(i32::MAX)),
-        renew_time: Some(MicroTime(now)),
-        ..LeaseSpec::default()
-    };
     let label = (name == hashed(key)).then(|| prefix_label(key).unwrap_or_default());
+    // In a merge patch, only an explicit null removes the previous holder's value.
+    let mut fields = json!(spec);
+    if let Some(fields) = fields.as_object_mut() {
+        for field in ["holderIdentity", "acquireTime"] {
+            fields.entry(field).or_insert(Value::Null);
+        }
+    }
     json!({
         "metadata": {
             "name": name,
@@ -52,16 +67,10 @@ pub(crate) fn encode(
                 KEY: key,
                 TTL: entry.ttl.as_millis().to_string(),
                 DATA: entry.data,
-                CHECKSUM: checksum(&spec),
+                CHECKSUM: checksum(entry.holder.as_deref(), spec),
             },
         },
-        // In a merge patch, only an explicit null removes the previous holder's value.
-        "spec": {
-            "holderIdentity": spec.holder_identity,
-            "leaseDurationSeconds": spec.lease_duration_seconds,
-            "renewTime": spec.renew_time,
-            "acquireTime": null,
-        },
+        "spec": fields,
     })
 }
 
@@ -89,9 +98,11 @@ pub(crate) fn age_error(skew: Duration) -> Duration {
 /// Returns the entry, unless another library wrote the spec last.
 pub(crate) fn own_entry(lease: &Lease) -> Option<Entry> {
     let (spec, annotations) = (lease.spec.as_ref()?, lease.metadata.annotations.as_ref()?);
-    annotations.get(CHECKSUM).filter(|stated| **stated == checksum(spec))?;
+    let (stated, holder) = (annotations.get(CHECKSUM)?, spec.holder_identity.as_deref());
+    let holders = [holder, holder.filter(|holder| !holder.is_empty())];
+    let holder = holders.into_iter().find(|holder| *stated == checksum(*holder, spec))?;
     let ttl = Duration::from_millis(annotations.get(TTL)?.parse().ok()?);
-    Some(Entry::new(spec.holder_identity.clone(), ttl, annotations.get(DATA)?))
+    Some(Entry::new(holder.map(str::to_owned), ttl, annotations.get(DATA)?))
 }
 
 /// Returns the key of a Lease that is named after it, which excludes shared Leases and copies.
@@ -113,6 +124,6 @@ fn spec_write_time(manager: &ManagedFieldsEntry) -> Option<Timestamp> {
     Some(manager.time.as_ref()?.0)
 }
 
-fn checksum(spec: &LeaseSpec) -> String {
-    digest(&json!([spec.holder_identity, spec.lease_duration_seconds, spec.renew_time]).to_string())
+fn checksum(holder: Option<&str>, spec: &LeaseSpec) -> String {
+    digest(&json!([holder, spec.lease_duration_seconds, spec.renew_time]).to_string())
 }

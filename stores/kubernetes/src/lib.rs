@@ -3,6 +3,8 @@
 mod names;
 mod clock;
 mod lease;
+mod shared;
+mod once;
 mod drain;
 mod api;
 mod watch;

@@ -7,20 +7,28 @@ use std::{
 
 use futures_util::future::{join, join_all};
 use k8s_openapi::jiff::Timestamp;
-use quorumlock::store::{Entry, Health, Probe, Result};
+use quorumlock::store::{Entry, Health, Probe, Result, StoreError};
 use serde_json::{Value, json};
 
 use crate::{
     api::{Api, Verb},
     lease,
     names::{Names, hashed},
+    once::without_retries,
 };
 
 /// How long a full check remains valid. Until then, a probe is a single read.
 const CHECK_INTERVAL: Duration = Duration::from_mins(1);
 
 #[derive(Default)]
-pub(crate) struct Prober(Mutex<Option<Passed>>);
+pub(crate) struct Prober(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    passed: Option<Passed>,
+    /// The index of the request that failed the latest check.
+    failed: Option<usize>,
+}
 
 #[derive(Clone)]
 struct Passed {
@@ -33,7 +41,7 @@ impl Prober {
     pub(crate) async fn probe(&self, api: &Api, names: &Names, probe: &Probe) -> Result<Health> {
         let key = format!("{}probe/", probe.prefix);
         let name = hashed(&key);
-        let passed = self.passed().clone();
+        let passed = self.state().passed.clone();
         if let Some(passed) = passed
             && passed.at.elapsed() < CHECK_INTERVAL
             && (probe.is_read_only || !passed.is_read_only)
@@ -44,7 +52,8 @@ impl Prober {
         let selector = format!("fieldSelector=metadata.name%3D{name}");
         let watch = format!("watch=1&resourceVersion=0&{selector}");
         let entry = Entry::new(None, CHECK_INTERVAL, "");
-        let create = lease::encode(&name, &key, None, &entry, Timestamp::now());
+        let create =
+            lease::encode(&name, &key, None, &entry, &lease::spec(&entry, Timestamp::now()));
         let (patch, delete) = (json!({}), json!({ "dryRun": ["All"] }));
         let mut checks = vec![(Verb::Get, Some(&*name), ""), (Verb::List, None, &*selector)];
         if !probe.is_read_only {
@@ -58,30 +67,47 @@ impl Prober {
                 (Verb::Watch, None, &*watch),
             ]);
         }
+        // While a failure lasts, a probe costs the server only the request that detected it.
+        let failed = self.state().failed.take();
+        if let Some((index, check)) = failed.and_then(|index| Some((index, checks.get(index)?))) {
+            self.record(index, send(api, *check).await)?;
+        }
         // The requests are concurrent, because they share the time limit of a single call.
         let mut requests = Vec::new();
-        for (verb, name, query) in checks {
-            requests.push(async move {
-                match verb {
-                    Verb::Watch => api.open(verb, name, query).await.map(drop),
-                    _ => api.call::<Value>(verb, name, query).await.map(drop),
-                }
-            });
+        for check in checks {
+            requests.push(send(api, check));
         }
-        let (results, version) = join(join_all(requests), api.client.apiserver_version()).await;
-        self.observe(results.into_iter().collect::<Result<()>>())?;
+        let client = without_retries(&api.client);
+        let (results, version) = join(join_all(requests), client.apiserver_version()).await;
+        for (index, result) in results.into_iter().enumerate() {
+            self.record(index, result)?;
+        }
         let mut health = Health::default();
         health.version = version.ok().map(|info| info.git_version);
         let passed = Passed { at: Instant::now(), is_read_only: probe.is_read_only, health };
-        Ok(self.passed().insert(passed).health.clone())
+        Ok(self.state().passed.insert(passed).health.clone())
     }
 
-    /// Makes the next probe a full check if a call has failed.
+    /// Makes the next probe a full check if a call has failed, unless the server needs fewer requests.
     pub(crate) fn observe<T>(&self, result: Result<T>) -> Result<T> {
-        result.inspect_err(|_| *self.passed() = None)
+        if !matches!(result, Ok(_) | Err(StoreError::Throttled(..))) {
+            self.state().passed = None;
+        }
+        result
     }
 
-    fn passed(&self) -> MutexGuard<'_, Option<Passed>> {
+    fn record(&self, index: usize, result: Result<()>) -> Result<()> {
+        result.inspect_err(|_| *self.state() = State { passed: None, failed: Some(index) })
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+async fn send(api: &Api, (verb, name, query): (Verb<'_>, Option<&str>, &str)) -> Result<()> {
+    match verb {
+        Verb::Watch => api.open(verb, name, query).await.map(drop),
+        _ => api.call::<Value>(verb, name, query).await.map(drop),
     }
 }

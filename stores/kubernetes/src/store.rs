@@ -6,7 +6,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use k8s_openapi::{List, api::coordination::v1::Lease, jiff::Timestamp};
+use k8s_openapi::{
+    List,
+    api::coordination::v1::{Lease, LeaseSpec},
+    jiff::Timestamp,
+};
 use kube::Client;
 use quorumlock::store::{Entry, Health, Probe, Profile, Result, Store, StoreError, Stored};
 use serde_json::{Value, json};
@@ -18,6 +22,7 @@ use crate::{
     lease,
     names::{Names, PREFIX_LABEL, hashed, prefix_label},
     probe::Prober,
+    shared::{self, Specs},
     watch::Watches,
 };
 
@@ -31,6 +36,7 @@ pub struct KubernetesStore {
     skew: Duration,
     clock: Arc<Mutex<RenewClock>>,
     prober: Arc<Prober>,
+    specs: Arc<Specs>,
     watches: Watches,
 }
 
@@ -47,6 +53,7 @@ impl KubernetesStore {
             skew: Duration::from_secs(1),
             clock: Arc::default(),
             prober: Arc::default(),
+            specs: Arc::default(),
             watches: Watches::default(),
         }
     }
@@ -101,6 +108,28 @@ impl KubernetesStore {
         Ok(self.prober.observe(reply)?.is_some())
     }
 
+    /// Sends a request whose response is the Lease of `key`.
+    async fn call(&self, verb: Verb<'_>, key: &str, query: &str) -> Result<Option<Reply<Lease>>> {
+        let name = self.names.of(key);
+        let name = (!matches!(verb, Verb::Create(_))).then_some(&*name);
+        let reply = self.prober.observe(self.api.call(verb, name, query).await)?;
+        if let Some((name, reply)) = self.names.shared(key).zip(reply.as_ref()) {
+            self.specs.insert(name, &reply.body);
+        }
+        Ok(reply)
+    }
+
+    /// Returns the spec of a shared Lease, or `None` if it no longer has this version.
+    async fn spec_at(&self, key: &str, version: u64) -> Result<Option<LeaseSpec>> {
+        if let Some(spec) = self.specs.at(&self.names.of(key), version) {
+            return Ok(Some(spec));
+        }
+        let Some(Reply { body, .. }) = self.call(Verb::Get, key, "").await? else {
+            return Ok(None);
+        };
+        Ok((lease::version(&body)? == version).then(|| body.spec.unwrap_or_default()))
+    }
+
     fn renew_time(&self) -> Timestamp {
         let mut clock = self.clock.lock().unwrap_or_else(PoisonError::into_inner);
         clock.next(Timestamp::now(), Instant::now())
@@ -110,19 +139,22 @@ impl KubernetesStore {
 impl Store for KubernetesStore {
     async fn get(&self, key: &str) -> Result<Option<Stored>> {
         // Without a `resourceVersion` parameter, the read is linearizable.
-        let reply = self.api.call(Verb::Get, Some(&self.names.of(key)), "").await;
-        let reply = self.prober.observe(reply)?;
+        let reply = self.call(Verb::Get, key, "").await?;
         reply.map(|Reply { body, date }| lease::decode(&body, date, self.skew)).transpose()
     }
 
     async fn put(&self, key: &str, expected: Option<u64>, entry: &Entry) -> Result<Option<u64>> {
-        let (name, query) = (self.names.of(key), "fieldManager=quorumlock");
-        let body = lease::encode(&name, key, expected, entry, self.renew_time());
-        let reply = match expected {
-            Some(_) => self.api.call(Verb::Patch(&body), Some(&name), query).await,
-            None => self.api.call(Verb::Create(&body), None, query).await,
-        };
-        self.prober.observe(reply)?.map(|reply| lease::version(&reply.body)).transpose()
+        let (is_shared, mut previous) = (self.names.shared(key).is_some(), None);
+        if let Some(version) = expected.filter(|_| is_shared) {
+            let Some(spec) = self.spec_at(key, version).await? else { return Ok(None) };
+            previous = Some(spec);
+        }
+        let spec = lease::spec(entry, self.renew_time());
+        let spec = if is_shared { shared::complete(spec, previous.as_ref()) } else { spec };
+        let body = lease::encode(&self.names.of(key), key, expected, entry, &spec);
+        let verb = if expected.is_some() { Verb::Patch(&body) } else { Verb::Create(&body) };
+        let reply = self.call(verb, key, "fieldManager=quorumlock").await?;
+        reply.map(|reply| lease::version(&reply.body)).transpose()
     }
 
     async fn delete(&self, key: &str, expected: u64) -> Result<bool> {

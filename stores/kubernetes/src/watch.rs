@@ -23,6 +23,7 @@ use tokio::{
 use crate::{
     api::{Api, Verb},
     lease,
+    once::without_retries,
 };
 
 /// After this long, a watch ends or, if it has waiters, replaces its possibly broken connection.
@@ -96,7 +97,8 @@ async fn follow(api: &Api, name: &str, sender: &Sender<Latest>) -> Option<()> {
 
     let path = api.path(None, &format!("watch=1&resourceVersion={start}&{selector}")).ok()?;
     let request = Request::get(path).body(Vec::new()).ok()?;
-    let mut events = pin!(api.client.request_events::<Lease>(request).await.ok()?);
+    let mut events =
+        pin!(without_retries(&api.client).request_events::<Lease>(request).await.ok()?);
     loop {
         let (exists, lease) = match events.next().await?.ok()? {
             WatchEvent::Added(lease) | WatchEvent::Modified(lease) => (true, lease),

@@ -1,6 +1,12 @@
 //! Runs the store on slow and unresponsive connections to a mock server.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
 
 use futures_util::future::join_all;
 use kube::Config;
@@ -60,6 +66,31 @@ async fn retry_succeeds_after_all_pooled_connections_die() {
     assert!(join_all((0..POOL).map(|_| store.get("a/b"))).await.iter().all(Result::is_ok));
     assert!(timeout(CALL_TIMEOUT, store.get("a/b")).await.is_err());
     timeout(CALL_TIMEOUT, store.get("a/b")).await.unwrap().unwrap();
+}
+
+#[tokio::test]
+async fn slow_replies_keep_their_connection() {
+    static REQUESTS: AtomicUsize = AtomicUsize::new(0);
+    let (store, open) = serve(SECOND * 6 / 5, |_, _| {
+        REQUESTS.fetch_add(1, Ordering::Relaxed);
+        true
+    })
+    .await;
+    for _ in 0..2 {
+        store.get("a/b").await.unwrap();
+        // Lets the connection return to the pool.
+        sleep(SECOND / 10).await;
+    }
+    assert_eq!((REQUESTS.load(Ordering::Relaxed), *open.borrow()), (2, 1));
+}
+
+#[tokio::test]
+async fn drain_keeps_slow_connections() {
+    let (store, open) = serve(SECOND * 6 / 5, |_, _| true).await;
+    store.get("a/b").await.unwrap();
+    assert!(timeout(SECOND * 3 / 5, store.get("a/b")).await.is_err());
+    store.get("a/b").await.unwrap();
+    assert!(*open.borrow() >= 16, "{open:?}");
 }
 
 #[tokio::test]

@@ -1,7 +1,8 @@
 //! Checks the Leases that the store writes, deletes and watches.
 
 use quorumlock::store::{Entry, Store};
-use serde_json::json;
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
 use tokio::time::timeout;
 
 use crate::{
@@ -39,6 +40,79 @@ async fn shared_lease_follows_the_rules_of_client_go() {
 
     assert_eq!(store.list("b/lock/lea").await.unwrap()[0].0, "b/lock/leader");
     assert_eq!(store.list("b/wait/").await.unwrap(), []);
+}
+
+/// The checksum as the adapter of quorumlock 0.1.3 computes it.
+fn old_checksum(spec: &Value) -> String {
+    let fields = json!([spec["holderIdentity"], spec["leaseDurationSeconds"], spec["renewTime"]]);
+    format!("{:x}", Sha256::digest(fields.to_string()))
+}
+
+/// Returns the holder that the adapter of quorumlock 0.1.3 reads, and whether it uses the annotations.
+fn old_decode(lease: &Value) -> (Option<&str>, bool) {
+    let stated = &lease["metadata"]["annotations"]["quorumlock/spec-checksum"];
+    let is_own = *stated == old_checksum(&lease["spec"]);
+    (lease["spec"]["holderIdentity"].as_str().filter(|holder| is_own || !holder.is_empty()), is_own)
+}
+
+#[tokio::test]
+async fn shared_lease_has_every_field_and_stays_readable_for_old_clients() {
+    let cluster = Cluster::start().await;
+    let (stores, path) = (cluster.stores().await, lease_path("shared"));
+    let new_store = || stores().share("leader", "shared");
+    let (store, released) = (new_store(), Entry::new(None, LIMIT, "data"));
+    let (mut version, mut acquired) = (None, Value::Null);
+    for (holder, transitions, is_renewal) in [
+        ("a", 0, false),
+        ("a", 0, true),
+        ("", 0, false),
+        ("a", 1, false),
+        ("b", 2, false),
+        ("b", 2, true),
+    ] {
+        let is_held = !holder.is_empty();
+        let entry = if is_held { lock(holder, 9 * SECOND) } else { released.clone() };
+        // A new store has not read the previous spec.
+        let writer = if holder == "b" { new_store() } else { store.clone() };
+        let stale = version;
+        version = Some(writer.put(SHARED, version, &entry).await.unwrap().unwrap());
+        assert_eq!(store.put(SHARED, stale, &entry).await.unwrap(), None);
+        assert_eq!(new_store().get(SHARED).await.unwrap().unwrap().entry, entry);
+
+        let lease = cluster.admin("GET", &path, "").await.unwrap();
+        let renewed = lease["spec"]["renewTime"].as_str().unwrap();
+        acquired = if is_renewal { acquired } else { json!(renewed) };
+        let expected = json!({
+            "holderIdentity": holder,
+            "leaseDurationSeconds": if is_held { 10 } else { 1 },
+            "acquireTime": acquired,
+            "renewTime": renewed,
+            "leaseTransitions": transitions,
+        });
+        assert_eq!(lease["spec"], expected);
+        assert_eq!(old_decode(&lease), (is_held.then_some(holder), is_held));
+    }
+
+    // A release by 0.1.3, on a Lease that 0.1.3 has created.
+    let spec = json!({
+        "holderIdentity": null, "acquireTime": null, "leaseTransitions": null,
+        "leaseDurationSeconds": 10, "renewTime": "2001-01-01T00:00:00.000000Z",
+    });
+    let annotations = json!({ "quorumlock/spec-checksum": old_checksum(&spec) });
+    let patch = json!({ "metadata": { "annotations": annotations }, "spec": spec });
+    cluster.admin("PATCH", &path, &patch.to_string()).await.unwrap();
+    let stored = store.get(SHARED).await.unwrap().unwrap();
+    assert_eq!(stored.entry, Entry::new(None, 9 * SECOND, ""));
+    store.put(SHARED, Some(stored.version), &lock("c", SECOND)).await.unwrap().unwrap();
+    assert_eq!(cluster.admin("GET", &path, "").await.unwrap()["spec"]["leaseTransitions"], 1);
+
+    let version = store.put("a/lock/other", None, &lock("a", SECOND)).await.unwrap();
+    store.put("a/lock/other", version, &released).await.unwrap().unwrap();
+    let leases = cluster.admin("GET", &lease_path(""), "").await.unwrap();
+    let other = &leases["items"][0];
+    let renewed = &other["spec"]["renewTime"];
+    assert_eq!(other["spec"], json!({ "leaseDurationSeconds": 91, "renewTime": renewed }));
+    assert_eq!(old_decode(other), (None, true));
 }
 
 #[tokio::test]

@@ -1,17 +1,24 @@
 //! Sends scripted responses to a default kube client.
 
-use std::time::Duration;
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
 
 use kube::{Client, Config};
-use quorumlock::store::{Result, Store, StoreError};
+use quorumlock::store::{Probe, Result, Store, StoreError};
 use quorumlock_kubernetes::KubernetesStore;
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     net::{TcpListener, TcpStream},
+    time::timeout,
 };
 
-use crate::{SECOND, lock};
+use crate::{LIMIT, SECOND, lock};
 
 const DATE: &str = "Thu, 01 Jan 2026 00:00:20 GMT";
 
@@ -42,6 +49,26 @@ async fn scripted(responses: Vec<(u16, Value)>) -> KubernetesStore {
     KubernetesStore::new(Config::new(url.parse().unwrap()).try_into().unwrap(), "app")
 }
 
+/// Answers the first requests with `successes`, and the others with `failure`. Counts all of them.
+async fn failing(successes: &[&str], failure: &str) -> (KubernetesStore, Arc<AtomicUsize>) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let successes: Vec<_> = successes.iter().map(|body| format!("200 -\r\n\r\n{body}")).collect();
+    let (failure, requests) = (failure.to_owned(), Arc::new(AtomicUsize::new(0)));
+    let counter = Arc::clone(&requests);
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            let mut stream = BufReader::new(stream);
+            if read_request(&mut stream).await {
+                let index = counter.fetch_add(1, Ordering::Relaxed);
+                let response = format!("HTTP/1.1 {}", successes.get(index).unwrap_or(&failure));
+                stream.write_all(response.as_bytes()).await.unwrap();
+            }
+        }
+    });
+    (KubernetesStore::new(Config::new(url.parse().unwrap()).try_into().unwrap(), "app"), requests)
+}
+
 async fn put(responses: Vec<(u16, Value)>) -> Result<Option<u64>> {
     scripted(responses).await.put("a/b", Some(1), &lock("a", SECOND)).await
 }
@@ -61,6 +88,53 @@ async fn write_is_not_resent_after_an_unknown_outcome() {
     for code in [503, 504] {
         let reply = put(vec![(code, Value::Null), (409, about("leases"))]).await;
         assert!(matches!(reply, Err(StoreError::Unavailable(_))), "{reply:?}");
+    }
+}
+
+#[tokio::test]
+async fn throttled_call_reports_its_retry_after() {
+    for (header, seconds) in [("retry-after: 2\r\n", 2), ("retry-after: soon\r\n", 0), ("", 0)] {
+        let (store, _) = failing(&[], &format!("429 -\r\n{header}\r\nToo many requests")).await;
+        let errors = [
+            store.put("a/b", None, &lock("a", SECOND)).await.unwrap_err(),
+            timeout(LIMIT, store.get("a/b")).await.unwrap().unwrap_err(),
+            store.probe(&Probe::default()).await.unwrap_err(),
+        ];
+        for error in errors {
+            let StoreError::Throttled(_, after) = error else { panic!("{error:?}") };
+            assert_eq!(after, seconds * SECOND);
+        }
+    }
+}
+
+#[tokio::test]
+async fn failing_server_receives_one_request_for_each_call() {
+    for code in [429, 500, 503] {
+        let list = r#"{"metadata": {"resourceVersion": "1"}, "items": []}"#;
+        let (store, requests) = failing(&[list], &format!("{code} -\r\n\r\n")).await;
+        let count = || requests.swap(1, Ordering::Relaxed) - 1;
+        timeout(LIMIT, store.changed("a/b", None)).await.unwrap();
+        assert_eq!(count(), 1, "watch after {code}");
+        store.probe(&Probe::default()).await.unwrap_err();
+        assert_eq!(count(), 7, "first probe after {code}");
+        for _ in 0..2 {
+            store.get("a/b").await.unwrap_err();
+            store.probe(&Probe::default()).await.unwrap_err();
+            assert_eq!(count(), 2, "read and probe after {code}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn server_error_quotes_the_response() {
+    for (body, cause) in [
+        (r#"{"message": "etcdserver: no leader"}"#, "etcdserver: no leader"),
+        ("upstream\nreset\n", "upstream reset"),
+        ("", "the response is empty"),
+    ] {
+        let (store, _) = failing(&[], &format!("500 -\r\n\r\n{body}")).await;
+        let error = store.put("a/b", None, &lock("a", SECOND)).await.unwrap_err().to_string();
+        assert!(error.ends_with(&format!("HTTP 500 Internal Server Error: {cause}")), "{error}");
     }
 }
 

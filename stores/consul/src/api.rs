@@ -5,7 +5,7 @@ use std::{error::Error, iter::successors, time::Duration};
 use quorumlock::store::{Result, StoreError};
 use reqwest::{
     Client, Method, RequestBuilder, Response, StatusCode, Url,
-    header::{AUTHORIZATION, HeaderValue},
+    header::{AUTHORIZATION, HeaderValue, RETRY_AFTER},
 };
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Value, json};
@@ -190,14 +190,22 @@ async fn send(
     if status.is_success() || is_answer(&reply) {
         return Ok(reply);
     }
+    let retry_after = retry_after(&reply).unwrap_or_default();
     let text: String = reply.text().await.unwrap_or_default().trim().chars().take(300).collect();
     let message = format!("cannot {action}: {text} (HTTP {status})");
+    if status == StatusCode::TOO_MANY_REQUESTS {
+        return Err(StoreError::throttled(message, retry_after));
+    }
     if text.contains("Missing node registration") {
         return Err(StoreError::unwritable(message));
     }
     let is_final =
         matches!(status.as_u16(), 300..=405 | 413) || text.contains("Invalid Session TTL");
     Err(if is_final { StoreError::rejected(message) } else { StoreError::unavailable(message) })
+}
+
+fn retry_after(reply: &Response) -> Option<Duration> {
+    reply.headers().get(RETRY_AFTER)?.to_str().ok()?.parse().ok().map(Duration::from_secs)
 }
 
 /// Returns the server's `session_ttl_min` from an error such as `must be between [1m30s=24h0m0s]`.

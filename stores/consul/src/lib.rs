@@ -3,6 +3,7 @@
 mod api;
 mod layout;
 mod value;
+mod locks;
 mod store;
 mod builder;
 

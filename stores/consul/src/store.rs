@@ -6,6 +6,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use futures_util::future::try_join;
 use quorumlock::store::{
     Entry, Health, Kind, Locality, Probe, Profile, Result, Store, StoreError, Stored,
 };
@@ -18,6 +19,7 @@ use tokio::{
 use crate::{
     api::{Api, MAX_OPERATIONS, Pair, min_session_ttl},
     layout::Layout,
+    locks::{Lock, Locks},
     value::{self, LOCK_FLAGS, MAX_LOCK_DELAY, MAX_SESSION_TTL},
 };
 
@@ -38,6 +40,7 @@ pub struct ConsulStore {
     api: Api,
     watches: Arc<Semaphore>,
     layout: Layout,
+    locks: Locks,
     clock_skew: Duration,
     locality: Locality,
     /// When the write permissions were confirmed, unless a write has been refused since.
@@ -52,6 +55,7 @@ impl ConsulStore {
             api,
             watches: Arc::new(Semaphore::new(MAX_WATCHES)),
             layout,
+            locks: Locks::default(),
             clock_skew,
             locality,
             writable_at: Mutex::default(),
@@ -61,6 +65,20 @@ impl ConsulStore {
 
     fn decode(&self, pair: &Pair) -> Option<(String, Stored)> {
         value::decode(pair, SystemTime::now(), self.clock_skew)
+    }
+
+    fn lock_in(&self, pair: &Pair) -> Lock {
+        let entry = self.decode(pair).map(|(_, stored)| stored.entry);
+        Lock { version: pair.modify_index, entry, session: pair.session.clone() }
+    }
+
+    /// Returns `None` if the lock no longer has this version.
+    async fn lock_at(&self, key: &str, version: u64) -> Result<Option<Lock>> {
+        if let Some(lock) = self.locks.take(key, version) {
+            return Ok(Some(lock));
+        }
+        let pair = self.api.read(&self.layout.path(key)).await?;
+        Ok(pair.filter(|pair| pair.modify_index == version).map(|pair| self.lock_in(&pair)))
     }
 
     fn writable_at(&self) -> MutexGuard<'_, Option<Instant>> {
@@ -79,7 +97,10 @@ impl ConsulStore {
             *self.min_session_ttl() = min;
             created = self.api.create_session(ttl.max(min), delay).await;
         }
-        created.inspect_err(|_| *self.writable_at() = None)
+        if !matches!(created, Ok(_) | Err(StoreError::Throttled(..))) {
+            *self.writable_at() = None;
+        }
+        created
     }
 
     async fn write(&self, key: &str, expected: Option<u64>, entry: &Entry) -> Result<Option<u64>> {
@@ -93,6 +114,10 @@ impl ConsulStore {
                 "Flags": LOCK_FLAGS,
                 "Session": session,
             })
+        };
+        let cache = |version: u64, session: Option<&str>| {
+            let (entry, session) = (Some(entry.clone()), session.map(str::to_owned));
+            self.locks.insert(key, Lock { version, entry, session });
         };
         match entry.kind() {
             Kind::Record => {
@@ -109,23 +134,20 @@ impl ConsulStore {
         }
 
         let mut is_renewal = false;
-        if expected.is_some() && entry.kind() == Kind::Lock {
-            let pair = self.api.read(&path).await?;
-            let Some(pair) = pair.filter(|pair| Some(pair.modify_index) == expected) else {
-                return Ok(None);
-            };
-            let previous = self.decode(&pair).map(|(_, stored)| stored.entry);
-            let previous = previous.filter(|previous| previous.holder == entry.holder);
+        if let Some(version) = expected.filter(|_| entry.kind() == Kind::Lock) {
+            let Some(lock) = self.lock_at(key, version).await? else { return Ok(None) };
+            let previous = lock.entry.filter(|previous| previous.holder == entry.holder);
             is_renewal = previous.is_some();
             // The session's TTL and lock-delay fit only the TTL that it was created for.
             let fits = previous.is_some_and(|previous| previous.ttl == entry.ttl);
-            if let Some(session) = pair.session.filter(|_| fits)
+            if let Some(session) = lock.session.filter(|_| fits)
                 && self.api.renew_session(&session).await?
             {
                 // Unlike `lock`, `cas` ignores the lock-delay that Raft replay starts for an old
                 // session. It conflicts if this session has ended, because that changes the index.
                 let results = self.api.transact(&[operation("cas", Some(&session))]).await?;
-                return results.as_deref().map(last_index).transpose();
+                let written = results.as_deref().map(last_index).transpose()?;
+                return Ok(written.inspect(|version| cache(*version, Some(&session))));
             }
         }
 
@@ -140,7 +162,7 @@ impl ConsulStore {
             Err(StoreError::Unwritable(_)) if is_renewal && !is_shared => {
                 self.replace(&path, expected, Some(operation("set", None))).await
             }
-            written => written,
+            written => Ok(written?.inspect(|version| cache(*version, Some(&session)))),
         }
     }
 
@@ -167,6 +189,23 @@ impl ConsulStore {
         last_index(&results).map(Some)
     }
 
+    async fn check_access(&self, probe: &Probe) -> Result<()> {
+        let path = self.layout.path(&format!("{}probe", probe.prefix));
+        let paths: Vec<_> = self.layout.shared.values().cloned().chain([path.clone()]).collect();
+        if probe.is_read_only {
+            for path in &paths {
+                self.api.read(path).await?;
+            }
+        } else if self.writable_at().is_none_or(|at| at.elapsed() >= WRITE_CHECK_INTERVAL) {
+            check_ttl(probe.longest_ttl)?;
+            self.check_writable(&paths, probe.longest_ttl).await?;
+            *self.writable_at() = Some(Instant::now());
+        } else {
+            self.api.read(&path).await?;
+        }
+        Ok(())
+    }
+
     /// Checks the permissions that an acquisition needs, and changes no key.
     async fn check_writable(&self, paths: &[String], ttl: Duration) -> Result<()> {
         for paths in paths.chunks(MAX_OPERATIONS) {
@@ -182,6 +221,7 @@ impl ConsulStore {
 impl Store for ConsulStore {
     async fn get(&self, key: &str) -> Result<Option<Stored>> {
         let Some(pair) = self.api.read(&self.layout.path(key)).await? else { return Ok(None) };
+        self.locks.insert(key, self.lock_in(&pair));
         Ok(Some(self.decode(&pair).map_or_else(|| value::foreign(&pair), |(_, stored)| stored)))
     }
 
@@ -251,20 +291,9 @@ impl Store for ConsulStore {
     }
 
     async fn probe(&self, probe: &Probe) -> Result<Health> {
-        self.api.check_leader().await?;
-        let path = self.layout.path(&format!("{}probe", probe.prefix));
-        self.api.read(&path).await?;
-        let shared = self.layout.shared.values();
-        if probe.is_read_only {
-            for path in shared {
-                self.api.read(path).await?;
-            }
-        } else if self.writable_at().is_none_or(|at| at.elapsed() >= WRITE_CHECK_INTERVAL) {
-            check_ttl(probe.longest_ttl)?;
-            let paths: Vec<_> = shared.cloned().chain([path]).collect();
-            self.check_writable(&paths, probe.longest_ttl).await?;
-            *self.writable_at() = Some(Instant::now());
-        }
+        // Both share the time limit of one call. Only a missing leader cancels the other request.
+        let access = async { Ok(self.check_access(probe).await) };
+        try_join(self.api.check_leader(), access).await?.1?;
         let mut health = Health::default();
         if probe.longest_ttl < RECOMMENDED_TTL && !probe.is_read_only {
             health.warnings.push(format!(

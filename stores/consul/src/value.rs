@@ -79,20 +79,20 @@ pub(crate) fn decode(pair: &Pair, now: SystemTime, skew: Duration) -> Option<(St
         return None;
     }
     let entry = Entry::new(document.holder, Duration::from_millis(document.ttl_ms), document.data);
-    let elapsed = Duration::from_millis(unix_ms(now).saturating_sub(document.written_ms));
-    let elapsed = elapsed.saturating_sub(skew);
+    let unadjusted = Duration::from_millis(unix_ms(now).saturating_sub(document.written_ms));
+    let elapsed = unadjusted.saturating_sub(skew);
+    // Consul expires a session after twice its TTL, and then starts the lock-delay.
+    let blocked = session_ttl(entry.ttl).saturating_mul(2).saturating_add(lock_delay(&entry));
     let age = match entry.kind() {
         _ if pair.session.is_some() => Duration::ZERO,
         Kind::Lock if document.session.is_none() => Duration::ZERO,
-        Kind::Lock => {
-            // Consul expires a session after twice its TTL, and then starts the lock-delay.
-            let blocked =
-                session_ttl(entry.ttl).saturating_mul(2).saturating_add(lock_delay(&entry));
-            elapsed.saturating_sub(blocked.saturating_sub(entry.ttl))
-        }
+        Kind::Lock => elapsed.saturating_sub(blocked.saturating_sub(entry.ttl)),
         _ => elapsed,
     };
-    Some((document.key, Stored::new(entry, pair.modify_index, age)))
+    let is_blocking = entry.kind() == Kind::Lock || pair.session.is_some();
+    let lifetime = if is_blocking { blocked.saturating_add(skew) } else { Duration::ZERO };
+    let stored = Stored::new(entry, pair.modify_index, age);
+    Some((document.key, stored.with_blocks_for(lifetime.saturating_sub(unadjusted))))
 }
 
 /// Returns whether a lock was written without a session, so that it does not expire.

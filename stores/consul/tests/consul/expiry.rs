@@ -1,6 +1,6 @@
 //! Wrong clocks, sessions that end early, and the limits of sessions.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use quorumlock::{
     LockOptions,
@@ -46,6 +46,36 @@ async fn lock_outlasts_its_session_and_the_lock_delay() {
     assert!(!remaining().await.is_zero());
     server.backdate(PATH, HOUR).await;
     assert!(remaining().await.is_zero());
+}
+
+#[tokio::test]
+async fn error_states_how_long_a_crashed_holder_blocks_the_next_call() {
+    let server = Server::start(json!({})).await;
+    let client = locker(server.store()).key_prefix("app").connect().await.unwrap();
+    let (store, started) = (server.store().build().unwrap(), Instant::now());
+    store.put("app/lock/job", None, &lock("a", 45 * SECOND)).await.unwrap().unwrap();
+    server.backdate(PATH, 30 * SECOND).await;
+    for wait in [Duration::ZERO, SECOND] {
+        let client = client.with_options(LockOptions::new().wait_timeout(wait));
+        let error = client.acquire("job").await.unwrap_err().to_string();
+        let (_, rest) = error.split_once("locked for another ").expect(&error);
+        let seconds: f64 = rest.split_once(' ').unwrap().0.parse().unwrap();
+        // Twice the TTL, the lock-delay and the skew allowance, less the 30 s that have passed.
+        let earliest = 106.9 - started.elapsed().as_secs_f64();
+        assert!((earliest..=107.1).contains(&seconds), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn stale_cached_version_conflicts() {
+    let server = Server::start(json!({})).await;
+    let (store, key, entry) = (server.store().build().unwrap(), "app/lock/job", lock("a", HOUR));
+    let version = store.put(key, None, &entry).await.unwrap();
+    server.backdate(PATH, SECOND).await;
+    assert_eq!(store.put(key, version, &entry).await.unwrap(), None);
+    let version = Some(store.get(key).await.unwrap().unwrap().version);
+    server.invalidate(PATH).await;
+    assert_eq!(store.put(key, version, &entry).await.unwrap(), None);
 }
 
 #[tokio::test]

@@ -11,12 +11,14 @@ use tokio::{
     net::TcpListener,
 };
 
-use crate::server::{HOUR, lock};
+use crate::server::{HOUR, SECOND, lock};
 
 /// The request line and body of each request.
 type Requests = Arc<Mutex<Vec<(String, String)>>>;
 
 /// Returns a store whose server sends these replies in order, and then status 500.
+///
+/// The server always has a leader, and every reply has a `Retry-After` of 2 s.
 async fn scripted(replies: Vec<(u16, Value)>) -> (ConsulStore, Requests) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (address, requests) = (listener.local_addr().unwrap(), Requests::default());
@@ -30,8 +32,13 @@ async fn scripted(replies: Vec<(u16, Value)>) -> (ConsulStore, Requests) {
             stream.read_exact(&mut body).await.unwrap();
             let line = head.lines().next().unwrap().to_owned();
             received.lock().unwrap().push((line, String::from_utf8(body).unwrap()));
-            let (status, body) = replies.next().unwrap_or((500, Value::Null));
-            let reply = format!("HTTP/1.1 {status} -\r\nconnection: close\r\n\r\n{body}");
+            let (status, body) = if head.starts_with("GET /v1/status/leader") {
+                (200, json!("leader"))
+            } else {
+                replies.next().unwrap_or((500, Value::Null))
+            };
+            let headers = "connection: close\r\nretry-after: 2";
+            let reply = format!("HTTP/1.1 {status} -\r\n{headers}\r\n\r\n{body}");
             stream.write_all(reply.as_bytes()).await.unwrap();
         }
     });
@@ -45,6 +52,27 @@ async fn write_with_an_unknown_outcome_keeps_its_session() {
         let error = store.put("key", None, &lock("a", HOUR)).await.unwrap_err();
         assert!(matches!(error, StoreError::Unavailable(_)), "{error}");
         assert_eq!(requests.lock().unwrap().len(), 2);
+    }
+}
+
+#[tokio::test]
+async fn failed_call_names_its_cause_and_is_not_repeated() {
+    for status in [429, 500, 503] {
+        let (store, requests) = scripted(vec![(status, json!("the cause")); 3]).await;
+        let errors = [
+            store.get("key").await.unwrap_err(),
+            store.put("key", None, &lock("a", HOUR)).await.unwrap_err(),
+            store.delete("key", 1).await.unwrap_err(),
+        ];
+        for error in errors {
+            assert!(error.to_string().contains(&format!("the cause\" (HTTP {status}")), "{error}");
+            match error {
+                StoreError::Throttled(_, after) => assert_eq!((status, after), (429, 2 * SECOND)),
+                StoreError::Unavailable(_) => assert_ne!(status, 429),
+                error => panic!("{error:?}"),
+            }
+        }
+        assert_eq!(requests.lock().unwrap().len(), 3);
     }
 }
 
@@ -91,8 +119,8 @@ async fn sweep_deletes_only_listed_versions_and_continues_after_a_conflict() {
 
 #[tokio::test]
 async fn probe_fails_after_a_write_finds_the_node_unregistered() {
-    // The leader, a read and the check of the key permissions.
-    let checks = [(200, json!("leader")), (200, json!([])), (200, json!({}))];
+    // The check of the key permissions.
+    let checks = [(200, json!({}))];
     let session = [(200, json!({ "ID": "session" })), (200, json!(true))];
     let missing = [(500, json!("rpc error making call: Missing node registration"))];
     let (store, _) = scripted([&checks[..], &session, &missing, &checks, &missing].concat()).await;

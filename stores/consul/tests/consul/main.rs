@@ -13,5 +13,6 @@ mod access;
 mod cluster;
 mod expiry;
 mod failures;
+mod latency;
 mod resources;
 mod sharing;

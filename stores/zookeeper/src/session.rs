@@ -18,6 +18,8 @@ use zookeeper_client::{Client, Connector, Error, SessionState};
 const UNRESPONSIVE_AFTER: Duration = Duration::from_millis(2_500);
 /// How long a call retries servers that refuse sessions, as they do during a leader election.
 const RETRY_FOR: Duration = Duration::from_secs(1);
+/// After an outage of this length, a call tries each server once, and the client paces the calls.
+const OUTAGE: Duration = Duration::from_secs(3);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// The delay between concurrent attempts to open a session.
 const STAGGER: Duration = Duration::from_millis(200);
@@ -36,6 +38,8 @@ struct State {
     /// A task that ends only with the runtime of the session. The client itself would still report
     /// that it is connected.
     sentinel: JoinSet<()>,
+    /// When the first call since the latest session began to connect.
+    connecting_since: Option<Instant>,
     is_closed: bool,
 }
 
@@ -86,13 +90,16 @@ impl Session {
         if let Some(client) = state.connected() {
             return Ok(client);
         }
-        let client = self.connect(called).await?;
+        let is_outage = state.connecting_since.get_or_insert(called).elapsed() >= OUTAGE;
+        let retry_for = if is_outage { Duration::ZERO } else { RETRY_FOR };
+        let client = self.connect(called.checked_add(retry_for).unwrap_or(called)).await?;
+        state.connecting_since = None;
         state.sentinel = JoinSet::new();
         state.sentinel.spawn(pending());
         Ok(state.client.insert(client).clone())
     }
 
-    async fn connect(&self, called: Instant) -> Result<Client> {
+    async fn connect(&self, retry_until: Instant) -> Result<Client> {
         let address = self.address.as_deref().ok_or_else(|| {
             StoreError::rejected(
                 "the connection string contains `@`; pass credentials to `ZooKeeperStore::digest`",
@@ -101,7 +108,7 @@ impl Session {
         if address.contains("tcp+tls://") {
             return Err(StoreError::rejected("this store does not support TLS; use a TLS tunnel"));
         }
-        self.race(address, called).await.map_err(|error| match error {
+        self.race(address, retry_until).await.map_err(|error| match error {
             Error::NoHosts | Error::Timeout => StoreError::unavailable(
                 "no server accepts a session: the servers are unreachable or have no quorum, their \
                  names do not resolve, or this host has reached `maxClientCnxns`",
@@ -118,16 +125,20 @@ impl Session {
 
     /// The first attempt tries all servers in turn, so its error is final. An unresponsive server
     /// stalls it, so staggered attempts also try each server directly. The first session is kept.
-    async fn race(&self, address: &str, called: Instant) -> std::result::Result<Client, Error> {
+    async fn race(
+        &self,
+        address: &str,
+        retry_until: Instant,
+    ) -> std::result::Result<Client, Error> {
         let (mut attempts, mut delay) = (JoinSet::new(), Duration::ZERO);
         for target in [address.to_owned()].into_iter().chain(single_servers(address)) {
             let connector = self.connector.clone();
             attempts.spawn(async move {
                 if delay.is_zero() {
-                    return Some(open(connector, &target, called).await);
+                    return Some(open(connector, &target, retry_until).await);
                 }
                 sleep(delay).await;
-                open(connector, &target, called).await.ok().map(Ok)
+                open(connector, &target, retry_until).await.ok().map(Ok)
             });
             delay = delay.saturating_add(STAGGER);
         }
@@ -153,11 +164,11 @@ impl Session {
 async fn open(
     connector: Connector,
     address: &str,
-    called: Instant,
+    retry_until: Instant,
 ) -> std::result::Result<Client, Error> {
     loop {
         match connector.clone().connect(address).await {
-            Err(Error::NoHosts) if called.elapsed() < RETRY_FOR => sleep(RETRY_INTERVAL).await,
+            Err(Error::NoHosts) if Instant::now() < retry_until => sleep(RETRY_INTERVAL).await,
             result => return result,
         }
     }

@@ -1,6 +1,9 @@
 //! Failures of servers, sessions and holders.
 
-use std::time::{Duration, Instant};
+use std::{
+    cell::Cell,
+    time::{Duration, Instant},
+};
 
 use quorumlock::{
     LockGuard, Locker,
@@ -108,6 +111,42 @@ async fn close_ends_the_session() {
     store.close().await;
     assert!(!ensemble.has_session(proxy.session()).await);
     assert_rejected(store.get("key").await, "closed");
+}
+
+#[tokio::test]
+async fn slow_replies_keep_their_session() {
+    let ensemble = Ensemble::start().await;
+    let proxy = Proxy::start(ensemble.address_of(0)).await;
+    let (store, session) = (store(&proxy.address).await, proxy.session());
+    proxy.set(Mode::Slow);
+    // The client drops a call that takes too long.
+    assert!(timeout(Duration::from_secs(1), store.get("key")).await.is_err());
+    store.get("key").await.unwrap();
+    assert_eq!(proxy.session(), session);
+}
+
+#[tokio::test]
+async fn call_tries_each_server_once_during_an_outage() {
+    let (server, connections) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Cell::new(0));
+    let store = ZooKeeperStore::new(server.local_addr().unwrap().to_string());
+    let refuse = async {
+        while let Ok(_connection) = server.accept().await {
+            connections.set(connections.get() + 1);
+        }
+    };
+    let calls = async {
+        let started = Instant::now();
+        while started.elapsed() < Duration::from_secs(4) {
+            store.get("key").await.unwrap_err();
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        connections.set(0);
+        store.get("key").await.unwrap_err();
+    };
+    tokio::select! {
+        () = refuse => panic!("the listener failed"),
+        () = calls => assert_eq!(connections.get(), 1),
+    }
 }
 
 #[tokio::test]

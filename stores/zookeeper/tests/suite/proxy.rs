@@ -4,6 +4,7 @@ use std::{
     collections::BTreeMap,
     io,
     sync::{Arc, Mutex},
+    time::Duration,
 };
 
 use tokio::{
@@ -11,6 +12,7 @@ use tokio::{
     net::{TcpListener, TcpStream},
     sync::watch,
     task::JoinSet,
+    time::sleep,
 };
 
 pub(crate) const EXISTS: i32 = 3;
@@ -25,6 +27,8 @@ pub(crate) enum Mode {
     HoldTransactions,
     /// Closes the connection instead of forwarding a reply to a transaction.
     DropTransactionReplies,
+    /// Delays each reply by 1.2 s.
+    Slow,
     /// Closes all connections.
     Cut,
 }
@@ -117,6 +121,9 @@ async fn relay(
             let is_transaction = seen.lock().unwrap().transaction == Some(int(&reply, 4));
             if is_transaction && *mode.borrow() == Mode::DropTransactionReplies {
                 return Ok(());
+            }
+            if *mode.borrow() == Mode::Slow {
+                sleep(Duration::from_millis(1_200)).await;
             }
             to_client.write_all(&reply).await?;
         }

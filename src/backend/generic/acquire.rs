@@ -8,7 +8,7 @@ use std::{
 use tokio::time::timeout_at;
 
 use super::{
-    attempt::{Attempt, Request},
+    attempt::{Attempt, Refusal, Request},
     calls::{CALL_TIMEOUT, Class, call_timeout},
     claim::Written,
     claims::{ClaimGuard, Release},
@@ -18,7 +18,7 @@ use super::{
     pacing::Pacing,
     retries::Streak,
     session::Session,
-    turn::Turn,
+    turn::{Observation, Turn},
 };
 use crate::{
     backend::{
@@ -100,7 +100,7 @@ impl Session {
                     let own = (given_up.as_ref())
                         .filter(|(owner, _)| refusal.owner.is_none_or(|other| other == *owner));
                     let error = own.map(|(_, error)| error.clone());
-                    (error.unwrap_or_else(|| self.contended(refusal.turn)), Some(refusal))
+                    (error.unwrap_or_else(|| self.contended(refusal)), Some(refusal))
                 }
                 Err(failure) => (self.calls.unavailable(failure), None),
             };
@@ -147,7 +147,8 @@ impl Session {
         self.calls.run(Class::Acquire, left.max(limit), attempt).await
     }
 
-    fn contended(&self, turn: Turn) -> AcquireError {
+    fn contended(&self, refusal: Refusal) -> AcquireError {
+        let turn = Observation::reported(refusal.lock, refusal.turn, self.calls.clock.now());
         let remaining = Some(match turn {
             Turn::Held(left) | Turn::Reserved(left) => left,
             Turn::Ours => Duration::ZERO,

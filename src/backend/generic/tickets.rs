@@ -146,7 +146,7 @@ impl Request {
                     taken = claim.take(store, Some(lock.version), &self.identity, self.ttl).await?;
                 }
                 None if !is_detached && !lock.remaining().is_zero() => {
-                    return Ok(Resumed::Rival(lock.remaining()));
+                    return Ok(Resumed::Rival(lock.remaining().max(lock.blocks_for)));
                 }
                 // The entry would block the lock uselessly, or a late undo could revive the ticket.
                 Some(_) | None => {

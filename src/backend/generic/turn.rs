@@ -21,13 +21,23 @@ pub(super) struct Observation {
     pub(super) version: u64,
     epoch: u64,
     since: Moment,
+    blocked_until: Moment,
 }
 
 impl Observation {
     pub(super) fn after(previous: Option<Self>, lock: &Stored, now: Moment) -> Self {
         let (version, epoch) = (lock.version, lock.epoch);
         let is_same = |previous: &Self| (previous.version, previous.epoch) == (version, epoch);
-        previous.filter(is_same).unwrap_or(Self { version, epoch, since: now })
+        let blocked_until = now.plus(lock.blocks_for);
+        previous.filter(is_same).unwrap_or(Self { version, epoch, since: now, blocked_until })
+    }
+
+    /// Returns the turn that an error reports. The caller's next call starts without this observation.
+    pub(super) fn reported(seen: Option<Self>, turn: Turn, now: Moment) -> Turn {
+        match (seen, turn) {
+            (Some(seen), Turn::Held(left)) => Turn::Held(left.max(seen.blocked_until.since(now))),
+            _ => turn,
+        }
     }
 
     /// Returns a lower bound on the lock's age, also where the store's clock is coarse or was set back.
@@ -97,6 +107,17 @@ mod tests {
         ] {
             assert_eq!(decide(&lock(holder, 1), MS(age), ahead), expected);
         }
+    }
+
+    #[test]
+    fn error_reports_how_long_the_next_call_is_blocked() {
+        let start = Moment::default();
+        let reported = |lock: &Stored| {
+            let seen = Observation::after(None, lock, start);
+            Observation::reported(Some(seen), Turn::Held(MS(15)), start.plus(MS(30)))
+        };
+        assert_eq!(reported(&lock(Some("a"), 1)), Turn::Held(MS(15)));
+        assert_eq!(reported(&lock(Some("a"), 1).with_blocks_for(MS(138))), Turn::Held(MS(108)));
     }
 
     #[test]

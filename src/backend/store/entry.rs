@@ -65,19 +65,28 @@ pub struct Stored {
     ///
     /// It keeps a used [`Ticket`](crate::Ticket) from working again after a failover.
     pub epoch: u64,
+    /// An estimate of how long an abandoned lock still blocks a new caller, for a store whose `age`
+    /// lags far behind. Only errors report it. Defaults to zero.
+    pub blocks_for: Duration,
 }
 
 impl Stored {
     /// Creates a value with a constant epoch, for a store that never loses a confirmed write.
     #[must_use]
     pub fn new(entry: Entry, version: u64, age: Duration) -> Self {
-        Self { entry, version, age, epoch: 0 }
+        Self { entry, version, age, epoch: 0, blocks_for: Duration::ZERO }
     }
 
     /// Sets the [`epoch`](Self::epoch).
     #[must_use]
     pub fn with_epoch(self, epoch: u64) -> Self {
         Self { epoch, ..self }
+    }
+
+    /// Sets [`blocks_for`](Self::blocks_for).
+    #[must_use]
+    pub fn with_blocks_for(self, blocks_for: Duration) -> Self {
+        Self { blocks_for, ..self }
     }
 
     /// Returns an upper bound on the time until the entry expires, or zero if it has expired.

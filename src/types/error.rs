@@ -50,7 +50,7 @@ impl FailedAttempt {
             "; call wait_until_ready() to stay connected until the quarantine ends, or, only in tests \
              that flush their servers, set new_fleet() to skip it"
         } else if any(
-            |why| matches!(why, NodeFailure::NotAdmitted { why } if !why.starts_with(NodeFailure::UNWRITABLE)),
+            |why| matches!(why, NodeFailure::NotAdmitted { why } if why.starts_with("quarantined")),
         ) {
             "; call wait_until_ready() to stay connected until the quarantine ends"
         } else if any(is_slow) {

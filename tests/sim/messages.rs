@@ -16,3 +16,13 @@ async fn errors_name_the_lock_and_group_nodes() {
     );
     assert!(release.starts_with(r#"cannot confirm the release of "a\n": "#), "{release}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn only_a_quarantine_comes_with_advice_to_wait() {
+    let cluster = SimCluster::new(1);
+    let locker = Locker::builder().sim(&cluster).new_fleet().connect().await.unwrap();
+    cluster.set_error(0, Some("NOPERM this user has no permissions to run this command"));
+    tokio::time::sleep(std::time::Duration::from_secs(10)).await;
+    let error = locker.try_acquire("r").await.unwrap_err().to_string();
+    assert!(error.contains("NOPERM") && !error.contains("quarantine ends"), "{error}");
+}

@@ -56,8 +56,8 @@ async fn clients_follow_a_proxy_that_keeps_old_connections() {
     for store in [&prober, &pooled] {
         let error = store.probe(&Probe::default()).await.unwrap_err();
         assert!(error.to_string().contains("another server"), "{error}");
-        let probed = store.probe(&Probe::default()).await;
-        assert!(matches!(probed, Ok(_) | Err(StoreError::Quarantined(_))), "{probed:?}");
+        let health = store.probe(&Probe::default()).await;
+        assert!(matches!(health, Ok(_) | Err(StoreError::Quarantined(_))), "{health:?}");
     }
     writer.put("held", held, &lock).await.unwrap_err();
     assert!(writer.put("held", held, &lock).await.unwrap() > held, "the holder cannot renew");

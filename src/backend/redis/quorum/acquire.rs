@@ -127,13 +127,17 @@ pub(crate) async fn acquire(
         request = if is_polling { Request::Poll } else { Request::First };
         let backoff = if is_polling { RAW_POLL } else { RETRY };
         sleep(backoff.random_delay(attempts, &quorum.random).min(left)).await;
-        // The drivers' inspections detect the recovery, once for all waiters.
-        while Instant::now() < end && is_still_unwritable(quorum, &error) {
-            drop(permit.take());
-            warn_of_outage(quorum, &error, quorum.clock.now().since(called));
-            let left = end.saturating_duration_since(Instant::now());
-            sleep(RETRY.random_delay(u32::MAX, &quorum.random).min(left)).await;
-        }
+        drop(permit);
+        wait_until_writable(quorum, &error, called, end).await;
+    }
+}
+
+/// Sends nothing, because the drivers' inspections detect the recovery once for all waiters.
+async fn wait_until_writable(quorum: &Quorum, error: &AcquireError, called: Moment, end: Instant) {
+    while Instant::now() < end && is_still_unwritable(quorum, error) {
+        warn_of_outage(quorum, error, quorum.clock.now().since(called));
+        let left = end.saturating_duration_since(Instant::now());
+        sleep(RETRY.random_delay(u32::MAX, &quorum.random).min(left)).await;
     }
 }
 

@@ -131,7 +131,7 @@ impl MySqlStore {
                 checkout.keep();
             }
             Err(error @ Error::Database(_)) if !error::needs_new_connection(error) => {
-                checkout.keep()
+                checkout.keep();
             }
             // A new connection may reach the primary, or get corrected settings.
             Ok(Err(_)) | Err(Error::Database(_)) => checkout.discard(&self.connections).await,

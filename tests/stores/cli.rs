@@ -1,6 +1,10 @@
 //! The `quorumlock` command on SQLite and MySQL.
 
-use std::{fs, process::Stdio, time::UNIX_EPOCH};
+use std::{
+    fs,
+    process::Stdio,
+    time::{SystemTime, UNIX_EPOCH},
+};
 
 use futures::future::join_all;
 use quorumlock::Locker;
@@ -174,4 +178,31 @@ async fn run_does_not_wait_for_a_stuck_file() {
         !refused.status.success() && message.contains("keeps the database locked"),
         "{message}"
     );
+}
+
+#[tokio::test]
+async fn signal_ends_the_wait_for_a_release_on_a_busy_file() {
+    let file = File::new();
+    let mut job =
+        command(&file.url(), &["run", "job", "sh", "-c", "echo started; read line; echo done"]);
+    let mut job = job.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(job.stdout.take().unwrap()).lines();
+    lines.next_line().await.unwrap();
+    let mut application = file.pool().await.acquire().await.unwrap();
+    sqlx::query("BEGIN IMMEDIATE").execute(&mut *application).await.unwrap();
+    // Closing this handle would drop the application's lock.
+    let handle = fs::File::open(file.path()).unwrap();
+    handle.set_modified(SystemTime::now()).unwrap();
+    drop(job.stdin.take());
+    lines.next_line().await.unwrap();
+    let pid = Pid::from_raw(job.id().unwrap().try_into().unwrap()).unwrap();
+    let ended = async {
+        while job.try_wait().unwrap().is_none() {
+            handle.set_modified(SystemTime::now()).unwrap();
+            kill_process(pid, Signal::TERM).unwrap();
+            sleep(MS(100)).await;
+        }
+    };
+    // Without the signal, the release would be retried for 30 s.
+    timeout(MS(25_000), ended).await.unwrap();
 }

@@ -33,8 +33,11 @@ impl Session<'_> {
         loop {
             let end = self.once_now(period, wait, waited).await;
             let is_unavailable = end.as_ref().is_err_and(|failure| failure.end == End::NoQuorum);
-            if is_unavailable && wait.retries_busy_file(&self.locker).await {
-                continue;
+            let retries = async { is_unavailable && wait.retries_busy_file(&self.locker).await };
+            tokio::select! {
+                biased;
+                retries = retries => if retries { continue },
+                signal = self.signals.next() => return Err(Failure::silent(End::by(signal))),
             }
             let may_pass = |failure: &Failure| matches!(failure.end, End::Held(_) | End::NoQuorum);
             let left = wait.for_lock();
@@ -112,7 +115,7 @@ impl Session<'_> {
             }
             note(&terminated(&task.name));
         }
-        released_late(locker).await;
+        released_late(locker, signals).await;
         Ok(end)
     }
 }

@@ -104,7 +104,7 @@ impl<'a> Session<'a> {
         };
         match lock.release().await {
             _ if end == End::Lost => note(&terminated(&task.name)),
-            Err(error) if !error.is_lost() && released_late(locker).await => {}
+            Err(error) if !error.is_lost() && released_late(locker, signals).await => {}
             // The release may reveal a loss that went undetected while the command ran.
             Err(error) => {
                 note(&error.to_string());

@@ -12,6 +12,7 @@ use crate::{
         failure::{Failure, note, note_if_interactive},
         verbose::prints_warnings,
     },
+    process::Signals,
     settings::{config::explain, servers::Fleet},
 };
 
@@ -165,10 +166,14 @@ impl Wait {
     }
 }
 
-/// Gives a failed release its turn on a busy SQLite file. Returns whether it has then succeeded.
-pub(crate) async fn released_late(locker: &Locker) -> bool {
+/// Gives a failed release its turn on a busy SQLite file, until a signal arrives. Returns whether it has then succeeded.
+pub(crate) async fn released_late(locker: &Locker, signals: &mut Signals) -> bool {
+    let deadline = clock::now().saturating_add(MAX_BUSY_WAIT);
     is_busy_file(locker)
-        && finish_releases(locker, clock::now().saturating_add(MAX_BUSY_WAIT)).await
+        && tokio::select! {
+            is_released = finish_releases(locker, deadline) => is_released,
+            _ = signals.next() => false,
+        }
 }
 
 /// Waits for the background releases while the file is busy. Returns whether they have finished.

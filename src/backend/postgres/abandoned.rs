@@ -6,7 +6,10 @@
 //! Termination makes the transaction visible although it is not replicated. This is safe: no client receives its reply,
 //! and any later grant or renewal waits for a later position in the log.
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
 
 use tokio::time::Instant;
 
@@ -21,7 +24,11 @@ pub(super) const IS_LABELLED: &str = "query LIKE 'SET %;/* quorumlock %'";
 
 /// An SQL comment that identifies the transactions of one queue in `pg_stat_activity`.
 #[derive(Clone)]
-pub(super) struct Label(Arc<str>);
+pub(super) struct Label {
+    comment: Arc<str>,
+    /// Whether a call for a lock is in flight, or was abandoned and may still be waiting.
+    is_unsettled: Arc<AtomicBool>,
+}
 
 /// When a client last found one of its abandoned transactions waiting for a standby.
 #[derive(Default)]
@@ -44,11 +51,20 @@ impl Terminations {
 
 impl Label {
     pub(super) fn random() -> Self {
-        Self(format!("/* quorumlock {} */", OwnerId::random()).into())
+        let comment = format!("/* quorumlock {} */", OwnerId::random()).into();
+        Self { comment, is_unsettled: Arc::default() }
     }
 
     pub(super) fn as_str(&self) -> &str {
-        &self.0
+        &self.comment
+    }
+
+    pub(super) fn is_unsettled(&self) -> bool {
+        self.is_unsettled.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_unsettled(&self, is_unsettled: bool) {
+        self.is_unsettled.store(is_unsettled, Ordering::Relaxed);
     }
 
     /// Terminates the waiting transactions with this label. If there are any, also terminates the old ones of other
@@ -63,7 +79,7 @@ impl Label {
         // Backends belong to the login role, which may differ from the default role.
         let as_login = "SET LOCAL ROLE NONE";
         let waiting = "pg_stat_activity WHERE wait_event = 'SyncRep'";
-        let is_own = format!("strpos(query, '{}') > 0", self.0);
+        let is_own = format!("strpos(query, '{}') > 0", self.comment);
         match connection
             .transact(&[as_login, &format!("SELECT pid FROM {waiting} AND {is_own}")])
             .await

@@ -1,9 +1,6 @@
 //! Acquires a lock. A waiter takes a ticket, and polls until its ticket is first and the lock is free.
 
-use std::{
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use tokio::time::{timeout, timeout_at};
 
@@ -12,7 +9,7 @@ use super::{
     held::HeldLock,
     lease::{Lease, request_timeout, ttl_ms, ttl_too_long},
     pool::{Call, REQUEST_TIMEOUT},
-    quarantine,
+    quarantine, replication,
     session::Session,
 };
 use crate::{
@@ -40,6 +37,8 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
 const MAX_INTERVAL: Duration = Duration::from_secs(1);
 /// How many unusable grants one owner ID may cause. Each can extend a lease that keeps the lock from other clients.
 const MAX_WASTED: u32 = 2;
+/// How long a timed-out acquisition may look for the cause.
+const EXPLANATION_TIMEOUT: Duration = Duration::from_millis(250);
 
 enum Attempt {
     Granted { token: u64, sent: Moment },
@@ -94,8 +93,9 @@ impl Session {
             *attempts = attempts.saturating_add(1);
             let mut interval = RECHECK_INTERVAL;
             let attempt = self.request_grant(&claim, params).await;
-            self.observe(&attempt);
+            self.observe(&claim, &attempt);
             let has_failed = attempt.is_err();
+            let has_timed_out = matches!(attempt, Err(NodeFailure::Timeout { .. }));
             wasted = count_wasted(wasted, &attempt);
             let error = match attempt {
                 Ok(Attempt::Granted { token, sent }) => {
@@ -139,7 +139,22 @@ impl Session {
             if !self.has_accepted_schema() {
                 claim.settle();
             }
-            return Err(error);
+            let cause = if has_timed_out { self.explain_timeout().await } else { None };
+            return Err(cause.map_or(error, |failure| self.pool.unavailable(failure)));
+        }
+    }
+
+    /// Returns why the server is unwritable, if it is. The monitor may not have noticed a stalled commit yet.
+    async fn explain_timeout(&self) -> Option<NodeFailure> {
+        let state = self.node.status().state;
+        if matches!(state, NodeState::Unwritable { .. }) {
+            return state.grant_failure();
+        }
+        match timeout(EXPLANATION_TIMEOUT, replication::check(&self.pool)).await {
+            Ok(Err(NodeFailure::NotAdmitted { why })) => {
+                NodeState::Unwritable { why }.grant_failure()
+            }
+            _ => None,
         }
     }
 
@@ -166,7 +181,7 @@ impl Session {
     }
 
     /// Records what an attempt reveals about the server's health.
-    fn observe(&self, attempt: &Result<Attempt, NodeFailure>) {
+    fn observe(&self, claim: &Claim, attempt: &Result<Attempt, NodeFailure>) {
         match attempt {
             Ok(Attempt::Granted { .. }) => {
                 self.pool.terminations.clear();
@@ -174,7 +189,7 @@ impl Session {
             }
             Ok(_) => self.pool.pause.end(),
             Err(_) => {
-                self.pool.doubts_writes.store(true, Ordering::Relaxed);
+                *self.pool.doubted.lock() = Some(claim.lock.clone());
                 self.pool.suspected.notify_one();
             }
         }

@@ -111,7 +111,7 @@ impl Claims {
                 match result {
                     Ok(reply) => {
                         // The release of an expired lease writes nothing, so it proves no recovery of writes.
-                        if failures > 0 && !this.pool.doubts_writes.load(Ordering::Relaxed) {
+                        if failures > 0 && this.pool.doubted.lock().is_none() {
                             this.pool.pause.end();
                         }
                         this.by_owner().remove(&owner);

@@ -2,11 +2,7 @@
 //!
 //! Probes use the connection for renewals, so that it is open and tested before a lock depends on it.
 
-use std::{
-    ops::ControlFlow,
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::{ops::ControlFlow, sync::Arc, time::Duration};
 
 use tokio::{
     sync::watch,
@@ -59,7 +55,14 @@ impl Monitor {
     pub(super) async fn run(mut self) {
         let (mut state, mut has_failed) = (NodeState::Connecting, false);
         loop {
-            let result = self.probe(&state).await;
+            let (pool, can_renew) = (Arc::clone(&self.pool), !self.inspect_only);
+            let result = tokio::select! {
+                biased;
+                result = self.probe(&state) => result,
+                why = replication::stall(&pool, PROBE_TIMEOUT), if can_renew => {
+                    Err(NodeFailure::NotAdmitted { why })
+                }
+            };
             let has_recovered = has_failed && result.is_ok();
             has_failed = result.is_err();
             state = match result {
@@ -105,32 +108,31 @@ impl Monitor {
         }
         (self.revision, self.expectation) = (Some(revision), self.expectation.after(left, longest));
         if left.is_zero() {
-            self.check_writes().await?;
             replication::check(&self.pool).await?;
+            self.check_writes().await?;
         }
         Ok(quarantine::state(previous, left, reply.word(2)))
     }
 
     /// After a failed acquisition, locks a scratch name to tell the error of one lock from that of every write.
     ///
+    /// It uses that acquisition's connection, which may be one that the server refuses to open.
     /// The commit waits for no standby, because a client that exits would leave its backend behind.
     async fn check_writes(&self) -> Result<(), NodeFailure> {
-        if !self.pool.doubts_writes.load(Ordering::Relaxed) {
-            return Ok(());
-        }
+        let Some(doubted) = self.pool.doubted.lock().clone() else { return Ok(()) };
         let owner = OwnerId::random();
         let claim = format!("'quorumlock probe {owner}', '{owner}'");
         let sql = format!(
             "SELECT quorumlock.acquire({claim}, '', 1, false, NULL), quorumlock.release({claim}),
                 set_config('synchronous_commit', 'off', true)"
         );
-        self.pool.call(Call::new(sql).reserved()).await.map_err(|failure| match failure {
+        self.pool.call(Call::new(sql).beside(&doubted)).await.map_err(|failure| match failure {
             NodeFailure::Rejected { message: why } | NodeFailure::Unfit { reason: why } => {
                 NodeFailure::NotAdmitted { why }
             }
             failure => failure,
         })?;
-        self.pool.doubts_writes.store(false, Ordering::Relaxed);
+        *self.pool.doubted.lock() = None;
         Ok(())
     }
 

@@ -3,7 +3,9 @@
 //! A role without `pg_read_all_stats` sees only the names of replication clients, and the waits of its own backends.
 //! Some services confirm commits through a client that `pg_stat_replication` omits, so only waits decide the state.
 
-use std::time::Duration;
+use std::{convert::identity, time::Duration};
+
+use tokio::time::sleep;
 
 use super::{
     abandoned::IS_LABELLED,
@@ -55,8 +57,35 @@ pub(super) async fn check(pool: &Pool) -> Result<(), NodeFailure> {
     }
 }
 
+/// Resolves with the reason once commits are known to wait for a standby. Checks after each `interval`.
+///
+/// It uses a general connection, because a waiting renewal blocks the probes for up to half its validity.
+pub(super) async fn stall(pool: &Pool, interval: Duration) -> String {
+    loop {
+        sleep(interval).await;
+        match Replication::read_with(pool, identity).await.map(|state| state.obstacle()) {
+            Ok(Some(why)) => return why,
+            // A waiting grant can block this connection too.
+            Err(NodeFailure::Timeout { .. }) if has_terminated(pool) => return stalled(""),
+            _ => {}
+        }
+    }
+}
+
+fn has_terminated(pool: &Pool) -> bool {
+    pool.terminations.latest().is_some_and(|at| at.elapsed() < STALL_MEMORY)
+}
+
+fn stalled(detail: &str) -> String {
+    format!("commits wait for a synchronous standby that does not confirm them{detail}: {ADVICE}")
+}
+
 impl Replication {
     pub(super) async fn read(pool: &Pool) -> Result<Self, NodeFailure> {
+        Self::read_with(pool, Call::reserved).await
+    }
+
+    async fn read_with(pool: &Pool, route: fn(Call) -> Call) -> Result<Self, NodeFailure> {
         let limit = pool.connector.node_timeout.max(REQUEST_TIMEOUT);
         let stall_ms = millis(limit.saturating_sub(STALL_MARGIN));
         // The start of a query bounds its wait closely only if the query itself is short.
@@ -71,7 +100,7 @@ impl Replication {
                     AND EXISTS (SELECT FROM pg_stat_activity a WHERE a.pid = r.pid AND a.datid IS NULL)
             FROM current_setting('synchronous_standby_names') names LEFT JOIN pg_stat_replication r ON true"
         );
-        let rows = pool.call(Call::new(sql).reserved()).await?.rows;
+        let rows = pool.call(route(Call::new(sql))).await?.rows;
         let first = |column| rows.first().map_or("", |row| text(row, column));
         let clients = rows.iter().filter(|row| !text(row, 2).is_empty()).map(|row| {
             let name = text(row, 3);
@@ -82,32 +111,33 @@ impl Replication {
                 is_standby: text(row, 5) == "t" && !is_backup && !ARCHIVERS.contains(&name),
             }
         });
-        let has_terminated =
-            pool.terminations.latest().is_some_and(|at| at.elapsed() < STALL_MEMORY);
         Ok(Self {
             required: Requirement::parse(&from_hex(first(0))),
             clients: clients.collect(),
-            is_stalled: first(1) == "t" || has_terminated,
+            is_stalled: first(1) == "t" || has_terminated(pool),
         })
     }
 
     /// Returns the reason that commits cannot complete, if any.
     fn obstacle(&self) -> Option<String> {
-        (self.is_stalled && self.required.count > 0).then(|| {
-            format!("commits wait for a synchronous standby that does not confirm them: {ADVICE}")
-        })
+        (self.is_stalled && self.required.count > 0)
+            .then(|| stalled(&self.missing().unwrap_or_default()))
+    }
+
+    /// Returns the counts in parentheses if fewer standbys are visible than commits need.
+    fn missing(&self) -> Option<String> {
+        let Self { required, clients, .. } = self;
+        let connected =
+            clients.iter().filter(|client| client.can_confirm && required.lists(client)).count();
+        (connected < required.count)
+            .then(|| format!(" ({connected} of {} connected)", required.count))
     }
 
     /// Returns a warning if fewer standbys are visible than commits need.
     fn shortage(&self) -> Option<String> {
-        let Self { required, clients, .. } = self;
-        let connected =
-            clients.iter().filter(|client| client.can_confirm && required.lists(client)).count();
-        (connected < required.count).then(|| {
+        self.missing().map(|counts| {
             format!(
-                "pg_stat_replication suggests a missing synchronous standby ({connected} of {} connected): \
-                 if acquisitions time out, {ADVICE}",
-                required.count
+                "pg_stat_replication suggests a missing synchronous standby{counts}: if acquisitions time out, {ADVICE}"
             )
         })
     }

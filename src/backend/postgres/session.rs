@@ -3,11 +3,12 @@
 use std::{
     slice,
     sync::{Arc, Once},
+    time::Duration,
 };
 
 use tokio::{
     sync::watch,
-    time::{Instant, timeout},
+    time::{Instant, sleep, timeout},
 };
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
@@ -35,6 +36,9 @@ use crate::{
     runtime::spawn::Environment,
     types::{options::millis, report::Drained},
 };
+
+/// How long a shutdown lets commits wait for a standby. A command exits half a second after its shutdown begins.
+const COMMIT_GRACE: Duration = Duration::from_millis(150);
 
 pub(super) struct Session {
     pub(super) pool: Arc<Pool>,
@@ -118,13 +122,28 @@ impl Session {
         Bytea([&self.prefix, kind.namespace(), ":", name].concat().into())
     }
 
+    /// Releases all claims, and leaves no backend waiting for a standby, where it would outlive the client.
+    async fn drain(&self) {
+        let unblock = async {
+            loop {
+                sleep(COMMIT_GRACE).await;
+                self.pool.terminate_waits().await.ok();
+            }
+        };
+        tokio::select! {
+            () = self.claims.release_all() => {}
+            () = unblock => {}
+        }
+        self.pool.terminate_waits().await.ok();
+    }
+
     pub(super) async fn shut_down(self: &Arc<Self>) -> Drained {
         self.shutdown.call_once(|| {
             // Holders must see the loss before their rows are released.
             self.renewals.shut_down();
             let this = Arc::clone(self);
             self.pool.connector.spawner.spawn(async move {
-                timeout(DRAIN_TIMEOUT, this.claims.release_all()).await.ok();
+                timeout(DRAIN_TIMEOUT, this.drain()).await.ok();
                 this.pool.close();
                 this.tasks.iter().for_each(AbortOnDropHandle::abort);
             });

@@ -314,6 +314,44 @@ async fn dead_holder_does_not_outlast_repeated_restarts() {
 }
 
 #[tokio::test]
+async fn revived_lease_ends_only_if_the_timeline_rules_out_a_promotion() {
+    let server = Postgres::start();
+    use_ttl(&server, 1).await;
+    server.sql(TRUST);
+    let withhold = |function: &str| {
+        server.sql(&format!("ALTER FUNCTION {function} RENAME TO withheld_{function}"));
+    };
+    let held_after = |server: &Postgres, seconds: u32| {
+        server.sql(&format!(
+            "UPDATE quorumlock.admission SET since = since - interval '{seconds} s';
+             UPDATE quorumlock.locks SET expires_at = expires_at - interval '{seconds} s' WHERE owner IS NOT NULL;
+             SET synchronous_commit = on; SELECT quorumlock.catch_up(0)"
+        ));
+        server.sql("SELECT count(*) FROM quorumlock.holders")
+    };
+    let hold_and_revive = || {
+        server.sql("SELECT quorumlock.acquire('a', md5('a')::uuid, '', 60000, false, NULL)");
+        server.restart();
+        assert_eq!(held_after(&server, 0), "1");
+    };
+    withhold("pg_control_system");
+    hold_and_revive();
+    let standby = Postgres::standby_of(server.port());
+    standby.sql("SELECT pg_promote()");
+    assert_eq!(held_after(&standby, 90), "1", "the standby's clock may be ahead");
+    server.restart();
+    assert_eq!(held_after(&server, 90), "0");
+    assert!(latest(&server).starts_with("failover"), "the cluster is unknown");
+
+    withhold("pg_walfile_name");
+    hold_and_revive();
+    server.restart();
+    assert_eq!(held_after(&server, 90), "1", "this may have been a promotion");
+    server.restart();
+    assert_eq!(held_after(&server, 361), "0");
+}
+
+#[tokio::test]
 async fn leases_count_from_the_review_if_a_promotion_keeps_the_timeline() {
     let primary = Postgres::start();
     use_ttl(&primary, 1).await;

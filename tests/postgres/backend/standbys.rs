@@ -143,6 +143,39 @@ async fn unresponsive_standby_is_reported_until_the_failover() {
 }
 
 #[tokio::test]
+async fn shutdown_leaves_no_commit_waiting() {
+    let (server, _) = start().await;
+    require_standby(&server, "absent");
+    // No timeout ends the commit.
+    let locker = builder(&server.tcp_url()).node_timeout(LIMIT).connect().await.unwrap();
+    let _waiter = spawn_acquire(&locker, "a");
+    until_rows(&server, 1, WAITING).await;
+    locker.shutdown().await;
+    until_rows(&server, 0, WAITING).await;
+    until_rows(&server, 0, "quorumlock.holders").await;
+}
+
+#[tokio::test]
+async fn waiting_renewal_makes_the_node_unwritable() {
+    let (server, _) = start().await;
+    let locker = builder(&server.tcp_url()).renew_every(SECOND / 10).connect().await.unwrap();
+    let _guard = locker.acquire("a").await.unwrap();
+    server.sql("ALTER SYSTEM SET synchronous_standby_names = 'absent'");
+    server.sql("SELECT pg_reload_conf()");
+    until_unwritable(&locker, "0 of 1 connected").await;
+}
+
+#[tokio::test]
+async fn first_timeout_names_the_missing_standby() {
+    let (server, _) = start().await;
+    require_standby(&server, "absent");
+    let error = connect(server.port()).await.try_acquire("a").await.unwrap_err();
+    let text = error.to_string();
+    assert!(error.is_no_quorum() && error.is_retryable(), "{text}");
+    assert!(text.contains("synchronous standby") && !text.contains("node_timeout"), "{text}");
+}
+
+#[tokio::test]
 async fn schema_is_installed_without_waiting_for_the_standby() {
     let server = Postgres::start();
     require_standby(&server, "*");

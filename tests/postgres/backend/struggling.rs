@@ -32,6 +32,37 @@ async fn lock_survives_replies_that_outlast_the_request_timeout() {
 }
 
 #[tokio::test]
+async fn overdue_renewal_keeps_its_connection_until_another_is_open() {
+    let (server, _) = start().await;
+    let proxy = Proxy::start(server.port());
+    let url = add_app(&server).replace(&server.port().to_string(), &proxy.port().to_string());
+    let locker = builder(&url).renew_every(SECOND / 10).connect().await.unwrap();
+    let long = locker.acquire("long").await.unwrap();
+    let short = locker.with_options(ttl(2)).acquire("short").await.unwrap();
+    server.sql("ALTER ROLE app CONNECTION LIMIT 0");
+    proxy.hold();
+    short.lost().await;
+    proxy.pass();
+    renewed(&long).await;
+}
+
+#[tokio::test]
+async fn client_that_cannot_connect_for_acquisitions_is_not_ready() {
+    let (server, _) = start().await;
+    let locker = builder(&add_app(&server)).connect().await.unwrap();
+    server.sql("ALTER ROLE app CONNECTION LIMIT 0");
+    // Only some of the connections are open.
+    let names: Vec<String> = (0..20).map(|index: u32| index.to_string()).collect();
+    let results = join_all(names.iter().map(|name| locker.try_acquire(name))).await;
+    assert!(results.iter().any(Result::is_err));
+    let state = || locker.nodes().remove(0).state.to_string();
+    eventually("the cause", || state().contains("too many connections")).await;
+    assert!(!locker.is_ready());
+    server.sql("ALTER ROLE app CONNECTION LIMIT -1");
+    eventually("readiness", || locker.is_ready()).await;
+}
+
+#[tokio::test]
 async fn slow_probe_keeps_the_connection_for_renewals() {
     let (server, _) = start().await;
     let proxy = Proxy::start(server.port());

@@ -19,12 +19,16 @@ CREATE OR REPLACE VIEW quorumlock.state AS
             ELSE a.since + least(a.length_ms, s.max_ttl_ms) * interval '1 ms' END AS admitted_at
     FROM quorumlock.settings s LEFT JOIN quorumlock.admission a ON a.single WHERE s.version = 1;
 
--- Returns NULLs if a hosted service withholds the values. Every restart then counts as a failover.
+-- Returns NULL for each value that a hosted service withholds. Every restart then counts as a failover.
 CREATE OR REPLACE FUNCTION quorumlock.server(OUT system bigint, OUT timeline text, OUT database oid)
 LANGUAGE plpgsql AS $$
 BEGIN
     database := (SELECT oid FROM pg_database WHERE datname = current_database());
-    system := (pg_control_system()).system_identifier;
+    BEGIN
+        system := (pg_control_system()).system_identifier;
+    EXCEPTION WHEN OTHERS THEN
+        system := NULL;
+    END;
     -- The timeline in the control file lags behind a promotion.
     timeline := left(pg_walfile_name(pg_current_wal_lsn()), 8);
 EXCEPTION WHEN OTHERS THEN
@@ -43,6 +47,7 @@ CREATE OR REPLACE FUNCTION quorumlock.loss(p_is_existing boolean) RETURNS text L
         -- If only a backend died, the same process has recovered every commit from the same files.
         WHEN a.started = pg_postmaster_start_time() THEN NULL
         WHEN (a.timeline = here.timeline) IS NOT TRUE THEN 'failover'
+        WHEN a.system IS NULL OR here.system IS NULL THEN 'failover'
         WHEN NOT EXISTS (SELECT FROM quorumlock.marker) THEN 'crash'
     END FROM quorumlock.server() here LEFT JOIN quorumlock.admission a ON true
 $$;
@@ -109,11 +114,11 @@ BEGIN
     IF is_restarted AND lost IS DISTINCT FROM 'restore' THEN
         -- Otherwise, a dead holder would keep its lock for good on a server that restarts before each use.
         -- A lease that ends exactly one TTL after `since` got that TTL here, and has not been renewed.
-        -- It gets another after a promotion, which can follow a restart at once and brings another clock.
+        -- It gets another unless the timeline rules out a promotion, which can follow at once and brings another clock.
         UPDATE quorumlock.locks SET owner = NULL, identity = NULL, expires_at = 'epoch'
         WHERE owner IS NOT NULL AND expires_at <= t AND (expires_at < t - interval '5 min'
             OR expires_at = a.since + coalesce(ttl_ms, (SELECT max_ttl_ms FROM quorumlock.settings)) * interval '1 ms'
-                AND (a.timeline <> (quorumlock.server()).timeline) IS NOT TRUE);
+                AND a.timeline = (quorumlock.server()).timeline);
         UPDATE quorumlock.locks
         SET expires_at = t + coalesce(ttl_ms, (SELECT max_ttl_ms FROM quorumlock.settings)) * interval '1 ms'
         WHERE owner IS NOT NULL AND ttl_ms IS DISTINCT FROM 0;

@@ -1,0 +1,273 @@
+//! A client's private connections, each with a queue and one transaction in flight.
+//!
+//! Invariants:
+//!
+//! 1. Calls for one lock use one connection, in order, so a release follows the acquisition that it cleans up.
+//! 2. Renewals have their own connection, on which no statement waits for a lock's row.
+//! 3. Queued calls share a transaction. They are sorted by lock name, so transactions cannot deadlock.
+//! 4. A connection is closed after a timeout, so that later calls do not queue behind an abandoned one.
+//! 5. A renewal's timeout also limits the transaction that it shares or waits for, so that it can reconnect in time.
+//! 6. A new connection first ends the replication wait of the one that it replaces, so backends do not accumulate.
+//! 7. The connection for renewals stays open until its replacement is, because a slow handshake may never complete.
+
+mod driver;
+
+use std::{
+    collections::VecDeque,
+    hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
+    str::FromStr,
+    sync::Arc,
+    time::Duration,
+};
+
+use tokio::{
+    sync::{Notify, mpsc, oneshot},
+    time::timeout,
+};
+use tokio_util::task::AbortOnDropHandle;
+
+use self::driver::Driver;
+use super::{
+    abandoned::{Label, Terminations},
+    connection::Rows,
+    connector::Connector,
+    pause::Pause,
+    sql::Bytea,
+};
+use crate::{
+    backend::{
+        capacity::{Class, InFlight, Permit},
+        leased::health::unavailable,
+    },
+    runtime::{
+        clock::{Clock, Moment},
+        mutex::Mutex,
+    },
+    types::{
+        error::AcquireError,
+        node::{NodeFailure, NodeName, Outcome},
+        report::{NodeReport, NodeReports},
+    },
+};
+
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(50);
+/// Keeps proxies and NAT gateways from dropping an idle connection.
+pub(super) const PING_INTERVAL: Duration = Duration::from_secs(15);
+/// A batch's replies must fit in the socket buffers, or a frozen client would block its commit.
+/// Each call except a renewal also takes an advisory lock, and `max_locks_per_transaction` defaults to 64.
+const MAX_BATCH: usize = 64;
+pub(super) const MAX_RENEWAL_BATCH: usize = 512;
+
+/// One idempotent statement.
+#[derive(Clone)]
+pub(super) struct Call {
+    sql: Arc<str>,
+    lock: Option<Bytea>,
+    /// The general connection to use, unless the call is reserved.
+    queue: u64,
+    can_batch: bool,
+    is_reserved: bool,
+    timeout: Duration,
+}
+
+impl Call {
+    /// A statement that runs in its own transaction.
+    pub(super) fn new(sql: impl Into<Arc<str>>) -> Self {
+        Self {
+            sql: sql.into(),
+            lock: None,
+            queue: queue_index(None),
+            can_batch: false,
+            is_reserved: false,
+            timeout: REQUEST_TIMEOUT,
+        }
+    }
+
+    /// A statement with a short reply that locks no other name's row.
+    pub(super) fn for_lock(lock: &Bytea, sql: String) -> Self {
+        Self { can_batch: true, ..Self::new(sql).after(lock) }
+    }
+
+    /// Runs after the earlier calls for `lock`, and for all other locks with the same [`queue_index`].
+    pub(super) fn after(self, lock: &Bytea) -> Self {
+        Self { lock: Some(lock.clone()), ..self.beside(lock) }
+    }
+
+    /// Uses the connection that serves `lock`, without sharing the failures that concern only that lock.
+    pub(super) fn beside(self, lock: &Bytea) -> Self {
+        Self { queue: queue_index(Some(lock)), ..self }
+    }
+
+    /// Uses the connection for renewals.
+    pub(super) fn reserved(self) -> Self {
+        Self { is_reserved: true, ..self }
+    }
+
+    pub(super) fn timeout(self, timeout: Duration) -> Self {
+        Self { timeout, ..self }
+    }
+}
+
+pub(super) struct Reply {
+    pub(super) rows: Rows,
+    /// A time before the successful transaction was sent.
+    pub(super) sent: Moment,
+    /// Whether an earlier copy of the call may have run.
+    pub(super) is_repeated: bool,
+}
+
+impl Reply {
+    /// Returns a word of the first value. The schema's functions return a status followed by its details.
+    pub(super) fn word(&self, index: usize) -> &str {
+        let word = || self.rows.first()?.try_get(0).ok()??.split(' ').nth(index);
+        word().unwrap_or_default()
+    }
+
+    pub(super) fn number<T: FromStr>(&self, index: usize) -> Result<T, NodeFailure> {
+        self.word(index).parse().map_err(|_| self.unexpected())
+    }
+
+    pub(super) fn unexpected(&self) -> NodeFailure {
+        NodeFailure::Rejected { message: format!("unexpected reply {:?}", self.word(0)) }
+    }
+}
+
+struct Request {
+    call: Call,
+    reply_to: oneshot::Sender<Result<Reply, NodeFailure>>,
+    _counted: Option<Permit>,
+}
+
+struct Queue {
+    requests: mpsc::UnboundedSender<Request>,
+    label: Label,
+    driver: AbortOnDropHandle<()>,
+}
+
+pub(super) struct Pool {
+    pub(super) name: NodeName,
+    pub(super) clock: Clock,
+    pub(super) connector: Arc<Connector>,
+    pub(super) in_flight: Arc<InFlight>,
+    /// Notified when the server's state may have changed.
+    pub(super) suspected: Arc<Notify>,
+    /// The lock of the latest failed acquisition, until a scratch write succeeds.
+    pub(super) doubted: Mutex<Option<Bytea>>,
+    pub(super) pause: Pause,
+    pub(super) terminations: Arc<Terminations>,
+    reserved: Queue,
+    general: [Queue; 3],
+}
+
+impl Pool {
+    /// Each connection is opened by its first call.
+    pub(super) fn start(connector: Connector, clock: Clock) -> Self {
+        let (connector, suspected) = (Arc::new(connector), Arc::default());
+        let terminations = Arc::<Terminations>::default();
+        let queue = |is_reserved: bool| {
+            let (requests, inbox) = mpsc::unbounded_channel::<Request>();
+            let label = Label::random();
+            let driver = Driver {
+                connector: Arc::clone(&connector),
+                suspected: Arc::clone(&suspected),
+                terminations: Arc::clone(&terminations),
+                connection: None,
+                label: label.clone(),
+                has_abandoned: false,
+                inbox,
+                queued: VecDeque::new(),
+                is_reserved,
+                interrupted: None,
+                clock,
+            };
+            Queue {
+                requests,
+                label,
+                driver: AbortOnDropHandle::new(connector.spawner.spawn(driver.run())),
+            }
+        };
+        let (reserved, general) = (queue(true), [false; 3].map(queue));
+        Self {
+            name: connector.name(),
+            clock,
+            connector,
+            in_flight: Arc::default(),
+            suspected,
+            doubted: Mutex::default(),
+            pause: Pause::new(),
+            terminations,
+            reserved,
+            general,
+        }
+    }
+
+    /// Queues the call immediately. It is skipped if the receiver is dropped before its turn.
+    pub(super) fn submit(&self, call: Call) -> oneshot::Receiver<Result<Reply, NodeFailure>> {
+        let (queue, class) = match (call.queue, &self.general) {
+            _ if call.is_reserved => (&self.reserved, Class::Renewal),
+            (0, [queue, ..]) | (1, [_, queue, _]) | (_, [.., queue]) => (queue, Class::Acquire),
+        };
+        let (reply_to, reply) = oneshot::channel();
+        queue
+            .requests
+            .send(Request {
+                call,
+                reply_to,
+                _counted: Permit::take(&self.in_flight, class, usize::MAX),
+            })
+            .ok();
+        reply
+    }
+
+    /// Runs the call. Retries if its connection was stale, or if another call may have aborted its batch.
+    pub(super) async fn call(&self, mut call: Call) -> Result<Reply, NodeFailure> {
+        if call.lock.is_none() {
+            call.timeout = call.timeout.max(self.connector.node_timeout);
+        }
+        // The driver's runtime may be blocked, so its own timeouts are not enough.
+        let after = call.timeout.saturating_add(self.connector.timeout);
+        let mut is_repeated = false;
+        loop {
+            let result = timeout(after, self.submit(call.clone()))
+                .await
+                .map_err(|_| NodeFailure::Timeout { after })?;
+            match result.unwrap_or(Err(NodeFailure::ShutDown)) {
+                Err(NodeFailure::Disconnected { .. }) if !is_repeated => is_repeated = true,
+                Err(NodeFailure::Rejected { .. }) if call.can_batch => call.can_batch = false,
+                result => return result.map(|reply| Reply { is_repeated, ..reply }),
+            }
+        }
+    }
+
+    pub(super) fn report(&self, outcome: Outcome) -> NodeReports {
+        NodeReports::new(vec![NodeReport { node: self.name.clone(), outcome: outcome.into() }])
+    }
+
+    pub(super) fn unavailable(&self, failure: NodeFailure) -> AcquireError {
+        unavailable(self.report(Err(failure)))
+    }
+
+    /// Terminates the client's commits that wait for a standby. The queues may be stuck behind them, so this opens
+    /// another connection.
+    pub(super) async fn terminate_waits(&self) -> Result<(), NodeFailure> {
+        let labels = self.general.iter().chain([&self.reserved]).map(|queue| &queue.label);
+        let unsettled: Vec<&Label> = labels.filter(|label| label.is_unsettled()).collect();
+        if !unsettled.is_empty() {
+            let mut connection = self.connector.open().await?;
+            for label in unsettled {
+                label.terminate_waits(&mut connection, &self.terminations).await?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn close(&self) {
+        self.general.iter().chain([&self.reserved]).for_each(|queue| queue.driver.abort());
+    }
+}
+
+/// Identifies the general connection that serves a lock.
+pub(super) fn queue_index(lock: Option<&Bytea>) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::new().hash_one(lock) % 3
+}

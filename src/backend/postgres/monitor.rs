@@ -126,12 +126,12 @@ impl Monitor {
             "SELECT quorumlock.acquire({claim}, '', 1, false, NULL), quorumlock.release({claim}),
                 set_config('synchronous_commit', 'off', true)"
         );
-        self.pool.call(Call::new(sql).beside(&doubted)).await.map_err(|failure| match failure {
-            NodeFailure::Rejected { message: why } | NodeFailure::Unfit { reason: why } => {
-                NodeFailure::NotAdmitted { why }
+        match self.pool.call(Call::new(sql).beside(&doubted)).await {
+            Err(NodeFailure::Rejected { message: why } | NodeFailure::Unfit { reason: why }) => {
+                return Err(NodeFailure::NotAdmitted { why });
             }
-            failure => failure,
-        })?;
+            written => written?,
+        };
         *self.pool.doubted.lock() = None;
         Ok(())
     }

@@ -81,6 +81,69 @@ async fn failing_renewals_of_waiters_take_turns() {
     assert_retries_take_turns(&mock, "LeaseKeepAlive").await;
 }
 
+/// Checks that all calls repeat `method` within a second, in which only ten of them would get a turn.
+async fn all_continue(mock: &Mock, method: &str, before: u32) -> Result<(), String> {
+    sleep(MS(1_000)).await;
+    let retries = mock.calls(method) - before;
+    (retries >= CALLS).then_some(()).ok_or(format!("{retries} retries of {method}"))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn renewal_of_one_waiter_ends_the_pause_of_all() {
+    assert_meets_deadline(async || {
+        let etcds = Etcds::start(1);
+        let _guards = hold(&connect(&etcds).await, CALLS.try_into().unwrap()).await;
+        let (locker, mock) = connect_by_mock(&etcds).await;
+        mock.refuse("LeaseKeepAlive", DENIED, "permission denied");
+        let _waiters = spawn_waiters(&locker.with_options(ttl(6_000)));
+        eventually("the first renewals", LIMIT, || mock.calls("LeaseKeepAlive") >= CALLS + 5);
+        let before = mock.calls("LeaseKeepAlive");
+        mock.pass("LeaseKeepAlive");
+        all_continue(&mock, "LeaseKeepAlive", before).await
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn late_reply_to_a_probe_ends_the_pause() {
+    assert_meets_deadline(async || {
+        let etcds = Etcds::start(1);
+        let (locker, mock) = connect_by_mock(&etcds).await;
+        mock.refuse("LeaseGrant", UNAVAILABLE, "no leader");
+        let _waiters = spawn_waiters(&locker);
+        eventually("the first attempts", LIMIT, || mock.calls("LeaseGrant") >= CALLS + 5);
+        mock.delay("Range", MS(1_500));
+        // A failure triggers the next probe.
+        locker.try_acquire("r").await.unwrap_err();
+        eventually("the overdue probe", LIMIT, || !locker.is_ready());
+        let before = mock.calls("LeaseGrant");
+        mock.pass("Range");
+        eventually("the reply", LIMIT, || locker.is_ready());
+        all_continue(&mock, "LeaseGrant", before).await
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn denied_client_is_not_ready_until_it_may_write() {
+    let etcds = Etcds::start(1);
+    let (locker, mock) = connect_by_mock(&etcds).await;
+    mock.refuse("Txn", DENIED, "permission denied");
+    locker.try_acquire("r").await.unwrap_err();
+    eventually("the refusal", LIMIT, || {
+        matches!(locker.nodes()[0].state, NodeState::Refused { .. })
+    });
+    assert!(!locker.is_ready());
+    mock.pass("Txn");
+    eventually("the recovery", LIMIT, || locker.is_ready());
+
+    // The probes are reads again.
+    let reads = mock.calls("Range");
+    mock.refuse("LeaseGrant", UNAVAILABLE, "no leader");
+    locker.try_acquire("r").await.unwrap_err();
+    eventually("a read", LIMIT, || mock.calls("Range") > reads);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn long_outage_slows_probes_but_not_holders() {
     let etcds = Etcds::start(1);

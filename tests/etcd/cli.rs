@@ -2,6 +2,9 @@
 
 use std::process::Command;
 
+use quorumlock::etcd::etcd_client::Permission;
+use tokio::time::timeout;
+
 use super::*;
 
 #[track_caller]
@@ -80,5 +83,34 @@ async fn holder_without_an_identity_is_described() {
     let freed = output(&urls, &["free", "--yes", "backup"]);
     for message in [String::from_utf8(refused.stderr).unwrap(), freed] {
         assert!(message.contains("(held by an unidentified client)"), "{message}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn run_fails_for_a_read_only_user() {
+    let etcds = Etcds::with_args(1, &["--unsafe-no-fsync", "--bcrypt-cost", "4"]);
+    let mut root = observer(&etcds).await;
+    root.role_add("reader").await.unwrap();
+    let reads = Permission::read("quorumlock/").with_prefix();
+    root.role_grant_permission("reader", reads).await.unwrap();
+    for user in ["root", "reader"] {
+        root.user_add(user, "secret", None).await.unwrap();
+        root.user_grant_role(user, user).await.unwrap();
+    }
+    root.auth_enable().await.unwrap();
+
+    let url = url_list(&etcds).replace("://", "://reader:secret@");
+    for options in [&[][..], &["--once-per", "1d"], &["--read"]] {
+        let run = tokio::process::Command::new(env!("CARGO_BIN_EXE_quorumlock"))
+            .env("QUORUMLOCK_NODES", &url)
+            .args([&["run"], options, &["job", "true"]].concat())
+            .kill_on_drop(true)
+            .output();
+        let output = timeout(LIMIT, run).await.expect("the command hangs").unwrap();
+        assert_eq!(output.status.code(), Some(69), "{options:?}: {output:?}");
+        assert!(
+            String::from_utf8_lossy(&output.stderr).contains("permission denied"),
+            "{output:?}"
+        );
     }
 }

@@ -1,5 +1,7 @@
 //! A cluster that replies slowly is still used.
 
+use quorumlock::{NodeFailure, NodeOutcome};
+
 use super::{mock::Mock, *};
 use crate::support::{eventually, timing::assert_meets_deadline};
 
@@ -33,6 +35,36 @@ async fn slow_member_stays_ready_and_gets_no_duplicates() {
         }
         let (is_ready, reads) = (locker.is_ready(), mock.calls("Txn"));
         (is_ready && reads == 1).then_some(()).ok_or(format!("ready: {is_ready}, reads: {reads}"))
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn hung_member_is_awaited_once_and_the_error_reports_that_time() {
+    let etcds = Etcds::start(1);
+    assert_meets_deadline(async || {
+        let mock = Mock::start(&etcds).await;
+        let locker = open([mock.url()]).await.unwrap();
+        for method in ["LeaseGrant", "Range"] {
+            mock.delay(method, LIMIT);
+        }
+        let waiting = locker.with_options(LockOptions::new().wait_timeout(MS(3_000)));
+        let readiness = async {
+            while locker.is_ready() {
+                sleep(MS(10)).await;
+            }
+            locker.wait_until_ready().await.unwrap_err()
+        };
+        let (acquired, unready) = tokio::join!(waiting.acquire("r"), readiness);
+        let error = acquired.unwrap_err();
+        for message in [error.to_string(), unready.to_string()] {
+            assert!(!message.contains("node_timeout"), "{message}");
+        }
+        let outcome = &error.nodes().unwrap().as_slice()[0].outcome;
+        let NodeOutcome::Failed(NodeFailure::Timeout { after }) = outcome else {
+            panic!("{error}")
+        };
+        (MS(5_000)..MS(6_000)).contains(after).then_some(()).ok_or(error.to_string())
     })
     .await;
 }

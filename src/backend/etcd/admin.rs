@@ -232,15 +232,8 @@ impl Session {
         diagnoses
     }
 
-    /// Names are never empty, so deleting these keys changes nothing, but needs the permission to write.
-    fn empty_write(&self) -> Txn {
-        let writes = [RecordKind::Lock, RecordKind::Completion]
-            .map(|kind| TxnOp::delete(self.keys.directory(kind), None));
-        Txn::new().and_then(writes)
-    }
-
     async fn find_separate(&self) -> Option<Conflict> {
-        let (all, write) = (self.members.all.clone(), self.empty_write());
+        let (all, write) = (self.members.all.clone(), self.keys.empty_write());
         let key = self.keys.directory(RecordKind::Lock);
         let (sender, receiver) = oneshot::channel();
         self.members.dispatcher.submit(async move {
@@ -251,7 +244,7 @@ impl Session {
 
     async fn diagnose(&self, member: Arc<Member>) -> Diagnosis {
         let (address, after) = (member.name.to_string(), member.connect_timeout);
-        let (txn, prefix) = (self.empty_write(), self.keys.prefix.clone());
+        let (txn, prefix) = (self.keys.empty_write(), self.keys.prefix.clone());
         let (sender, receiver) = oneshot::channel();
         self.members.dispatcher.submit(async move {
             sender.send(timeout(after, Box::pin(inspect(&member, &txn, &prefix))).await).ok();

@@ -1,5 +1,7 @@
 //! The layout of keys: `<prefix>lock/<escaped name>/<owner ID>` and `<prefix>done/<key>`.
 
+use etcd_client::{Txn, TxnOp};
+
 use crate::{backend::interface::RecordKind, types::owner_id::OwnerId};
 
 pub(super) struct Keys {
@@ -7,6 +9,13 @@ pub(super) struct Keys {
 }
 
 impl Keys {
+    /// Names are never empty, so deleting these keys changes nothing, but needs the permission to write.
+    pub(super) fn empty_write(&self) -> Txn {
+        let writes = [RecordKind::Lock, RecordKind::Completion]
+            .map(|kind| TxnOp::delete(self.directory(kind), None));
+        Txn::new().and_then(writes)
+    }
+
     /// The common prefix of all keys of this kind.
     pub(super) fn directory(&self, kind: RecordKind) -> String {
         format!("{}{}/", self.prefix, kind.namespace())

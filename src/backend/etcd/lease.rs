@@ -153,6 +153,10 @@ impl Lease {
         let request = request.map_ok(|response| response.value).inspect(|result| {
             *self.failing_since.lock() =
                 result.is_err().then(|| since.unwrap_or_else(Instant::now));
+            // Each retry is a call of its own, so its first round ends the failure.
+            if since.is_some() && result.is_ok() {
+                self.pool.members.backoff.recover();
+            }
         });
         self.timer.await_renewal(Box::pin(request)).await;
     }

@@ -192,6 +192,8 @@ impl Member {
 /// requests with the code of the latter.
 pub(super) const NOT_FOUND: &str = "requested lease not found";
 pub(super) const EXISTS: &str = "lease already exists";
+/// The message for a missing permission, as opposed to invalid credentials.
+pub(super) const DENIED: &str = "permission denied";
 /// Invalid argument, permission denied and unauthenticated. A retry would fail the same way.
 const FINAL: [i32; 3] = [3, 7, 16];
 

@@ -3,7 +3,7 @@
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -19,7 +19,7 @@ use super::{
     backoff::Backoff,
     cluster::{ClusterIds, Reply},
     dispatcher::Dispatcher,
-    member::Member,
+    member::{DENIED, Member},
 };
 use crate::{
     backend::capacity,
@@ -89,6 +89,8 @@ pub(super) struct Members {
     /// The index of the member that replied last, which is tried first.
     pub(super) preferred: AtomicUsize,
     pub(super) backoff: Backoff,
+    /// Whether the latest write was denied, so that the monitors must check the permission to write.
+    pub(super) was_denied: AtomicBool,
     pub(super) dispatcher: Dispatcher,
     are_grants_paused: watch::Sender<bool>,
     grants: Semaphore,
@@ -139,6 +141,7 @@ impl Members {
             all,
             cluster_ids,
             preferred: AtomicUsize::new(0),
+            was_denied: AtomicBool::new(false),
             dispatcher: Dispatcher::start(spawner),
             are_grants_paused: watch::Sender::new(false),
             grants: Semaphore::new(Class::Grant.capacity()),
@@ -242,6 +245,19 @@ impl Members {
         self.preferred.store(index, Ordering::Relaxed);
     }
 
+    /// Notes whether an acquisition had the permission to write. Other failures say nothing about it.
+    pub(super) fn record_write<T>(&self, outcome: &Outcome<T>) {
+        let is_denial = |report: &NodeReport| matches!(&report.outcome, NodeOutcome::Failed(NodeFailure::Unfit { reason }) if reason.contains(DENIED));
+        match outcome {
+            Ok(_) => self.was_denied.store(false, Ordering::Relaxed),
+            Err(nodes) if nodes.iter().any(is_denial) => {
+                self.was_denied.store(true, Ordering::Relaxed);
+                self.all.iter().for_each(|member| member.suspected.notify_one());
+            }
+            Err(_) => {}
+        }
+    }
+
     /// Pauses or resumes requests of [`Class::Grant`].
     pub(super) fn pause_grants(&self, is_paused: bool) {
         self.are_grants_paused.send_replace(is_paused);
@@ -249,8 +265,15 @@ impl Members {
 
     /// Reports the same failure for every member.
     pub(super) fn report(&self, failure: &NodeFailure) -> NodeReports {
-        NodeReports::new(self.all.iter().map(|member| member.report(failure.clone())).collect())
+        failures(self.all.iter().map(|member| member.report(failure.clone())).collect())
     }
+}
+
+/// Collects failures for an error that does not recommend the node timeout, which has no effect on etcd.
+pub(super) fn failures(reports: Vec<NodeReport>) -> NodeReports {
+    let mut nodes = NodeReports::new(reports);
+    nodes.context.ignores_node_timeout = true;
+    nodes
 }
 
 /// The keys that a transaction read.

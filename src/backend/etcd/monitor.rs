@@ -2,18 +2,24 @@
 //!
 //! A probe is a linearizable read, so it only succeeds if the member can reach a quorum of the cluster. A member that
 //! can is then checked for the `NOSPACE` alarm. While the alarm lasts, that check is the whole probe.
+//!
+//! After an acquisition was denied, the probe is an empty write, until the client has the permission to write again.
 
 use std::{
     pin::pin,
-    sync::{Arc, atomic::AtomicUsize},
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
     time::Duration,
 };
 
-use etcd_client::Client;
+use etcd_client::{Client, Error, Txn};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     backoff::{GROWTH, pause},
+    cluster::Reply,
     comparison::compare_twins,
     member::Member,
     members::{Class, Members, RETRY_TIMEOUT},
@@ -50,12 +56,33 @@ impl Monitor {
         (Self { member, status }, receiver)
     }
 
-    pub(super) async fn run(self, key: String, members: Arc<Members>, may_write: bool) {
+    pub(super) async fn run(
+        self,
+        key: String,
+        empty_write: Txn,
+        members: Arc<Members>,
+        may_write: bool,
+    ) {
         let (mut is_full, mut previous, mut failing_since) = (false, NodeState::Connecting, None);
         loop {
             let sent = Instant::now();
             let is_still_full = is_full && self.is_full().await == Some(true);
-            let probed = if is_still_full { NodeState::Voting } else { self.probe(&key).await };
+            let probed = if is_still_full {
+                NodeState::Voting
+            } else if members.was_denied.load(Ordering::Relaxed) {
+                let write = |client: Arc<Client>| {
+                    let txn = empty_write.clone();
+                    async move { client.kv_client().txn(txn).await }
+                };
+                let probed = self.probe(write, &mut previous).await;
+                members.was_denied.fetch_and(probed != NodeState::Voting, Ordering::Relaxed);
+                probed
+            } else {
+                let key = key.as_str();
+                let read =
+                    |client: Arc<Client>| async move { client.kv_client().get(key, None).await };
+                self.probe(read, &mut previous).await
+            };
             let is_serving = probed == NodeState::Voting;
             if !is_serving {
                 self.member.cluster_ids.record_failure(&self.member.name);
@@ -106,14 +133,19 @@ impl Monitor {
         timeout(self.member.reply_delay(), check).await.ok()?.ok()
     }
 
-    async fn probe(&self, key: &str) -> NodeState {
-        let read = |client: Arc<Client>| async move { client.kv_client().get(key, None).await };
+    /// Publishes that the member is unresponsive while the reply is overdue, and records that in `published`.
+    async fn probe<T: Reply, F: Future<Output = Result<T, Error>>>(
+        &self,
+        call: impl Fn(Arc<Client>) -> F,
+        published: &mut NodeState,
+    ) -> NodeState {
         let limit = self.member.connect_timeout.max(RETRY_TIMEOUT);
-        let mut request = pin!(timeout(limit, self.member.call(&read)));
+        let mut request = pin!(timeout(limit, self.member.call(&call)));
         let reply = if let Ok(reply) = timeout(self.member.reply_delay(), &mut request).await {
             reply
         } else {
-            self.status.publish(&NodeState::Unresponsive);
+            *published = NodeState::Unresponsive;
+            self.status.publish(published);
             request.await
         };
         match reply {

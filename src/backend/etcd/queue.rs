@@ -233,7 +233,9 @@ impl Claim {
             let enter = enter.clone();
             async move { none_if(client.kv_client().txn(enter).await, NOT_FOUND) }
         });
-        let response = response.await.map_err(unavailable)?;
+        let response = response.await;
+        members.record_write(&response);
+        let response = response.map_err(unavailable)?;
         let Some(entered) = &response.value else {
             // Without the lease there is no key.
             self.lease.end();

@@ -2,7 +2,8 @@
 //!
 //! 1. A round tries each member once. After the [hedge delay](Members::hedge_delay), it also tries the next one.
 //! 2. Between rounds, the request waits for its turn in the client's [backoff](super::backoff).
-//! 3. The reply to any earlier copy is accepted throughout, and after the last round unless the request is a renewal.
+//! 3. The reply to any earlier copy is accepted throughout. Unless the request is a renewal, that lasts for at least
+//!    [`RETRY_TIMEOUT`] from the first copy.
 
 use std::{
     pin::pin,
@@ -20,12 +21,15 @@ use tokio::{
 use super::{
     cluster::Reply,
     member::Member,
-    members::{Class, Members, Outcome, POLL_INTERVAL, RETRY_TIMEOUT, Response},
+    members::{Class, Members, Outcome, POLL_INTERVAL, RETRY_TIMEOUT, Response, failures},
 };
 use crate::{
     backend::capacity::Permit,
     runtime::clock::due_after,
-    types::{node::NodeFailure, report::NodeReports},
+    types::{
+        node::NodeFailure,
+        report::{NodeOutcome, NodeReports},
+    },
 };
 
 /// The result of one copy of a request.
@@ -55,7 +59,8 @@ impl Members {
         let limit =
             if class.is_renewal() { end.duration_since(Instant::now()) } else { Duration::ZERO };
         let after = limit.max(RETRY_TIMEOUT);
-        let mut failed = NodeReports::new(Vec::new());
+        let (started, last_reply) = (Instant::now(), end.max(due_after(RETRY_TIMEOUT)));
+        let mut failed = failures(Vec::new());
         let (mut next_round, mut failing_since) = (due_after(POLL_INTERVAL), None);
         let mut pending = FuturesUnordered::new();
         let first = self.preferred.load(Ordering::Relaxed);
@@ -95,7 +100,8 @@ impl Members {
             }
             let since = failing_since.get_or_insert(sent);
             let pause = self.pause(class, next_round, end, since);
-            match self.between_rounds(class, &mut slot, &mut pending, end, pause).await {
+            match self.between_rounds(class, &mut slot, &mut pending, end, last_reply, pause).await
+            {
                 Next::Round => failed.reports.clear(),
                 Next::Late(finished) => {
                     let report = |(member, failure): (&Member, _)| vec![member.report(failure)];
@@ -105,7 +111,7 @@ impl Members {
             }
             next_round = due_after(POLL_INTERVAL);
         }
-        Err(failed)
+        Err(with_total_wait(failed, started.elapsed()))
     }
 
     /// `last_turn` is that of the latest copy.
@@ -143,6 +149,7 @@ impl Members {
         slot: &mut Option<SemaphorePermit<'a>>,
         pending: &mut (impl Stream<Item = Finished<'m, T>> + Unpin),
         end: Instant,
+        last_reply: Instant,
         pause: impl Future<Output = bool>,
     ) -> Next<'m, T> {
         let mut pause = pin!(pause);
@@ -172,7 +179,10 @@ impl Members {
             }
             Err(true) => Next::Round,
             Err(false) if class.is_renewal() => Next::End,
-            Err(false) => conclusive(pending, None).await.map_or(Next::End, Next::Late),
+            Err(false) => {
+                let late = timeout_at(last_reply, conclusive(pending, None)).await;
+                late.ok().flatten().map_or(Next::End, Next::Late)
+            }
         }
     }
 }
@@ -189,6 +199,17 @@ async fn conclusive<'a, T>(
             return Some(finished);
         }
     }
+}
+
+/// Replaces the hedge delay in each timeout with the time that the request has waited, in tenths of a second.
+fn with_total_wait(mut failed: NodeReports, waited: Duration) -> NodeReports {
+    let excess = Duration::from_nanos((waited.subsec_nanos() % 100_000_000).into());
+    for report in &mut failed.reports {
+        if let NodeOutcome::Failed(NodeFailure::Timeout { after }) = &mut report.outcome {
+            *after = waited.saturating_sub(excess);
+        }
+    }
+    failed
 }
 
 fn is_final(failure: &NodeFailure) -> bool {

@@ -70,7 +70,12 @@ impl Session {
         let monitor = |member: &Arc<Member>| {
             let (monitor, status) =
                 Monitor::new(Arc::clone(member), Arc::clone(&leases.pending_revocations));
-            let probes = monitor.run(probe_key.clone(), Arc::clone(&members), !inspect_only);
+            let probes = monitor.run(
+                probe_key.clone(),
+                keys.empty_write(),
+                Arc::clone(&members),
+                !inspect_only,
+            );
             (AbortOnDropHandle::new(spawner.spawn(probes)), status)
         };
         let (monitors, nodes) = members.all.iter().map(monitor).unzip();

@@ -132,6 +132,10 @@ impl Backend for EtcdBackend {
         false
     }
 
+    fn uses_node_timeout(&self) -> bool {
+        false
+    }
+
     fn holder<'a>(&'a self, name: &'a str) -> Pending<'a, Option<Holder>> {
         Box::pin(self.0.renewals.while_open(self.0.holder(name).map_err(unavailable)))
     }

@@ -191,6 +191,11 @@ pub(crate) trait Backend: Send + Sync {
         64
     }
 
+    /// Whether `node_timeout` limits the wait for a reply.
+    fn uses_node_timeout(&self) -> bool {
+        true
+    }
+
     /// Whether concurrent attempts on a free lock can all fail.
     fn can_split_votes(&self) -> bool {
         true

@@ -126,7 +126,8 @@ impl Locker {
                         .grant_failure()
                         .map_or(NodeOutcome::Pending, NodeOutcome::Failed),
                 };
-                let nodes = NodeReports::new(nodes.into_iter().map(report).collect());
+                let mut nodes = NodeReports::new(nodes.into_iter().map(report).collect());
+                nodes.context.ignores_node_timeout = !self.backend.uses_node_timeout();
                 let waited = self.clock.now().since(started);
                 return Err(AcquireError::NoQuorum(FailedAttempt {
                     quorum,

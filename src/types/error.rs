@@ -53,7 +53,7 @@ impl FailedAttempt {
             |why| matches!(why, NodeFailure::NotAdmitted { why } if why.starts_with("quarantined")),
         ) {
             "; call wait_until_ready() to stay connected until the quarantine ends"
-        } else if any(is_slow) {
+        } else if any(is_slow) && !self.nodes.context.ignores_node_timeout {
             "; if a node is slow rather than down, raise node_timeout"
         } else {
             ""

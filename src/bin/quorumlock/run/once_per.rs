@@ -12,7 +12,7 @@ use super::{
     messages::{announce_wait, report_skip, terminated},
     mode::Mode,
     session::Session,
-    wait::{Wait, no_quorum, node_states, released_late},
+    wait::{Wait, denied, is_denied, no_quorum, node_states, released_late},
 };
 use crate::{
     clock,
@@ -41,7 +41,7 @@ impl Session<'_> {
             }
             let may_pass = |failure: &Failure| matches!(failure.end, End::Held(_) | End::NoQuorum);
             let left = wait.for_lock();
-            if left.is_zero() || !end.as_ref().is_err_and(may_pass) {
+            if left.is_zero() || is_denied(&self.locker) || !end.as_ref().is_err_and(may_pass) {
                 return end;
             }
             if !std::mem::replace(&mut is_announced, true) {
@@ -72,6 +72,7 @@ impl Session<'_> {
                 biased;
                 signal = signals.next() => Some(Failure::silent(End::by(signal))),
                 _ = has_started => None,
+                failure = denied(locker, &task.name) => Some(failure),
                 () = wait.expired_without_quorum(locker) => Some(no_quorum(locker, &task.name, &node_states(locker))),
             }
         };

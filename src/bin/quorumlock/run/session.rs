@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use super::{
     messages::{refusal, report_waiting, terminated, warn_of_long_ttl},
     mode::{Mode, acquire},
-    wait::{Wait, no_quorum, released_late},
+    wait::{Wait, denied, no_quorum, released_late},
 };
 use crate::{
     args::Task,
@@ -92,6 +92,7 @@ impl<'a> Session<'a> {
         let lock = tokio::select! {
             lock = acquired => lock,
             signal = signals.next() => return Err(Failure::silent(End::by(signal))),
+            failure = denied(locker, &task.name) => return Err(failure),
             never = report_waiting(locker, &task.name) => never,
         };
         let (lock, token) = match lock {

@@ -16,6 +16,8 @@ use crate::{
     settings::{config::explain, servers::Fleet},
 };
 
+/// The cause of a refusal if the etcd user lacks a permission.
+const ETCD_DENIAL: &str = "etcdserver: permission denied";
 /// Covers the one-second bootstrap of servers that were never used.
 const MIN_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -206,6 +208,24 @@ fn is_busy_file(locker: &Locker) -> bool {
     names
         .flat_map(|name| [name.to_string(), format!("{name}-wal")])
         .any(|path| is_recent(path.as_ref()))
+}
+
+/// Resolves once etcd denies the client's requests. Connecting only proves the permission to read.
+pub(crate) async fn denied(locker: &Locker, name: &str) -> Failure {
+    let mut events = locker.node_events();
+    while !is_denied(locker) {
+        if events.next().await.is_none() {
+            return std::future::pending().await;
+        }
+    }
+    no_quorum(locker, name, &node_states(locker))
+}
+
+pub(crate) fn is_denied(locker: &Locker) -> bool {
+    locker.nodes().iter().any(|node| match &node.state {
+        NodeState::Refused { why } => why.contains(ETCD_DENIAL),
+        _ => false,
+    })
 }
 
 /// Reports a missing quorum. The library's own message recommends methods that the command line does not have.

@@ -186,6 +186,14 @@ pub(crate) trait Backend: Send + Sync {
         })
     }
 
+    /// Waits for the client's pause during an outage. A loop awaits this before it repeats a failed
+    /// call, because the backend never delays a call's first request.
+    ///
+    /// The future must not block other calls while it is not polled.
+    fn before_retry(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
+    }
+
     /// How many attempts a recipe may have in flight without affecting other locks.
     fn max_fan_out(&self) -> usize {
         64

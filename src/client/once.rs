@@ -293,6 +293,7 @@ impl Locker {
                 return Err(error.context("read the completion record of", name));
             }
             sleep(RETRY_DELAY).await;
+            self.before_retry(deadline.since(self.clock.now())).await;
         }
     }
 
@@ -329,7 +330,8 @@ impl Locker {
                 return Err(error);
             } else {
                 sleep(RETRY_DELAY).await;
-                left.min(MAX_QUEUE_TIME).max(node_timeout)
+                self.before_retry(left).await;
+                deadline.since(self.clock.now()).min(MAX_QUEUE_TIME).max(node_timeout)
             };
         }
     }

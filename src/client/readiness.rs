@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::locker::{Locker, check_runtime};
 use crate::{
@@ -153,5 +153,11 @@ impl Locker {
                 self.wait_until_ready().await.map(|()| true)
             }
         }
+    }
+
+    /// Waits until a failed call may be repeated, but no longer than `limit` or until a shutdown.
+    pub(super) async fn before_retry(&self, limit: Duration) {
+        let pause = timeout(limit, self.backend.before_retry());
+        self.background.until_closing(pause).await;
     }
 }

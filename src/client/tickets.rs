@@ -137,6 +137,9 @@ impl Locker {
                         .min(params.wait.saturating_sub(waited)),
                 )
                 .await;
+                if !error.is_contended() {
+                    self.before_retry(called.plus(params.wait).since(self.clock.now())).await;
+                }
             }
         };
         let grant = self.background.until_closing(resume).await.ok_or(AcquireError::ShutDown)??;

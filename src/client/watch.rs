@@ -87,6 +87,12 @@ impl Watch {
             .any(|node| matches!(node.state, NodeState::Joining | NodeState::Quarantined { .. }))
     }
 
+    /// Waits after a failed read, but not beyond the time at which the stream must yield `None`.
+    async fn pause(&self) {
+        let left = self.expires.since(self.locker.clock.now());
+        self.locker.before_retry(if self.owner.is_some() { left } else { Duration::MAX }).await;
+    }
+
     async fn next_change(&mut self) -> Result<Option<Holder>, AcquireError> {
         check_runtime()?;
         let mut is_first_read = !self.has_reported;
@@ -102,7 +108,10 @@ impl Watch {
                 Ok(None) if may_be_held && self.may_have_lost_keys() => continue,
                 Ok(holder) => holder,
                 Err(error) if !error.is_retryable() => return Err(error),
-                Err(_) if may_be_held || !self.has_reported => continue,
+                Err(_) if may_be_held || self.owner.is_none() => {
+                    self.pause().await;
+                    continue;
+                }
                 Err(_) => None,
             };
             self.expires = sent.plus(holder.as_ref().map_or(Duration::ZERO, Holder::remaining));

@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use futures::future::{join, join_all};
+use futures::{
+    StreamExt,
+    future::{join, join_all},
+};
 use quorumlock::{Locker, NodeState, Once, sim::SimCluster};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -82,6 +85,84 @@ async fn successful_reads_do_not_end_the_pause_of_failing_writes() {
     };
     let (_, ended) = join(join_all(wanted.iter().map(|name| locker.acquire(name))), outage).await;
     assert!(ended.elapsed() < SECS(3));
+}
+
+#[tokio::test(start_paused = true)]
+async fn repeated_calls_of_recipes_share_the_pause() {
+    for (fault, limit) in [(Fault::LoseRequest, 120), (Fault::Throttle(MINUTE), 0)] {
+        for recipe in ["watch", "permit", "once", "resume"] {
+            let model = Model::default();
+            let locker = patient(&model, MINUTE).await;
+            let mut tickets = Vec::new();
+            for name in names("detached", 10) {
+                tickets
+                    .push(locker.acquire_fenced(&name).await.unwrap().detach(HOUR).await.unwrap());
+            }
+            model.state().outage = Some(fault);
+            let calls =
+                join_all(names("x", 10).into_iter().zip(&tickets).map(async |(name, ticket)| {
+                    match recipe {
+                        "watch" => locker.watch_holder(&name).next().await.is_some(),
+                        "permit" => locker.permit(&name, 10).await.is_ok(),
+                        "once" => {
+                            locker.once(&name, HOUR, async |_| Ok::<(), ()>(())).await.is_ok()
+                        }
+                        _ => locker.resume(ticket).await.is_ok(),
+                    }
+                }));
+            let outage = async {
+                sleep(SECS(10)).await;
+                let calls = calls_during(&model, SECS(40)).await;
+                assert!(calls <= limit, "{recipe}, {fault:?}: {calls} calls");
+                model.state().outage = None;
+                Instant::now()
+            };
+            let (results, ended) = join(calls, outage).await;
+            let recovery = if limit == 0 { SECS(20) } else { SECS(3) };
+            assert!(!results.contains(&false) && ended.elapsed() < recovery, "{recipe}, {fault:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn pause_hides_neither_an_expiry_nor_a_shutdown_from_a_watch() {
+    let model = Model::default();
+    let [holder, watcher] = model.clients().await;
+    let _guard = holder.acquire("x").await.unwrap();
+    let mut holders = watcher.watch_holder("x");
+    holders.next().await.unwrap().unwrap();
+    model.state().outage = Some(Fault::Throttle(MINUTE));
+    assert_eq!(timeout(SECS(11), holders.next()).await, Ok(Some(None)));
+    timeout(SECOND, holders.next()).await.unwrap_err();
+    watcher.shutdown().await;
+    assert_eq!(timeout(SECOND, holders.next()).await, Ok(None));
+}
+
+#[tokio::test(start_paused = true)]
+async fn successful_write_ends_a_retry_after() {
+    let model = Model::default();
+    let locker = patient(&model, MINUTE).await;
+    throttle(&model, &locker).await;
+    locker.acquire("x").await.unwrap().release().await.unwrap();
+    model.on_next_write("/lock/y", Fault::LoseRequest);
+    drop(timeout(SECS(3), locker.acquire("y")).await.unwrap().unwrap());
+}
+
+#[tokio::test(start_paused = true)]
+async fn acquisition_makes_the_node_writable_if_scratch_writes_are_denied() {
+    let model = Model::default();
+    let locker = patient(&model, MINUTE).await;
+    model.state().failing = Some(("", Fault::LoseRequest));
+    locker.try_acquire("x").await.unwrap_err();
+    sleep(SECS(5)).await;
+    assert!(!locker.is_ready());
+    model.state().failing = Some(("/probe/", Fault::Reject));
+    locker.try_acquire("y").await.unwrap().release().await.unwrap();
+    sleep(SECS(3)).await;
+    for _ in 0..30 {
+        assert!(locker.is_ready(), "{locker:?}");
+        sleep(SECOND).await;
+    }
 }
 
 #[tokio::test(start_paused = true)]

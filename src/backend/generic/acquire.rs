@@ -10,7 +10,7 @@ use tokio::time::timeout_at;
 use super::{
     attempt::{Attempt, Refusal, Request},
     calls::{CALL_TIMEOUT, Class, call_timeout},
-    claim::Written,
+    claim::{Phase, Written},
     claims::{ClaimGuard, Release},
     held::HeldLock,
     lease::Lease,
@@ -114,7 +114,7 @@ impl Session {
                 continue;
             }
             // Further rewrites would keep the lock from others without granting it.
-            if claim.0.lock().await.is_ok_and(|claim| claim.is_rewriting) {
+            if claim.0.lock().await.is_ok_and(|claim| claim.phase == Phase::Rewriting) {
                 given_up = Some((claim.0.owner, error.clone()));
                 claim = begin();
             }
@@ -141,8 +141,19 @@ impl Session {
         let (seen, is_starved) = (pacing.seen(), pacing.is_starved(self.calls.clock.now()));
         let (ttl, waits, was_new_name) =
             (params.ttl, !left.is_zero(), Arc::clone(&self.was_new_name));
-        let request =
-            Request { store, identity, ttl, waits, is_starved, gives_way, seen, was_new_name };
+        let scratch_key =
+            (self.calls.retries.has_failed_put()).then(|| self.keys.scratch(claim.0.owner.bits()));
+        let request = Request {
+            store,
+            identity,
+            ttl,
+            waits,
+            is_starved,
+            gives_way,
+            scratch_key,
+            seen,
+            was_new_name,
+        };
         let attempt = async move { request.attempt(&mut *tracked.lock().await?).await };
         self.calls.run(Class::Acquire, left.max(limit), attempt).await
     }

@@ -13,8 +13,9 @@ use tokio::time::timeout;
 
 use super::{
     calls::{TRIES, Timed},
-    claim::{Claim, Written},
+    claim::{Claim, Phase, Written},
     holder::owner_of,
+    monitor::try_scratch,
     queue::{self, Queue},
     turn::{self, Observation, Turn},
 };
@@ -46,6 +47,8 @@ pub(super) struct Request {
     pub(super) is_starved: bool,
     /// Whether the waiter has had to give up a lock that it could not confirm.
     pub(super) gives_way: bool,
+    /// Set if the client's latest write has failed.
+    pub(super) scratch_key: Option<String>,
     pub(super) seen: Option<Observation>,
     pub(super) was_new_name: Arc<AtomicBool>,
 }
@@ -81,16 +84,24 @@ impl Request {
             let turn = match lock.as_ref().zip(self.seen) {
                 // An earlier write of this claim is repeated, because the validity needs a send time.
                 Some((lock, seen)) if !claim.owns(lock) => {
-                    let handicap = turn::handicap(self.gives_way, ahead);
-                    turn::decide(lock, seen.age(lock, now).saturating_sub(handicap), ahead)
+                    turn::decide(lock, seen.age(lock, now), ahead)
                 }
                 Some(_) | None => Turn::Ours,
             };
             let owner = lock.as_ref().and_then(owner_of);
-            claim.is_rewriting |= owner == Some(claim.owner);
+            if owner == Some(claim.owner) {
+                claim.phase = Phase::Rewriting;
+            }
             refusal =
                 Refusal { turn, lock: self.seen, owner, queue: queue.version, ahead, ..refusal };
             if turn == Turn::Ours {
+                // A waiter that gets no replies would block the lock without using it. A refusal is a reply.
+                let has_waited =
+                    (self.gives_way || claim.is_queued) && claim.phase == Phase::Initial;
+                if let Some(key) = self.scratch_key.take().filter(|_| has_waited) {
+                    let failure = try_scratch(store, &key).await.err();
+                    failure.filter(NodeFailure::may_have_run).map_or(Ok(()), Err)?;
+                }
                 let expected = lock.as_ref().map(|lock| lock.version);
                 let taken = claim.take(store, expected, &self.identity, self.ttl).await;
                 let is_new_name = lock.is_none() && matches!(taken, Ok(Some(_)));

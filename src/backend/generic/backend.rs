@@ -5,7 +5,9 @@ use std::{collections::BTreeSet, slice, sync::Arc, time::Duration};
 use futures::{FutureExt, TryFutureExt, future::BoxFuture};
 
 pub(crate) use super::session::Settings;
-use super::{calls::Class, erased::ErasedStore, held::HeldLock, holder, session::Session};
+use super::{
+    calls::Class, erased::ErasedStore, held::HeldLock, holder, outage::Lane, session::Session,
+};
 use crate::{
     backend::{
         interface::{Backend, Grant, INSPECT_ONLY, Occupancy, Pending, READ_ONLY, RecordKind},
@@ -74,6 +76,10 @@ impl Backend for GenericBackend {
 
     fn occupancy<'a>(&'a self, names: &'a [String], _: &LockParams) -> Pending<'a, Vec<Occupancy>> {
         self.request(self.0.occupancy(names))
+    }
+
+    fn before_retry(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.0.calls.retries.turn(Lane::Attempt, Duration::MAX).map(drop))
     }
 
     fn max_fan_out(&self) -> usize {

@@ -4,7 +4,8 @@
 //! longer polled neither interrupts a write nor keeps a connection busy.
 
 use std::{
-    sync::{Arc, Weak},
+    pin::pin,
+    sync::{Arc, Weak, atomic::AtomicBool},
     time::Duration,
 };
 
@@ -72,6 +73,8 @@ pub(super) struct Calls {
     /// Notified when a renewal fails, because a store may reconnect only when it is probed.
     pub(super) renewal_failed: Notify,
     pub(super) retries: Retries,
+    /// Whether a lock was taken since the monitor last checked writes.
+    pub(super) has_granted: AtomicBool,
     /// The timeout of a call that belongs to no lock.
     pub(super) timeout: Duration,
     /// When the latest operation succeeded.
@@ -82,6 +85,8 @@ pub(super) struct Calls {
     holders: Semaphore,
     renewals: Semaphore,
     cleanups: Semaphore,
+    /// Limits the calls that have outlasted their slots, because each may occupy a connection.
+    overdue: Semaphore,
 }
 
 /// Makes calls with one timeout.
@@ -108,6 +113,7 @@ impl Calls {
             suspected: Notify::new(),
             renewal_failed: Notify::new(),
             retries: Retries::new(environment.clock, environment.random.clone()),
+            has_granted: AtomicBool::new(false),
             timeout: node_timeout.max(CALL_TIMEOUT),
             succeeded: Mutex::default(),
             status: Arc::downgrade(status),
@@ -116,6 +122,7 @@ impl Calls {
             holders: slots(),
             renewals: slots(),
             cleanups: slots(),
+            overdue: slots(),
             profile,
         }
     }
@@ -137,6 +144,18 @@ impl Calls {
         queue_limit: Duration,
         operation: impl Future<Output = Result<T, NodeFailure>> + Send + 'static,
     ) -> Result<T, NodeFailure> {
+        self.run_with_slot_limit(class, queue_limit, None, operation).await
+    }
+
+    /// Like [`run`](Self::run), but frees the slot after `slot_limit`. The operation then continues,
+    /// unless too many others are overdue.
+    pub(super) async fn run_with_slot_limit<T: Send + 'static>(
+        self: &Arc<Self>,
+        class: Class,
+        queue_limit: Duration,
+        slot_limit: Option<Duration>,
+        operation: impl Future<Output = Result<T, NodeFailure>> + Send + 'static,
+    ) -> Result<T, NodeFailure> {
         if self.is_in_process() {
             return operation.await;
         }
@@ -153,8 +172,21 @@ impl Calls {
                 () = sender.closed() => return,
                 slot = timeout(queue_limit, this.slot(class)) => slot,
             };
-            let result =
-                if slot.is_ok() { operation.await } else { Err(this.congested(queue_limit)) };
+            let mut operation = pin!(operation);
+            let result = match (slot, slot_limit) {
+                (Err(_), _) => Err(this.congested(queue_limit)),
+                (Ok(_slot), None) => operation.await,
+                (Ok(slot), Some(after)) => {
+                    if let Ok(result) = timeout(after, &mut operation).await {
+                        result
+                    } else if let Ok(_overdue) = this.overdue.try_acquire() {
+                        drop(slot);
+                        operation.await
+                    } else {
+                        Err(NodeFailure::Timeout { after })
+                    }
+                }
+            };
             if result.is_ok() {
                 *this.succeeded.lock() = this.clock.now();
             }

@@ -7,7 +7,7 @@
 //!    release either replaces that write or makes it conflict.
 //! 3. A rewrite never ends the entry before a confirmed earlier write would have.
 
-use std::time::Duration;
+use std::{sync::atomic::Ordering, time::Duration};
 
 use super::{
     calls::{TRIES, Timed, too_many_conflicts},
@@ -27,6 +27,15 @@ enum Stake {
     At(Option<u64>),
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Phase {
+    Initial,
+    /// An attempt has found the claim's own unanswered write in the store.
+    Rewriting,
+    /// A release has been tried. Its write may have conflicted without a reply.
+    Releasing,
+}
+
 /// A confirmed write.
 #[derive(Clone, Copy)]
 pub(super) struct Written {
@@ -43,10 +52,7 @@ pub(super) struct Claim {
     pub(super) is_queued: bool,
     /// Whether the claim may have requested that another waiter adds it to the queue.
     pub(super) has_request: bool,
-    /// Whether an attempt has found the claim's own unanswered write in the store.
-    pub(super) is_rewriting: bool,
-    /// Whether a release has been tried. Its write may have conflicted without a reply.
-    is_releasing: bool,
+    pub(super) phase: Phase,
     stake: Stake,
     /// The holder in the latest confirmed write.
     holder: Option<String>,
@@ -65,8 +71,7 @@ impl Claim {
             owner,
             is_queued: false,
             has_request: false,
-            is_rewriting: false,
-            is_releasing: false,
+            phase: Phase::Initial,
             stake: Stake::None,
             holder: None,
             successor: None,
@@ -95,6 +100,9 @@ impl Claim {
         let written = self.write(store, expected, holder, ttl).await;
         if self.stake != Stake::None {
             self.retries = self.retries.wrapping_add(1);
+        }
+        if matches!(written, Ok(Some(_))) {
+            store.calls.has_granted.store(true, Ordering::Relaxed);
         }
         written
     }
@@ -160,7 +168,8 @@ impl Claim {
         let Stake::At(mut expected) = self.stake else { return Ok(false) };
         let is_insertion = expected.is_none();
         // If replies to writes are too slow, only a read reveals the version to replace.
-        let mut skips_write = std::mem::replace(&mut self.is_releasing, true);
+        let mut skips_write =
+            std::mem::replace(&mut self.phase, Phase::Releasing) == Phase::Releasing;
         for _ in 0..TRIES {
             let is_freed = match undo {
                 _ if std::mem::take(&mut skips_write) => false,

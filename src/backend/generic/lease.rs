@@ -18,7 +18,7 @@ use crate::{
 };
 
 const MIN_RENEWAL_TIMEOUT: Duration = Duration::from_millis(500);
-/// A renewal occupies a slot that other locks need, however long its own TTL is.
+/// A renewal may occupy a connection that other locks need, however long its own TTL is.
 const MAX_RENEWAL_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) struct Lease {
@@ -54,7 +54,8 @@ impl Lease {
                 () = is_obsolete => Err(NodeFailure::Timeout { after }),
             }
         };
-        Ok(calls.run(class, self.remaining(), renew).await?.map(|written| written.sent))
+        let renewed = calls.run_with_slot_limit(class, self.remaining(), Some(after), renew);
+        Ok(renewed.await?.map(|written| written.sent))
     }
 }
 

@@ -3,7 +3,7 @@
 use std::{
     future::pending,
     mem,
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     time::{Duration, SystemTime},
 };
 
@@ -100,6 +100,10 @@ impl Monitor {
 
     /// Returns the state of a store that has passed its probe, which need not have written anything.
     async fn check_writes(&self, failures: &mut u32) -> NodeState {
+        // A policy may deny the scratch key but allow locks.
+        if self.calls.has_granted.swap(false, Ordering::Relaxed) {
+            *failures = 0;
+        }
         let is_suspect = *failures > 0 || self.calls.retries.has_failed_put();
         if self.probe.is_read_only || !is_suspect {
             return NodeState::Voting;
@@ -134,22 +138,21 @@ impl Monitor {
 
 /// Checks that the store accepts a new entry. Returns the cause if it does not.
 pub(super) async fn write_scratch(store: &Timed, key: &str) -> Result<(), String> {
+    try_scratch(store, key).await.map_err(|failure| {
+        let NodeFailure::NotAdmitted { why } = &failure else { return failure.to_string() };
+        why.trim_start_matches(NodeFailure::UNWRITABLE).trim_start_matches(": ").to_owned()
+    })
+}
+
+pub(super) async fn try_scratch(store: &Timed, key: &str) -> Result<(), NodeFailure> {
     let entry = Entry::new(None, Duration::from_secs(1), "");
-    let write = async {
-        let mut written = store.put(key, None, &entry).await?;
-        // An earlier write may have applied without a reply.
-        if written.is_none() {
-            let expected = store.get(key).await?.map(|stored| stored.version);
-            written = store.put(key, expected, &entry).await?;
-        }
-        written.ok_or_else(too_many_conflicts)
-    };
-    let version = write.await.map_err(|failure| match failure {
-        NodeFailure::NotAdmitted { why } => {
-            why.trim_start_matches(NodeFailure::UNWRITABLE).trim_start_matches(": ").to_owned()
-        }
-        other => other.to_string(),
-    })?;
+    let mut written = store.put(key, None, &entry).await?;
+    // An earlier write may have applied without a reply.
+    if written.is_none() {
+        let expected = store.get(key).await?.map(|stored| stored.version);
+        written = store.put(key, expected, &entry).await?;
+    }
+    let version = written.ok_or_else(too_many_conflicts)?;
     // A sweep deletes it otherwise.
     store.delete(key, version).await.ok();
     Ok(())

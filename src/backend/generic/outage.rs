@@ -4,7 +4,7 @@
 //! whole is failing, each [`Lane`] also admits only one operation per pause, so the load does not
 //! depend on the number of callers. Errors of one key therefore do not hold up other keys.
 
-use std::time::Duration;
+use std::{mem, time::Duration};
 
 use crate::runtime::clock::Moment;
 
@@ -54,9 +54,11 @@ impl Outage {
     pub(super) fn record(&mut self, evidence: Evidence, now: Moment) -> bool {
         match evidence {
             Evidence::Replied if self.has_failed_put => false,
-            Evidence::Stored | Evidence::Replied => {
+            Evidence::Replied => self.since.take().is_some(),
+            Evidence::Stored => {
                 self.has_failed_put = false;
-                self.since.take().is_some()
+                let was_throttled = now < mem::take(&mut self.throttled_until);
+                self.since.take().is_some() || was_throttled
             }
             Evidence::Failed { is_put, retry_after } => {
                 self.since = self.since.or(Some(now));

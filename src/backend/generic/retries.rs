@@ -56,6 +56,14 @@ impl Retries {
         let failing_for = called.since(*streak.since.get_or_insert(called));
         let due = streak.retried.unwrap_or(called).plus(pause(failing_for, randomness));
         timeout(due.since(called).min(limit), self.recovered.notified()).await.ok();
+        let has_turn = self.turn(lane, limit.saturating_sub(self.clock.now().since(called))).await;
+        streak.retried = Some(self.clock.now());
+        has_turn
+    }
+
+    /// Waits for the lane's turn, which is immediate on a healthy store. Returns `false` if `limit` elapses first.
+    pub(super) async fn turn(&self, lane: Lane, limit: Duration) -> bool {
+        let (called, randomness) = (self.clock.now(), self.random.percent());
         let mut ended = self.outage.subscribe();
         loop {
             let (now, mut turn) = (self.clock.now(), Ok(()));
@@ -63,10 +71,7 @@ impl Retries {
                 turn = outage.take_turn(lane, now, randomness);
                 false
             });
-            let Err(delay) = turn else {
-                streak.retried = Some(now);
-                return true;
-            };
+            let Err(delay) = turn else { return true };
             let left = limit.saturating_sub(now.since(called));
             if left.is_zero() {
                 return false;

@@ -66,12 +66,6 @@ pub(super) fn decide(lock: &Stored, age: Duration, ahead: usize) -> Turn {
     }
 }
 
-/// How much later a waiter's turn begins if it gives way. Behind `MAX_TURNS` dead waiters, it would
-/// otherwise tie with the live ones that are ahead of it.
-pub(super) fn handicap(gives_way: bool, ahead: usize) -> Duration {
-    if gives_way && count(ahead) > MAX_TURNS { TURN } else { Duration::ZERO }
-}
-
 /// The time until the next poll, for one of a client's `waiters` whose position has been `unchanged`
 /// for that long.
 pub(super) fn poll_interval(ahead: usize, unchanged: Duration, waiters: usize) -> Duration {

@@ -9,7 +9,7 @@ pub struct Profile {
     /// The store's name in errors, logs and metrics, such as its address.
     pub name: String,
     /// How many acquisitions may call the store at once. Renewals, releases and background releases
-    /// each have a separate limit of the same size. Defaults to 8.
+    /// each have a separate limit of the same size, as do renewals whose replies are overdue. Defaults to 8.
     pub concurrency: usize,
     /// The most by which [`Stored::age`](super::Stored::age) understates the age of a record.
     /// Within this margin, client clocks decide when a period of

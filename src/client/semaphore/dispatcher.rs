@@ -126,6 +126,8 @@ struct State<'a> {
     refusal: Option<AcquireError>,
     pause: Duration,
     search_at: Instant,
+    /// Whether the next search repeats a failed call, and so also waits for the backend's pause.
+    is_retry: bool,
     /// Exists once a search has failed.
     window: Option<Window>,
     /// The slots that the client is not queued for.
@@ -153,6 +155,7 @@ impl<'a> State<'a> {
             refusal: None,
             pause: MIN_PAUSE,
             search_at: Instant::now(),
+            is_retry: false,
             window: None,
             idle: order.into(),
             turns,
@@ -169,11 +172,18 @@ impl<'a> State<'a> {
             self.queue(demand.waiting);
             self.issue_turns(demand.callers);
             let widen_at = self.window.as_ref().map(|window| window.widen_at);
+            let (search_at, is_retry, locker) = (self.search_at, self.is_retry, self.locker);
+            let search_due = async move {
+                sleep_until(search_at).await;
+                if is_retry {
+                    locker.backend.before_retry().await;
+                }
+            };
             tokio::select! {
                 biased;
                 Some(event) = self.requests.next() => self.handle(event),
                 () = demand.changed.notified() => {}
-                () = sleep_until(self.search_at), if self.search.is_none() => {}
+                () = search_due, if self.search.is_none() => self.is_retry = false,
                 () = sleep_until(widen_at.unwrap_or(self.search_at)), if widen_at.is_some() => {
                     self.window.iter_mut().for_each(Window::widen);
                 }
@@ -186,8 +196,10 @@ impl<'a> State<'a> {
         let Self { locker, slots, .. } = *self;
         if demand.has_newcomers {
             self.search_at = self.search_at.min(due_after(PAUSE_AFTER_ARRIVAL));
+            self.is_retry = false;
         }
-        let is_due = demand.callers > demand.waiting || Instant::now() >= self.search_at;
+        let is_due =
+            demand.callers > demand.waiting || (!self.is_retry && Instant::now() >= self.search_at);
         if self.search.is_none() && is_due {
             self.search = Some(Search::new(demand.ticket, std::mem::take(&mut self.guesses)));
         }
@@ -211,6 +223,7 @@ impl<'a> State<'a> {
             Next::TryAny => self.try_slot(1),
             Next::Fail(error) => {
                 locker.semaphores.refuse(slots, search.ticket, &error);
+                self.is_retry = !error.is_contended();
                 self.refusal = Some(error).filter(AcquireError::is_contended);
                 (self.search, self.search_at) = (None, due_after(self.pause));
                 self.pause = self.pause.saturating_mul(2).min(MAX_PAUSE);

@@ -77,6 +77,10 @@ fn hold(claim: Claim, name: &str) -> Grant {
 }
 
 impl Backend for EtcdBackend {
+    fn before_retry(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async { self.0.members.backoff.turn(&mut tokio::time::Instant::now()).await })
+    }
+
     fn connected(&self, limit: Duration) -> Pending<'_, (), ConnectError> {
         Box::pin(self.0.connected(limit))
     }

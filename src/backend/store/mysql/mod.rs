@@ -61,7 +61,7 @@ impl MySqlStore {
     /// The SQL that creates the tables, for applications that use migrations.
     pub const SCHEMA: &str = monitor::SCHEMA;
 
-    /// Uses connections of its own: one while idle, and up to 14 under load. Nothing is opened before
+    /// Uses connections of its own: one while idle, and up to 17 under load. Nothing is opened before
     /// the first call.
     #[must_use]
     pub fn open(options: &MySqlConnectOptions) -> Self {

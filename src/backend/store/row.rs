@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use sha1_smol::Sha1;
+
 use super::entry::{Entry, Kind, Stored};
 use crate::types::options::millis;
 
@@ -12,12 +14,40 @@ pub(super) type Row = (Vec<u8>, Option<Vec<u8>>, Vec<u8>, i64, i64, i64);
 pub(super) const SWEEP_BATCH: u32 = 500;
 /// The pause between those statements, in which other writers get their turn.
 pub(super) const SWEEP_PAUSE: Duration = Duration::from_millis(5);
-/// An entry that is dated further ahead shows that the clock was set back.
+/// A date that is further ahead shows that the clock was set back.
 const MAX_LEAD_MS: i64 = 5_000;
 
-/// Whether an entry's TTL should count from now, because the clock was set back since its write.
+/// A lease or a quarantine whose start is dated ahead of the clock.
 ///
-/// Job records and tickets keep their dates, in case the clock is corrected again.
+/// Its date never changes, because the clock may be corrected again. Instead, a separate row notes in
+/// `ttl_ms` the greatest lead that a client has seen. While the start is still ahead, its age is the
+/// amount by which that lead has shrunk.
+pub(super) struct Lead {
+    /// The name of the note. It starts with `0xff`, so no key or prefix matches it.
+    pub(super) name: Vec<u8>,
+    pub(super) ms: i64,
+}
+
+impl Lead {
+    /// `id` must differ for each start.
+    pub(super) fn new(id: &str, age_ms: i64) -> Option<Self> {
+        // A key can already fill the column.
+        let name = || [&[0xff], Sha1::from(id).digest().to_string().as_bytes()].concat();
+        (age_ms < -MAX_LEAD_MS).then(|| Self { name: name(), ms: age_ms.saturating_neg() })
+    }
+
+    /// Job records and tickets have none, so they always last until their dates.
+    pub(super) fn of_entry(key: &str, stored: &Stored, age_ms: i64) -> Option<Self> {
+        needs_new_date(&stored.entry, age_ms)
+            .then(|| Self::new(&format!("{} {} {key}", stored.epoch, stored.version), age_ms))?
+    }
+
+    /// Returns `None` if this lead must be noted first.
+    pub(super) fn age(&self, noted_ms: Option<i64>) -> Option<Duration> {
+        noted_ms?.saturating_sub(self.ms).try_into().ok().map(Duration::from_millis)
+    }
+}
+
 pub(super) fn needs_new_date(entry: &Entry, age_ms: i64) -> bool {
     age_ms < -MAX_LEAD_MS && entry.kind() != Kind::Detached && entry.data.is_empty()
 }

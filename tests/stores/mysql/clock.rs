@@ -85,11 +85,51 @@ async fn dead_holder_lasts_one_ttl_after_the_clock_is_set_back() {
     inspector.probe(&probe).await.unwrap();
     inspector.get("x").await.unwrap();
 
-    for (time, left) in [(-7_200, 10), (-7_191, 1), (-7_189, 0)] {
+    for (time, left) in [(-3_600, 10), (-7_200, 10), (-7_191, 1), (-7_189, 0)] {
         clocked.set(time).await;
         let stored = clocked.store.get("x").await.unwrap().unwrap();
         assert_eq!((stored.version, stored.remaining().as_secs()), (version, left), "at {time}");
         assert_eq!(clocked.store.get("job").await.unwrap().unwrap().remaining(), SECS(10));
+    }
+}
+
+#[tokio::test]
+async fn corrected_clock_shortens_neither_a_lease_nor_a_quarantine() {
+    let server = MySql::start();
+    let clocked = Clocked::new(&server).await;
+    clocked.quarantine_at(0).await;
+    clocked.store.put("x", None, &lock(SECS(10))).await.unwrap().unwrap();
+    server.sql(FAIL_OVER);
+    for (time, left) in [(0, 10), (-120, 10), (-118, 8), (3, 7)] {
+        assert_eq!(clocked.quarantine_at(time).await, left, "at {time}");
+        let stored = clocked.store.get("x").await.unwrap().unwrap();
+        assert_eq!(stored.remaining().as_secs(), left, "at {time}");
+    }
+
+    let count = || server.sql("SELECT COUNT(*) FROM quorumlock_entries");
+    assert_eq!((clocked.store.list("").await.unwrap().len(), count().trim()), (1, "3"));
+    clocked.set(11).await;
+    clocked.store.sweep("").await.unwrap();
+    assert_eq!(count().trim(), "0");
+}
+
+#[tokio::test]
+async fn each_version_and_each_quarantine_is_timed_separately() {
+    let server = MySql::start();
+    let clocked = Clocked::new(&server).await;
+    clocked.quarantine_at(0).await;
+    let (store, entry) = (&clocked.store, lock(SECS(10)));
+    let version = store.put("x", None, &entry).await.unwrap();
+    clocked.set(-120).await;
+    store.get("x").await.unwrap();
+    clocked.set(0).await;
+    store.put("x", version, &entry).await.unwrap().unwrap();
+    clocked.set(-60).await;
+    assert_eq!(store.get("x").await.unwrap().unwrap().remaining(), SECS(10));
+
+    for time in [0, -120, -60] {
+        server.sql(FAIL_OVER);
+        assert_eq!(clocked.quarantine_at(time).await, 10, "at {time}");
     }
 }
 

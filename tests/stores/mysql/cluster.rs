@@ -6,6 +6,7 @@ use tokio::{
     io::copy_bidirectional,
     net::{TcpListener, TcpStream},
     sync::watch,
+    time::timeout,
 };
 
 use super::{logging, store};
@@ -67,12 +68,35 @@ async fn clients_follow_a_proxy_that_keeps_old_connections() {
 #[tokio::test]
 async fn client_at_its_connection_limit_adopts_a_new_server() {
     let server = MySql::start();
-    store(&server).probe(&Probe::default()).await.unwrap();
     server.sql(
-        "CREATE USER u@'127.0.0.1' WITH MAX_USER_CONNECTIONS 1; GRANT ALL ON app.* TO u@'127.0.0.1'; \
-         UPDATE quorumlock_state SET server = 'other'",
+        "CREATE USER u@'127.0.0.1' WITH MAX_USER_CONNECTIONS 1; GRANT ALL ON app.* TO u@'127.0.0.1'",
     );
     let limited = MySqlStore::open(&server.url().replace("root", "u").parse().unwrap());
+    limited.probe(&Probe::default()).await.unwrap();
+    server.sql("UPDATE quorumlock_state SET server = 'other'");
     let probed = limited.probe(&Probe::default()).await;
     assert!(matches!(probed, Err(StoreError::Quarantined(_))), "{probed:?}");
+}
+
+#[tokio::test]
+async fn client_adopts_a_new_server_behind_a_proxy_that_queues_connections() {
+    let server = MySql::start();
+    store(&server).probe(&Probe::default()).await.unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("mysql://root@{}/app", listener.local_addr().unwrap());
+    let limited = MySqlStore::open(&url.parse().unwrap());
+    let fail_over = async || {
+        server.sql("UPDATE quorumlock_state SET server = 'other'");
+        let probed = timeout(LIMIT, limited.probe(&Probe::default())).await.unwrap();
+        assert!(matches!(probed, Err(StoreError::Quarantined(_))), "{probed:?}");
+    };
+    let serve_one = async {
+        let (mut client, _) = listener.accept().await.unwrap();
+        let mut upstream = TcpStream::connect(("127.0.0.1", server.port())).await.unwrap();
+        tokio::spawn(async move { copy_bidirectional(&mut client, &mut upstream).await });
+    };
+    tokio::join!(fail_over(), serve_one);
+    let queued = timeout(SECS(1) / 10, listener.accept()).await;
+    assert!(queued.is_err(), "a new connection needs no second one");
+    fail_over().await;
 }

@@ -6,14 +6,16 @@ use sqlx::{FromRow, MySqlConnection, Row as _, ValueRef, mysql::MySqlRow};
 
 use super::{
     error::{DUPLICATE_KEY, NO_SUCH_TABLE, is_collision, number},
+    lead,
     role::Role,
+    route::Route,
     sql,
     state::{self, Update},
 };
 use crate::backend::store::{
     entry::{Entry, Kind, Stored},
     error::{Result, StoreError},
-    row::{self, Row, SWEEP_BATCH, signed},
+    row::{self, Lead, Row, SWEEP_BATCH, signed},
 };
 
 /// How often a write is sent if it deadlocks, or if the state row had to be updated first.
@@ -22,6 +24,7 @@ const TRIES: usize = 8;
 pub(super) async fn write(
     connection: &mut MySqlConnection,
     role: &Role,
+    route: Option<&Route>,
     (key, expected, entry): (&str, Option<u64>, &Entry),
 ) -> sqlx::Result<Result<Option<u64>>> {
     let lock_ttl = if entry.kind() == Kind::Lock { entry.ttl } else { Duration::ZERO };
@@ -52,7 +55,7 @@ pub(super) async fn write(
             return Ok(Err(refusal));
         }
         let update = Update { ttl: Some(lock_ttl), ..Update::default() };
-        let state = match state::synchronize(connection, &role.route, update).await? {
+        let state = match state::synchronize(connection, route, update).await? {
             Ok(Some(state)) => state,
             Ok(None) => return Ok(Err(state::missing())),
             Err(refusal) => return Ok(Err(refusal)),
@@ -68,12 +71,12 @@ pub(super) async fn write(
     )))
 }
 
-/// With `may_redate`, also corrects an entry from before the clock was set back.
+/// With `may_write`, also starts to time an entry from before the clock was set back.
 pub(super) async fn get(
     connection: &mut MySqlConnection,
     role: &Role,
     key: &str,
-    may_redate: bool,
+    may_write: bool,
 ) -> sqlx::Result<Result<Option<Stored>>> {
     let query = |sql: &'static str| sqlx::query(sql).bind(key.as_bytes());
     let mut rows = or_empty(query(sql::GET_CONFIRMED).fetch_all(&mut *connection).await)?;
@@ -84,9 +87,9 @@ pub(super) async fn get(
         rows = or_empty(query(sql::GET).fetch_all(&mut *connection).await)?;
     }
     let Some((row, epoch)) = rows.first().map_or(Ok(None), decode)? else { return Ok(Ok(None)) };
-    let (age_ms, stored) = (row.5, row::parse(row).1.with_epoch(epoch));
-    if may_redate && row::needs_new_date(&stored.entry, age_ms) {
-        query(sql::REDATE).bind(signed(stored.version)).execute(connection).await?;
+    let (age_ms, mut stored) = (row.5, row::parse(row).1.with_epoch(epoch));
+    if let Some(lead) = Lead::of_entry(key, &stored, age_ms) {
+        stored.age = lead::age(connection, &lead, may_write).await?;
     }
     Ok(Ok(Some(stored)))
 }

@@ -5,6 +5,7 @@ mod sql;
 mod error;
 mod route;
 mod role;
+mod lead;
 mod state;
 mod entries;
 mod monitor;
@@ -54,6 +55,7 @@ pub struct MySqlStore {
     connections: Connections<MySql>,
     name: String,
     role: Role,
+    route: Route,
     monitor: Monitor,
 }
 
@@ -92,7 +94,7 @@ impl MySqlStore {
         let options = route.options();
         let address = || format!("{}:{}", options.get_host(), options.get_port());
         let name = options.get_socket().map_or_else(address, |path| path.display().to_string());
-        Self { connections, name, role: Role::new(route), monitor: Monitor::default() }
+        Self { connections, name, role: Role::default(), route, monitor: Monitor::default() }
     }
 
     /// Runs statements on one connection. `context` carries the data that they borrow.
@@ -102,6 +104,7 @@ impl MySqlStore {
         statements: impl for<'c> FnOnce(
             &'c mut MySqlConnection,
             &'c Role,
+            Option<&'c Route>,
             &'c C,
         ) -> BoxFuture<'c, sqlx::Result<Result<T>>>,
     ) -> Result<T> {
@@ -115,8 +118,10 @@ impl MySqlStore {
             }
             return Err(error::of_statement(error));
         }
+        // A new connection already shows where the route leads.
+        let route = (!checkout.is_new()).then_some(&self.route);
         let result = match self.role.recheck(checkout.connection()).await {
-            Ok(Ok(())) => statements(checkout.connection(), &self.role, &context).await,
+            Ok(Ok(())) => statements(checkout.connection(), &self.role, route, &context).await,
             Ok(Err(refusal)) => Ok(Err(refusal)),
             Err(error) => Err(error),
         };
@@ -159,7 +164,7 @@ async fn set_up(checkout: &mut Checkout<'_, MySql>) -> sqlx::Result<()> {
 impl Store for MySqlStore {
     async fn get(&self, key: &str) -> Result<Option<Stored>> {
         let may_write = self.monitor.may_write();
-        self.run(key, |connection, role, key| {
+        self.run(key, |connection, role, _, key| {
             Box::pin(entries::get(connection, role, key, may_write))
         })
         .await
@@ -167,22 +172,22 @@ impl Store for MySqlStore {
 
     async fn put(&self, key: &str, expected: Option<u64>, entry: &Entry) -> Result<Option<u64>> {
         self.monitor.check_not_stalled()?;
-        self.run((key, expected, entry), |connection, role, put| {
-            Box::pin(entries::write(connection, role, *put))
+        self.run((key, expected, entry), |connection, role, route, put| {
+            Box::pin(entries::write(connection, role, route, *put))
         })
         .await
     }
 
     async fn delete(&self, key: &str, expected: u64) -> Result<bool> {
         self.monitor.check_not_stalled()?;
-        self.run(key, |connection, role, key| {
+        self.run(key, |connection, role, _, key| {
             Box::pin(entries::delete(connection, role, key, expected))
         })
         .await
     }
 
     async fn list(&self, prefix: &str) -> Result<Vec<(String, Stored)>> {
-        self.run(prefix, |connection, role, prefix| {
+        self.run(prefix, |connection, role, _, prefix| {
             Box::pin(entries::list(connection, role, prefix))
         })
         .await
@@ -191,7 +196,7 @@ impl Store for MySqlStore {
     async fn sweep(&self, _: &str) -> Result<()> {
         self.monitor.check_not_stalled()?;
         while self
-            .run((), |connection, role, ()| Box::pin(entries::sweep(connection, role)))
+            .run((), |connection, role, _, ()| Box::pin(entries::sweep(connection, role)))
             .await?
         {
             sleep(SWEEP_PAUSE).await;
@@ -202,8 +207,8 @@ impl Store for MySqlStore {
     async fn probe(&self, probe: &Probe) -> Result<Health> {
         let context = (&self.monitor, probe);
         match self
-            .run(context, |connection, role, (monitor, probe)| {
-                Box::pin(monitor.probe(connection, role, probe))
+            .run(context, |connection, role, route, (monitor, probe)| {
+                Box::pin(monitor.probe(connection, role, route, probe))
             })
             .await
         {

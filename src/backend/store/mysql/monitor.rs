@@ -9,6 +9,7 @@ use sqlx::{Executor, MySqlConnection};
 
 use super::{
     role::Role,
+    route::Route,
     sql,
     state::{self, Update},
 };
@@ -47,7 +48,7 @@ impl Monitor {
         Call(Some(self))
     }
 
-    /// Whether a read may also correct its entry.
+    /// Whether a read may also note that its entry is dated ahead.
     pub(super) fn may_write(&self) -> bool {
         self.has_writer.load(Ordering::Relaxed) && self.check_not_stalled().is_ok()
     }
@@ -65,6 +66,7 @@ impl Monitor {
         &self,
         connection: &mut MySqlConnection,
         role: &Role,
+        route: Option<&Route>,
         probe: &Probe,
     ) -> sqlx::Result<Result<Health>> {
         let mut health = match state::check_server(connection, role).await? {
@@ -93,7 +95,7 @@ impl Monitor {
             created: Some(sqlx::query_scalar(sql::CREATED).fetch_one(&mut *connection).await?),
             creates_as_lost: may_create.then_some(installed.is_some()),
         };
-        let state = match state::synchronize(connection, &role.route, update).await? {
+        let state = match state::synchronize(connection, route, update).await? {
             Ok(Some(state)) => state,
             Ok(None) if probe.is_read_only => return Ok(Ok(health)),
             Ok(None) => return Ok(Err(state::missing())),

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use sqlx::{Column, Executor, MySqlConnection, Row, mysql::MySqlRow};
 
-use super::{error::is_unsupported_or_denied, route::Route, sql};
+use super::{error::is_unsupported_or_denied, sql};
 use crate::{
     backend::store::error::{Result, StoreError},
     runtime::{
@@ -25,18 +25,14 @@ const REPLICA: &str = "the server is a running replica, where locks would not ex
 const UNCHECKED: &str = "cannot rule out that the server is a replica, which would allow two holders; \
     grant REPLICATION CLIENT, or SLAVE MONITOR on MariaDB, or ignore this if every replica sets read_only";
 
+#[derive(Default)]
 pub(super) struct Role {
-    pub(super) route: Route,
     pub(super) allows_replica: bool,
     /// The end of [`RECHECK_FOR`]. A former primary's state row can still be current.
     recheck_until: Mutex<Moment>,
 }
 
 impl Role {
-    pub(super) fn new(route: Route) -> Self {
-        Self { route, allows_replica: false, recheck_until: Mutex::default() }
-    }
-
     /// Refuses a read-only server or a running replica. Returns a warning if the latter is unknown.
     pub(super) async fn check(
         &self,

@@ -3,11 +3,15 @@
 //! All nodes of a Galera cluster stay writable. If clients on two nodes each adopted the state row,
 //! they would restart the quarantine in turn. Only the node that new connections reach may adopt it.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use sqlx::{ConnectOptions, Connection, MySqlConnection, MySqlPool, mysql::MySqlConnectOptions};
+use tokio::time::timeout;
 
 use super::sql;
+
+/// Leaves the call time to adopt the state row if a proxy queues the second connection.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The source of the options for a new connection.
 pub(super) enum Route {
@@ -29,7 +33,8 @@ impl Route {
         let query = sqlx::query_scalar::<_, Vec<u8>>(sql::IDENTITY_IF_FOREIGN);
         let Some(server) = query.fetch_optional(connection).await? else { return Ok(false) };
         // Adoption is always safe, so a client at its connection limit proceeds.
-        Ok(self.destination().await.is_ok_and(|destination| destination != server))
+        let Ok(reply) = timeout(CHECK_TIMEOUT, self.destination()).await else { return Ok(false) };
+        Ok(reply.is_ok_and(|destination| destination != server))
     }
 
     async fn destination(&self) -> sqlx::Result<Vec<u8>> {

@@ -71,13 +71,6 @@ macro_rules! quarantine_end {
         )
     };
 }
-// The end of the quarantine, corrected for a clock that is set back. An elapsed quarantine cannot
-// return, and a running one lasts no longer than one that starts now.
-macro_rules! settled_end {
-    () => {
-        concat!("IF(", is_open!(), ", 0, LEAST(open_at_ms, 1 + longest_ttl_ms + ", now!(), "))")
-    };
-}
 macro_rules! columns {
     () => {
         concat!("name, holder, data, ttl_ms, version, CAST(", now!(), " - (expires_ms - ttl_ms) AS SIGNED)")
@@ -135,11 +128,12 @@ pub(super) const UPDATE: &str = concat!(
     " AND EXISTS (SELECT 1 FROM quorumlock_state WHERE id = 1 AND ", is_current!(), " AND ", covers_ttl!(),
     " AND (? = 0 OR holder <=> ? OR ", is_open!(), ")) AND version = ?"
 );
-/// Takes a name and a version that was read before, so that the new date cannot precede that write.
-pub(super) const REDATE: &str = concat!(
-    "UPDATE quorumlock_entries SET expires_ms = LEAST(expires_ms, ttl_ms + 1 + ", now!(),
-    ") WHERE name = ? AND version = ? AND ", is_writable!(),
-    " AND EXISTS (SELECT 1 FROM quorumlock_state WHERE ", is_confirmed!(), ")"
+pub(super) const NOTED_LEAD: &str = "SELECT ttl_ms FROM quorumlock_entries WHERE name = ?";
+/// Takes a name, and the lead three times. The note expires when the clock has caught up.
+pub(super) const NOTE_LEAD: &str = concat!(
+    "INSERT INTO quorumlock_entries (name, data, ttl_ms, expires_ms, version) SELECT ?, '', ?, ? + ", now!(),
+    ", 0 FROM quorumlock_state WHERE ", is_confirmed!(), " AND ", is_writable!(),
+    " ON DUPLICATE KEY UPDATE ttl_ms = GREATEST(ttl_ms, ?)"
 );
 
 pub(super) const RAISE_FLOOR: &str = concat!(
@@ -193,11 +187,11 @@ pub(super) const STALLED: &str = "SELECT COUNT(*) FROM information_schema.PROCES
 pub(super) const CREATED: &str = "SELECT CAST(COALESCE(SUM(UNIX_TIMESTAMP(CREATE_TIME)), 0) AS SIGNED) FROM information_schema.TABLES \
     WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME IN ('quorumlock_entries', 'quorumlock_state')";
 /// Takes a TTL. Returns whether the row is current, whether `serial` must advance, whether that TTL is
-/// covered, the epoch if [`SETTLE`] is due, `created`, the longest TTL, and the rest of the quarantine.
+/// covered, the epoch until [`SETTLE`] has run, `created`, the longest TTL, and the rest of the quarantine.
 /// Takes the same lock as a write.
 pub(super) const STATE: &str = concat!(
     "SELECT CAST(", is_current!(), " AS SIGNED), CAST(UUID_SHORT() > serial + 1048576 AS SIGNED), ",
-    "CAST(", covers_ttl!(), " AS SIGNED), CAST(IF(open_at_ms <> ", settled_end!(), ", epoch, NULL) AS UNSIGNED), ",
+    "CAST(", covers_ttl!(), " AS SIGNED), CAST(IF(open_at_ms <> 0, epoch, NULL) AS UNSIGNED), ",
     "created, longest_ttl_ms, ",
     "CAST(IF(", is_current!(), ", open_at_ms, ", quarantine_end!(), ") - ", now!(), " AS SIGNED) ",
     "FROM quorumlock_state WHERE id = 1 LOCK IN SHARE MODE"
@@ -220,15 +214,16 @@ pub(super) const NOTE_RESTORE: &str = concat!(
     "UPDATE quorumlock_state SET server = '', created = ? WHERE id = 1 AND created <> ? AND ", is_writable!()
 );
 /// Starts a quarantine and a new epoch. The times come first, because they need the old `server`.
-/// The longest TTL stays recorded throughout the quarantine, because [`SETTLE`] relies on it.
+/// The longest TTL stays recorded throughout the quarantine, because it gives the quarantine's start.
 pub(super) const ADOPT: &str = concat!(
     "UPDATE quorumlock_state SET longest_until_ms = GREATEST(longest_until_ms, longest_ttl_ms + ", quarantine_end!(),
     "), open_at_ms = ", quarantine_end!(), ", server = ", server!(),
     ", serial = UUID_SHORT(), epoch = UUID_SHORT() WHERE id = 1 AND NOT ", is_current!(), " AND ", is_writable!()
 );
-/// Takes an epoch that was read before, so that a stalled statement cannot shorten a later quarantine.
+/// Keeps an elapsed quarantine from returning when the clock is set back. Takes its epoch, so that a
+/// stalled statement cannot end a later one.
 pub(super) const SETTLE: &str = concat!(
-    "UPDATE quorumlock_state SET open_at_ms = ", settled_end!(), " WHERE epoch = ? AND ", is_confirmed!(), " AND ", is_writable!()
+    "UPDATE quorumlock_state SET open_at_ms = 0 WHERE epoch = ? AND ", is_confirmed!(), " AND ", is_writable!()
 );
 pub(super) const ADVANCE: &str = concat!(
     "UPDATE quorumlock_state SET serial = UUID_SHORT() WHERE id = 1 AND ", is_current!(), " AND ", is_writable!()

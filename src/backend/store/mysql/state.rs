@@ -6,6 +6,7 @@ use sqlx::{Executor, MySqlConnection};
 
 use super::{
     error::{DUPLICATE_KEY, NO_SUCH_TABLE, is_collision, number},
+    lead,
     role::Role,
     route::Route,
     sql,
@@ -14,7 +15,7 @@ use crate::{
     backend::store::{
         error::{Result, StoreError},
         profile::Health,
-        row::{ttl_ms, unsigned},
+        row::{Lead, ttl_ms, unsigned},
     },
     types::options::DEFAULT_TTL,
 };
@@ -110,9 +111,11 @@ pub(super) struct Update {
 }
 
 /// Makes the state row current, and returns it. Returns `None` if it is missing.
+///
+/// `route` is needed unless the connection is new.
 pub(super) async fn synchronize(
     connection: &mut MySqlConnection,
-    route: &Route,
+    mut route: Option<&Route>,
     Update { ttl, created, creates_as_lost }: Update,
 ) -> sqlx::Result<Result<Option<State>>> {
     let (ms, mut state) = (ttl_ms(ttl.unwrap_or_default().max(DEFAULT_TTL)), None);
@@ -122,15 +125,25 @@ pub(super) async fn synchronize(
         let query =
             sqlx::query_as::<_, (i64, i64, i64, Option<u64>, i64, i64, i64)>(sql::STATE).bind(ms);
         let row = query.fetch_optional(&mut *connection).await?;
-        if matches!(row, Some((0, ..))) && route.has_left(connection).await? {
-            let cause = "new connections reach another server, so the client is reconnecting";
-            return Ok(Err(StoreError::unwritable(cause)));
+        if let Some(route) = route.take_if(|_| matches!(row, Some((0, ..)))) {
+            if route.has_left(connection).await? {
+                let cause = "new connections reach another server, so the client is reconnecting";
+                return Ok(Err(StoreError::unwritable(cause)));
+            }
+        }
+        let mut elapsed = Duration::ZERO;
+        if let Some((1, _, _, Some(epoch), _, longest_ms, left_ms)) = row {
+            if let Some(lead) = Lead::new(&epoch.to_string(), longest_ms.saturating_sub(left_ms)) {
+                elapsed = lead::age(connection, &lead, ttl.is_some()).await?;
+            }
         }
         state = row.map(|(.., longest_ms, left_ms)| State {
             was_updated: step > 0,
-            quarantine: Duration::from_millis(unsigned(left_ms.min(longest_ms.saturating_add(1)))),
+            quarantine: Duration::from_millis(unsigned(left_ms.min(longest_ms.saturating_add(1))))
+                .saturating_sub(elapsed),
             longest_ttl: Duration::from_millis(unsigned(longest_ms)),
         });
+        let is_open = state.as_ref().is_some_and(|state| state.quarantine.is_zero());
         let is_restored =
             row.zip(created).is_some_and(|((.., known, _, _), created)| known != created);
         if let Some(state) = state.as_mut().filter(|_| is_restored) {
@@ -149,7 +162,9 @@ pub(super) async fn synchronize(
             (Some((0, ..)), ..) => sqlx::query(sql::ADOPT),
             (Some((_, _, 0, ..)), ..) => record_ttl(),
             (Some((_, 1, ..)), ..) => sqlx::query(sql::ADVANCE),
-            (Some((_, _, _, Some(epoch), ..)), ..) => sqlx::query(sql::SETTLE).bind(epoch),
+            (Some((_, _, _, Some(epoch), ..)), ..) if is_open => {
+                sqlx::query(sql::SETTLE).bind(epoch)
+            }
             _ => break,
         };
         match update.execute(&mut *connection).await {

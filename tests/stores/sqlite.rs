@@ -349,6 +349,22 @@ async fn abandoned_lock_expires_after_the_clock_is_set_back() {
 }
 
 #[tokio::test]
+async fn corrected_clock_does_not_shorten_a_lease() {
+    let file = File::new();
+    let (store, entry) = (SqliteStore::open(file.path()), Entry::new(Some("a".into()), HOUR, ""));
+    store.probe(&Probe::default()).await.unwrap();
+    store.put("x", None, &entry).await.unwrap().unwrap();
+    let pool = file.pool().await;
+    for step in [86_400_000, -86_400_000] {
+        let shift =
+            "UPDATE quorumlock_entries SET expires_ms = expires_ms + ? WHERE holder NOT NULL";
+        sqlx::query(shift).bind(step).execute(&pool).await.unwrap();
+        assert!(store.get("x").await.unwrap().unwrap().remaining() > HOUR / 2);
+    }
+    assert_eq!(store.list("").await.unwrap().len(), 1);
+}
+
+#[tokio::test]
 async fn damaged_table_shows_in_the_status() {
     let file = File::new();
     Locker::open(&file.url()).await.unwrap().shutdown().await;

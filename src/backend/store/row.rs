@@ -38,7 +38,8 @@ impl Lead {
 
     /// Job records and tickets have none, so they always last until their dates.
     pub(super) fn of_entry(key: &str, stored: &Stored, age_ms: i64) -> Option<Self> {
-        needs_new_date(&stored.entry, age_ms)
+        let entry = &stored.entry;
+        (age_ms < 0 && entry.kind() != Kind::Detached && entry.data.is_empty())
             .then(|| Self::new(&format!("{} {} {key}", stored.epoch, stored.version), age_ms))?
     }
 
@@ -46,10 +47,6 @@ impl Lead {
     pub(super) fn age(&self, noted_ms: Option<i64>) -> Option<Duration> {
         noted_ms?.saturating_sub(self.ms).try_into().ok().map(Duration::from_millis)
     }
-}
-
-pub(super) fn needs_new_date(entry: &Entry, age_ms: i64) -> bool {
-    age_ms < -MAX_LEAD_MS && entry.kind() != Kind::Detached && entry.data.is_empty()
 }
 
 pub(super) fn parse((name, holder, data, ttl_ms, version, age_ms): Row) -> (String, Stored) {

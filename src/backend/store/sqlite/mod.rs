@@ -13,6 +13,7 @@ use std::{
     fmt,
     path::{self, Path},
     sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
 };
 
 use sqlx::{FromRow, SqlitePool};
@@ -29,7 +30,7 @@ use super::{
     entry::{Entry, Kind, Stored},
     error::{Result, StoreError},
     profile::{Health, Locality, Probe, Profile},
-    row::{self, Row, SWEEP_BATCH, SWEEP_PAUSE, signed},
+    row::{self, Lead, Row, SWEEP_BATCH, SWEEP_PAUSE, signed},
 };
 use crate::runtime::clock::Clock;
 
@@ -38,8 +39,10 @@ const PAGE: u8 = 48;
 const SELECT: &str = "
     SELECT name, holder, data, ttl_ms, version, ?1 - (expires_ms - ttl_ms) FROM quorumlock_entries
     WHERE name BETWEEN ?2 AND ?3 ORDER BY name LIMIT ?4";
-const REDATE: &str = "
-    UPDATE quorumlock_entries SET expires_ms = ?1 + 1 + ttl_ms WHERE version = ?2 AND expires_ms > ?1 + 1 + ttl_ms";
+/// The note of a [`Lead`] expires when the clock has caught up.
+const NOTE_LEAD: &str = "
+    INSERT INTO quorumlock_entries (name, data, ttl_ms, expires_ms) VALUES (?1, x'', ?2, ?2 + ?3)
+    ON CONFLICT (name) DO UPDATE SET ttl_ms = max(ttl_ms, ?2)";
 const DELETE: &str = "DELETE FROM quorumlock_entries WHERE name = ?1 AND version = ?2 RETURNING 1";
 const SWEEP: &str = "
     DELETE FROM quorumlock_entries
@@ -124,6 +127,18 @@ impl SqliteStore {
         classify(rows.and_then(|rows| rows.iter().map(Row::from_row).collect()))
     }
 
+    /// Returns the time since a client first noted the lead.
+    async fn age(&self, lead: &Lead) -> Result<Duration> {
+        let name = lead.name.as_slice();
+        let age = lead.age(self.select(name, name).await?.pop().map(|note| note.3));
+        if age.is_none() && self.has_writer.load(Ordering::Relaxed) {
+            let now = signed(Clock::System.unix_ms());
+            let query = || sqlx::query(NOTE_LEAD).bind(name).bind(lead.ms).bind(now);
+            classify(self.database.turn().await.fetch(query).await)?;
+        }
+        Ok(age.unwrap_or_default())
+    }
+
     /// Writes a lock, unless the file or its table may have lost other locks.
     async fn put_lock(
         &self,
@@ -172,17 +187,12 @@ impl Store for SqliteStore {
         let Some(row) = self.select(key.as_bytes(), key.as_bytes()).await?.pop() else {
             return Ok(None);
         };
-        let (age_ms, stored) = (row.5, row::parse(row).1);
+        let (age_ms, mut stored) = (row.5, row::parse(row).1);
         if stored.entry.kind() == Kind::Lock {
             self.quarantine.cover(stored.entry.ttl);
         }
-        if row::needs_new_date(&stored.entry, age_ms) && self.has_writer.load(Ordering::Relaxed) {
-            let query = || {
-                sqlx::query(REDATE)
-                    .bind(signed(Clock::System.unix_ms()))
-                    .bind(signed(stored.version))
-            };
-            classify(self.database.turn().await.fetch(query).await)?;
+        if let Some(lead) = Lead::of_entry(key, &stored, age_ms) {
+            stored.age = self.age(&lead).await?;
         }
         Ok(Some(stored))
     }

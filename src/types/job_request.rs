@@ -1,14 +1,27 @@
 //! An operator's request to pause or run a job. Each has its own record, which needs no lock.
+//!
+//! A server stores a record only if its revision exceeds the stored one.
+//!
+//! - A trigger counts its revisions, so of two updates of the same record, only one succeeds.
+//! - The revision of a pause is [at least the time](JobRequest::stamped) of its write. It therefore
+//!   also orders an update after those that the servers have lost, and that replicas
+//!   [remember](KnownPause).
 
-use super::record::Record;
+use std::{ops::RangeInclusive, time::Duration};
 
+use super::{record::Record, schedule::is_plausible};
+
+/// How often each replica reads a job's records.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// A run that no replica has started after this many milliseconds is dropped.
 const TRIGGER_LIFETIME_MS: u64 = 24 * 3_600_000;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct JobRequest {
-    /// False once the job has been resumed, or the requested run has started.
+    /// False once the job has been resumed, or the requested run has started or been withdrawn.
     pub(crate) is_open: bool,
+    /// Keeps a replica from mistaking a withdrawal for its own update.
+    pub(crate) is_withdrawn: bool,
     /// When `is_open` last changed.
     pub(crate) unix_ms: u64,
     revision: u64,
@@ -18,25 +31,141 @@ impl JobRequest {
     pub(crate) fn parse(record: Option<Record>) -> Self {
         let Record { revision, details, .. } = record.unwrap_or_default();
         let (state, time) = details.split_once('=').unwrap_or_default();
-        Self { is_open: state == "opened", unix_ms: time.parse().unwrap_or(0), revision }
+        let (is_open, is_withdrawn) = (state == "opened", state == "withdrawn");
+        Self { is_open, is_withdrawn, unix_ms: time.parse().unwrap_or(0), revision }
     }
 
-    /// Returns the record that replaces this one. It has no time field, so only revisions order it.
-    pub(crate) fn update(self, is_open: bool, now: u64) -> Record {
-        Record {
-            revision: self.revision.saturating_add(1),
-            details: format!("{}={now}", if is_open { "opened" } else { "closed" }),
-            ..Record::default()
-        }
+    /// The record has no time field, so its revision orders it. Among copies of one revision, a
+    /// withdrawal sorts last, and so prevails over a replica's attempt to take the request.
+    pub(crate) fn record(self) -> Record {
+        let state = match self {
+            Self { is_open: true, .. } => "opened",
+            Self { is_withdrawn: true, .. } => "withdrawn",
+            _ => "closed",
+        };
+        let details = format!("{state}={}", self.unix_ms);
+        Record { revision: self.revision, details, ..Record::default() }
     }
 
-    /// Whether this was read from `record`.
-    pub(crate) fn is(self, record: &Record) -> bool {
-        self == Self::parse(Some(record.clone()))
+    /// Returns the request that replaces this one.
+    pub(crate) fn update(self, is_open: bool, unix_ms: u64) -> Self {
+        Self { is_open, is_withdrawn: false, unix_ms, revision: self.revision.saturating_add(1) }
+    }
+
+    pub(crate) fn withdraw(self, now: u64) -> Self {
+        Self { is_withdrawn: true, ..self.update(false, now) }
+    }
+
+    /// Raises the revision to the current time.
+    pub(crate) fn stamped(self, now: u64) -> Self {
+        Self { revision: self.revision.max(now), ..self }
     }
 
     /// Whether a requested run should still start.
     pub(crate) fn is_pending(self, now: u64) -> bool {
         self.is_open && now.saturating_sub(self.unix_ms) < TRIGGER_LIFETIME_MS
+    }
+
+    /// Whether `stored` has taken this update's place, before or after it was written.
+    pub(crate) fn is_overtaken_by(self, stored: Self) -> bool {
+        stored != self && stored.revision >= self.revision
+    }
+
+    /// Returns this resumption as a new update if the servers have lost it, or if they store a
+    /// pause that was not requested in the time `since` it was written.
+    pub(crate) fn repeated(self, stored: Self, since: RangeInclusive<u64>) -> Option<Self> {
+        let is_undone = if stored.is_open {
+            !since.contains(&stored.unix_ms)
+        } else {
+            stored.revision < self.revision
+        };
+        is_undone.then(|| stored.update(false, self.unix_ms).stamped(self.revision))
+    }
+
+    /// When a pause record was written. Version 0.1.3 does not stamp its revisions.
+    fn written_at(self) -> u64 {
+        self.revision.max(self.unix_ms)
+    }
+}
+
+/// The latest pause or resumption that a replica has read.
+#[derive(Debug, Default)]
+pub(crate) struct KnownPause {
+    latest: JobRequest,
+    /// A time by which `latest` had been written, even if its writer's clock was ahead.
+    written_by: u64,
+}
+
+impl KnownPause {
+    /// Returns the state that applies. If that is not `stored`, the servers have lost it.
+    pub(crate) fn merge(&mut self, stored: JobRequest, now: u64) -> JobRequest {
+        let Self { latest, written_by } = *self;
+        // After a loss, an older client or a corrected clock produces a lower revision.
+        let is_recent = stored.written_at() > written_by && is_plausible(stored.written_at(), now);
+        if stored != latest && (stored.revision >= latest.revision || is_recent) {
+            // A resumption that found no pause keeps an earlier time, and would allow catching up.
+            let has_missed = latest.is_open && !stored.is_open && stored.unix_ms < latest.unix_ms;
+            self.latest =
+                if has_missed { stored.update(false, stored.revision.min(now)) } else { stored };
+            self.written_by = self.latest.written_at();
+        }
+        self.written_by = self.written_by.min(now);
+        self.latest
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn request(text: &str) -> JobRequest {
+        JobRequest::parse(Some(Record::parse(&format!("writer - 0 {text}"), Duration::MAX)))
+    }
+
+    #[test]
+    fn replica_keeps_a_lost_pause_record_but_accepts_every_later_one() {
+        let (paused, ahead) = ("1000 opened=1000", "9000000 opened=9000000");
+        for (known, stored, expected) in [
+            (paused, "", paused),
+            (paused, "900 closed=900", paused),
+            ("1000 closed=1000", "900 opened=900", "1000 closed=1000"),
+            (paused, "2500 closed=2500", "2500 closed=2500"),
+            // The resumption followed the loss.
+            (paused, "2500 closed=0", "2501 closed=2500"),
+            // Version 0.1.3 counts from the stored revision.
+            ("1000 closed=1000", "1 opened=2500", "1 opened=2500"),
+            ("1 opened=1000", "2 closed=1001", "2 closed=1001"),
+            // The clock was ahead.
+            (ahead, "2500 closed=0", "2501 closed=2500"),
+            (ahead, "8999999 closed=900", ahead),
+        ] {
+            let mut pause = KnownPause::default();
+            pause.merge(request(known), 2_000);
+            assert_eq!(pause.merge(request(stored), 3_000), request(expected), "{known}; {stored}");
+        }
+    }
+
+    #[test]
+    fn resumption_is_repeated_unless_it_is_stored_or_a_new_pause_follows() {
+        for (stored, expected) in [
+            ("1000 closed=990", None),
+            ("1001 closed=1000", None),
+            ("2000 opened=2000", None),
+            ("", Some("1000 closed=990")),
+            ("500 opened=500", Some("1000 closed=990")),
+            ("9000 opened=9000", Some("9001 closed=990")),
+        ] {
+            let repeated = request("1000 closed=990").repeated(request(stored), 1_000..=4_000);
+            assert_eq!(repeated, expected.map(request), "{stored}");
+        }
+    }
+
+    #[test]
+    fn withdrawal_prevails_over_a_copy_that_was_written_later() {
+        let open = request("1 opened=5");
+        let taken = Record { remaining: Duration::MAX, ..open.update(false, 9).record() };
+        let newest = open.withdraw(9).record().max(taken);
+        assert_eq!(JobRequest::parse(Some(newest)), request("2 withdrawn=9"));
+        assert_ne!(open.withdraw(9), open.update(false, 9));
     }
 }

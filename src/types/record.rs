@@ -20,9 +20,10 @@ pub(crate) struct Record {
     pub(crate) starts: u32,
     /// Counts the updates of a record that is rewritten. Zero if its writer does not count them.
     pub(crate) revision: u64,
-    pub(crate) remaining: Duration,
-    /// Form-encoded fields that depend on the kind of record.
+    /// Form-encoded fields that depend on the kind of record. They break ties between the copies
+    /// of one revision, so that every reader chooses the same one.
     pub(crate) details: String,
+    pub(crate) remaining: Duration,
 }
 
 impl Record {
@@ -32,8 +33,8 @@ impl Record {
             unix_ms: field(1).parse().ok(),
             starts: field(2).parse().unwrap_or(0),
             revision: field(3).parse().unwrap_or(0),
-            remaining,
             details: field(4).to_owned(),
+            remaining,
         }
     }
 

@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use super::options::OptionsError;
+use super::{
+    options::OptionsError,
+    resource::{MAX_LEN, check_name},
+};
 
 /// Servers reject TTLs that overflow their timestamps.
 const MAX_RETENTION: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
@@ -19,8 +22,15 @@ pub(crate) enum Retention {
 
 impl Retention {
     pub(crate) fn check(self) -> Result<(), OptionsError> {
-        let name = if matches!(self, Self::After(_)) { "remember" } else { "period" };
-        self.ttl(Duration::ZERO).map(drop).ok_or(OptionsError::Zero { name })
+        let (name, given, least_ms) = match self {
+            Self::After(ttl) => ("remember", ttl, 1),
+            Self::Period(period) | Self::Retry(period) => ("period", period, 2),
+        };
+        match self.ttl(Duration::ZERO) {
+            Some(_) => Ok(()),
+            None if given.is_zero() => Err(OptionsError::Zero { name }),
+            None => Err(OptionsError::TooShort { name, least: Duration::from_millis(least_ms) }),
+        }
     }
 
     /// Returns the record's TTL after a job that ran for `elapsed`, or `None` if no record is needed.
@@ -47,6 +57,12 @@ const OCCURRENCE: &str = "@occurrence:";
 /// Returns the completion key of one occurrence of a scheduled job.
 pub(crate) fn occurrence_key(job: &str, unix_ms: u64) -> String {
     format!("{job}{OCCURRENCE}{unix_ms}")
+}
+
+/// Validates the name of a scheduled job, which must leave room for the time of any occurrence.
+pub(crate) fn check_job_name(job: &str) -> Result<(), OptionsError> {
+    let (len, max) = (job.len(), MAX_LEN.saturating_sub(occurrence_key("", u64::MAX).len()));
+    if len > max { Err(OptionsError::ResourceTooLong { len, max }) } else { check_name(job) }
 }
 
 /// Returns the name of the lock that guards a completion key.

@@ -134,3 +134,21 @@ async fn one_replica_leads_and_the_next_takes_over() {
         assert!(gap < HALF_TTL, "waited {gap:?} for an expiry");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn trigger_is_not_repeated_after_a_lost_reply() {
+    const TRIGGER: &str = "quorumlock/trigger/r";
+    let etcds = Etcds::start(1);
+    let ((operator, proxy), mut client) = (connect_by_proxy(&etcds).await, observer(&etcds).await);
+    client.put("quorumlock/job/r", "replica - 0 1 ", None).await.unwrap();
+    // Leaves time to take the request between its write and the reply.
+    proxy.delay(MS(200));
+    let take = async {
+        wait_for_keys(&mut client, 2).await;
+        client.put(TRIGGER, "replica - 0 2 closed=1", None).await.unwrap();
+        proxy.cut_and_pass();
+    };
+    let (result, ()) = tokio::join!(operator.trigger_job("r"), take);
+    assert_eq!(result, Ok(true));
+    assert_eq!(client.get(TRIGGER, None).await.unwrap().kvs()[0].version(), 2);
+}

@@ -324,7 +324,11 @@ async fn invalid_retention_is_rejected() {
     let body = async |_: &mut LockGuard| panic!("it runs");
     let zero = |name| OptionsError::Zero { name };
     assert_eq!(refused(locker.once("r", Duration::ZERO, body).await), zero("remember"));
-    assert_eq!(refused(locker.once_per("r", MS(1), body).await), zero("period"));
+    assert_eq!(refused(locker.once_per("r", Duration::ZERO, body).await), zero("period"));
+    let too_short = refused(locker.once_per("r", MS(1), body).await);
+    assert_eq!(too_short.to_string(), "period must be at least 2ms");
+    let too_short = refused(locker.once("r", MS(1) / 2, body).await);
+    assert_eq!(too_short.to_string(), "remember must be at least 1ms");
     assert_eq!(refused(locker.once("", HOUR, body).await), OptionsError::ResourceEmpty);
     // An unlimited retention is valid.
     let for_ever = locker.once("r", Duration::MAX, async |_| Ok::<_, ()>(())).await;

@@ -21,6 +21,8 @@ use crate::{
     },
     types::{
         error::AcquireError,
+        history::Retry,
+        options::millis,
         retention::{Retention, occurrence_key},
         schedule::{MAX_SKEW, system_time},
     },
@@ -72,6 +74,11 @@ impl Scheduler<'_> {
         tracing::warn!(job = name, at_ms, attempt, error, "job failed");
         metrics::job_ran(name, "failed", took);
         let occurrence = run.occurrence;
+        if let Some(occurrence) = occurrence {
+            let due = self.now().saturating_add(millis(occurrence.backoff(failures)));
+            let needs_standby = attempt >= self.schedule.attempts;
+            run.history.plan_retry(&self.schedule, occurrence, Retry { due, needs_standby });
+        }
         // Holding the lock makes the waiting replicas back off too.
         let _guard = self.record_outcome(run).await;
         if let Some(occurrence) = occurrence {
@@ -79,7 +86,7 @@ impl Scheduler<'_> {
             tokio::select! {
                 biased;
                 paused = self.pause(backoff) => paused?,
-                () = self.triggered() => {}
+                () = self.monitor.until(|polled| polled.trigger.is_pending(self.now())) => {}
             }
         }
         Ok(false)

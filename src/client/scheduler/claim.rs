@@ -5,12 +5,12 @@ use std::time::Duration;
 use super::{MAX_SLEEP, Run, Scheduler};
 use crate::{
     backend::{
-        interface::{Lease, NewRecord, RecordKind},
+        interface::{Lease, RecordKind},
         metrics,
     },
     client::{completion::RETRY_DELAY, fenced_guard::FencedGuard},
     types::{
-        error::{AcquireError, FailedAttempt},
+        error::AcquireError,
         history::{Decision, Deployment, History},
         job_request::JobRequest,
         options::{LockOptions, millis},
@@ -29,7 +29,7 @@ struct Records {
 
 impl Scheduler<'_> {
     /// Returns a run if this replica should start one before the next occurrence is due.
-    /// Unless `may_attempt` is set, that can only be a triggered run.
+    /// Unless `may_attempt` is set, that can only be a requested run.
     pub(super) async fn claim(
         &mut self,
         occurrence: Occurrence,
@@ -78,7 +78,7 @@ impl Scheduler<'_> {
         Ok(Records {
             is_completed: completion.is_some(),
             history: History::parse(history),
-            pause: JobRequest::parse(pause),
+            pause: self.monitor.latest_pause(JobRequest::parse(pause)),
             trigger: JobRequest::parse(trigger),
         })
     }
@@ -98,17 +98,22 @@ impl Scheduler<'_> {
         let since = self.register(&mut history, occurrence, now);
         history.reconcile(is_completed.then_some(at), now);
 
-        if let Some(at) = self.take_trigger(trigger, now).await? {
-            history.begin_run(&self.locker.identity, now);
-            self.store_or_warn(&*lease, &mut history).await;
-            return Ok(Some(Run { guard, history, at, occurrence: None }));
-        }
-
         let earliest = since.max(self.resumed_at(pause, now).await);
-        let decision = if is_completed || pause.is_open || !may_attempt {
+        let decision = if is_completed || pause.is_open {
             Decision::Ignore
         } else {
             history.decide(&self.schedule, occurrence, earliest, now)
+        };
+        let decision = match self.take_trigger(trigger, now).await? {
+            // Any replica that starts would otherwise repeat the work of the requested run.
+            Some(_) if decision == Decision::Start && history.has_failed(at) => decision,
+            Some(at) => {
+                history.begin_run(&self.locker.identity, now);
+                self.store_or_warn(&*lease, &mut history).await;
+                return Ok(Some(Run { guard, history, at, occurrence: None }));
+            }
+            None if may_attempt => decision,
+            None => Decision::Ignore,
         };
         let missed = || history.missed(&self.schedule, earliest, at);
         let skipped = match decision {
@@ -128,7 +133,7 @@ impl Scheduler<'_> {
         if decision == Decision::Start && self.schedule.total_attempts.is_none() {
             self.store_or_warn(&*lease, &mut history).await;
         } else if history != stored {
-            self.store(&*lease, &mut history).await?;
+            self.locker.write_history(&*lease, &mut history).await?;
         }
         self.since = Some(since);
         self.report_skipped(skipped);
@@ -144,16 +149,15 @@ impl Scheduler<'_> {
         now: u64,
     ) -> Result<Option<u64>, AcquireError> {
         if trigger.is_pending(now) {
-            let (_, closed) = self.taken.insert((trigger.unix_ms, trigger.update(false, now)));
-            self.locker.update_record(RecordKind::Trigger, self.name, closed).await?;
+            self.taken = Some((trigger.unix_ms, trigger.update(false, now)));
         } else {
             // A write that timed out may have been applied, but only to a minority.
-            self.taken.take_if(|(_, closed)| !trigger.is(closed));
-            if let Some((_, closed)) = &self.taken {
-                self.locker.update_record(RecordKind::Trigger, self.name, closed).await?;
-            }
+            self.taken.take_if(|(_, closed)| trigger != *closed);
         }
-        Ok(self.taken.as_ref().map(|(at, _)| *at))
+        if let Some((_, closed)) = self.taken {
+            self.locker.write_request(RecordKind::Trigger, self.name, closed).await?;
+        }
+        Ok(self.taken.map(|(at, _)| at))
     }
 
     /// Returns when the job was last resumed, and reports a new pause.
@@ -168,7 +172,7 @@ impl Scheduler<'_> {
             return pause.unix_ms;
         }
         // The time comes from a wrong clock, and would block the occurrences just before it.
-        self.locker.update_record(RecordKind::Pause, self.name, &pause.update(false, 0)).await.ok();
+        self.locker.write_request(RecordKind::Pause, self.name, pause.update(false, 0)).await.ok();
         0
     }
 
@@ -186,19 +190,9 @@ impl Scheduler<'_> {
         history.register(own, self.since.is_none())
     }
 
-    async fn store(&self, lease: &dyn Lease, history: &mut History) -> Result<(), AcquireError> {
-        let started = self.locker.clock.now();
-        lease.write(self.name, &NewRecord::History(history.revise())).await.map_err(|nodes| {
-            let (quorum, waited) =
-                (self.locker.backend.quorum_size(), self.locker.clock.now().since(started));
-            AcquireError::NoQuorum(FailedAttempt { quorum, nodes, attempts: 1, waited })
-                .context("store the history of", self.name)
-        })
-    }
-
     /// For updates that only affect catching up and reporting, and so need not delay the job.
     async fn store_or_warn(&self, lease: &dyn Lease, history: &mut History) {
-        if let Err(error) = self.store(lease, history).await {
+        if let Err(error) = self.locker.write_history(lease, history).await {
             tracing::warn!(job = self.name, %error, "cannot store the job's history");
         }
     }

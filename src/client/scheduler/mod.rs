@@ -3,42 +3,45 @@
 //! 1. When an occurrence is due, or an operator requests a run, every replica queues for the job's lock.
 //! 2. The holder reads the job's records and [decides](claim) whether to start a run.
 //! 3. It [runs the job](attempt) and records the outcome. The others stand by in case it fails.
+//!
+//! Throughout, each replica [monitors](monitor) the records for an operator's requests.
 
 mod claim;
 mod attempt;
+mod monitor;
+mod poll;
 
 use std::{
     convert::Infallible,
     fmt::Display,
     pin::pin,
+    sync::Arc,
     time::{Duration, SystemTime},
 };
 
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
+use self::monitor::Monitor;
 use super::{
     completion::RETRY_DELAY,
     fenced_guard::FencedGuard,
     locker::{Locker, check_runtime},
 };
 use crate::{
-    backend::{interface::RecordKind, metrics},
+    backend::metrics,
     runtime::clock::Moment,
     types::{
         error::AcquireError,
         history::History,
-        record::Record,
-        resource::check_name,
-        retention::occurrence_key,
+        job_request::JobRequest,
+        retention::check_job_name,
         schedule::{Occurrence, Schedule, is_plausible},
     },
 };
 
 /// Timers do not follow the wall clock, so the scheduler rereads it at this interval.
 const MAX_SLEEP: Duration = Duration::from_secs(5);
-/// How often an idle replica checks whether an operator has requested a run.
-const TRIGGER_INTERVAL: Duration = Duration::from_secs(2);
 
 impl Locker {
     /// Runs `job` at each time in `schedule`, on one of the replicas that call this with the same `name`.
@@ -151,7 +154,8 @@ struct Scheduler<'a> {
     /// Whether the job was paused at the last claim.
     is_paused: bool,
     /// The time of a requested run that this replica may have taken, and the record that shows it.
-    taken: Option<(u64, Record)>,
+    taken: Option<(u64, JobRequest)>,
+    monitor: Arc<Monitor<'a>>,
     /// Cancelled by a drain or a shutdown. Every wait then fails with `ShutDown`.
     stopping: CancellationToken,
 }
@@ -162,14 +166,13 @@ struct Run {
     history: History,
     /// The time that the job receives.
     at: u64,
-    /// `None` for a triggered run.
+    /// `None` for an extra run.
     occurrence: Option<Occurrence>,
 }
 
 impl<'a> Scheduler<'a> {
     fn new(locker: &'a Locker, name: &'a str, schedule: Schedule) -> Result<Self, AcquireError> {
-        check_name(name)?;
-        check_name(&occurrence_key(name, u64::MAX))?;
+        check_job_name(name)?;
         schedule.check()?;
         locker.default_params()?;
         check_runtime()?;
@@ -187,11 +190,25 @@ impl<'a> Scheduler<'a> {
             since: None,
             is_paused: false,
             taken: None,
+            monitor: Arc::new(Monitor::new(locker, name)),
             stopping,
         })
     }
 
     async fn run<E: Display>(
+        self,
+        job: impl AsyncFnOnce(&FencedGuard, SystemTime) -> Result<(), E> + Clone,
+    ) -> Result<Infallible, AcquireError> {
+        let monitor = Arc::clone(&self.monitor);
+        tokio::select! {
+            biased;
+            stopped = self.run_occurrences(job) => stopped,
+            // Boxed to keep the future of `schedule` small.
+            never = Box::pin(monitor.run()) => match never {},
+        }
+    }
+
+    async fn run_occurrences<E: Display>(
         mut self,
         job: impl AsyncFnOnce(&FencedGuard, SystemTime) -> Result<(), E> + Clone,
     ) -> Result<Infallible, AcquireError> {
@@ -203,10 +220,12 @@ impl<'a> Scheduler<'a> {
             let mut occurrence = self.schedule.current(self.now());
             let (mut failures, mut may_attempt) = (0, true);
             while may_attempt || self.wait_for_work(&mut occurrence).await? {
-                match self.claim(occurrence, may_attempt).await? {
+                let run = self.claim(occurrence, may_attempt).await?;
+                // Any run serves the request that this replica has taken.
+                self.taken.take_if(|_| run.is_some());
+                match run {
                     None => may_attempt = false,
                     Some(run) if run.occurrence.is_none() => {
-                        self.taken = None;
                         self.attempt(run, 0, job.clone()).await?;
                     }
                     Some(run) => {
@@ -236,7 +255,11 @@ impl<'a> Scheduler<'a> {
 
     /// Returns true when the records need attention, and false when the next occurrence is due.
     async fn wait_for_work(&self, occurrence: &mut Occurrence) -> Result<bool, AcquireError> {
-        let (mut triggered, mut removed) = (pin!(self.triggered()), pin!(self.removed()));
+        let own = self.schedule.to_string();
+        // Another schedule, an operator or a loss of data can remove this one from the history.
+        let mut needs_claim = pin!(self.monitor.until(|polled| {
+            polled.trigger.is_pending(self.now()) || !polled.history.lists(&own)
+        }));
         loop {
             let now = self.now();
             if now >= occurrence.next {
@@ -249,31 +272,7 @@ impl<'a> Scheduler<'a> {
             tokio::select! {
                 biased;
                 paused = self.pause(occurrence.left(now).min(MAX_SLEEP)) => paused?,
-                () = &mut triggered => return Ok(true),
-                () = &mut removed => return Ok(true),
-            }
-        }
-    }
-
-    /// Resolves when an operator has requested a run.
-    async fn triggered(&self) {
-        loop {
-            sleep(TRIGGER_INTERVAL).await;
-            let request = self.locker.read_request(RecordKind::Trigger, self.name).await;
-            if request.is_ok_and(|request| request.is_pending(self.now())) {
-                return;
-            }
-        }
-    }
-
-    /// Resolves when another schedule has removed this one from the history.
-    async fn removed(&self) {
-        loop {
-            sleep(MAX_SLEEP).await;
-            let record = self.locker.backend.read_state(RecordKind::History, self.name).await;
-            if record.is_ok_and(|record| !History::parse(record).lists(&self.schedule.to_string()))
-            {
-                return;
+                () = &mut needs_claim => return Ok(true),
             }
         }
     }

@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use url::form_urlencoded::{self, Serializer};
 
-use super::{Deployment, History};
+use super::{Deployment, History, Retry};
 use crate::types::{
     job_status::{JobOutcome, JobRun},
     options::millis,
@@ -24,6 +24,12 @@ impl History {
         history
     }
 
+    /// Returns `None` if no replica has registered the job since it was removed, or ever.
+    pub(crate) fn of_registered_job(record: Option<Record>) -> Option<Self> {
+        Some(Self::parse(Some(record?)))
+            .filter(|history| !history.was_removed || !history.schedules.is_empty())
+    }
+
     fn parse_field(&mut self, name: &str, value: &str) -> Option<()> {
         let mut words = value.splitn(3, ' ');
         let mut number = || words.next().and_then(|word| word.parse::<u64>().ok());
@@ -34,6 +40,8 @@ impl History {
                 self.schedules.push(Deployment { text, since: first?, next: second? });
             }
             "legacy" => self.is_legacy = true,
+            "removed" => self.was_removed = true,
+            "retry" => self.retry = Some(Retry { due: first?, needs_standby: second? > 0 }),
             "success" => self.success = Some(Occurrence { at: first?, next: second? }),
             "run" => {
                 let (outcome, host) = words.next()?.split_once(' ')?;
@@ -59,6 +67,12 @@ impl History {
         }
         if self.is_legacy {
             details.append_key_only("legacy");
+        }
+        if self.was_removed {
+            details.append_key_only("removed");
+        }
+        if let Some(Retry { due, needs_standby }) = self.retry {
+            details.append_pair("retry", &format!("{due} {}", u8::from(needs_standby)));
         }
         if let Some(Occurrence { at, next }) = self.success {
             details.append_pair("success", &format!("{at} {next}"));

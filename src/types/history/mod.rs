@@ -38,6 +38,18 @@ pub(crate) struct History {
     success: Option<Occurrence>,
     run: Option<JobRun>,
     pub(crate) error: Option<String>,
+    /// Set until the next holder of the lock has decided on the failed occurrence.
+    pub(crate) retry: Option<Retry>,
+    /// Whether the job was removed after `latest`.
+    was_removed: bool,
+}
+
+/// The end of the backoff after a failed attempt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Retry {
+    pub(crate) due: u64,
+    /// Whether the replica that failed has used all its attempts, so that only another can retry.
+    pub(crate) needs_standby: bool,
 }
 
 /// A schedule that a replica uses for the job.
@@ -91,6 +103,7 @@ impl History {
     /// Accounts for the previous holder of the lock, which may not have recorded its outcome.
     /// `completed` is an occurrence that has a completion record.
     pub(crate) fn reconcile(&mut self, completed: Option<u64>, now: u64) {
+        self.retry = None;
         let unrecorded = completed.filter(|at| self.success.is_none_or(|known| known.at < *at));
         if let Some(at) = unrecorded {
             (self.success, self.error) = (Some(Occurrence { at, next: now }), None);
@@ -129,19 +142,44 @@ impl History {
         }
     }
 
+    /// Whether the occurrence `at` was started, and failed or was interrupted.
+    pub(crate) fn has_failed(&self, at: u64) -> bool {
+        self.latest == Some(at) && self.starts > 0 && self.success.is_none_or(|done| done.at != at)
+    }
+
+    /// Records the backoff after a failure, unless no replica may retry the occurrence after it.
+    pub(crate) fn plan_retry(&mut self, schedule: &Schedule, occurrence: Occurrence, retry: Retry) {
+        let may_retry = retry.due < occurrence.next && self.starts < schedule.max_starts();
+        self.retry = may_retry.then_some(retry);
+    }
+
+    /// Returns the planned retry, unless its occurrence precedes `earliest`.
+    pub(crate) fn pending_retry(&self, earliest: u64) -> Option<Retry> {
+        self.retry.filter(|_| self.latest >= Some(earliest))
+    }
+
+    /// Discards everything but the fields that order the record. A deleted record would return
+    /// from any node that has missed the deletion.
+    pub(crate) fn remove(&mut self, now: u64) {
+        // The time also exceeds the revisions that failed writes have left on a minority.
+        let (latest, starts, revision) = (self.latest, self.starts, self.revision.max(now));
+        *self = Self { latest, starts, revision, was_removed: true, ..Self::default() };
+    }
+
     /// Counts the occurrences from `earliest` to before `at` that no replica has handled.
     pub(crate) fn missed(&self, schedule: &Schedule, earliest: u64, at: u64) -> u64 {
         schedule.count_between(self.latest.unwrap_or(0).max(earliest), at)
     }
 
     pub(crate) fn skip(&mut self, at: u64) {
-        (self.latest, self.starts) = (Some(at), 0);
+        (self.latest, self.starts, self.was_removed) = (Some(at), 0, false);
     }
 
     /// Counts a start of an occurrence of the schedule `own`, and removes the other schedules.
     pub(crate) fn start(&mut self, own: &str, at: u64) {
         let earlier = if self.latest == Some(at) { self.starts } else { 0 };
         (self.latest, self.starts, self.is_legacy) = (Some(at), earlier.saturating_add(1), false);
+        self.was_removed = false;
         self.schedules.retain(|known| known.text == own);
     }
 
@@ -180,7 +218,7 @@ impl History {
 
     pub(crate) fn last_run(&self) -> Option<JobRun> {
         self.run.clone().or_else(|| {
-            let at = self.latest.filter(|_| self.starts > 0)?;
+            let at = self.latest.filter(|_| self.starts > 0 && !self.was_removed)?;
             let has_succeeded = self.success.is_some_and(|done| done.at == at);
             let outcome = if has_succeeded { JobOutcome::Succeeded } else { JobOutcome::Unknown };
             Some(JobRun { started: system_time(at), duration: None, outcome, host: None })

@@ -5,7 +5,7 @@ use quorumlock::{JobOutcome, sim::LinkFaults};
 use super::*;
 
 impl Job {
-    async fn operator(&self) -> Locker {
+    pub(super) async fn operator(&self) -> Locker {
         Locker::builder().sim(&self.cluster).connect().await.unwrap()
     }
 
@@ -79,7 +79,8 @@ async fn trigger_ends_a_backoff() {
     let replica = job.replica(0).await;
     assert_eq!(job.starts_by(1_080).await.len(), 5);
     replica.locker.trigger_job("job").await.unwrap();
-    assert_eq!(job.starts_by(1_083).await[5].0, 1_080);
+    assert_eq!(job.starts_by(1_083).await.len(), 6);
+    assert!(matches!(job.starts_by(1_999).await[5..], [(1_000, _)]), "the run was the retry");
 }
 
 #[tokio::test(start_paused = true)]

@@ -2,6 +2,9 @@
 
 mod deployments;
 mod control;
+mod manual_runs;
+mod lost_pauses;
+mod removal;
 mod soak;
 
 use std::{
@@ -11,7 +14,7 @@ use std::{
 };
 
 use quorumlock::{
-    AcquireError, Locker, Schedule,
+    AcquireError, JobStatus, Locker, Schedule,
     sim::{SimClient, SimCluster},
 };
 use tokio::{task::JoinHandle, time::sleep};
@@ -66,6 +69,10 @@ impl Job {
         self.starts.lock().unwrap().push((at, (self.cluster.now() + SECS(1) / 10).as_secs()));
         sleep(duration).await;
         result
+    }
+
+    async fn status(&self) -> JobStatus {
+        self.operator().await.job("job").await.unwrap().unwrap()
     }
 
     async fn until(&self, second: u64) {
@@ -168,6 +175,16 @@ async fn invalid_schedule_is_rejected() {
     ] {
         let result = Job::new(schedule).await.replica(0).await.task.await.unwrap();
         assert!(matches!(result, Some(Err(AcquireError::Options(_)))), "{result:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn overlong_name_is_reported_with_its_own_length() {
+    let locker = Job::new(Schedule::every(SECS(1))).await.operator().await;
+    for len in [993, 2_000] {
+        let (name, job) = ("x".repeat(len), async |_: &_, _| Ok::<(), Infallible>(()));
+        let Err(error) = locker.schedule(&name, Schedule::every(SECS(1)), job).await;
+        assert_eq!(error, quorumlock::OptionsError::ResourceTooLong { len, max: 992 }.into());
     }
 }
 

@@ -19,6 +19,7 @@ use crate::{
 pub(super) const CASES: &[Case] = cases![
     triggered_run_shows_in_the_status,
     paused_job_resumes_without_catching_up,
+    retired_job_is_removed_with_its_request,
     caller_that_waited_for_a_success_skips,
 ];
 
@@ -85,6 +86,23 @@ async fn paused_job_resumes_without_catching_up(cx: &Context) {
     assert_eq!(operator.resume_job("job").await, Ok(true));
     assert_eq!(operator.resume_job("job").await, Ok(false));
     assert!(timeout(LIMIT, runs.recv()).await.unwrap().unwrap() >= last + 3 * SECOND);
+}
+
+async fn retired_job_is_removed_with_its_request(cx: &Context) {
+    let (operator, schedule) = (cx.client().await, Schedule::every(1_000_000 * HOUR));
+    let (mut replica, _) = deploy(cx, schedule.clone()).await;
+    status(&operator, |_| true).await;
+    replica.abort();
+    (&mut replica).await.ok();
+    assert_eq!(operator.trigger_job("job").await, Ok(true));
+    assert_eq!(operator.cancel_job_trigger("job").await, Ok(true));
+    assert_eq!(operator.cancel_job_trigger("job").await, Ok(false));
+    assert_eq!(operator.trigger_job("job").await, Ok(true));
+    eventually("the removal", async || operator.remove_job("job").await.is_ok()).await;
+    assert_eq!(operator.jobs().await, Ok(Vec::new()));
+    let _replica = deploy(cx, schedule).await;
+    let new = status(&operator, |_| true).await;
+    assert_eq!((new.is_triggered, new.last_run), (false, None));
 }
 
 async fn caller_that_waited_for_a_success_skips(cx: &Context) {

@@ -1,0 +1,135 @@
+//! Reads and writes the pause and trigger records, despite lost replies and lost data.
+
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use crate::{
+    backend::{interface::RecordKind, status::NodeState},
+    client::locker::Locker,
+    types::{
+        error::{AcquireError, FailedAttempt},
+        history::History,
+        job_request::{JobRequest, POLL_INTERVAL},
+        record::Record,
+        report::{NodeOutcome, NodeReport, NodeReports},
+    },
+};
+
+/// A write fails if its reply is lost, or if another client updates the record at the same time.
+const MAX_WRITES: u32 = 3;
+/// The time within which every connected replica reads an update.
+const SPREAD_TIME: Duration = POLL_INTERVAL.saturating_add(Duration::from_secs(1));
+
+impl Locker {
+    /// Returns whether the state changed, and the record that was written.
+    pub(super) async fn set_pause(
+        &self,
+        name: &str,
+        is_open: bool,
+    ) -> Result<(bool, JobRequest), AcquireError> {
+        let (mut writes, mut has_changed) = (1_u32, false);
+        loop {
+            let (stored, now) = (self.read_request(RecordKind::Pause, name).await?, self.unix_ms());
+            has_changed |= stored.is_open != is_open;
+            // An unchanged state is rewritten, because a failed call may have left it on a
+            // minority, and because replicas may remember another one.
+            let time = if stored.is_open == is_open { stored.unix_ms } else { now };
+            let update = stored.update(is_open, time).stamped(now);
+            match self.write_request(RecordKind::Pause, name, update).await {
+                Err(_) if writes < MAX_WRITES => writes = writes.saturating_add(1),
+                written => return written.map(|()| (has_changed, update)),
+            }
+        }
+    }
+
+    /// Keeps a resumption stored until the replicas have read it. A replica that only knows the
+    /// pause would restore that after a loss.
+    pub(super) async fn spread_resumption(
+        &self,
+        name: &str,
+        mut resumed: JobRequest,
+    ) -> Result<(), AcquireError> {
+        for _ in 0..MAX_WRITES {
+            let written = self.unix_ms();
+            sleep(SPREAD_TIME).await;
+            let stored = self.read_request(RecordKind::Pause, name).await?;
+            let Some(update) = resumed.repeated(stored, written..=self.unix_ms()) else { break };
+            self.write_request(RecordKind::Pause, name, update).await?;
+            resumed = update;
+        }
+        Ok(())
+    }
+
+    /// Stores an update of the trigger, or returns the record that has overtaken it.
+    ///
+    /// A replica may already have acted on a write that failed. Every attempt therefore has the
+    /// same revision, which cannot replace the replica's record.
+    pub(super) async fn update_trigger(
+        &self,
+        name: &str,
+        update: JobRequest,
+    ) -> Result<Option<JobRequest>, AcquireError> {
+        let mut writes = 1_u32;
+        loop {
+            let Err(error) = self.write_request(RecordKind::Trigger, name, update).await else {
+                return Ok(None);
+            };
+            match self.read_request(RecordKind::Trigger, name).await {
+                Ok(stored) if update.is_overtaken_by(stored) => return Ok(Some(stored)),
+                _ if writes < MAX_WRITES => writes = writes.saturating_add(1),
+                _ => return Err(error),
+            }
+        }
+    }
+
+    /// Fails during a quarantine. The servers may then have lost jobs, and replicas cannot
+    /// register them again without their locks.
+    pub(super) fn check_jobs_are_known(&self) -> Result<(), AcquireError> {
+        let nodes = self.nodes();
+        let is_quarantined =
+            nodes.iter().any(|node| matches!(node.state, NodeState::Quarantined { .. }));
+        if self.is_ready() || !is_quarantined {
+            return Ok(());
+        }
+        let reports = nodes.into_iter().filter_map(|status| {
+            let outcome = NodeOutcome::Failed(status.state.grant_failure()?);
+            Some(NodeReport { node: status.node, outcome })
+        });
+        let (quorum, nodes) = (self.backend.quorum_size(), NodeReports::new(reports.collect()));
+        let attempt = FailedAttempt { quorum, nodes, attempts: 1, waited: Duration::ZERO };
+        Err(AcquireError::NoQuorum(attempt))
+    }
+
+    /// Returns `None` if the job is not registered.
+    pub(super) async fn read_history(&self, name: &str) -> Result<Option<History>, AcquireError> {
+        self.read_record(RecordKind::History, name).await.map(History::of_registered_job)
+    }
+
+    pub(super) async fn read_request(
+        &self,
+        kind: RecordKind,
+        name: &str,
+    ) -> Result<JobRequest, AcquireError> {
+        self.read_record(kind, name).await.map(JobRequest::parse)
+    }
+
+    async fn read_record(
+        &self,
+        kind: RecordKind,
+        name: &str,
+    ) -> Result<Option<Record>, AcquireError> {
+        let read = self.backend.read_state(kind, name).await;
+        read.map_err(|error| error.context("read the job", name))
+    }
+
+    pub(in crate::client) async fn write_request(
+        &self,
+        kind: RecordKind,
+        name: &str,
+        request: JobRequest,
+    ) -> Result<(), AcquireError> {
+        let written = self.backend.update_request(kind, name, &request.record()).await;
+        written.map_err(|error| error.context("update the job", name))
+    }
+}

@@ -2,6 +2,7 @@
 
 mod run;
 mod cron;
+mod job_control;
 mod long_lived;
 #[cfg(target_os = "linux")]
 mod output;

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use quorumlock::{JobError, JobStatus, Locker};
+use quorumlock::{AcquireError, JobError, JobStatus, Locker, NodeState};
 use serde_json::{Value, json};
 
 use crate::{
@@ -24,6 +24,7 @@ enum Control {
     Pause,
     Resume,
     Run,
+    Cancel,
 }
 
 pub(crate) async fn jobs(fleet: &Fleet, Jobs { action, json }: Jobs) -> Result<End, Failure> {
@@ -36,14 +37,23 @@ pub(crate) async fn jobs(fleet: &Fleet, Jobs { action, json }: Jobs) -> Result<E
         Some(JobsAction::Pause { name }) => control(fleet, &name, Control::Pause, json).await,
         Some(JobsAction::Resume { name }) => control(fleet, &name, Control::Resume, json).await,
         Some(JobsAction::Run { name }) => control(fleet, &name, Control::Run, json).await,
+        Some(JobsAction::Cancel { name }) => control(fleet, &name, Control::Cancel, json).await,
+        Some(JobsAction::Remove { name, wait }) => remove(fleet, &name, wait, json).await,
         Some(JobsAction::Reset { name, wait }) => records::reset(fleet, &name, wait, json).await,
     }
 }
 
 /// Prints the scheduled jobs, and then the completion records of all other jobs.
 async fn overview(locker: &Locker) -> Result<End, Failure> {
-    let jobs = locker.jobs().await.map_err(|error| failure("list the jobs", &error))?;
-    let others = records::rows(locker, false, |key| !key.contains("@occurrence:")).await?;
+    let jobs = locker.jobs().await.map_err(|error| unreadable(locker, "list the jobs", &error));
+    let (jobs, others) = match (jobs, other_records(locker).await) {
+        // A quarantine does not hide the records that the servers have kept.
+        (Err(failure), Ok(others)) if !others.is_empty() && quarantine(locker).is_some() => {
+            note(&failure.why);
+            (Vec::new(), others)
+        }
+        (jobs, others) => (jobs?, others?),
+    };
     if !jobs.is_empty() {
         show_jobs(&jobs, false);
         write(if others.is_empty() { "" } else { "\n" });
@@ -56,12 +66,35 @@ async fn overview(locker: &Locker) -> Result<End, Failure> {
     Ok(End::Exited(0))
 }
 
+async fn other_records(locker: &Locker) -> Result<Vec<Value>, Failure> {
+    records::rows(locker, false, |key| !key.contains("@occurrence:")).await
+}
+
+/// Describes the quarantine that keeps replicas from registering their jobs, if there is one.
+fn quarantine(locker: &Locker) -> Option<String> {
+    let mut nodes = locker.nodes().into_iter().filter(|_| !locker.is_ready());
+    let node = nodes.find(|node| matches!(node.state, NodeState::Quarantined { .. }))?;
+    Some(format!("{} is {}", node.node, node.state))
+}
+
+fn unreadable(locker: &Locker, action: &str, error: &AcquireError) -> Failure {
+    match quarantine(locker).filter(|_| error.is_no_quorum()) {
+        Some(cause) => Failure::new(
+            End::NoQuorum,
+            &format!(
+                "cannot {action}: {cause}; running jobs are listed again after the quarantine"
+            ),
+        ),
+        None => failure(action, error),
+    }
+}
+
 async fn status(locker: &Locker, name: Option<&str>, as_json: bool) -> Result<End, Failure> {
     let jobs = match name {
         Some(name) => locker.job(name).await.map(Vec::from_iter),
         None => locker.jobs().await,
     };
-    let jobs = jobs.map_err(|error| failure("read the jobs", &error))?;
+    let jobs = jobs.map_err(|error| unreadable(locker, "read the jobs", &error))?;
     if as_json || !jobs.is_empty() {
         show_jobs(&jobs, as_json);
     } else {
@@ -128,9 +161,19 @@ async fn control(
             locker.trigger_job(name).await,
             ["will run when a replica is free", "already has a requested run that has not started"],
         ),
+        Control::Cancel => (
+            "cancel the requested run of",
+            locker.cancel_job_trigger(name).await,
+            ["no longer has a requested run", "has no requested run that has not started"],
+        ),
     };
-    locker.shutdown().await;
     let shown = printable(name);
+    if let (Ok(_), Some(cause)) = (&result, quarantine(&locker)) {
+        if !matches!(locker.job(name).await, Ok(Some(_))) {
+            note(&format!("stored the request, but cannot check that {shown} is a job: {cause}"));
+        }
+    }
+    locker.shutdown().await;
     let has_changed = result.map_err(|error| {
         if let JobError::Acquire(error) = error {
             return failure(&format!("{verb} {shown}"), &error);
@@ -143,6 +186,32 @@ async fn control(
         write(format!("{shown} {}\n", if has_changed { changed } else { unchanged }));
     }
     Ok(End::Exited(0))
+}
+
+async fn remove(fleet: &Fleet, name: &str, wait: Duration, as_json: bool) -> Result<End, Failure> {
+    let locker = fleet.connect_with(|builder| fleet.for_admin(builder).wait(wait)).await?;
+    // The acquisition reports an outage.
+    locker.wait_until_ready().await.ok();
+    let removed = locker.remove_job(name).await;
+    locker.shutdown().await;
+    let shown = printable(name);
+    let existed = removed.map_err(|error| {
+        if error.is_contended() {
+            let why = format!(
+                "cannot remove {shown}: the job is running or waiting to retry; stop it, or raise --wait"
+            );
+            return Failure::new(End::Held(75), &why);
+        }
+        failure(&format!("remove {shown}"), &error)
+    })?;
+    if as_json {
+        show(true, &json!({ "job": name, "changed": existed }), "", &[]);
+    } else if existed {
+        write(format!("{shown} is removed\n"));
+    } else {
+        note(&unknown(name));
+    }
+    Ok(End::Exited(u8::from(!existed)))
 }
 
 fn unknown(name: &str) -> String {

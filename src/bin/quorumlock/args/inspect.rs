@@ -74,18 +74,41 @@ pub(crate) enum JobsAction {
         name: String,
     },
     /// Resume a paused job at its next scheduled time, without catching up
+    ///
+    /// Waits 3 s for the machines to read the change, so that none restores the pause after a crash.
     Resume {
         /// Name of the job
         name: String,
     },
-    /// Request one extra run of a scheduled job, even if it is paused
+    /// Request one run of a scheduled job, even if it is paused
     ///
     /// A machine that schedules the job starts the run within 5 s, or after the run in progress.
-    /// This does not wait for it. The run is not retried, and the request expires after a day.
-    /// Clients older than 0.1.3 ignore it. Exits with status 1 if NAME is not a scheduled job.
+    /// This does not wait for it. If the latest scheduled run has failed and may still be retried,
+    /// this run is that retry. Otherwise it is an extra run, which is not retried. The request
+    /// expires after a day, and clients older than 0.1.3 ignore it. Exits with status 1 if NAME is
+    /// not a scheduled job.
     Run {
         /// Name of the job
         name: String,
+    },
+    /// Withdraw a request of "jobs run" that has not started
+    ///
+    /// A run in progress continues. Exits with status 1 if NAME is not a scheduled job.
+    Cancel {
+        /// Name of the job
+        name: String,
+    },
+    /// Remove a retired job's history, pause and requested run
+    ///
+    /// Holds the job's lock, and keeps its completion records. A machine that still schedules the
+    /// job registers it as new, and runs it even if it was paused. Exits with status 1 if NAME is
+    /// not a scheduled job, and 75 if the job is running.
+    Remove {
+        /// Name of the job
+        name: String,
+        /// How long to wait for the job's lock
+        #[arg(short, long, value_name = "TIME", default_value = "2s", value_parser = duration::parse)]
+        wait: Duration,
     },
     /// List the completion records
     ///

@@ -87,11 +87,18 @@ impl Runner<'_> {
         if end == End::Exited(0) {
             return Ok(());
         }
-        Err(match (end, is_drain_over) {
-            (End::Lost, true) => {
+        Err(match end {
+            End::Lost if is_drain_over => {
                 "terminated the command because it did not finish while draining".to_owned()
             }
-            (End::Lost, false) => terminated(&self.task.name),
+            End::Lost => terminated(&self.task.name),
+            End::MaxHold => {
+                "terminated the command because it ran for longer than --max-hold".to_owned()
+            }
+            End::Signalled(signal) => format!("the command was terminated by signal {signal}"),
+            End::Interrupted => "the command was interrupted by SIGINT".to_owned(),
+            End::NotStarted { is_missing: true } => "the command was not found".to_owned(),
+            End::NotStarted { is_missing: false } => "the command could not be executed".to_owned(),
             _ => format!("the command failed with status {}", end.status()),
         })
     }

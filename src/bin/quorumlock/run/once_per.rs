@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorumlock::{LockGuard, Once, OnceError};
+use quorumlock::{AcquireError, LockGuard, Once, OnceError, OptionsError};
 use tokio::{
     sync::{Mutex, oneshot},
     time::sleep,
@@ -99,7 +99,7 @@ impl Session<'_> {
             Ok(Once::Running) => return Err(self.held(Mode::Exclusive).await),
             Err(OnceError::Body(end)) => end,
             Err(OnceError::Acquire(error)) => {
-                return Err(self.not_acquired(&error, Mode::Exclusive).await);
+                return Err(self.not_acquired(&name_the_flag(error), Mode::Exclusive).await);
             }
             Err(OnceError::NotRemembered { .. }) => {
                 note(
@@ -119,4 +119,17 @@ impl Session<'_> {
         released_late(locker, signals).await;
         Ok(end)
     }
+}
+
+/// Replaces the library's name for the period with the flag that set it.
+fn name_the_flag(mut error: AcquireError) -> AcquireError {
+    if let AcquireError::Options(
+        OptionsError::Zero { name } | OptionsError::TooShort { name, .. },
+    ) = &mut error
+    {
+        if *name == "period" {
+            *name = "--once-per";
+        }
+    }
+    error
 }

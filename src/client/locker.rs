@@ -59,7 +59,7 @@ use crate::{
 /// | Check whether this replica is the leader | [`campaign`](Self::campaign) |
 /// | Follow the current leader or holder | [`watch_holder`](Self::watch_holder) |
 /// | Run a periodic or cron job on one replica | [`schedule`](Self::schedule), [`schedule_until`](Self::schedule_until) |
-/// | Inspect and control scheduled jobs | [`jobs`](Self::jobs), [`job`](Self::job), [`pause_job`](Self::pause_job), [`resume_job`](Self::resume_job), [`trigger_job`](Self::trigger_job) |
+/// | Inspect and control scheduled jobs | [`jobs`](Self::jobs), [`job`](Self::job), [`pause_job`](Self::pause_job), [`resume_job`](Self::resume_job), [`trigger_job`](Self::trigger_job), [`cancel_job_trigger`](Self::cancel_job_trigger), [`remove_job`](Self::remove_job) |
 /// | Run a job once, or with a cooldown | [`once`](Self::once), [`once_per`](Self::once_per), [`retry_once_per`](Self::retry_once_per) |
 /// | Limit concurrency with a semaphore | [`permit`](Self::permit), [`try_permit`](Self::try_permit) |
 /// | Share a lock between readers | [`read`](Self::read), [`write`](Self::write) |

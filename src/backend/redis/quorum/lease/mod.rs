@@ -10,6 +10,7 @@
 //! 3. An ended lease is released on every node that may have its key. If it is lost early, the keys
 //!    stay until the validity ends or the guard is dropped, because the holder may rely on the
 //!    validity reported earlier.
+//! 4. A loss is signalled before the keys are released, because another thread sends the requests.
 
 mod detach;
 
@@ -249,17 +250,12 @@ impl Lease {
                 state.valid_until = until.min(state.hold_until);
                 self.loss.renewed();
             }
-            Renewed::Lost => {
-                let reason = if now < state.valid_until {
-                    state.end = Some(Box::new(End { lost: true, releasing: None }));
-                    Reason::Gone
-                } else {
-                    state.end_lease(true);
-                    Reason::Expired
-                };
+            Renewed::Lost if now < state.valid_until => {
+                state.end = Some(Box::new(End { lost: true, releasing: None }));
                 drop(state);
-                self.loss.notify(reason);
+                self.loss.notify(Reason::Gone);
             }
+            Renewed::Lost => self.lose_and_release(state, Reason::Expired),
             Renewed::Inconclusive { .. } => {
                 drop(state);
                 self.loss.warn();
@@ -271,22 +267,27 @@ impl Lease {
     /// Ends the lease and releases its keys if the validity has expired. Returns whether the lease
     /// has ended, now or earlier.
     pub(crate) fn expire(&self) -> bool {
-        let mut state = self.state();
-        let ends_now = state.claim.now() >= state.valid_until && state.end_lease(true);
-        let has_ended = state.end.is_some();
-        drop(state);
-        if ends_now {
-            self.loss.notify(Reason::Expired);
+        let state = self.state();
+        if state.claim.now() < state.valid_until {
+            return state.end.is_some();
         }
-        has_ended
+        self.lose_and_release(state, Reason::Expired);
+        true
     }
 
     /// Ends the lease immediately, because renewal has shut down.
     pub(crate) fn abandon(&self) {
-        let ends_now = self.state().end_lease(true);
-        if ends_now {
-            self.loss.notify(Reason::ShutDown);
+        self.lose_and_release(self.state(), Reason::ShutDown);
+    }
+
+    fn lose_and_release(&self, mut state: MutexGuard<'_, State>, reason: Reason) {
+        let lost =
+            state.end.get_or_insert_with(|| Box::new(End { lost: true, releasing: None })).lost;
+        drop(state);
+        if lost {
+            self.loss.notify(reason);
         }
+        self.state().end_lease(true);
     }
 
     /// Releases the lock without waiting for replies.

@@ -1,7 +1,7 @@
 //! The error for invalid URLs and connection settings.
 
 /// An invalid URL or connection setting.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConfigError {
     /// The URL is malformed or unsupported.

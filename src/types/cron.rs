@@ -24,7 +24,7 @@ const AMBIGUOUS_DAYS: &str = "the job runs when either the day of month or the d
     require both, or replace `*` with a range to keep these times";
 
 /// The error returned by [`Schedule::cron`](crate::Schedule::cron).
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[error("invalid {field} {value:?} in the schedule: {reason}")]
 pub struct ScheduleError {
     field: &'static str,

@@ -96,7 +96,7 @@ impl fmt::Display for FailedAttempt {
 /// # Ok(())
 /// # }
 /// ```
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum AcquireError {
     /// The lock is held, concurrent callers split the votes, or many tasks of this client are
@@ -229,7 +229,7 @@ impl AcquireError {
 /// # Ok(())
 /// # }
 /// ```
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ExtendError {
     /// The lock is permanently lost, because its validity expired or its key is gone. Another
@@ -296,7 +296,7 @@ fn lost_before_extension(nodes: Option<&NodeReports>) -> String {
 /// # Ok(())
 /// # }
 /// ```
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReleaseError {
     /// The lock was already lost, so another holder may have run concurrently. Nodes report
@@ -347,7 +347,7 @@ impl ReleaseError {
 /// assert_eq!(error, ConnectError::OneNode); // use `Locker::open` for a single server
 /// # }
 /// ```
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConnectError {
     /// No nodes were configured.

@@ -27,3 +27,4 @@ pub(crate) mod job_status;
 pub(crate) mod job_request;
 pub(crate) mod history;
 pub(crate) mod ticket;
+pub(crate) mod error_debug;

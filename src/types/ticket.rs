@@ -150,12 +150,12 @@ impl<'de> serde::Deserialize<'de> for Ticket {
 }
 
 /// The error for text that is not a [`Ticket`]. It does not contain the text.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[error("invalid ticket: {0}")]
 pub struct TicketError(&'static str);
 
 /// The error returned by [`LockGuard::detach`](crate::LockGuard::detach). The lock is released in every case.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum DetachError {
     /// The lock was lost before it was detached.
@@ -172,7 +172,7 @@ pub enum DetachError {
 }
 
 /// The error returned by [`Locker::resume`](crate::Locker::resume).
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ResumeError {
     /// The ticket can never be resumed. Other clients may have held the lock since it was detached.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// An invalid option or argument.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum OptionsError {
     /// The lock name is empty.

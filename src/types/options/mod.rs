@@ -72,7 +72,7 @@ impl LockOptions {
     /// Sets how long to wait for the lock. Zero makes exactly one attempt.
     ///
     /// An attempt that starts before the deadline may finish after it; on Redis, by one node
-    /// timeout per round trip. Overrides the builder's [`wait`](crate::LockerBuilder::wait).
+    /// timeout per round trip. Overrides the builder's [`wait_timeout`](crate::LockerBuilder::wait_timeout).
     #[must_use]
     pub const fn wait_timeout(mut self, wait_timeout: Duration) -> Self {
         self.wait_timeout = Some(wait_timeout);

@@ -1,7 +1,7 @@
-//! Notifies listeners when a lock is lost or a renewal fails.
+//! Notifies listeners when a lock is lost, its guard ends or a renewal fails.
 
 use std::{
-    sync::{Arc, Weak},
+    sync::{Arc, OnceLock, Weak},
     thread,
     time::Duration,
 };
@@ -82,18 +82,56 @@ struct State {
     lost: Option<Reason>,
     /// Whether the latest renewal failed.
     is_at_risk: bool,
+    /// Whether a closure has received the guard and has not returned.
+    is_lent: bool,
+    /// A shutdown makes a leader step down, which is not counted as a loss.
+    is_leader: bool,
     /// `None` until the lock has a guard.
     held: Option<Held>,
     listeners: Option<Arc<Listeners>>,
 }
 
+impl State {
+    fn has_stepped_down(&self) -> bool {
+        self.is_leader && matches!(self.lost, Some(Reason::ShutDown))
+    }
+}
+
 /// The signals that listeners wait on.
 #[derive(Debug, Default)]
 pub(crate) struct Listeners {
-    /// Cancelled when the lock is lost.
+    /// Cancelled when the lock is lost, or when its guard ends while it is lent.
     pub(crate) lost: CancellationToken,
+    /// Cancelled when the lock is lost, or when its guard ends for any reason.
+    pub(crate) ended: CancellationToken,
+    /// Shared by a set of locks, and cancelled after `ended`.
+    any_ended: OnceLock<CancellationToken>,
     /// Notified when a renewal has failed.
     pub(crate) at_risk: Notify,
+}
+
+impl Listeners {
+    /// Cancels `token` when this lock ends. If the lock already has such a token, returns that instead.
+    pub(crate) fn share(&self, token: CancellationToken) -> CancellationToken {
+        let shared = self.any_ended.get_or_init(|| token).clone();
+        // Checked after the token is stored, so that a concurrent end is not missed.
+        if self.ended.is_cancelled() {
+            shared.cancel();
+        }
+        shared
+    }
+
+    fn end(&self) {
+        self.ended.cancel();
+        if let Some(shared) = self.any_ended.get() {
+            shared.cancel();
+        }
+    }
+
+    fn lose(&self) {
+        self.end();
+        self.lost.cancel();
+    }
 }
 
 impl LossSignal {
@@ -108,7 +146,7 @@ impl LossSignal {
         };
         // Cancel outside the mutex, because woken listeners may call this again.
         if is_lost {
-            listeners.lost.cancel();
+            listeners.lose();
         }
         listeners
     }
@@ -116,14 +154,16 @@ impl LossSignal {
     pub(crate) fn notify(&self, reason: Reason) {
         let listeners = {
             let mut state = self.state();
-            state.lost.get_or_insert(reason);
-            if let Some(held) = &state.held {
-                held.lost(reason);
+            let reason = *state.lost.get_or_insert(reason);
+            match &state.held {
+                Some(held) if state.has_stepped_down() => held.end(),
+                Some(held) => held.lost(reason),
+                None => {}
             }
             state.listeners.clone()
         };
         if let Some(listeners) = listeners {
-            listeners.lost.cancel();
+            listeners.lose();
         }
     }
 
@@ -136,11 +176,35 @@ impl LossSignal {
         state.held = Some(held);
     }
 
-    /// Stops counting the lock as held. The release may still reveal a loss.
-    pub(crate) fn released(&self) {
-        if let Some(held) = &self.state().held {
-            held.end();
+    /// Cancels the guard's tokens and stops counting the lock as held. This must precede the
+    /// release, which may still reveal a loss.
+    pub(crate) fn end_guard(&self) {
+        let (listeners, is_lent) = {
+            let state = self.state();
+            if let Some(held) = &state.held {
+                held.end();
+            }
+            (state.listeners.clone(), state.is_lent)
+        };
+        match listeners {
+            // The closure was interrupted, so it could not stop the tasks that it spawned.
+            Some(listeners) if is_lent => listeners.lose(),
+            Some(listeners) => listeners.end(),
+            None => {}
         }
+    }
+
+    pub(crate) fn set_lent(&self, is_lent: bool) {
+        self.state().is_lent = is_lent;
+    }
+
+    pub(crate) fn mark_as_leader(&self) {
+        self.state().is_leader = true;
+    }
+
+    /// Whether a shutdown has ended the term of a leader.
+    pub(crate) fn has_stepped_down(&self) -> bool {
+        self.state().has_stepped_down()
     }
 
     pub(crate) fn reason(&self) -> Option<Reason> {

@@ -5,7 +5,7 @@
 //! - E1: Queries read the clock, because a cached flag would survive a pause.
 //! - E2: The term is withdrawn before the lock is released, so that leaders never overlap.
 //! - E3: The task holds no handle, so dropping the last one resigns.
-//! - E4: The campaign ignores `wait` and `max_hold`, which would end healthy candidacies.
+//! - E4: The campaign ignores `wait_timeout` and `max_hold`, which would end healthy candidacies.
 //! - E5: `changed` fails once the campaign has ended, even if its task was dropped.
 
 use std::{fmt, sync::Arc, time::Duration};
@@ -32,7 +32,7 @@ impl Locker {
     ///
     /// The client campaigns in the background, and rejoins the election after every loss, until you
     /// [`resign`](Election::resign) or drop the last clone of the handle. It ignores the
-    /// [`wait`](crate::LockerBuilder::wait) and [`max_hold`](crate::LockerBuilder::max_hold) options.
+    /// [`wait_timeout`](crate::LockerBuilder::wait_timeout) and [`max_hold`](crate::LockerBuilder::max_hold) options.
     ///
     /// Prefer [`lead_with`](Self::lead_with) if the leader's work fits in a closure, because it
     /// cancels the work when leadership is lost. Both methods can take part in the same election.

@@ -9,10 +9,10 @@ use super::{
     loss_cause::Hold,
     run::while_held,
 };
-use crate::types::{error::AcquireError, options::LockOptions};
+use crate::types::{error::AcquireError, error_debug::debug_as_display, options::LockOptions};
 
 /// The error returned by [`Locker::lead_with`], [`Locker::campaign`] and [`Election::changed`](crate::Election::changed).
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum LeadError {
     /// The arguments are invalid, or the [`Locker`] or its runtime was shut down. Contention and
@@ -24,13 +24,16 @@ pub enum LeadError {
     Resigned,
 }
 
+debug_as_display!(LeadError);
+
 impl Locker {
     /// Joins a leader election and runs `term` while this replica is the leader.
     ///
     /// The leader holds the lock `name` with a fencing token. If it loses the lock, `term` is
     /// cancelled at its next `.await` that yields. The replica then rejoins the election, and runs a
     /// clone of `term` when it is elected again. When `term` returns, the replica steps down and
-    /// this method returns its value. Call it again to rejoin the election.
+    /// this method returns its value. Call it again to rejoin the election. Give any tasks that `term`
+    /// spawns a [`cancellation_token`](LockGuard::cancellation_token).
     ///
     /// A successor is elected as soon as the leader steps down, or when its lock expires if it
     /// crashes. While too few nodes are available, the call keeps waiting. Followers can find the
@@ -95,6 +98,7 @@ impl Locker {
         let fenced: &FencedGuard = guard.borrow();
         tracing::info!(name, token = %fenced.token(), "became leader");
         let hold = Hold::new(self, fenced.lease());
+        hold.lease.loss().mark_as_leader();
         Ok((guard, hold))
     }
 
@@ -120,7 +124,8 @@ pub(crate) async fn step_down(hold: &Hold, guard: LockGuard, was_cancelled: bool
     // A slow release must not make an earlier expiry look like the end of `max_hold`.
     let cause = was_cancelled.then(|| hold.loss_cause());
     let is_lost = guard.release().await.is_err_and(|error| error.is_lost());
-    if let Some(cause) = cause.or_else(|| is_lost.then(|| hold.loss_cause())) {
+    let cause = cause.or_else(|| is_lost.then(|| hold.loss_cause()));
+    if let Some(cause) = cause.filter(|_| !hold.lease.loss().has_stepped_down()) {
         tracing::warn!(name, cause, "lost leadership");
     } else {
         tracing::info!(name, "resigned leadership");

@@ -56,11 +56,10 @@ impl Guard for FencedGuard {
     const IS_FENCED: bool = true;
 
     fn new(grant: Grant, context: Arc<GuardContext>) -> Self {
-        Self {
-            token: grant.token,
-            was_raised: grant.was_raised,
-            guard: LockGuard::new(grant, context),
-        }
+        let Grant { token, was_raised, .. } = grant;
+        let mut guard = LockGuard::new(grant, context);
+        guard.token = Some(token);
+        Self { guard, token, was_raised }
     }
 }
 
@@ -114,7 +113,7 @@ impl Borrow<LockGuard> for FencedGuard {
     }
 }
 
-/// Discards the token and keeps the lock held.
+/// Keeps the lock held. [`LockGuard::fencing_token`] returns the token.
 impl From<FencedGuard> for LockGuard {
     fn from(fenced: FencedGuard) -> Self {
         fenced.guard

@@ -20,6 +20,7 @@ use crate::{
     runtime::spawn::is_in_runtime,
     types::{
         error::{ExtendError, ReleaseError},
+        fencing_token::FencingToken,
         node::NodeFailure,
         options::{Defaults, LockOptions, LockParams},
         owner_id::OwnerId,
@@ -47,7 +48,8 @@ pub(crate) trait Guard: Borrow<LockGuard> + Into<LockGuard> {
 ///
 /// The lock is renewed in the background unless [`without_renewal`](LockOptions::without_renewal)
 /// is set. Renewal can fail, for example in a network partition, so stop the protected work when
-/// [`lost`](Self::lost) resolves. [`run`](Self::run) does this for you.
+/// [`lost`](Self::lost) resolves. [`run`](Self::run) does this for you, and spawned tasks can
+/// use a [`cancellation_token`](Self::cancellation_token).
 ///
 /// A process that is paused for longer than the TTL may resume after another client has acquired
 /// the lock. Use a [`FencedGuard`](crate::FencedGuard) to have its late writes rejected.
@@ -79,6 +81,8 @@ pub struct LockGuard {
     context: Arc<GuardContext>,
     /// Covers the guard's lifetime and is never entered. `None` if tracing is disabled.
     span: Option<Box<Span>>,
+    /// `None` unless the acquisition requested a token.
+    pub(super) token: Option<FencingToken>,
 }
 
 // A panic in the holder cannot leave the lease half-updated.
@@ -92,14 +96,14 @@ impl Guard for LockGuard {
         lease.loss().granted(lease.name());
         let span = tracing::debug_span!("hold", lock = lease.name());
         context.held.insert(&lease);
-        Self { lease, context, span: (!span.is_disabled()).then(|| Box::new(span)) }
+        Self { lease, context, span: (!span.is_disabled()).then(|| Box::new(span)), token: None }
     }
 }
 
 impl Drop for LockGuard {
     fn drop(&mut self) {
+        self.lease.loss().end_guard();
         self.lease.release_in_background();
-        self.lease.loss().released();
         self.context.held.remove(&self.lease);
     }
 }
@@ -108,6 +112,13 @@ impl LockGuard {
     /// Lets a recipe watch the lock while the guard is lent to its closure.
     pub(crate) fn lease(&self) -> Arc<dyn Lease> {
         Arc::clone(&self.lease)
+    }
+
+    /// Returns the lease for [`while_held`](super::run::while_held). Call this before the closure,
+    /// which may spawn a task and panic before it returns a future.
+    pub(crate) fn lend(&self) -> Arc<dyn Lease> {
+        self.lease.loss().set_lent(true);
+        self.lease()
     }
 
     /// Restores the validity of a lock that has aged while a recipe waited for other locks. If
@@ -147,10 +158,39 @@ impl LockGuard {
         loss::lost(&*self.lease).await;
     }
 
+    /// Returns a token that is cancelled when this guard is released, dropped or detached, or when
+    /// the lock is [`lost`](Self::lost).
+    ///
+    /// Use it to stop spawned tasks that cannot borrow the guard. The token is cancelled before the
+    /// release is sent, but **the release does not wait for those tasks**. Await them first, or
+    /// fence their writes. Cancelling the token yourself does not affect the lock.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let locker = quorumlock::Locker::open("memory://").await?;
+    /// # async fn reindex() { std::future::pending().await }
+    /// let guard = locker.acquire("search:index").await?;
+    /// let token = guard.cancellation_token();
+    /// let task = tokio::spawn(async move { token.run_until_cancelled(reindex()).await });
+    /// drop(guard);
+    /// assert_eq!(task.await?, None);
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn cancellation_token(&self) -> CancellationToken {
+        self.lease.loss().listeners().ended.child_token()
+    }
+
     /// Returns a token that is cancelled when the lock is [`lost`](Self::lost).
     ///
-    /// Use it to stop spawned tasks that cannot borrow the guard. A normal release does not cancel
-    /// it.
+    /// Prefer [`cancellation_token`](Self::cancellation_token), because releasing or dropping the
+    /// guard does not cancel this token. The exception is a guard that a method such as
+    /// [`Locker::run`](crate::Locker::run) passes to a closure: if that closure is dropped or
+    /// panics, the token is cancelled before the release.
     #[must_use]
     pub fn lost_token(&self) -> CancellationToken {
         self.lease.loss().listeners().lost.child_token()
@@ -179,6 +219,15 @@ impl LockGuard {
                 () = failed => {}
             }
         }
+    }
+
+    /// Returns the fencing token, or `None` if the lock was acquired without one.
+    ///
+    /// A [`FencedGuard`](crate::FencedGuard) always has a token, and keeps it when it is converted to
+    /// this type. [`Locker::once`](crate::Locker::once) and its variants also request one.
+    #[must_use]
+    pub fn fencing_token(&self) -> Option<FencingToken> {
+        self.token
     }
 
     /// Returns the name of the lock.
@@ -258,7 +307,7 @@ impl LockGuard {
     pub async fn release(self) -> Result<(), ReleaseError> {
         let hold = self.span.as_deref().and_then(Span::id);
         let span = tracing::debug_span!(parent: hold, "release", lock = self.resource());
-        self.lease.loss().released();
+        self.lease.loss().end_guard();
         let mut result = if is_in_runtime() {
             self.lease.release().instrument(span).await
         } else if self.is_lost() {

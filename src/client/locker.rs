@@ -50,6 +50,7 @@ use crate::{
 /// | Task | Methods |
 /// |---|---|
 /// | Run a closure under a lock, with a fencing token | [`run`](Self::run) |
+/// | Run a closure unless the lock is held | [`try_run`](Self::try_run) |
 /// | Acquire a lock and hold a guard | [`acquire`](Self::acquire) |
 /// | Acquire a lock only if it is free | [`try_acquire`](Self::try_acquire) |
 /// | Hold a guard with a fencing token | [`acquire_fenced`](Self::acquire_fenced), [`try_acquire_fenced`](Self::try_acquire_fenced) |
@@ -146,7 +147,8 @@ impl Locker {
     /// The handle is cheap to create, and inherits unset options from `self`. Invalid options are
     /// reported by the call that uses them. [`wait_timeout`](LockOptions::wait_timeout) also limits
     /// [`lead_with`](Self::lead_with), which otherwise waits indefinitely. It does not affect
-    /// [`campaign`](Self::campaign), [`schedule`](Self::schedule) or the `try_` methods.
+    /// [`campaign`](Self::campaign), [`schedule`](Self::schedule) or the `try_` methods, except that
+    /// [`try_run`](Self::try_run) retries for that long during an outage.
     ///
     /// # Examples
     ///
@@ -176,7 +178,7 @@ impl Locker {
     /// Prefer [`run`](Self::run) if the work fits in a closure.
     ///
     /// Waiters are served in arrival order across all processes. The call times out after the
-    /// builder's [`wait`](crate::LockerBuilder::wait). The lock is renewed in the background until
+    /// builder's [`wait_timeout`](crate::LockerBuilder::wait_timeout). The lock is renewed in the background until
     /// the guard is released or dropped.
     ///
     /// Locks are not reentrant: a task that already holds the lock waits like any other caller,
@@ -316,8 +318,8 @@ impl Locker {
     /// Releases all locks, closes all connections and stops the background tasks.
     ///
     /// Waits up to about 2 s for nodes to confirm pending releases, and returns a report of the
-    /// unconfirmed ones. Any remaining guards report their locks as lost. Later acquisitions on any
-    /// clone of this client fail with [`AcquireError::ShutDown`].
+    /// unconfirmed ones. Leaders step down, and any remaining guards report their locks as lost.
+    /// Later acquisitions on any clone of this client fail with [`AcquireError::ShutDown`].
     ///
     /// Acquisitions in progress fail with the same error. Any locks that they were granted are
     /// released, even if their futures are no longer polled. The shutdown first waits up to 2 s for

@@ -18,8 +18,10 @@ pub(crate) struct Hold {
 }
 
 impl Hold {
-    /// `lease` must have just been acquired with the options of `locker`.
+    /// `lease` must have just been acquired with the options of `locker`. It counts as
+    /// [lent](super::guard::LockGuard::lend) from now on.
     pub(super) fn new(locker: &Locker, lease: Arc<dyn Lease>) -> Self {
+        lease.loss().set_lent(true);
         let (clock, params) = (locker.clock, locker.default_params().ok());
         let limit = params.and_then(|params| {
             // `max_hold` may count from before the grant, but not from before the validity does.

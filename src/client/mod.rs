@@ -8,6 +8,7 @@ mod startup;
 pub(crate) mod loss_cause;
 mod slots;
 mod completion;
+mod unless_held;
 pub(crate) mod builder;
 
 // The page of `Locker` lists its methods in the order of these modules.

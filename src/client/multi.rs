@@ -4,6 +4,7 @@ use std::{borrow::Borrow, pin::pin, time::Duration};
 
 use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use super::{
     fenced_guard::FencedGuard,
@@ -60,6 +61,14 @@ impl<G: Borrow<LockGuard> + Into<LockGuard>> AllGuard<G> {
         losses.next().await;
     }
 
+    /// Returns a token that is cancelled when this guard is released or dropped, or when any of the
+    /// locks is lost. See [`LockGuard::cancellation_token`].
+    #[must_use]
+    pub fn cancellation_token(&self) -> CancellationToken {
+        let listeners = self.guards.iter().map(|guard| guard.borrow().lease().loss().listeners());
+        listeners.fold(CancellationToken::new(), |token, lock| lock.share(token)).child_token()
+    }
+
     /// Runs `work` and returns its output, or cancels it if any of the locks is lost.
     ///
     /// See [`Locker::acquire_all`] for an example.
@@ -112,7 +121,7 @@ impl Locker {
     ///
     /// Locks are acquired in sorted order, so callers with overlapping sets cannot deadlock unless
     /// they already hold other locks. Duplicate names are ignored. The builder's
-    /// [`wait`](crate::LockerBuilder::wait) applies to the whole call.
+    /// [`wait_timeout`](crate::LockerBuilder::wait_timeout) applies to the whole call.
     ///
     /// This takes at least one round trip per lock, even without contention.
     ///

@@ -1,11 +1,12 @@
 //! Jobs that run once across all replicas, guarded by a lock and a completion record.
 
-use std::{mem, pin::pin, sync::Arc, time::Duration};
+use std::{fmt, pin::pin, sync::Arc, time::Duration};
 
 use tokio::time::sleep;
 
 use super::{
     completion::{RETRY_DELAY, Unconfirmed},
+    fenced_guard::FencedGuard,
     guard::{Guard, LockGuard},
     locker::Locker,
     run::while_held,
@@ -15,17 +16,14 @@ use crate::{
     runtime::clock::Moment,
     types::{
         error::{AcquireError, ReleaseError},
-        options::{LockOptions, LockParams},
+        node::NodeFailure,
+        options::LockOptions,
         record::Record,
-        report::{NodeReports, remembered},
+        report::{NodeOutcome, NodeReports, remembered},
         retention::Retention,
     },
 };
 
-/// The number of retries for a lock that is contended but has no visible holder.
-const TIE_BREAKS: u32 = 3;
-/// After an outage, a call queues for at most this long before it checks for a running job.
-const MAX_QUEUE_TIME: Duration = Duration::from_secs(2);
 /// How long waiting callers can detect a success whose cooldown is short or already over.
 const SUCCESS_TTL: Duration = Duration::from_secs(60);
 
@@ -41,7 +39,7 @@ pub enum Once<T> {
 }
 
 /// The error returned by [`Locker::once`] and [`Locker::once_per`].
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum OnceError<T, E> {
     /// The job did not start, because acquiring its lock or reading its completion record failed.
@@ -72,6 +70,22 @@ pub enum OnceError<T, E> {
     },
 }
 
+/// Prints the message, with the job's error in its `Debug` form.
+impl<T, E: fmt::Debug> fmt::Debug for OnceError<T, E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let printable = match self {
+            Self::Acquire(error) => OnceError::Acquire(error.clone()),
+            Self::Lost => OnceError::Lost,
+            Self::Body(error) => OnceError::Body(format!("{error:?}")),
+            Self::NotRemembered { nodes, .. } => {
+                OnceError::NotRemembered { value: (), nodes: nodes.clone() }
+            }
+            Self::Release { error, .. } => OnceError::Release { value: (), error: error.clone() },
+        };
+        fmt::Display::fmt(&printable, f)
+    }
+}
+
 impl Locker {
     /// Runs a job unless any replica is running it or has completed it within the last `remember`.
     ///
@@ -80,6 +94,9 @@ impl Locker {
     /// next call retries. A crash just before the record is written also causes a second run, so
     /// the job should be safe to repeat.
     ///
+    /// The guard has a [`fencing_token`](LockGuard::fencing_token), unless Redis cannot issue one
+    /// because the key of the lock's token counter holds other data. The job then runs without it.
+    ///
     /// If another caller holds the lock, this does not wait. It returns [`Once::AlreadyRan`] if it
     /// finds a completion record, and [`Once::Running`] otherwise.
     ///
@@ -87,7 +104,7 @@ impl Locker {
     /// long as one node keeps a copy.
     ///
     /// If too few nodes are available, the call retries until the client's
-    /// [`wait`](crate::LockerBuilder::wait) timeout elapses or any quarantine ends, whichever is later.
+    /// [`wait_timeout`](crate::LockerBuilder::wait_timeout) elapses or any quarantine ends, whichever is later.
     ///
     /// # Errors
     ///
@@ -206,7 +223,7 @@ impl Locker {
         self.once_after(name, Retention::Period(period), waited, body).await
     }
 
-    pub(crate) async fn once_as<G: Guard, T, E>(
+    pub(crate) async fn once_as<G: Guard + From<FencedGuard>, T, E>(
         &self,
         name: &str,
         retention: Retention,
@@ -215,7 +232,7 @@ impl Locker {
         self.once_after(name, retention, Duration::ZERO, body).await
     }
 
-    async fn once_after<G: Guard, T, E>(
+    async fn once_after<G: Guard + From<FencedGuard>, T, E>(
         &self,
         name: &str,
         retention: Retention,
@@ -233,7 +250,7 @@ impl Locker {
             Once::AlreadyRan => return Ok(Once::AlreadyRan),
             Once::Running => return Ok(Once::Running),
         };
-        let lease: Arc<dyn Lease> = guard.borrow().lease();
+        let lease: Arc<dyn Lease> = guard.borrow().lend();
         let (retention, earlier) =
             first_attempt(&*lease, retention, self.clock.now().since(called)).await;
         let began = self.clock.now();
@@ -259,7 +276,7 @@ impl Locker {
     }
 
     /// Returns the lock in `Once::Ran` if this call should run the job.
-    async fn claim_job<G: Guard>(
+    async fn claim_job<G: Guard + From<FencedGuard>>(
         &self,
         name: &str,
         retention: Retention,
@@ -268,7 +285,8 @@ impl Locker {
     ) -> Result<Once<G>, AcquireError> {
         let max_age = retention.ttl(Duration::ZERO).unwrap_or_default();
         loop {
-            let Some(guard) = self.acquire_unless_held::<G>(name, deadline).await? else {
+            let acquire = |wait| self.acquire_for_job::<G>(name, wait);
+            let Some(guard) = self.acquire_unless_held(name, deadline, true, acquire).await? else {
                 // The holder may only be reading the record of a finished job.
                 let is_done = matches!(self.backend.completion_ttl(name).await, Ok(Some(ttl)) if ttl != Duration::MAX);
                 return Ok(if is_done { Once::AlreadyRan } else { Once::Running });
@@ -297,44 +315,30 @@ impl Locker {
         }
     }
 
-    /// Returns `None` if another caller holds the lock. During an outage, retries until `deadline`.
-    async fn acquire_unless_held<G: Guard>(
+    /// Acquires the lock with a fencing token, or without one if the servers cannot issue it.
+    async fn acquire_for_job<G: Guard + From<FencedGuard>>(
         &self,
         name: &str,
-        deadline: Moment,
-    ) -> Result<Option<G>, AcquireError> {
-        let LockParams { node_timeout, .. } = self.default_params()?;
-        let mut tie_breaks: u32 = if self.backend.can_split_votes() { TIE_BREAKS } else { 0 };
-        let (mut wait, mut is_first) = (Duration::ZERO, true);
-        loop {
-            let error = match self.acquire_as(name, &LockOptions::new().wait_timeout(wait)).await {
-                Err(error) if error.is_retryable() => error,
-                acquired => return acquired.map(Some),
-            };
-            // Check for a quarantine after the first attempt, because that attempt may be the
-            // request that detects a node's data loss.
-            if mem::take(&mut is_first) && self.wait_for_admission().await == Ok(true) {
-                continue;
-            }
-            let left = deadline.since(self.clock.now());
-            wait = if error.is_contended() {
-                if tie_breaks == 0
-                    || self.backend.holder(name).await.is_ok_and(|holder| holder.is_some())
-                {
-                    return Ok(None);
-                }
-                // Replicas that started together may have split the votes. Queueing breaks the tie.
-                tie_breaks = tie_breaks.saturating_sub(1);
-                node_timeout
-            } else if left.is_zero() && (!wait.is_zero() || tie_breaks == 0) {
-                return Err(error);
-            } else {
-                sleep(RETRY_DELAY).await;
-                self.before_retry(left).await;
-                deadline.since(self.clock.now()).min(MAX_QUEUE_TIME).max(node_timeout)
-            };
+        wait: Duration,
+    ) -> Result<G, AcquireError> {
+        let options = LockOptions::new().wait_timeout(wait);
+        match self.acquire_as::<FencedGuard>(name, &options).await {
+            Err(error) if is_counter_unusable(&error) => self.acquire_as(name, &options).await,
+            acquired => acquired.map(G::from),
         }
     }
+}
+
+/// Whether a Redis node rejected a fenced attempt because its token counter holds other data.
+/// Permissions are no such cause, because an unfenced attempt declares the same keys.
+fn is_counter_unusable(error: &AcquireError) -> bool {
+    let causes = ["ERR quorumlock:", "WRONGTYPE"];
+    let mut nodes = error.nodes().into_iter().flat_map(NodeReports::iter);
+    error.is_no_quorum()
+        && nodes.any(|node| {
+            matches!(&node.outcome, NodeOutcome::Failed(NodeFailure::Rejected { message })
+                if causes.iter().any(|cause| message.contains(cause)))
+        })
 }
 
 /// Records the first attempt of a period. Returns the retention to use, and the time since that attempt.

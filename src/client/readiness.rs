@@ -72,7 +72,7 @@ impl Locker {
     /// before [`try_acquire`](Self::try_acquire). [`acquire`](Self::acquire), [`once`](Self::once)
     /// and [`once_per`](Self::once_per) wait automatically.
     ///
-    /// The wait is bounded by the length of the quarantine, not by the builder's `wait` option.
+    /// The wait is bounded by the length of the quarantine, not by the builder's `wait_timeout`.
     ///
     /// # Errors
     ///

@@ -10,11 +10,11 @@ use std::{
 use super::{fenced_guard::FencedGuard, guard::LockGuard, locker::Locker};
 use crate::{
     backend::loss::{Expiring, lost},
-    types::error::AcquireError,
+    types::{error::AcquireError, error_debug::debug_as_display, options::LockOptions},
 };
 
 /// The error returned by [`Locker::run`] and [`LockGuard::run`].
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 #[doc(alias = "WithLockError")]
 pub enum RunError {
@@ -28,15 +28,46 @@ pub enum RunError {
     Lost,
 }
 
-/// Polls `body` while the lock is held. Returns `None` if the lock is lost first.
+debug_as_display!(RunError);
+
+impl RunError {
+    /// Returns `true` if the work did not start because another caller holds the lock or is
+    /// competing for it.
+    #[must_use]
+    pub fn is_contended(&self) -> bool {
+        matches!(self, Self::Acquire(error) if error.is_contended())
+    }
+
+    /// Returns `true` if the lock was acquired and then lost.
+    #[must_use]
+    pub fn is_lost(&self) -> bool {
+        matches!(self, Self::Lost)
+    }
+}
+
+/// Polls the closure to which a guard was [lent](LockGuard::lend). Returns `None` if the lock is
+/// lost first.
+///
+/// Only a closure that returns ends the loan. Otherwise, the end of the guard cancels its
+/// [`lost_token`](LockGuard::lost_token).
 pub(crate) async fn while_held<T>(
     lease: &Arc<impl Expiring + ?Sized>,
     body: Pin<&mut impl Future<Output = T>>,
 ) -> Option<T> {
-    until_lost(|| lease.remaining().is_zero(), lost(&**lease), body).await
+    let value = while_valid(&**lease, body).await?;
+    lease.loss().set_lent(false);
+    Some(value)
 }
 
-/// Like [`while_held`], for any number of locks.
+/// Polls `body` while the lock is held. Returns `None` if the lock is lost first.
+async fn while_valid<T>(
+    lease: &(impl Expiring + ?Sized),
+    body: Pin<&mut impl Future<Output = T>>,
+) -> Option<T> {
+    until_lost(|| lease.remaining().is_zero(), lost(lease), body).await
+}
+
+/// Like [`while_valid`], for any number of locks.
 pub(super) async fn until_lost<T>(
     is_lost: impl Fn() -> bool,
     lost: impl Future<Output = ()>,
@@ -69,7 +100,7 @@ impl LockGuard {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future cancels `work`. The lock stays held.
+    /// Dropping the future cancels `work`. The lock stays held, and no token is cancelled.
     ///
     /// # Examples
     ///
@@ -84,7 +115,7 @@ impl LockGuard {
     /// # }
     /// ```
     pub async fn run<F: Future>(&self, work: F) -> Result<F::Output, RunError> {
-        let output = while_held(&self.lease(), pin!(work)).await;
+        let output = while_valid(&*self.lease(), pin!(work)).await;
         // The last poll may have blocked beyond the validity.
         output.filter(|_| !self.is_lost()).ok_or(RunError::Lost)
     }
@@ -96,7 +127,8 @@ impl Locker {
     /// This waits for the lock like [`acquire`](Self::acquire); use
     /// [`with_options`](Self::with_options) to change the timeout or TTL. If the lock is lost,
     /// `body` is cancelled at its next `.await` that yields. Cancellation does not interrupt
-    /// blocking code or stop spawned tasks; give those a [`lost_token`](LockGuard::lost_token).
+    /// blocking code or stop spawned tasks; give those a
+    /// [`cancellation_token`](LockGuard::cancellation_token). The release does not wait for them.
     ///
     /// If `body` succeeds but the servers do not confirm the release, the result is still `Ok`,
     /// because the lock was valid throughout. The client retries the release in the background.
@@ -141,13 +173,62 @@ impl Locker {
         body: impl AsyncFnOnce(&FencedGuard) -> Result<T, E>,
     ) -> Result<T, E> {
         let guard = self.acquire_fenced(name).await.map_err(RunError::Acquire)?;
-        let ended = while_held(&guard.lease(), pin!(body(&guard))).await;
-        let has_expired = guard.is_lost();
-        let released = guard.release().await;
-        let value = ended.ok_or(RunError::Lost)??;
-        if has_expired || released.is_err_and(|error| error.is_lost()) {
-            return Err(RunError::Lost.into());
-        }
-        Ok(value)
+        run_and_release(guard, body).await
     }
+
+    /// Like [`run`](Self::run), but returns `Ok(None)` instead of waiting if the lock is held.
+    ///
+    /// An outage does not skip the work: while too few nodes are available, the call retries until
+    /// the client's [`wait_timeout`](crate::LockerBuilder::wait_timeout), as `run` does.
+    ///
+    /// # Errors
+    ///
+    /// See [`run`](Self::run). Contention is not an error.
+    ///
+    /// # Cancel safety
+    ///
+    /// See [`run`](Self::run).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let locker = quorumlock::Locker::open("memory://").await?;
+    /// # async fn load_prices() -> Result<usize, Box<dyn std::error::Error>> { Ok(7) }
+    /// match locker.try_run("cache:prices", async |_guard| load_prices().await).await? {
+    ///     Some(count) => println!("loaded {count} prices"),
+    ///     None => println!("a refresh is already running"),
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn try_run<T, E: From<RunError>>(
+        &self,
+        name: &str,
+        body: impl AsyncFnOnce(&FencedGuard) -> Result<T, E>,
+    ) -> Result<Option<T>, E> {
+        let params = self.default_params().map_err(|error| RunError::Acquire(error.into()))?;
+        let acquire = |wait| async move {
+            self.acquire_as(name, &LockOptions::new().wait_timeout(wait)).await
+        };
+        let deadline = self.clock.now().plus(params.wait);
+        let acquired = self.acquire_unless_held(name, deadline, false, acquire).await;
+        let Some(guard) = acquired.map_err(RunError::Acquire)? else { return Ok(None) };
+        run_and_release(guard, body).await.map(Some)
+    }
+}
+
+async fn run_and_release<T, E: From<RunError>>(
+    guard: FencedGuard,
+    body: impl AsyncFnOnce(&FencedGuard) -> Result<T, E>,
+) -> Result<T, E> {
+    let ended = while_held(&guard.lend(), pin!(body(&guard))).await;
+    let has_expired = guard.is_lost();
+    let released = guard.release().await;
+    let value = ended.ok_or(RunError::Lost)??;
+    if has_expired || released.is_err_and(|error| error.is_lost()) {
+        return Err(RunError::Lost.into());
+    }
+    Ok(value)
 }

@@ -72,7 +72,9 @@ impl LockGuard {
         if !is_in_runtime() {
             return Err(DetachError::Unconfirmed(self.no_runtime()));
         }
-        self.lease().detach(keep_for).await
+        let lease = self.lease();
+        lease.loss().end_guard();
+        lease.detach(keep_for).await
     }
 }
 
@@ -98,7 +100,7 @@ impl Locker {
     /// detached. The guard has this client's options and a new, larger token. To release a detached
     /// lock, resume and release it; to keep it for longer, resume and detach it again.
     ///
-    /// The call retries until the client's [`wait`](crate::LockerBuilder::wait) timeout while the
+    /// The call retries until the client's [`wait_timeout`](crate::LockerBuilder::wait_timeout) while the
     /// servers are unavailable, or while another client holds the lock through the same ticket.
     ///
     /// # Errors

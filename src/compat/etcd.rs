@@ -331,6 +331,12 @@ impl Borrow<FencedGuard> for EtcdGuard {
     }
 }
 
+impl From<FencedGuard> for EtcdGuard {
+    fn from(guard: FencedGuard) -> Self {
+        Self(guard)
+    }
+}
+
 impl From<EtcdGuard> for FencedGuard {
     fn from(guard: EtcdGuard) -> Self {
         guard.0

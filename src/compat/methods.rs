@@ -1,6 +1,6 @@
 //! Replaced methods of `Locker` and `LockerBuilder`.
 
-use std::{borrow::Borrow, ops::ControlFlow, pin::pin};
+use std::{borrow::Borrow, ops::ControlFlow, pin::pin, time::Duration};
 
 use crate::{
     client::{
@@ -24,6 +24,12 @@ impl LockerBuilder {
         self = self.nodes([url]);
         self.single_node = true;
         self
+    }
+
+    /// An alias for [`wait_timeout`](Self::wait_timeout).
+    #[doc(hidden)]
+    pub fn wait(self, wait: Duration) -> Self {
+        self.wait_timeout(wait)
     }
 }
 

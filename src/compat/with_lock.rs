@@ -73,7 +73,7 @@ impl Locker {
     ///
     /// Returns the value of `body`. If the lock is lost, `body` is cancelled at its next `.await`
     /// that yields. This does not interrupt blocking code or stop spawned tasks; give those a
-    /// [`lost_token`](LockGuard::lost_token). The lock is also released if `body` panics.
+    /// [`cancellation_token`](LockGuard::cancellation_token). The lock is also released if `body` panics.
     ///
     /// # Errors
     ///
@@ -122,7 +122,7 @@ impl Locker {
         body: impl AsyncFnOnce(&mut G) -> T,
     ) -> Result<T, WithLockError<T>> {
         let mut guard: G = self.acquire_as(name, &options).await.map_err(WithLockError::Acquire)?;
-        let lease = guard.borrow().lease();
+        let lease = guard.borrow().lend();
         let value = while_held(&lease, pin!(body(&mut guard))).await;
         let released = guard.into().release().await;
         match (value, released) {

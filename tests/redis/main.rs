@@ -23,6 +23,7 @@ mod fenced;
 mod differential;
 mod locking;
 mod holding;
+mod guards;
 mod io_thread;
 mod neighbours;
 mod jobs;

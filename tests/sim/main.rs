@@ -53,6 +53,7 @@ mod scheduler;
 mod messages;
 mod leading;
 mod campaign;
+mod guards;
 mod lazy;
 mod service;
 mod several;

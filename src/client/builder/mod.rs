@@ -57,7 +57,7 @@ const DEFAULT_MAX_IN_FLIGHT: usize = 1024;
 /// | Subject | Options |
 /// |---|---|
 /// | Lifetime of a lock | [`ttl`](Self::ttl), [`max_ttl`](Self::max_ttl), [`renew_every`](Self::renew_every), [`max_hold`](Self::max_hold), [`clock_drift`](Self::clock_drift) |
-/// | Timeouts and load | [`wait`](Self::wait), [`node_timeout`](Self::node_timeout), [`connect_timeout`](Self::connect_timeout), [`max_in_flight`](Self::max_in_flight) |
+/// | Timeouts and load | [`wait_timeout`](Self::wait_timeout), [`node_timeout`](Self::node_timeout), [`connect_timeout`](Self::connect_timeout), [`max_in_flight`](Self::max_in_flight) |
 /// | Stored keys | [`key_prefix`](Self::key_prefix), [`raw_lock_keys`](Self::raw_lock_keys), [`identity`](Self::identity), [`fence_idle_ttl`](Self::fence_idle_ttl) |
 /// | Data loss | [`new_fleet`](Self::new_fleet), [`existing_fleet`](Self::existing_fleet), [`trust_durability`](Self::trust_durability), [`allow_eviction`](Self::allow_eviction) |
 /// | Connections | [`credentials`](Self::credentials), `tls`, `listen_url`, [`serverless`](Self::serverless), [`inspect_only`](Self::inspect_only) |
@@ -69,7 +69,7 @@ const DEFAULT_MAX_IN_FLIGHT: usize = 1024;
 /// [`OptionsError::Unsupported`](crate::OptionsError::Unsupported). The same applies to
 /// PostgreSQL, except that it supports `existing_fleet`, `credentials` and a `node_timeout` above 3 s, and rejects
 /// `trust_durability` with a `ConfigError`. A [`store`](Self::store) rejects the same options as etcd and also `tls`, and
-/// supports a `node_timeout` above 3 s.
+/// supports a `node_timeout` above 3 s. In memory, the options for data loss are accepted and have no effect.
 ///
 /// The `Debug` output omits the URLs, because they may contain passwords.
 ///
@@ -281,8 +281,9 @@ impl LockerBuilder {
 
     /// Sets how long [`Locker::acquire`] waits for a lock, measured from the call. Defaults to 30
     /// s.
-    pub fn wait(mut self, wait: Duration) -> Self {
-        self.defaults.wait = wait;
+    #[doc(alias = "wait")]
+    pub fn wait_timeout(mut self, wait_timeout: Duration) -> Self {
+        self.defaults.wait = wait_timeout;
         self
     }
 

@@ -47,6 +47,9 @@ impl LockerBuilder {
         &mut self,
         builtin: Builtin,
     ) -> Result<Box<dyn ErasedStore>, ConnectError> {
+        if matches!(builtin, Builtin::Memory) {
+            self.ignore_data_loss_options();
+        }
         self.reject_redis_options("a store")?;
         let servers = mem::take(&mut self.servers);
         let url = urls(&servers).next().unwrap_or_default();
@@ -77,8 +80,11 @@ impl LockerBuilder {
         store: Box<dyn ErasedStore>,
         runtime: Handle,
     ) -> Result<Locker, ConnectError> {
-        self.check_store_options()?;
         let profile = store.profile();
+        if profile.locality == Locality::InProcess {
+            self.ignore_data_loss_options();
+        }
+        self.check_store_options()?;
         let environment = self.store_environment(profile.locality, runtime)?;
         let settings = Settings {
             profile,
@@ -90,6 +96,12 @@ impl LockerBuilder {
         };
         let backend = Arc::new(GenericBackend::start(store, settings, &environment));
         Ok(Locker::new(backend, self.defaults, self.connection.timeout, environment))
+    }
+
+    /// Lets tests reuse production settings. A store in this process loses its data only together
+    /// with its holders.
+    fn ignore_data_loss_options(&mut self) {
+        (self.existing_fleet, self.trust_durability, self.allow_eviction) = (false, false, false);
     }
 
     fn check_store_options(&self) -> Result<(), OptionsError> {

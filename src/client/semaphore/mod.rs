@@ -18,7 +18,7 @@ impl Locker {
     ///
     /// At most `permits` callers hold a permit at a time, across all processes. The waiters of one
     /// client are served in arrival order; the order between clients is approximate. The call
-    /// times out after the client's [`wait`](crate::LockerBuilder::wait).
+    /// times out after the client's [`wait_timeout`](crate::LockerBuilder::wait_timeout).
     ///
     /// The permits are ordinary locks named `<name>#1`, `<name>#2` and so on.
     /// [`LockGuard::resource`] returns a permit's name, which [`holder`](Self::holder) accepts.

@@ -1,0 +1,59 @@
+//! Acquires a lock without waiting for its holder, but retries during an outage.
+
+use std::{mem, time::Duration};
+
+use tokio::time::sleep;
+
+use super::{completion::RETRY_DELAY, locker::Locker};
+use crate::{
+    runtime::clock::Moment,
+    types::{error::AcquireError, options::LockParams},
+};
+
+/// The number of retries for a lock that is contended but has no visible holder.
+const TIE_BREAKS: u32 = 3;
+/// After an outage, a call queues for at most this long before it checks for a holder.
+const MAX_QUEUE_TIME: Duration = Duration::from_secs(2);
+
+impl Locker {
+    /// Returns `None` if another caller holds the lock. During an outage, retries until `deadline`,
+    /// or until the end of a quarantine if `outlasts_quarantine`. `acquire` receives a wait timeout.
+    pub(super) async fn acquire_unless_held<G, F: Future<Output = Result<G, AcquireError>>>(
+        &self,
+        name: &str,
+        deadline: Moment,
+        mut outlasts_quarantine: bool,
+        acquire: impl Fn(Duration) -> F,
+    ) -> Result<Option<G>, AcquireError> {
+        let LockParams { node_timeout, .. } = self.default_params()?;
+        let mut tie_breaks: u32 = if self.backend.can_split_votes() { TIE_BREAKS } else { 0 };
+        let mut wait = Duration::ZERO;
+        loop {
+            let error = match acquire(wait).await {
+                Err(error) if error.is_retryable() => error,
+                acquired => return acquired.map(Some),
+            };
+            // Check for a quarantine after the first attempt, because that attempt may be the
+            // request that detects a node's data loss.
+            if mem::take(&mut outlasts_quarantine) && self.wait_for_admission().await == Ok(true) {
+                continue;
+            }
+            let left = deadline.since(self.clock.now());
+            wait = if error.is_contended() {
+                if tie_breaks == 0
+                    || self.backend.holder(name).await.is_ok_and(|holder| holder.is_some())
+                {
+                    return Ok(None);
+                }
+                // Replicas that started together may have split the votes. Queueing breaks the tie.
+                tie_breaks = tie_breaks.saturating_sub(1);
+                node_timeout
+            } else if left.is_zero() && (!wait.is_zero() || tie_breaks == 0) {
+                return Err(error);
+            } else {
+                sleep(RETRY_DELAY).await;
+                left.min(MAX_QUEUE_TIME).max(node_timeout)
+            };
+        }
+    }
+}

@@ -11,9 +11,11 @@
 //!     locker
 //!         .run("orders:42", async |_guard| {
 //!             // Process the order. The lock is renewed in the background.
-//!             Ok(())
+//!             Ok::<_, Box<dyn std::error::Error>>(())
 //!         })
-//!         .await
+//!         .await?;
+//!     locker.shutdown().await;
+//!     Ok(())
 //! }
 //! ```
 //!
@@ -40,22 +42,20 @@
 //! A holder that cannot reach the servers loses its lock when the *validity* expires: the TTL minus
 //! the request time and an allowance for clock drift. [`Locker::run`] then cancels your
 //! closure and returns [`RunError::Lost`]. If you hold a guard, [`LockGuard::run`] cancels a future
-//! in the same way.
+//! in the same way. Give spawned tasks a [`LockGuard::cancellation_token`].
 //!
 //! # Skipping work when a lock is held
 //!
-//! [`Locker::try_acquire`] does not wait for the holder. Its error distinguishes contention from
-//! an outage.
+//! [`Locker::try_run`] returns `Ok(None)` instead of waiting for the holder. An outage is still an
+//! error.
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread", start_paused = true)]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! # let locker = quorumlock::Locker::open("memory://").await?;
-//! # async fn refresh_cache() {}
-//! match locker.try_acquire("cache").await {
-//!     Ok(guard) => guard.run(refresh_cache()).await?,
-//!     Err(error) if error.is_contended() => println!("a refresh is already running"),
-//!     Err(error) => return Err(error.into()),
+//! # async fn refresh_cache() -> Result<(), Box<dyn std::error::Error>> { Ok(()) }
+//! if locker.try_run("cache", async |_guard| refresh_cache().await).await?.is_none() {
+//!     println!("a refresh is already running");
 //! }
 //! # Ok(())
 //! # }

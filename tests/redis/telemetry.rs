@@ -70,7 +70,7 @@ fn dashboard_handles_series_that_are_new_or_absent() {
         panels.find(|panel| panel["title"] == title).unwrap()["targets"][0]["expr"].to_string()
     };
     // `increase` misses a loss before the first scrape, and `count` of no series is empty.
-    assert!(query("Lost locks").contains("quorumlock_lost_total unless"));
+    assert!(query("Lost locks").contains("} unless last_over_time"));
     assert!(query("Voting nodes").contains("or vector(0)"));
 }
 

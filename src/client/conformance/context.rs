@@ -28,7 +28,8 @@ pub struct Context {
 
 impl Context {
     pub fn builder(&self) -> LockerBuilder {
-        (self.new_builder)().key_prefix(&self.prefix).ttl(TTL).wait(LIMIT).connect_timeout(LIMIT)
+        let builder = (self.new_builder)().key_prefix(&self.prefix);
+        builder.ttl(TTL).wait_timeout(LIMIT).connect_timeout(LIMIT)
     }
 
     pub async fn client(&self) -> Locker {

@@ -23,7 +23,7 @@ use crate::{
 const CONCURRENT_JOBS: usize = 32;
 
 /// The error returned by the methods that control a scheduled job.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum JobError {
     /// No replica has scheduled a job with this name.
@@ -36,6 +36,8 @@ pub enum JobError {
     #[error(transparent)]
     Acquire(#[from] AcquireError),
 }
+
+crate::types::error_debug::debug_as_display!(JobError);
 
 impl Locker {
     /// Returns the state of every job that a replica has [scheduled](Self::schedule), sorted by name.

@@ -55,6 +55,11 @@ impl Locker {
     /// [`jobs`](Self::jobs) shows the job's state, and [`pause_job`](Self::pause_job) and
     /// [`trigger_job`](Self::trigger_job) control it.
     ///
+    /// Each run gets a clone of `job`, so a counter that it owns starts from the same value every
+    /// time. Capture shared state instead, such as an `&AtomicU64` or an `Arc<Mutex<_>>`; the
+    /// [guide](crate::guide#periodic-jobs) has an example. Give any tasks that `job` spawns a
+    /// [`cancellation_token`](crate::LockGuard::cancellation_token).
+    ///
     /// **A crash between finishing the job and recording its completion repeats the occurrence.** Use
     /// the scheduled time as an idempotency key to make that harmless. `docs/jobs.md` has the details.
     ///

@@ -57,7 +57,7 @@ pub(super) async fn reset(
     wait: Duration,
     as_json: bool,
 ) -> Result<End, Failure> {
-    let locker = fleet.connect_with(|builder| fleet.for_admin(builder).wait(wait)).await?;
+    let locker = fleet.connect_with(|builder| fleet.for_admin(builder).wait_timeout(wait)).await?;
     // The acquisition reports an outage.
     locker.wait_until_ready().await.ok();
     let deleted = locker.reset_completion(key).await;

@@ -75,7 +75,7 @@ impl Wait {
     ) -> Result<Locker, Failure> {
         fleet
             .with_timeouts(options(fleet.builder()?))
-            .wait(self.for_lock())
+            .wait_timeout(self.for_lock())
             .connect_timeout(self.for_connect(fleet))
             .connect_lazy()
             .map_err(|error| Failure::new(End::Usage, &explain(&error)))

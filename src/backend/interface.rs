@@ -110,6 +110,28 @@ impl RecordKind {
     }
 }
 
+/// A job's records, in the order of [`RecordKind::STATES`].
+pub(crate) type States = [Option<Record>; 3];
+
+/// Resolves when a record may have changed or expired.
+pub(crate) type Change = BoxFuture<'static, ()>;
+
+/// A lock as a periodic read found it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct PolledLock {
+    /// As in [`Holder`]. `None` if the lock is free.
+    pub(crate) owner: Option<String>,
+    /// `None` if it would take a request of its own.
+    pub(crate) remaining: Option<Duration>,
+}
+
+impl PolledLock {
+    pub(crate) fn of(holder: Option<Holder>) -> Self {
+        let remaining = Some(holder.as_ref().map_or(Duration::ZERO, Holder::remaining));
+        Self { owner: holder.map(|holder| holder.owner), remaining }
+    }
+}
+
 /// A job record to write under the job's lock.
 #[derive(Clone, Debug)]
 pub(crate) enum NewRecord {
@@ -256,6 +278,19 @@ pub(crate) trait Backend: Send + Sync {
 
     /// Reads the latest revision of a [state record](RecordKind::STATES), without taking the job's lock.
     fn read_state<'a>(&'a self, kind: RecordKind, name: &'a str) -> Pending<'a, Option<Record>>;
+
+    /// Reads the records of many jobs with few requests, in the order of `names`. A failed read
+    /// is `None`. The records' lifetimes may be missing.
+    fn poll_jobs<'a>(&'a self, names: &'a [String]) -> BoxFuture<'a, Vec<Option<States>>>;
+
+    /// Like [`poll_jobs`](Self::poll_jobs), for locks.
+    fn poll_locks<'a>(&'a self, names: &'a [String]) -> BoxFuture<'a, Vec<Option<PolledLock>>>;
+
+    /// Subscribes to the next change of the records, if the backend reports every change. Otherwise,
+    /// the caller must poll.
+    fn subscribe<'a>(&'a self, _: &'a [RecordKind], _: &'a str) -> BoxFuture<'a, Option<Change>> {
+        Box::pin(async { None })
+    }
 
     /// Stores a pause or trigger, without taking the job's lock. Fails if the stored record is a
     /// different one with the same or a later revision.

@@ -7,6 +7,7 @@ mod status_sender;
 pub(crate) mod loss;
 pub(crate) mod local_queue;
 pub(crate) mod interface;
+mod batches;
 #[cfg(feature = "cli")]
 pub(crate) mod admit;
 pub(crate) mod redis;

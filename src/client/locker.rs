@@ -14,12 +14,13 @@ use super::{
     background::Background,
     fenced_guard::FencedGuard,
     guard::{Guard, GuardContext, LockGuard},
+    poller::Poller,
     slots::queue::Queues,
     startup::Startup,
 };
 use crate::{
     backend::{
-        interface::{Backend, Grant, Pending},
+        interface::{Backend, Grant, Pending, PolledLock, States},
         metrics::{self, Waiting},
         status::{NodeEvents, NodeStatus, StatusReceiver},
     },
@@ -30,6 +31,8 @@ use crate::{
     },
     types::{
         error::AcquireError,
+        holder::WATCH_INTERVAL,
+        job_request::POLL_INTERVAL,
         options::{Defaults, LockOptions, LockParams, OptionsError},
         report::Drained,
         resource::check_name,
@@ -109,6 +112,8 @@ pub struct Locker {
     /// Limits the attempts of all writers that are draining their readers.
     pub(super) drains: Arc<Semaphore>,
     pub(super) startup: Arc<Startup>,
+    pub(super) job_poller: Arc<Poller<States>>,
+    pub(super) lock_poller: Arc<Poller<PolledLock>>,
     pub(super) max_hold_warning: Arc<Once>,
     pub(super) clock: Clock,
     pub(super) random: RandomSource,
@@ -128,10 +133,19 @@ impl Locker {
     ) -> Self {
         metrics::describe();
         let Environment { spawner, clock, random, identity, .. } = environment;
+        let background = Arc::new(Background::new(spawner));
+        let jobs = Poller::new(&backend, &background, clock, POLL_INTERVAL, |backend, names| {
+            backend.poll_jobs(names)
+        });
+        let locks = Poller::new(&backend, &background, clock, WATCH_INTERVAL, |backend, names| {
+            backend.poll_locks(names)
+        });
         Self {
             drains: Arc::new(Semaphore::new(backend.max_fan_out())),
+            job_poller: Arc::new(jobs),
+            lock_poller: Arc::new(locks),
             backend,
-            background: Arc::new(Background::new(spawner)),
+            background,
             context: Arc::new(GuardContext { defaults, held: Arc::default() }),
             semaphores: Arc::default(),
             startup: Arc::new(Startup::new(clock, connect_timeout)),

@@ -5,6 +5,7 @@ pub(crate) mod guard;
 pub(crate) mod fenced_guard;
 mod background;
 mod startup;
+mod poller;
 pub(crate) mod loss_cause;
 mod slots;
 mod completion;

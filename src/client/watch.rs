@@ -3,22 +3,27 @@
 use std::{mem, time::Duration};
 
 use futures::{Stream, StreamExt, stream};
-use tokio::time::sleep;
+use tokio::time::timeout;
 
 use super::locker::{Locker, check_runtime};
 use crate::{
-    backend::status::NodeState,
+    backend::{
+        interface::{Change, PolledLock, RecordKind},
+        status::NodeState,
+    },
     runtime::clock::Moment,
     types::{error::AcquireError, holder::Holder},
 };
 
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// How soon a watcher that relies on notifications detects that the client's runtime has ended.
+const MAX_SLEEP: Duration = Duration::from_secs(5);
 
 impl Locker {
     /// Returns a stream of the lock's holders: first the current one, then each change.
     ///
     /// The stream reads the [`holder`](Self::holder) every 250 ms while it is polled, so it can miss
-    /// brief holders. Use it to find a leader, not to decide whether to act as one.
+    /// brief holders. Use it to find a leader, not to decide whether to act as one. All streams of
+    /// a client share their requests.
     ///
     /// Nothing is yielded before the first successful read.
     /// `None` means that no holder is known. During an outage or quarantine, the stream yields `None` only
@@ -54,6 +59,7 @@ impl Locker {
             has_reported: false,
             owner: None,
             expires: self.clock.now(),
+            reread_at: self.clock.now(),
         };
         let changes = stream::unfold(watch, |mut watch: Watch| async move {
             match watch.next_change().await {
@@ -77,6 +83,8 @@ struct Watch {
     owner: Option<String>,
     /// When that acquisition ends unless it is renewed.
     expires: Moment,
+    /// When to update `expires`, if the shared reads omit the remaining time.
+    reread_at: Moment,
 }
 
 impl Watch {
@@ -93,12 +101,34 @@ impl Watch {
         self.locker.before_retry(if self.owner.is_some() { left } else { Duration::MAX }).await;
     }
 
+    fn record_expiry(&mut self, sent: Moment, remaining: Duration) {
+        self.expires = sent.plus(remaining);
+        self.reread_at = sent.plus(remaining.checked_div(2).unwrap_or_default());
+    }
+
+    /// Returns once the shared reads no longer confirm the holder that was reported last. The read
+    /// that follows provides the details of a new holder, or the cause of a failure.
+    async fn while_confirmed(&mut self) -> Result<(), AcquireError> {
+        loop {
+            let change = self.locker.backend.subscribe(&[RecordKind::Lock], &self.name).await;
+            let (sent, polled) = self.locker.lock_poller.next(&self.name).await?;
+            match polled.filter(|polled| self.has_reported && polled.owner == self.owner) {
+                Some(PolledLock { remaining: Some(left), .. }) => self.record_expiry(sent, left),
+                Some(_) if sent < self.reread_at => {}
+                Some(_) | None => return Ok(()),
+            }
+            if let Some(change) = change {
+                wait_for(&self.locker, change).await;
+            }
+        }
+    }
+
     async fn next_change(&mut self) -> Result<Option<Holder>, AcquireError> {
         check_runtime()?;
         let mut is_first_read = !self.has_reported;
         loop {
             if !mem::take(&mut is_first_read) {
-                sleep(POLL_INTERVAL).await;
+                self.while_confirmed().await?;
             }
             let sent = self.locker.clock.now();
             let read = self.locker.holder(&self.name).await;
@@ -114,7 +144,7 @@ impl Watch {
                 }
                 Err(_) => None,
             };
-            self.expires = sent.plus(holder.as_ref().map_or(Duration::ZERO, Holder::remaining));
+            self.record_expiry(sent, holder.as_ref().map_or(Duration::ZERO, Holder::remaining));
             let owner = holder.as_ref().map(|holder| &holder.owner);
             if !self.has_reported || owner != self.owner.as_ref() {
                 (self.has_reported, self.owner) = (true, owner.cloned());
@@ -122,4 +152,8 @@ impl Watch {
             }
         }
     }
+}
+
+async fn wait_for(locker: &Locker, change: Change) {
+    timeout(locker.clock.max_sleep(MAX_SLEEP), locker.background.until_closing(change)).await.ok();
 }

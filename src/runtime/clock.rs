@@ -73,6 +73,12 @@ impl Clock {
         }
     }
 
+    /// Returns how long a task may sleep that rereads the wall clock every `interval`, in case it
+    /// jumps. In paused time, the pauses double instead, so that a simulated week takes few of them.
+    pub(crate) fn max_sleep(self, interval: Duration) -> Duration {
+        if matches!(self, Self::Tokio) { interval.max(tokio_lead()) } else { interval }
+    }
+
     /// Returns the Unix time in milliseconds. Wall clocks can jump, so never use it for validity.
     #[expect(clippy::disallowed_methods, reason = "not used to measure validity")]
     pub(crate) fn unix_ms(self) -> u64 {

@@ -16,7 +16,10 @@ use super::{
 use crate::{
     backend::redis::protocol::{
         AdmissionEpoch, FailoverEpoch, FleetKeys, HandedOver, Inspection, InspectionScope, Link,
-        LinkEvent, LinkId, Marker, Node, Operation, mirror::Mirroring, sealed::Sealed,
+        LinkEvent, LinkId, Marker, Node, Operation,
+        mirror::Mirroring,
+        read_keys::{KeyRead, Values},
+        sealed::Sealed,
     },
     types::{
         node::{NodeFailure, NodeName, Outcome},
@@ -203,6 +206,19 @@ impl Link for SimLink {
         let (world, connection) = (self.open.world.clone(), self.open.id);
         let holder = Request::Holder { key: key.clone(), mirror: self.mirroring.key().cloned() };
         async move { answer_to(world.send(connection, holder, PendingReply::Holder)).await }
+    }
+
+    fn read_keys(
+        &self,
+        keys: Vec<Key>,
+        with_ttl: bool,
+    ) -> BoxFuture<'static, Result<Values, NodeFailure>> {
+        let (world, connection) = (self.open.world.clone(), self.open.id);
+        let (read, mirror) = (KeyRead { keys, with_ttl }, self.mirroring.key().cloned());
+        let request = Request::ReadKeys { read, mirror };
+        Box::pin(
+            async move { answer_to(world.send(connection, request, PendingReply::Values)).await },
+        )
     }
 
     async fn next(&mut self) -> LinkEvent {

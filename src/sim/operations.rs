@@ -15,7 +15,9 @@ use super::{
 use crate::{
     backend::redis::{
         protocol::{
-            AdmissionEpoch, FleetKeys, Marker, Operation, mirror, remaining_ttl,
+            AdmissionEpoch, FleetKeys, Marker, Operation, mirror,
+            read_keys::{self, KeyRead, Values},
+            remaining_ttl,
             script::{Response, Script, copy_record, exists, update_record},
         },
         transport::{reply, request::Encoder},
@@ -157,6 +159,18 @@ impl Context<'_> {
     ) -> Result<Vec<String>, NodeFailure> {
         let keys: Vec<_> = keys.iter().map(|key| key.as_str()).collect();
         eval_list(self, mirror::commands_script(), &keys, arguments)
+            .map_err(|message| NodeFailure::Rejected { message })
+    }
+
+    pub(super) fn read_keys(
+        &mut self,
+        mirror: Option<&Key>,
+        read: &KeyRead,
+    ) -> Result<Values, NodeFailure> {
+        let keys: Vec<_> = read.keys.iter().chain(mirror).map(Key::as_str).collect();
+        let [count, ttl] = read.arguments();
+        eval_list(self, read_keys::script(), &keys, &[&count, &ttl])
+            .and_then(|reply| read.parse(&reply).ok_or_else(|| reply.join(" ")))
             .map_err(|message| NodeFailure::Rejected { message })
     }
 

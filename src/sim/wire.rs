@@ -11,6 +11,7 @@ use crate::{
     backend::redis::protocol::{
         AdmissionEpoch, FleetKeys, HandedOver, Inspection, InspectionScope, LinkId, Marker,
         Operation,
+        read_keys::{KeyRead, Values},
     },
     types::{
         node::{NodeFailure, Outcome},
@@ -26,6 +27,7 @@ pub(super) enum Request {
     Inspect { keys: FleetKeys, scope: InspectionScope },
     Mark { keys: FleetKeys, observed: Option<String>, marker: Marker },
     Holder { key: Key, mirror: Option<Key> },
+    ReadKeys { read: KeyRead, mirror: Option<Key> },
     Close,
 }
 
@@ -38,6 +40,7 @@ pub(super) enum Reply {
     Inspected(Box<Inspection>),
     Marked(bool),
     Holder(Holder),
+    Values(Result<Values, NodeFailure>),
     HandedOver(HandedOver),
     Closed(&'static str),
 }
@@ -61,6 +64,7 @@ pub(super) enum PendingReply {
     Inspect(oneshot::Sender<Result<Inspection, NodeFailure>>),
     Mark(oneshot::Sender<Result<bool, NodeFailure>>),
     Holder(oneshot::Sender<Result<Holder, NodeFailure>>),
+    Values(oneshot::Sender<Result<Values, NodeFailure>>),
 }
 
 #[derive(Debug)]
@@ -89,6 +93,7 @@ pub(super) enum Answer {
     Inspect(Box<Inspection>),
     Mark(bool),
     Holder(Holder),
+    Values(Result<Values, NodeFailure>),
 }
 
 impl PendingReply {
@@ -116,6 +121,9 @@ impl PendingReply {
             (Self::Holder(requested), Answer::Holder(holder)) if is_in_step => {
                 drop(requested.send(Ok(holder)));
             }
+            (Self::Values(requested), Answer::Values(values)) if is_in_step => {
+                drop(requested.send(values));
+            }
             (requested, _) => requested.fail("a reply did not match its request"),
         }
     }
@@ -136,6 +144,9 @@ impl PendingReply {
                 requested.send(Err(NodeFailure::Disconnected { cause })).ok();
             }
             Self::Mark(requested) => {
+                requested.send(Err(NodeFailure::Disconnected { cause })).ok();
+            }
+            Self::Values(requested) => {
                 requested.send(Err(NodeFailure::Disconnected { cause })).ok();
             }
             Self::Holder(requested) => {

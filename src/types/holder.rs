@@ -2,6 +2,9 @@
 
 use std::{fmt, time::Duration};
 
+/// How often a watcher reads a lock.
+pub(crate) const WATCH_INTERVAL: Duration = Duration::from_millis(250);
+
 /// The holder of a lock, as returned by [`Locker::holder`](crate::Locker::holder).
 #[derive(Clone, PartialEq, Eq)]
 pub struct Holder {

@@ -152,3 +152,24 @@ async fn trigger_is_not_repeated_after_a_lost_reply() {
     assert_eq!(result, Ok(true));
     assert_eq!(client.get(TRIGGER, None).await.unwrap().kvs()[0].version(), 2);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn polls_fit_into_a_small_transaction_limit() {
+    let etcds = Etcds::with_args(1, &["--unsafe-no-fsync", "--max-txn-ops", "4"]);
+    let (locker, ran) = (connect(&etcds).await, tokio::sync::Notify::new());
+    let job = async |_: &_, _| {
+        ran.notify_one();
+        Ok::<(), &str>(())
+    };
+    let schedule = |name| locker.schedule(name, quorumlock::Schedule::every(1_000_000 * HOUR), job);
+    let trigger = async {
+        while locker.trigger_job("c").await.is_err() {
+            sleep(Duration::from_millis(50)).await;
+        }
+        timeout(LIMIT, ran.notified()).await.unwrap();
+    };
+    tokio::select! {
+        stopped = futures::future::join_all(["a", "b", "c"].map(schedule)) => panic!("{stopped:?}"),
+        () = trigger => {}
+    }
+}

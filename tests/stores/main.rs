@@ -27,6 +27,7 @@ mod outages;
 mod slow;
 mod simulation;
 mod memory;
+mod polling;
 #[cfg(any(feature = "mysql", feature = "sqlite"))]
 mod sql;
 #[cfg(feature = "sqlite")]

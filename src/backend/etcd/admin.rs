@@ -41,7 +41,7 @@ const LEARNER: &str = "is a learner, which cannot serve locks: promote it with `
                        or remove its URL";
 
 impl Session {
-    async fn execute(&self, txn: Txn) -> Outcome<TxnResponse> {
+    pub(super) async fn execute(&self, txn: Txn) -> Outcome<TxnResponse> {
         self.members.txn(Class::Acquire, ADMIN_TIMEOUT, txn).await
     }
 

@@ -152,7 +152,7 @@ async fn read_batch(members: &Arc<Members>, max_size: &AtomicUsize, mut batch: V
     }
 }
 
-fn is_too_large(failures: &NodeReports) -> bool {
+pub(super) fn is_too_large(failures: &NodeReports) -> bool {
     failures.iter().any(|report| {
         matches!(&report.outcome, NodeOutcome::Failed(NodeFailure::Unfit { reason }) if reason.contains(TOO_MANY_OPS))
     })

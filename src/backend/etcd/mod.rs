@@ -22,4 +22,5 @@ mod records;
 mod tickets;
 mod held;
 mod admin;
+mod poll;
 pub(crate) mod store;

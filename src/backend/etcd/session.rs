@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Once},
+    sync::{Arc, Once, atomic::AtomicUsize},
     time::Duration,
 };
 
@@ -48,6 +48,8 @@ pub(super) struct Session {
     pub(super) identity: String,
     pub(super) inspect_only: bool,
     pub(super) undos: Undos,
+    /// The smallest number of reads that etcd has refused in one periodic transaction.
+    pub(super) refused_reads: AtomicUsize,
     monitors: Vec<AbortOnDropHandle<()>>,
     shutdown: Once,
 }
@@ -86,6 +88,7 @@ impl Session {
             }),
             members,
             leases,
+            refused_reads: AtomicUsize::new(usize::MAX),
             local_queues: LocalQueues::of_waiters(),
             nodes,
             keys,

@@ -15,7 +15,10 @@ use super::{
 };
 use crate::{
     backend::{
-        interface::{Backend, Grant, INSPECT_ONLY, Occupancy, Pending, READ_ONLY, RecordKind},
+        interface::{
+            Backend, Grant, INSPECT_ONLY, Occupancy, Pending, PolledLock, READ_ONLY, RecordKind,
+            States,
+        },
         leased::health::unavailable,
         status::StatusReceiver,
     },
@@ -191,6 +194,14 @@ impl Backend for EtcdBackend {
     fn read_state<'a>(&'a self, kind: RecordKind, name: &'a str) -> Pending<'a, Option<Record>> {
         let read = self.0.read_state(kind, name).map_ok(|(record, _)| record);
         Box::pin(self.0.renewals.while_open(read.map_err(unavailable)))
+    }
+
+    fn poll_jobs<'a>(&'a self, names: &'a [String]) -> BoxFuture<'a, Vec<Option<States>>> {
+        Box::pin(self.0.poll_jobs(names))
+    }
+
+    fn poll_locks<'a>(&'a self, names: &'a [String]) -> BoxFuture<'a, Vec<Option<PolledLock>>> {
+        Box::pin(self.0.poll_locks(names))
     }
 
     fn update_request<'a>(

@@ -93,7 +93,7 @@ impl Session {
     }
 
     /// Returns the entries by name.
-    async fn entries(
+    pub(super) async fn entries(
         &self,
         kind: RecordKind,
         prefix: &str,

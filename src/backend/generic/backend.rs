@@ -10,7 +10,10 @@ use super::{
 };
 use crate::{
     backend::{
-        interface::{Backend, Grant, INSPECT_ONLY, Occupancy, Pending, READ_ONLY, RecordKind},
+        interface::{
+            Backend, Change, Grant, INSPECT_ONLY, Occupancy, Pending, PolledLock, READ_ONLY,
+            RecordKind, States,
+        },
         leased::health::wait_for_member,
         status::StatusReceiver,
     },
@@ -146,6 +149,22 @@ impl Backend for GenericBackend {
 
     fn read_state<'a>(&'a self, kind: RecordKind, name: &'a str) -> Pending<'a, Option<Record>> {
         self.request(self.0.read_record(Class::Acquire, kind, name))
+    }
+
+    fn poll_jobs<'a>(&'a self, names: &'a [String]) -> BoxFuture<'a, Vec<Option<States>>> {
+        Box::pin(self.0.poll_jobs(names))
+    }
+
+    fn poll_locks<'a>(&'a self, names: &'a [String]) -> BoxFuture<'a, Vec<Option<PolledLock>>> {
+        Box::pin(self.0.poll_locks(names))
+    }
+
+    fn subscribe<'a>(
+        &'a self,
+        kinds: &'a [RecordKind],
+        name: &'a str,
+    ) -> BoxFuture<'a, Option<Change>> {
+        Box::pin(self.0.subscribe(kinds, name))
     }
 
     fn update_request<'a>(

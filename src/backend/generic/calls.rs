@@ -72,6 +72,8 @@ pub(super) struct Calls {
     pub(super) suspected: Notify,
     /// Notified when a renewal fails, because a store may reconnect only when it is probed.
     pub(super) renewal_failed: Notify,
+    /// Notified by each write, because an idle store in this process needs no sweeps.
+    pub(super) written: Notify,
     pub(super) retries: Retries,
     /// Whether a lock was taken since the monitor last checked writes.
     pub(super) has_granted: AtomicBool,
@@ -112,6 +114,7 @@ impl Calls {
             spawner: environment.spawner.clone(),
             suspected: Notify::new(),
             renewal_failed: Notify::new(),
+            written: Notify::new(),
             retries: Retries::new(environment.clock, environment.random.clone()),
             has_granted: AtomicBool::new(false),
             timeout: node_timeout.max(CALL_TIMEOUT),
@@ -280,6 +283,7 @@ impl Timed {
         expected: Option<u64>,
         entry: &Entry,
     ) -> Result<Option<u64>, NodeFailure> {
+        self.calls.written.notify_one();
         match self.call(self.calls.store.put(key, expected, entry), Access::Put).await? {
             Some(version) if Some(version) <= expected || version > FencingToken::MAX.get() => {
                 let message = format!("the store returned the invalid version {version}");

@@ -32,4 +32,5 @@ mod attempt;
 mod pacing;
 mod acquire;
 mod admin;
+mod poll;
 pub(crate) mod backend;

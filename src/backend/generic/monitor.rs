@@ -183,7 +183,11 @@ pub(super) async fn sweep(
                 tracing::warn!(node = calls.profile.name, %error, "cannot delete expired entries");
             }
         }
-        sleep(SWEEP_INTERVAL.saturating_sub(calls.clock.now().since(started))).await;
+        let pause = SWEEP_INTERVAL.saturating_sub(calls.clock.now().since(started));
+        if calls.is_in_process() {
+            calls.written.notified().await;
+        }
+        sleep(pause).await;
     }
 }
 

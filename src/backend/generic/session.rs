@@ -1,6 +1,7 @@
 //! The state that a client shares with its guards, its background tasks, and its shutdown.
 
 use std::{
+    collections::BTreeMap,
     slice,
     sync::{
         Arc, Once,
@@ -37,7 +38,11 @@ use crate::{
         status_sender::StatusSender,
         store::{Probe, Profile, key::Keys},
     },
-    runtime::{clock::due_after, spawn::Environment},
+    runtime::{
+        clock::{Moment, due_after},
+        mutex::Mutex,
+        spawn::Environment,
+    },
     types::{
         node::{NodeFailure, NodeName},
         options::millis,
@@ -74,6 +79,8 @@ pub(super) struct Session {
     pub(super) local_queues: LocalQueues,
     /// Counts the acquisitions that poll the store.
     pub(super) polling: TaskTracker,
+    /// The number of entries in the latest periodic listing of each namespace, and its time.
+    pub(super) listings: Mutex<BTreeMap<&'static str, (usize, Moment)>>,
     pub(super) node: StatusReceiver,
     pub(super) keys: Keys,
     pub(super) identity: String,
@@ -146,6 +153,7 @@ impl Session {
             was_new_name: Arc::default(),
             local_queues: LocalQueues::new(local_waiters),
             polling: TaskTracker::new(),
+            listings: Mutex::default(),
             node,
             keys,
             identity: identity.clone(),

@@ -43,7 +43,7 @@ const OBSERVATION: Duration = Duration::from_secs(2);
 
 impl Session {
     /// An `inspect_only` client does not install the schema, so a missing schema counts as empty.
-    async fn rows(&self, call: Call) -> Result<Rows, NodeFailure> {
+    pub(super) async fn rows(&self, call: Call) -> Result<Rows, NodeFailure> {
         self.check_schema().await?;
         match self.pool.call(call).await {
             Err(NodeFailure::Unfit { .. })

@@ -28,6 +28,7 @@ mod tickets;
 mod held;
 mod acquire;
 mod admin;
+mod poll;
 #[cfg(feature = "cli")]
 pub(crate) mod admit;
 pub(crate) mod store;

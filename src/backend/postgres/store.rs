@@ -7,7 +7,9 @@ use futures::{FutureExt, TryFutureExt, future::BoxFuture};
 use super::{connector::Connector, held::HeldLock, quarantine::Expectation, session::Session};
 use crate::{
     backend::{
-        interface::{Backend, Grant, INSPECT_ONLY, Pending, READ_ONLY, RecordKind},
+        interface::{
+            Backend, Grant, INSPECT_ONLY, Pending, PolledLock, READ_ONLY, RecordKind, States,
+        },
         leased::health::wait_for_member,
         status::StatusReceiver,
     },
@@ -146,6 +148,14 @@ impl Backend for PostgresBackend {
 
     fn read_state<'a>(&'a self, kind: RecordKind, name: &'a str) -> Pending<'a, Option<Record>> {
         self.request(self.0.read_state(kind, name))
+    }
+
+    fn poll_jobs<'a>(&'a self, names: &'a [String]) -> BoxFuture<'a, Vec<Option<States>>> {
+        Box::pin(self.0.poll_jobs(names))
+    }
+
+    fn poll_locks<'a>(&'a self, names: &'a [String]) -> BoxFuture<'a, Vec<Option<PolledLock>>> {
+        Box::pin(self.0.poll_locks(names))
     }
 
     fn update_request<'a>(

@@ -51,6 +51,40 @@ pub struct MemoryStore(Arc<Mutex<State>>);
 struct State {
     slots: BTreeMap<String, Slot>,
     last_version: u64,
+    /// The absent keys that have waiters. Removing a sender wakes them.
+    awaited: BTreeMap<String, watch::Sender<()>>,
+}
+
+/// A subscription to one key. The last one removes an absent key from [`State::awaited`].
+struct Waiter<'a> {
+    store: &'a MemoryStore,
+    key: &'a str,
+    receiver: Option<watch::Receiver<()>>,
+}
+
+impl Drop for Waiter<'_> {
+    fn drop(&mut self) {
+        self.receiver = None;
+        let awaited = &mut self.store.0.lock().awaited;
+        if awaited.get(self.key).is_some_and(watch::Sender::is_closed) {
+            awaited.remove(self.key);
+        }
+    }
+}
+
+impl State {
+    /// Returns `None` if the key no longer has the version `seen`.
+    fn subscribe(&mut self, key: &str, seen: Option<u64>) -> Option<watch::Receiver<()>> {
+        match self.slots.get_mut(key) {
+            Some(slot) if Some(slot.version) == seen => {
+                Some(slot.replaced.get_or_insert_default().subscribe())
+            }
+            None if seen.is_none() => {
+                Some(self.awaited.entry(key.to_owned()).or_default().subscribe())
+            }
+            Some(_) | None => None,
+        }
+    }
 }
 
 struct Slot {
@@ -89,6 +123,7 @@ impl Store for MemoryStore {
         let version = state.last_version.max(floor).saturating_add(1);
         let (entry, written) = (entry.clone(), Clock::Tokio.now());
         state.last_version = version;
+        state.awaited.remove(key);
         state.slots.insert(key.to_owned(), Slot { entry, version, written, replaced: None });
         Ok(Some(version))
     }
@@ -107,10 +142,9 @@ impl Store for MemoryStore {
     }
 
     async fn changed(&self, key: &str, seen: Option<u64>) {
-        let receiver = (self.0.lock().slots.get_mut(key))
-            .filter(|slot| Some(slot.version) == seen)
-            .map(|slot| slot.replaced.get_or_insert_default().subscribe());
-        if let Some(mut receiver) = receiver {
+        let receiver = self.0.lock().subscribe(key, seen);
+        let mut waiter = Waiter { store: self, key, receiver };
+        if let Some(receiver) = &mut waiter.receiver {
             receiver.changed().await.ok();
         }
     }

@@ -16,7 +16,8 @@ pub struct Profile {
     /// [`once_per`](crate::Locker::once_per) ends. Defaults to zero.
     pub age_error: Duration,
     /// Whether [`Store::changed`](super::Store::changed) reports changes promptly. Waiters then poll
-    /// only every 5 s. Defaults to `false`.
+    /// only every 5 s. An [in-process](Locality::InProcess) store must then report every change,
+    /// because idle jobs and watchers do not poll it at all. Defaults to `false`.
     pub has_notifications: bool,
     /// Whether a client that keeps using new lock names writes before it reads, which saves one call.
     /// Set this only if a conflicting insertion costs about as much as a read. Defaults to `false`.

@@ -274,9 +274,10 @@ impl<'a> Scheduler<'a> {
             if !is_plausible(occurrence.at, now) {
                 *occurrence = self.schedule.current(now);
             }
+            let limit = self.locker.clock.max_sleep(MAX_SLEEP);
             tokio::select! {
                 biased;
-                paused = self.pause(occurrence.left(now).min(MAX_SLEEP)) => paused?,
+                paused = self.pause(occurrence.left(now).min(limit)) => paused?,
                 () = &mut needs_claim => return Ok(true),
             }
         }

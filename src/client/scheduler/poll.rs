@@ -1,15 +1,11 @@
 //! The periodic reads of a job's records. They take no lock.
 
-use tokio::time::sleep;
+use std::future::pending;
 
 use crate::{
-    backend::interface::RecordKind,
     client::locker::Locker,
     runtime::clock::Moment,
-    types::{
-        history::History,
-        job_request::{JobRequest, POLL_INTERVAL},
-    },
+    types::{history::History, job_request::JobRequest},
 };
 
 /// One read of a job's records.
@@ -22,19 +18,14 @@ pub(super) struct Polled {
     pub(super) trigger: JobRequest,
 }
 
-/// Returns the next successful read. Reads are [`POLL_INTERVAL`] apart.
+/// Returns the next successful read that the client makes for all of its jobs.
 pub(super) async fn next_poll(locker: &Locker, name: &str) -> Polled {
-    loop {
-        sleep(POLL_INTERVAL).await;
-        let started = locker.clock.now();
-        let read = |kind: RecordKind| locker.backend.read_state(kind, name);
-        if let Ok((history, pause, trigger)) = tokio::try_join!(
-            read(RecordKind::History),
-            read(RecordKind::Pause),
-            read(RecordKind::Trigger),
-        ) {
+    while let Ok((started, states)) = locker.job_poller.next(name).await {
+        if let Some([history, pause, trigger]) = states {
             let [pause, trigger] = [pause, trigger].map(JobRequest::parse);
             return Polled { started, history: History::parse(history), pause, trigger };
         }
     }
+    // The scheduler reports that the client has stopped.
+    pending().await
 }

@@ -5,6 +5,7 @@ mod control;
 mod manual_runs;
 mod lost_pauses;
 mod removal;
+mod polling;
 mod soak;
 
 use std::{

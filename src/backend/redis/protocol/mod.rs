@@ -11,6 +11,7 @@ pub mod script;
 pub(crate) mod admin;
 pub(crate) mod mirror;
 pub(crate) mod raw_keys;
+pub(crate) mod read_keys;
 
 use std::{future::Future, time::Duration};
 
@@ -137,6 +138,22 @@ pub trait Link: sealed::Sealed + Send + Sync + 'static {
         &self,
         key: &Key,
     ) -> impl Future<Output = Result<Option<(String, Duration)>, NodeFailure>> + Send + 'static;
+
+    /// Like [`holder`](Self::holder), for several hundred keys in one request. A key that is not
+    /// a string counts as missing. Unless `with_ttl` is set, the TTLs are meaningless.
+    ///
+    /// # Errors
+    ///
+    /// As for [`call`](Self::call).
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe.
+    fn read_keys(
+        &self,
+        keys: Vec<Key>,
+        with_ttl: bool,
+    ) -> BoxFuture<'static, Result<Vec<Option<(String, Duration)>>, NodeFailure>>;
 
     /// Returns the maximum batch size.
     fn most_together(&self) -> usize;

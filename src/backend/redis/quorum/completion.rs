@@ -29,7 +29,7 @@ use crate::{
 };
 
 /// How long to wait for a slow node whose reply is needed.
-const MAX_WAIT: Duration = Duration::from_secs(2);
+pub(super) const MAX_WAIT: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The value and remaining TTL of a key, if it exists.
@@ -213,7 +213,11 @@ impl Quorum {
 ///
 /// A node has lost nothing relevant if it was admitted before then, or together with all nodes that
 /// have not replied, as in a bootstrap.
-fn proves_absence(replied: &[bool], admissions: &[Option<Admission>], since_ms: u64) -> bool {
+pub(super) fn proves_absence(
+    replied: &[bool],
+    admissions: &[Option<Admission>],
+    since_ms: u64,
+) -> bool {
     let nodes = |wanted: bool| {
         admissions
             .iter()

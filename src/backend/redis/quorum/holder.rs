@@ -7,12 +7,15 @@ use tokio::time::{timeout, timeout_at};
 
 use super::Quorum;
 use crate::{
-    backend::redis::{
-        driver::NodeDriver,
-        protocol::{
-            admin::{Admin, StoredLock},
-            raw_keys::is_own_value,
-            script::digest,
+    backend::{
+        interface::PolledLock,
+        redis::{
+            driver::NodeDriver,
+            protocol::{
+                admin::{Admin, StoredLock},
+                raw_keys::is_own_value,
+                script::digest,
+            },
         },
     },
     runtime::clock::due_after,
@@ -117,6 +120,14 @@ pub(crate) async fn holder(
         return Ok(holder);
     }
     Err(AcquireError::NoQuorum(quorum.attempt(&outcomes, started)))
+}
+
+/// Interprets the replies of a periodic read. Returns `None` if they are inconclusive.
+pub(super) fn polled(quorum: &Quorum, replies: Vec<Response>) -> Option<PolledLock> {
+    let interpret = |reply: Response| as_lock(Ok(reply), quorum.has_raw_keys()).ok();
+    let responses: Vec<_> = replies.into_iter().filter_map(interpret).collect();
+    let holder = decide(&responses, quorum.drivers.len());
+    (holder.is_some() || is_free(&responses, quorum.drivers.len())).then(|| PolledLock::of(holder))
 }
 
 /// The replies about one lock of a listing.

@@ -1,5 +1,6 @@
 //! Assembles the node drivers and the renewal task into a [`Backend`].
 
+mod completions;
 mod tickets;
 
 use std::{
@@ -13,7 +14,6 @@ use futures::future::{BoxFuture, join_all, try_join_all};
 use tokio::{
     sync::{Semaphore, SemaphorePermit},
     task::{AbortHandle, JoinHandle},
-    time::timeout,
 };
 
 use super::{
@@ -36,7 +36,10 @@ use super::{
 };
 use crate::{
     backend::{
-        interface::{Backend, Grant, INSPECT_ONLY, Occupancy, Pending, READ_ONLY, RecordKind},
+        interface::{
+            Backend, Grant, INSPECT_ONLY, Occupancy, Pending, PolledLock, READ_ONLY, RecordKind,
+            States,
+        },
         status::{NodeEvents, StatusReceiver},
     },
     runtime::{mutex::Mutex, spawn::Environment},
@@ -45,7 +48,7 @@ use crate::{
         error::{AcquireError, ConnectError, FailedAttempt},
         fencing_token::FencingToken,
         holder::Holder,
-        node::{Answer, NodeFailure},
+        node::Answer,
         options::{LockParams, OptionsError, millis},
         owner_id::OwnerId,
         raw_key_error::RawKeyError,
@@ -290,27 +293,7 @@ impl Backend for RedisBackend {
     }
 
     fn completion_ttl<'a>(&'a self, key: &'a str) -> Pending<'a, Option<Duration>> {
-        Box::pin(async move {
-            let (started, key) = (self.quorum.clock.now(), self.key(RecordKind::Completion, key));
-            let after = self.node_timeout;
-            let read = |driver: &NodeDriver| timeout(after, driver.holder(key.clone()));
-            let mut longest: Option<Duration> = None;
-            let mut outcomes = Vec::new();
-            for reply in join_all(self.quorum.drivers.iter().map(read)).await {
-                outcomes.push(match reply {
-                    Ok(Ok(Ok(stored))) => {
-                        longest = longest.max(stored.map(|(_, ttl)| ttl));
-                        NodeOutcome::Answered(Answer::Done)
-                    }
-                    Ok(Ok(Err(failure))) => NodeOutcome::Failed(failure),
-                    Ok(Err(_)) | Err(_) => NodeOutcome::Failed(NodeFailure::Timeout { after }),
-                });
-            }
-            if longest.is_none() && self.quorum.reports(&outcomes).done() < self.quorum.size() {
-                return Err(AcquireError::NoQuorum(self.quorum.attempt(&outcomes, started)));
-            }
-            Ok(longest)
-        })
+        Box::pin(self.longest_completion_ttl(key))
     }
 
     fn unix_ms(&self) -> Option<u64> {
@@ -399,6 +382,14 @@ impl Backend for RedisBackend {
 
     fn read_state<'a>(&'a self, kind: RecordKind, name: &'a str) -> Pending<'a, Option<Record>> {
         Box::pin(self.copies(kind, name).peek())
+    }
+
+    fn poll_jobs<'a>(&'a self, names: &'a [String]) -> BoxFuture<'a, Vec<Option<States>>> {
+        Box::pin(self.quorum.poll_jobs(names, self.node_timeout))
+    }
+
+    fn poll_locks<'a>(&'a self, names: &'a [String]) -> BoxFuture<'a, Vec<Option<PolledLock>>> {
+        Box::pin(self.quorum.poll_locks(names, self.node_timeout))
     }
 
     fn update_request<'a>(

@@ -24,6 +24,7 @@ pub(crate) mod write_refusal;
 mod subscription;
 mod mirror;
 mod inspect;
+mod read_keys;
 mod route;
 mod setup;
 pub(crate) mod request;

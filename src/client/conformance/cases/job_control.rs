@@ -18,6 +18,7 @@ use crate::{
 
 pub(super) const CASES: &[Case] = cases![
     triggered_run_shows_in_the_status,
+    trigger_starts_only_its_own_job,
     paused_job_resumes_without_catching_up,
     retired_job_is_removed_with_its_request,
     caller_that_waited_for_a_success_skips,
@@ -47,6 +48,20 @@ async fn status(locker: &Locker, is_expected: impl Fn(&JobStatus) -> bool) -> Jo
     })
     .await;
     found.unwrap()
+}
+
+async fn trigger_starts_only_its_own_job(cx: &Context) {
+    let (locker, (sender, mut runs)) = (cx.client().await, mpsc::unbounded_channel());
+    let _replicas = ["idle", "job", "other"].map(|name| {
+        let (locker, sender) = (locker.clone(), sender.clone());
+        AbortOnDropHandle::new(tokio::spawn(async move {
+            let job = async |_: &_, _| sender.send(name);
+            locker.schedule(name, Schedule::every(1_000_000 * HOUR), job).await.ok();
+        }))
+    });
+    status(&locker, |_| true).await;
+    locker.trigger_job("job").await.unwrap();
+    assert_eq!(timeout(LIMIT, runs.recv()).await, Ok(Some("job")));
 }
 
 async fn triggered_run_shows_in_the_status(cx: &Context) {

@@ -1,0 +1,110 @@
+//! The periodic reads of many jobs or locks, and the notifications that replace them in process.
+
+use std::{sync::Arc, time::Duration};
+
+use futures::{
+    FutureExt,
+    future::{join_all, select_all},
+};
+use tokio::time::timeout;
+
+use super::{calls::Class, holder::describe, session::Session};
+use crate::backend::{
+    batches::by_job,
+    interface::{Change, PolledLock, RecordKind, States},
+    store::Stored,
+};
+
+/// Some stores scan all their entries for a listing, so this many names are read one by one.
+const MAX_SINGLE_READS: usize = 12;
+/// A listing is cheaper than single reads while it returns at most this many entries per name.
+const MAX_ENTRIES_PER_NAME: usize = 16;
+/// How long the size of a listing is assumed to stay the same.
+const LISTING_LIFETIME: Duration = Duration::from_secs(600);
+
+impl Session {
+    pub(super) async fn poll_jobs(&self, names: &[String]) -> Vec<Option<States>> {
+        let reads = join_all(RecordKind::STATES.map(|kind| self.poll_entries(kind, names))).await;
+        by_job(RecordKind::STATES.into_iter().zip(reads).flat_map(|(kind, reads)| {
+            let parse = move |stored: Stored| self.parse_record(kind, &stored);
+            reads.into_iter().map(move |read| Some(read?.and_then(parse)))
+        }))
+    }
+
+    pub(super) async fn poll_locks(&self, names: &[String]) -> Vec<Option<PolledLock>> {
+        let reads = self.poll_entries(RecordKind::Lock, names).await.into_iter();
+        reads.map(|read| Some(PolledLock::of(read?.as_ref().and_then(describe)))).collect()
+    }
+
+    async fn poll_entries(
+        &self,
+        kind: RecordKind,
+        names: &[String],
+    ) -> Vec<Option<Option<Stored>>> {
+        let now = self.calls.clock.now();
+        let latest = self.listings.lock().get(kind.namespace()).copied();
+        let listed = latest.filter(|(_, at)| now.since(*at) < LISTING_LIFETIME);
+        // One unreadable entry can fail a listing, so single reads follow a failure.
+        if should_list(names.len(), listed.map_or(0, |(entries, _)| entries)) {
+            if let Ok(entries) = self.entries(kind, common_prefix(names), self.calls.timeout).await
+            {
+                self.listings.lock().insert(kind.namespace(), (entries.len(), now));
+                return names.iter().map(|name| Some(entries.get(name).cloned())).collect();
+            }
+        }
+        let mut reads = Vec::new();
+        for batch in names.chunks(MAX_SINGLE_READS) {
+            let results = join_all(batch.iter().map(|name| self.read_entry(kind, name))).await;
+            // The store is down, and the remaining reads would only add to its load.
+            if results.iter().all(Option::is_none) {
+                break;
+            }
+            reads.extend(results);
+        }
+        reads.resize(names.len(), None);
+        reads
+    }
+
+    async fn read_entry(&self, kind: RecordKind, name: &str) -> Option<Option<Stored>> {
+        let key = self.keys.of(kind, name);
+        self.run(Class::Acquire, |store| async move { store.get(&key).await }).await.ok()
+    }
+
+    /// Only a store in this process cannot lose a notification.
+    pub(super) async fn subscribe(&self, kinds: &[RecordKind], name: &str) -> Option<Change> {
+        if !(self.calls.is_in_process() && self.calls.profile.has_notifications) {
+            return None;
+        }
+        let mut changes = Vec::new();
+        for kind in kinds {
+            let stored = self.read_entry(*kind, name).await?;
+            let left = stored.as_ref().map(Stored::remaining).filter(|left| !left.is_zero());
+            let (calls, key) = (Arc::clone(&self.calls), self.keys.of(*kind, name));
+            changes.push(Box::pin(async move {
+                let changed = calls.changed(&key, stored.map(|stored| stored.version));
+                match left {
+                    Some(left) => timeout(left, changed).await.unwrap_or_default(),
+                    None => changed.await,
+                }
+            }));
+        }
+        Some(select_all(changes).map(drop).boxed())
+    }
+}
+
+/// `entries` is the size of the previous listing, which includes the entries of other clients.
+fn should_list(names: usize, entries: usize) -> bool {
+    names > MAX_SINGLE_READS && entries <= names.saturating_mul(MAX_ENTRIES_PER_NAME)
+}
+
+fn common_prefix(names: &[String]) -> &str {
+    let mut prefix = names.first().map_or("", String::as_str);
+    for name in names {
+        while !name.starts_with(prefix) {
+            let mut rest = prefix.chars();
+            rest.next_back();
+            prefix = rest.as_str();
+        }
+    }
+    prefix
+}

@@ -1,0 +1,43 @@
+//! Inspects completion records without the job's lock.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use tokio::time::timeout;
+
+use super::RedisBackend;
+use crate::{
+    backend::{interface::RecordKind, redis::driver::NodeDriver},
+    types::{
+        error::AcquireError,
+        node::{Answer, NodeFailure},
+        report::NodeOutcome,
+    },
+};
+
+impl RedisBackend {
+    pub(super) async fn longest_completion_ttl(
+        &self,
+        key: &str,
+    ) -> Result<Option<Duration>, AcquireError> {
+        let (started, key) = (self.quorum.clock.now(), self.key(RecordKind::Completion, key));
+        let after = self.node_timeout;
+        let read = |driver: &NodeDriver| timeout(after, driver.holder(key.clone()));
+        let mut longest: Option<Duration> = None;
+        let mut outcomes = Vec::new();
+        for reply in join_all(self.quorum.drivers.iter().map(read)).await {
+            outcomes.push(match reply {
+                Ok(Ok(Ok(stored))) => {
+                    longest = longest.max(stored.map(|(_, ttl)| ttl));
+                    NodeOutcome::Answered(Answer::Done)
+                }
+                Ok(Ok(Err(failure))) => NodeOutcome::Failed(failure),
+                Ok(Err(_)) | Err(_) => NodeOutcome::Failed(NodeFailure::Timeout { after }),
+            });
+        }
+        if longest.is_none() && self.quorum.reports(&outcomes).done() < self.quorum.size() {
+            return Err(AcquireError::NoQuorum(self.quorum.attempt(&outcomes, started)));
+        }
+        Ok(longest)
+    }
+}

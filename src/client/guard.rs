@@ -33,6 +33,18 @@ use crate::{
 pub(crate) struct GuardContext {
     pub(super) defaults: Defaults,
     pub(super) held: Arc<HeldLocks>,
+    /// The description and name of what the caller requested, if its locks have other names.
+    pub(super) subject: Option<(&'static str, String)>,
+}
+
+impl GuardContext {
+    /// Returns the action and the name for the message of an error about `lock`.
+    pub(super) fn describe<'a>(&'a self, action: &str, lock: &'a str) -> (String, &'a str) {
+        match &self.subject {
+            Some((kind, name)) => (format!("{action} {kind}"), name),
+            None => (action.to_owned(), lock),
+        }
+    }
 }
 
 /// The guard types, so that each recipe is written once for all of them.
@@ -281,7 +293,8 @@ impl LockGuard {
             ExtendError::Lost { nodes: Some(nodes) } | ExtendError::Inconclusive { nodes, .. },
         ) = &mut result
         {
-            nodes.set_context("extend", self.resource());
+            let (action, name) = self.context.describe("extend", self.resource());
+            nodes.set_context(&action, name);
         }
         result
     }
@@ -317,7 +330,8 @@ impl LockGuard {
         };
         if let Err(ReleaseError::Lost { nodes } | ReleaseError::Unconfirmed { nodes }) = &mut result
         {
-            nodes.set_context("confirm the release of", self.resource());
+            let (action, name) = self.context.describe("confirm the release of", self.resource());
+            nodes.set_context(&action, name);
         }
         result
     }

@@ -34,6 +34,7 @@ use crate::{
         holder::WATCH_INTERVAL,
         job_request::POLL_INTERVAL,
         options::{Defaults, LockOptions, LockParams, OptionsError},
+        raw_key_error::RawKeyError,
         report::Drained,
         resource::check_name,
     },
@@ -146,7 +147,7 @@ impl Locker {
             lock_poller: Arc::new(locks),
             backend,
             background,
-            context: Arc::new(GuardContext { defaults, held: Arc::default() }),
+            context: Arc::new(GuardContext { defaults, held: Arc::default(), subject: None }),
             semaphores: Arc::default(),
             startup: Arc::new(Startup::new(clock, connect_timeout)),
             max_hold_warning: Arc::new(Once::new()),
@@ -183,8 +184,29 @@ impl Locker {
     #[doc(alias("acquire_with", "acquire_fenced_with"))]
     pub fn with_options(&self, options: LockOptions) -> Self {
         let defaults = self.context.defaults.with(options);
-        let context = GuardContext { defaults, held: Arc::clone(&self.context.held) };
+        self.with_context(defaults, None)
+    }
+
+    /// Returns a handle whose errors and guards name `kind` and `name` instead of their own locks.
+    pub(super) fn acquiring(&self, kind: &'static str, name: &str) -> Self {
+        self.with_context(self.context.defaults, Some((kind, name.to_owned())))
+    }
+
+    fn with_context(&self, defaults: Defaults, subject: Option<(&'static str, String)>) -> Self {
+        let context = GuardContext { defaults, held: Arc::clone(&self.context.held), subject };
         Self { context: Arc::new(context), ..self.clone() }
+    }
+
+    /// Names the caller's request in the error of an acquisition of `lock`.
+    pub(super) fn explain(&self, mut error: AcquireError, lock: &str) -> AcquireError {
+        let (action, requested) = self.context.describe("acquire", lock);
+        if let AcquireError::Options(OptionsError::RawKey(
+            RawKeyError::Reserved { name } | RawKeyError::OtherSlot { name, .. },
+        )) = &mut error
+        {
+            requested.clone_into(name);
+        }
+        error.context(&action, requested)
     }
 
     /// Acquires the lock named `resource`, waiting until it is free.
@@ -290,7 +312,7 @@ impl Locker {
             if let AcquireError::Contended(attempt) = &mut error {
                 attempt.nodes.context.is_held_locally = self.context.held.contains(name);
             }
-            error.context("acquire", name)
+            self.explain(error, name)
         })?;
         Ok(G::new(grant, Arc::clone(&self.context)))
     }

@@ -13,6 +13,7 @@ pub struct Holder {
     pub(crate) identity: String,
     pub(crate) remaining: Duration,
     pub(crate) waiters: Option<usize>,
+    pub(crate) requested_ago: Option<Duration>,
 }
 
 impl Holder {
@@ -33,6 +34,14 @@ impl Holder {
     #[must_use]
     pub fn remaining(&self) -> Duration {
         self.remaining
+    }
+
+    /// Returns how long ago the holder first requested the lock, including its wait, if known.
+    ///
+    /// Only Redis records this time, and not for detached or resumed locks or protocol v1 clients.
+    #[must_use]
+    pub fn requested_ago(&self) -> Option<Duration> {
+        self.requested_ago
     }
 
     /// Returns the number of waiters that are queued on the servers, if known.

@@ -34,6 +34,11 @@ impl OwnerId {
         Self(u128::from(time) << 64 | random)
     }
 
+    /// Returns the time in an ID from [`since`](Self::since). The first byte of a ticket's ID is zero.
+    pub(crate) fn unix_ms(self) -> Option<u64> {
+        u64::try_from(self.0 >> 80).ok().filter(|_| self.0 >> 120 != 0)
+    }
+
     pub(crate) const fn of_bits(bits: u128) -> Self {
         Self(bits)
     }

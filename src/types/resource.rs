@@ -16,6 +16,12 @@ pub(crate) fn check_name(name: &str) -> Result<(), OptionsError> {
     }
 }
 
+/// Validates a name to which a recipe appends `suffix_len` bytes.
+pub(crate) fn check_stem(name: &str, suffix_len: usize) -> Result<(), OptionsError> {
+    let (len, max) = (name.len(), MAX_LEN.saturating_sub(suffix_len));
+    if len > max { Err(OptionsError::ResourceTooLong { len, max }) } else { check_name(name) }
+}
+
 /// A validated lock name and its key.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Resource {

@@ -1,6 +1,9 @@
-//! Error messages name the lock and group nodes with the same outcome.
+//! Error messages name what the caller requested, and group nodes with the same outcome.
 
-use quorumlock::{Locker, sim::SimCluster};
+use quorumlock::{Locker, OptionsError, sim::SimCluster};
+use tokio::time::sleep;
+
+use crate::support::timing::SECOND;
 
 #[tokio::test(start_paused = true)]
 async fn errors_name_the_lock_and_group_nodes() {
@@ -25,4 +28,76 @@ async fn only_a_quarantine_comes_with_advice_to_wait() {
     tokio::time::sleep(std::time::Duration::from_secs(10)).await;
     let error = locker.try_acquire("r").await.unwrap_err().to_string();
     assert!(error.contains("NOPERM") && !error.contains("quarantine ends"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn errors_name_the_requested_permit_or_read_write_lock() {
+    let cluster = SimCluster::new(1);
+    let locker = Locker::builder().sim(&cluster).wait_timeout(SECOND).connect().await.unwrap();
+    let guards = [
+        ("a permit of \"p\"", locker.permit("p", 1).await.unwrap()),
+        ("the read lock \"r\"", locker.read("r").await.unwrap()),
+        ("the write lock \"w\"", locker.write("w").await.unwrap().into()),
+    ];
+    let mut errors = vec![
+        (
+            "acquire a permit of \"p\"".to_owned(),
+            locker.try_permit("p", 1).await.unwrap_err().to_string(),
+        ),
+        (
+            "acquire the write lock \"r\"".to_owned(),
+            locker.write("r").await.unwrap_err().to_string(),
+        ),
+        ("acquire the read lock \"w\"".to_owned(), locker.read("w").await.unwrap_err().to_string()),
+    ];
+    cluster.freeze(0);
+    for (subject, mut guard) in guards {
+        let extended = guard.extend(10 * SECOND).await.unwrap_err().to_string();
+        errors.push((format!("extend {subject}"), extended));
+        let released = guard.release().await.unwrap_err().to_string();
+        errors.push((format!("confirm the release of {subject}"), released));
+    }
+    for (action, error) in errors {
+        assert!(
+            error.starts_with(&format!("cannot {action}: ")) && !error.contains('#'),
+            "{error}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn invalid_names_are_reported_without_their_suffixes() {
+    let cluster = SimCluster::new(1);
+    let locker = Locker::builder().sim(&cluster).raw_lock_keys().connect().await.unwrap();
+    for len in [1_021, 2_000] {
+        let name = "x".repeat(len);
+        let too_long = |max| Some(OptionsError::ResourceTooLong { len, max }.into());
+        assert_eq!(locker.permit(&name, 100).await.err(), too_long(1_020));
+        assert_eq!(locker.read(&name).await.err(), too_long(1_016));
+        assert_eq!(locker.write(&name).await.err(), too_long(1_016));
+    }
+    let name = "quorumlock:fence:x";
+    for error in [locker.permit(name, 2).await.unwrap_err(), locker.read(name).await.unwrap_err()] {
+        assert!(error.to_string().contains(&format!("{name:?}")), "{error}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn holder_shows_when_it_first_requested_the_lock() {
+    let cluster = SimCluster::new(1);
+    let locker = Locker::builder().sim(&cluster).connect().await.unwrap();
+    let first = locker.acquire("a").await.unwrap();
+    let (second, ()) = tokio::join!(locker.acquire("a"), async {
+        sleep(SECOND * 5 / 2).await;
+        drop(first);
+    });
+    sleep(30 * SECOND).await;
+    let age = async || {
+        let listed = locker.holders().await.unwrap().remove(0).1;
+        let ages = [listed, locker.holder("a").await.unwrap().unwrap()];
+        ages.map(|holder| holder.requested_ago().map(|age| age.as_secs()))
+    };
+    assert_eq!(age().await, [Some(32); 2]);
+    let _ticket = second.unwrap().detach(60 * SECOND).await.unwrap();
+    assert_eq!(age().await, [None; 2]);
 }

@@ -210,7 +210,7 @@ async fn invalid_semaphore_arguments_are_rejected() {
         ("mail", 513, "the number of permits is 513, but the limit is 512"),
         ("mail", usize::MAX, "but the limit is 512"),
         ("", 5, "the lock name is empty"),
-        (&"x".repeat(1_022), 10, "is 1025 bytes"),
+        (&"x".repeat(1_022), 10, "is 1022 bytes long, but the limit is 1021"),
     ] {
         for refused in [locker.permit(name, indices).await, locker.try_permit(name, indices).await]
         {

@@ -111,7 +111,7 @@ async fn one_timeout_covers_the_gate_and_the_drain() {
         b.write("r").await
     });
     let error = second.unwrap_err();
-    assert!(error.is_contended() && error.to_string().contains("read/write lock \"r\""), "{error}");
+    assert!(error.is_contended() && error.to_string().contains("write lock \"r\""), "{error}");
     assert_eq!(called.elapsed().as_secs(), 30);
     drop(timeout(MS(20), a.read("r")).await.unwrap().unwrap());
 }

@@ -64,6 +64,7 @@ impl Session {
             identity: String::from_utf8_lossy(key.value()).into_owned(),
             remaining,
             waiters: usize::try_from(queue.count().saturating_sub(1)).ok(),
+            requested_ago: None,
         }))
     }
 

@@ -33,5 +33,6 @@ pub(super) fn describe(lock: &Stored) -> Option<Holder> {
         identity: parse(text).map_or(text, |(identity, _)| identity).to_owned(),
         remaining: lock.remaining(),
         waiters: None,
+        requested_ago: None,
     })
 }

@@ -269,6 +269,7 @@ fn parse_holder(row: &SimpleQueryRow) -> Holder {
         identity: from_hex(text(row, 1)),
         remaining: duration(row, 2),
         waiters: text(row, 3).parse().ok(),
+        requested_ago: None,
     }
 }
 

@@ -28,7 +28,7 @@ use super::{
 use crate::types::{
     error::AcquireError,
     options::{LockParams, OptionsError},
-    resource::check_name,
+    resource::check_stem,
 };
 
 /// A protocol constant: a writer that drained fewer slots would not exclude all readers.
@@ -72,11 +72,12 @@ impl Locker {
     /// ```
     pub async fn read(&self, name: &str) -> Result<LockGuard, AcquireError> {
         let (slots, params) = (&self.read_slots(name)?, self.default_params()?);
+        let locker = self.acquiring("the read lock", name);
         let take_slot = async |wait: Duration| {
             let full = || format!("it already has {READ_SLOTS} readers, which is the limit");
-            self.take_slot(slots, wait).await.map(Some).map_err(|error| error.held_because(full))
+            locker.take_slot(slots, wait).await.map(Some).map_err(|error| error.held_because(full))
         };
-        self.behind_gate(name, params.shortened_to(READER_GATE_TTL), take_slot).await
+        locker.behind_gate(name, params.shortened_to(READER_GATE_TTL), take_slot).await
     }
 
     /// Acquires the read/write lock `name` for writing, waiting for any earlier readers and writers.
@@ -111,11 +112,11 @@ impl Locker {
     pub async fn write(&self, name: &str) -> Result<FencedGuard, AcquireError> {
         let slots = &self.read_slots(name)?;
         let drain = |wait: Duration| self.drain(slots, wait).map_ok(|()| None);
-        self.behind_gate(name, None, drain).await
+        self.acquiring("the write lock", name).behind_gate(name, None, drain).await
     }
 
     fn read_slots(&self, name: &str) -> Result<Slots, OptionsError> {
-        check_name(name)?;
+        check_stem(name, format!("#read#{READ_SLOTS}").len())?;
         Slots::new(&format!("{name}#read"), READ_SLOTS, self.default_params()?)
     }
 
@@ -132,9 +133,7 @@ impl Locker {
         let (params, called) = (self.default_params()?, self.clock.now());
         let waited = || self.clock.now().since(called);
         let left = || params.wait.saturating_sub(waited());
-        let explain = |error: AcquireError| {
-            error.waited(waited()).context("acquire the read/write lock", name)
-        };
+        let explain = |error: AcquireError| self.explain(error.waited(waited()), name);
         let gate_name = format!("{name}#write");
         loop {
             let params = LockParams { wait: left(), ..brief.take().unwrap_or(params) };

@@ -51,7 +51,7 @@ impl Locker {
     pub async fn permit(&self, name: &str, permits: usize) -> Result<LockGuard, AcquireError> {
         let params = self.default_params()?;
         let slots = Slots::new(name, permits, params)?;
-        self.take_slot(&slots, params.wait).await.map_err(|error| explain(error, permits))
+        self.take_permit(&slots, params.wait).await
     }
 
     /// Acquires a semaphore [`permit`](Self::permit) if one is available, without waiting.
@@ -68,7 +68,12 @@ impl Locker {
     /// See [`permit`](Self::permit).
     pub async fn try_permit(&self, name: &str, permits: usize) -> Result<LockGuard, AcquireError> {
         let slots = Slots::new(name, permits, self.default_params()?)?;
-        self.take_slot(&slots, Duration::ZERO).await.map_err(|error| explain(error, permits))
+        self.take_permit(&slots, Duration::ZERO).await
+    }
+
+    async fn take_permit(&self, slots: &Slots, wait: Duration) -> Result<LockGuard, AcquireError> {
+        let locker = self.acquiring("a permit of", &slots.name);
+        locker.take_slot(slots, wait).await.map_err(|error| explain(error, slots.all().count()))
     }
 
     pub(super) async fn take_slot(

@@ -15,7 +15,7 @@ use crate::{
     types::{
         error::AcquireError,
         options::{LockParams, OptionsError, check_count},
-        resource::check_name,
+        resource::check_stem,
     },
 };
 
@@ -32,12 +32,9 @@ pub(super) struct Slots {
 impl Slots {
     pub(super) fn new(name: &str, count: usize, params: LockParams) -> Result<Self, OptionsError> {
         check_count("the number of permits", count, MAX_SLOTS)?;
-        check_name(name)?;
+        check_stem(name, format!("#{count}").len())?;
         let params = LockParams { wait: Duration::ZERO, ..params };
-        let slots = Self { name: name.to_owned(), count, params };
-        // If the longest name is valid, all are.
-        check_name(&slots.lock_name(count))?;
-        Ok(slots)
+        Ok(Self { name: name.to_owned(), count, params })
     }
 
     pub(super) fn lock_name(&self, slot: usize) -> String {

@@ -30,6 +30,7 @@ fn who_lists_the_holder_of_each_lock() {
         let (all, status) = json(&fleet, args);
         assert_eq!((all.as_array().unwrap().len(), status), (1, 0));
         assert_eq!(all[0]["lock"], "job");
+        assert!(all[0]["age_ms"].is_u64(), "{all}");
         assert!(all[0]["holder"].as_str().unwrap().ends_with(&holder), "{all}");
         assert!((1..=10_000).contains(&all[0]["remaining_ms"].as_u64().unwrap()), "{all}");
     }

@@ -24,8 +24,10 @@ use crate::{
         holder::Holder,
         majority::quorum,
         node::{Answer, NodeFailure},
+        owner_id::OwnerId,
         report::NodeOutcome,
         resource::Key,
+        schedule::is_plausible,
     },
 };
 
@@ -76,7 +78,21 @@ fn decide(responses: &[Response], nodes: usize) -> Option<Holder> {
         identity: identity.to_owned(),
         remaining,
         waiters: None,
+        requested_ago: None,
     })
+}
+
+/// Returns the age of the request that stored `value`, if its owner ID records a time.
+fn requested_ago(value: &str, now_ms: u64) -> Option<Duration> {
+    // A protocol v1 value has no identity, and its ID is random.
+    let requested_ms = OwnerId::parse(value.split_once('@')?.0)?.unix_ms()?;
+    is_plausible(requested_ms, now_ms)
+        .then(|| Duration::from_millis(now_ms.saturating_sub(requested_ms)))
+}
+
+fn with_age(holder: Holder, quorum: &Quorum) -> Holder {
+    let requested_ago = requested_ago(&holder.owner, quorum.registry.server_unix_ms());
+    Holder { requested_ago, ..holder }
 }
 
 /// Reads the lock's key on all nodes, and waits up to `limit` for enough replies.
@@ -110,7 +126,7 @@ pub(crate) async fn holder(
             *outcome = NodeOutcome::Answered(response.as_ref().map_or(Answer::Missing, taken));
             responses.push(response);
             if let Some(holder) = decide(&responses, nodes) {
-                return Some(holder);
+                return Some(with_age(holder, quorum));
             }
         }
         None
@@ -174,7 +190,9 @@ pub(crate) async fn holders(
     let mut patience = None;
     loop {
         let determine = |lock: &Listed| match decide(&lock.responses, nodes) {
-            Some(holder) => Some(Some(Holder { waiters: lock.waiters, ..holder })),
+            Some(holder) => {
+                Some(Some(Holder { waiters: lock.waiters, ..with_age(holder, quorum) }))
+            }
             None => is_free(&lock.responses, nodes).then(|| lock.leftover()),
         };
         let read = match locks.iter().map(determine).collect() {

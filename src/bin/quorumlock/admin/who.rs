@@ -35,6 +35,7 @@ pub(crate) async fn who(fleet: &Fleet, who: Who) -> Result<End, Failure> {
             "holder": if who.json { holder.identity() } else { identity(&holder) },
             "remaining_ms": lifetime(holder.remaining(), who.json),
             "waiters": holder.waiters(),
+            "age_ms": holder.requested_ago().map(|age| lifetime(age, who.json)),
         })
     };
     let is_empty = held.is_empty();
@@ -45,7 +46,7 @@ pub(crate) async fn who(fleet: &Fleet, who: Who) -> Result<End, Failure> {
             who.json,
             &held.into_iter().map(row).collect(),
             "",
-            &["lock", "holder", "remaining_ms", "waiters"],
+            &["lock", "holder", "remaining_ms", "waiters", "age_ms"],
         );
     }
     if is_empty {

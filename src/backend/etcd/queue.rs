@@ -337,9 +337,13 @@ impl Claim {
         if was_valid && (existed || response.is_repeated) {
             return Ok(());
         }
+        let nodes = response.report(if existed { Answer::Done } else { Answer::Missing });
+        // A shutdown revokes all leases, and can overtake the deletion.
+        if was_valid && self.session.renewals.check_open().is_err() {
+            return Err(ReleaseError::Unconfirmed { nodes });
+        }
         self.lease.loss().notify(Reason::Gone);
-        let answer = if existed { Answer::Done } else { Answer::Missing };
-        Err(ReleaseError::Lost { nodes: response.report(answer) })
+        Err(ReleaseError::Lost { nodes })
     }
 
     /// Executes `operation` only if the claim's key still exists with its original create revision.

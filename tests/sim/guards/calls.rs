@@ -149,3 +149,18 @@ async fn options_for_data_loss_have_no_effect_in_memory() {
         locker.unwrap().try_acquire("r").await.unwrap().release().await.unwrap();
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn try_run_does_not_wait_for_a_holder_after_an_outage() {
+    let cluster = SimCluster::new(1);
+    let (holder, locker) = (super::client(&cluster).await, super::client(&cluster).await);
+    let guard = holder.acquire("r").await.unwrap();
+    cluster.freeze(0);
+    let (result, ()) = tokio::join!(locker.try_run("r", succeed), async {
+        sleep(SECOND * 6 / 5).await;
+        cluster.thaw(0);
+        sleep(SECOND * 3 / 2).await;
+        guard.release().await.unwrap();
+    });
+    assert_eq!(result, Ok(None));
+}

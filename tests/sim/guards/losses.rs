@@ -3,7 +3,9 @@
 use std::future::pending;
 
 use metrics_exporter_prometheus::PrometheusBuilder;
-use quorumlock::{AcquireError, LeadError, LockOptions, RunError, metrics};
+use quorumlock::{
+    AcquireError, LeadError, LockOptions, Locker, RunError, metrics, sim::SimCluster,
+};
 use tokio::time::{sleep, timeout};
 
 use super::backends;
@@ -88,4 +90,20 @@ fn dashboard_and_recommended_alert_ignore_shutdowns() {
         assert!(!selectors.is_empty());
         assert!(selectors.iter().all(|rest| rest.starts_with(r#"{reason!="shutdown"}"#)));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn shutdown_does_not_hide_an_expiry_during_a_pause() {
+    let cluster = SimCluster::new(1);
+    let process = cluster.client();
+    let locker = Locker::builder().sim_client(&process).new_fleet().connect().await.unwrap();
+    let (series, _) = observe(async {
+        let _guard = locker.acquire("plain:1").await.unwrap();
+        process.pause();
+        sleep(15 * SECOND).await;
+        process.resume();
+        locker.shutdown().await;
+    })
+    .await;
+    assert_eq!(series, [r#"quorumlock_lost_total{lock="plain",reason="expired"} 1"#]);
 }

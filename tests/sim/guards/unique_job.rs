@@ -2,9 +2,10 @@
 
 use std::{error::Error, time::Duration};
 
+use futures::future::join_all;
 use quorumlock::{
     LockOptions, Locker, ResumeError,
-    sim::{Persistence, SimCluster},
+    sim::{LinkFaults, Persistence, SimCluster},
     store::MemoryStore,
 };
 use tokio::time::sleep;
@@ -60,4 +61,35 @@ async fn short_lived_enqueuer_works_after_a_restart() {
     let mut queue = Vec::new();
     enqueue(&locker, &mut queue).await.unwrap();
     assert!(work(&locker, &queue[0]).await.unwrap());
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_of_three_simultaneous_copies_runs() {
+    for (nodes, seed) in [3, 5].into_iter().flat_map(|nodes| (0..8).map(move |seed| (nodes, seed)))
+    {
+        let (cluster, mut workers, mut queue) =
+            (SimCluster::with_seed(nodes, seed), Vec::new(), Vec::new());
+        enqueue(&client(&cluster).await, &mut queue).await.unwrap();
+        for _ in 0..3 {
+            let process = cluster.client();
+            (0..nodes).for_each(|node| process.set_link(node, LinkFaults::latency(1, 5)));
+            workers.push(Locker::builder().sim_client(&process).connect().await.unwrap());
+        }
+        let results = join_all(workers.iter().map(|worker| work(worker, &queue[0]))).await;
+        let runs = results.into_iter().map(Result::unwrap).filter(|has_run| *has_run).count();
+        assert_eq!(runs, 1, "{nodes} nodes, seed {seed}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn worker_outlasts_a_stall() {
+    let (cluster, mut queue) = (SimCluster::new(1), Vec::new());
+    let locker = client(&cluster).await;
+    enqueue(&locker, &mut queue).await.unwrap();
+    cluster.freeze(0);
+    let (has_run, ()) = tokio::join!(work(&locker, &queue[0]), async {
+        sleep(3 * SECOND).await;
+        cluster.thaw(0);
+    });
+    assert!(has_run.unwrap());
 }

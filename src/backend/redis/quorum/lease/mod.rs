@@ -277,6 +277,7 @@ impl Lease {
 
     /// Ends the lease immediately, because renewal has shut down.
     pub(crate) fn abandon(&self) {
+        self.expire();
         self.lose_and_release(self.state(), Reason::ShutDown);
     }
 

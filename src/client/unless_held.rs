@@ -16,18 +16,21 @@ const TIE_BREAKS: u32 = 3;
 const MAX_QUEUE_TIME: Duration = Duration::from_secs(2);
 
 impl Locker {
-    /// Returns `None` if another caller holds the lock. During an outage, retries until `deadline`,
-    /// or until the end of a quarantine if `outlasts_quarantine`. `acquire` receives a wait timeout.
+    /// Returns `None` if another caller holds the lock. During an outage, retries until `deadline`.
+    /// `acquire` receives a wait timeout.
+    ///
+    /// A job also outlasts a quarantine, and queues after an outage. That may wait for a holder,
+    /// whose completion record then prevents a second run.
     pub(super) async fn acquire_unless_held<G, F: Future<Output = Result<G, AcquireError>>>(
         &self,
         name: &str,
         deadline: Moment,
-        mut outlasts_quarantine: bool,
+        is_job: bool,
         acquire: impl Fn(Duration) -> F,
     ) -> Result<Option<G>, AcquireError> {
         let LockParams { node_timeout, .. } = self.default_params()?;
         let mut tie_breaks: u32 = if self.backend.can_split_votes() { TIE_BREAKS } else { 0 };
-        let mut wait = Duration::ZERO;
+        let (called, mut wait, mut checks_admission) = (self.clock.now(), Duration::ZERO, is_job);
         loop {
             let error = match acquire(wait).await {
                 Err(error) if error.is_retryable() => error,
@@ -35,7 +38,7 @@ impl Locker {
             };
             // Check for a quarantine after the first attempt, because that attempt may be the
             // request that detects a node's data loss.
-            if mem::take(&mut outlasts_quarantine) && self.wait_for_admission().await == Ok(true) {
+            if mem::take(&mut checks_admission) && self.wait_for_admission().await == Ok(true) {
                 continue;
             }
             let left = deadline.since(self.clock.now());
@@ -48,11 +51,13 @@ impl Locker {
                 // Replicas that started together may have split the votes. Queueing breaks the tie.
                 tie_breaks = tie_breaks.saturating_sub(1);
                 node_timeout
-            } else if left.is_zero() && (!wait.is_zero() || tie_breaks == 0) {
-                return Err(error);
+            } else if left.is_zero() && (!is_job || !wait.is_zero() || tie_breaks == 0) {
+                return Err(error.waited(self.clock.now().since(called)));
             } else {
                 sleep(RETRY_DELAY).await;
-                left.min(MAX_QUEUE_TIME).max(node_timeout)
+                self.before_retry(left).await;
+                let queue_time = deadline.since(self.clock.now()).min(MAX_QUEUE_TIME);
+                if is_job { queue_time.max(node_timeout) } else { Duration::ZERO }
             };
         }
     }

@@ -47,6 +47,14 @@ impl Pause {
         self.during_outage(self.wait(PROBE_CAP)).await;
     }
 
+    /// Waits until a recipe may repeat a call. It takes no turn, because its caller may stop polling it.
+    pub(super) async fn before_recipe_retry(&self) {
+        let is_failing = self.since.borrow().is_some();
+        if is_failing {
+            self.during_outage(self.wait(RETRY_CAP)).await;
+        }
+    }
+
     /// Lets all waiting calls proceed.
     pub(super) fn end(&self) {
         self.since.send_if_modified(|since| since.take().is_some());
@@ -107,6 +115,8 @@ mod tests {
         assert!(retries.replace(0) > 5 && !pause.is_brief());
         timeout(Duration::from_secs(60), join_all((0..100).map(&fail))).await.ok();
         assert!((13..=40).contains(&retries.get()), "{retries:?}");
+
+        timeout(Duration::from_secs(1), pause.before_recipe_retry()).await.unwrap_err();
 
         let probe = async {
             pause.before_probe().await;

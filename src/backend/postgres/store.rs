@@ -122,6 +122,10 @@ impl Backend for PostgresBackend {
         self.0.renewals.check_open().err()
     }
 
+    fn before_retry(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.0.pool.pause.before_recipe_retry())
+    }
+
     fn shutdown(&self) -> BoxFuture<'_, Drained> {
         Box::pin(self.0.shut_down())
     }

@@ -25,7 +25,7 @@ async fn only_a_quarantine_comes_with_advice_to_wait() {
     let cluster = SimCluster::new(1);
     let locker = Locker::builder().sim(&cluster).new_fleet().connect().await.unwrap();
     cluster.set_error(0, Some("NOPERM this user has no permissions to run this command"));
-    tokio::time::sleep(std::time::Duration::from_secs(10)).await;
+    sleep(10 * SECOND).await;
     let error = locker.try_acquire("r").await.unwrap_err().to_string();
     assert!(error.contains("NOPERM") && !error.contains("quarantine ends"), "{error}");
 }

@@ -153,7 +153,7 @@ async fn options_for_data_loss_have_no_effect_in_memory() {
 #[tokio::test(start_paused = true)]
 async fn try_run_does_not_wait_for_a_holder_after_an_outage() {
     let cluster = SimCluster::new(1);
-    let (holder, locker) = (super::client(&cluster).await, super::client(&cluster).await);
+    let (holder, locker) = (client(&cluster).await, client(&cluster).await);
     let guard = holder.acquire("r").await.unwrap();
     cluster.freeze(0);
     let (result, ()) = tokio::join!(locker.try_run("r", succeed), async {

@@ -7,7 +7,7 @@
 //!   also orders an update after those that the servers have lost, and that replicas
 //!   [remember](KnownPause).
 
-use std::{ops::RangeInclusive, time::Duration};
+use std::time::Duration;
 
 use super::{record::Record, schedule::is_plausible};
 
@@ -71,15 +71,9 @@ impl JobRequest {
         stored != self && stored.revision >= self.revision
     }
 
-    /// Returns this resumption as a new update if the servers have lost it, or if they store a
-    /// pause that was not requested in the time `since` it was written.
-    pub(crate) fn repeated(self, stored: Self, since: RangeInclusive<u64>) -> Option<Self> {
-        let is_undone = if stored.is_open {
-            !since.contains(&stored.unix_ms)
-        } else {
-            stored.revision < self.revision
-        };
-        is_undone.then(|| stored.update(false, self.unix_ms).stamped(self.revision))
+    /// Whether this update precedes `other`. Their times cannot tell, because clocks differ.
+    pub(crate) fn precedes(self, other: Self) -> bool {
+        self.revision < other.revision
     }
 
     /// When a pause record was written. Version 0.1.3 does not stamp its revisions.
@@ -111,6 +105,27 @@ impl KnownPause {
         }
         self.written_by = self.written_by.min(now);
         self.latest
+    }
+}
+
+/// The latest start or withdrawal of a requested run that a replica has read.
+#[derive(Debug, Default)]
+pub(crate) struct KnownTrigger {
+    closed: JobRequest,
+    /// A time by which `closed` had been written, even if its writer's clock was ahead.
+    closed_by: u64,
+}
+
+impl KnownTrigger {
+    /// Returns the state that applies. If that is not `stored`, the servers have reopened a request.
+    pub(crate) fn merge(&mut self, stored: JobRequest, now: u64) -> JobRequest {
+        self.closed_by = self.closed_by.min(now);
+        // After a loss, a new request also has a lower revision.
+        let is_outdated = stored.precedes(self.closed) && stored.unix_ms <= self.closed_by;
+        if !stored.is_open && !is_outdated && stored != self.closed {
+            (self.closed, self.closed_by) = (stored, stored.unix_ms.min(now));
+        }
+        if stored.is_open && is_outdated { self.closed } else { stored }
     }
 }
 
@@ -146,17 +161,22 @@ mod tests {
     }
 
     #[test]
-    fn resumption_is_repeated_unless_it_is_stored_or_a_new_pause_follows() {
-        for (stored, expected) in [
-            ("1000 closed=990", None),
-            ("1001 closed=1000", None),
-            ("2000 opened=2000", None),
-            ("", Some("1000 closed=990")),
-            ("500 opened=500", Some("1000 closed=990")),
-            ("9000 opened=9000", Some("9001 closed=990")),
+    fn replica_closes_a_reopened_request_but_accepts_every_new_one() {
+        let (withdrawn, ahead) = ("4 withdrawn=1000", "4 closed=9000000");
+        for (known, stored, expected) in [
+            (withdrawn, "3 opened=900", withdrawn),
+            (withdrawn, "1 opened=500", withdrawn),
+            (withdrawn, "2 closed=600", "2 closed=600"),
+            // The operator's clock is behind.
+            (withdrawn, "5 opened=900", "5 opened=900"),
+            // The request followed the loss.
+            (withdrawn, "1 opened=2500", "1 opened=2500"),
+            (ahead, "1 opened=2500", "1 opened=2500"),
         ] {
-            let repeated = request("1000 closed=990").repeated(request(stored), 1_000..=4_000);
-            assert_eq!(repeated, expected.map(request), "{stored}");
+            let mut trigger = KnownTrigger::default();
+            trigger.merge(request(known), 2_000);
+            trigger.merge(request(""), 2_200);
+            assert_eq!(trigger.merge(request(stored), 3_000), request(expected), "{stored}");
         }
     }
 

@@ -175,6 +175,8 @@ impl Locker {
     ///
     /// The pause ends at once. If the job was paused, or during a quarantine, the call then waits
     /// 3 s for the replicas to read the change, so that none restores the pause after a crash.
+    /// If the servers fail meanwhile, it retries for up to the client's wait timeout. **Repeat a
+    /// call that fails**, because the job may be paused again.
     ///
     /// # Errors
     ///
@@ -200,7 +202,7 @@ impl Locker {
     /// still waiting, in which case both share one run.
     ///
     /// A replica starts the run within 5 s, or after the run in progress. If the current occurrence
-    /// has failed or was interrupted, and a restarted replica would retry it, the run is that retry:
+    /// can still start then, because it is due, was missed or has failed, the run is that occurrence:
     /// it receives the occurrence's time, counts as an attempt, and completes it by succeeding.
     /// Otherwise it is an extra run, which receives the time of the request and is not retried.
     ///

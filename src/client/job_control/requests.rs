@@ -20,6 +20,7 @@ use crate::{
 const MAX_WRITES: u32 = 3;
 /// The time within which every connected replica reads an update.
 const SPREAD_TIME: Duration = POLL_INTERVAL.saturating_add(Duration::from_secs(1));
+const UNCONFIRMED: &str = "confirm that the pause has ended; repeat the call for the job";
 
 impl Locker {
     /// Returns whether the state changed, and the record that was written.
@@ -48,17 +49,38 @@ impl Locker {
     pub(super) async fn spread_resumption(
         &self,
         name: &str,
-        mut resumed: JobRequest,
+        resumed: JobRequest,
     ) -> Result<(), AcquireError> {
         for _ in 0..MAX_WRITES {
-            let written = self.unix_ms();
             sleep(SPREAD_TIME).await;
-            let stored = self.read_request(RecordKind::Pause, name).await?;
-            let Some(update) = resumed.repeated(stored, written..=self.unix_ms()) else { break };
-            self.write_request(RecordKind::Pause, name, update).await?;
-            resumed = update;
+            if self.keep_resumption(name, resumed).await? {
+                break;
+            }
         }
         Ok(())
+    }
+
+    /// Writes a resumption again if it is lost, and waits out an outage for up to the wait timeout.
+    /// Returns false if either has happened, because the replicas may then not have read it.
+    async fn keep_resumption(&self, name: &str, resumed: JobRequest) -> Result<bool, AcquireError> {
+        let (started, wait) = (self.clock.now(), self.default_params()?.wait);
+        let mut is_undisturbed = true;
+        loop {
+            let kept = match self.read_request(RecordKind::Pause, name).await {
+                Ok(stored) if stored.precedes(resumed) => {
+                    self.write_request(RecordKind::Pause, name, resumed).await.map(|()| false)
+                }
+                read => read.map(|_| is_undisturbed),
+            };
+            let waited = self.clock.now().since(started);
+            match kept {
+                Err(error) if error.is_retryable() && waited < wait => is_undisturbed = false,
+                kept => {
+                    return kept.map_err(|error| error.waited(waited).context(UNCONFIRMED, name));
+                }
+            }
+            sleep(POLL_INTERVAL).await;
+        }
     }
 
     /// Stores an update of the trigger, or returns the record that has overtaken it.

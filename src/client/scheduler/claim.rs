@@ -79,7 +79,7 @@ impl Scheduler<'_> {
             is_completed: completion.is_some(),
             history: History::parse(history),
             pause: self.monitor.latest_pause(JobRequest::parse(pause)),
-            trigger: JobRequest::parse(trigger),
+            trigger: self.monitor.latest_trigger(JobRequest::parse(trigger)),
         })
     }
 
@@ -105,8 +105,8 @@ impl Scheduler<'_> {
             history.decide(&self.schedule, occurrence, earliest, now)
         };
         let decision = match self.take_trigger(trigger, now).await? {
-            // Any replica that starts would otherwise repeat the work of the requested run.
-            Some(_) if decision == Decision::Start && history.has_failed(at) => decision,
+            // After an extra run, the occurrence would repeat its work, or be too late to start.
+            Some(_) if decision == Decision::Start => decision,
             Some(at) => {
                 history.begin_run(&self.locker.identity, now);
                 self.store_or_warn(&*lease, &mut history).await;
@@ -156,6 +156,8 @@ impl Scheduler<'_> {
         }
         if let Some((_, closed)) = self.taken {
             self.locker.write_request(RecordKind::Trigger, self.name, closed).await?;
+            // The servers may lose the write before the next poll.
+            self.monitor.latest_trigger(closed);
         }
         Ok(self.taken.map(|(at, _)| at))
     }

@@ -160,7 +160,7 @@ struct Scheduler<'a> {
     is_paused: bool,
     /// The time of a requested run that this replica may have taken, and the record that shows it.
     taken: Option<(u64, JobRequest)>,
-    monitor: Arc<Monitor<'a>>,
+    monitor: Arc<Monitor>,
     /// Cancelled by a drain or a shutdown. Every wait then fails with `ShutDown`.
     stopping: CancellationToken,
 }
@@ -201,22 +201,10 @@ impl<'a> Scheduler<'a> {
     }
 
     async fn run<E: Display>(
-        self,
-        job: impl AsyncFnOnce(&FencedGuard, SystemTime) -> Result<(), E> + Clone,
-    ) -> Result<Infallible, AcquireError> {
-        let monitor = Arc::clone(&self.monitor);
-        tokio::select! {
-            biased;
-            stopped = self.run_occurrences(job) => stopped,
-            // Boxed to keep the future of `schedule` small.
-            never = Box::pin(monitor.run()) => match never {},
-        }
-    }
-
-    async fn run_occurrences<E: Display>(
         mut self,
         job: impl AsyncFnOnce(&FencedGuard, SystemTime) -> Result<(), E> + Clone,
     ) -> Result<Infallible, AcquireError> {
+        let _monitoring = self.monitor.spawn();
         loop {
             // The servers' clocks may be unknown until the client is ready.
             while !self.locker.is_ready() {

@@ -1,50 +1,67 @@
-//! Follows a job's records in every state of its replica, and restores a pause that the servers lose.
+//! Follows a job's records in every state of its replica, and restores updates that the servers lose.
 
-use std::convert::Infallible;
+use std::{convert::Infallible, sync::Arc};
 
 use tokio::sync::{Notify, watch};
+use tokio_util::sync::DropGuard;
 
 use super::poll::{Polled, next_poll};
 use crate::{
     backend::interface::RecordKind,
     client::locker::Locker,
     runtime::mutex::Mutex,
-    types::job_request::{JobRequest, KnownPause},
+    types::job_request::{JobRequest, KnownPause, KnownTrigger},
 };
 
-pub(super) struct Monitor<'a> {
-    locker: &'a Locker,
-    name: &'a str,
+pub(super) struct Monitor {
+    locker: Locker,
+    name: String,
     pause: Mutex<KnownPause>,
+    trigger: Mutex<KnownTrigger>,
     polled: watch::Sender<Polled>,
     /// Requests a read although the records have not changed.
     wanted: Notify,
 }
 
-impl<'a> Monitor<'a> {
-    pub(super) fn new(locker: &'a Locker, name: &'a str) -> Self {
-        let (pause, polled) = (KnownPause::default(), Polled::default());
+impl Monitor {
+    pub(super) fn new(locker: &Locker, name: &str) -> Self {
         Self {
-            locker,
-            name,
-            pause: Mutex::new(pause),
-            polled: watch::Sender::new(polled),
+            locker: locker.clone(),
+            name: name.to_owned(),
+            pause: Mutex::default(),
+            trigger: Mutex::default(),
+            polled: watch::Sender::new(Polled::default()),
             wanted: Notify::new(),
         }
     }
 
-    /// Must also run during a run and a wait for the lock, or the replica could miss a resumption
-    /// and later restore the pause that it ended.
-    pub(super) async fn run(&self) -> Infallible {
+    /// Follows the records until the guard is dropped. This is a task because a job may block its
+    /// own: the replica could then miss a resumption, and later restore the pause that it ended.
+    pub(super) fn spawn(self: &Arc<Self>) -> DropGuard {
+        let (monitor, background) = (Arc::clone(self), &self.locker.background);
+        let stop = background.closing.child_token();
+        let guard = stop.clone().drop_guard();
+        let task = async move { stop.run_until_cancelled(monitor.run()).await };
+        drop(background.spawn_untracked(task));
+        guard
+    }
+
+    async fn run(&self) -> Infallible {
         loop {
             // Precedes the read, so that no change can fall between the two.
-            let change = self.locker.backend.subscribe(&RecordKind::STATES, self.name).await;
-            let polled = next_poll(self.locker, self.name).await;
-            let stored = polled.pause;
-            let pause = self.latest_pause(stored);
-            self.polled.send_replace(polled);
+            let change = self.locker.backend.subscribe(&RecordKind::STATES, &self.name).await;
+            let polled = next_poll(&self.locker, &self.name).await;
+            let (stored, stored_trigger) = (polled.pause, polled.trigger);
+            let (pause, trigger) = (self.latest_pause(stored), self.latest_trigger(stored_trigger));
+            self.polled.send_replace(Polled { trigger, ..polled });
+            if trigger != stored_trigger {
+                let lost = if trigger.is_withdrawn { "cancellation" } else { "start" };
+                self.restore(RecordKind::Trigger, trigger, &format!("{lost} of a requested run"))
+                    .await;
+            }
             if pause != stored {
-                self.restore(pause).await;
+                let lost = if pause.is_open { "pause" } else { "resumption" };
+                self.restore(RecordKind::Pause, pause, lost).await;
             } else if let Some(change) = change {
                 tokio::select! {
                     biased;
@@ -58,6 +75,11 @@ impl<'a> Monitor<'a> {
     /// Returns the newer of the stored pause record and the one that this replica remembers.
     pub(super) fn latest_pause(&self, stored: JobRequest) -> JobRequest {
         self.pause.lock().merge(stored, self.locker.unix_ms())
+    }
+
+    /// Returns the stored trigger, unless this replica remembers that it was started or withdrawn.
+    pub(super) fn latest_trigger(&self, stored: JobRequest) -> JobRequest {
+        self.trigger.lock().merge(stored, self.locker.unix_ms())
     }
 
     /// Resolves when a read that starts after this call meets the condition.
@@ -74,11 +96,10 @@ impl<'a> Monitor<'a> {
     }
 
     /// Keeps the revision, so that the write cannot replace a later update. The next poll retries.
-    async fn restore(&self, pause: JobRequest) {
-        if self.locker.write_request(RecordKind::Pause, self.name, pause).await.is_ok() {
-            let lost = if pause.is_open { "pause" } else { "resumption" };
+    async fn restore(&self, kind: RecordKind, request: JobRequest, lost: &str) {
+        if self.locker.write_request(kind, &self.name, request).await.is_ok() {
             tracing::warn!(
-                job = self.name,
+                job = self.name.as_str(),
                 "restored the job's {lost}, which the servers had lost"
             );
         }

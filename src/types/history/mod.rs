@@ -142,11 +142,6 @@ impl History {
         }
     }
 
-    /// Whether the occurrence `at` was started, and failed or was interrupted.
-    pub(crate) fn has_failed(&self, at: u64) -> bool {
-        self.latest == Some(at) && self.starts > 0 && self.success.is_none_or(|done| done.at != at)
-    }
-
     /// Records the backoff after a failure, unless no replica may retry the occurrence after it.
     pub(crate) fn plan_retry(&mut self, schedule: &Schedule, occurrence: Occurrence, retry: Retry) {
         let may_retry = retry.due < occurrence.next && self.starts < schedule.max_starts();

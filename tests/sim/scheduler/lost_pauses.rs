@@ -1,11 +1,13 @@
-//! Pauses on one server that crashes and loses them.
+//! Pauses and requests on one server that crashes and loses them.
 
-use quorumlock::JobError;
+use quorumlock::{JobError, LockOptions};
+use tokio::time::timeout;
 
 use super::*;
 use crate::warnings::Warnings;
 
 const PAUSE: &str = "quorumlock:pause:job";
+const TRIGGER: &str = "quorumlock:trigger:job";
 
 /// Returns a job whose replica has read its pause, and an operator.
 async fn paused() -> (Job, Locker) {
@@ -123,4 +125,109 @@ async fn quarantine_is_named_by_the_status_and_does_not_prevent_a_pause() {
     assert_eq!(operator.pause_job("job").await, Ok(true));
     assert_eq!(job.starts_by(120).await, []);
     assert!(job.status().await.is_paused);
+}
+
+#[tokio::test(start_paused = true)]
+async fn pause_during_a_resumption_stays_whatever_its_clock() {
+    for jump_ms in [-30_000, -2_000, 3_000] {
+        let (job, first) = paused().await;
+        let pause = async {
+            sleep(SECS(1)).await;
+            job.cluster.jump_clock(0, jump_ms);
+            job.operator().await.pause_job("job").await
+        };
+        assert_eq!(tokio::join!(first.resume_job("job"), pause), (Ok(true), Ok(true)));
+        job.until(30).await;
+        assert!(job.status().await.is_paused, "{jump_ms} ms");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn resume_waits_out_an_outage_or_says_to_repeat_the_call() {
+    for is_patient in [true, false] {
+        let (job, operator) = paused().await;
+        let impatient = operator.with_options(LockOptions::new().wait_timeout(SECS(1)));
+        let outage = async {
+            sleep(Duration::from_millis(100)).await;
+            job.cluster.crash(0);
+            sleep(SECS(8)).await;
+            job.cluster.restart(0);
+        };
+        let caller = if is_patient { &operator } else { &impatient };
+        let (result, ()) = tokio::join!(caller.resume_job("job"), outage);
+        if is_patient {
+            assert_eq!(result, Ok(true));
+        } else {
+            let error = result.unwrap_err().to_string();
+            assert!(error.contains("repeat the call"), "{error}");
+            job.until(50).await;
+            assert_eq!(operator.resume_job("job").await, Ok(true));
+        }
+        assert_eq!(job.starts_by(110).await, [(100, 100)]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn replica_whose_task_is_blocked_reads_a_resumption() {
+    let (job, operator) = paused().await;
+    let locker = job.operator().await;
+    let body = async |_: &_, at| job.run(at).await;
+    let mut blocked = Box::pin(locker.schedule("other", job.schedule.clone(), body));
+    timeout(SECS(3), &mut blocked).await.unwrap_err();
+    operator.pause_job("other").await.unwrap();
+    timeout(SECS(3), &mut blocked).await.unwrap_err();
+    operator.resume_job("other").await.unwrap();
+    job.crash();
+    timeout(SECS(30), &mut blocked).await.unwrap_err();
+    assert!(!operator.job("other").await.unwrap().unwrap().is_paused);
+
+    drop(blocked);
+    job.cluster.delete_key(0, "quorumlock:pause:other");
+    sleep(SECS(5)).await;
+    assert!(job.cluster.pttl(0, "quorumlock:pause:other") < 0, "the monitor ends with its job");
+}
+
+#[tokio::test(start_paused = true)]
+async fn snapshot_does_not_reopen_a_cancelled_or_started_request() {
+    // The second request starts after about 52 s, unless it is cancelled.
+    for is_cancelled in [true, false] {
+        let (job, operator) = paused().await;
+        operator.trigger_job("job").await.unwrap();
+        job.until(25).await;
+        operator.trigger_job("job").await.unwrap();
+        let snapshot = job.cluster.keys(0).remove(TRIGGER).unwrap();
+        if is_cancelled {
+            assert_eq!(operator.cancel_job_trigger("job").await, Ok(true));
+        }
+        let starts = job.starts_by(60).await;
+        assert_eq!(starts.len(), if is_cancelled { 1 } else { 2 });
+        job.crash();
+        job.cluster.set_key(0, TRIGGER, Some(&snapshot), Some(SECS(1_000)));
+        assert_eq!(job.starts_by(90).await, starts);
+        assert!(!job.status().await.is_triggered);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn claim_ignores_a_reopened_request_that_is_not_yet_closed() {
+    let (job, operator) = paused().await;
+    operator.trigger_job("job").await.unwrap();
+    let snapshot = job.cluster.keys(0).remove(TRIGGER).unwrap();
+    let starts = job.starts_by(99).await;
+    while job.cluster.now() < SECS(101) {
+        job.cluster.set_key(0, TRIGGER, Some(&snapshot), Some(SECS(1_000)));
+        sleep(Duration::from_millis(1)).await;
+    }
+    assert_eq!(job.starts_by(110).await, starts);
+}
+
+#[tokio::test(start_paused = true)]
+async fn request_after_a_loss_runs_despite_its_lower_revision() {
+    let (job, operator) = paused().await;
+    operator.trigger_job("job").await.unwrap();
+    job.until(60).await;
+    job.crash();
+    job.until(62).await;
+    operator.trigger_job("job").await.unwrap();
+    assert_eq!(job.starts_by(90).await.len(), 2);
 }

@@ -1,4 +1,4 @@
-//! Requested runs of a job whose occurrence has failed, and requests whose replies are lost.
+//! Requested runs of a job whose occurrence has failed or was missed, and requests whose replies are lost.
 
 use quorumlock::sim::LinkFaults;
 
@@ -57,18 +57,30 @@ async fn manual_retry_counts_as_a_start_and_serves_one_request() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn manual_run_retries_an_interrupted_occurrence_but_does_not_replace_a_first_attempt() {
-    for (stop, expected) in [(201, &[200, 200][..]), (190, &[220, 200])] {
-        let job = Job::new(Schedule::every(SECS(200))).await;
-        let job = Job { behaviour: |_| (SECS(3), Ok(())), ..job };
+async fn manual_run_is_the_occurrence_that_was_interrupted_or_can_catch_up() {
+    for (stop, catch_up, expected) in
+        [(201, 5, &[200, 200][..]), (190, 100, &[200]), (190, 25, &[200]), (190, 5, &[220])]
+    {
+        let job = Job::new(Schedule::every(SECS(200)).catch_up(SECS(catch_up))).await;
+        let job = Job { behaviour: |_| (SECS(10), Ok(())), ..job };
         let first = job.replica(0).await;
         job.until(stop).await;
         first.client.kill();
         job.until(220).await;
         job.operator().await.trigger_job("job").await.unwrap();
         job.replica(0).await;
-        assert_eq!(job.scheduled_times_by(260).await, expected);
+        assert_eq!(job.scheduled_times_by(260).await, expected, "{stop}, {catch_up}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn occurrence_that_becomes_due_serves_a_waiting_request() {
+    let job = Job::new(Schedule::every(SECS(50))).await;
+    let job = Job { behaviour: |run| (SECS(if run == 0 { 55 } else { 1 }), Ok(())), ..job };
+    let locker = job.replica(0).await.locker;
+    job.until(90).await;
+    locker.trigger_job("job").await.unwrap();
+    assert_eq!(job.scheduled_times_by(120).await, [50, 100]);
 }
 
 #[tokio::test(start_paused = true)]

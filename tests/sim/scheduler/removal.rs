@@ -64,6 +64,37 @@ async fn replica_does_not_restore_the_pause_of_a_removed_job() {
     assert_eq!(job.starts_by(110).await, [(100, 100)]);
 }
 
+#[tokio::test(start_paused = true)]
+async fn removal_needs_only_a_quorum() {
+    let job = Job::new(Schedule::every(SECS(100))).await;
+    let Replica { locker, task, .. } = job.replica(0).await;
+    job.until(10).await;
+    task.abort();
+    locker.pause_job("job").await.unwrap();
+    locker.trigger_job("job").await.unwrap();
+    job.cluster.crash(0);
+    assert_eq!(locker.remove_job("job").await, Ok(true));
+    job.cluster.restart(0);
+    job.until(60).await;
+    assert_eq!(locker.jobs().await, Ok(Vec::new()));
+    job.replica(0).await;
+    assert_eq!(job.starts_by(110).await, [(100, 100)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn loss_after_a_removal_repeats_no_occurrence() {
+    let job = Job::new(Schedule::every(SECS(100))).await;
+    let locker = job.replica(0).await.locker;
+    job.until(110).await;
+    locker.remove_job("job").await.unwrap();
+    job.until(120).await;
+    (0..3).for_each(|node| job.cluster.crash(node));
+    (0..3).for_each(|node| job.cluster.restart(node));
+    job.until(160).await;
+    job.replica(0).await;
+    assert_eq!(job.starts_by(210).await, [(100, 100), (200, 200)]);
+}
+
 /// The withdrawal arrives at each step between the replica's acquisition and the run.
 #[tokio::test(start_paused = true)]
 async fn request_is_either_withdrawn_or_run() {

@@ -176,7 +176,11 @@ async fn control(
     locker.shutdown().await;
     let has_changed = result.map_err(|error| {
         if let JobError::Acquire(error) = error {
-            return failure(&format!("{verb} {shown}"), &error);
+            let mut failed = failure(&format!("{verb} {shown}"), &error);
+            if matches!(control, Control::Resume) && error.is_retryable() {
+                failed.why.push_str("; the job may still be paused, so repeat the command");
+            }
+            return failed;
         }
         Failure::new(End::Exited(1), &unknown(name))
     })?;

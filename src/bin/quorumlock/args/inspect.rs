@@ -83,10 +83,10 @@ pub(crate) enum JobsAction {
     /// Request one run of a scheduled job, even if it is paused
     ///
     /// A machine that schedules the job starts the run within 5 s, or after the run in progress.
-    /// This does not wait for it. If the latest scheduled run has failed and may still be retried,
-    /// this run is that retry. Otherwise it is an extra run, which is not retried. The request
-    /// expires after a day, and clients older than 0.1.3 ignore it. Exits with status 1 if NAME is
-    /// not a scheduled job.
+    /// This does not wait for it. If the latest scheduled run is due, was missed or has failed, and
+    /// can still start, this is that run. Otherwise it is an extra run, which is not retried. The
+    /// request expires after a day, and clients older than 0.1.3 ignore it. Exits with status 1 if
+    /// NAME is not a scheduled job.
     Run {
         /// Name of the job
         name: String,

@@ -310,9 +310,9 @@ async fn errors_name_what_happened() {
     let locker = patient(&model, MINUTE).await;
     let message = async |name: &str| locker.try_acquire(name).await.unwrap_err().to_string();
     model.on_next_write("/lock/", Fault::LoseReply);
-    assert!(message("a").await.contains("[store: write not confirmed: lost reply]"));
+    assert!(message("a").await.contains("[store: outcome unknown: lost reply]"));
     model.state().outage = Some(Fault::Throttle(SECOND));
-    assert!(message("b").await.contains("[store: unavailable: HTTP 429]"));
+    assert!(message("b").await.contains("[store: unusable: HTTP 429]"));
     assert!(locker.diagnose().await[0].problems[0].contains("limits the requests"));
 
     model.state().outage = Some(Fault::SlowRequest(HOUR));

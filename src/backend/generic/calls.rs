@@ -254,9 +254,9 @@ impl Calls {
     fn failure(&self, error: &StoreError, is_write: bool) -> NodeFailure {
         let cause = error.to_string();
         match error {
-            StoreError::Unavailable(_) if is_write => NodeFailure::Unconfirmed { cause },
+            StoreError::Unavailable(_) if is_write => NodeFailure::Disconnected { cause },
             StoreError::Unavailable(_) | StoreError::Throttled(..) => {
-                NodeFailure::Unavailable { cause }
+                NodeFailure::Unreachable { cause }
             }
             StoreError::Rejected(_) => NodeFailure::Unfit { reason: cause },
             StoreError::Unwritable(_) => {
@@ -349,7 +349,7 @@ pub(super) fn state_after(error: &StoreError) -> NodeState {
     let why = error.to_string();
     match error {
         StoreError::Unavailable(_) | StoreError::Throttled(..) => {
-            NodeState::Unreachable { cause: NodeFailure::Unavailable { cause: why } }
+            NodeState::Unreachable { cause: NodeFailure::Unreachable { cause: why } }
         }
         StoreError::Rejected(_) => NodeState::Refused { why },
         StoreError::Unwritable(_) => NodeState::Unwritable { why },

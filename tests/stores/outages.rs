@@ -139,6 +139,21 @@ async fn pause_hides_neither_an_expiry_nor_a_shutdown_from_a_watch() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn writes_to_other_keys_do_not_end_a_retry_after() {
+    let model = Model::default();
+    let locker = patient(&model, MINUTE).await;
+    let _held = locker.acquire("held").await.unwrap();
+    model.state().failing = Some(("/lock/new", Fault::Throttle(MINUTE)));
+    let waiters = (0..10).map(async |index| locker.acquire(&format!("new{index}")).await);
+    let measured = async {
+        sleep(SECS(10)).await;
+        calls_during(&model, SECS(40)).await
+    };
+    let (_, calls) = join(futures::future::join_all(waiters), measured).await;
+    assert!(calls < 40, "{calls}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn successful_write_ends_a_retry_after() {
     let model = Model::default();
     let locker = patient(&model, MINUTE).await;

@@ -14,7 +14,7 @@ use super::{
     claims::{ClaimGuard, Release},
     held::HeldLock,
     lease::Lease,
-    outage::Lane,
+    outage::{Evidence, Lane},
     pacing::Pacing,
     retries::Streak,
     session::Session,
@@ -87,6 +87,7 @@ impl Session {
             let attempt = self.attempt(&claim, params, &pacing, gives_way, left).await;
             let (error, refusal) = match attempt {
                 Ok(Attempt::Granted(Written { version: token, sent })) => {
+                    self.calls.retries.record(Evidence::Granted);
                     let timer = LeaseTimer::new(self.calls.clock, *params, sent);
                     if !timer.remaining().is_zero() {
                         return Ok(Lease { claim, token, timer });

@@ -26,6 +26,8 @@ pub(super) enum Lane {
 #[derive(Clone, Copy)]
 pub(super) enum Evidence {
     Stored,
+    /// An acquisition has succeeded. Unlike a renewal or a scratch write, it disproves a `Retry-After`.
+    Granted,
     /// Any other reply, including a conflict and a quarantine.
     Replied,
     Failed {
@@ -57,9 +59,9 @@ impl Outage {
             Evidence::Replied => self.since.take().is_some(),
             Evidence::Stored => {
                 self.has_failed_put = false;
-                let was_throttled = now < mem::take(&mut self.throttled_until);
-                self.since.take().is_some() || was_throttled
+                self.since.take().is_some()
             }
+            Evidence::Granted => now < mem::take(&mut self.throttled_until),
             Evidence::Failed { is_put, retry_after } => {
                 self.since = self.since.or(Some(now));
                 self.has_failed_put |= is_put;

@@ -19,7 +19,7 @@ impl Locker {
     /// Returns `None` if another caller holds the lock. During an outage, retries until `deadline`.
     /// `acquire` receives a wait timeout.
     ///
-    /// A job also outlasts a quarantine, and queues after an outage. That may wait for a holder,
+    /// A job also outlasts a quarantine, and queues after an outage or a tie. That may wait for a holder,
     /// whose completion record then prevents a second run.
     pub(super) async fn acquire_unless_held<G, F: Future<Output = Result<G, AcquireError>>>(
         &self,
@@ -50,7 +50,7 @@ impl Locker {
                 }
                 // Replicas that started together may have split the votes. Queueing breaks the tie.
                 tie_breaks = tie_breaks.saturating_sub(1);
-                node_timeout
+                if is_job { node_timeout } else { Duration::ZERO }
             } else if left.is_zero() && (!is_job || !wait.is_zero() || tie_breaks == 0) {
                 return Err(error.waited(self.clock.now().since(called)));
             } else {

@@ -218,11 +218,16 @@ impl Locker {
     pub async fn trigger_job(&self, name: &str) -> Result<bool, JobError> {
         self.check_job(name).await?;
         let (stored, now) = (self.read_request(RecordKind::Trigger, name).await?, self.unix_ms());
+        let update = stored.update(true, now);
         if stored.is_pending(now) {
+            // After a restart, this may be an old request from a snapshot, which replicas close again.
+            if self.check_jobs_are_known().is_err() {
+                self.update_trigger(name, update.stamped(now)).await?;
+            }
             return Ok(false);
         }
         // If a later record is closed, a request has been handled since this call began.
-        let later = self.update_trigger(name, stored.update(true, now)).await?;
+        let later = self.update_trigger(name, update).await?;
         Ok(later.is_none_or(|later| !later.is_open))
     }
 

@@ -99,7 +99,8 @@ impl Scheduler<'_> {
         history.reconcile(is_completed.then_some(at), now);
 
         let earliest = since.max(self.resumed_at(pause, now).await);
-        let decision = if is_completed || pause.is_open {
+        self.completed = is_completed.then_some(at).or(self.completed);
+        let decision = if self.completed == Some(at) || pause.is_open {
             Decision::Ignore
         } else {
             history.decide(&self.schedule, occurrence, earliest, now)

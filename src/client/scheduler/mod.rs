@@ -160,6 +160,8 @@ struct Scheduler<'a> {
     is_paused: bool,
     /// The time of a requested run that this replica may have taken, and the record that shows it.
     taken: Option<(u64, JobRequest)>,
+    /// The latest occurrence that this replica has seen succeed. The servers may lose its record.
+    completed: Option<u64>,
     monitor: Arc<Monitor>,
     /// Cancelled by a drain or a shutdown. Every wait then fails with `ShutDown`.
     stopping: CancellationToken,
@@ -195,6 +197,7 @@ impl<'a> Scheduler<'a> {
             since: None,
             is_paused: false,
             taken: None,
+            completed: None,
             monitor: Arc::new(Monitor::new(locker, name)),
             stopping,
         })
@@ -223,6 +226,7 @@ impl<'a> Scheduler<'a> {
                     }
                     Some(run) => {
                         may_attempt = !self.attempt(run, failures, job.clone()).await?;
+                        self.completed = Some(occurrence.at).filter(|_| !may_attempt);
                         failures = failures.saturating_add(1);
                         if may_attempt && failures >= self.schedule.attempts {
                             self.report_giving_up(occurrence.at);

@@ -164,3 +164,27 @@ async fn try_run_does_not_wait_for_a_holder_after_an_outage() {
     });
     assert_eq!(result, Ok(None));
 }
+
+#[tokio::test(start_paused = true)]
+async fn one_of_three_simultaneous_try_runs_does_the_work() {
+    for (nodes, seed) in [3, 5].into_iter().flat_map(|nodes| (0..8).map(move |seed| (nodes, seed)))
+    {
+        let (cluster, mut lockers) = (SimCluster::with_seed(nodes, seed), Vec::new());
+        for _ in 0..3 {
+            let process = cluster.client();
+            (0..nodes).for_each(|node| {
+                process.set_link(node, quorumlock::sim::LinkFaults::latency(1, 5))
+            });
+            lockers
+                .push(Locker::builder().sim_client(&process).new_fleet().connect().await.unwrap());
+        }
+        let work = async |_: &quorumlock::FencedGuard| {
+            sleep(SECOND / 10).await;
+            Ok::<_, RunError>(())
+        };
+        let calls =
+            futures::future::join_all(lockers.iter().map(|locker| locker.try_run("r", work)));
+        let runs = calls.await.into_iter().filter_map(Result::unwrap).count();
+        assert_eq!(runs, 1, "{nodes} nodes, seed {seed}");
+    }
+}

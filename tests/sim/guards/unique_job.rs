@@ -82,14 +82,15 @@ async fn one_of_three_simultaneous_copies_runs() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn worker_outlasts_a_stall() {
+async fn one_of_two_copies_runs_after_a_stall() {
     let (cluster, mut queue) = (SimCluster::new(1), Vec::new());
-    let locker = client(&cluster).await;
+    let (locker, other) = (client(&cluster).await, client(&cluster).await);
     enqueue(&locker, &mut queue).await.unwrap();
     cluster.freeze(0);
-    let (has_run, ()) = tokio::join!(work(&locker, &queue[0]), async {
-        sleep(3 * SECOND).await;
-        cluster.thaw(0);
-    });
-    assert!(has_run.unwrap());
+    let (first, second, ()) =
+        tokio::join!(work(&locker, &queue[0]), work(&other, &queue[0]), async {
+            sleep(3 * SECOND).await;
+            cluster.thaw(0);
+        });
+    assert_ne!(first.unwrap(), second.unwrap());
 }

@@ -9,19 +9,20 @@ async fn enqueue(locker: &Locker, queue: &mut Vec<String>) -> Result<(), Box<dyn
 async fn work(locker: &Locker, message: &str) -> Result<bool, Box<dyn Error + Send + Sync>> {
     let ticket = message.parse()?;
     let at_once = locker.with_options(LockOptions::new().wait_timeout(Duration::ZERO));
-    let resumed = match at_once.resume(&ticket).await {
-        // Waits for an outage, but not for a holder.
-        Err(ResumeError::Acquire(error)) if error.is_no_quorum() => locker.resume(&ticket).await,
-        resumed => resumed,
-    };
-    match resumed {
-        Ok(guard) => guard.run(export()).await??,
-        Err(ResumeError::Acquire(error)) if error.is_contended() => return Ok(false),
-        // The job may also have finished already, so it must be safe to repeat.
-        Err(ResumeError::Gone) => {
-            return Ok(locker.try_run("export:42", async |_| export().await).await?.is_some());
+    let mut retries = 0..30;
+    loop {
+        match at_once.resume(&ticket).await {
+            Ok(guard) => return guard.run(export()).await?.map(|()| true),
+            Err(ResumeError::Acquire(error)) if error.is_contended() => return Ok(false),
+            // A longer wait timeout would also wait for a running job, and then repeat it.
+            Err(ResumeError::Acquire(error)) if error.is_no_quorum() && retries.next().is_some() => {
+                sleep(Duration::from_secs(1)).await;
+            }
+            // The job may also have finished already, so it must be safe to repeat.
+            Err(ResumeError::Gone) => {
+                return Ok(locker.try_run("export:42", async |_| export().await).await?.is_some());
+            }
+            Err(error) => return Err(error.into()),
         }
-        Err(error) => return Err(error.into()),
     }
-    Ok(true)
 }

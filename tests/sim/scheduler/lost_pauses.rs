@@ -231,3 +231,29 @@ async fn request_after_a_loss_runs_despite_its_lower_revision() {
     operator.trigger_job("job").await.unwrap();
     assert_eq!(job.starts_by(90).await.len(), 2);
 }
+
+#[tokio::test(start_paused = true)]
+async fn request_that_finds_a_reopened_one_still_runs() {
+    let (job, operator) = paused().await;
+    operator.trigger_job("job").await.unwrap();
+    let snapshot = job.cluster.keys(0).remove(TRIGGER).unwrap();
+    job.until(60).await;
+    job.crash();
+    job.until(62).await;
+    job.cluster.set_key(0, TRIGGER, Some(&snapshot), Some(SECS(1_000)));
+    assert_eq!(operator.trigger_job("job").await, Ok(false));
+    assert_eq!(job.starts_by(90).await.len(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn request_after_a_loss_does_not_repeat_a_completed_occurrence() {
+    let job = Job { cluster: SimCluster::new(1), ..Job::new(Schedule::every(SECS(100))).await };
+    job.until(3).await;
+    let locker = job.replica(0).await.locker;
+    job.until(105).await;
+    job.crash();
+    job.until(125).await;
+    locker.trigger_job("job").await.unwrap();
+    let times: Vec<_> = job.starts_by(150).await.iter().map(|(at, _)| *at).collect();
+    assert!(matches!(times[..], [100, 124..=125]), "{times:?}");
+}

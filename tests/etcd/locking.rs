@@ -288,10 +288,10 @@ async fn release_that_races_a_shutdown_is_not_a_loss() {
     for _ in 0..8 {
         let locker = connect(&etcds).await;
         let releases = hold(&locker, 20).await.into_iter().map(LockGuard::release);
-        let (released, _) = tokio::join!(futures::future::join_all(releases), locker.shutdown());
+        let (results, _) = tokio::join!(futures::future::join_all(releases), locker.shutdown());
         let is_lost = |result: &Result<(), quorumlock::ReleaseError>| {
             result.as_ref().is_err_and(quorumlock::ReleaseError::is_lost)
         };
-        assert!(!released.iter().any(is_lost), "{released:?}");
+        assert!(!results.iter().any(is_lost), "{results:?}");
     }
 }

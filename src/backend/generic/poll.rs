@@ -81,10 +81,10 @@ impl Session {
             let left = stored.as_ref().map(Stored::remaining).filter(|left| !left.is_zero());
             let (calls, key) = (Arc::clone(&self.calls), self.keys.of(*kind, name));
             changes.push(Box::pin(async move {
-                let changed = calls.changed(&key, stored.map(|stored| stored.version));
+                let write = calls.changed(&key, stored.map(|stored| stored.version));
                 match left {
-                    Some(left) => timeout(left, changed).await.unwrap_or_default(),
-                    None => changed.await,
+                    Some(left) => timeout(left, write).await.unwrap_or_default(),
+                    None => write.await,
                 }
             }));
         }

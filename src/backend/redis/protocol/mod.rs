@@ -149,6 +149,7 @@ pub trait Link: sealed::Sealed + Send + Sync + 'static {
     /// # Cancel safety
     ///
     /// Cancel safe.
+    #[expect(clippy::type_complexity, reason = "an alias would become part of the public API")]
     fn read_keys(
         &self,
         keys: Vec<Key>,

@@ -99,7 +99,9 @@ impl Runner<'_> {
             End::Interrupted => "the command was interrupted by SIGINT".to_owned(),
             End::NotStarted { is_missing: true } => "the command was not found".to_owned(),
             End::NotStarted { is_missing: false } => "the command could not be executed".to_owned(),
-            _ => format!("the command failed with status {}", end.status()),
+            End::Exited(_) | End::Held(_) | End::NoQuorum | End::Usage | End::Unwritten => {
+                format!("the command failed with status {}", end.status())
+            }
         })
     }
 

@@ -222,10 +222,10 @@ pub(crate) async fn denied(locker: &Locker, name: &str) -> Failure {
 }
 
 pub(crate) fn is_denied(locker: &Locker) -> bool {
-    locker.nodes().iter().any(|node| match &node.state {
-        NodeState::Refused { why } => why.contains(ETCD_DENIAL),
-        _ => false,
-    })
+    locker
+        .nodes()
+        .iter()
+        .any(|node| matches!(&node.state, NodeState::Refused { why } if why.contains(ETCD_DENIAL)))
 }
 
 /// Reports a missing quorum. The library's own message recommends methods that the command line does not have.

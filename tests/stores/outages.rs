@@ -149,7 +149,7 @@ async fn writes_to_other_keys_do_not_end_a_retry_after() {
         sleep(SECS(10)).await;
         calls_during(&model, SECS(40)).await
     };
-    let (_, calls) = join(futures::future::join_all(waiters), measured).await;
+    let (_, calls) = join(join_all(waiters), measured).await;
     assert!(calls < 40, "{calls}");
 }
 

@@ -173,7 +173,7 @@ async fn one_of_three_simultaneous_try_runs_does_the_work() {
         for _ in 0..3 {
             let process = cluster.client();
             (0..nodes).for_each(|node| {
-                process.set_link(node, quorumlock::sim::LinkFaults::latency(1, 5))
+                process.set_link(node, quorumlock::sim::LinkFaults::latency(1, 5));
             });
             lockers
                 .push(Locker::builder().sim_client(&process).new_fleet().connect().await.unwrap());

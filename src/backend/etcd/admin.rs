@@ -13,10 +13,11 @@ use super::{
     cluster::Conflict,
     comparison::find_separate,
     member::{Member, none_if},
-    members::{Class, HEDGE_DELAY, Outcome, RETRY_TIMEOUT, found},
+    members::{Class, Outcome, found},
     queue::sorted_range,
     quota,
     session::Session,
+    timing::{HEDGE_DELAY, RETRY_TIMEOUT},
 };
 use crate::{
     backend::interface::{Occupancy, RecordKind},

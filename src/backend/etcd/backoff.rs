@@ -10,7 +10,7 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::members::{POLL_INTERVAL, RETRY_TIMEOUT};
+use super::timing::{POLL_INTERVAL, RETRY_TIMEOUT};
 use crate::runtime::{clock::due_after, mutex::Mutex, rng::RandomSource};
 
 /// How long failures must last for the pause to reach its maximum.

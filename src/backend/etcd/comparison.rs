@@ -17,7 +17,7 @@ use super::{
     cluster::{Conflict, Relation, Reply},
     lease::random_id,
     member::{Member, NOT_FOUND, none_if},
-    members::HEDGE_DELAY,
+    timing::HEDGE_DELAY,
 };
 
 /// The TTL in seconds of the lease that a comparison grants and revokes.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::TryFutureExt;
 
-use super::{members::HEDGE_DELAY, queue::Claim, records};
+use super::{queue::Claim, records, timing::HEDGE_DELAY};
 use crate::{
     backend::{
         interface::{self, NewRecord, Pending, RecordKind},

@@ -17,7 +17,8 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{
     confirmation::{Reader, Verdict, judge, raft_term},
     member::{EXISTS, NOT_FOUND, none_if},
-    members::{Class, HEDGE_DELAY, Members, Outcome, POLL_INTERVAL},
+    members::{Class, Members, Outcome},
+    timing::{HEDGE_DELAY, POLL_INTERVAL},
 };
 use crate::{
     backend::{

@@ -17,7 +17,7 @@ use super::{
     channel::ChannelBuilder,
     cluster::{ClusterIds, Reply},
     endpoint::Endpoint,
-    members::{HEDGE_DELAY, RETRY_TIMEOUT},
+    timing::{HEDGE_DELAY, RETRY_TIMEOUT},
 };
 use crate::{
     backend::capacity::InFlight,

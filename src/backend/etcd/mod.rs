@@ -7,6 +7,7 @@ mod anonymous;
 mod channel;
 mod cluster;
 mod member;
+mod timing;
 mod backoff;
 mod members;
 mod rounds;

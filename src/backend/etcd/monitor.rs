@@ -22,8 +22,9 @@ use super::{
     cluster::Reply,
     comparison::compare_twins,
     member::Member,
-    members::{Class, Members, RETRY_TIMEOUT},
+    members::{Class, Members},
     quota,
+    timing::RETRY_TIMEOUT,
 };
 use crate::{
     backend::{

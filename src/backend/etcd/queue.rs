@@ -19,8 +19,9 @@ use tokio::{
 use super::{
     lease::Lease,
     member::{NOT_FOUND, none_if},
-    members::{Class, Outcome, POLL_INTERVAL, RETRY_TIMEOUT, Response, found},
+    members::{Class, Outcome, Response, found},
     session::Session,
+    timing::{POLL_INTERVAL, RETRY_TIMEOUT},
 };
 use crate::{
     backend::{

@@ -9,10 +9,11 @@ use etcd_client::{PutOptions, Txn, TxnOp, TxnResponse};
 
 use super::{
     lease::Lease,
-    members::{Class, RETRY_TIMEOUT, found},
+    members::{Class, found},
     queue::Claim,
     rounding::{record_ttl, round_up},
     session::Session,
+    timing::RETRY_TIMEOUT,
 };
 use crate::{
     backend::{

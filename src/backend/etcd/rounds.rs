@@ -21,7 +21,8 @@ use tokio::{
 use super::{
     cluster::Reply,
     member::Member,
-    members::{Class, Members, Outcome, POLL_INTERVAL, RETRY_TIMEOUT, Response, failures},
+    members::{Class, Members, Outcome, Response, failures},
+    timing::{POLL_INTERVAL, RETRY_TIMEOUT},
 };
 use crate::{
     backend::capacity::Permit,

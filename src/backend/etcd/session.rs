@@ -16,8 +16,9 @@ use super::{
     keys::Keys,
     lease::{Lease, LeasePool},
     member::Member,
-    members::{Class, HEDGE_DELAY, Members, RETRY_TIMEOUT},
+    members::{Class, Members},
     monitor::Monitor,
+    timing::{HEDGE_DELAY, RETRY_TIMEOUT},
 };
 use crate::{
     backend::{

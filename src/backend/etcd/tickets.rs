@@ -18,10 +18,11 @@ use tokio::time::timeout;
 use super::{
     lease::Lease,
     member::{NOT_FOUND, none_if},
-    members::{Class, RETRY_TIMEOUT, found},
+    members::{Class, found},
     queue::{Claim, created_at, sorted_range},
     rounding::round_up,
     session::Session,
+    timing::RETRY_TIMEOUT,
 };
 use crate::{
     backend::{

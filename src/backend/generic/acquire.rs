@@ -14,7 +14,7 @@ use super::{
     claims::{ClaimGuard, Release},
     held::HeldLock,
     lease::Lease,
-    outage::{Evidence, Lane},
+    outage::{Evidence, RetryKind},
     pacing::Pacing,
     retries::Streak,
     session::Session,
@@ -119,7 +119,7 @@ impl Session {
                 given_up = Some((claim.0.owner, error.clone()));
                 claim = begin();
             }
-            if !self.calls.retries.wait(Lane::Attempt, &mut streak, left).await {
+            if !self.calls.retries.wait(RetryKind::Attempt, &mut streak, left).await {
                 return Err(error);
             }
         }

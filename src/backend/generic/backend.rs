@@ -6,7 +6,7 @@ use futures::{FutureExt, TryFutureExt, future::BoxFuture};
 
 pub(crate) use super::session::Settings;
 use super::{
-    calls::Class, erased::ErasedStore, held::HeldLock, holder, outage::Lane, session::Session,
+    calls::Class, erased::ErasedStore, held::HeldLock, holder, outage::RetryKind, session::Session,
 };
 use crate::{
     backend::{
@@ -82,7 +82,7 @@ impl Backend for GenericBackend {
     }
 
     fn before_retry(&self) -> BoxFuture<'_, ()> {
-        Box::pin(self.0.calls.retries.turn(Lane::Attempt, Duration::MAX).map(drop))
+        Box::pin(self.0.calls.retries.turn(RetryKind::Attempt, Duration::MAX).map(drop))
     }
 
     fn max_fan_out(&self) -> usize {

@@ -23,7 +23,7 @@ use tokio_util::{
 use super::{
     calls::{CALL_TIMEOUT, Calls, Class},
     claim::Claim,
-    outage::Lane,
+    outage::RetryKind,
     retries::Streak,
 };
 use crate::{
@@ -199,7 +199,7 @@ impl Tracked {
             drop(first);
             let mut streak = Streak::default();
             while result.is_err() {
-                let pause = calls.retries.wait(Lane::Release, &mut streak, Duration::MAX);
+                let pause = calls.retries.wait(RetryKind::Release, &mut streak, Duration::MAX);
                 self.claims.closing.run_until_cancelled(pause).await;
                 let _slot = self.claims.retries.acquire().await;
                 result = release().await;

@@ -15,7 +15,7 @@ use tokio_util::task::TaskTracker;
 
 use super::{
     calls::{Calls, SCAN_TIMEOUT, Timed, state_after, too_many_conflicts},
-    outage::Lane,
+    outage::RetryKind,
     retries::Streak,
 };
 use crate::{
@@ -80,7 +80,7 @@ impl Monitor {
             sleep(pause).await;
             let early = async {
                 suspected.notified().await;
-                retries.wait(Lane::Probe, streak, Duration::MAX).await;
+                retries.wait(RetryKind::Probe, streak, Duration::MAX).await;
             };
             if timeout(idle, early).await.is_err() {
                 *streak = Streak::default();
@@ -90,7 +90,7 @@ impl Monitor {
         let due = async {
             tokio::select! {
                 biased;
-                _ = retries.wait(Lane::Probe, streak, Duration::MAX) => {}
+                _ = retries.wait(RetryKind::Probe, streak, Duration::MAX) => {}
                 () = retries.outage_over() => {}
                 () = renewal_failed.notified() => {}
             }

@@ -1,7 +1,7 @@
 //! Decides when a client may repeat a failed operation.
 //!
 //! Each operation pauses for a fifth of the time for which it has been failing. While the store as a
-//! whole is failing, each [`Lane`] also admits only one operation per pause, so the load does not
+//! whole is failing, each [`RetryKind`] also admits only one operation per pause, so the load does not
 //! depend on the number of callers. Errors of one key therefore do not hold up other keys.
 
 use std::{mem, time::Duration};
@@ -16,7 +16,7 @@ const MAX_RETRY_AFTER: Duration = Duration::from_secs(300);
 
 /// The kinds of repeated operation. They take turns separately, so that none can starve another.
 #[derive(Clone, Copy)]
-pub(super) enum Lane {
+pub(super) enum RetryKind {
     Attempt,
     Release,
     Probe,
@@ -72,17 +72,17 @@ impl Outage {
         }
     }
 
-    /// Takes the lane's turn, or returns how long to wait for it.
+    /// Takes the kind's turn, or returns how long to wait for it.
     pub(super) fn take_turn(
         &mut self,
-        lane: Lane,
+        kind: RetryKind,
         now: Moment,
         randomness: u32,
     ) -> Result<(), Duration> {
-        let next = match lane {
-            Lane::Attempt => &mut self.next_attempt,
-            Lane::Release => &mut self.next_release,
-            Lane::Probe => &mut self.next_probe,
+        let next = match kind {
+            RetryKind::Attempt => &mut self.next_attempt,
+            RetryKind::Release => &mut self.next_release,
+            RetryKind::Probe => &mut self.next_probe,
         };
         let due = self.since.map_or(now, |_| *next).max(self.throttled_until);
         if now < due {

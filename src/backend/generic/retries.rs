@@ -9,7 +9,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::outage::{Evidence, Lane, Outage, pause};
+use super::outage::{Evidence, Outage, RetryKind, pause};
 use crate::runtime::{
     clock::{Clock, Moment},
     rng::RandomSource,
@@ -51,24 +51,24 @@ impl Retries {
     }
 
     /// Waits until a failed operation may be repeated. Returns `false` if `limit` elapses first.
-    pub(super) async fn wait(&self, lane: Lane, streak: &mut Streak, limit: Duration) -> bool {
+    pub(super) async fn wait(&self, kind: RetryKind, streak: &mut Streak, limit: Duration) -> bool {
         let (called, randomness) = (self.clock.now(), self.random.percent());
         let failing_for = called.since(*streak.since.get_or_insert(called));
         let due = streak.retried.unwrap_or(called).plus(pause(failing_for, randomness));
         timeout(due.since(called).min(limit), self.recovered.notified()).await.ok();
-        let has_turn = self.turn(lane, limit.saturating_sub(self.clock.now().since(called))).await;
+        let has_turn = self.turn(kind, limit.saturating_sub(self.clock.now().since(called))).await;
         streak.retried = Some(self.clock.now());
         has_turn
     }
 
-    /// Waits for the lane's turn, which is immediate on a healthy store. Returns `false` if `limit` elapses first.
-    pub(super) async fn turn(&self, lane: Lane, limit: Duration) -> bool {
+    /// Waits for the kind's turn, which is immediate on a healthy store. Returns `false` if `limit` elapses first.
+    pub(super) async fn turn(&self, kind: RetryKind, limit: Duration) -> bool {
         let (called, randomness) = (self.clock.now(), self.random.percent());
         let mut ended = self.outage.subscribe();
         loop {
             let (now, mut turn) = (self.clock.now(), Ok(()));
             self.outage.send_if_modified(|outage| {
-                turn = outage.take_turn(lane, now, randomness);
+                turn = outage.take_turn(kind, now, randomness);
                 false
             });
             let Err(delay) = turn else { return true };

@@ -29,8 +29,6 @@ use crate::{
 
 const RETRY: Backoff =
     Backoff { first: Duration::from_millis(20), cap: Duration::from_millis(500) };
-/// How often a split vote is repeated after the wait timeout.
-const TIE_BREAKS: u32 = 5;
 
 impl LockGuard {
     /// Ends this guard, but keeps the lock for `keep_for`, and returns the ticket that
@@ -116,7 +114,7 @@ impl Locker {
     pub async fn resume(&self, ticket: &Ticket) -> Result<FencedGuard, ResumeError> {
         let params = self.default_params().map_err(AcquireError::from)?;
         self.wait_for_startup().await?;
-        let (called, mut attempts, mut tie_breaks) = (self.clock.now(), 0_u32, TIE_BREAKS);
+        let (called, mut attempts) = (self.clock.now(), 0_u32);
         let resume = async {
             loop {
                 attempts = attempts.saturating_add(1);
@@ -127,11 +125,6 @@ impl Locker {
                     self.backend.resume(ticket, owner, Duration::from_millis(left), &params).await;
                 let Err(ResumeError::Acquire(error)) = resumed else { return resumed };
                 let waited = self.clock.now().since(called);
-                if waited >= params.wait && tie_breaks > 0 && self.is_tie(ticket, &error).await {
-                    sleep(RETRY.random_delay(attempts, &self.random)).await;
-                    tie_breaks = tie_breaks.saturating_sub(1);
-                    continue;
-                }
                 if waited >= params.wait || !error.is_retryable() {
                     let rival = || "another client has presented the same ticket".to_owned();
                     return Err(error
@@ -153,14 +146,6 @@ impl Locker {
         };
         let grant = self.background.until_closing(resume).await.ok_or(AcquireError::ShutDown)??;
         Ok(FencedGuard::new(grant, std::sync::Arc::clone(&self.context)))
-    }
-
-    /// Whether clients that presented the ticket together have split the votes, so that all of them failed.
-    async fn is_tie(&self, ticket: &Ticket, error: &AcquireError) -> bool {
-        error.is_contended()
-            && self.backend.can_split_votes()
-            && (self.backend.holder(&ticket.name).await)
-                .is_ok_and(|holder| holder.is_none_or(|holder| holder.is_detached()))
     }
 }
 

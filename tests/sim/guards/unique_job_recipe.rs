@@ -13,9 +13,13 @@ async fn work(locker: &Locker, message: &str) -> Result<bool, Box<dyn Error + Se
     loop {
         match at_once.resume(&ticket).await {
             Ok(guard) => return guard.run(export()).await?.map(|()| true),
-            Err(ResumeError::Acquire(error)) if error.is_contended() => return Ok(false),
             // A longer wait timeout would also wait for a running job, and then repeat it.
-            Err(ResumeError::Acquire(error)) if error.is_no_quorum() && retries.next().is_some() => {
+            Err(ResumeError::Acquire(error)) if error.is_retryable() && retries.next().is_some() => {
+                // Copies that arrive together can all fail, so check that one has succeeded.
+                let holder = locker.holder("export:42").await.unwrap_or_default();
+                if error.is_contended() && holder.is_some_and(|holder| !holder.is_detached()) {
+                    return Ok(false);
+                }
                 sleep(Duration::from_secs(1)).await;
             }
             // The job may also have finished already, so it must be safe to repeat.

@@ -20,6 +20,7 @@ use super::{
     cluster::{ClusterIds, Reply},
     dispatcher::Dispatcher,
     member::{DENIED, Member},
+    timing::{HEDGE_DELAY, RETRY_TIMEOUT},
 };
 use crate::{
     backend::capacity,

@@ -178,7 +178,7 @@ async fn one_of_three_simultaneous_try_runs_does_the_work() {
             lockers
                 .push(Locker::builder().sim_client(&process).new_fleet().connect().await.unwrap());
         }
-        let work = async |_: &quorumlock::FencedGuard| {
+        let work = async |_: &FencedGuard| {
             sleep(SECOND / 10).await;
             Ok::<_, RunError>(())
         };

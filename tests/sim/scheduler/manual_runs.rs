@@ -135,3 +135,14 @@ async fn trigger_runs_once_although_its_reply_is_lost() {
         assert_eq!((result, job.starts_by(30).await.len()), (Ok(true), 1), "{delay_ms} ms");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn request_that_a_retry_has_served_starts_no_later_run() {
+    let job = failing_once(Schedule::every(SECS(200)).attempts(1)).await;
+    let locker = job.replica(0).await.locker;
+    job.until(250).await;
+    locker.trigger_job("job").await.unwrap();
+    job.until(280).await;
+    locker.pause_job("job").await.unwrap();
+    assert_eq!(job.scheduled_times_by(410).await, [200, 200]);
+}

@@ -99,11 +99,11 @@ async fn shared_lease_has_every_field_and_stays_readable_for_old_clients() {
         "leaseDurationSeconds": 10, "renewTime": "2001-01-01T00:00:00.000000Z",
     });
     let annotations = json!({ "quorumlock/spec-checksum": old_checksum(&spec) });
-    let patch = json!({ "metadata": { "annotations": annotations }, "spec": spec });
-    cluster.admin("PATCH", &path, &patch.to_string()).await.unwrap();
-    let stored = store.get(SHARED).await.unwrap().unwrap();
-    assert_eq!(stored.entry, Entry::new(None, 9 * SECOND, ""));
-    store.put(SHARED, Some(stored.version), &lock("c", SECOND)).await.unwrap().unwrap();
+    let body = json!({ "metadata": { "annotations": annotations }, "spec": spec });
+    cluster.admin("PATCH", &path, &body.to_string()).await.unwrap();
+    let found = store.get(SHARED).await.unwrap().unwrap();
+    assert_eq!(found.entry, Entry::new(None, 9 * SECOND, ""));
+    store.put(SHARED, Some(found.version), &lock("c", SECOND)).await.unwrap().unwrap();
     assert_eq!(cluster.admin("GET", &path, "").await.unwrap()["spec"]["leaseTransitions"], 1);
 
     let version = store.put("a/lock/other", None, &lock("a", SECOND)).await.unwrap();

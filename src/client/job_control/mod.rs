@@ -178,6 +178,9 @@ impl Locker {
     /// If the servers fail meanwhile, it retries for up to the client's wait timeout. **Repeat a
     /// call that fails**, because the job may be paused again.
     ///
+    /// The resumption is stored even if the call returns [`JobError::Unknown`], because the servers
+    /// may have lost the job with its pause.
+    ///
     /// # Errors
     ///
     /// See [`pause_job`](Self::pause_job).
@@ -199,7 +202,8 @@ impl Locker {
     }
 
     /// Requests one run of a job, even if it is paused. Returns false if an earlier request is
-    /// still waiting, in which case both share one run.
+    /// still waiting, in which case both share one run. During a quarantine, this request replaces
+    /// the earlier one, and gets a run of its own if a replica starts that one meanwhile.
     ///
     /// A replica starts the run within 5 s, or after the run in progress. If the current occurrence
     /// can still start then, because it is due, was missed or has failed, the run is that occurrence:

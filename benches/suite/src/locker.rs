@@ -173,7 +173,7 @@ impl AnyLocker {
             Self::Ours(locker) => Ok(run(locker, name).await?),
             Self::Sharded(lockers) => Ok(run(shard(lockers, name), name).await?),
             Self::Dropped(locker) => Ok(locker.acquire_fenced(name).await?.run(async {}).await?),
-            Self::Table(table) => table.lock().await.pair(name).await,
+            Self::Table(table) => table.lock().await.pair(name, TTL).await,
             _ => self.release(self.acquire(name).await?).await,
         }
     }

@@ -3,7 +3,7 @@
 use std::{
     collections::HashSet,
     path::Path,
-    time::{SystemTime, UNIX_EPOCH},
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use sqlx::{
@@ -11,7 +11,7 @@ use sqlx::{
     sqlite::{SqliteConnectOptions, SqliteSynchronous},
 };
 
-use crate::{error::Failure, locker::TTL};
+use crate::error::Failure;
 
 const TABLE: &str = "CREATE TABLE IF NOT EXISTS leases \
     (name VARCHAR(200) PRIMARY KEY, owner BIGINT, expires BIGINT NOT NULL DEFAULT 0)";
@@ -62,13 +62,13 @@ impl LeaseTable {
         Ok(table)
     }
 
-    pub async fn pair(&mut self, name: &str) -> Result<(), Failure> {
+    pub async fn pair(&mut self, name: &str, ttl: Duration) -> Result<(), Failure> {
         if !self.inserted.contains(name) {
             self.inserted.insert(name.to_owned());
             execute!(self, INSERT, name);
         }
         let now = SystemTime::now().duration_since(UNIX_EPOCH)?;
-        let [expires, now] = [now + TTL, now].map(|time| time.as_millis() as i64);
+        let [expires, now] = [now + ttl, now].map(|time| time.as_millis() as i64);
         let changed = execute!(self, ACQUIRE, expires, now, name) + execute!(self, RELEASE, name);
         if changed == 2 { Ok(()) } else { Err("the lock is held".into()) }
     }

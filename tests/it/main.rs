@@ -13,6 +13,8 @@ mod mutants;
 mod queue_model;
 mod kleppmann;
 mod docs;
+#[cfg(unix)]
+mod run_script;
 #[cfg(feature = "cron")]
 mod cron_expressions;
 #[cfg(all(feature = "sim", feature = "postgres", feature = "serde"))]

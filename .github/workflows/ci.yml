@@ -71,6 +71,7 @@ jobs:
       - run: .ci/minimal-versions
 
   # Clocks and timers differ between platforms, so run the tests that need no server on each.
+  # Once this job has passed, update "Supported platforms" in docs/upgrading.md.
   os:
     strategy:
       fail-fast: false

@@ -44,12 +44,8 @@ pub(super) fn client_config(
     identity: Option<CertifiedKey>,
     requires_tls13: bool,
 ) -> Result<ClientConfig, String> {
-    let provider = provider();
-    let verifier = Verifier {
-        algorithms: provider.signature_verification_algorithms,
-        roots: trust.map(Roots::load).transpose()?,
-    };
-    let builder = ClientConfig::builder_with_provider(provider)
+    let verifier = verifier(trust)?;
+    let builder = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&if requires_tls13 {
             vec![&TLS13]
         } else {
@@ -60,6 +56,13 @@ pub(super) fn client_config(
         .with_custom_certificate_verifier(Arc::new(verifier));
     let Some(identity) = identity else { return Ok(builder.with_no_client_auth()) };
     Ok(builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity))))
+}
+
+pub(super) fn verifier(trust: Option<Trust>) -> Result<impl ServerCertVerifier, String> {
+    Ok(Verifier {
+        algorithms: provider().signature_verification_algorithms,
+        roots: trust.map(Roots::load).transpose()?,
+    })
 }
 
 fn provider() -> Arc<CryptoProvider> {

@@ -1,0 +1,162 @@
+//! Builds certificates field by field. rcgen only signs them, because it cannot write X.509 v1 or malformed fields.
+
+use std::{sync::LazyLock, time::Duration};
+
+use rcgen::{KeyPair, PublicKeyData, SigningKey};
+use x509_cert::{
+    Certificate, TbsCertificate, Version,
+    der::{
+        Decode, Encode,
+        asn1::{BitString, OctetString, UtcTime},
+        oid::{
+            AssociatedOid, ObjectIdentifier,
+            db::{rfc5912::ECDSA_WITH_SHA_256, rfc8410::ID_ED_25519},
+        },
+    },
+    ext::{
+        Extension,
+        pkix::{AuthorityKeyIdentifier, BasicConstraints, SubjectKeyIdentifier},
+    },
+    name::Name,
+    spki::{AlgorithmIdentifierOwned, SubjectPublicKeyInfoOwned},
+    time::{Time, Validity},
+};
+
+/// The time of every verification, in seconds since 1970.
+pub(super) const NOW: u64 = 1_800_000_000;
+/// A P-256 key that no chain uses unless an edit selects it.
+pub(super) const OTHER_KEY: usize = 4;
+pub(super) const ED25519_KEY: usize = 5;
+
+static KEYS: LazyLock<[KeyPair; 6]> = LazyLock::new(|| {
+    std::array::from_fn(|key| match key {
+        ED25519_KEY => KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap(),
+        _ => KeyPair::generate().unwrap(),
+    })
+});
+
+#[derive(Clone)]
+#[expect(clippy::struct_excessive_bools, reason = "independent options")]
+pub(super) struct Draft {
+    pub(super) tbs: TbsCertificate,
+    pub(super) key: usize,
+    /// Replaces the issuer's key.
+    pub(super) signer: Option<usize>,
+    /// Replaces the algorithm in the signed part.
+    pub(super) inner_algorithm: Option<ObjectIdentifier>,
+    pub(super) unused_signature_bits: u8,
+    pub(super) has_issuers_name: bool,
+    pub(super) is_bundled: bool,
+    pub(super) is_sent: bool,
+    /// Creates a second certificate, which precedes this one.
+    pub(super) twin: Option<fn(&mut Self)>,
+    pub(super) is_misnamed: bool,
+}
+
+impl Draft {
+    /// A valid certificate at `position` in a chain of `length`, where 0 is the server.
+    pub(super) fn new(case: usize, position: usize, length: usize) -> Self {
+        let is_root = position + 1 == length;
+        let name = if position == 0 { "a.db.test".to_owned() } else { format!("CA {position}") };
+        let mut draft = Self {
+            tbs: TbsCertificate {
+                version: Version::V3,
+                serial_number: 1_u8.into(),
+                signature: algorithm(position),
+                issuer: Name::default(),
+                validity: Validity { not_before: time(NOW - 1000), not_after: time(NOW + 1000) },
+                // Distinct names let all cases share one bundle.
+                subject: format!("CN={name},O=case {case}").parse().unwrap(),
+                subject_public_key_info: public_key(position),
+                issuer_unique_id: None,
+                subject_unique_id: None,
+                extensions: None,
+            },
+            key: position,
+            signer: None,
+            inner_algorithm: None,
+            unused_signature_bits: 0,
+            has_issuers_name: false,
+            is_bundled: is_root,
+            is_sent: !is_root,
+            twin: None,
+            is_misnamed: false,
+        };
+        draft.set(&BasicConstraints { ca: position > 0, path_len_constraint: None });
+        draft
+    }
+
+    /// Adds the key identifiers that `openssl x509` adds.
+    pub(super) fn identify(&mut self, own: u8, issuer: u8) {
+        self.set(&SubjectKeyIdentifier(OctetString::new([own]).unwrap()));
+        let key_identifier = OctetString::new([issuer]).ok();
+        self.set(&AuthorityKeyIdentifier { key_identifier, ..Default::default() });
+    }
+
+    pub(super) fn set<T: AssociatedOid + Encode>(&mut self, value: &T) {
+        self.set_der(T::OID, &value.to_der().unwrap());
+    }
+
+    pub(super) fn set_der(&mut self, oid: ObjectIdentifier, der: &[u8]) {
+        self.remove(oid);
+        self.add(oid, false, der);
+    }
+
+    pub(super) fn add(&mut self, extn_id: ObjectIdentifier, critical: bool, der: &[u8]) {
+        let extension = Extension { extn_id, critical, extn_value: OctetString::new(der).unwrap() };
+        self.tbs.extensions.get_or_insert_default().push(extension);
+    }
+
+    pub(super) fn remove(&mut self, oid: ObjectIdentifier) {
+        let mut extensions = self.tbs.extensions.take().unwrap_or_default();
+        extensions.retain(|it| it.extn_id != oid);
+        self.tbs.extensions = Some(extensions).filter(|all| !all.is_empty());
+    }
+
+    /// Replaces the attributes after the first, which identifies the case.
+    pub(super) fn rename(&mut self, name: &str) {
+        self.tbs.subject.0.truncate(1);
+        self.tbs.subject.0.extend(name.parse::<Name>().unwrap().0);
+    }
+
+    /// Returns the twin, if there is one, and then this certificate.
+    pub(super) fn sign(&self, issuer: &Self) -> Vec<Certificate> {
+        let twin = self.twin.map(|edit| {
+            let mut twin = self.clone();
+            edit(&mut twin);
+            twin
+        });
+        twin.iter().chain([self]).map(|draft| draft.sign_one(issuer)).collect()
+    }
+
+    fn sign_one(&self, issuer: &Self) -> Certificate {
+        let signer = self.signer.unwrap_or(issuer.key);
+        let mut tbs = self.tbs.clone();
+        tbs.issuer = issuer.tbs.subject.clone();
+        if self.is_misnamed {
+            tbs.issuer.0.truncate(1);
+        }
+        tbs.subject_public_key_info = public_key(self.key);
+        tbs.signature = algorithm(signer);
+        tbs.signature.oid = self.inner_algorithm.unwrap_or(tbs.signature.oid);
+        let signature = KEYS[signer].sign(&tbs.to_der().unwrap()).unwrap();
+        Certificate {
+            tbs_certificate: tbs,
+            signature_algorithm: algorithm(signer),
+            signature: BitString::new(self.unused_signature_bits, signature).unwrap(),
+        }
+    }
+}
+
+pub(super) fn time(seconds: u64) -> Time {
+    UtcTime::from_unix_duration(Duration::from_secs(seconds)).unwrap().into()
+}
+
+fn algorithm(key: usize) -> AlgorithmIdentifierOwned {
+    let oid = if key == ED25519_KEY { ID_ED_25519 } else { ECDSA_WITH_SHA_256 };
+    AlgorithmIdentifierOwned { oid, parameters: None }
+}
+
+fn public_key(key: usize) -> SubjectPublicKeyInfoOwned {
+    SubjectPublicKeyInfoOwned::from_der(&KEYS[key].subject_public_key_info()).unwrap()
+}

@@ -15,10 +15,12 @@ use tempfile::TempDir;
 
 use super::{
     eventually,
-    process::{find_on_path, free_port, freeze, mortal_command, spawn},
+    process::{Templates, find_on_path, free_port, freeze, mortal_command, spawn},
 };
 
 const SMALL: [&str; 2] = ["--innodb-buffer-pool-size=32M", "--performance-schema=OFF"];
+
+static TEMPLATES: Templates = Templates::new("mysql");
 
 pub struct MySql {
     child: Mutex<Option<Child>>,
@@ -35,23 +37,27 @@ impl MySql {
 
     pub fn with_args(args: &[&str]) -> Self {
         let (dir, port) = (tempfile::tempdir().unwrap(), free_port());
-        let mut common = vec![format!("--datadir={}", dir.path().join("data").display())];
-        common.push(format!("--tmpdir={}", dir.path().display()));
-        common.extend(SMALL.map(str::to_owned));
-        common.extend(getuid().is_root().then(|| "--user=root".to_owned()));
+        let data = dir.path().join("data");
+        let mut options = SMALL.to_vec();
+        options.extend(getuid().is_root().then_some("--user=root"));
         let (program, setup): (_, &[&str]) = if is_mariadb() {
-            common.push("--innodb-log-file-size=16M".to_owned());
+            options.push("--innodb-log-file-size=16M");
             (
                 tool("mariadb-install-db"),
                 &["--auth-root-authentication-method=normal", "--skip-test-db"],
             )
         } else {
-            common.push("--mysqlx=OFF".to_owned());
+            options.push("--mysqlx=OFF");
             (binary(), &["--initialize-insecure"])
         };
-        let output =
-            Command::new(program).arg("--no-defaults").args(setup).args(&common).output().unwrap();
-        assert!(output.status.success(), "{output:?}");
+        let mut common = vec![format!("--datadir={}", data.display())];
+        common.push(format!("--tmpdir={}", dir.path().display()));
+        common.extend(options.iter().map(|option| (*option).to_owned()));
+        TEMPLATES.create(&data, &binary(), &[setup, &options].concat(), || {
+            let mut command = Command::new(program);
+            let output = command.arg("--no-defaults").args(setup).args(&common).output().unwrap();
+            assert!(output.status.success(), "{output:?}");
+        });
         common.extend(args.iter().map(|arg| (*arg).to_owned()));
         let server = Self { child: Mutex::default(), port, args: common, dir };
         server.restart();

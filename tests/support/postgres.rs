@@ -5,6 +5,7 @@
 //! 1. [`Postgres`] stops and reaps its process, even if the test panics. With `setpriv`, the server
 //!    also stops if the test process is killed.
 //! 2. Servers listen only on a Unix socket and on 127.0.0.1.
+//! 3. The servers of one test have different system identifiers, except for standbys.
 
 use std::{
     env,
@@ -25,7 +26,7 @@ use quorumlock::fenced::postgres::{
 use rustix::process::{Pid, Signal, getuid, kill_process};
 use tempfile::TempDir;
 
-use super::process::{dies_with_us, find_on_path, free_port, freeze_if_alive, spawn};
+use super::process::{Templates, dies_with_us, find_on_path, free_port, freeze_if_alive, spawn};
 
 /// Names the `postgres` binary to test against; without it, the one on the PATH or Debian's.
 const BINARY_VARIABLE: &str = "QUORUMLOCK_POSTGRES";
@@ -398,12 +399,20 @@ impl Unprivileged {
 
 #[track_caller]
 fn initialize(user: &Unprivileged, data: &Path) {
-    let mut command = user.command(&binary("initdb"), false);
-    command
-        .args(["--username", SUPERUSER, "--auth", "trust", "--encoding", "UTF8", "--no-locale"])
-        .args(["--no-sync", "--no-instructions", "--wal-segsize=1", "-D"])
-        .arg(data);
-    output_of(&mut command);
+    static TEMPLATES: Templates = Templates::new("postgres");
+    let options = [
+        "--username",
+        SUPERUSER,
+        "--auth=trust",
+        "--encoding=UTF8",
+        "--no-locale",
+        "--no-sync",
+        "--no-instructions",
+        "--wal-segsize=1",
+    ];
+    TEMPLATES.create(data, &binary("postgres"), &options, || {
+        output_of(user.command(&binary("initdb"), false).args(options).arg("-D").arg(data));
+    });
 }
 
 /// Locates a PostgreSQL program. Panics if it is missing, since a skipped test would appear to

@@ -1,6 +1,8 @@
 //! Finding a server binary and a port for it, starting a process that does not outlive the test
 //! process, and pausing it.
 
+mod template;
+
 use std::{
     collections::hash_map::RandomState,
     env, fs,
@@ -15,6 +17,8 @@ use std::{
 };
 
 use rustix::process::{Pid, Signal, kill_process};
+
+pub use self::template::Templates;
 
 /// Names the server binary to test against; without it, the first of [`BINARIES`] on the PATH.
 const BINARY_VARIABLE: &str = "QUORUMLOCK_SERVER";

@@ -5,7 +5,7 @@
 use std::{
     collections::VecDeque,
     net::{Shutdown, TcpStream},
-    sync::Arc,
+    sync::{Arc, Condvar},
     time::{Duration, Instant},
 };
 
@@ -46,8 +46,15 @@ pub(super) struct Link {
     pub(super) fate: Fate,
     /// Whether either the client or the proxy closed the client connection.
     pub(super) is_client_gone: bool,
-    requests: VecDeque<Piece>,
-    replies: VecDeque<Piece>,
+    requests: Queue,
+    replies: Queue,
+}
+
+#[derive(Debug, Default)]
+struct Queue {
+    pieces: VecDeque<Piece>,
+    /// Wakes only this queue's writer, so that the cost of a chunk is independent of other links.
+    changed: Arc<Condvar>,
 }
 
 #[derive(Debug)]
@@ -100,15 +107,26 @@ impl Link {
             sockets: Arc::new(Sockets { client, upstream }),
             fate: Fate::Connected,
             is_client_gone: false,
-            requests: VecDeque::new(),
-            replies: VecDeque::new(),
+            requests: Queue::default(),
+            replies: Queue::default(),
         }
     }
 
-    /// Closes both sockets. See invariant 1 in `traffic.rs`.
+    /// Closes both sockets and wakes the writers. See invariant 1 in `traffic.rs`.
     pub(super) fn close(&self) {
         self.sockets.client.shutdown(Shutdown::Both).ok();
         self.sockets.upstream.shutdown(Shutdown::Both).ok();
+        self.wake_writers();
+    }
+
+    pub(super) fn wake_writers(&self) {
+        self.requests.changed.notify_one();
+        self.replies.changed.notify_one();
+    }
+
+    /// The condition variable on which the writer for `direction` waits.
+    pub(super) fn changed(&mut self, direction: Direction) -> Arc<Condvar> {
+        Arc::clone(&self.queue(direction).changed)
     }
 
     /// Disconnects the client and keeps the server connection open.
@@ -119,7 +137,7 @@ impl Link {
     }
 
     pub(super) fn held_bytes(&self) -> usize {
-        self.requests.iter().chain(&self.replies).map(|piece| piece.bytes.len()).sum()
+        self.requests.pieces.iter().chain(&self.replies.pieces).map(|piece| piece.bytes.len()).sum()
     }
 
     pub(super) fn sockets(&self) -> Arc<Sockets> {
@@ -129,14 +147,16 @@ impl Link {
     /// Queues a chunk. An empty chunk marks EOF.
     pub(super) fn push(&mut self, direction: Direction, bytes: Vec<u8>) {
         self.is_client_gone |= bytes.is_empty() && direction == Direction::Requests;
-        self.queue(direction).push_back(Piece { arrived: Instant::now(), bytes });
+        let queue = self.queue(direction);
+        queue.pieces.push_back(Piece { arrived: Instant::now(), bytes });
+        queue.changed.notify_one();
     }
 
     pub(super) fn pop(&mut self, direction: Direction) -> Option<Vec<u8>> {
-        self.queue(direction).pop_front().map(|piece| piece.bytes)
+        self.queue(direction).pieces.pop_front().map(|piece| piece.bytes)
     }
 
-    fn queue(&mut self, direction: Direction) -> &mut VecDeque<Piece> {
+    fn queue(&mut self, direction: Direction) -> &mut Queue {
         match direction {
             Direction::Requests => &mut self.requests,
             Direction::Replies => &mut self.replies,
@@ -146,7 +166,7 @@ impl Link {
     /// Returns the action for the next chunk, or [`Verdict::Hold`] if there is none.
     pub(super) fn verdict(&mut self, mode: Mode, direction: Direction) -> Verdict {
         let fate = self.fate;
-        let Some(piece) = self.queue(direction).front() else {
+        let Some(piece) = self.queue(direction).pieces.front() else {
             return Verdict::Hold;
         };
         let verdict = match (fate, direction) {

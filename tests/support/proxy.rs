@@ -136,7 +136,7 @@ impl Proxy {
         for link in state.links.values_mut().filter(|link| link.fate == Fate::Connected) {
             link.orphan();
         }
-        self.shared.changed.notify_all();
+        state.wake_writers();
         self.settle_writes(state);
     }
 
@@ -147,7 +147,7 @@ impl Proxy {
         for link in state.links.values_mut().filter(|link| link.fate == Fate::Orphaned) {
             link.fate = Fate::Released;
         }
-        self.shared.changed.notify_all();
+        state.wake_writers();
     }
 
     /// Replaces the next occurrence of `from`, in either direction, after all earlier replacements
@@ -198,14 +198,13 @@ impl Proxy {
             }
             is_orphan
         });
-        self.shared.changed.notify_all();
         state
     }
 
     fn switch(&self, mode: Mode) {
         let mut state = self.shared.lock();
         state.mode = mode;
-        self.shared.changed.notify_all();
+        state.wake_writers();
         self.settle_writes(state);
     }
 
@@ -243,7 +242,6 @@ impl Drop for Proxy {
         let mut state = self.shared.lock();
         state.links.values().for_each(Link::close);
         state.links.clear();
-        self.shared.changed.notify_all();
         self.shared.wait_while(state, END_LIMIT, |state| state.threads > 0);
     }
 }

@@ -6,7 +6,7 @@
 //! # Invariants
 //!
 //! 1. A link is alive while it is in [`State::links`]. Code that removes it must close it to wake
-//!    its readers, and notify to wake its writers, so that they exit.
+//!    its readers and writers, so that they exit.
 //! 2. Bytes in each direction are delivered in order, followed by EOF.
 //! 3. No lock is held during a read or a write.
 
@@ -34,8 +34,8 @@ const READ_SIZE: usize = 16 * 1024;
 pub(super) struct Shared {
     target: SocketAddr,
     state: Mutex<State>,
-    /// Notified on every change of the state that a thread may wait for.
-    pub(super) changed: Condvar,
+    /// Notified when a write finishes, a marker is accepted or the threads of a link exit.
+    changed: Condvar,
 }
 
 pub(super) type Locked<'a> = MutexGuard<'a, State>;
@@ -60,6 +60,11 @@ pub(super) struct State {
 }
 
 impl State {
+    /// Makes all writers apply the current rules to their buffered bytes.
+    pub(super) fn wake_writers(&self) {
+        self.links.values().for_each(Link::wake_writers);
+    }
+
     /// Applies and removes the next pending replacement if `bytes` contains its pattern.
     fn rewrite(&mut self, bytes: &mut Vec<u8>) {
         let Some((from, to)) = self.rewrites.front() else { return };
@@ -109,7 +114,6 @@ impl Shared {
         };
         let is_end = bytes.is_empty();
         link.push(direction, bytes);
-        self.changed.notify_all();
         !is_end
     }
 
@@ -117,6 +121,7 @@ impl Shared {
     /// stream, `None` if the link is gone.
     fn next(&self, id: u64, direction: Direction) -> Option<Vec<u8>> {
         let mut state = self.lock();
+        let changed = state.links.get_mut(&id)?.changed(direction);
         loop {
             let mode = state.mode;
             let link = state.links.get_mut(&id)?;
@@ -129,12 +134,11 @@ impl Shared {
                 Verdict::Swallow => {
                     let bytes = link.pop(direction)?;
                     state.swallowed = state.swallowed.saturating_add(bytes.len());
-                    self.changed.notify_all();
                     state
                 }
-                Verdict::Hold => self.changed.wait(state).unwrap_or_else(PoisonError::into_inner),
+                Verdict::Hold => changed.wait(state).unwrap_or_else(PoisonError::into_inner),
                 Verdict::Delay(rest) => {
-                    let waited = self.changed.wait_timeout(state, rest);
+                    let waited = changed.wait_timeout(state, rest);
                     waited.unwrap_or_else(PoisonError::into_inner).0
                 }
             };
@@ -151,7 +155,6 @@ impl Shared {
         if let Some(link) = self.lock().links.remove(&id) {
             link.close();
         }
-        self.changed.notify_all();
     }
 
     /// Copies from the socket to the queue until either is closed.

@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-const POLL: Duration = Duration::from_millis(2);
+use super::timing::poll_interval;
 
 /// Polls `future` at most `polls` times, then drops it. Returns its output if it completed.
 ///
@@ -38,6 +38,6 @@ pub async fn eventually_async(what: &str, limit: Duration, mut cond: impl FnMut(
             return;
         }
         assert!(!is_last, "timed out after {limit:?} waiting for {what}");
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(poll_interval(started.elapsed())).await;
     }
 }

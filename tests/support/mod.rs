@@ -69,6 +69,6 @@ fn holds_within(limit: Duration, mut cond: impl FnMut() -> bool) -> bool {
         if is_last {
             return false;
         }
-        thread::sleep(POLL);
+        thread::sleep(timing::poll_interval(started.elapsed()));
     }
 }

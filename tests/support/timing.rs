@@ -16,6 +16,13 @@ pub const HALF_TTL: Duration = Duration::from_secs(5);
 /// A node timeout that a healthy server meets on a busy machine.
 pub const GENEROUS_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The pause before a condition is evaluated again, after a wait of `elapsed` so far.
+///
+/// Most conditions query a server, so long waits poll less often to leave the CPU to other tests.
+pub fn poll_interval(elapsed: Duration) -> Duration {
+    (elapsed / 50).clamp(MS(2), MS(10))
+}
+
 /// Repeats a scenario until it meets its deadline in real time, at most four times.
 ///
 /// A stall of the machine can make any one round late, but a wrong deadline makes all of them late.

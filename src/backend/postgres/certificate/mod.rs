@@ -92,7 +92,8 @@ impl Chain<'_> {
                 break;
             }
             // A v1 certificate cannot say that it is a CA, so it is one only as a root.
-            let may_issue = is_ca(tbs, depth) || (is_root && tbs.version == Version::V1);
+            let is_v1 = tbs.version == Version::V1 && tbs.extensions.is_none();
+            let may_issue = is_ca(tbs, depth) || (is_root && is_v1);
             if !(may_issue && self.has_issued(tbs, subject) && permits_subjects(tbs, &path)) {
                 break;
             }
@@ -157,8 +158,7 @@ impl Chain<'_> {
 /// Whether each extension that OpenSSL decodes is valid and occurs at most once.
 fn is_well_formed(tbs: &TbsCertificate) -> bool {
     let mut types = tbs.extensions.iter().flatten().filter(|it| it.extn_id == NS_CERT_TYPE);
-    (tbs.version != Version::V1 || tbs.extensions.is_none())
-        && tbs.get::<BasicConstraints>().is_ok()
+    tbs.get::<BasicConstraints>().is_ok()
         && tbs.get::<SubjectAltName>().is_ok()
         && tbs.get::<SubjectKeyIdentifier>().is_ok()
         && tbs.get::<NameConstraints>().is_ok()

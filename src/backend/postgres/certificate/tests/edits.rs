@@ -38,13 +38,13 @@ pub(super) const HARMLESS: &[Edit] = &[
     ("Ed25519", |it| it.key = ED25519_KEY),
     ("valid from now", |it| it.tbs.validity.not_before = time(NOW)),
     ("signs anything", |it| {
-        it.set(&KeyUsage(KeyUsages::DigitalSignature | KeyUsages::KeyCertSign))
+        it.set(&KeyUsage(KeyUsages::DigitalSignature | KeyUsages::KeyCertSign));
     }),
     ("for servers", |it| it.set(&ExtendedKeyUsage(vec![ID_KP_SERVER_AUTH]))),
     ("server type", |it| it.set_der(NS_CERT_TYPE, FOR_SERVERS)),
     ("unknown extension", |it| it.add(oid("1.2.3.4"), false, NULL)),
     ("CRL address", |it| {
-        it.set_der(CrlDistributionPoints::OID, b"\x30\x0b\x30\x09\xa0\x07\xa0\x05\x86\x03a:b")
+        it.set_der(CrlDistributionPoints::OID, b"\x30\x0b\x30\x09\xa0\x07\xa0\x05\x86\x03a:b");
     }),
     ("issuer's serial number", |it| authority(it, None, 1)),
     ("sent", |it| it.is_sent = true),
@@ -85,16 +85,16 @@ pub(super) const SUSPECT: &[Edit] = &[
         it.set_der(
             oid("1.3.6.1.5.5.7.1.7"),
             b"\x30\x0c\x30\x0a\x04\x02\0\x01\x30\x04\x03\x02\0\x0a",
-        )
+        );
     }),
     ("AS number", |it| {
-        it.set_der(oid("1.3.6.1.5.5.7.1.8"), b"\x30\x07\xa0\x05\x30\x03\x02\x01\x01")
+        it.set_der(oid("1.3.6.1.5.5.7.1.8"), b"\x30\x07\xa0\x05\x30\x03\x02\x01\x01");
     }),
     ("proxy", |it| {
         it.set_der(
             oid("1.3.6.1.5.5.7.1.14"),
             b"\x30\x0c\x30\x0a\x06\x08\x2b\x06\x01\x05\x05\x07\x15\x01",
-        )
+        );
     }),
     ("malformed basic constraints", |it| it.set_der(BasicConstraints::OID, NULL)),
     ("malformed key usage", |it| it.set_der(KeyUsage::OID, NULL)),
@@ -120,7 +120,7 @@ pub(super) const CONSTRAINTS: &[Edit] = &[
     ("excludes .test", |it| constrain(it, None, Some(dns(".test")))),
     ("excludes everything", |it| constrain(it, None, Some(dns("")))),
     ("twin that permits b.test", |it| {
-        it.twin = Some(|twin| constrain(twin, Some(dns("b.test")), None))
+        it.twin = Some(|twin| constrain(twin, Some(dns("b.test")), None));
     }),
     ("permits mail to b.test", |it| {
         constrain(it, Some(GeneralName::Rfc822Name(Ia5String::new("b.test").unwrap())), None);

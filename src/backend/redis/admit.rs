@@ -220,7 +220,7 @@ impl<N: Node + Admin> Nodes<N> {
     /// Fails if a client has reported that it holds a lock that outlasts the wait.
     fn check_holders(&self, view: &FleetView) -> Result<(), AdmitError> {
         let markers = view.nodes.iter().flatten().filter_map(|observed| observed.marker.as_ref());
-        let ttl = Duration::from_millis(markers.map(Marker::held_ttl_ms).max().unwrap_or(0));
+        let ttl = Duration::from_millis(markers.filter_map(Marker::held_ttl_ms).max().unwrap_or(0));
         if ttl > self.ttl { Err(AdmitError::Held { lock: None, ttl }) } else { Ok(()) }
     }
 }

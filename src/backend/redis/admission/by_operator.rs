@@ -1,26 +1,10 @@
 //! The markers that `fleet admit` writes.
 
-use super::{
-    At, Fleet, FleetView, Node, Refusal, V1_MAX_TTL_MS, Verdict, by_clock,
-    long_ttl::{CLEARED, HELD},
-};
+use super::{At, Fleet, FleetView, Node, Refusal, V1_MAX_TTL_MS, Verdict, by_clock};
 use crate::{
     backend::redis::protocol::{MarkState, Marker},
     types::owner_id::OwnerId,
 };
-
-impl Marker {
-    /// Returns the longest TTL that a holder has reported to a waiting `fleet admit`.
-    pub(crate) fn held_ttl_ms(&self) -> u64 {
-        self.number(HELD).unwrap_or(0)
-    }
-}
-
-/// Returns the line that identifies one `fleet admit`. It begins like the [`HELD`] number, so that a
-/// client of any release removes it when it replaces that number.
-fn command_line(command: OwnerId) -> String {
-    format!("{HELD}announced by {command}")
-}
 
 impl Fleet {
     /// Returns the node's marker after a client's next step, or `None` if it was not inspected.
@@ -50,10 +34,8 @@ impl Fleet {
         at: &At,
         command: OwnerId,
     ) -> Result<Option<Marker>, Refusal> {
-        let Some(marker) = self.next_marker(index, view, at)? else { return Ok(None) };
-        let mut marker = marker.with_number(HELD, Some(view.requested_ms));
-        marker.others.push(command_line(command));
-        Ok(Some(marker))
+        let marker = self.next_marker(index, view, at)?;
+        Ok(marker.map(|marker| marker.with_announcement(view.requested_ms, command)))
     }
 
     /// Returns the marker that admits the node with no TTL above `view.requested_ms`, or `None` if the
@@ -71,7 +53,7 @@ impl Fleet {
         clearing: u64,
     ) -> Result<Option<Marker>, Refusal> {
         let marker = self.next_marker(index, view, at)?.filter(|marker| marker.id == announced);
-        let marker = marker.filter(|marker| marker.others.contains(&command_line(command)));
+        let marker = marker.filter(|marker| marker.is_announced_by(command));
         let Some((marker, observed)) = marker.zip(view.reachable(index)) else { return Ok(None) };
         let floor = match marker.state {
             MarkState::Admitted => marker.floor,
@@ -87,13 +69,13 @@ impl Fleet {
             released_max_ttl_ms: None,
             ..marker.without_quarantine_lines()
         };
-        Ok(Some(marker.with_number(HELD, None).with_number(CLEARED, Some(clearing))))
+        Ok(Some(marker.with_held_ttl_ms(None).with_ttls_cleared(clearing)))
     }
 
     /// Returns a number above that of every earlier `fleet admit`. It follows the clock, because the
     /// nodes may have lost the earlier numbers.
     pub(crate) fn next_clearing(&self, view: &FleetView, unix_ms: u64) -> u64 {
-        let latest = self.markers(view).filter_map(|marker| marker.number(CLEARED)).max();
+        let latest = self.markers(view).filter_map(Marker::ttls_cleared).max();
         let infos = view.nodes.iter().flatten().map(|observed| &observed.info);
         by_clock(unix_ms, infos).max(latest.unwrap_or(0).saturating_add(1))
     }

@@ -1,9 +1,6 @@
 //! Records the TTLs in the markers, and discards those that `fleet admit` has cleared.
 
-use super::{
-    Fleet, FleetView,
-    long_ttl::{CLEARED, Recorded},
-};
+use super::{Fleet, FleetView, long_ttl::Recorded};
 use crate::backend::redis::protocol::{MarkState, Marker};
 
 impl Fleet {
@@ -12,7 +9,7 @@ impl Fleet {
         for index in 0..view.nodes.len() {
             let Some(Some(observed)) = view.nodes.get(index) else { continue };
             let marker = self.marker_of(observed).filter(|_| !observed.is_outdated);
-            let cleared = marker.and_then(|marker| marker.number(CLEARED)).unwrap_or(0);
+            let cleared = marker.and_then(Marker::ttls_cleared).unwrap_or(0);
             let admitted = marker.filter(|marker| marker.state == MarkState::Admitted);
             let longest_ms = admitted.map_or(0, Marker::longest);
             // A line that was there at the first inspection may predate the other nodes' records.

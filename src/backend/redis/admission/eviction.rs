@@ -10,41 +10,14 @@ use std::time::Duration;
 
 use super::{Node, Observation, Verdict, write};
 use crate::{
-    backend::redis::protocol::{Inspection, MarkState, Marker, mirror::MIRROR_LINE},
+    backend::redis::protocol::{Inspection, MarkState, Marker, marker::Cause},
     types::options::millis,
 };
 
 /// An eviction count that no server reaches.
 const PROTECTED: u64 = u64::MAX;
-/// Precedes the time by which a quarantine is extended, because unmirrored locks may still be renewed.
-const UNMIRRORED: &str = "unmirrored_for_ms: ";
 /// Clients that do not mirror renew their locks until their next inspection.
 const UNMIRRORED_FOR: Duration = Duration::from_secs(5);
-/// Precedes a waiting marker's ID and the cause of its quarantine. Earlier releases copy the line
-/// into their own markers, where the ID shows that it is outdated.
-const CAUSE: &str = "cause: ";
-
-/// What started a quarantine on a server that reports its eviction count.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Cause {
-    /// A restart, flush or failover.
-    DataLoss,
-    /// The marker or the mirror was evicted.
-    StateEvicted,
-    /// Keys were evicted while locks may have been unmirrored.
-    KeysEvicted,
-}
-
-impl Cause {
-    fn line(self, id: &str) -> String {
-        let word = match self {
-            Self::DataLoss => "data loss",
-            Self::StateEvicted => "evicted state",
-            Self::KeysEvicted => "evicted keys",
-        };
-        format!("{CAUSE}{id} {word}")
-    }
-}
 
 impl Marker {
     pub(super) fn is_protected(&self) -> bool {
@@ -53,22 +26,14 @@ impl Marker {
 
     /// Returns the time by which this marker's quarantine exceeds the longest TTL.
     pub(crate) fn unmirrored_for(&self) -> Duration {
-        Duration::from_millis(self.number(UNMIRRORED).filter(|_| self.is_protected()).unwrap_or(0))
-    }
-
-    pub(super) fn cause(&self) -> Option<Cause> {
-        let all = [Cause::DataLoss, Cause::StateEvicted, Cause::KeysEvicted];
-        all.into_iter().find(|cause| self.others.contains(&cause.line(&self.id)))
+        Duration::from_millis(self.unmirrored_for_ms().filter(|_| self.is_protected()).unwrap_or(0))
     }
 
     /// Records how the node is protected from now on. No earlier lock may be valid once it votes.
     pub(crate) fn with_protection(mut self, info: &Inspection) -> Self {
         self.evicted = info.evicted;
         if let Some(id) = &info.mirror {
-            self.others.retain(|line| !line.starts_with(MIRROR_LINE));
-            if !info.is_mirror_drained {
-                self.others.push(format!("{MIRROR_LINE}{id}"));
-            }
+            self = self.with_mirror_id((!info.is_mirror_drained).then_some(id));
             if info.may_evict {
                 self.evicted = Some(PROTECTED);
             }
@@ -80,11 +45,6 @@ impl Marker {
     pub(super) fn restarted(self) -> Self {
         let evicted = self.evicted.map(|count| if count == PROTECTED { count } else { 0 });
         Self { evicted, ..self }
-    }
-
-    /// Removes the lines that only apply to a quarantine.
-    pub(super) fn without_quarantine_lines(self) -> Self {
-        self.with_number(UNMIRRORED, None).with_number(CAUSE, None)
     }
 }
 
@@ -124,12 +84,10 @@ impl Node<'_> {
             });
         }
         let lacks_line = marker.state == MarkState::Admitted && marker.mirror_id().is_none();
-        let line = format!("{MIRROR_LINE}{}", info.mirror.as_ref().filter(|_| lacks_line)?);
+        let mirror_id = info.mirror.as_deref().filter(|_| lacks_line)?;
         // The new ID makes the other clients inspect the node before their next vote.
-        let others = marker.others.iter().cloned().chain([line]).collect();
-        Some(write(
-            Marker { id: self.at.new_id.clone(), others, ..marker.clone() }.continuing(marker),
-        ))
+        let renewed = Marker { id: self.at.new_id.clone(), ..marker.clone() };
+        Some(write(renewed.with_mirror_id(Some(mirror_id)).continuing(marker)))
     }
 
     /// Whether an earlier server process may have evicted a lock. Its count is lost.
@@ -157,9 +115,9 @@ impl Node<'_> {
         };
         let mut marker = waiting.without_quarantine_lines().with_protection(&observed.info);
         if marker.evicted.is_some() {
-            marker.others.push(cause.line(&marker.id));
+            marker = marker.with_cause(cause);
         }
         let delay = (may_be_unmirrored && marker.is_protected()).then(|| millis(UNMIRRORED_FOR));
-        marker.with_number(UNMIRRORED, delay)
+        marker.with_unmirrored_for_ms(delay)
     }
 }

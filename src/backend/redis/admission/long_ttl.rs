@@ -1,7 +1,7 @@
 //! The long TTLs that a client has observed or holds, and how `fleet admit` clears them.
 //!
 //! A client retains every TTL that it has requested or found in a marker, because the nodes may
-//! lose their records. It discards them only when a node's marker gains a newer [`CLEARED`] line.
+//! lose their records. It discards them only when a node's marker gains a newer `ttls_cleared` line.
 //! Even then, it keeps its default TTL and those of the locks that it still holds.
 
 use std::{collections::BTreeMap, time::Duration};
@@ -10,30 +10,11 @@ use crate::backend::redis::protocol::Marker;
 
 /// Longer quarantines are reported with advice to end them early.
 pub(super) const LONG_QUARANTINE: Duration = Duration::from_secs(60);
-/// Precedes the number of the latest `fleet admit`. A later one has a larger number.
-pub(super) const CLEARED: &str = "ttls_cleared: ";
-/// Precedes the TTL that `fleet admit` is waiting out. The holder of a lock with a longer TTL raises
-/// the number, which fails the command.
-pub(super) const HELD: &str = "held_ttl_ms: ";
-
-impl Marker {
-    /// Returns the number in the line that starts with `name`.
-    pub(super) fn number(&self, name: &str) -> Option<u64> {
-        self.others.iter().find_map(|line| line.strip_prefix(name)?.parse().ok())
-    }
-
-    /// Replaces or removes the line that starts with `name`.
-    pub(super) fn with_number(mut self, name: &str, number: Option<u64>) -> Self {
-        self.others.retain(|line| !line.starts_with(name));
-        self.others.extend(number.map(|number| format!("{name}{number}")));
-        self
-    }
-}
 
 /// What one node's markers have recorded.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Recorded {
-    /// The largest [`CLEARED`] number, or 0.
+    /// The largest `ttls_cleared` number, or 0.
     pub(super) cleared: u64,
     pub(super) longest_ms: u64,
 }
@@ -75,8 +56,8 @@ impl TtlHistory {
 
     /// Returns the marker that stops a waiting `fleet admit`, if a held lock would outlast its wait.
     pub(super) fn objection(&self, marker: &Marker) -> Option<Marker> {
-        let is_longer = marker.number(HELD)? < self.longest_held();
-        is_longer.then(|| marker.clone().with_number(HELD, Some(self.longest_held())))
+        let is_longer = marker.held_ttl_ms()? < self.longest_held();
+        is_longer.then(|| marker.clone().with_held_ttl_ms(Some(self.longest_held())))
     }
 }
 

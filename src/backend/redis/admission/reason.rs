@@ -2,9 +2,9 @@
 
 use std::fmt;
 
-use super::{Node, eviction::Cause, long_ttl::LONG_QUARANTINE};
+use super::{Node, long_ttl::LONG_QUARANTINE};
 use crate::{
-    backend::redis::protocol::Marker,
+    backend::redis::protocol::{Marker, marker::Cause},
     types::{node::NodeFailure, options::millis},
 };
 

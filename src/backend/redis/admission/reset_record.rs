@@ -13,11 +13,6 @@ const RETIRED: &str = "none, retired by a fleet reset";
 pub(crate) const RETIRED_FOR: &str = "none, retired by a fleet reset in favour of ";
 /// Precedes all old and new nodes of a reset that has not yet admitted this node.
 pub(crate) const SUSPENDED_WITH: &str = "none, suspended by a fleet reset of ";
-/// Precedes the numbers of the latest resets that led to this marker, separated by spaces. A
-/// reset's number is the floor of the nodes that it retired, so a later reset has a larger one.
-pub(crate) const RESETS: &str = "resets: ";
-/// The line that a client removes before it requests a vote, which a waiting reset detects.
-pub(crate) const WATCHED: &str = "watched: by a fleet reset";
 
 /// The meaning of a marker's member list. All lists are comma-separated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,15 +48,6 @@ impl Marker {
 
     /// Returns the numbers of the resets that led to this marker.
     pub(crate) fn resets(&self) -> impl Iterator<Item = u64> {
-        let lines = self.others.iter().filter_map(|line| line.strip_prefix(RESETS));
-        let recorded = lines.flat_map(|line| line.split(' ')).filter_map(|word| word.parse().ok());
-        recorded.chain((self.members == RETIRED).then_some(self.floor))
-    }
-
-    /// Returns this marker without the [`WATCHED`] line, or `None` if it has no such line.
-    pub(crate) fn unwatched(mut self) -> Option<Self> {
-        let index = self.others.iter().position(|line| line == WATCHED)?;
-        self.others.remove(index);
-        Some(self)
+        self.recorded_resets().chain((self.members == RETIRED).then_some(self.floor))
     }
 }

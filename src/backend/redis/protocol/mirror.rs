@@ -12,8 +12,6 @@ use std::sync::{
 use super::{FleetKeys, Inspection, Marker, admin::SCAN_START};
 use crate::types::{fencing_token, resource::Key};
 
-/// Precedes the ID of the mirror that a marker's votes depend on.
-pub(crate) const MIRROR_LINE: &str = "mirror: ";
 /// The ACL permissions that a client needs to use the mirror.
 pub(crate) const MIRROR_PERMISSIONS: &str = "+time +hmget +hset +hdel +hscan";
 /// Precedes the cursor in the second part of a scan, which covers the evicted keys.
@@ -125,12 +123,6 @@ impl Mode {
             None if info.is_mirror_denied(keys) => Self::Denied,
             None => Self::Off,
         }
-    }
-}
-
-impl Marker {
-    pub(crate) fn mirror_id(&self) -> Option<&str> {
-        self.others.iter().find_map(|line| line.strip_prefix(MIRROR_LINE))
     }
 }
 

@@ -121,7 +121,7 @@ pub trait Link: sealed::Sealed + Send + Sync + 'static {
     fn call(
         &self,
         operation: &Operation,
-        epoch: &AdmissionEpoch,
+        marker_id: &AdmissionEpoch,
     ) -> impl Future<Output = Outcome> + Send + 'static;
 
     /// Returns a lock key's value and remaining TTL, or `None` if the key does not exist.
@@ -161,7 +161,7 @@ pub trait Link: sealed::Sealed + Send + Sync + 'static {
 
     /// Executes a batch of operations atomically, and returns their outcomes in execution order.
     ///
-    /// The operations run in the given order, and grants use `epoch`. Each must have an owner, and
+    /// The operations run in the given order, and grants use `marker_id`. Each must have an owner, and
     /// there must be at most [`most_together`](Self::most_together) of them.
     ///
     /// # Errors
@@ -174,7 +174,7 @@ pub trait Link: sealed::Sealed + Send + Sync + 'static {
     fn call_together(
         &self,
         operations: Vec<Operation>,
-        epoch: &AdmissionEpoch,
+        marker_id: &AdmissionEpoch,
     ) -> impl Future<Output = Result<Vec<Outcome>, NodeFailure>> + Send + 'static;
 
     /// Inspects the server state that determines admission. `timeout` applies to each command.

@@ -201,7 +201,7 @@ impl FleetReset {
         Ok(copied)
     }
 
-    fn admitted_marker(&self, node: &Surveyed, floor: u64, history: &str) -> Marker {
+    fn admitted_marker(&self, node: &Surveyed, floor: u64, history: &[u64]) -> Marker {
         let Surveyed { name: node, info, .. } = node;
         // Each client raises the recorded TTL before it requests a longer one.
         let longest = millis(self.new.fleet.max_ttl.unwrap_or(Duration::from_secs(1)));
@@ -214,15 +214,14 @@ impl FleetReset {
             max_ttl_ms: longest.max(V1_MAX_TTL_MS),
             floor,
             longest_ttl_ms: Some(longest),
-            released_max_ttl_ms: None,
-            evicted: None,
             reign: info.reign.clone(),
-            others: vec![history.to_owned()],
+            ..Marker::blank()
         }
+        .with_resets(history)
         .with_protection(info)
     }
 
-    fn unusable_marker(&self, node: &Surveyed, floor: u64, history: &str) -> Marker {
+    fn unusable_marker(&self, node: &Surveyed, floor: u64, history: &[u64]) -> Marker {
         let members = if node.is_new {
             format!("{SUSPENDED_WITH}{}", self.survey.participants())
         } else {

@@ -9,8 +9,7 @@ use super::ResetError;
 use crate::{
     backend::redis::{
         admission::{
-            UNOBSERVED_TOKENS, V1_MAX_TTL_MS, by_clock, members,
-            reset_record::{Membership, RESETS, WATCHED},
+            UNOBSERVED_TOKENS, V1_MAX_TTL_MS, by_clock, members, reset_record::Membership,
         },
         protocol::{FleetKeys, Inspection, MarkState, Marker},
     },
@@ -53,14 +52,12 @@ pub(super) fn marker(info: &Inspection) -> Option<Marker> {
 
 /// Returns a marker under which any grant leaves a trace, or `None` if the node is not admitted.
 ///
-/// The new ID makes clients inspect the node, and then remove the [`WATCHED`] line before their next
+/// The new ID makes clients inspect the node, and then remove the `watched` line before their next
 /// vote. Earlier releases ignore that line, but their next token exceeds the floor and raises `max`.
 pub(super) fn watched_marker(info: &Inspection, id: String) -> Option<Marker> {
-    let mut marker = marker(info).filter(|marker| marker.state == MarkState::Admitted)?;
-    marker.others.retain(|line| line != WATCHED);
-    marker.others.push(WATCHED.to_owned());
+    let marker = marker(info).filter(|marker| marker.state == MarkState::Admitted)?;
     let floor = largest_token(info).next_multiple_of(STEP).min(FencingToken::MAX.get());
-    Some(Marker { id, floor, ..marker })
+    Some(Marker { id, floor, ..marker }.watched())
 }
 
 fn largest_token(info: &Inspection) -> u64 {
@@ -99,12 +96,11 @@ impl Survey {
         members(&reachable.chain(unreachable).cloned().collect::<Vec<_>>())
     }
 
-    /// The marker line that records the reset `number` and those that preceded it.
-    pub(super) fn history(&self, number: u64) -> String {
+    /// The numbers to record for the reset `number` and those that preceded it, latest first.
+    pub(super) fn history(&self, number: u64) -> Vec<u64> {
         let mut resets = BTreeSet::from([number]);
         self.markers().for_each(|marker| resets.extend(marker.resets()));
-        let latest: Vec<_> = resets.iter().rev().take(MAX_RESETS).map(u64::to_string).collect();
-        format!("{RESETS}{}", latest.join(" "))
+        resets.into_iter().rev().take(MAX_RESETS).collect()
     }
 
     /// The longest TTL of any lock that a fleet of `old_nodes` nodes may have granted.

@@ -127,17 +127,16 @@ impl<'a, N: Node + Admin> Server<'a, N> {
     }
 
     pub(crate) async fn write(&self, kind: RecordKind, entries: &[Entry]) -> Result<(), Failed> {
-        let epoch = AdmissionEpoch::none(self.keys);
+        let marker_id = AdmissionEpoch::none(self.keys);
         for batch in entries.chunks(BATCH) {
-            let writes =
-                batch.iter().map(|entry| {
-                    let (key, text) = (self.keys.key(kind, &entry.name), entry.value.clone());
-                    let ttl_ms = millis(entry.remaining).max(1);
-                    let epoch = &epoch;
-                    async move {
-                        self.link.call(&Operation::Remember { key, text, ttl_ms }, epoch).await
-                    }
-                });
+            let writes = batch.iter().map(|entry| {
+                let (key, text) = (self.keys.key(kind, &entry.name), entry.value.clone());
+                let ttl_ms = millis(entry.remaining).max(1);
+                let marker_id = &marker_id;
+                async move {
+                    self.link.call(&Operation::Remember { key, text, ttl_ms }, marker_id).await
+                }
+            });
             self.request(try_join_all(writes)).await?;
         }
         Ok(())

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     backend::redis::{
-        admission::reset_record::{RETIRED_FOR, SUSPENDED_WITH, WATCHED},
+        admission::reset_record::{RETIRED_FOR, SUSPENDED_WITH},
         protocol::{FleetKeys, Inspection},
     },
     types::node::NodeName,
@@ -228,13 +228,13 @@ fn empty_node_does_not_bound_the_longest_ttl() {
 #[test]
 fn history_keeps_the_latest_resets() {
     let old = [marked("a", "a", 8, "\nresets: 8 7 6 5 4 3 2 1")];
-    assert_eq!(survey(&old, &[]).history(9), "resets: 9 8 7 6 5 4 3 2");
+    assert_eq!(survey(&old, &[]).history(9), [9, 8, 7, 6, 5, 4, 3, 2]);
 }
 
 #[test]
 fn watched_marker_makes_the_next_token_raise_the_max() {
-    let info =
-        Inspection { max: Some(130), ..marked("a", "a", 7, &format!("\n{WATCHED}")).1.unwrap() };
+    let line = "\nwatched: by a fleet reset";
+    let info = Inspection { max: Some(130), ..marked("a", "a", 7, line).1.unwrap() };
     let marker = watched_marker(&info, "f".repeat(32)).unwrap();
-    assert_eq!((marker.floor, marker.others), (192, vec![WATCHED.to_owned()]));
+    assert_eq!((marker.floor, marker.to_string().matches(line).count()), (192, 1));
 }

@@ -28,7 +28,7 @@ use tokio::time::{sleep, timeout};
 
 use self::progress::{Instance, Stage, Transfer, summary};
 use super::{
-    admission::Admission,
+    admission::AdmissionRecord,
     driver::{NodeDriver, ReplyTo},
     protocol::{
         Marker, Operation,
@@ -286,7 +286,7 @@ pub(super) async fn record_copying(quorum: &Quorum) -> RecordCopying {
 
 /// Returns the voting nodes.
 fn instances(quorum: &Quorum) -> Vec<Instance> {
-    let instance = |(index, admission): (usize, Option<Admission>)| {
+    let instance = |(index, admission): (usize, Option<AdmissionRecord>)| {
         quorum.drivers.get(index).filter(|driver| driver.view().is_voting())?;
         let Marker { id, run_id, .. } = Marker::parse(&quorum.registry.marker_text(index)?)?;
         Some(Instance { index, id: digest(&(id + &run_id)), admission: admission? })

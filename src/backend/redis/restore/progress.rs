@@ -4,7 +4,7 @@
 //! the targets, so the value stops applying when any of them restarts or loses its data.
 
 use crate::{
-    backend::redis::{admission::Admission, protocol::admin::SCAN_START},
+    backend::redis::{admission::AdmissionRecord, protocol::admin::SCAN_START},
     types::report::RecordCopying,
 };
 
@@ -13,7 +13,7 @@ use crate::{
 pub(super) struct Instance {
     pub(super) index: usize,
     pub(super) id: String,
-    pub(super) admission: Admission,
+    pub(super) admission: AdmissionRecord,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -92,7 +92,7 @@ mod tests {
         let instance = |(index, &(id, unix_ms)): (usize, &(&str, u64))| Instance {
             index,
             id: id.to_owned(),
-            admission: Admission { unix_ms, is_initial: true },
+            admission: AdmissionRecord { unix_ms, is_initial: true },
         };
         Transfer::plan(&nodes.iter().enumerate().map(instance).collect::<Vec<_>>())
     }

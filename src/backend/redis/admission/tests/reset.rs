@@ -6,8 +6,8 @@ use super::{
 };
 
 fn after_reset(case: &Case, members: &str, reset: u64) -> Marker {
-    let others = vec![format!("resets: {reset}")];
-    Marker { members: members.to_owned(), others, ..case.marker(0) }
+    let marker = Marker { members: members.to_owned(), ..case.marker(0) };
+    Marker::parse(&format!("{marker}\nresets: {reset}")).unwrap()
 }
 
 #[test]

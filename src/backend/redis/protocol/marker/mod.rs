@@ -2,13 +2,27 @@
 //!
 //! A node whose marker is missing, or names another server process, may have lost locks and must be
 //! quarantined.
+//!
+//! [`line`](mod@line) declares and documents every kind of line. [`Marker`] has a field for each of
+//! the first twelve, and [`accessors`] for the rest. To add a line, give it an entry in the table,
+//! accessors, and a test of its exact bytes.
+
+#![cfg_attr(test, allow(deprecated, reason = "this module owns `Marker::others`"))]
+
+mod line;
+mod accessors;
+#[cfg(test)]
+mod tests;
 
 use std::fmt;
 
+pub(crate) use self::accessors::Cause;
+use self::line::Line;
 use crate::types::{fencing_token, node::NodeName, options::millis, resource::Key};
 use crate::{backend::interface::RecordKind, types::owner_id::OwnerId};
 
-/// An admission epoch. A node grants a request only if its marker starts with this epoch's mark.
+/// The marker ID and state that a request expects. A node grants the request only if its marker
+/// starts with `mark`.
 #[derive(Clone, PartialEq, Eq)]
 pub struct AdmissionEpoch {
     /// The keys of the fleet.
@@ -24,7 +38,7 @@ impl fmt::Debug for AdmissionEpoch {
 }
 
 impl AdmissionEpoch {
-    /// Returns an epoch that matches no marker, for operations that do not require admission.
+    /// Returns a value that matches no marker, for operations that do not require admission.
     #[must_use]
     pub fn none(keys: &FleetKeys) -> Self {
         Self { keys: keys.clone(), mark: "-".to_owned() }
@@ -198,28 +212,43 @@ pub struct Marker {
     /// The failover epoch when the quarantine began. `None` if the server is standalone or the
     /// writer did not record it.
     pub reign: Option<FailoverEpoch>,
-    /// Unrecognized lines, preserved for forward compatibility.
+    /// All further lines in their stored order, including those of later versions.
+    // Released programs may use this field, so it must stay public. The attribute makes any use in
+    // this crate outside this module a warning.
+    #[cfg_attr(test, deprecated = "use the accessors of `protocol::marker`")]
     pub others: Vec<String>,
 }
 
 pub(crate) const ID_LEN: usize = 32;
 
-const LONGEST: &str = "longest_ttl_ms: ";
-const V1_MAX_TTL: &str = "released_max_ttl_ms: ";
-const EVICTED: &str = "evicted_keys: ";
-const REPLID2: &str = "replid2: ";
-const FAILOVER: &str = "failover: ";
-
 impl Marker {
+    /// Returns a base for struct update syntax, which has no optional lines.
+    pub(crate) fn blank() -> Self {
+        Self {
+            id: String::new(),
+            state: MarkState::Waiting,
+            run_id: String::new(),
+            node: NodeName::new(""),
+            members: String::new(),
+            max_ttl_ms: 0,
+            floor: 0,
+            longest_ttl_ms: None,
+            released_max_ttl_ms: None,
+            evicted: None,
+            reign: None,
+            others: Vec::new(),
+        }
+    }
+
     /// Parses the `Display` format. Returns `None` if `text` is not a marker.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let mut lines = text.lines();
-        let id = lines.next().filter(|id| id.len() == ID_LEN)?;
-        let mut named = |name: &str| lines.next()?.strip_prefix(name)?.strip_prefix(": ");
-        let (state, run_id, node) = (named("state")?, named("run_id")?, named("node")?);
-        let (members, max_ttl_ms) = (named("members")?, named("max_ttl_ms")?.parse().ok()?);
-        let floor = fencing_token::number(named("floor")?)?;
+        let mut next = |line: Line| line.value(lines.next()?);
+        let id = next(Line::Id).filter(|id| id.len() == ID_LEN)?;
+        let (state, run_id, node) = (next(Line::State)?, next(Line::RunId)?, next(Line::Node)?);
+        let (members, max_ttl_ms) = (next(Line::Members)?, next(Line::MaxTtl)?.parse().ok()?);
+        let floor = fencing_token::number(next(Line::Floor)?)?;
         let state = [MarkState::Admitted, MarkState::Waiting]
             .into_iter()
             .find(|known| known.word() == state)?;
@@ -231,24 +260,21 @@ impl Marker {
             members: members.to_owned(),
             max_ttl_ms,
             floor,
-            longest_ttl_ms: None,
-            released_max_ttl_ms: None,
-            evicted: None,
-            reign: None,
-            others: Vec::new(),
+            ..Self::blank()
         };
         let mut replid2 = None;
         for line in lines {
-            let number = |name: &str| line.strip_prefix(name)?.parse().ok();
-            if let Some(longest) = number(LONGEST) {
+            if let Some(longest) = Line::LongestTtl.number(line) {
                 marker.longest_ttl_ms = Some(longest);
-            } else if let Some(released) = number(V1_MAX_TTL) {
+            } else if let Some(released) = Line::V1MaxTtl.number(line) {
                 marker.released_max_ttl_ms = Some(released);
-            } else if let Some(evicted) = number(EVICTED) {
+            } else if let Some(evicted) = Line::Evicted.number(line) {
                 marker.evicted = Some(evicted);
-            } else if let Some(id) = line.strip_prefix(REPLID2) {
+            } else if let Some(id) = Line::Replid2.value(line) {
                 replid2 = Some(id.to_owned());
-            } else if let Some((failover, replid2)) = number(FAILOVER).zip(replid2.take()) {
+            } else if let Some((failover, replid2)) =
+                Line::Failover.number(line).zip(replid2.take())
+            {
                 marker.reign = Some(FailoverEpoch { failover, replid2 });
             } else {
                 marker.others.push(line.to_owned());
@@ -257,17 +283,17 @@ impl Marker {
         Some(marker)
     }
 
-    /// Returns the admission epoch that corresponds to this marker.
+    /// Returns the marker ID with which to request votes once the node is admitted.
     #[must_use]
     pub fn ballot(&self, keys: &FleetKeys) -> AdmissionEpoch {
-        let mark = format!("{}\nstate: {}", self.id, MarkState::Admitted.word());
+        let mark = format!("{}\n{}{}", self.id, Line::State.prefix(), MarkState::Admitted.word());
         AdmissionEpoch { keys: keys.clone(), mark }
     }
 
-    /// Returns the epoch of this marker's quarantine. It must only be sent with an extension, or
+    /// Returns the marker ID in the waiting state. It must only be sent with an extension, or
     /// with the refill that reclaims an unexpired vote.
-    pub(crate) fn quarantine_epoch(&self, keys: &FleetKeys) -> AdmissionEpoch {
-        let mark = format!("{}\nstate: {}\n", self.id, MarkState::Waiting.word());
+    pub(crate) fn waiting_marker_id(&self, keys: &FleetKeys) -> AdmissionEpoch {
+        let mark = format!("{}\n{}{}\n", self.id, Line::State.prefix(), MarkState::Waiting.word());
         AdmissionEpoch { keys: keys.clone(), mark }
     }
 
@@ -287,20 +313,27 @@ impl Marker {
 
 impl fmt::Display for Marker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { id, state, run_id, node, members, max_ttl_ms, floor, .. } = self;
-        write!(f, "{id}\nstate: {}\nrun_id: {run_id}\nnode: {node}", state.word())?;
-        write!(f, "\nmembers: {members}\nmax_ttl_ms: {max_ttl_ms}\nfloor: {floor}")?;
-        if let Some(longest) = self.longest_ttl_ms {
-            write!(f, "\n{LONGEST}{longest}")?;
+        f.write_str(&self.id)?;
+        let mut put =
+            |line: Line, value: &dyn fmt::Display| write!(f, "\n{}{value}", line.prefix());
+        put(Line::State, &self.state.word())?;
+        put(Line::RunId, &self.run_id)?;
+        put(Line::Node, &self.node)?;
+        put(Line::Members, &self.members)?;
+        put(Line::MaxTtl, &self.max_ttl_ms)?;
+        put(Line::Floor, &self.floor)?;
+        if let Some(longest) = &self.longest_ttl_ms {
+            put(Line::LongestTtl, longest)?;
         }
-        if let Some(released) = self.released_max_ttl_ms {
-            write!(f, "\n{V1_MAX_TTL}{released}")?;
+        if let Some(released) = &self.released_max_ttl_ms {
+            put(Line::V1MaxTtl, released)?;
         }
-        if let Some(evicted) = self.evicted {
-            write!(f, "\n{EVICTED}{evicted}")?;
+        if let Some(evicted) = &self.evicted {
+            put(Line::Evicted, evicted)?;
         }
         if let Some(FailoverEpoch { failover, replid2 }) = &self.reign {
-            write!(f, "\n{REPLID2}{replid2}\n{FAILOVER}{failover}")?;
+            put(Line::Replid2, replid2)?;
+            put(Line::Failover, failover)?;
         }
         self.others.iter().try_for_each(|line| write!(f, "\n{line}"))
     }
@@ -323,78 +356,5 @@ pub(crate) mod waited {
         let is_of_marker = words.next() == Some(id) && words.next() == Some(run_id);
         let waited = words.next().and_then(|ms| ms.parse().ok()).filter(|_| is_of_marker);
         Duration::from_millis(waited.unwrap_or(0))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use super::*;
-    use crate::types::fencing_token::FencingToken;
-
-    const ID: &str = "0123456789abcdef0123456789abcdef";
-
-    #[test]
-    fn marker_round_trips() {
-        let released = format!(
-            "{ID}\nstate: admitted\nrun_id: 7f3\nnode: 10.0.0.1:6379\n\
-             members: 10.0.0.1:6379,10.0.0.2:6379\nmax_ttl_ms: 60000\nfloor: 7"
-        );
-        let marker = Marker::parse(&released).unwrap();
-        assert_eq!((marker.longest_ttl_ms, marker.longest()), (None, 60_000));
-        assert_eq!(marker.to_string(), released);
-
-        let own = format!("{released}\nlongest_ttl_ms: 10000\nreleased_max_ttl_ms: 60000");
-        let own = format!("{own}\nevicted_keys: 7\nreplid2: 0a1b\nfailover: 3");
-        let later = format!("{own}\nof a later version: x\n\nlongest_ttl_ms: no number");
-        for text in [own, later] {
-            let marker = Marker::parse(&text).unwrap();
-            assert_eq!((marker.longest(), marker.released_max_ttl_ms), (10_000, Some(60_000)));
-            let reign = FailoverEpoch { failover: 3, replid2: "0a1b".to_owned() };
-            assert_eq!((marker.evicted, &marker.reign), (Some(7), &Some(reign)));
-            assert_eq!(marker.to_string(), text);
-            let waiting = Marker { state: MarkState::Waiting, ..marker };
-            assert_eq!(Marker::parse(&waiting.to_string()), Some(waiting));
-        }
-    }
-
-    #[test]
-    fn epoch_matches_only_an_admitted_marker() {
-        let text = |state| {
-            format!("{ID}\nstate: {state}\nrun_id: r\nnode: n\nmembers: n\nmax_ttl_ms: 5\nfloor: 0")
-        };
-        let keys = FleetKeys::with_prefix("q:");
-        for state in ["admitted", "waiting"] {
-            let mark = Marker::parse(&text(state)).unwrap().ballot(&keys).mark;
-            assert_eq!(mark.len(), 48, "the scripts compare 48 characters");
-            assert_eq!(text(state).starts_with(&mark), state == "admitted");
-        }
-    }
-
-    #[test]
-    fn malformed_markers_do_not_parse() {
-        let head = format!("{ID}\nstate: admitted\nrun_id: r\nnode: n\nmembers: n\nmax_ttl_ms: ");
-        let [no_floor, no_number] = ["5", "5\nfloor: x"].map(|end| format!("{head}{end}"));
-        let no_ttl = format!("{head}x\nfloor: 0");
-        let too_high = format!("{head}5\nfloor: {}", FencingToken::MAX.get() + 1);
-        for text in ["", ID, "x\nstate: waiting", &head, &no_ttl, &no_floor, &no_number, &too_high]
-        {
-            assert_eq!(Marker::parse(text), None, "{text}");
-        }
-        assert!(Marker::parse(&format!("{head}5\nfloor: 0")).is_some());
-    }
-
-    #[test]
-    fn quarantine_record_is_bound_to_marker_and_process() {
-        let ms = Duration::from_millis;
-        let kept = waited::text(ID, "7f3", ms(9_999) + Duration::from_micros(999));
-        assert_eq!(waited::read(&kept, ID, "7f3"), ms(9_999));
-        for (id, run_id) in [("0", "7f3"), (ID, "7f4")] {
-            assert_eq!(waited::read(&kept, id, run_id), Duration::ZERO);
-        }
-        for text in ["", ID, &*format!("{ID} 7f3"), &*format!("{ID} 7f3 -1")] {
-            assert_eq!(waited::read(text, ID, "7f3"), Duration::ZERO, "{text}");
-        }
     }
 }

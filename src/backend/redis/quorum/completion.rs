@@ -14,7 +14,7 @@ use crate::{
     backend::{
         interface::RecordKind,
         loss::Expiring,
-        redis::{admission::Admission, protocol::Operation},
+        redis::{admission::AdmissionRecord, protocol::Operation},
     },
     runtime::clock::Moment,
     types::{
@@ -215,7 +215,7 @@ impl Quorum {
 /// have not replied, as in a bootstrap.
 pub(super) fn proves_absence(
     replied: &[bool],
-    admissions: &[Option<Admission>],
+    admissions: &[Option<AdmissionRecord>],
     since_ms: u64,
 ) -> bool {
     let nodes = |wanted: bool| {
@@ -225,7 +225,7 @@ pub(super) fn proves_absence(
             .filter(move |(_, replied)| **replied == wanted)
             .map(|(admission, _)| *admission)
     };
-    let is_intact = |node: &Admission| {
+    let is_intact = |node: &AdmissionRecord| {
         node.unix_ms <= since_ms
             || nodes(false).all(|other| other.is_some_and(|other| node.is_shared_with(other)))
     };
@@ -240,14 +240,14 @@ mod tests {
 
     #[test]
     fn only_intact_nodes_prove_that_a_record_is_absent() {
-        let at = |unix_ms| Some(Admission { unix_ms, is_initial: true });
+        let at = |unix_ms| Some(AdmissionRecord { unix_ms, is_initial: true });
         let two = [true, true, false];
         assert!(proves_absence(&two, &[at(5), at(5), at(5)], 0));
         assert!(proves_absence(&two, &[at(5), at(6), None], 6));
         assert!(!proves_absence(&two, &[at(5), at(7), at(5)], 6));
         assert!(!proves_absence(&two, &[at(5), None, at(5)], 6));
         assert!(!proves_absence(&[true, false, false], &[at(5); 3], 6));
-        let readmitted = Some(Admission { unix_ms: 5, is_initial: false });
+        let readmitted = Some(AdmissionRecord { unix_ms: 5, is_initial: false });
         assert!(!proves_absence(&two, &[at(5), readmitted, at(5)], 0));
         assert!(!proves_absence(&two, &[readmitted; 3], 0));
         assert!(proves_absence(&[true; 3], &[None; 3], 0));

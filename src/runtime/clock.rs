@@ -89,7 +89,7 @@ impl Clock {
             Self::Tokio => (SystemTime::now().duration_since(SystemTime::UNIX_EPOCH))
                 .map(|wall| shift_to_tokio(wall, std::time::Instant::now())),
             #[cfg(feature = "sim")]
-            Self::Simulated(clock) => Ok(clock.epoch.saturating_add(clock.since_origin())),
+            Self::Simulated(clock) => Ok(clock.start.saturating_add(clock.since_origin())),
         };
         since.map_or(0, |since| u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
     }
@@ -97,7 +97,7 @@ impl Clock {
 
 /// The Unix time at which simulations start. Large enough to stay positive after a backward jump.
 #[cfg(feature = "sim")]
-pub(crate) const SIM_EPOCH: Duration = Duration::from_secs(1_800_000_000);
+pub(crate) const SIM_START: Duration = Duration::from_secs(1_800_000_000);
 
 /// A clock that drifts at a fixed rate from tokio's pausable clock.
 #[cfg(feature = "sim")]
@@ -106,24 +106,24 @@ pub(crate) struct SimClock {
     origin: tokio::time::Instant,
     ppm: i32,
     /// The wall-clock time at `origin`.
-    epoch: Duration,
+    start: Duration,
 }
 
 #[cfg(feature = "sim")]
 impl SimClock {
     /// Creates a clock that starts at `origin` and runs fast by `ppm` parts per million.
     pub(crate) fn new(origin: tokio::time::Instant, ppm: i32) -> Self {
-        Self { origin, ppm, epoch: SIM_EPOCH }
+        Self { origin, ppm, start: SIM_START }
     }
 
     pub(crate) fn with_wall_offset(self, ms: i64) -> Self {
         let offset = Duration::from_millis(ms.unsigned_abs());
-        let epoch = if ms < 0 {
-            SIM_EPOCH.saturating_sub(offset)
+        let start = if ms < 0 {
+            SIM_START.saturating_sub(offset)
         } else {
-            SIM_EPOCH.saturating_add(offset)
+            SIM_START.saturating_add(offset)
         };
-        Self { epoch, ..self }
+        Self { start, ..self }
     }
 
     /// Returns the elapsed time, including drift.

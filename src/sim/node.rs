@@ -119,14 +119,14 @@ impl Link for SimLink {
     fn call(
         &self,
         operation: &Operation,
-        epoch: &AdmissionEpoch,
+        marker_id: &AdmissionEpoch,
     ) -> impl Future<Output = Outcome> + Send + 'static {
         let (world, connection) = (self.open.world.clone(), self.open.id);
-        let (operation, epoch) = (operation.clone(), epoch.clone());
+        let (operation, marker_id) = (operation.clone(), marker_id.clone());
         let is_mirrored = self.mirroring.key().is_some();
         // Real links also send at the first poll.
         async move {
-            let call = Request::Call { operation, epoch, is_mirrored };
+            let call = Request::Call { operation, marker_id, is_mirrored };
             answer_to(world.send(connection, call, PendingReply::Call)).await
         }
     }
@@ -138,12 +138,12 @@ impl Link for SimLink {
     fn call_together(
         &self,
         operations: Vec<Operation>,
-        epoch: &AdmissionEpoch,
+        marker_id: &AdmissionEpoch,
     ) -> impl Future<Output = Result<Vec<Outcome>, NodeFailure>> + Send + 'static {
         let (world, connection) = (self.open.world.clone(), self.open.id);
         let batched = Request::Batch {
             operations,
-            epoch: epoch.clone(),
+            marker_id: marker_id.clone(),
             is_mirrored: self.mirroring.key().is_some(),
         };
         async move { answer_to(world.send(connection, batched, PendingReply::Batch)).await }

@@ -53,16 +53,16 @@ impl Context<'_> {
         &mut self,
         sender: Sender,
         operation: &Operation,
-        epoch: &AdmissionEpoch,
+        marker_id: &AdmissionEpoch,
     ) -> Outcome {
         if self.encode(sender, |encoder| encoder.needs_batch(operation)) {
             return reply::only_outcome(self.call_batch(
                 sender,
                 std::slice::from_ref(operation),
-                epoch,
+                marker_id,
             ));
         }
-        let request = self.encode(sender, |encoder| encoder.request(operation, epoch));
+        let request = self.encode(sender, |encoder| encoder.request(operation, marker_id));
         let (command, arguments) = request.ok_or(NodeFailure::NoScript)?;
         reply::decode(&self.send(command, &arguments)?.into(), operation)
     }
@@ -72,9 +72,9 @@ impl Context<'_> {
         &mut self,
         sender: Sender,
         operations: &[Operation],
-        epoch: &AdmissionEpoch,
+        marker_id: &AdmissionEpoch,
     ) -> Result<Vec<Outcome>, NodeFailure> {
-        let request = self.encode(sender, |encoder| encoder.batched(1, operations, epoch));
+        let request = self.encode(sender, |encoder| encoder.batched(1, operations, marker_id));
         let reply = self.send("EVALSHA", &request.ok_or(NodeFailure::NoScript)?)?;
         reply::decode_batch(Some(&reply), 1, operations)
     }

@@ -22,8 +22,8 @@ use crate::{
 #[derive(Clone, Debug)]
 pub(super) enum Request {
     Hello { stale: Vec<LinkId> },
-    Call { operation: Operation, epoch: AdmissionEpoch, is_mirrored: bool },
-    Batch { operations: Vec<Operation>, epoch: AdmissionEpoch, is_mirrored: bool },
+    Call { operation: Operation, marker_id: AdmissionEpoch, is_mirrored: bool },
+    Batch { operations: Vec<Operation>, marker_id: AdmissionEpoch, is_mirrored: bool },
     Inspect { keys: FleetKeys, scope: InspectionScope },
     Mark { keys: FleetKeys, observed: Option<String>, marker: Marker },
     Holder { key: Key, mirror: Option<Key> },

@@ -1,7 +1,7 @@
 //! The claim to a detached lock, and its text form.
 //!
-//! The text is `ql1.<deployment>.<ID>.<expiry>.<epochs>.<name>.<checksum>`. Numbers are hexadecimal,
-//! epochs are separated by `-`, and the name is percent-encoded with `~` for `%`. The checksum keeps a damaged ticket
+//! The text is `ql1.<deployment>.<ID>.<expiry>.<generations>.<name>.<checksum>`. Numbers are hexadecimal,
+//! generations are separated by `-`, and the name is percent-encoded with `~` for `%`. The checksum keeps a damaged ticket
 //! from being taken for one that has ended, which would release its lock.
 
 use std::{fmt, str::FromStr, time::Duration};
@@ -17,7 +17,7 @@ use super::{
 pub(crate) const DETACHED: &str = "detached lock";
 pub(crate) const MAX_KEEP_FOR: Duration = Duration::from_secs(30 * 24 * 3600);
 const VERSION: &str = "ql1";
-/// Fits the longest name and the epochs of 256 nodes.
+/// Fits the longest name and the generations of 256 nodes.
 const MAX_LEN: usize = 8192;
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_');
 
@@ -42,7 +42,8 @@ pub(crate) struct Origin {
     /// A [`fingerprint`] of the backend, its servers and the key prefix.
     pub(crate) deployment: u64,
     /// For each node that confirmed the ticket, a value that changes if it may have lost writes.
-    pub(crate) epochs: Vec<Option<u64>>,
+    /// On Redis, this is the lineage of its marker.
+    pub(crate) generations: Vec<Option<u64>>,
 }
 
 /// The first half of the owner IDs of a detached lock and of every attempt to resume it.
@@ -82,31 +83,33 @@ impl Ticket {
 
     fn parse_fields(text: &str) -> Option<Self> {
         let number = |text: &str| u64::from_str_radix(text, 16).ok();
-        let [_, deployment, id, expires_ms, epochs, name, _] =
+        let [_, deployment, id, expires_ms, generations, name, _] =
             text.split('.').collect::<Vec<_>>()[..]
         else {
             return None;
         };
-        let epoch = |text: &str| if text.is_empty() { Some(None) } else { number(text).map(Some) };
-        let epochs = epochs.split('-').map(epoch).collect::<Option<_>>()?;
+        let generation =
+            |text: &str| if text.is_empty() { Some(None) } else { number(text).map(Some) };
+        let generations = generations.split('-').map(generation).collect::<Option<_>>()?;
         Some(Self {
             name: percent_decode_str(&name.replace('~', "%")).decode_utf8().ok()?.into_owned(),
             id: TicketId(number(id).filter(|id| (1..1 << 56).contains(id))?),
             expires_ms: number(expires_ms)?,
-            origin: Origin { deployment: number(deployment)?, epochs },
+            origin: Origin { deployment: number(deployment)?, generations },
         })
     }
 }
 
 impl fmt::Display for Ticket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { name, id: TicketId(id), expires_ms, origin: Origin { deployment, epochs } } =
+        let Self { name, id: TicketId(id), expires_ms, origin: Origin { deployment, generations } } =
             self;
-        let epoch =
-            |epoch: &Option<u64>| epoch.map_or_else(String::new, |epoch| format!("{epoch:x}"));
-        let epochs = epochs.iter().map(epoch).collect::<Vec<_>>().join("-");
+        let generation = |generation: &Option<u64>| {
+            generation.map_or_else(String::new, |generation| format!("{generation:x}"))
+        };
+        let generations = generations.iter().map(generation).collect::<Vec<_>>().join("-");
         let name = utf8_percent_encode(name, ESCAPED).to_string().replace('%', "~");
-        let body = format!("{VERSION}.{deployment:x}.{id:x}.{expires_ms:x}.{epochs}.{name}");
+        let body = format!("{VERSION}.{deployment:x}.{id:x}.{expires_ms:x}.{generations}.{name}");
         write!(f, "{body}.{:08x}", fingerprint(&[&body]) >> 32)
     }
 }
@@ -196,13 +199,13 @@ mod tests {
     use super::*;
 
     fn any_ticket() -> impl Strategy<Value = Ticket> {
-        let epochs = prop::collection::vec(any::<Option<u64>>(), 1..8);
-        ("(?s).{1,256}", 1_u64..1 << 56, any::<u64>(), any::<u64>(), epochs).prop_map(
-            |(name, id, expires_ms, deployment, epochs)| Ticket {
+        let generations = prop::collection::vec(any::<Option<u64>>(), 1..8);
+        ("(?s).{1,256}", 1_u64..1 << 56, any::<u64>(), any::<u64>(), generations).prop_map(
+            |(name, id, expires_ms, deployment, generations)| Ticket {
                 name,
                 id: TicketId(id),
                 expires_ms,
-                origin: Origin { deployment, epochs },
+                origin: Origin { deployment, generations },
             },
         )
     }
@@ -235,7 +238,7 @@ mod tests {
 
     #[test]
     fn size_is_limited_and_debug_output_has_no_secret() {
-        let origin = Origin { deployment: u64::MAX, epochs: vec![Some(u64::MAX); 256] };
+        let origin = Origin { deployment: u64::MAX, generations: vec![Some(u64::MAX); 256] };
         let ticket = Ticket { name: "\0".repeat(1024), id: TicketId(0xabc), expires_ms: 1, origin };
         assert_eq!(ticket.to_string().parse(), Ok(ticket.clone()));
         assert!(!format!("{ticket:?}").contains("2748") && !format!("{ticket:x?}").contains("abc"));

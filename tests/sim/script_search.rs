@@ -32,9 +32,9 @@ enum Step {
     Duplicate {
         age: usize,
     },
-    /// A release. It has no epoch if the client has just reconnected.
+    /// A release. It has no marker ID if the client has just reconnected.
     Release {
-        has_epoch: bool,
+        has_marker_id: bool,
     },
     Refill,
     /// The lock's key expires.
@@ -46,8 +46,8 @@ const STEPS: [(Step, usize); 8] = [
     (Step::Wait { is_connected: false }, 1),
     (Step::Duplicate { age: 0 }, 3),
     (Step::Duplicate { age: 1 }, 1),
-    (Step::Release { has_epoch: false }, 5),
-    (Step::Release { has_epoch: true }, 1),
+    (Step::Release { has_marker_id: false }, 5),
+    (Step::Release { has_marker_id: true }, 1),
     (Step::Refill, 1),
     (Step::Expire, 1),
 ];
@@ -89,7 +89,7 @@ async fn play(steps: &[(Step, usize)], denied: Option<&str>) -> Option<usize> {
     let cluster = SimCluster::new(1);
     let link = connect(&cluster).await;
     denied.inspect(|command| cluster.deny_command(0, command));
-    let no_epoch = AdmissionEpoch::none(&FleetKeys::with_prefix("test:").called("me"));
+    let no_marker_id = AdmissionEpoch::none(&FleetKeys::with_prefix("test:").called("me"));
     // An owner's rank is its position in the queue. Its successors keep that rank.
     let mut ids: Vec<OwnerId> = (0..3 * (steps.len() + 1)).map(|_| OwnerId::random()).collect();
     ids.sort_unstable();
@@ -116,12 +116,12 @@ async fn play(steps: &[(Step, usize)], denied: Option<&str>) -> Option<usize> {
                 let number = owner.requests - u32::try_from(age).unwrap();
                 link.call(&owner.request(number), LIMIT).await.unwrap();
             }
-            Step::Release { has_epoch } if before == value => {
+            Step::Release { has_marker_id } if before == value => {
                 let release = Operation::Release { key, owner: owner.id };
-                if has_epoch {
+                if has_marker_id {
                     link.call(&release, LIMIT).await.unwrap();
                 } else {
-                    link.link.call(&release, &no_epoch).await.unwrap();
+                    link.link.call(&release, &no_marker_id).await.unwrap();
                 }
                 (*owner, counted) = (new_owner(rank, index + 1), None);
             }

@@ -83,7 +83,7 @@ async fn each_broken_rule_is_reported() {
         (Defect::NeverExpires, "rule_5"),
         (Defect::EarlyExpiry, "rule_6_entries"),
         (Defect::NoQuarantine, "rule_6_lost"),
-        (Defect::ConstantEpoch, "rule_6_lost"),
+        (Defect::ConstantGeneration, "rule_6_lost"),
         (Defect::IgnoresCase, "rule_7"),
         (Defect::FailureIsConflict, "rule_8"),
         (Defect::LeaksTransaction, "rule_9"),

@@ -56,7 +56,7 @@ pub(crate) enum Defect {
     NeverExpires,
     EarlyExpiry,
     NoQuarantine,
-    ConstantEpoch,
+    ConstantGeneration,
     IgnoresCase,
     FailureIsConflict,
     LeaksTransaction,
@@ -95,7 +95,7 @@ pub(crate) struct State {
     slow_reads: VecDeque<(&'static str, Duration)>,
     replica: Slots,
     version: u64,
-    epoch: u64,
+    generation: u64,
     open_at: Option<Instant>,
     is_blocked: bool,
     longest_ttl: Duration,
@@ -147,7 +147,7 @@ impl Model {
     pub(crate) fn fail_over(&self) {
         let mut state = self.state();
         state.slots = state.replica.clone();
-        state.epoch += u64::from(state.defect != Some(Defect::ConstantEpoch));
+        state.generation += u64::from(state.defect != Some(Defect::ConstantGeneration));
         let is_fixed = state.defect == Some(Defect::FixedQuarantine);
         let quarantine = if is_fixed { TTL } else { state.longest_ttl.max(TTL) };
         state.open_at = Some(Instant::now() + quarantine)
@@ -301,7 +301,7 @@ impl State {
             Some(Defect::EarlyExpiry) if written.elapsed() + SECOND / 2 > entry.ttl => return None,
             _ => written.elapsed().mul_f64(1.0 + self.drift),
         };
-        Some(Stored::new(entry.clone(), *version, age).with_epoch(self.epoch))
+        Some(Stored::new(entry.clone(), *version, age).with_epoch(self.generation))
     }
 }
 

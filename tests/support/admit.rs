@@ -18,7 +18,7 @@ const LIMIT: Duration = Duration::from_secs(5);
 const PREFIX: &str = "test:";
 const LOAD: InspectionScope = InspectionScope { durability: false, scripts: true };
 
-/// A link and the admission epoch for its requests.
+/// A link and the marker ID for its requests.
 #[derive(Debug)]
 pub struct Admitted<L> {
     pub link: L,
@@ -39,7 +39,7 @@ impl<L: Link> Admitted<L> {
         self
     }
 
-    /// Admits the node with a new epoch.
+    /// Admits the node with a new marker ID.
     pub async fn admit_again(&mut self) {
         let AdmissionEpoch { mark, .. } = ballot(&self.link, true).await.expect("admitted again");
         self.ballot.mark = mark;

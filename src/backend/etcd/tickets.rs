@@ -130,7 +130,10 @@ impl Drop for Attempt {
 
 impl Session {
     fn origin(&self, cluster_id: Option<u64>) -> Origin {
-        Origin { deployment: fingerprint(&["etcd", &self.keys.prefix]), epochs: vec![cluster_id] }
+        Origin {
+            deployment: fingerprint(&["etcd", &self.keys.prefix]),
+            generations: vec![cluster_id],
+        }
     }
 
     pub(super) async fn resume(

@@ -1,4 +1,4 @@
-//! Detaches and resumes locks. A ticket carries the store's epoch, so that lost writes cannot revive it.
+//! Detaches and resumes locks. A ticket carries the store's generation, so that lost writes cannot revive it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -38,7 +38,7 @@ enum Resumed {
 struct Request {
     store: Timed,
     id: TicketId,
-    epoch: u64,
+    generation: u64,
     identity: String,
     ttl: Duration,
 }
@@ -70,17 +70,17 @@ impl Session {
                 .filter(|lock| is_timely && lock.version == written.version)
                 .map(|lock| lock.epoch))
         };
-        let epoch = timeout(after, self.calls.run(Class::Holder, after, swap))
+        let generation = timeout(after, self.calls.run(Class::Holder, after, swap))
             .await
             .unwrap_or(Err(NodeFailure::Timeout { after }))
             .map_err(|failure| DetachError::Unconfirmed(self.calls.report(Err(failure))))?;
         // A shutdown may have begun to release the detached lock.
-        let epoch = epoch.filter(|_| lease.claim.0.settle()).ok_or(DetachError::Lost)?;
+        let generation = generation.filter(|_| lease.claim.0.settle()).ok_or(DetachError::Lost)?;
         Ok(Ticket {
             name: name.to_owned(),
             id,
             expires_ms: self.now_ms().saturating_add(millis(keep_for)),
-            origin: Origin { deployment: self.deployment(), epochs: vec![Some(epoch)] },
+            origin: Origin { deployment: self.deployment(), generations: vec![Some(generation)] },
         })
     }
 
@@ -91,8 +91,8 @@ impl Session {
         left: Duration,
         params: &LockParams,
     ) -> Result<Lease, ResumeError> {
-        let (true, &[Some(epoch)]) =
-            (ticket.origin.deployment == self.deployment(), &ticket.origin.epochs[..])
+        let (true, &[Some(generation)]) =
+            (ticket.origin.deployment == self.deployment(), &ticket.origin.generations[..])
         else {
             return Err(ResumeError::Foreign);
         };
@@ -103,7 +103,7 @@ impl Session {
         let claim = self.begin_claim(&ticket.name, owner, Release { ttl: params.ttl, undo });
         self.claims.after_releases(&claim.0.key).await;
         let (store, identity) = (self.calls.timed(limit), self.identity.clone());
-        let request = Request { store, id, epoch, identity, ttl: params.ttl };
+        let request = Request { store, id, generation, identity, ttl: params.ttl };
         let tracked = Arc::clone(&claim.0);
         let attempt = async move { request.attempt(&mut *tracked.lock().await?).await };
         match self.calls.run(Class::Acquire, limit, attempt).await.map_err(unavailable)? {
@@ -137,11 +137,13 @@ impl Request {
             let Some(lock) = store.get(&claim.key).await?.filter(is_related) else {
                 return Ok(Resumed::Gone);
             };
-            let is_current = lock.epoch == self.epoch && !lock.remaining().is_zero();
+            let is_current = lock.epoch == self.generation && !lock.remaining().is_zero();
             let is_detached = owner_of(&lock) == Some(self.id.owner());
             match taken.filter(|written| written.version == lock.version) {
                 // Read again, because the store may have lost writes since the first read.
-                Some(written) if lock.epoch == self.epoch => return Ok(Resumed::Granted(written)),
+                Some(written) if lock.epoch == self.generation => {
+                    return Ok(Resumed::Granted(written));
+                }
                 None if is_detached && is_current => {
                     taken = claim.take(store, Some(lock.version), &self.identity, self.ttl).await?;
                 }

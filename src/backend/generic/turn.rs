@@ -19,17 +19,18 @@ const POLL_SHARE: Duration = Duration::from_millis(4);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Observation {
     pub(super) version: u64,
-    epoch: u64,
+    generation: u64,
     since: Moment,
     blocked_until: Moment,
 }
 
 impl Observation {
     pub(super) fn after(previous: Option<Self>, lock: &Stored, now: Moment) -> Self {
-        let (version, epoch) = (lock.version, lock.epoch);
-        let is_same = |previous: &Self| (previous.version, previous.epoch) == (version, epoch);
+        let (version, generation) = (lock.version, lock.epoch);
+        let is_same =
+            |previous: &Self| (previous.version, previous.generation) == (version, generation);
         let blocked_until = now.plus(lock.blocks_for);
-        previous.filter(is_same).unwrap_or(Self { version, epoch, since: now, blocked_until })
+        previous.filter(is_same).unwrap_or(Self { version, generation, since: now, blocked_until })
     }
 
     /// Returns the turn that an error reports. The caller's next call starts without this observation.
@@ -115,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn observed_age_restarts_with_the_version_or_epoch() {
+    fn observed_age_restarts_with_the_version_or_generation() {
         let (start, old) = (Moment::default(), lock(Some("a"), 1));
         let (first, now) = (Observation::after(None, &old, start), start.plus(MS(50)));
         let age = |lock: &Stored| Observation::after(Some(first), lock, now).age(lock, now);

@@ -1,4 +1,4 @@
-//! Acquires a lock. A waiter takes a ticket, and polls until its ticket is first and the lock is free.
+//! Acquires a lock. A waiter takes a queue position, and polls until it is first and the lock is free.
 
 use std::{sync::Arc, time::Duration};
 
@@ -33,7 +33,7 @@ const MIN_STEP: Duration = Duration::from_millis(2);
 const MAX_STEP: Duration = Duration::from_millis(100);
 /// The interval after a failure, and for the first waiter while it expects a notification.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// A third of a ticket's lifetime.
+/// A third of a queue position's lifetime.
 const MAX_INTERVAL: Duration = Duration::from_secs(1);
 /// How many unusable grants one owner ID may cause. Each can extend a lease that keeps the lock from other clients.
 const MAX_WASTED: u32 = 2;
@@ -297,7 +297,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn polling_slows_down_but_keeps_the_ticket_alive() {
+    fn polling_slows_down_but_keeps_the_position_alive() {
         for (ahead, unchanged_ms, waiters, is_listening, expected_ms) in [
             (0, 0, 512, false, 2),
             (2, 40, 1, false, 30),

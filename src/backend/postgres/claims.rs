@@ -1,4 +1,4 @@
-//! Tracks every owner ID that may have a lease or a ticket on the server, until its release is confirmed.
+//! Tracks every owner ID that may have a lease or a queue position on the server, until its release is confirmed.
 
 use std::{
     collections::BTreeMap,
@@ -42,7 +42,7 @@ pub(super) struct Claims {
     by_owner: Mutex<ByOwner>,
 }
 
-/// One acquisition. Dropping it releases its lease or ticket.
+/// One acquisition. Dropping it releases its lease or queue position.
 pub(super) struct Claim {
     pub(super) claims: Arc<Claims>,
     pub(super) lock: Bytea,

@@ -67,7 +67,7 @@ impl Session {
         }
         let origin = Origin {
             deployment: self.deployment(),
-            epochs: vec![Some(number(1)?), Some(number(2)?)],
+            generations: vec![Some(number(1)?), Some(number(2)?)],
         };
         detached.settle();
         lease.claim.settle();
@@ -86,8 +86,8 @@ impl Session {
         left: Duration,
         params: &LockParams,
     ) -> Result<Lease, ResumeError> {
-        let (true, &[Some(database), Some(epoch)]) =
-            (ticket.origin.deployment == self.deployment(), &ticket.origin.epochs[..])
+        let (true, &[Some(database), Some(generation)]) =
+            (ticket.origin.deployment == self.deployment(), &ticket.origin.generations[..])
         else {
             return Err(ResumeError::Foreign);
         };
@@ -100,7 +100,7 @@ impl Session {
             Some(self.now_ms().saturating_add(millis(left))),
         );
         let sql = format!(
-            "SELECT quorumlock.resume({lock}, '{owner}', {}, {}, '{}', '{database:016x}', '{epoch:016x}')",
+            "SELECT quorumlock.resume({lock}, '{owner}', {}, {}, '{}', '{database:016x}', '{generation:016x}')",
             self.identity,
             ttl_ms(params.ttl),
             ticket.id.owner(),

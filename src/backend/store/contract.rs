@@ -29,7 +29,7 @@ use super::{
 /// 5. Even a new client eventually finds an abandoned entry deleted, without a holder, or with an
 ///    `age` of at least its `ttl`.
 /// 6. An entry survives for its `ttl`. A store that can lose writes changes its
-///    [`epoch`](Stored::epoch), and refuses a [lock](super::Kind::Lock) with a new holder until
+///    [generation](Stored::epoch), and refuses a [lock](super::Kind::Lock) with a new holder until
 ///    the lost locks would have expired.
 /// 7. Distinct UTF-8 keys of up to 2,048 bytes remain distinct, whichever characters they contain,
 ///    including NUL. Hash them if necessary, and store the original.

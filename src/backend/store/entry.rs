@@ -60,7 +60,7 @@ pub struct Stored {
     pub version: u64,
     /// A lower bound on the time since that `put` was called.
     pub age: Duration,
-    /// The store's epoch at the time of the read. It changes whenever the store may have lost writes,
+    /// The store's generation at the time of the read. It changes whenever the store may have lost writes,
     /// and never returns to an earlier value.
     ///
     /// It keeps a used [`Ticket`](crate::Ticket) from working again after a failover.
@@ -71,13 +71,13 @@ pub struct Stored {
 }
 
 impl Stored {
-    /// Creates a value with a constant epoch, for a store that never loses a confirmed write.
+    /// Creates a value with a constant generation, for a store that never loses a confirmed write.
     #[must_use]
     pub fn new(entry: Entry, version: u64, age: Duration) -> Self {
         Self { entry, version, age, epoch: 0, blocks_for: Duration::ZERO }
     }
 
-    /// Sets the [`epoch`](Self::epoch).
+    /// Sets the [generation](Self::epoch).
     #[must_use]
     pub fn with_epoch(self, epoch: u64) -> Self {
         Self { epoch, ..self }

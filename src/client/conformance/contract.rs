@@ -296,7 +296,7 @@ async fn rule_6_lost_locks_stay_blocked<S: Store>(cx: &Subject<S>) {
     let (marker, called) = (cx.key("marker"), Instant::now());
     let version = write(&store, &key, None, &lock("a", ttl)).await;
     write(&store, &marker, None, &record("")).await;
-    let epoch = read(&store, &key).await.epoch;
+    let generation = read(&store, &key).await.epoch;
     cx.disrupt().await;
     let take = async || {
         let stored = store.get(&key).await?;
@@ -315,7 +315,10 @@ async fn rule_6_lost_locks_stay_blocked<S: Store>(cx: &Subject<S>) {
     assert!(called.elapsed() >= ttl, "a new holder was accepted after {:?}", called.elapsed());
     assert!(next > version, "version {next} followed {version}");
     let is_lost = store.get(&marker).await.unwrap().is_none();
-    assert!(!is_lost || read(&store, &key).await.epoch != epoch, "the epoch has not changed");
+    assert!(
+        !is_lost || read(&store, &key).await.epoch != generation,
+        "the generation (`Stored::epoch`) has not changed"
+    );
 }
 
 async fn rule_8_unknown_outcome_is_no_conflict<S: Store>(cx: &Subject<S>) {

@@ -201,7 +201,7 @@ impl<'a> State<'a> {
         let is_due =
             demand.callers > demand.waiting || (!self.is_retry && Instant::now() >= self.search_at);
         if self.search.is_none() && is_due {
-            self.search = Some(Search::new(demand.ticket, std::mem::take(&mut self.guesses)));
+            self.search = Some(Search::new(demand.position, std::mem::take(&mut self.guesses)));
         }
         let limit = demand.callers.min(locker.backend.max_fan_out()).min(self.max_attempts);
         while self.searching < limit {
@@ -222,7 +222,7 @@ impl<'a> State<'a> {
             }
             Next::TryAny => self.try_slot(1),
             Next::Fail(error) => {
-                locker.semaphores.refuse(slots, search.ticket, &error);
+                locker.semaphores.refuse(slots, search.position, &error);
                 self.is_retry = !error.is_contended();
                 self.refusal = Some(error).filter(AcquireError::is_contended);
                 (self.search, self.search_at) = (None, due_after(self.pause));

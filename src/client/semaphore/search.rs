@@ -9,7 +9,7 @@ use crate::types::error::AcquireError;
 
 pub(super) struct Search {
     /// The latest request that was made before the search began.
-    pub(super) ticket: u64,
+    pub(super) position: u64,
     /// The slots to try, last first.
     candidates: Vec<usize>,
     refused: BTreeSet<usize>,
@@ -28,8 +28,8 @@ pub(super) enum Next {
 }
 
 impl Search {
-    pub(super) fn new(ticket: u64, candidates: Vec<usize>) -> Self {
-        Self { ticket, candidates, refused: BTreeSet::new(), error: None, is_over: false }
+    pub(super) fn new(position: u64, candidates: Vec<usize>) -> Self {
+        Self { position, candidates, refused: BTreeSet::new(), error: None, is_over: false }
     }
 
     pub(super) fn candidate(&mut self) -> Option<usize> {

@@ -28,7 +28,7 @@ pub(in crate::client) struct Queues(Mutex<State>);
 #[derive(Default)]
 struct State {
     queues: HashMap<Slots, Queue>,
-    last_ticket: u64,
+    last_position: u64,
     /// The slots that the last read found held. The next dispatcher tries them last.
     held: HashMap<Slots, Arc<BTreeSet<usize>>>,
 }
@@ -36,7 +36,7 @@ struct State {
 #[derive(Default)]
 struct Queue {
     callers: BTreeMap<u64, oneshot::Sender<Acquired>>,
-    /// The callers that do not wait, with the ticket at which they stopped.
+    /// The callers that do not wait, with the position at which they stopped.
     impatient: BTreeMap<u64, u64>,
     has_newcomers: bool,
     changed: Arc<Notify>,
@@ -49,8 +49,8 @@ pub(in crate::client) struct Demand {
     pub(in crate::client) waiting: usize,
     /// Whether a caller has arrived since the previous description.
     pub(in crate::client) has_newcomers: bool,
-    /// The latest ticket.
-    pub(in crate::client) ticket: u64,
+    /// The latest position.
+    pub(in crate::client) position: u64,
     pub(in crate::client) changed: Arc<Notify>,
 }
 
@@ -58,7 +58,7 @@ pub(in crate::client) struct Demand {
 pub(in crate::client) struct Caller<'a> {
     queues: &'a Queues,
     slots: &'a Slots,
-    ticket: u64,
+    position: u64,
 }
 
 impl Queues {
@@ -72,23 +72,23 @@ impl Queues {
         slots: &'a Slots,
         waits: bool,
     ) -> (Caller<'a>, oneshot::Receiver<Acquired>, bool) {
-        let State { queues, last_ticket, .. } = &mut *self.state();
-        *last_ticket = last_ticket.wrapping_add(1);
+        let State { queues, last_position, .. } = &mut *self.state();
+        *last_position = last_position.wrapping_add(1);
         let is_first = !queues.contains_key(slots);
         let queue = queues.entry(slots.clone()).or_default();
         let (sender, receiver) = oneshot::channel();
-        queue.callers.insert(*last_ticket, sender);
+        queue.callers.insert(*last_position, sender);
         if !waits {
-            queue.impatient.insert(*last_ticket, *last_ticket);
+            queue.impatient.insert(*last_position, *last_position);
         }
         queue.has_newcomers = true;
         queue.changed.notify_one();
-        (Caller { queues: self, slots, ticket: *last_ticket }, receiver, is_first)
+        (Caller { queues: self, slots, position: *last_position }, receiver, is_first)
     }
 
     /// Describes the callers, or removes the queue if there are none.
     pub(in crate::client) fn demand_or_remove(&self, slots: &Slots) -> Option<Demand> {
-        let State { queues, last_ticket, .. } = &mut *self.state();
+        let State { queues, last_position, .. } = &mut *self.state();
         if queues.get(slots)?.callers.is_empty() {
             queues.remove(slots);
         }
@@ -96,7 +96,7 @@ impl Queues {
             has_newcomers: std::mem::take(has_newcomers),
             callers: callers.len(),
             waiting: callers.len().saturating_sub(impatient.len()),
-            ticket: *last_ticket,
+            position: *last_position,
             changed: Arc::clone(changed),
         })
     }
@@ -109,8 +109,8 @@ impl Queues {
     /// Passes a result to the first caller. A grant that has no receiver is released.
     pub(in crate::client) fn deliver(&self, slots: &Slots, result: Acquired) {
         let first = self.state().queues.get_mut(slots).and_then(|queue| {
-            let (ticket, caller) = queue.callers.pop_first()?;
-            queue.impatient.remove(&ticket);
+            let (position, caller) = queue.callers.pop_first()?;
+            queue.impatient.remove(&position);
             Some(caller)
         });
         if let Some(caller) = first {
@@ -118,12 +118,12 @@ impl Queues {
         }
     }
 
-    /// Fails the callers that had stopped waiting by `ticket`, or all if `error` is permanent.
-    pub(in crate::client) fn refuse(&self, slots: &Slots, ticket: u64, error: &AcquireError) {
+    /// Fails the callers that had stopped waiting by `position`, or all if `error` is permanent.
+    pub(in crate::client) fn refuse(&self, slots: &Slots, position: u64, error: &AcquireError) {
         let mut state = self.state();
         let Some(Queue { callers, impatient, .. }) = state.queues.get_mut(slots) else { return };
         let refused: Vec<u64> = if error.is_retryable() {
-            impatient.iter().filter(|(_, since)| **since <= ticket).map(|(id, _)| *id).collect()
+            impatient.iter().filter(|(_, since)| **since <= position).map(|(id, _)| *id).collect()
         } else {
             callers.keys().copied().collect()
         };
@@ -151,11 +151,11 @@ impl Queues {
 impl Caller<'_> {
     /// Lets the next search that finds nothing refuse this caller.
     pub(in crate::client) fn stop_waiting(&self) {
-        let State { queues, last_ticket, .. } = &mut *self.queues.state();
-        *last_ticket = last_ticket.wrapping_add(1);
+        let State { queues, last_position, .. } = &mut *self.queues.state();
+        *last_position = last_position.wrapping_add(1);
         let queue = queues.get_mut(self.slots);
-        if let Some(queue) = queue.filter(|queue| queue.callers.contains_key(&self.ticket)) {
-            queue.impatient.entry(self.ticket).or_insert(*last_ticket);
+        if let Some(queue) = queue.filter(|queue| queue.callers.contains_key(&self.position)) {
+            queue.impatient.entry(self.position).or_insert(*last_position);
             queue.changed.notify_one();
         }
     }
@@ -164,8 +164,8 @@ impl Caller<'_> {
 impl Drop for Caller<'_> {
     fn drop(&mut self) {
         if let Some(queue) = self.queues.state().queues.get_mut(self.slots) {
-            queue.impatient.remove(&self.ticket);
-            if queue.callers.remove(&self.ticket).is_some() && queue.callers.is_empty() {
+            queue.impatient.remove(&self.position);
+            if queue.callers.remove(&self.position).is_some() && queue.callers.is_empty() {
                 queue.changed.notify_one();
             }
         }

@@ -19,7 +19,7 @@ async fn frozen_client_blocks_others_only_until_its_leases_expire() {
         .await
         .unwrap();
     let old = frozen.acquire_fenced("a").await.unwrap();
-    // The client freezes in the middle of a call that takes the mutex and a ticket.
+    // The client freezes in the middle of a call that takes the mutex and a queue position.
     proxy.drop_replies();
     let _waiter = spawn_acquire(&frozen, "a");
     until_rows(&server, 1, "quorumlock.waiters").await;

@@ -19,7 +19,7 @@ async fn contenders_do_not_block_the_renewal_of_the_holder() {
 }
 
 #[tokio::test]
-async fn release_finds_a_waiter_whose_ticket_is_still_committing() {
+async fn release_finds_a_waiter_whose_position_is_still_committing() {
     let (server, locker) = start().await;
     let guard = locker.acquire("a").await.unwrap();
     let (waiter, holder) = (server.connect().await, server.connect().await);

@@ -78,7 +78,7 @@ async fn ten_thousand_locks_are_renewed_over_five_connections() {
 }
 
 #[tokio::test]
-async fn waiters_of_the_largest_semaphore_keep_their_tickets() {
+async fn waiters_of_the_largest_semaphore_keep_their_positions() {
     let (server, holder) = start().await;
     let other = connect(server.port()).await;
     let slots = (1..=512).map(async |slot: u32| holder.acquire(&format!("s#{slot}")).await);

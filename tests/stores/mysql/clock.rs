@@ -142,11 +142,11 @@ async fn documented_statement_ends_one_quarantine() {
     let (server, mut probe) = (MySql::start(), Probe::default());
     probe.longest_ttl = HOUR;
     store(&server).probe(&probe).await.unwrap();
-    let epoch = || server.sql("SELECT epoch FROM quorumlock_state");
+    let generation = || server.sql("SELECT epoch FROM quorumlock_state");
 
     let restore = "UPDATE quorumlock_state SET created = 1";
     for (change, has_client) in [(None, false), (Some(FAIL_OVER), true), (Some(restore), false)] {
-        let before = epoch();
+        let before = generation();
         change.map_or_else(|| server.restart(), |change| drop(server.sql(change)));
         if has_client {
             let probed = store(&server).probe(&probe).await;
@@ -154,6 +154,6 @@ async fn documented_statement_ends_one_quarantine() {
         }
         server.sql(&remedy);
         store(&server).probe(&probe).await.unwrap();
-        assert_ne!(epoch(), before, "used tickets can return");
+        assert_ne!(generation(), before, "used tickets can return");
     }
 }

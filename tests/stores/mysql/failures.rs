@@ -85,7 +85,7 @@ async fn writes_notice_a_crash_by_themselves() {
     store.probe(&Probe::default()).await.unwrap();
     let version = store.put("held", None, &lock("a")).await.unwrap();
     server.sql("SET GLOBAL innodb_flush_log_at_trx_commit = 1; CREATE TABLE flushed (id INT)");
-    let mut epoch = store.get("held").await.unwrap().unwrap().epoch;
+    let mut generation = store.get("held").await.unwrap().unwrap().epoch;
     for (key, expected) in [("held", version), ("new", None)] {
         server.restart();
         // The first call may find a closed connection.
@@ -96,8 +96,8 @@ async fn writes_notice_a_crash_by_themselves() {
             "{refusal:?}"
         );
         let previous =
-            std::mem::replace(&mut epoch, store.get("held").await.unwrap().unwrap().epoch);
-        assert_ne!(previous, epoch);
+            std::mem::replace(&mut generation, store.get("held").await.unwrap().unwrap().epoch);
+        assert_ne!(previous, generation);
     }
     assert!(
         store.put("held", version, &lock("a")).await.unwrap() > version,
@@ -110,12 +110,12 @@ async fn other_users_of_uuid_short_start_no_quarantine() {
     let server = MySql::start();
     let store = store(&server);
     store.probe(&Probe::default()).await.unwrap();
-    let epoch = server.sql("SELECT epoch FROM quorumlock_state");
+    let generation = server.sql("SELECT epoch FROM quorumlock_state");
     for _ in 0..3 {
         server.sql("DO BENCHMARK(4000000, UUID_SHORT())");
         store.probe(&Probe::default()).await.unwrap();
     }
-    assert_eq!(server.sql("SELECT epoch FROM quorumlock_state"), epoch);
+    assert_eq!(server.sql("SELECT epoch FROM quorumlock_state"), generation);
 }
 
 #[tokio::test]

@@ -39,14 +39,14 @@ pub async fn a_node_that_lost_its_marker_grants_nothing_more(world: &impl World)
     assert_eq!(send(&link, acquire(owner, LONG)).await, Ok(Answer::Done));
 }
 
-pub async fn stale_admission_epoch_is_rejected(world: &impl World) {
+pub async fn stale_marker_id_is_rejected(world: &impl World) {
     let (old, mut new) = (connect(world).await, connect(world).await);
     new.admit_again().await;
     assert_not_admitted(&send(&old, acquire(OwnerId::random(), LONG)).await);
     assert_eq!(send(&new, acquire(OwnerId::random(), LONG)).await, Ok(Answer::Done));
 }
 
-pub async fn quarantined_node_rejects_a_matching_admission_epoch(world: &impl World) {
+pub async fn quarantined_node_rejects_a_matching_marker_id(world: &impl World) {
     let link = connect(world).await;
     let admitted = world.get(MARKER).expect("a marker");
     world.set(MARKER, &admitted.replace("state: admitted", "state: waiting"), None);

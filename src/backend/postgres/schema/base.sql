@@ -33,7 +33,7 @@ CREATE TABLE quorumlock.locks (
 CREATE UNLOGGED TABLE quorumlock.waiters (
     owner      uuid PRIMARY KEY,
     name       bytea NOT NULL,
-    ticket     bigint GENERATED ALWAYS AS IDENTITY,
+    ticket     bigint GENERATED ALWAYS AS IDENTITY, -- The queue position.
     channel    uuid,
     expires_at timestamptz NOT NULL
 ) WITH (fillfactor = 50, vacuum_truncate = off);

@@ -3,7 +3,7 @@
 -- A function turns it on if its result must survive a crash.
 -- The planner settings keep plans that were cached while the tables were empty on the indexes.
 
--- The key of the advisory lock that orders a name's grants, new tickets, releases and records until commit.
+-- The key of the advisory lock that orders a name's grants, new waiters, releases and records until commit.
 -- It is taken before the row lock. Renewals need only the row lock, so contenders do not delay them.
 CREATE OR REPLACE FUNCTION quorumlock.mutex(bytea) RETURNS bigint LANGUAGE sql IMMUTABLE AS $$
     SELECT hashtextextended(encode($1, 'hex'), 0)

@@ -20,7 +20,7 @@ BEGIN
     END;
 END $$;
 
--- Returns: detached <deployment> <epoch>, lost, or quarantined.
+-- Returns: detached <deployment> <generation>, lost, or quarantined.
 CREATE OR REPLACE FUNCTION quorumlock.detach(p_name bytea, p_owner uuid, p_token bigint, p_ticket uuid, p_keep_ms bigint)
 RETURNS text LANGUAGE plpgsql SET enable_seqscan = off SET jit = off AS $$
 BEGIN
@@ -37,7 +37,7 @@ BEGIN
 END $$;
 
 -- Returns: granted <token>, busy <remaining ms>, gone, foreign, or too_long <max_ttl_ms>.
--- An unchanged epoch implies that no quarantine has begun.
+-- An unchanged generation (`epoch`) implies that no quarantine has begun.
 CREATE OR REPLACE FUNCTION quorumlock.resume(
     p_name bytea, p_owner uuid, p_identity bytea, p_ttl_ms bigint, p_ticket uuid, p_deployment text, p_epoch text
 ) RETURNS text LANGUAGE plpgsql SET enable_seqscan = off SET jit = off AS $$

@@ -17,8 +17,8 @@ use crate::{
 pub(super) struct Queued {
     pub(super) id: u64,
     pub(super) operation: Operation,
-    /// The admission epoch, if the operation is a vote.
-    pub(super) epoch: Option<Arc<AdmissionEpoch>>,
+    /// The marker ID, if the operation is a vote.
+    pub(super) marker_id: Option<Arc<AdmissionEpoch>>,
 }
 
 impl Queued {
@@ -26,10 +26,10 @@ impl Queued {
         matches!(self.operation, Operation::Release { .. })
     }
 
-    /// Whether the operation can join a batch that is sent in `epoch`.
-    fn may_join(&self, epoch: &Arc<AdmissionEpoch>) -> bool {
+    /// Whether the operation can join a batch that is sent in `marker_id`.
+    fn may_join(&self, marker_id: &Arc<AdmissionEpoch>) -> bool {
         self.operation.owner().is_some()
-            && self.epoch.as_ref().is_none_or(|own| Arc::ptr_eq(own, epoch))
+            && self.marker_id.as_ref().is_none_or(|own| Arc::ptr_eq(own, marker_id))
     }
 }
 
@@ -37,7 +37,7 @@ impl Queued {
 #[derive(Debug)]
 pub(super) enum Command<'a> {
     Single(Queued),
-    /// Several operations and their admission epoch.
+    /// Several operations and their marker ID.
     Batch(Vec<Queued>, &'a Arc<AdmissionEpoch>),
 }
 
@@ -62,14 +62,15 @@ impl Outbox {
     pub(super) fn take<'a>(
         &mut self,
         max_count: usize,
-        epoch: Option<&'a Arc<AdmissionEpoch>>,
+        marker_id: Option<&'a Arc<AdmissionEpoch>>,
     ) -> Option<Command<'a>> {
         let max_count = max_count.min(self.0.len());
-        if let Some(epoch) = epoch.filter(|_| max_count > 1) {
-            let batched = self.0.iter().take(max_count).take_while(|queued| queued.may_join(epoch));
+        if let Some(marker_id) = marker_id.filter(|_| max_count > 1) {
+            let batched =
+                self.0.iter().take(max_count).take_while(|queued| queued.may_join(marker_id));
             let batched = batched.count();
             if batched > 1 {
-                return Some(Command::Batch(grouped(self.0.drain(..batched).collect()), epoch));
+                return Some(Command::Batch(grouped(self.0.drain(..batched).collect()), marker_id));
             }
         }
         self.0.pop_front().map(Command::Single)
@@ -102,21 +103,21 @@ mod tests {
         types::{owner_id::OwnerId, resource::Key},
     };
 
-    fn epoch() -> Arc<AdmissionEpoch> {
+    fn marker_id() -> Arc<AdmissionEpoch> {
         Arc::new(AdmissionEpoch { keys: FleetKeys::with_prefix(""), mark: "m".to_owned() })
     }
 
     fn take_all(
         queued: Vec<(Operation, Option<Arc<AdmissionEpoch>>)>,
         max_count: usize,
-        epoch: Option<&Arc<AdmissionEpoch>>,
+        marker_id: Option<&Arc<AdmissionEpoch>>,
     ) -> Vec<Vec<u64>> {
         let mut outbox = Outbox::default();
-        for (id, (operation, epoch)) in (0..).zip(queued) {
-            outbox.put(Queued { id, operation, epoch });
+        for (id, (operation, marker_id)) in (0..).zip(queued) {
+            outbox.put(Queued { id, operation, marker_id });
         }
         std::iter::from_fn(|| {
-            let batch = match outbox.take(max_count, epoch)? {
+            let batch = match outbox.take(max_count, marker_id)? {
                 Command::Single(queued) => vec![queued],
                 Command::Batch(batch, _) => batch,
             };
@@ -125,10 +126,10 @@ mod tests {
         .collect()
     }
 
-    fn acquire(epoch: &Arc<AdmissionEpoch>) -> (Operation, Option<Arc<AdmissionEpoch>>) {
+    fn acquire(marker_id: &Arc<AdmissionEpoch>) -> (Operation, Option<Arc<AdmissionEpoch>>) {
         let (key, owner) = (Key::new("k"), OwnerId::random());
         let acquire = Operation::Acquire { key, owner, ttl_ms: 1, idle_ms: 0, number: 0 };
-        (acquire, Some(Arc::clone(epoch)))
+        (acquire, Some(Arc::clone(marker_id)))
     }
 
     fn release() -> (Operation, Option<Arc<AdmissionEpoch>>) {
@@ -138,35 +139,35 @@ mod tests {
 
     #[test]
     fn concurrent_operations_are_batched_in_order() {
-        let epoch = epoch();
-        let all = || vec![acquire(&epoch), release(), acquire(&epoch)];
-        assert_eq!(take_all(all(), 8, Some(&epoch)), [vec![0, 1, 2]]);
-        assert_eq!(take_all(all(), 2, Some(&epoch)), [vec![0, 1], vec![2]]);
-        assert_eq!(take_all(all(), 1, Some(&epoch)), [[0], [1], [2]]);
+        let marker_id = marker_id();
+        let all = || vec![acquire(&marker_id), release(), acquire(&marker_id)];
+        assert_eq!(take_all(all(), 8, Some(&marker_id)), [vec![0, 1, 2]]);
+        assert_eq!(take_all(all(), 2, Some(&marker_id)), [vec![0, 1], vec![2]]);
+        assert_eq!(take_all(all(), 1, Some(&marker_id)), [[0], [1], [2]]);
     }
 
     #[test]
     fn releases_move_behind_operations_on_other_locks_only() {
-        let epoch = epoch();
+        let marker_id = marker_id();
         let other = (Operation::Release { key: Key::new("other"), owner: OwnerId::random() }, None);
-        let all = vec![other, acquire(&epoch), release(), acquire(&epoch)];
-        assert_eq!(take_all(all, 8, Some(&epoch)), [[1, 0, 2, 3]]);
+        let all = vec![other, acquire(&marker_id), release(), acquire(&marker_id)];
+        assert_eq!(take_all(all, 8, Some(&marker_id)), [[1, 0, 2, 3]]);
     }
 
     #[test]
-    fn batching_requires_the_current_epoch() {
-        let (epoch, other) = (epoch(), epoch());
+    fn batching_requires_the_current_marker_id() {
+        let (marker_id, other) = (marker_id(), marker_id());
         let all = || vec![release(), acquire(&other), release()];
-        assert_eq!(take_all(all(), 8, Some(&epoch)), [[0], [1], [2]]);
+        assert_eq!(take_all(all(), 8, Some(&marker_id)), [[0], [1], [2]]);
         assert_eq!(take_all(all(), 8, None), [[0], [1], [2]]);
     }
 
     #[test]
     fn ownerless_operations_are_not_batched() {
-        let epoch = epoch();
+        let marker_id = marker_id();
         let ping = (Operation::Ping { nonce: 7 }, None);
-        let all = vec![acquire(&epoch), release(), ping, release(), release()];
+        let all = vec![acquire(&marker_id), release(), ping, release(), release()];
         let batches: [&[u64]; 3] = [&[0, 1], &[2], &[3, 4]];
-        assert_eq!(take_all(all, 8, Some(&epoch)), batches);
+        assert_eq!(take_all(all, 8, Some(&marker_id)), batches);
     }
 }

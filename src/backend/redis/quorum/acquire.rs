@@ -200,7 +200,10 @@ async fn try_acquire(
 /// The error for a caller whose wait ended in a local queue, before its request was sent.
 fn locally_contended(quorum: &Quorum, called: Moment) -> AcquireError {
     let not_asked = vec![NodeOutcome::Failed(NodeFailure::NotAsked); quorum.drivers.len()];
-    AcquireError::Contended(FailedAttempt { attempts: 0, ..quorum.attempt(&not_asked, called) })
+    AcquireError::Contended(FailedAttempt {
+        attempts: 0,
+        ..quorum.failed_attempt(&not_asked, called)
+    })
 }
 
 /// The error for an attempt that was throttled.
@@ -210,5 +213,5 @@ fn overloaded(quorum: &Quorum, called: Moment) -> AcquireError {
         NodeOutcome::Failed(state.grant_failure().unwrap_or(NodeFailure::Overloaded { in_flight }))
     };
     let outcomes: Vec<NodeOutcome> = quorum.drivers.iter().map(outcome).collect();
-    AcquireError::NoQuorum(quorum.attempt(&outcomes, called))
+    AcquireError::NoQuorum(quorum.failed_attempt(&outcomes, called))
 }

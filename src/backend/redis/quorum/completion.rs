@@ -111,7 +111,7 @@ impl Copies {
         let missing = NodeOutcome::Answered(Answer::Missing);
         let outcomes =
             replies.iter().map(|reply| if reply.is_some() { &missing } else { &timed_out });
-        Err(AcquireError::NoQuorum(self.quorum.attempt(outcomes, started)))
+        Err(AcquireError::NoQuorum(self.quorum.failed_attempt(outcomes, started)))
     }
 
     /// Reads every node, and retries those that fail until the replies are conclusive.

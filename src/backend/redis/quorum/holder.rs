@@ -135,7 +135,7 @@ pub(crate) async fn holder(
     if holder.is_some() || is_free(&responses, nodes) {
         return Ok(holder);
     }
-    Err(AcquireError::NoQuorum(quorum.attempt(&outcomes, started)))
+    Err(AcquireError::NoQuorum(quorum.failed_attempt(&outcomes, started)))
 }
 
 /// Interprets the replies of a periodic read. Returns `None` if they are inconclusive.
@@ -217,7 +217,7 @@ pub(crate) async fn holders(
                     *outcome = NodeOutcome::Failed(failure);
                 }
             }
-            None => return Err(AcquireError::NoQuorum(quorum.attempt(&outcomes, started))),
+            None => return Err(AcquireError::NoQuorum(quorum.failed_attempt(&outcomes, started))),
         }
     }
 }

@@ -45,7 +45,7 @@ impl Quorum {
             .map(|outcome| if *outcome == NodeOutcome::Pending { &timed_out } else { outcome });
         Err(self
             .closed()
-            .unwrap_or_else(|| AcquireError::NoQuorum(self.attempt(outcomes, started))))
+            .unwrap_or_else(|| AcquireError::NoQuorum(self.failed_attempt(outcomes, started))))
     }
 }
 

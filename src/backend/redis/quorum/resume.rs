@@ -21,7 +21,7 @@ use crate::{
 #[derive(Clone, Copy)]
 pub(crate) struct Resumption<'a> {
     pub(crate) owner: OwnerId,
-    pub(crate) epochs: &'a [Option<u64>],
+    pub(crate) lineages: &'a [Option<u64>],
     /// When the detached lock expires.
     pub(crate) until: Moment,
 }
@@ -32,7 +32,7 @@ pub(super) async fn swap(
     params: &LockParams,
     resumption: Resumption<'_>,
 ) -> Decision {
-    claim.resume(resumption.owner, resumption.until, resumption.epochs, params);
+    claim.resume(resumption.owner, resumption.until, resumption.lineages, params);
     let decision = decide(claim, params.node_timeout).await;
     // The remaining replies may show that the ticket has ended. A vote would block its rivals.
     let is_open = |claim: &Claim| {
@@ -60,11 +60,11 @@ pub(crate) fn is_gone(nodes: &NodeReports) -> bool {
 }
 
 impl Quorum {
-    /// Describes this fleet in a ticket. Clients may list the nodes in any order, so `epochs` are
+    /// Describes this fleet in a ticket. Clients may list the nodes in any order, so `lineages` are
     /// sorted by name.
-    pub(crate) fn origin(&self, epochs: Vec<Option<u64>>) -> Origin {
+    pub(crate) fn origin(&self, lineages: Vec<Option<u64>>) -> Origin {
         let mut nodes: Vec<_> =
-            self.drivers.iter().map(|driver| driver.name().as_str()).zip(epochs).collect();
+            self.drivers.iter().map(|driver| driver.name().as_str()).zip(lineages).collect();
         nodes.sort_unstable();
         let keys = self.registry.keys();
         let mut parts = vec!["redis", keys.prefix.as_str(), keys.queue_namespace()];
@@ -72,20 +72,20 @@ impl Quorum {
         parts.extend(nodes.iter().map(|(name, _)| *name).filter(|_| nodes.len() > 1));
         Origin {
             deployment: fingerprint(&parts),
-            epochs: nodes.into_iter().map(|(_, epoch)| epoch).collect(),
+            generations: nodes.into_iter().map(|(_, lineage)| lineage).collect(),
         }
     }
 
-    /// Returns a ticket's epochs in the order of the drivers, unless it is from another fleet.
-    pub(crate) fn epochs(&self, origin: &Origin) -> Option<Vec<Option<u64>>> {
+    /// Returns a ticket's lineages in the order of the drivers, unless it is from another fleet.
+    pub(crate) fn lineages(&self, origin: &Origin) -> Option<Vec<Option<u64>>> {
         let own = self.origin(vec![None; self.drivers.len()]);
-        (own.deployment == origin.deployment && own.epochs.len() == origin.epochs.len())
+        (own.deployment == origin.deployment && own.generations.len() == origin.generations.len())
             .then_some(())?;
         let rank =
             |name: &str| self.drivers.iter().filter(|driver| driver.name().as_str() < name).count();
         self.drivers
             .iter()
-            .map(|driver| origin.epochs.get(rank(driver.name().as_str())).copied())
+            .map(|driver| origin.generations.get(rank(driver.name().as_str())).copied())
             .collect()
     }
 

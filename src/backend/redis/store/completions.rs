@@ -36,7 +36,7 @@ impl RedisBackend {
             });
         }
         if longest.is_none() && self.quorum.reports(&outcomes).done() < self.quorum.size() {
-            return Err(AcquireError::NoQuorum(self.quorum.attempt(&outcomes, started)));
+            return Err(AcquireError::NoQuorum(self.quorum.failed_attempt(&outcomes, started)));
         }
         Ok(longest)
     }

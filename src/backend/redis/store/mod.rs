@@ -346,7 +346,7 @@ impl Backend for RedisBackend {
             }
             let outcomes: Vec<NodeOutcome> =
                 scans.into_iter().map(|scan| scan.map(|_| Answer::Done).into()).collect();
-            Err(AcquireError::NoQuorum(self.quorum.attempt(&outcomes, started)))
+            Err(AcquireError::NoQuorum(self.quorum.failed_attempt(&outcomes, started)))
         })
     }
 

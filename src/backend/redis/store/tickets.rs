@@ -27,13 +27,13 @@ impl RedisBackend {
         left: Duration,
         params: &LockParams,
     ) -> Result<Grant, ResumeError> {
-        let epochs = &self.quorum.epochs(&ticket.origin).ok_or(ResumeError::Foreign)?;
+        let lineages = &self.quorum.lineages(&ticket.origin).ok_or(ResumeError::Foreign)?;
         if self.quorum.registry.inspect_only() {
             return Err(AcquireError::from(INSPECT_ONLY).into());
         }
         let resource = self.resource(&ticket.name).map_err(AcquireError::from)?;
         let (key, until) = (resource.lock_key(), self.quorum.clock.now().plus(left));
-        let mode = Mode::Resume(Resumption { owner, epochs, until });
+        let mode = Mode::Resume(Resumption { owner, lineages, until });
         match attempt(&self.quorum, key, true, params, 0, mode).await {
             Ok(mut granted) => {
                 granted.claim.keep();

@@ -86,15 +86,17 @@ pub(super) async fn get(
         }
         rows = or_empty(query(sql::GET).fetch_all(&mut *connection).await)?;
     }
-    let Some((row, epoch)) = rows.first().map_or(Ok(None), decode)? else { return Ok(Ok(None)) };
-    let (age_ms, mut stored) = (row.5, row::parse(row).1.with_epoch(epoch));
+    let Some((row, generation)) = rows.first().map_or(Ok(None), decode)? else {
+        return Ok(Ok(None));
+    };
+    let (age_ms, mut stored) = (row.5, row::parse(row).1.with_epoch(generation));
     if let Some(lead) = Lead::of_entry(key, &stored, age_ms) {
         stored.age = lead::age(connection, &lead, may_write).await?;
     }
     Ok(Ok(Some(stored)))
 }
 
-/// Returns the entry's columns and the epoch.
+/// Returns the entry's columns and the generation.
 fn decode(row: &MySqlRow) -> sqlx::Result<Option<(Row, u64)>> {
     if row.try_get_raw(0)?.is_null() {
         return Ok(None);
@@ -121,9 +123,11 @@ pub(super) async fn list(
     let query =
         sqlx::query_as::<_, Row>(sql::LIST).bind(prefix.as_bytes()).bind(row::end_of(prefix));
     let rows = or_empty(query.fetch_all(&mut *connection).await)?;
-    let epoch = or_empty(sqlx::query_scalar(sql::EPOCH).fetch_all(connection).await)?.pop();
-    let with_epoch = |(key, stored): (String, Stored)| (key, stored.with_epoch(epoch.unwrap_or(0)));
-    Ok(Ok(rows.into_iter().map(row::parse).map(with_epoch).collect()))
+    let generation =
+        or_empty(sqlx::query_scalar(sql::GENERATION).fetch_all(connection).await)?.pop();
+    let with_generation =
+        |(key, stored): (String, Stored)| (key, stored.with_epoch(generation.unwrap_or(0)));
+    Ok(Ok(rows.into_iter().map(row::parse).map(with_generation).collect()))
 }
 
 pub(super) async fn delete(

@@ -76,8 +76,8 @@ macro_rules! columns {
         concat!("name, holder, data, ttl_ms, version, CAST(", now!(), " - (expires_ms - ttl_ms) AS SIGNED)")
     };
 }
-// Until a client has noticed a change, the epoch differs in every read.
-macro_rules! epoch {
+// Until a client has noticed a change, the generation differs in every read.
+macro_rules! generation {
     () => {
         concat!(
             "CAST(COALESCE((SELECT epoch FROM quorumlock_state WHERE id = 1 AND ", is_current!(),
@@ -108,10 +108,10 @@ pub(super) const GET_CONFIRMED: &str = concat!(
 );
 pub(super) const CONFIRMED: &str = concat!("SELECT 1 FROM quorumlock_state WHERE ", is_confirmed!());
 pub(super) const GET: &str =
-    concat!("SELECT ", columns!(), ", ", epoch!(), " FROM quorumlock_entries WHERE name = ?");
+    concat!("SELECT ", columns!(), ", ", generation!(), " FROM quorumlock_entries WHERE name = ?");
 pub(super) const LIST: &str =
     concat!("SELECT ", columns!(), " FROM quorumlock_entries WHERE name BETWEEN ? AND ?");
-pub(super) const EPOCH: &str = concat!("SELECT ", epoch!());
+pub(super) const GENERATION: &str = concat!("SELECT ", generation!());
 
 // The parameters of both writes start with the holder, the data, the TTL twice, the name, and twice
 // the TTL of a lock, which is zero for other entries.
@@ -187,7 +187,7 @@ pub(super) const STALLED: &str = "SELECT COUNT(*) FROM information_schema.PROCES
 pub(super) const CREATED: &str = "SELECT CAST(COALESCE(SUM(UNIX_TIMESTAMP(CREATE_TIME)), 0) AS SIGNED) FROM information_schema.TABLES \
     WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME IN ('quorumlock_entries', 'quorumlock_state')";
 /// Takes a TTL. Returns whether the row is current, whether `serial` must advance, whether that TTL is
-/// covered, the epoch until [`SETTLE`] has run, `created`, the longest TTL, and the rest of the quarantine.
+/// covered, the generation until [`SETTLE`] has run, `created`, the longest TTL, and the rest of the quarantine.
 /// Takes the same lock as a write.
 pub(super) const STATE: &str = concat!(
     "SELECT CAST(", is_current!(), " AS SIGNED), CAST(UUID_SHORT() > serial + 1048576 AS SIGNED), ",
@@ -213,14 +213,14 @@ pub(super) const RECORD_TTL: &str = concat!(
 pub(super) const NOTE_RESTORE: &str = concat!(
     "UPDATE quorumlock_state SET server = '', created = ? WHERE id = 1 AND created <> ? AND ", is_writable!()
 );
-/// Starts a quarantine and a new epoch. The times come first, because they need the old `server`.
+/// Starts a quarantine and a new generation. The times come first, because they need the old `server`.
 /// The longest TTL stays recorded throughout the quarantine, because it gives the quarantine's start.
 pub(super) const ADOPT: &str = concat!(
     "UPDATE quorumlock_state SET longest_until_ms = GREATEST(longest_until_ms, longest_ttl_ms + ", quarantine_end!(),
     "), open_at_ms = ", quarantine_end!(), ", server = ", server!(),
     ", serial = UUID_SHORT(), epoch = UUID_SHORT() WHERE id = 1 AND NOT ", is_current!(), " AND ", is_writable!()
 );
-/// Keeps an elapsed quarantine from returning when the clock is set back. Takes its epoch, so that a
+/// Keeps an elapsed quarantine from returning when the clock is set back. Takes its generation, so that a
 /// stalled statement cannot end a later one.
 pub(super) const SETTLE: &str = concat!(
     "UPDATE quorumlock_state SET open_at_ms = 0 WHERE epoch = ? AND ", is_confirmed!(), " AND ", is_writable!()

@@ -132,8 +132,10 @@ pub(super) async fn synchronize(
             }
         }
         let mut elapsed = Duration::ZERO;
-        if let Some((1, _, _, Some(epoch), _, longest_ms, left_ms)) = row {
-            if let Some(lead) = Lead::new(&epoch.to_string(), longest_ms.saturating_sub(left_ms)) {
+        if let Some((1, _, _, Some(generation), _, longest_ms, left_ms)) = row {
+            if let Some(lead) =
+                Lead::new(&generation.to_string(), longest_ms.saturating_sub(left_ms))
+            {
                 elapsed = lead::age(connection, &lead, ttl.is_some()).await?;
             }
         }
@@ -162,8 +164,8 @@ pub(super) async fn synchronize(
             (Some((0, ..)), ..) => sqlx::query(sql::ADOPT),
             (Some((_, _, 0, ..)), ..) => record_ttl(),
             (Some((_, 1, ..)), ..) => sqlx::query(sql::ADVANCE),
-            (Some((_, _, _, Some(epoch), ..)), ..) if is_open => {
-                sqlx::query(sql::SETTLE).bind(epoch)
+            (Some((_, _, _, Some(generation), ..)), ..) if is_open => {
+                sqlx::query(sql::SETTLE).bind(generation)
             }
             _ => break,
         };

@@ -97,18 +97,18 @@ impl Lease {
         // The swap has checked the marker, so the lineage is no older than the swap. A later one is
         // as good, because no other owner can have had the node while the vote counts.
         let outcomes = round.outcomes();
-        let epoch = |(index, outcome): (usize, &NodeOutcome)| {
+        let lineage = |(index, outcome): (usize, &NodeOutcome)| {
             quorum.registry.lineage(index).filter(|_| outcome.is_done() && is_counted(index))
         };
-        let epochs: Vec<_> = outcomes.iter().enumerate().map(epoch).collect();
+        let lineages: Vec<_> = outcomes.iter().enumerate().map(lineage).collect();
         cleanup.is_issued =
-            epochs.iter().flatten().count() >= quorum.size() && quorum.closed().is_none();
+            lineages.iter().flatten().count() >= quorum.size() && quorum.closed().is_none();
         if cleanup.is_issued {
             return Ok(Ticket {
                 name: name.to_owned(),
                 id,
                 expires_ms,
-                origin: quorum.origin(epochs),
+                origin: quorum.origin(lineages),
             });
         }
         let missing =

@@ -195,7 +195,7 @@ impl Locker {
         };
         // Even an unknown job is resumed, because the servers may have lost it with its pause.
         let (was_paused, resumed) = self.set_pause(name, false).await?;
-        if was_paused || self.check_jobs_are_known().is_err() {
+        if was_paused || self.is_quarantined() {
             self.spread_resumption(name, resumed).await?;
         }
         known.map(|()| was_paused)
@@ -225,7 +225,7 @@ impl Locker {
         let update = stored.update(true, now);
         if stored.is_pending(now) {
             // After a restart, this may be an old request from a snapshot, which replicas close again.
-            if self.check_jobs_are_known().is_err() {
+            if self.is_quarantined() {
                 self.update_trigger(name, update.stamped(now)).await?;
             }
             return Ok(false);
@@ -327,7 +327,7 @@ impl Locker {
     async fn check_job(&self, name: &str) -> Result<(), JobError> {
         check_name(name).map_err(AcquireError::from)?;
         self.wait_for_startup().await?;
-        if self.read_history(name).await?.is_none() && self.check_jobs_are_known().is_ok() {
+        if self.read_history(name).await?.is_none() && !self.is_quarantined() {
             return Err(JobError::Unknown { name: name.to_owned() });
         }
         Ok(())

@@ -5,7 +5,10 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use crate::{
-    backend::{interface::RecordKind, status::NodeState},
+    backend::{
+        interface::RecordKind,
+        status::{NodeState, NodeStatus},
+    },
     client::locker::Locker,
     types::{
         error::{AcquireError, FailedAttempt},
@@ -105,13 +108,22 @@ impl Locker {
         }
     }
 
+    /// Whether too few nodes can vote, and at least one of them is quarantined.
+    pub(super) fn is_quarantined(&self) -> bool {
+        self.is_quarantined_with(&self.nodes())
+    }
+
+    fn is_quarantined_with(&self, nodes: &[NodeStatus]) -> bool {
+        let is_quarantined =
+            nodes.iter().any(|node| matches!(node.state, NodeState::Quarantined { .. }));
+        !self.is_ready() && is_quarantined
+    }
+
     /// Fails during a quarantine. The servers may then have lost jobs, and replicas cannot
     /// register them again without their locks.
     pub(super) fn check_jobs_are_known(&self) -> Result<(), AcquireError> {
         let nodes = self.nodes();
-        let is_quarantined =
-            nodes.iter().any(|node| matches!(node.state, NodeState::Quarantined { .. }));
-        if self.is_ready() || !is_quarantined {
+        if !self.is_quarantined_with(&nodes) {
             return Ok(());
         }
         let reports = nodes.into_iter().filter_map(|status| {

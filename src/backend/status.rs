@@ -104,9 +104,16 @@ impl fmt::Display for NodeState {
             Self::CatchingUp => f.write_str("catching up on pending releases"),
             Self::Quarantined { until: Some(until), why } => {
                 let left = until.saturating_duration_since(Instant::now());
-                write!(f, "quarantined for another {:.1} s: {why}", left.as_secs_f64())
+                write!(
+                    f,
+                    "{} for another {:.1} s: {why}",
+                    NodeFailure::QUARANTINED,
+                    left.as_secs_f64()
+                )
             }
-            Self::Quarantined { until: None, why } => write!(f, "quarantined: {why}"),
+            Self::Quarantined { until: None, why } => {
+                write!(f, "{}: {why}", NodeFailure::QUARANTINED)
+            }
             Self::Refused { why } => write!(f, "refused: {why}"),
             Self::Unwritable { why } => write!(f, "{}: {why}", NodeFailure::UNWRITABLE),
             Self::Unresponsive => f.write_str("not responding"),
@@ -146,10 +153,21 @@ pub struct NodeStatus {
     pub owed_releases: usize,
 }
 
+/// A cause of a [`NodeState`] that `connect` waits out. The public state only describes it in text.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Transient {
+    /// The node is refused as a replica. During a failover, an address can lead to the demoted
+    /// master for a moment.
+    Replica,
+    /// The node is quarantined as a single server that has just started.
+    YoungServer,
+}
+
 /// The state that a node driver publishes.
 #[derive(Clone, Debug)]
 pub(super) struct Snapshot {
     pub(super) state: NodeState,
+    transient: Option<Transient>,
     pub(super) since: Instant,
     pub(super) replicas: u32,
     /// Whether the node is about to become available, so that requests may queue for it.
@@ -159,7 +177,7 @@ pub(super) struct Snapshot {
 impl Snapshot {
     pub(super) fn new() -> Self {
         let (state, since) = (NodeState::Connecting, Instant::now());
-        Self { state, since, replicas: 0, is_opening: true }
+        Self { state, transient: None, since, replicas: 0, is_opening: true }
     }
 
     /// Returns the reason to reject a request without queueing it, if any.
@@ -172,13 +190,23 @@ impl Snapshot {
     }
 
     /// Returns the updated snapshot, or `None` if nothing changed.
-    pub(super) fn then(&self, state: &NodeState, replicas: u32, is_opening: bool) -> Option<Self> {
-        if self.state == *state && self.replicas == replicas && self.is_opening == is_opening {
+    pub(super) fn then(
+        &self,
+        state: &NodeState,
+        transient: Option<Transient>,
+        replicas: u32,
+        is_opening: bool,
+    ) -> Option<Self> {
+        if self.state == *state
+            && self.transient == transient
+            && self.replicas == replicas
+            && self.is_opening == is_opening
+        {
             return None;
         }
         let is_same_kind = mem::discriminant(&self.state) == mem::discriminant(state);
         let since = if is_same_kind { self.since } else { Instant::now() };
-        Some(Self { state: state.clone(), since, replicas, is_opening })
+        Some(Self { state: state.clone(), transient, since, replicas, is_opening })
     }
 }
 
@@ -194,8 +222,14 @@ pub(crate) struct StatusReceiver {
 
 impl StatusReceiver {
     pub(crate) fn status(&self) -> NodeStatus {
+        self.status_and_cause().0
+    }
+
+    /// Reads both from one snapshot, so that the cause belongs to the state.
+    pub(crate) fn status_and_cause(&self) -> (NodeStatus, Option<Transient>) {
         let snapshot = self.snapshot.borrow().clone();
-        self.status_with(snapshot)
+        let transient = snapshot.transient;
+        (self.status_with(snapshot), transient)
     }
 
     /// Whether the node is admitted and receives vote requests.
@@ -278,5 +312,25 @@ impl NodeEvents {
             }
         }
         None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::node::Obstacle;
+
+    #[test]
+    fn failure_identifies_the_obstacle_of_its_state() {
+        let obstacle = |state: NodeState| state.grant_failure()?.obstacle();
+        for until in [None, Some(Instant::now())] {
+            let quarantined = |why: &str| NodeState::Quarantined { until, why: why.to_owned() };
+            assert_eq!(obstacle(quarantined(NodeFailure::DATA_LOSS)), Some(Obstacle::DataLoss));
+            assert_eq!(obstacle(quarantined("it is new")), Some(Obstacle::Quarantine));
+        }
+        assert_eq!(obstacle(NodeState::CatchingUp), Some(Obstacle::Slowness));
+        assert_eq!(obstacle(NodeState::Unresponsive), Some(Obstacle::Slowness));
+        assert_eq!(obstacle(NodeState::Connecting), None);
+        assert_eq!(obstacle(NodeState::Joining), None);
     }
 }

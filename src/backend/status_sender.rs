@@ -7,7 +7,7 @@ use tokio::sync::watch;
 use super::{
     capacity::InFlight,
     metrics,
-    status::{NodeState, Snapshot, StatusReceiver},
+    status::{NodeState, Snapshot, StatusReceiver, Transient},
 };
 use crate::types::node::NodeName;
 
@@ -34,12 +34,20 @@ impl StatusSender {
 
     pub(crate) fn publish(&self, to: &NodeState) {
         let replicas = self.snapshot.borrow().replicas;
-        self.publish_with(to, replicas, false);
+        self.publish_with(to, None, replicas, false);
     }
 
     /// With `is_opening`, requests are queued instead of rejected, because the node should be available shortly.
-    pub(crate) fn publish_with(&self, to: &NodeState, replicas: u32, is_opening: bool) {
-        let Some(next) = self.snapshot.borrow().then(to, replicas, is_opening) else { return };
+    pub(crate) fn publish_with(
+        &self,
+        to: &NodeState,
+        transient: Option<Transient>,
+        replicas: u32,
+        is_opening: bool,
+    ) {
+        let Some(next) = self.snapshot.borrow().then(to, transient, replicas, is_opening) else {
+            return;
+        };
         let from = self.snapshot.send_replace(next).state;
         if from == *to {
             return;

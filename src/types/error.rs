@@ -4,7 +4,7 @@ use std::{fmt, time::Duration};
 
 use super::{
     config_error::ConfigError,
-    node::{NodeFailure, NodeName},
+    node::{NodeName, Obstacle},
     options::OptionsError,
     report::{NodeOutcome, NodeReports, extended, released},
 };
@@ -36,24 +36,17 @@ impl FailedAttempt {
 
     /// What the caller can do about the missing quorum, as a suffix for the error message.
     fn advice(&self) -> &'static str {
-        let any = |is_match: fn(&NodeFailure) -> bool| {
-            self.nodes
-                .iter()
-                .any(|node| matches!(&node.outcome, NodeOutcome::Failed(why) if is_match(why)))
+        let any = |obstacle| {
+            self.nodes.iter().any(|node| {
+                matches!(&node.outcome, NodeOutcome::Failed(why) if why.obstacle() == Some(obstacle))
+            })
         };
-        let is_slow = |why: &NodeFailure| {
-            matches!(why, NodeFailure::Timeout { .. } | NodeFailure::Unresponsive)
-                || why.is_caused_by(NodeFailure::CATCHING_UP)
-        };
-        let may_be_flushed = |why: &NodeFailure| matches!(why, NodeFailure::NotAdmitted { why } if why.contains(NodeFailure::DATA_LOSS));
-        if any(may_be_flushed) {
+        if any(Obstacle::DataLoss) {
             "; call wait_until_ready() to stay connected until the quarantine ends, or, only in tests \
              that flush their servers, set new_fleet() to skip it"
-        } else if any(
-            |why| matches!(why, NodeFailure::NotAdmitted { why } if why.starts_with("quarantined")),
-        ) {
+        } else if any(Obstacle::Quarantine) {
             "; call wait_until_ready() to stay connected until the quarantine ends"
-        } else if any(is_slow) && !self.nodes.context.ignores_node_timeout {
+        } else if any(Obstacle::Slowness) && !self.nodes.context.ignores_node_timeout {
             "; if a node is slow rather than down, raise node_timeout"
         } else {
             ""

@@ -10,7 +10,7 @@ use std::{
 
 use crate::{
     runtime::mutex::{Mutex, MutexGuard},
-    types::node::{Answer, Outcome},
+    types::node::{Answer, NodeFailure, Outcome},
 };
 
 /// A single-consumer reply queue. Every held lock has one, so it allocates no buffer while empty,
@@ -45,6 +45,9 @@ pub(crate) struct Reply {
     pub(crate) outcome: Outcome,
     /// For a hand-off, the time from the request to the start of the vote. Otherwise zero.
     pub(crate) later: Duration,
+    /// Whether the driver refuses this owner, because a request on a lost connection could still
+    /// hand its vote to another waiter.
+    pub(crate) is_in_doubt: bool,
 }
 
 /// The destination of a call's outcome.
@@ -64,7 +67,19 @@ impl ReplyTo {
     /// Delivers a hand-off that occurred `later` than the request.
     pub(crate) fn send_later(self, outcome: Outcome, later: Duration) {
         let Self { round, index, to } = self;
-        to.put(Reply { round, index, outcome, later });
+        to.put(Reply { round, index, outcome, later, is_in_doubt: false });
+    }
+
+    /// Delivers the failure of an owner that [is in doubt](Reply::is_in_doubt).
+    pub(super) fn send_in_doubt(self, failure: NodeFailure) {
+        let Self { round, index, to } = self;
+        to.put(Reply {
+            round,
+            index,
+            outcome: Err(failure),
+            later: Duration::ZERO,
+            is_in_doubt: true,
+        });
     }
 }
 

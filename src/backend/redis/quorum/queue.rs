@@ -11,7 +11,7 @@ use super::{
     Quorum,
     claim::Claim,
     decision::decide,
-    retry::{RetrySchedule, disconnected_nodes, is_in_doubt},
+    retry::{RetrySchedule, disconnected_nodes},
     tally::{Decision, Tally},
     throttle::{Permit, Request},
 };
@@ -46,7 +46,7 @@ pub(super) async fn queue<'q>(
         }
         // That node will never vote for this owner ID. The next attempt has a new ID and the same
         // queue position.
-        if is_in_doubt(&claim.votes) {
+        if claim.votes.is_in_doubt() {
             return Decision::Contended;
         }
         // Releasing the votes lets one of the other waiters win.

@@ -162,13 +162,6 @@ pub(super) fn disconnected_nodes(votes: &Votes) -> Vec<usize> {
         .indices(|outcome| matches!(outcome, NodeOutcome::Failed(NodeFailure::Disconnected { .. })))
 }
 
-/// Whether a node refuses this owner because of a request on a lost connection.
-pub(super) fn is_in_doubt(votes: &Votes) -> bool {
-    votes.outcomes().any(|outcome| {
-        matches!(outcome, NodeOutcome::Failed(failure) if failure.is_caused_by(NodeFailure::IN_DOUBT))
-    })
-}
-
 /// The node timeout for a waiter's next attempt. It doubles after a timeout, because an equally
 /// short one would fail on slow nodes again and add to their load.
 pub(super) fn next_timeout(current: Duration, ttl: Duration, failed: &NodeReports) -> Duration {

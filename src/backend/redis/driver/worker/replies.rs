@@ -56,7 +56,7 @@ impl<N: Node> Worker<N> {
         match call {
             // The request would execute after the call that superseded it.
             Call::LockRequest(request) if self.is_superseded(&request) => {
-                request.answer(Err(NodeFailure::NoScript));
+                request.answer(LockRequest::SUPERSEDED);
             }
             Call::LockRequest(request) => self.request(request),
             Call::Release { owner, .. } => self.send_release(owner),

@@ -42,6 +42,13 @@ impl<N: Node> Worker<N> {
         // A quarantine neither begins nor ends while the marker cannot be written.
         let is_quarantined = matches!(state, NodeState::Quarantined { .. });
         let state = self.writability.state().filter(|_| is_quarantined).unwrap_or(state);
-        self.status_sender.publish_with(&state, self.admission.replicas(), self.is_opening());
+        let transient =
+            self.admission.transient().filter(|_| state == *self.admission.node_state());
+        self.status_sender.publish_with(
+            &state,
+            transient,
+            self.admission.replicas(),
+            self.is_opening(),
+        );
     }
 }

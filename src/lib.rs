@@ -135,6 +135,9 @@ mod backend;
 #[cfg(feature = "sim")]
 pub mod sim;
 mod client;
+#[cfg(feature = "conformance")]
+#[cfg_attr(docsrs, doc(cfg(feature = "conformance")))]
+pub mod conformance;
 mod compat;
 mod manual;
 
@@ -162,10 +165,7 @@ pub use crate::backend::admit::{AdmitError, FleetAdmission};
 pub use crate::backend::postgres::schema::{POSTGRES_SCHEMA, POSTGRES_UPGRADE};
 #[cfg(feature = "cli")]
 #[cfg_attr(docsrs, doc(cfg(feature = "cli")))]
-pub use crate::backend::redis::reset::{FleetReset, ResetError};
-#[cfg(feature = "conformance")]
-#[cfg_attr(docsrs, doc(cfg(feature = "conformance")))]
-pub use crate::client::conformance;
+pub use crate::backend::redis::fleet::reset::{FleetReset, ResetError};
 #[cfg(feature = "etcd")]
 #[cfg_attr(docsrs, doc(cfg(feature = "etcd")))]
 pub use crate::compat::etcd;
@@ -194,15 +194,14 @@ pub use crate::{
     },
     client::{
         builder::LockerBuilder,
-        campaign::Election,
-        election::LeadError,
-        fenced_guard::FencedGuard,
-        guard::LockGuard,
-        job_control::JobError,
-        locker::Locker,
-        multi::AllGuard,
-        once::{Once, OnceError},
-        run::RunError,
+        guard::{LockGuard, fenced_guard::FencedGuard},
+        jobs::{
+            job_control::JobError,
+            once::{Once, OnceError},
+        },
+        leader::{campaign::Election, election::LeadError},
+        locker::{Locker, run::RunError},
+        shared::multi::AllGuard,
     },
     types::{
         config_error::ConfigError,

@@ -32,11 +32,10 @@ use super::with_lock::WithLockError;
 use crate::{
     backend::interface::Grant,
     client::{
-        election::LeadError,
-        fenced_guard::FencedGuard,
-        guard::{Guard, GuardContext, LockGuard},
+        guard::{Guard, GuardContext, LockGuard, fenced_guard::FencedGuard},
+        jobs::once::{Once, OnceError},
+        leader::election::LeadError,
         locker::Locker,
-        once::{Once, OnceError},
     },
     types::{
         error::{AcquireError, ConnectError, ReleaseError},

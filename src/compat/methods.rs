@@ -5,11 +5,9 @@ use std::{borrow::Borrow, ops::ControlFlow, pin::pin, time::Duration};
 use crate::{
     client::{
         builder::LockerBuilder,
-        election::{LeadError, step_down},
-        fenced_guard::FencedGuard,
-        guard::{Guard, LockGuard},
-        locker::Locker,
-        run::while_held,
+        guard::{Guard, LockGuard, fenced_guard::FencedGuard},
+        leader::election::{LeadError, step_down},
+        locker::{Locker, run::while_held},
     },
     types::{
         error::{AcquireError, ConnectError},

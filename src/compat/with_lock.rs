@@ -5,8 +5,7 @@ use std::pin::pin;
 use crate::{
     client::{
         guard::{Guard, LockGuard},
-        locker::Locker,
-        run::while_held,
+        locker::{Locker, run::while_held},
     },
     types::{
         error::{AcquireError, ReleaseError},

@@ -1,6 +1,6 @@
 //! Runs the same cases through `Locker` on every backend.
 //!
-//! The cases without faults are in `src/client/conformance/cases`. To add one, write an `async fn(&Context)` and list
+//! The cases without faults are in `src/conformance/cases`. To add one, write an `async fn(&Context)` and list
 //! it in its module's `CASES`. To add a backend, implement `Store` and list it below.
 //! `QUORUMLOCK_CASE=permit cargo test --test conformance` runs only the cases whose names match.
 #![allow(

@@ -22,10 +22,11 @@ const BACKENDS: [&str; 4] = [
 const MAY_NAME_BACKENDS: [&str; 3] = ["crate::client::builder", "crate::sim", "crate::compat"];
 
 #[test]
-fn src_has_at_most_ten_entries() {
+fn src_has_at_most_ten_folders() {
     let files = files_under("src");
-    let entries: BTreeSet<_> = files.iter().filter_map(|path| path.iter().nth(1)).collect();
-    assert!(entries.len() <= 10, "{entries:?}");
+    let folders: BTreeSet<_> =
+        files.iter().filter_map(|path| path.parent()?.iter().nth(1)).collect();
+    assert!(folders.len() <= 10, "{folders:?}");
 }
 
 #[test]

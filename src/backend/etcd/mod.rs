@@ -24,4 +24,4 @@ mod tickets;
 mod held;
 mod admin;
 mod poll;
-pub(crate) mod store;
+pub(crate) mod backend;

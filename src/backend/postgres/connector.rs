@@ -15,9 +15,8 @@ use tokio_postgres::{Config, config::SslMode};
 
 use super::{
     connection::Connection,
-    endpoint::Host,
+    libpq::{endpoint::Host, tls::Tls},
     negotiation::{self, Opened},
-    tls::Tls,
 };
 use crate::{
     runtime::{race::first_success, spawn::Spawner},

@@ -1,15 +1,7 @@
 //! Locks on PostgreSQL: one expiring row for each lock, changed only by the functions in `schema/locks.sql`.
 
 mod sql;
-mod root_source;
-#[cfg(feature = "rustls")]
-mod certificate;
-#[cfg(feature = "rustls")]
-mod verifier;
-pub(crate) mod tls;
-mod conninfo;
-mod parameters;
-pub(crate) mod endpoint;
+pub(crate) mod libpq;
 mod connection;
 mod negotiation;
 pub(crate) mod connector;
@@ -31,4 +23,4 @@ mod admin;
 mod poll;
 #[cfg(feature = "cli")]
 pub(crate) mod admit;
-pub(crate) mod store;
+pub(crate) mod backend;

@@ -18,7 +18,7 @@ use tokio_postgres::{
 
 use super::{
     connection::{Connection, describe},
-    tls::Tls,
+    libpq::tls::Tls,
 };
 
 pub(super) struct Opened {

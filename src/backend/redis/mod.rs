@@ -5,10 +5,7 @@ pub(crate) mod transport;
 pub(crate) mod admission;
 pub(crate) mod driver;
 pub(crate) mod quorum;
-pub(crate) mod connect;
-mod restore;
-pub(crate) mod store;
+mod records;
+pub(crate) mod backend;
 #[cfg(feature = "cli")]
-pub(crate) mod reset;
-#[cfg(feature = "cli")]
-pub(crate) mod admit;
+pub(crate) mod fleet;

@@ -7,7 +7,7 @@ use super::{
 use crate::{
     backend::{
         admit::{AdmitError, FleetAdmission},
-        redis::admit::prepare,
+        redis::fleet::admit::prepare,
     },
     runtime::{clock::Clock, spawn::is_in_runtime},
     types::{error::ConnectError, identity},

@@ -6,7 +6,7 @@ use etcd_client::ConnectOptions;
 
 use super::LockerBuilder;
 use crate::{
-    backend::etcd::{endpoint::Endpoint, store::EtcdBackend},
+    backend::etcd::{backend::EtcdBackend, endpoint::Endpoint},
     client::locker::Locker,
     runtime::spawn::Environment,
     types::{error::ConnectError, options::OptionsError},

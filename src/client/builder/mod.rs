@@ -1,5 +1,6 @@
 //! The builder that configures a `Locker`.
 
+mod constructors;
 mod connection;
 mod keys;
 mod placement;

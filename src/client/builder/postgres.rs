@@ -7,8 +7,10 @@ use tokio::runtime::Handle;
 use super::{LockerBuilder, scheme::urls};
 use crate::{
     backend::postgres::{
-        connector::Connector, endpoint::Endpoint, quarantine::Expectation, store::PostgresBackend,
-        tls::Tls,
+        backend::PostgresBackend,
+        connector::Connector,
+        libpq::{endpoint::Endpoint, tls::Tls},
+        quarantine::Expectation,
     },
     client::locker::Locker,
     runtime::spawn::Environment,

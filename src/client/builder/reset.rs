@@ -5,7 +5,7 @@ use super::{
     scheme::{BackendKind, select_backend},
 };
 use crate::{
-    backend::redis::reset::{FleetReset, NodeList, ResetError},
+    backend::redis::fleet::reset::{FleetReset, NodeList, ResetError},
     runtime::spawn::is_in_runtime,
     types::{error::ConnectError, identity, options::OptionsError},
 };

@@ -24,13 +24,17 @@ const MAX_SLOTS: usize = 512;
 /// Waiters with equal `Slots` can use each other's grants.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(super) struct Slots {
-    pub(super) name: String,
+    pub(in crate::client) name: String,
     count: usize,
     params: LockParams,
 }
 
 impl Slots {
-    pub(super) fn new(name: &str, count: usize, params: LockParams) -> Result<Self, OptionsError> {
+    pub(in crate::client) fn new(
+        name: &str,
+        count: usize,
+        params: LockParams,
+    ) -> Result<Self, OptionsError> {
         check_count("the number of permits", count, MAX_SLOTS)?;
         check_stem(name, format!("#{count}").len())?;
         let params = LockParams { wait: Duration::ZERO, ..params };
@@ -41,7 +45,7 @@ impl Slots {
         format!("{}#{slot}", self.name)
     }
 
-    pub(super) fn all(&self) -> RangeInclusive<usize> {
+    pub(in crate::client) fn all(&self) -> RangeInclusive<usize> {
         1..=self.count
     }
 
@@ -54,7 +58,7 @@ impl Slots {
         slots
     }
 
-    pub(super) async fn acquire(
+    pub(in crate::client) async fn acquire(
         &self,
         backend: &dyn Backend,
         slot: usize,
@@ -76,7 +80,10 @@ impl Slots {
     }
 
     /// Reads all slots, in order.
-    pub(super) async fn read(&self, backend: &dyn Backend) -> Result<Vec<Occupancy>, AcquireError> {
+    pub(in crate::client) async fn read(
+        &self,
+        backend: &dyn Backend,
+    ) -> Result<Vec<Occupancy>, AcquireError> {
         let names: Vec<String> = self.all().map(|slot| self.lock_name(slot)).collect();
         backend.occupancy(&names, &self.params).await
     }

@@ -4,7 +4,7 @@ pub(super) const GRANT_CREATE: &str =
     "grant CREATE on the database, or run the output of `quorumlock schema` as a migration";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in super::super) enum Revision {
+pub(crate) enum Revision {
     /// Records no TTLs and no server identity.
     First,
     /// Has the current tables and signatures, but function bodies that can allow two holders.
@@ -13,9 +13,9 @@ pub(in super::super) enum Revision {
     Current,
 }
 
-pub(in super::super) struct Survey {
+pub(crate) struct Survey {
     /// `None` if the schema is not installed.
-    pub(in super::super) revision: Option<Revision>,
+    pub(crate) revision: Option<Revision>,
     /// Whether the role has the privileges to install the schema, or to upgrade it if it exists.
     pub(super) may_change: bool,
     /// A publication whose subscribers would lack the tables or columns that this change adds.
@@ -27,12 +27,12 @@ impl Survey {
         self.may_change && self.publication.is_none()
     }
 
-    pub(in super::super) fn can_upgrade(&self) -> bool {
+    pub(crate) fn can_upgrade(&self) -> bool {
         matches!(self.revision, Some(Revision::First | Revision::Second)) && self.can_change()
     }
 
     /// Explains why the schema is missing, if this role cannot install it.
-    pub(in super::super) fn problem(&self) -> Option<String> {
+    pub(crate) fn problem(&self) -> Option<String> {
         if self.revision.is_some() || self.can_change() {
             return None;
         }
@@ -47,7 +47,7 @@ impl Survey {
     }
 
     /// Explains how to upgrade an outdated schema.
-    pub(in super::super) fn warning(&self) -> Option<String> {
+    pub(crate) fn warning(&self) -> Option<String> {
         let effect = match self.revision? {
             Revision::First => {
                 "each quarantine lasts max_ttl_ms and some restores and failovers go unnoticed"

@@ -23,7 +23,7 @@ const NEW_WAITER_DELAY: Duration = Duration::from_millis(1);
 
 /// The raw locks that this client has recently released.
 #[derive(Debug, Default)]
-pub(super) struct Cooldowns(Mutex<State>);
+pub(crate) struct Cooldowns(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -34,7 +34,7 @@ struct State {
 
 impl Cooldowns {
     /// Starts a cooldown that lasts as long as the lock was held, within limits.
-    pub(super) fn start(&self, key: &Key, held_for: Duration) {
+    pub(crate) fn start(&self, key: &Key, held_for: Duration) {
         let mut state = self.state();
         if state.ends.len() >= state.prune_at {
             let now = Instant::now();

@@ -11,7 +11,7 @@ use super::{
 use crate::types::node::NodeFailure;
 
 /// Decides on the requests in flight, within `limit`.
-pub(super) async fn decide(claim: &mut Claim, limit: Duration) -> Decision {
+pub(crate) async fn decide(claim: &mut Claim, limit: Duration) -> Decision {
     let quorum = Arc::clone(claim.quorum());
     let votes = &mut claim.votes;
     let decided = async {

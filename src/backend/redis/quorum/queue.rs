@@ -22,9 +22,9 @@ use crate::{
 
 /// How one attempt waits in the nodes' queues.
 pub(crate) struct Wait<'a, 'q> {
-    pub(super) end: Instant,
+    pub(crate) end: Instant,
     /// Replaces the configured node timeout until `end`.
-    pub(super) node_timeout: Duration,
+    pub(crate) node_timeout: Duration,
     /// Held while requests are in flight.
     pub(super) permit: &'a mut Option<Permit<'q>>,
 }

@@ -68,7 +68,7 @@ pub(super) struct RetrySchedule {
 }
 
 impl RetrySchedule {
-    pub(super) fn new(params: &LockParams, owner: OwnerId) -> Self {
+    pub(crate) fn new(params: &LockParams, owner: OwnerId) -> Self {
         let randomness = u32::from(owner.bits().to_le_bytes()[0]) % 21;
         Self {
             longest: params.ttl.min(MAX_POLL_INTERVAL),
@@ -88,7 +88,7 @@ impl RetrySchedule {
     }
 
     /// Returns the time and targets of the next retry.
-    pub(super) fn next(&mut self, votes: &Votes) -> (Instant, Again) {
+    pub(crate) fn next(&mut self, votes: &Votes) -> (Instant, Again) {
         let is_held_by_other = |outcome: &NodeOutcome| {
             matches!(outcome, NodeOutcome::Answered(Answer::Queued { .. } | Answer::Taken { .. }))
         };

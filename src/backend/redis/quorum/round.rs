@@ -39,7 +39,7 @@ impl Round {
     }
 
     /// Waits for the next replies. Cancel safe.
-    pub(super) async fn next(&mut self) {
+    pub(crate) async fn next(&mut self) {
         let replies = self.inbox.wait(replies_needed(self.outcomes.iter())).await;
         self.note(replies);
     }

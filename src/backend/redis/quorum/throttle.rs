@@ -21,7 +21,7 @@ const MAX_RECHECK: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(super) struct Throttle {
     /// The waiters that have an entry in the nodes' queues.
-    pub(super) waiters: LocalQueues,
+    pub(crate) waiters: LocalQueues,
     /// The attempts in flight that do not wait.
     pub(super) tries: LocalQueues,
     first_requests: Semaphore,
@@ -44,7 +44,7 @@ pub(super) struct Permit<'a> {
 }
 
 impl Throttle {
-    pub(super) fn new(max_in_flight: usize) -> Self {
+    pub(crate) fn new(max_in_flight: usize) -> Self {
         let share = max_in_flight.div_ceil(4).min(Semaphore::MAX_PERMITS);
         Self {
             waiters: LocalQueues::of_waiters(),

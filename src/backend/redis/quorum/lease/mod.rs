@@ -139,7 +139,7 @@ impl Lease {
         self.state().claim.reports()
     }
 
-    pub(super) fn quorum(&self) -> Arc<Quorum> {
+    pub(crate) fn quorum(&self) -> Arc<Quorum> {
         Arc::clone(self.state().claim.quorum())
     }
 

@@ -8,11 +8,11 @@ use crate::{backend::redis::transport::config::parse_address, types::majority::q
 
 /// A master during one failover epoch.
 #[derive(Clone, Debug, Eq)]
-pub(in super::super) struct Master {
-    pub(in super::super) address: Server,
-    pub(in super::super) epoch: u64,
+pub(crate) struct Master {
+    pub(crate) address: Server,
+    pub(crate) epoch: u64,
     /// `None` behind Sentinel.
-    pub(in super::super) node_id: Option<String>,
+    pub(crate) node_id: Option<String>,
 }
 
 /// Cluster masters are compared by ID, because peers can disagree about the address of a node that
@@ -147,7 +147,7 @@ impl Report {
 
 /// Returns the sender's ID from a reply to `CLUSTER NODES`. Unlike `CLUSTER MYID`, that needs no
 /// further permission.
-pub(in super::super) fn own_node_id(reply: &str) -> Option<&str> {
+pub(crate) fn own_node_id(reply: &str) -> Option<&str> {
     Some(reply.lines().filter_map(ClusterNode::parse).find(|node| node.has_flag("myself"))?.id)
 }
 

@@ -1,0 +1,214 @@
+//! Configures rustls to accept the servers that libpq accepts.
+//!
+//! rustls checks each certificate first. If it refuses one, the rules in [`certificate`] apply, but
+//! never with the system's roots. They also apply to all roots from the environment, which were chosen for libpq.
+//! Handshake signatures are always verified, because channel binding depends on them.
+
+use std::sync::Arc;
+
+use fred::rustls::{
+    CertificateError, ClientConfig, DEFAULT_VERSIONS, DigitallySignedStruct, Error, RootCertStore,
+    SignatureScheme,
+    client::{
+        danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+        verify_server_cert_signed_by_trust_anchor, verify_server_name,
+    },
+    crypto::{self, CryptoProvider, WebPkiSupportedAlgorithms},
+    sign::{CertifiedKey, SingleCertAndKey},
+    version::TLS13,
+};
+use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject};
+
+use super::{
+    certificate::{self, Chain},
+    root_source::RootSource,
+};
+
+const UNCHECKED_CRL: &str = "cannot check the certificate revocation list in PGSSLCRL, PGSSLCRLDIR or \
+    ~/.postgresql/root.crl; to connect without that check, remove the list from this program's environment";
+
+pub(super) struct Trust {
+    /// A PEM bundle.
+    pub(super) roots: Option<Vec<u8>>,
+    /// Whether a certificate from `roots` must match the host name. One from the system's roots always must.
+    pub(super) checks_name: bool,
+    pub(crate) source: RootSource,
+    /// Whether libpq would check a revocation list. Only `sslrootcert` and the system's roots then apply, by the rules
+    /// of rustls.
+    pub(super) has_crl: bool,
+}
+
+/// Without `trust`, any certificate is accepted.
+pub(super) fn client_config(
+    trust: Option<Trust>,
+    identity: Option<CertifiedKey>,
+    requires_tls13: bool,
+) -> Result<ClientConfig, String> {
+    let verifier = verifier(trust)?;
+    let builder = ClientConfig::builder_with_provider(provider())
+        .with_protocol_versions(&if requires_tls13 {
+            vec![&TLS13]
+        } else {
+            DEFAULT_VERSIONS.to_vec()
+        })
+        .map_err(|error| error.to_string())?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(verifier));
+    let Some(identity) = identity else { return Ok(builder.with_no_client_auth()) };
+    Ok(builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity))))
+}
+
+pub(super) fn verifier(trust: Option<Trust>) -> Result<impl ServerCertVerifier, String> {
+    Ok(Verifier {
+        algorithms: provider().signature_verification_algorithms,
+        roots: trust.map(Roots::load).transpose()?,
+    })
+}
+
+fn provider() -> Arc<CryptoProvider> {
+    CryptoProvider::get_default()
+        .map_or_else(|| Arc::new(crypto::ring::default_provider()), Arc::clone)
+}
+
+/// Loads a certificate chain and its key, both in PEM format.
+pub(super) fn certified_key(chain: &[u8], key: &[u8]) -> Result<CertifiedKey, String> {
+    // The PEM parser's messages can quote the key.
+    let key = PrivateKeyDer::from_pem_slice(key)
+        .ok()
+        .and_then(|key| provider().key_provider.load_private_key(key).ok())
+        .ok_or("the client key is not a supported, unencrypted private key in PEM format")?;
+    let chain = certificates(chain, "client certificate")?;
+    // `with_client_auth_cert` makes this check too, but refuses X.509 v1.
+    let certified = chain.first().and_then(|leaf| certificate::public_key(leaf));
+    if certified.zip(key.public_key()).is_some_and(|(certified, own)| *certified != *own) {
+        return Err("cannot use the client certificate with this key: they do not match".to_owned());
+    }
+    Ok(CertifiedKey::new(chain, key))
+}
+
+fn certificates(pem: &[u8], name: &str) -> Result<Vec<CertificateDer<'static>>, String> {
+    let all: Option<Vec<_>> = CertificateDer::pem_slice_iter(pem).map(Result::ok).collect();
+    all.filter(|all| !all.is_empty())
+        .ok_or_else(|| format!("the {name} does not contain certificates in PEM format"))
+}
+
+#[derive(Debug)]
+struct Roots {
+    system: RootCertStore,
+    private: RootCertStore,
+    /// The certificates in `private`, and any intermediates.
+    bundle: Vec<CertificateDer<'static>>,
+    checks_name: bool,
+    is_inherited: bool,
+    has_crl: bool,
+}
+
+impl Roots {
+    fn load(Trust { roots, checks_name, source, has_crl }: Trust) -> Result<Self, String> {
+        let (has_system, is_inherited) =
+            (source == RootSource::Default, source != RootSource::Parameter);
+        let bundle = match roots.map(|pem| certificates(&pem, "CA bundle")) {
+            Some(Ok(bundle)) => bundle,
+            Some(Err(reason)) if !has_system => return Err(reason),
+            Some(Err(_)) | None => Vec::new(),
+        };
+        let (mut system, mut private) = (RootCertStore::empty(), RootCertStore::empty());
+        let anchors = bundle.iter().filter(|it| !is_inherited || certificate::is_self_signed(it));
+        private.add_parsable_certificates(anchors.cloned());
+        if has_system {
+            system.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+        }
+        if system.is_empty() && private.is_empty() {
+            return Err("no usable root certificates found; set sslrootcert to a CA bundle".into());
+        }
+        Ok(Self { system, private, bundle, checks_name, is_inherited, has_crl })
+    }
+}
+
+#[derive(Debug)]
+struct Verifier {
+    algorithms: WebPkiSupportedAlgorithms,
+    roots: Option<Roots>,
+}
+
+impl ServerCertVerifier for Verifier {
+    fn verify_server_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        _: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let Some(roots) = &self.roots else { return Ok(ServerCertVerified::assertion()) };
+        let algorithms = self.algorithms.all;
+        let strictly = |store: &RootCertStore, chain: &[CertificateDer<'_>], checks_name: bool| {
+            let leaf = leaf.try_into()?;
+            verify_server_cert_signed_by_trust_anchor(&leaf, store, chain, now, algorithms)?;
+            if checks_name { verify_server_name(&leaf, name) } else { Ok(()) }
+        };
+        let as_libpq = |strict: Result<(), Error>| {
+            let meets_name_constraints = strict.is_ok();
+            let chain = Chain {
+                intermediates,
+                roots: &roots.bundle,
+                meets_name_constraints,
+                now,
+                algorithms,
+            };
+            chain.verify(leaf, roots.checks_name.then_some(name)).map_err(|error| {
+                // rustls has the more detailed errors, unless it refused the certificate's format.
+                let is_format = |strict: &Error| {
+                    matches!(strict, Error::InvalidCertificate(CertificateError::Other(_)))
+                };
+                strict.err().filter(|strict| !is_format(strict)).unwrap_or_else(|| error.into())
+            })
+        };
+        let result = strictly(&roots.system, intermediates, true).or_else(|error| {
+            if roots.bundle.is_empty() {
+                return Err(error);
+            }
+            let chain = [intermediates, &roots.bundle].concat();
+            let strict = strictly(&roots.private, &chain, roots.checks_name);
+            if strict.is_ok() && !roots.is_inherited {
+                return Ok(());
+            }
+            as_libpq(strict)?;
+            if roots.has_crl { Err(Error::General(UNCHECKED_CRL.to_owned())) } else { Ok(()) }
+        });
+        result.map(|()| ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        leaf: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        crypto::verify_tls12_signature(message, leaf, signed, &self.algorithms).or_else(|error| {
+            let mapping = self.algorithms.mapping.iter();
+            let mut algorithms =
+                mapping.filter(|(scheme, _)| *scheme == signed.scheme).flat_map(|(_, all)| *all);
+            let is_valid = algorithms.any(|algorithm| {
+                certificate::has_signed(leaf, *algorithm, message, signed.signature())
+            });
+            is_valid.then(HandshakeSignatureValid::assertion).ok_or(error)
+        })
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        leaf: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        crypto::verify_tls13_signature(message, leaf, signed, &self.algorithms).or_else(|error| {
+            let key = certificate::public_key(leaf).ok_or(error)?.into();
+            crypto::verify_tls13_signature_with_raw_key(message, &key, signed, &self.algorithms)
+        })
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}

@@ -1,0 +1,187 @@
+//! Validates the node list and waits for a quorum to connect.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout_at};
+
+use crate::{
+    backend::{
+        redis::admission::QuarantineReason,
+        status::{NodeEvents, NodeState, NodeStatus, StatusReceiver, Transient},
+    },
+    runtime::clock::due_after,
+    types::{
+        error::ConnectError,
+        majority,
+        node::{NodeFailure, NodeName},
+        report::{NodeOutcome, NodeReport, NodeReports},
+    },
+};
+
+/// Validates the number and names of the nodes.
+pub(crate) fn check_members<'a>(
+    names: &(impl Iterator<Item = &'a NodeName> + Clone),
+    single_node: bool,
+) -> Result<(), ConnectError> {
+    match names.clone().count() {
+        0 => return Err(ConnectError::NoNodes),
+        1 if !single_node => return Err(ConnectError::OneNode),
+        2 => tracing::warn!("two nodes cannot tolerate a failure; use three or five"),
+        _ => {}
+    }
+    // The marker stores all names on one comma-separated line.
+    let is_ambiguous = |name: &str| name.contains(|c: char| c == ',' || c.is_control());
+    if let Some(node) = names.clone().find(|node| is_ambiguous(node.as_str())) {
+        return Err(ConnectError::Name { node: node.clone() });
+    }
+    for (index, node) in names.clone().enumerate() {
+        if names.clone().take(index).any(|earlier| earlier == node) {
+            return Err(ConnectError::Duplicate { node: node.clone() });
+        }
+    }
+    Ok(())
+}
+
+/// How long to wait for the remaining nodes once a quorum is connected.
+const GRACE: Duration = Duration::from_millis(200);
+
+/// `connect` waits for quarantines that end within this time, such as a new fleet's.
+const SOON: Duration = Duration::from_millis(1_200);
+
+/// How long `connect` may exceed its timeout for a single server that has just started.
+const MAX_YOUNG_SERVER_WAIT: Duration = Duration::from_secs(12);
+
+/// Extra time for a connection attempt that timed out to report its error.
+const ERROR_GRACE: Duration = Duration::from_millis(50);
+
+/// Waits until all nodes are connected, or a quorum has been connected for [`GRACE`].
+pub(crate) async fn wait_for_quorum(
+    nodes: Vec<&StatusReceiver>,
+    limit: Duration,
+) -> Result<(), ConnectError> {
+    let started = Instant::now();
+    let (end, mut soon) = (due_after(limit.saturating_add(ERROR_GRACE)), due_after(SOON));
+    let mut grace = None;
+    let mut has_logged = false;
+    let mut max_settled: usize = 0;
+    let mut events = NodeEvents::new(nodes.iter().copied());
+    loop {
+        let (observed, causes): (Vec<_>, Vec<_>) =
+            nodes.iter().map(|node| node.status_and_cause()).unzip();
+        let mut replica: Option<ConnectError> = None;
+        for (NodeStatus { node, state, .. }, cause) in observed.iter().zip(&causes) {
+            if let NodeState::Unreachable { cause: NodeFailure::Unfit { reason } } = state {
+                return Err(ConnectError::Unfit { node: node.clone(), reason: reason.clone() });
+            }
+            if let NodeState::Refused { why } = state {
+                let unfit = ConnectError::Unfit { node: node.clone(), reason: why.clone() };
+                if *cause != Some(Transient::Replica) {
+                    return Err(unfit);
+                }
+                replica = Some(unfit);
+            }
+        }
+        let settled = observed.iter().filter(|status| is_settled(&status.state)).count();
+        // A new fleet's bootstrap begins when its last node is reached, which may be long after the
+        // call.
+        if settled > max_settled {
+            (max_settled, soon) = (settled, due_after(SOON));
+        }
+        let quorum = majority::quorum(observed.len());
+        let deadline = if settled < quorum || replica.is_some() {
+            end
+        } else if let Some((node, until)) = observed.iter().zip(causes).find_map(young_server) {
+            if !std::mem::replace(&mut has_logged, true) {
+                tracing::warn!(
+                    %node,
+                    wait = ?until.saturating_duration_since(Instant::now()),
+                    "connect is waiting for the server: {}; in tests only, new_fleet() skips this wait",
+                    QuarantineReason::YoungServer
+                );
+            }
+            // Programs call `try_acquire` as soon as they have connected to a new server.
+            let latest = end.checked_add(MAX_YOUNG_SERVER_WAIT).unwrap_or(end);
+            until.checked_add(SOON).unwrap_or(until).clamp(end, latest)
+        } else if observed.iter().any(|status| votes_by(&status.state, soon)) {
+            end.min(soon)
+        } else if settled == observed.len() {
+            return Ok(());
+        } else {
+            *grace.get_or_insert_with(|| due_after(GRACE))
+        };
+        let Ok(Some(_)) = timeout_at(deadline, events.next()).await else {
+            if let Some(unfit) = replica {
+                return Err(unfit);
+            }
+            let connected = observed.iter().filter(|status| is_connected(&status.state)).count();
+            if connected >= quorum {
+                return Ok(());
+            }
+            let nodes = unconnected(observed);
+            let waited = started.elapsed().min(limit);
+            return Err(ConnectError::NoQuorum { connected, quorum, waited, nodes });
+        };
+    }
+}
+
+/// Returns the node and the end of its quarantine, if it is a single server that has just started.
+fn young_server((status, cause): (&NodeStatus, Option<Transient>)) -> Option<(&NodeName, Instant)> {
+    let NodeState::Quarantined { until, .. } = &status.state else { return None };
+    (cause == Some(Transient::YoungServer)).then_some((&status.node, (*until)?))
+}
+
+/// Whether the node's quarantine ends by `soon`.
+fn votes_by(state: &NodeState, soon: Instant) -> bool {
+    matches!(state, NodeState::Quarantined { until: Some(until), .. } if *until <= soon)
+}
+
+/// Whether the node is connected and past joining, without being refused.
+fn is_settled(state: &NodeState) -> bool {
+    match state {
+        NodeState::Voting
+        | NodeState::Quarantined { .. }
+        | NodeState::Unwritable { .. }
+        | NodeState::CatchingUp
+        | NodeState::Unresponsive => true,
+        NodeState::Connecting
+        | NodeState::Joining
+        | NodeState::Refused { .. }
+        | NodeState::Unreachable { .. }
+        | NodeState::ShutDown => false,
+    }
+}
+
+fn is_connected(state: &NodeState) -> bool {
+    is_settled(state) || *state == NodeState::Joining
+}
+
+fn unconnected(observed: Vec<NodeStatus>) -> NodeReports {
+    let unconnected = observed.into_iter().filter(|status| !is_connected(&status.state));
+    let reports = unconnected.map(|NodeStatus { node, state, .. }| {
+        let failure = if let NodeState::Unreachable { cause } = state {
+            cause
+        } else {
+            NodeFailure::Unreachable { cause: "the connection attempt timed out".to_owned() }
+        };
+        NodeReport { node, outcome: NodeOutcome::Failed(failure) }
+    });
+    NodeReports::new(reports.collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ambiguous_node_names_are_rejected() {
+        let check = |names: &[&str]| {
+            let names: Vec<NodeName> = names.iter().map(|name| NodeName::new(name)).collect();
+            check_members(&names.iter(), false)
+        };
+        assert_eq!(check(&["a", "b", "c"]), Ok(()));
+        for name in ["a,b", "a\nb"] {
+            let expected = ConnectError::Name { node: NodeName::new(name) };
+            assert_eq!(check(&["c", name, "d"]), Err(expected));
+        }
+    }
+}

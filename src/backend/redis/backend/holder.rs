@@ -1,0 +1,251 @@
+//! Determines the current holder of a lock.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
+use tokio::time::{timeout, timeout_at};
+
+use crate::{
+    backend::{
+        interface::PolledLock,
+        redis::{
+            driver::NodeDriver,
+            protocol::{
+                admin::{Admin, StoredLock},
+                raw_keys::is_own_value,
+                script::digest,
+            },
+            quorum::Quorum,
+        },
+    },
+    runtime::clock::due_after,
+    types::{
+        error::AcquireError,
+        holder::Holder,
+        majority::quorum,
+        node::{Answer, NodeFailure},
+        owner_id::OwnerId,
+        report::NodeOutcome,
+        resource::Key,
+        schedule::is_plausible,
+    },
+};
+
+/// How long a listing waits for the nodes that it does not need to determine the holders.
+const LEFTOVER_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// The value and remaining TTL of the key on one node, if it exists.
+type Response = Option<(String, Duration)>;
+
+/// Interprets a node's key as a lock.
+///
+/// A raw key can contain anything. A foreign string is replaced by its digest, so that it is not parsed as a
+/// reservation or an identity. A key of another type is not a lock.
+fn as_lock(read: Result<Response, NodeFailure>, is_raw: bool) -> Result<Response, NodeFailure> {
+    match read {
+        Ok(response) if !is_raw => Ok(response.filter(|(_, left)| *left != Duration::MAX)),
+        Ok(Some((value, left))) if !is_own_value(&value, left) => Ok(Some((digest(&value), left))),
+        Err(failure) if is_raw && failure.is_rejection("WRONGTYPE") => Ok(None),
+        read => read,
+    }
+}
+
+/// The remaining TTLs of each owner's keys. A reservation is not a key of its owner.
+fn keys_by_owner(responses: &[Response]) -> BTreeMap<&str, Vec<Duration>> {
+    let mut by_value: BTreeMap<&str, Vec<Duration>> = BTreeMap::new();
+    for (value, left) in responses.iter().flatten().filter(|(value, _)| !value.starts_with('!')) {
+        by_value.entry(value).or_default().push(*left);
+    }
+    by_value
+}
+
+/// Whether no owner can have a quorum, whatever the nodes that have not replied hold.
+fn is_free(responses: &[Response], nodes: usize) -> bool {
+    let max_keys = keys_by_owner(responses).values().map(Vec::len).fold(0, usize::max);
+    max_keys.saturating_add(nodes.saturating_sub(responses.len())) < quorum(nodes)
+}
+
+/// Returns the owner that has the key on a quorum of `nodes`, if any.
+fn decide(responses: &[Response], nodes: usize) -> Option<Holder> {
+    let (value, mut left) =
+        keys_by_owner(responses).into_iter().find(|(_, left)| left.len() >= quorum(nodes))?;
+    // The lock lasts until fewer than a quorum of its keys remain.
+    left.sort_unstable_by(|a, b| b.cmp(a));
+    let remaining = left.get(quorum(nodes).saturating_sub(1)).copied()?;
+    let identity = value.split_once('@').map_or("", |(_, identity)| identity);
+    Some(Holder {
+        owner: value.to_owned(),
+        identity: identity.to_owned(),
+        remaining,
+        waiters: None,
+        requested_ago: None,
+    })
+}
+
+/// Returns the age of the request that stored `value`, if its owner ID records a time.
+fn requested_ago(value: &str, now_ms: u64) -> Option<Duration> {
+    // A protocol v1 value has no identity, and its ID is random.
+    let requested_ms = OwnerId::parse(value.split_once('@')?.0)?.unix_ms()?;
+    is_plausible(requested_ms, now_ms)
+        .then(|| Duration::from_millis(now_ms.saturating_sub(requested_ms)))
+}
+
+fn with_age(holder: Holder, quorum: &Quorum) -> Holder {
+    let requested_ago = requested_ago(&holder.owner, quorum.registry.server_unix_ms());
+    Holder { requested_ago, ..holder }
+}
+
+/// Reads the lock's key on all nodes, and waits up to `limit` for enough replies.
+pub(crate) async fn holder(
+    quorum: &Quorum,
+    key: &Key,
+    limit: Duration,
+) -> Result<Option<Holder>, AcquireError> {
+    let send = |(index, driver): (usize, &NodeDriver)| {
+        driver.holder(key.clone()).map(move |response| (index, response))
+    };
+    let mut answers: FuturesUnordered<_> = quorum.drivers.iter().enumerate().map(send).collect();
+    let unresponsive = NodeOutcome::Failed(NodeFailure::Timeout { after: limit });
+    let (started, nodes) = (quorum.clock.now(), quorum.drivers.len());
+    let (mut responses, mut outcomes) = (Vec::new(), vec![unresponsive; nodes]);
+    let decided = async {
+        while let Some((index, answer)) = answers.next().await {
+            let (Ok(read), Some(outcome)) = (answer, outcomes.get_mut(index)) else {
+                continue;
+            };
+            let response = match as_lock(read, quorum.has_raw_keys()) {
+                Ok(response) => response,
+                Err(failure) => {
+                    *outcome = NodeOutcome::Failed(failure);
+                    continue;
+                }
+            };
+            let taken = |(_, left): &(_, Duration)| Answer::Taken {
+                remaining: (*left != Duration::MAX).then_some(*left),
+            };
+            *outcome = NodeOutcome::Answered(response.as_ref().map_or(Answer::Missing, taken));
+            responses.push(response);
+            if let Some(holder) = decide(&responses, nodes) {
+                return Some(with_age(holder, quorum));
+            }
+        }
+        None
+    };
+    let holder = timeout(limit, decided).await.unwrap_or(None);
+    if holder.is_some() || is_free(&responses, nodes) {
+        return Ok(holder);
+    }
+    Err(AcquireError::NoQuorum(quorum.failed_attempt(&outcomes, started)))
+}
+
+/// Interprets the replies of a periodic read. Returns `None` if they are inconclusive.
+pub(super) fn polled(quorum: &Quorum, replies: Vec<Response>) -> Option<PolledLock> {
+    let interpret = |reply: Response| as_lock(Ok(reply), quorum.has_raw_keys()).ok();
+    let responses: Vec<_> = replies.into_iter().filter_map(interpret).collect();
+    let holder = decide(&responses, quorum.drivers.len());
+    (holder.is_some() || is_free(&responses, quorum.drivers.len())).then(|| PolledLock::of(holder))
+}
+
+/// The replies about one lock of a listing.
+#[derive(Clone, Default)]
+struct Listed {
+    responses: Vec<Response>,
+    /// The longest queue on any node.
+    waiters: Option<usize>,
+}
+
+impl Listed {
+    /// Returns a detached lock that too few nodes have. It still takes away their votes.
+    fn leftover(&self) -> Option<Holder> {
+        let holders =
+            self.responses.iter().filter_map(|response| decide(std::slice::from_ref(response), 1));
+        holders.filter(Holder::is_detached).max_by_key(|holder| holder.remaining)
+    }
+
+    fn record(&mut self, stored: Option<StoredLock>, is_raw: bool) {
+        self.responses.push(stored.and_then(|StoredLock { value, remaining, waiters }| {
+            if is_raw {
+                return as_lock(Ok(Some((value?, remaining))), true).ok()?;
+            }
+            self.waiters = self.waiters.max(waiters);
+            // Any key blocks the lock, whatever its type or TTL.
+            Some((value.unwrap_or_default(), remaining))
+        }));
+    }
+}
+
+/// Reads many locks and their queues on all nodes, until every holder is determined.
+pub(crate) async fn holders(
+    quorum: &Quorum,
+    admins: &[Arc<dyn Admin>],
+    keys: &[[Key; 2]],
+) -> Result<Vec<Option<Holder>>, AcquireError> {
+    let (started, nodes) = (quorum.clock.now(), admins.len());
+    let mut outcomes = vec![NodeOutcome::Answered(Answer::Done); nodes];
+    let mut locks = vec![Listed::default(); keys.len()];
+    let mut reads = FuturesUnordered::new();
+    for (index, node) in admins.iter().enumerate() {
+        reads.push(node.read_locks(keys).map(move |read| (index, read)));
+    }
+    let mut patience = None;
+    loop {
+        let determine = |lock: &Listed| match decide(&lock.responses, nodes) {
+            Some(holder) => {
+                Some(Some(Holder { waiters: lock.waiters, ..with_age(holder, quorum) }))
+            }
+            None => is_free(&lock.responses, nodes).then(|| lock.leftover()),
+        };
+        let read = match locks.iter().map(determine).collect() {
+            None => reads.next().await,
+            // A slower node may have a leftover.
+            Some(holders) => {
+                let end = *patience.get_or_insert_with(|| due_after(LEFTOVER_TIMEOUT));
+                let Ok(Some(read)) = timeout_at(end, reads.next()).await else {
+                    return Ok(holders);
+                };
+                Some(read)
+            }
+        };
+        match read {
+            Some((_, Ok(stored))) => {
+                for (lock, stored) in locks.iter_mut().zip(stored) {
+                    lock.record(stored, quorum.has_raw_keys());
+                }
+            }
+            Some((index, Err(failure))) => {
+                if let Some(outcome) = outcomes.get_mut(index) {
+                    *outcome = NodeOutcome::Failed(failure);
+                }
+            }
+            None => return Err(AcquireError::NoQuorum(quorum.failed_attempt(&outcomes, started))),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn holder_needs_keys_on_a_quorum() {
+        let key = |lock_value: &str, left| Some((lock_value.to_owned(), Duration::from_secs(left)));
+        let response =
+            [key("1@pod-7", 9), key("1@pod-7", 7), key("2@b", 9), None, key("1@pod-7", 8)];
+        let holder = decide(&response, 5).unwrap();
+        assert_eq!((holder.identity(), holder.remaining()), ("pod-7", Duration::from_secs(7)));
+        assert_eq!(decide(&response[..4], 5), None);
+        assert_eq!(decide(&response[2..3], 1).unwrap().identity(), "b");
+        assert_eq!(decide(&[key("1", 1)], 1).unwrap().identity(), "", "protocol v1 value");
+        assert_eq!(decide(&[None, None], 3), None);
+    }
+
+    #[test]
+    fn lock_is_free_only_if_missing_replies_cannot_complete_a_majority() {
+        let key = |value: &str| Some((value.to_owned(), Duration::from_secs(1)));
+        assert!(is_free(&[None, None], 3));
+        assert!(!is_free(&[key("1@a"), None], 3));
+        assert!(is_free(&[key("1@a"), key("2@b"), None, None], 5));
+        assert!(!is_free(&[key("1@a"), None, None], 5));
+        assert!(is_free(&[key("!1@a"), key("!1@a")], 3), "reservations are not votes");
+    }
+}

@@ -1,0 +1,434 @@
+//! Assembles the node drivers and the renewal task into a [`Backend`].
+
+pub(crate) mod connect;
+mod holder;
+mod occupancy;
+mod poll;
+mod held;
+mod completions;
+mod tickets;
+
+use std::{
+    collections::BTreeSet,
+    mem,
+    sync::{Arc, OnceLock, atomic::Ordering},
+    time::Duration,
+};
+
+use futures::future::{BoxFuture, join_all, try_join_all};
+use tokio::{
+    sync::{Semaphore, SemaphorePermit},
+    task::{AbortHandle, JoinHandle},
+};
+
+use self::{
+    connect::wait_for_quorum,
+    held::HeldLock,
+    holder::{holder, holders},
+    occupancy::MAX_KEYS,
+};
+use super::{
+    admission::{Fleet, long_ttl, registry::NodeRegistry},
+    driver::{Common, NodeDriver},
+    protocol::{Node, admin::Admin, raw_keys::is_own_value},
+    quorum::{Quorum, acquire::acquire, attempt::Granted, lease::Lease, renewal::Watchdog},
+    records::{
+        copies::Copies,
+        restore::{Locks, Restorer, record_copying},
+    },
+};
+use crate::{
+    backend::{
+        interface::{
+            Backend, Grant, INSPECT_ONLY, Occupancy, Pending, PolledLock, READ_ONLY, RecordKind,
+            States,
+        },
+        status::{NodeEvents, StatusReceiver},
+    },
+    runtime::{mutex::Mutex, spawn::Environment},
+    types::{
+        diagnosis::Diagnosis,
+        error::{AcquireError, ConnectError, FailedAttempt},
+        fencing_token::FencingToken,
+        holder::Holder,
+        node::Answer,
+        options::{LockParams, OptionsError, millis},
+        owner_id::OwnerId,
+        raw_key_error::RawKeyError,
+        record::Record,
+        report::{Drained, NodeOutcome, NodeReports, RecordCopying},
+        resource::{Key, Resource},
+        ticket::{ResumeError, Ticket},
+    },
+};
+
+/// The TTL that a waiter for a semaphore's slot requests.
+const HAND_OFF_TTL: Duration = Duration::from_secs(2);
+const NOT_PERSISTENT: &str = "can allow two holders after a crash, because it restarts without its locks: CONFIG SET appendonly yes, or set existing_fleet in all programs";
+
+pub(crate) struct RedisBackend {
+    quorum: Arc<Quorum>,
+    admins: Vec<Arc<dyn Admin>>,
+    watchdog: Arc<Watchdog>,
+    tasks: Mutex<Vec<JoinHandle<()>>>,
+    /// The task that copies job records. It keeps the drivers running until it is aborted.
+    restorer: OnceLock<AbortHandle>,
+    /// Consecutive locks with equal parameters share them, to save memory.
+    last_params: Mutex<Arc<LockParams>>,
+    node_timeout: Duration,
+    /// Whether an empty server would be mistaken for a new fleet.
+    needs_persistence: bool,
+}
+
+impl RedisBackend {
+    /// Starts connecting in the background.
+    pub(crate) fn start<N: Node + Admin>(
+        nodes: Vec<N>,
+        fleet: Fleet,
+        defaults: LockParams,
+        max_in_flight: usize,
+        environment: &Environment,
+    ) -> Arc<Self> {
+        let Environment { spawner, clock, random, .. } = environment;
+        let LockParams { ttl, node_timeout, drift, .. } = defaults;
+        let needs_persistence = nodes.len() == 1 && !fleet.is_existing;
+        let legacy_yield = Arc::default();
+        let common = Common::new(max_in_flight, node_timeout, drift, &legacy_yield, random);
+        let registry = Arc::new(NodeRegistry::new(fleet, millis(ttl), *clock, random.clone()));
+        for node in &nodes {
+            node.set_keys(registry.keys());
+        }
+        let nodes: Vec<Arc<N>> = nodes.into_iter().map(Arc::new).collect();
+        let (drivers, mut tasks): (Vec<NodeDriver>, Vec<JoinHandle<()>>) =
+            (nodes.iter().enumerate())
+                .map(|(index, node)| {
+                    NodeDriver::start(Arc::clone(node), &common, &registry, index, spawner)
+                })
+                .unzip();
+        let (watchdog, renewals) = Watchdog::new(*clock, max_in_flight.div_ceil(2));
+        tasks.push(spawner.spawn(renewals));
+        let quorum =
+            Quorum::new(drivers, *clock, random.clone(), registry, legacy_yield, max_in_flight);
+        let backend = Arc::new(Self {
+            quorum: Arc::new(quorum),
+            admins: nodes.into_iter().map(|node| -> Arc<dyn Admin> { node }).collect(),
+            watchdog,
+            tasks: Mutex::new(tasks),
+            restorer: OnceLock::new(),
+            last_params: Mutex::new(Arc::new(defaults)),
+            node_timeout,
+            needs_persistence,
+        });
+        if backend.admins.len() > 1 && !backend.quorum.registry.inspect_only() {
+            let (locks, quorum) = (Arc::<Self>::downgrade(&backend), Arc::clone(&backend.quorum));
+            let restorer =
+                Restorer::new(locks, quorum, backend.admins.clone(), defaults, max_in_flight);
+            let task = spawner.spawn(restorer.run(NodeEvents::new(backend.nodes().into_iter())));
+            backend.restorer.get_or_init(|| task.abort_handle());
+            backend.tasks.lock().push(task);
+        }
+        backend
+    }
+
+    fn stop_restorer(&self) {
+        self.restorer.get().into_iter().for_each(AbortHandle::abort);
+    }
+
+    fn hold(&self, granted: Granted, params: &LockParams, resource: Resource) -> Grant {
+        let token = granted.claim.token().unwrap_or(FencingToken::new(0));
+        let was_raised = granted.was_raised;
+        Grant {
+            lease: self.watch(Lease::new(granted, self.shared(params)), resource),
+            token,
+            was_raised,
+        }
+    }
+
+    /// Starts renewing a lease.
+    fn watch(&self, lease: Lease, resource: Resource) -> Arc<HeldLock> {
+        let watched = self.watchdog.watch(lease);
+        self.quorum.acquiring.remove(watched.lease().owner());
+        let raw_since = self.quorum.has_raw_keys().then(|| self.quorum.clock.now());
+        Arc::new(HeldLock { watched, resource, raw_since })
+    }
+
+    fn shared(&self, params: &LockParams) -> Arc<LockParams> {
+        let params = LockParams { wait: Duration::ZERO, ..*params };
+        let mut last = self.last_params.lock();
+        if **last != params {
+            *last = Arc::new(params);
+        }
+        Arc::clone(&last)
+    }
+
+    fn key(&self, kind: RecordKind, name: &str) -> Key {
+        self.quorum.registry.keys().key(kind, name)
+    }
+
+    fn copies(&self, kind: RecordKind, name: &str) -> Copies {
+        let (quorum, key) = (Arc::clone(&self.quorum), self.key(kind, name));
+        Copies { quorum, kind, key, timeout: self.node_timeout }
+    }
+
+    fn resource(&self, name: &str) -> Result<Resource, OptionsError> {
+        self.quorum.registry.keys().resource(name)
+    }
+
+    fn queue(&self, name: &str) -> Key {
+        let fleet = self.quorum.registry.keys();
+        Key::new(&[fleet.prefix.as_str(), fleet.queue_namespace(), name].concat())
+    }
+
+    async fn delete(&self, key: Key, expected: Option<&str>, queue: Option<Key>) -> NodeReports {
+        let deletions = self.admins.iter().map(|node| node.delete(&key, expected, queue.as_ref()));
+        let replies = join_all(deletions).await;
+        let answer = |is_deleted: bool| if is_deleted { Answer::Done } else { Answer::Missing };
+        let outcomes: Vec<NodeOutcome> =
+            replies.into_iter().map(|reply| reply.map(answer).into()).collect();
+        self.quorum.reports(&outcomes)
+    }
+}
+
+impl Drop for RedisBackend {
+    fn drop(&mut self) {
+        self.stop_restorer();
+    }
+}
+
+impl Locks for RedisBackend {
+    fn lock<'a>(&'a self, resource: Resource, params: &'a LockParams) -> Pending<'a, Grant> {
+        Box::pin(async move {
+            let granted = acquire(&self.quorum, resource.lock_key(), false, params).await?;
+            Ok(self.hold(granted, params, resource))
+        })
+    }
+}
+
+impl Backend for RedisBackend {
+    fn connected(&self, limit: Duration) -> Pending<'_, (), ConnectError> {
+        Box::pin(wait_for_quorum(self.nodes(), limit))
+    }
+
+    fn acquire<'a>(
+        &'a self,
+        name: &'a str,
+        params: &'a LockParams,
+        is_fenced: bool,
+    ) -> Pending<'a, Grant> {
+        Box::pin(async move {
+            if self.quorum.registry.inspect_only() {
+                return Err(INSPECT_ONLY.into());
+            }
+            let resource = self.resource(name)?;
+            let granted = acquire(&self.quorum, resource.lock_key(), is_fenced, params).await?;
+            Ok(self.hold(granted, params, resource))
+        })
+    }
+
+    fn acquire_slot<'a>(
+        &'a self,
+        name: &'a str,
+        params: &'a LockParams,
+        turns: &'a Semaphore,
+    ) -> Pending<'a, Grant> {
+        let is_queued = !self.quorum.has_raw_keys() && !self.quorum.registry.inspect_only();
+        let Some(brief) = params.shortened_to(HAND_OFF_TTL).filter(|_| is_queued) else {
+            return self.acquire(name, params, false);
+        };
+        Box::pin(async move {
+            let resource = self.resource(name)?;
+            let granted = acquire(&self.quorum, resource.lock_key(), false, &brief).await?;
+            let lease = Lease::new(granted, self.shared(params));
+            let turn = turns.acquire().await;
+            if lease.extend(*params).await.is_ok() {
+                turn.into_iter().for_each(SemaphorePermit::forget);
+                let (token, was_raised) = (FencingToken::new(0), false);
+                return Ok(Grant { lease: self.watch(lease, resource), token, was_raised });
+            }
+            // The nodes may be too slow for the brief TTL.
+            drop((lease, turn));
+            self.acquire(name, params, false).await
+        })
+    }
+
+    fn resume<'a>(
+        &'a self,
+        ticket: &'a Ticket,
+        owner: OwnerId,
+        left: Duration,
+        params: &'a LockParams,
+    ) -> Pending<'a, Grant, ResumeError> {
+        Box::pin(self.resume_ticket(ticket, owner, left, params))
+    }
+
+    fn occupancy<'a>(
+        &'a self,
+        names: &'a [String],
+        params: &'a LockParams,
+    ) -> Pending<'a, Vec<Occupancy>> {
+        Box::pin(async move {
+            let key = |name: &String| Ok(self.resource(name)?.lock_key().clone());
+            let keys = names.iter().map(key).collect::<Result<Vec<_>, OptionsError>>()?;
+            let reads =
+                keys.chunks(MAX_KEYS).map(|keys| self.quorum.occupancy(keys, params.node_timeout));
+            Ok(try_join_all(reads).await?.concat())
+        })
+    }
+
+    fn max_fan_out(&self) -> usize {
+        self.quorum.share()
+    }
+
+    fn holder<'a>(&'a self, name: &'a str) -> Pending<'a, Option<Holder>> {
+        Box::pin(async move {
+            holder(&self.quorum, self.resource(name)?.lock_key(), self.node_timeout).await
+        })
+    }
+
+    fn holders<'a>(&'a self, names: &'a [String]) -> Pending<'a, Vec<Option<Holder>>> {
+        Box::pin(async move {
+            let mut keys = Vec::with_capacity(names.len());
+            for name in names {
+                keys.push([self.resource(name)?.lock_key().clone(), self.queue(name)]);
+            }
+            holders(&self.quorum, &self.admins, &keys).await
+        })
+    }
+
+    fn completion_ttl<'a>(&'a self, key: &'a str) -> Pending<'a, Option<Duration>> {
+        Box::pin(self.longest_completion_ttl(key))
+    }
+
+    fn unix_ms(&self) -> Option<u64> {
+        Some(self.quorum.registry.server_unix_ms())
+    }
+
+    fn nodes(&self) -> Vec<&StatusReceiver> {
+        self.quorum.drivers.iter().map(NodeDriver::view).collect()
+    }
+
+    fn quorum_size(&self) -> usize {
+        self.quorum.size()
+    }
+
+    fn closed(&self) -> Option<AcquireError> {
+        self.quorum.closed()
+    }
+
+    fn shutdown(&self) -> BoxFuture<'_, Drained> {
+        Box::pin(async move {
+            self.quorum.is_shut_down.store(true, Ordering::Relaxed);
+            self.stop_restorer();
+            self.watchdog.close();
+            let drivers = &self.quorum.drivers;
+            self.quorum.acquiring.release_all(drivers);
+            let pending = join_all(drivers.iter().map(NodeDriver::shut_down)).await;
+            let tasks = mem::take(&mut *self.tasks.lock());
+            join_all(tasks).await;
+            self.admins.iter().for_each(|node| node.disconnect());
+            let names = drivers.iter().map(|driver| driver.name().clone());
+            Drained { unanswered: names.zip(pending).filter(|(_, pending)| *pending > 0).collect() }
+        })
+    }
+
+    fn list<'a>(&'a self, kind: RecordKind, prefix: &'a str) -> Pending<'a, BTreeSet<String>> {
+        Box::pin(async move {
+            let is_raw = kind == RecordKind::Lock && self.quorum.has_raw_keys();
+            if is_raw && prefix.is_empty() {
+                return Err(OptionsError::from(RawKeyError::FilterRequired).into());
+            }
+            let (started, start) = (self.quorum.clock.now(), self.key(kind, prefix));
+            let scans = join_all(self.admins.iter().map(|node| node.scan(&start))).await;
+            // A key that is on one quorum is on at least one node of every quorum.
+            if scans.iter().flatten().count() >= self.quorum.size() {
+                let suffixes = scans.into_iter().flatten().flatten();
+                let names = suffixes.map(|suffix| format!("{prefix}{suffix}"));
+                let is_valid =
+                    |name: &String| kind != RecordKind::Lock || self.resource(name).is_ok();
+                return Ok(names.filter(is_valid).collect());
+            }
+            let outcomes: Vec<NodeOutcome> =
+                scans.into_iter().map(|scan| scan.map(|_| Answer::Done).into()).collect();
+            Err(AcquireError::NoQuorum(self.quorum.failed_attempt(&outcomes, started)))
+        })
+    }
+
+    fn check_force_release(&self, name: &str, holder: &Holder) -> Result<(), OptionsError> {
+        self.resource(name)?;
+        if self.quorum.has_raw_keys() && !is_own_value(&holder.owner, holder.remaining) {
+            return Err(RawKeyError::ForeignValue { name: name.to_owned() }.into());
+        }
+        Ok(())
+    }
+
+    fn force_release<'a>(
+        &'a self,
+        name: &'a str,
+        holder: &'a Holder,
+    ) -> BoxFuture<'a, NodeReports> {
+        let (key, queue) = (self.key(RecordKind::Lock, name), self.queue(name));
+        Box::pin(self.delete(key, Some(&holder.owner), Some(queue)))
+    }
+
+    fn delete_completion<'a>(&'a self, key: &'a str) -> Pending<'a, bool> {
+        Box::pin(async move {
+            let started = self.quorum.clock.now();
+            let nodes = self.delete(self.key(RecordKind::Completion, key), None, None).await;
+            // Readers repair the record from any remaining copy.
+            if nodes.failed() == 0 {
+                return Ok(nodes.done() > 0);
+            }
+            let (quorum, waited) = (self.admins.len(), self.quorum.clock.now().since(started));
+            Err(AcquireError::NoQuorum(FailedAttempt { quorum, nodes, attempts: 1, waited }))
+        })
+    }
+
+    fn read_state<'a>(&'a self, kind: RecordKind, name: &'a str) -> Pending<'a, Option<Record>> {
+        Box::pin(self.copies(kind, name).peek())
+    }
+
+    fn poll_jobs<'a>(&'a self, names: &'a [String]) -> BoxFuture<'a, Vec<Option<States>>> {
+        Box::pin(self.quorum.poll_jobs(names, self.node_timeout))
+    }
+
+    fn poll_locks<'a>(&'a self, names: &'a [String]) -> BoxFuture<'a, Vec<Option<PolledLock>>> {
+        Box::pin(self.quorum.poll_locks(names, self.node_timeout))
+    }
+
+    fn update_request<'a>(
+        &'a self,
+        kind: RecordKind,
+        name: &'a str,
+        record: &'a Record,
+    ) -> Pending<'a, ()> {
+        Box::pin(async move {
+            if self.quorum.registry.inspect_only() {
+                return Err(READ_ONLY.into());
+            }
+            let (started, keys) = (self.quorum.clock.now(), self.quorum.registry.keys());
+            let value = record.encode(keys.called.as_str());
+            let written =
+                self.copies(kind, name).write(value, kind.state_ttl(), Some(record.revision)).await;
+            written.map_err(|nodes| {
+                let (quorum, waited) = (self.quorum.size(), self.quorum.clock.now().since(started));
+                AcquireError::NoQuorum(FailedAttempt { quorum, nodes, attempts: 1, waited })
+            })
+        })
+    }
+
+    fn record_copying(&self) -> BoxFuture<'_, RecordCopying> {
+        Box::pin(record_copying(&self.quorum))
+    }
+
+    fn diagnose(&self) -> BoxFuture<'_, Vec<Diagnosis>> {
+        Box::pin(join_all(self.admins.iter().map(async |node| {
+            let mut diagnosis = node.diagnose(self.quorum.registry.keys()).await;
+            if self.needs_persistence && diagnosis.append_only == Some(false) {
+                diagnosis.problems.push(NOT_PERSISTENT.to_owned());
+            }
+            let max_ttl = self.quorum.registry.max_ttl();
+            diagnosis.warnings.extend(long_ttl::warning(diagnosis.recorded_ttl, max_ttl));
+            diagnosis
+        })))
+    }
+}

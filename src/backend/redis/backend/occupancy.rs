@@ -1,0 +1,76 @@
+//! Finds the free locks among many, with one request per node for every 64 of them.
+
+use std::time::Duration;
+
+use crate::{
+    backend::{
+        interface::Occupancy,
+        redis::{
+            protocol::Operation,
+            quorum::{Quorum, round::Round, tally::Tally},
+        },
+    },
+    types::{
+        error::AcquireError,
+        majority::{blocking, quorum},
+        node::{Answer, NodeFailure},
+        report::NodeOutcome,
+        resource::Key,
+    },
+};
+
+/// The number of bits in [`Answer::Present`].
+pub(crate) const MAX_KEYS: usize = 64;
+
+impl Quorum {
+    /// Reads up to [`MAX_KEYS`] locks. Fails unless a quorum replies.
+    pub(crate) async fn occupancy(
+        &self,
+        keys: &[Key],
+        limit: Duration,
+    ) -> Result<Vec<Occupancy>, AcquireError> {
+        let started = self.clock.now();
+        let mut round = Round::start(vec![NodeOutcome::Pending; self.drivers.len()], |reply_to| {
+            if let Some(driver) = self.drivers.get(reply_to.index) {
+                driver.request(Operation::Exists { keys: keys.into() }, limit, reply_to);
+            }
+        });
+        let is_final = |outcomes: &[NodeOutcome]| {
+            let is_known = !judge(outcomes, keys.len()).contains(&Occupancy::Unknown);
+            (is_known || Tally::of(outcomes).is_complete()).then_some(())
+        };
+        round.decided(limit, is_final).await;
+        let outcomes = round.outcomes();
+        if bitmaps(outcomes).count() >= self.size() {
+            return Ok(judge(outcomes, keys.len()));
+        }
+        let timed_out = NodeOutcome::Failed(NodeFailure::Timeout { after: limit });
+        let outcomes = outcomes
+            .iter()
+            .map(|outcome| if *outcome == NodeOutcome::Pending { &timed_out } else { outcome });
+        Err(self
+            .closed()
+            .unwrap_or_else(|| AcquireError::NoQuorum(self.failed_attempt(outcomes, started))))
+    }
+}
+
+fn bitmaps(outcomes: &[NodeOutcome]) -> impl Iterator<Item = u64> {
+    outcomes.iter().filter_map(|outcome| {
+        if let NodeOutcome::Answered(Answer::Present(bits)) = outcome { Some(*bits) } else { None }
+    })
+}
+
+fn judge(outcomes: &[NodeOutcome], keys: usize) -> Vec<Occupancy> {
+    let (nodes, replies) = (outcomes.len(), bitmaps(outcomes).count());
+    let of_key = |index: usize| {
+        let present = bitmaps(outcomes).filter(|bits| bits >> index & 1 == 1).count();
+        if replies.saturating_sub(present) >= quorum(nodes) {
+            Occupancy::Free
+        } else if present >= blocking(nodes) && replies >= quorum(nodes) {
+            Occupancy::Held
+        } else {
+            Occupancy::Unknown
+        }
+    };
+    (0..keys).map(of_key).collect()
+}

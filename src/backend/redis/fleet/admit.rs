@@ -1,0 +1,226 @@
+//! Ends long quarantines and clears the recorded long TTLs, while clients stay connected.
+//!
+//! 1. [Check](Nodes::check_locks) that no node stores a lock with a long TTL.
+//! 2. [Announce](Fleet::announcement) the wait in each marker. A connected client that holds a lock
+//!    with a long TTL [reports it there](crate::backend::redis::admission::long_ttl), even if the nodes lost its key.
+//! 3. Wait until every lost lock with an ordinary TTL has expired, and repeat the check.
+//! 4. [Admit](Fleet::cleared_marker) the nodes, unless one has lost data or its announcement since step 2.
+//!
+//! Only step 4 shortens a quarantine, so an interrupted command can be repeated.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use tokio::time::sleep;
+
+use super::reset::server::{Failed, Server, failed};
+use crate::{
+    backend::{
+        admit::{AdmitError, FleetAdmission},
+        interface::RecordKind,
+        redis::{
+            admission::{At, Fleet, FleetView, Observation},
+            protocol::{Marker, Node, admin::Admin},
+            transport::reply::is_transient,
+        },
+    },
+    runtime::clock::Clock,
+    types::{
+        majority::quorum,
+        node::{NodeFailure, NodeName},
+        options::{DEFAULT_TTL, millis},
+        owner_id::OwnerId,
+        ticket::DETACHED,
+    },
+};
+
+/// How often the markers are read again because a client has just replaced one.
+const MAX_ATTEMPTS: usize = 5;
+
+impl From<Failed> for AdmitError {
+    fn from(Failed { node, cause }: Failed) -> Self {
+        Self::Node { node, cause }
+    }
+}
+
+struct Nodes<N> {
+    all: Vec<N>,
+    fleet: Fleet,
+    /// The longest TTL that a held lock may have.
+    ttl: Duration,
+    clock: Clock,
+    /// Identifies this command in its announcements.
+    command: OwnerId,
+}
+
+/// The connections to the reachable nodes, with their indexes.
+type Servers<'a, N> = Vec<(usize, Server<'a, N>)>;
+
+/// Checks the nodes without writing to them. `ttl` is the longest TTL that is still in use.
+pub(crate) async fn prepare<N: Node + Admin>(
+    all: Vec<N>,
+    fleet: Fleet,
+    ttl: Duration,
+    clock: Clock,
+) -> Result<FleetAdmission, AdmitError> {
+    // Holders only report TTLs above the default.
+    let ttl = Duration::from_millis(millis(ttl)).max(DEFAULT_TTL);
+    let drift = fleet.drift;
+    let wait = move |extra| {
+        ttl.saturating_add(extra).saturating_add(drift.over(ttl.saturating_add(extra)))
+    };
+    let fleet = Fleet { is_new: false, is_existing: true, makes_wait: true, ..fleet };
+    let nodes = Nodes { all, fleet, ttl, clock, command: OwnerId::random() };
+    let (unreachable, extra) = nodes.check().await?;
+    let apply = Box::pin(async move {
+        let (announced, extra) = nodes.announce().await?;
+        sleep(wait(extra)).await;
+        nodes.admit(announced).await
+    });
+    Ok(FleetAdmission { unreachable, wait: wait(extra), apply })
+}
+
+impl<N: Node + Admin> Nodes<N> {
+    /// Returns the unreachable nodes and the time for which unmirrored locks may still be renewed, or
+    /// an error if the nodes cannot be admitted.
+    async fn check(&self) -> Result<(Vec<(NodeName, String)>, Duration), AdmitError> {
+        let (servers, unreachable) = self.connect().await?;
+        let (view, at) = self.inspect(&servers).await?;
+        let mut extra = Duration::ZERO;
+        for (index, server) in &servers {
+            let marker = self.fleet.announcement(*index, &view, &at, self.command);
+            let marker = marker.map_err(|refusal| failed(server.node, refusal))?;
+            extra = extra.max(marker.as_ref().map(Marker::unmirrored_for).unwrap_or_default());
+        }
+        if view.nodes.iter().flatten().all(|observed| observed.marker.is_none()) {
+            return Err(AdmitError::NoFleet);
+        }
+        self.check_locks(&servers).await?;
+        Ok((unreachable, extra))
+    }
+
+    /// Returns the index of each reachable node and the ID of its marker, and the time for which
+    /// unmirrored locks may still be renewed.
+    async fn announce(&self) -> Result<(Vec<(usize, String)>, Duration), AdmitError> {
+        let (servers, _) = self.connect().await?;
+        let (mut announced, mut extra) = (Vec::new(), Duration::ZERO);
+        for (index, server) in &servers {
+            let announcement = |view: &FleetView, at: &At| {
+                let marker = self.fleet.announcement(*index, view, at, self.command);
+                Ok(marker.map_err(|refusal| failed(server.node, refusal))?)
+            };
+            let marker = self.replace(&servers, *index, server, announcement).await?;
+            extra = extra.max(marker.unmirrored_for());
+            announced.push((*index, marker.id));
+        }
+        Ok((announced, extra))
+    }
+
+    async fn admit(&self, announced: Vec<(usize, String)>) -> Result<(), AdmitError> {
+        let (servers, _) = self.connect().await?;
+        self.check_locks(&servers).await?;
+        let (view, at) = self.inspect(&servers).await?;
+        let clearing = self.fleet.next_clearing(&view, at.unix_ms);
+        let mut admissions = Vec::new();
+        for (index, id) in announced {
+            let node = self.all.get(index).map_or_else(|| NodeName::new(""), |n| n.name().clone());
+            let Some((_, server)) = servers.iter().find(|(other, _)| *other == index) else {
+                return Err(AdmitError::Changed { node });
+            };
+            let admission = move |view: &FleetView, at: &At| -> Result<_, AdmitError> {
+                self.check_holders(view)?;
+                let marker =
+                    self.fleet.cleared_marker(index, view, at, &id, self.command, clearing);
+                Ok(marker.map_err(|refusal| failed(server.node, refusal))?)
+            };
+            // An objection that was erased on one node also concerns the others.
+            admission(&view, &at)?.ok_or(AdmitError::Changed { node })?;
+            admissions.push((index, server, admission));
+        }
+        for (index, server, admission) in admissions {
+            self.replace(&servers, index, server, admission).await?;
+        }
+        Ok(())
+    }
+
+    /// Replaces one node's marker, based on a new inspection of all nodes. Returns the new marker.
+    async fn replace(
+        &self,
+        servers: &Servers<'_, N>,
+        index: usize,
+        server: &Server<'_, N>,
+        replacement: impl Fn(&FleetView, &At) -> Result<Option<Marker>, AdmitError>,
+    ) -> Result<Marker, AdmitError> {
+        for _ in 0..MAX_ATTEMPTS {
+            let (view, at) = self.inspect(servers).await?;
+            let Some(marker) = replacement(&view, &at)? else { break };
+            let observed =
+                view.nodes.get(index).and_then(|node| node.as_ref()?.info.marker.clone());
+            if server.mark(observed, marker.clone()).await? {
+                return Ok(marker);
+            }
+        }
+        Err(AdmitError::Changed { node: server.node.name().clone() })
+    }
+
+    /// Connects to at least a quorum. Also returns the other nodes, each with the cause.
+    async fn connect(&self) -> Result<(Servers<'_, N>, Vec<(NodeName, String)>), AdmitError> {
+        let connections = self.all.iter().map(|node| Server::connect(node, &self.fleet.keys));
+        let results = self.all.iter().zip(join_all(connections).await);
+        let (mut servers, mut unreachable) = (Vec::new(), Vec::new());
+        for (index, (node, connected)) in results.enumerate() {
+            let may_skip =
+                self.all.len().saturating_sub(unreachable.len()) > quorum(self.all.len());
+            match connected {
+                Ok(server) => servers.push((index, server)),
+                Err(NodeFailure::Unreachable { cause }) if may_skip => {
+                    unreachable.push((node.name().clone(), cause));
+                }
+                Err(cause) => return Err(failed(node, cause).into()),
+            }
+        }
+        Ok((servers, unreachable))
+    }
+
+    async fn inspect(&self, servers: &Servers<'_, N>) -> Result<(FleetView, At), AdmitError> {
+        let (now, unix_ms) = (self.clock.now(), self.clock.unix_ms());
+        let mut view = FleetView {
+            nodes: vec![None; self.all.len()],
+            requested_ms: millis(self.ttl),
+            ..FleetView::default()
+        };
+        let infos = join_all(servers.iter().map(|(_, server)| server.inspect())).await;
+        for ((index, _), info) in servers.iter().zip(infos) {
+            if let Some(node) = view.nodes.get_mut(*index) {
+                *node = Some(Observation::new(info?, None, now, now));
+            }
+        }
+        Ok((view, At { now, unix_ms, new_id: OwnerId::random().to_string() }))
+    }
+
+    /// Fails if a node stores a lock that outlasts the wait. Without `+scan`, nothing is checked.
+    async fn check_locks(&self, servers: &Servers<'_, N>) -> Result<(), AdmitError> {
+        for (_, server) in servers {
+            let names = match server.node.scan(&self.fleet.keys.key(RecordKind::Lock, "")).await {
+                Ok(names) => names,
+                Err(NodeFailure::Rejected { message }) if !is_transient(&message) => continue,
+                Err(cause) => return Err(failed(server.node, cause).into()),
+            };
+            let locks = server.read_named(RecordKind::Lock, &names).await?;
+            if let Some(lock) = locks
+                .into_iter()
+                .find(|lock| lock.remaining > self.ttl && !lock.value.ends_with(DETACHED))
+            {
+                return Err(AdmitError::Held { lock: Some(lock.name), ttl: lock.remaining });
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if a client has reported that it holds a lock that outlasts the wait.
+    fn check_holders(&self, view: &FleetView) -> Result<(), AdmitError> {
+        let markers = view.nodes.iter().flatten().filter_map(|observed| observed.marker.as_ref());
+        let ttl = Duration::from_millis(markers.filter_map(Marker::held_ttl_ms).max().unwrap_or(0));
+        if ttl > self.ttl { Err(AdmitError::Held { lock: None, ttl }) } else { Ok(()) }
+    }
+}

@@ -1,0 +1,4 @@
+//! The operator's commands `fleet reset` and `fleet admit`.
+
+pub(crate) mod reset;
+pub(crate) mod admit;

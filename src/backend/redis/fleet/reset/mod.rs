@@ -1,0 +1,312 @@
+//! Replaces a fleet's node list while its clients are stopped.
+//!
+//! 1. [Check](Survey::check_lists) that the two lists cover every node that may still grant locks.
+//! 2. [Watch](watched_marker) the nodes until the old locks have expired, and fail if they are used.
+//! 3. [Suspend the new nodes, then retire the other old ones](FleetReset::unusable_marker).
+//! 4. Copy the job records and [admit](FleetReset::admitted_marker) the new nodes.
+//!
+//! No node is admitted before step 3 ends, so the old and the new list never both have a quorum.
+//! The markers of that step keep the longest TTL and the token floor, so an interrupted reset can be
+//! repeated.
+
+mod plan;
+mod lists;
+pub(super) mod server;
+#[cfg(test)]
+mod tests;
+
+use std::{cmp::Reverse, time::Duration};
+
+use futures::future::join_all;
+use tokio::time::sleep;
+
+use self::{
+    plan::{Survey, Surveyed, watched_marker},
+    server::{Entry, Server, failed},
+};
+use crate::{
+    backend::{
+        interface::RecordKind,
+        redis::{
+            admission::{
+                Fleet, V1_MAX_TTL_MS,
+                reset_record::{RETIRED_FOR, SUSPENDED_WITH, advice},
+            },
+            protocol::{MarkState, Marker, Node},
+            transport::RedisNode,
+        },
+    },
+    runtime::clock::Clock,
+    types::{
+        error::ConnectError,
+        node::{NodeFailure, NodeName},
+        options::millis,
+        owner_id::OwnerId,
+        record::Record,
+    },
+};
+
+/// The error returned when a fleet cannot be reset. The reset can be repeated once the cause is fixed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum ResetError {
+    /// The old or new configuration is invalid, or is not for Redis.
+    #[error(transparent)]
+    Config(#[from] ConnectError),
+    /// A new node is unreachable, or a reachable node is unusable.
+    #[error("cannot use {node}: {cause}")]
+    Node {
+        /// The node.
+        node: NodeName,
+        /// Why the request failed.
+        cause: String,
+    },
+    /// A node belongs to a fleet with nodes that are in neither list.
+    #[error("the old fleet consists of {members}, but some of these nodes are not listed")]
+    UnlistedNodes {
+        /// The comma-separated nodes of that fleet.
+        members: String,
+    },
+    /// All reachable old nodes, or a quorum of a fleet's nodes, have no marker.
+    #[error("{node} has no record of the old fleet; check its database number and key prefix")]
+    NoFleet {
+        /// One of these nodes.
+        node: NodeName,
+    },
+    /// An earlier reset removed a node, and the fleet that replaced it may still be in use.
+    #[error("{node} was retired by an earlier reset; {}", advice(.successors.as_deref()))]
+    Retired {
+        /// The removed node.
+        node: NodeName,
+        /// The comma-separated nodes that replaced it, if they were recorded.
+        successors: Option<String>,
+    },
+    /// A new node is retired, and no marker shows that the old list is the fleet that replaced it.
+    #[error(
+        "cannot confirm that the old list replaced {node}, which was retired in favour of {}; \
+         check the old list, its database numbers and its key prefix against the current clients; \
+         if that fleet is down or has lost its data, stop its clients and its empty servers, \
+         delete the key {key} on each retired node, and repeat the reset",
+        .successors.as_deref().unwrap_or("unrecorded nodes")
+    )]
+    Unconfirmed {
+        /// The retired node.
+        node: NodeName,
+        /// The comma-separated nodes that replaced it, if they were recorded.
+        successors: Option<String>,
+        /// The key of its marker.
+        key: String,
+    },
+    /// An earlier reset has not finished, and some of its nodes are in neither list.
+    #[error("an earlier reset of {nodes} has not finished; repeat it with the same two lists")]
+    Unfinished {
+        /// The comma-separated old and new nodes of that reset.
+        nodes: String,
+    },
+    /// A lock is still held.
+    #[error(
+        "{lock:?} is held on {node}; stop all clients, and wait for their locks to expire or free them"
+    )]
+    Held {
+        /// The node that has the lock.
+        node: NodeName,
+        /// The name of the lock.
+        lock: String,
+    },
+    /// A client used a node during the reset, or the node stopped or returned.
+    #[error("{node} was used, stopped or started during the reset; stop all clients and try again")]
+    Changed {
+        /// The node.
+        node: NodeName,
+    },
+}
+
+/// The nodes and options of one configuration.
+#[derive(Debug)]
+pub(crate) struct NodeList {
+    pub(crate) nodes: Vec<RedisNode>,
+    pub(crate) fleet: Fleet,
+}
+
+/// A checked change of the node list; see [`prepare_reset`](crate::LockerBuilder::prepare_reset).
+#[derive(Debug)]
+#[must_use = "nothing changes until `apply` is called"]
+pub struct FleetReset {
+    old: NodeList,
+    new: NodeList,
+    survey: Survey,
+}
+
+impl FleetReset {
+    pub(crate) async fn prepare(old: NodeList, new: NodeList) -> Result<Self, ResetError> {
+        let (_, survey) = survey(&old, &new).await?;
+        survey.check_lists()?;
+        Ok(Self { old, new, survey })
+    }
+
+    /// Returns the old nodes that could not be reached, each with the cause. They must be stopped.
+    #[must_use]
+    pub fn unreachable(&self) -> &[(NodeName, String)] {
+        &self.survey.unreachable
+    }
+
+    /// Returns how long [`apply`](Self::apply) waits for the old fleet's locks to expire.
+    #[must_use]
+    pub fn wait(&self) -> Duration {
+        self.longest_ttl().saturating_add(self.old.fleet.drift.over(self.longest_ttl()))
+    }
+
+    fn longest_ttl(&self) -> Duration {
+        self.survey.longest_ttl(self.old.nodes.len(), self.old.fleet.max_ttl)
+    }
+
+    /// Waits for old locks to expire, copies the job records and admits the new nodes. Returns the
+    /// number of records.
+    ///
+    /// **All clients and all [`unreachable`](Self::unreachable) nodes must be stopped.**
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if a lock is held, a client requests one during the wait, or a request fails.
+    ///
+    /// # Cancel safety
+    ///
+    /// After a cancellation or error, clients may refuse the nodes until the reset is repeated.
+    pub async fn apply(self) -> Result<usize, ResetError> {
+        let (servers, mut watched) = survey(&self.old, &self.new).await?;
+        watched.check_unchanged(&self.survey)?;
+        let watch = |node: &Surveyed| watched_marker(&node.info, OwnerId::random().to_string());
+        replace_markers(&servers, &mut watched, watch).await?;
+        sleep(self.wait()).await;
+        let (servers, mut idle) = survey(&self.old, &self.new).await?;
+        idle.check_unchanged(&watched)?;
+        let floor = idle.floor(Clock::System.unix_ms());
+        let history = idle.history(floor);
+        let withdraw = |node: &Surveyed| Some(self.unusable_marker(node, floor, &history));
+        replace_markers(&servers, &mut idle, withdraw).await?;
+        // Only now can no further lock be granted, so only this survey is final.
+        let (servers, retired) = survey(&self.old, &self.new).await?;
+        let floor = floor.max(retired.floor(Clock::System.unix_ms()));
+        let new_servers = || servers.iter().take(self.new.nodes.len());
+        let mut copied: usize = 0;
+        for kind in RecordKind::COPIED {
+            let records = newest_records(&servers, kind).await?;
+            for server in new_servers() {
+                server.write(kind, &records).await?;
+            }
+            copied = copied.saturating_add(records.len());
+        }
+        let admit = |node: &Surveyed| {
+            node.is_new.then(|| self.admitted_marker(node, floor, &history).into_initial())
+        };
+        replace_markers(&servers, &mut idle, admit).await?;
+        Ok(copied)
+    }
+
+    fn admitted_marker(&self, node: &Surveyed, floor: u64, history: &[u64]) -> Marker {
+        let Surveyed { name: node, info, .. } = node;
+        // Each client raises the recorded TTL before it requests a longer one.
+        let longest = millis(self.new.fleet.max_ttl.unwrap_or(Duration::from_secs(1)));
+        Marker {
+            id: OwnerId::random().to_string(),
+            state: MarkState::Admitted,
+            run_id: info.run_id.clone(),
+            node: node.clone(),
+            members: self.new.fleet.members.clone(),
+            max_ttl_ms: longest.max(V1_MAX_TTL_MS),
+            floor,
+            longest_ttl_ms: Some(longest),
+            reign: info.reign.clone(),
+            ..Marker::blank()
+        }
+        .with_resets(history)
+        .with_protection(info)
+    }
+
+    fn unusable_marker(&self, node: &Surveyed, floor: u64, history: &[u64]) -> Marker {
+        let members = if node.is_new {
+            format!("{SUSPENDED_WITH}{}", self.survey.participants())
+        } else {
+            format!("{RETIRED_FOR}{}", self.survey.successors_of(node))
+        };
+        Marker {
+            state: MarkState::Waiting,
+            members,
+            max_ttl_ms: millis(self.longest_ttl()),
+            ..self.admitted_marker(node, floor, history)
+        }
+    }
+}
+
+/// Replaces the surveyed markers in order, on the servers and in `survey`. Fails if one has changed.
+///
+/// A node that is in both lists keeps the marker that it received as a new node.
+async fn replace_markers(
+    servers: &[Server<'_>],
+    survey: &mut Survey,
+    replacement: impl Fn(&Surveyed) -> Option<Marker>,
+) -> Result<(), ResetError> {
+    let mut written = Vec::new();
+    for (server, node) in servers.iter().zip(&mut survey.nodes) {
+        let Some(marker) = replacement(node) else { continue };
+        let text = Some(marker.to_string());
+        if server.mark(node.info.marker.take(), marker).await? {
+            node.info.marker.clone_from(&text);
+            written.push(text);
+        } else {
+            node.info.marker = server.inspect().await?.marker;
+            if !written.contains(&node.info.marker) {
+                return Err(ResetError::Changed { node: node.name.clone() });
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Inspects the new nodes and then the old ones, and fails if any has a lock.
+async fn survey<'a>(
+    old: &'a NodeList,
+    new: &'a NodeList,
+) -> Result<(Vec<Server<'a>>, Survey), ResetError> {
+    let (mut servers, mut survey): (Vec<Server<'a>>, Survey) = Default::default();
+    for (list, is_new) in [(new, true), (old, false)] {
+        let connections = list.nodes.iter().map(|node| Server::connect(node, &list.fleet.keys));
+        for (node, connected) in list.nodes.iter().zip(join_all(connections).await) {
+            let server = match connected {
+                Ok(server) => server,
+                Err(NodeFailure::Unreachable { cause }) if !is_new => {
+                    survey.unreachable.push((node.name().clone(), cause));
+                    continue;
+                }
+                Err(cause) => return Err(failed(node, cause).into()),
+            };
+            let info = server.inspect().await?;
+            let twin = survey.nodes.iter().find(|other| is_new && other.info.run_id == info.run_id);
+            if let Some(Surveyed { name: twin, .. }) = twin {
+                return Err(failed(node, format_args!("it is the same server as {twin}")).into());
+            }
+            if let Some(lock) = server.read(RecordKind::Lock).await?.pop() {
+                return Err(ResetError::Held { node: node.name().clone(), lock: lock.name });
+            }
+            let (location, keys) = (node.location(), list.fleet.keys.clone());
+            survey.nodes.push(Surveyed { name: node.name().clone(), location, keys, is_new, info });
+            servers.push(server);
+        }
+    }
+    Ok((servers, survey))
+}
+
+async fn newest_records(
+    servers: &[Server<'_>],
+    kind: RecordKind,
+) -> Result<Vec<Entry>, ResetError> {
+    let mut records = Vec::new();
+    for server in servers {
+        records.extend(server.read(kind).await?);
+    }
+    records.sort_by_cached_key(|entry| {
+        (entry.name.clone(), Reverse(Record::parse(&entry.value, entry.remaining)))
+    });
+    records.dedup_by(|a, b| a.name == b.name);
+    Ok(records)
+}

@@ -1,0 +1,313 @@
+//! Copies job records to a node that returns from quarantine, so that they survive rolling restarts
+//! without persistence.
+//!
+//! 1. Whenever a new node instance votes, each client reads the stored [`progress`].
+//! 2. If copying is unfinished, the client that acquires the lock `<prefix>copying` continues it.
+//!    The others keep checking, and take over if that client dies.
+//! 3. The client [scans](Restorer::scan) each node once, and stores its cursor after every page.
+//! 4. It [reads](Restorer::repair) each missing record under its job's lock, and the read copies the
+//!    record. The server checks that lock, so a copy cannot undo a reset.
+//! 5. A node is done once the client has read all of its records back from the targets.
+//!
+//! The lock in step 2 only avoids duplicate work. Stored progress is valid whichever client wrote it.
+
+mod progress;
+
+use std::{
+    collections::BTreeMap,
+    mem,
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use futures::{StreamExt, TryFutureExt, future::join_all, stream};
+use tokio::time::{sleep, timeout};
+
+use self::progress::{Instance, Stage, Transfer, summary};
+use crate::{
+    backend::{
+        interface::{Grant, Pending, RecordKind},
+        redis::{
+            admission::AdmissionRecord,
+            driver::{NodeDriver, ReplyTo},
+            protocol::{
+                Marker, Operation,
+                admin::{Admin, Page, SCAN_START},
+                script::digest,
+            },
+            quorum::Quorum,
+        },
+        status::NodeEvents,
+    },
+    runtime::backoff::Backoff,
+    types::{
+        node::NodeFailure,
+        options::{DEFAULT_TTL, LockParams, millis},
+        record::Record,
+        report::RecordCopying,
+        resource::Resource,
+        retention::lock_of,
+    },
+};
+
+/// The maximum number of jobs repaired concurrently.
+const MAX_JOBS: usize = 128;
+/// The maximum number of concurrent record reads per job.
+const READS_PER_JOB: usize = 4;
+const RETRY: Backoff = Backoff { first: Duration::from_millis(200), cap: Duration::from_secs(5) };
+/// A node can be readmitted between two inspections, without a status event.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// Once the progress expires, the node is scanned again.
+const PROGRESS_TTL: Duration = Duration::from_secs(400 * 24 * 3600);
+
+type RecordName = (RecordKind, String);
+
+/// Acquires locks by key, including keys that no lock name maps to.
+pub(crate) trait Locks: Send + Sync {
+    fn lock<'a>(&'a self, resource: Resource, params: &'a LockParams) -> Pending<'a, Grant>;
+}
+
+/// The state of a transfer on the client that is copying.
+struct Scan {
+    transfer: Transfer,
+    /// `None` after the last page.
+    cursor: Option<String>,
+    /// The scanned records that a target may still lack.
+    missing: Vec<RecordName>,
+}
+
+pub(crate) struct Restorer {
+    /// Weak, so that this task does not keep the client running.
+    locks: Weak<dyn Locks>,
+    quorum: Arc<Quorum>,
+    admins: Vec<Arc<dyn Admin>>,
+    params: LockParams,
+    concurrency: usize,
+    has_warned: AtomicBool,
+}
+
+impl Restorer {
+    pub(crate) fn new(
+        locks: Weak<dyn Locks>,
+        quorum: Arc<Quorum>,
+        admins: Vec<Arc<dyn Admin>>,
+        defaults: LockParams,
+        max_in_flight: usize,
+    ) -> Self {
+        // A long TTL would delay the takeover from a dead client.
+        let ttl = defaults.ttl.min(DEFAULT_TTL);
+        let renew_every = ttl.checked_div(3);
+        let params =
+            LockParams { ttl, wait: Duration::ZERO, renew_every, max_hold: None, ..defaults };
+        // Leaves most of the request limit to the application.
+        let concurrency = (max_in_flight / 8).clamp(1, MAX_JOBS);
+        Self { locks, quorum, admins, params, concurrency, has_warned: AtomicBool::new(false) }
+    }
+
+    /// Runs until the node drivers stop.
+    pub(crate) async fn run(self, mut events: NodeEvents) {
+        let (mut finished, mut attempts) = (Vec::new(), 0_u32);
+        while self.quorum.closed().is_none() {
+            let nodes = instances(&self.quorum);
+            if Transfer::plan(&nodes).is_empty() || nodes.iter().all(|node| finished.contains(node))
+            {
+                attempts = 0;
+                if let Ok(None) = timeout(RECHECK_INTERVAL, events.next()).await {
+                    return;
+                }
+                continue;
+            }
+            // The first delay lets nodes that return together share a scan.
+            attempts = attempts.saturating_add(1);
+            sleep(RETRY.random_delay(attempts, &self.quorum.random)).await;
+            if instances(&self.quorum) == nodes && self.restore(&nodes).await.is_some() {
+                finished = nodes;
+            } else if instances(&self.quorum) != nodes {
+                attempts = 0;
+            }
+        }
+    }
+
+    /// Returns `Some` once this client has nothing left to do for these nodes.
+    async fn restore(&self, nodes: &[Instance]) -> Option<()> {
+        if self.unfinished(nodes).await?.is_empty() {
+            return Some(());
+        }
+        let resource = Resource::new(self.quorum.registry.keys().copying(), "copying").ok()?;
+        let Grant { lease, .. } = self.locks.upgrade()?.lock(resource, &self.params).await.ok()?;
+        // The previous holder may have advanced in the meantime.
+        let mut scans = self.unfinished(nodes).await?;
+        let may_continue = || !lease.remaining().is_zero() && instances(&self.quorum) == nodes;
+        for round in 1..u32::MAX {
+            for mut scan in mem::take(&mut scans) {
+                match self.scan(&mut scan, &may_continue).await {
+                    Ok(true) => self.store(&scan.transfer, &Stage::Done),
+                    Err(error)
+                        if error.is_rejection("NOPERM") || error.is_rejection("ERR unknown") =>
+                    {
+                        self.store(&scan.transfer, &Stage::Denied);
+                        if !self.has_warned.swap(true, Ordering::Relaxed) {
+                            tracing::warn!(%error, "cannot copy job records to restarted nodes; grant the +scan permission");
+                        }
+                    }
+                    Ok(false) | Err(_) => scans.push(scan),
+                }
+            }
+            if scans.is_empty() {
+                break;
+            }
+            sleep(RETRY.random_delay(round, &self.quorum.random)).await;
+            may_continue().then_some(())?;
+        }
+        // A write of the progress can fail, so only a stored result counts.
+        let stages = stages(&self.quorum, &Transfer::plan(nodes)).await;
+        stages.iter().all(|stage| matches!(stage, Some(Stage::Done | Stage::Denied))).then_some(())
+    }
+
+    /// Returns `None` if a node does not reply.
+    async fn unfinished(&self, nodes: &[Instance]) -> Option<Vec<Scan>> {
+        let (transfers, mut scans) = (Transfer::plan(nodes), Vec::new());
+        let stages = stages(&self.quorum, &transfers).await;
+        for (transfer, stage) in transfers.into_iter().zip(stages) {
+            let cursor = match stage? {
+                Stage::Done => continue,
+                Stage::At(cursor) => cursor,
+                // This client may have other permissions.
+                Stage::Denied => SCAN_START.to_owned(),
+            };
+            scans.push(Scan { transfer, cursor: Some(cursor), missing: Vec::new() });
+        }
+        Some(scans)
+    }
+
+    /// Retries the missing records and continues the scan. Returns whether the transfer is done.
+    async fn scan(
+        &self,
+        Scan { transfer, cursor, missing }: &mut Scan,
+        may_continue: &(impl Fn() -> bool + Sync),
+    ) -> Result<bool, NodeFailure> {
+        *missing = self.copy(transfer, mem::take(missing)).await;
+        if let Some((admin, from)) = self.admins.get(transfer.source.index).zip(cursor.clone()) {
+            let mut pages = admin.pages(&self.quorum.registry.keys().prefix, from);
+            while cursor.is_some() && may_continue() {
+                let Some(page) = pages.next().await else { break };
+                let Page { names, next } = page?;
+                let records = names.iter().filter_map(|name| record_name(name)).collect();
+                missing.extend(self.copy(transfer, records).await);
+                *cursor = next;
+                if let Some(cursor) = cursor.clone().filter(|_| missing.is_empty()) {
+                    self.store(transfer, &Stage::At(cursor));
+                }
+            }
+        }
+        Ok(cursor.is_none() && missing.is_empty())
+    }
+
+    /// Copies records to the targets, and returns those that may still be missing.
+    async fn copy(&self, transfer: &Transfer, records: Vec<RecordName>) -> Vec<RecordName> {
+        let mut jobs: BTreeMap<String, Vec<RecordName>> = BTreeMap::new();
+        for record in self.missing(transfer, records).await {
+            jobs.entry(lock_of(&record.1).to_owned()).or_default().push(record);
+        }
+        let repairs = stream::iter(jobs).map(|(job, records)| self.repair(job, records));
+        self.missing(transfer, repairs.buffer_unordered(self.concurrency).concat().await).await
+    }
+
+    /// Returns the records that the source may have and a target may lack, or have in an older revision.
+    async fn missing(&self, transfer: &Transfer, records: Vec<RecordName>) -> Vec<RecordName> {
+        let check = |record: RecordName| async move {
+            let key = self.quorum.registry.keys().key(record.0, &record.1);
+            let version = |copy: Record| {
+                record.0.is_state().then_some((copy.unix_ms, copy.starts, copy.revision))
+            };
+            let read = |node: &Instance| {
+                self.quorum
+                    .read_copy(node.index, &key, REQUEST_TIMEOUT)
+                    .map_ok(|copy| copy.map(version))
+            };
+            let (source, targets) =
+                tokio::join!(read(&transfer.source), join_all(transfer.targets.iter().map(read)));
+            let is_copied = targets.iter().all(|target| match (target, &source) {
+                (Ok(target), Ok(source)) => target >= source,
+                (Ok(target), Err(())) => target.is_some() && !record.0.is_state(),
+                (Err(()), _) => false,
+            });
+            Vec::from_iter((source != Ok(None) && !is_copied).then_some(record))
+        };
+        stream::iter(records).map(check).buffer_unordered(self.concurrency).concat().await
+    }
+
+    /// Reads one job's records under its lock, if that is free. Returns the records to check again.
+    async fn repair(&self, job: String, records: Vec<RecordName>) -> Vec<RecordName> {
+        // No job can have a record under an invalid name.
+        let Ok(resource) = self.quorum.registry.keys().resource(&job) else { return Vec::new() };
+        let Some(locks) = self.locks.upgrade() else { return records };
+        let Ok(Grant { lease, .. }) = locks.lock(resource, &self.params).await else {
+            return records;
+        };
+        for batch in records.chunks(READS_PER_JOB) {
+            if lease.remaining().is_zero() {
+                break;
+            }
+            join_all(batch.iter().map(|(kind, key)| lease.read(*kind, key, Duration::ZERO))).await;
+        }
+        records
+    }
+
+    /// Writes the progress without waiting for the reply.
+    fn store(&self, transfer: &Transfer, stage: &Stage) {
+        let (key, index) = (self.quorum.registry.keys().copied(), transfer.source.index);
+        let write =
+            Operation::Remember { key, text: transfer.encode(stage), ttl_ms: millis(PROGRESS_TTL) };
+        if let Some(driver) = self.quorum.drivers.get(index) {
+            driver.request(write, REQUEST_TIMEOUT, ReplyTo { round: 0, index, to: Arc::default() });
+        }
+    }
+}
+
+/// Reports whether every node has the records of all others.
+pub(crate) async fn record_copying(quorum: &Quorum) -> RecordCopying {
+    let (nodes, count) = (instances(quorum), quorum.drivers.len());
+    if count == 1 {
+        return RecordCopying::NotNeeded;
+    }
+    let is_unused = |(index, driver): (usize, &NodeDriver)| {
+        driver.view().is_voting() && quorum.registry.marker_text(index).is_none()
+    };
+    if nodes.len() < count && !quorum.drivers.iter().enumerate().all(is_unused) {
+        return RecordCopying::Pending;
+    }
+    summary(&stages(quorum, &Transfer::plan(&nodes)).await)
+}
+
+/// Returns the voting nodes.
+fn instances(quorum: &Quorum) -> Vec<Instance> {
+    let instance = |(index, admission): (usize, Option<AdmissionRecord>)| {
+        quorum.drivers.get(index).filter(|driver| driver.view().is_voting())?;
+        let Marker { id, run_id, .. } = Marker::parse(&quorum.registry.marker_text(index)?)?;
+        Some(Instance { index, id: digest(&(id + &run_id)), admission: admission? })
+    };
+    quorum.registry.admissions().into_iter().enumerate().filter_map(instance).collect()
+}
+
+/// Reads the stage of each transfer, or `None` if its source does not reply.
+async fn stages(quorum: &Quorum, transfers: &[Transfer]) -> Vec<Option<Stage>> {
+    let key = &quorum.registry.keys().copied();
+    join_all(transfers.iter().map(|transfer| async move {
+        let read = quorum.drivers.get(transfer.source.index)?.holder(key.clone());
+        let stored = timeout(REQUEST_TIMEOUT, read).await.ok()?.ok()?.ok()?;
+        Some(transfer.stage(stored.as_ref().map(|(text, _)| text.as_str())))
+    }))
+    .await
+}
+
+/// Parses a key without its prefix, if it is a record that must be copied.
+fn record_name(key: &str) -> Option<RecordName> {
+    let (namespace, name) = key.split_once(':')?;
+    let mut kinds = RecordKind::COPIED.into_iter();
+    Some((kinds.find(|kind| kind.namespace() == namespace)?, name.to_owned()))
+}

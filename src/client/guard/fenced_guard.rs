@@ -1,0 +1,130 @@
+//! The guard of a lock with a fencing token.
+
+use std::{
+    borrow::Borrow,
+    fmt,
+    ops::{Deref, DerefMut},
+    sync::Arc,
+};
+
+use super::{Guard, GuardContext, LockGuard};
+use crate::{
+    backend::interface::Grant,
+    types::{error::ReleaseError, fencing_token::FencingToken},
+};
+
+/// A [`LockGuard`] with a fencing token, which is greater than the token of every earlier holder.
+///
+/// Pass the [`token`](Self::token) with every write. It only protects your data if the storage
+/// rejects stale tokens; the [`fenced`](crate::fenced) module provides such checks.
+///
+/// Tokens are unique per lock. If one acquisition returns before another starts, it has the smaller
+/// token. This order does not depend on clocks, provided no node loses acknowledged writes.
+///
+/// # Examples
+///
+/// ```
+/// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let locker = quorumlock::Locker::open("memory://").await?;
+/// use quorumlock::fenced::memory::Resources;
+///
+/// let balances = Resources::<i64>::new();
+/// let late = locker.acquire_fenced("account:7").await?.token(); // its guard is dropped here
+///
+/// let guard = locker.acquire_fenced("account:7").await?;
+/// balances.write("account:7", guard.token(), |balance| *balance += 100)?;
+/// assert!(balances.write("account:7", late, |balance| *balance = 0).is_err());
+/// guard.release().await?;
+/// # Ok(())
+/// # }
+/// ```
+///
+/// # Drop
+///
+/// See [`LockGuard`].
+#[must_use = "if unused the lock is released immediately"]
+#[clippy::has_significant_drop]
+#[doc(alias = "EtcdGuard")]
+pub struct FencedGuard {
+    guard: LockGuard,
+    token: FencingToken,
+    was_raised: bool,
+}
+
+impl Guard for FencedGuard {
+    const IS_FENCED: bool = true;
+
+    fn new(grant: Grant, context: Arc<GuardContext>) -> Self {
+        let Grant { token, was_raised, .. } = grant;
+        let mut guard = LockGuard::new(grant, context);
+        guard.token = Some(token);
+        Self { guard, token, was_raised }
+    }
+}
+
+impl FencedGuard {
+    /// Returns the fencing token to pass with each write.
+    #[must_use]
+    pub fn token(&self) -> FencingToken {
+        self.token
+    }
+
+    /// Returns `true` if agreeing on the token took a second round trip.
+    ///
+    /// This happens when the counters of Redis nodes differ, which is rare for a lock in regular
+    /// use. It only happens on Redis.
+    #[must_use]
+    pub fn was_raised(&self) -> bool {
+        self.was_raised
+    }
+
+    /// Releases the lock and waits for confirmation.
+    ///
+    /// # Errors
+    ///
+    /// See [`LockGuard::release`].
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: the release continues in the background.
+    pub async fn release(self) -> Result<(), ReleaseError> {
+        self.guard.release().await
+    }
+}
+
+impl Deref for FencedGuard {
+    type Target = LockGuard;
+
+    fn deref(&self) -> &LockGuard {
+        &self.guard
+    }
+}
+
+impl DerefMut for FencedGuard {
+    fn deref_mut(&mut self) -> &mut LockGuard {
+        &mut self.guard
+    }
+}
+
+impl Borrow<LockGuard> for FencedGuard {
+    fn borrow(&self) -> &LockGuard {
+        &self.guard
+    }
+}
+
+/// Keeps the lock held. [`LockGuard::fencing_token`] returns the token.
+impl From<FencedGuard> for LockGuard {
+    fn from(fenced: FencedGuard) -> Self {
+        fenced.guard
+    }
+}
+
+impl fmt::Debug for FencedGuard {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("FencedGuard")
+            .field("token", &self.token)
+            .field("guard", &self.guard)
+            .finish_non_exhaustive()
+    }
+}

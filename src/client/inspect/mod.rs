@@ -1,0 +1,5 @@
+//! Observing and repairing locks and servers.
+
+mod watch;
+pub(crate) mod readiness;
+pub(crate) mod admin;

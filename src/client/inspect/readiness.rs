@@ -1,0 +1,163 @@
+//! Methods to check and wait for a quorum of voting nodes.
+//!
+//! Clients measure a quarantine with their own monotonic clocks, so the quarantine only elapses
+//! while a client is connected. If every client disconnected without waiting, a restarted server
+//! would never vote again.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout, timeout_at};
+
+use crate::{
+    backend::status::{NodeState, NodeStatus},
+    client::locker::{Locker, check_runtime},
+    runtime::clock::due_after,
+    types::{
+        error::{AcquireError, FailedAttempt},
+        report::{NodeOutcome, NodeReport, NodeReports},
+    },
+};
+
+/// How long `wait_until_ready` keeps extending its deadline after it first observes a quarantine.
+/// The quarantine can grow in this period if another node reports a longer TTL, or if the
+/// one-second bootstrap of a new fleet fails.
+const MAY_GROW_FOR: Duration = Duration::from_secs(2);
+/// The time allowed for a node to be admitted, reconnect or recover from a short stall.
+const GRACE: Duration = Duration::from_millis(1_500);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Readiness {
+    Ready,
+    /// The node is connecting, being inspected or catching up.
+    Joining,
+    QuarantinedUntil(Instant),
+    Unavailable,
+}
+
+impl Readiness {
+    fn of_node(node: &NodeStatus) -> Self {
+        match node.state {
+            NodeState::Voting => Self::Ready,
+            NodeState::Connecting | NodeState::Joining | NodeState::CatchingUp => Self::Joining,
+            NodeState::Quarantined { until: Some(until), .. } => Self::QuarantinedUntil(until),
+            NodeState::Quarantined { until: None, .. }
+            | NodeState::Refused { .. }
+            | NodeState::Unwritable { .. }
+            | NodeState::Unresponsive
+            | NodeState::Unreachable { .. }
+            | NodeState::ShutDown => Self::Unavailable,
+        }
+    }
+
+    /// Returns the best readiness that at least `quorum` nodes have reached.
+    fn of_quorum(nodes: &[NodeStatus], quorum: usize) -> Self {
+        let mut all: Vec<Self> = nodes.iter().map(Self::of_node).collect();
+        all.sort_unstable();
+        all.get(quorum.saturating_sub(1)).copied().unwrap_or(Self::Unavailable)
+    }
+}
+
+impl Locker {
+    /// Returns `true` if enough nodes were available to grant locks when last observed. Sends no
+    /// request.
+    #[must_use]
+    pub fn is_ready(&self) -> bool {
+        self.backend.closed().is_none() && self.readiness() == Readiness::Ready
+    }
+
+    /// Waits until a quorum of nodes can grant locks.
+    ///
+    /// A restarted Redis server is quarantined for the longest [TTL](crate::LockerBuilder::ttl), and that time
+    /// only elapses while a client is connected. A short-lived program should therefore call this
+    /// before [`try_acquire`](Self::try_acquire). [`acquire`](Self::acquire), [`once`](Self::once)
+    /// and [`once_per`](Self::once_per) wait automatically.
+    ///
+    /// The wait is bounded by the length of the quarantine, not by the builder's `wait_timeout`.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`AcquireError::NoQuorum`] if too few nodes become reachable within 1.5 s, or if there is still no quorum
+    /// 1.5 s after the quarantine was due to end. Returns [`AcquireError::ShutDown`] or [`AcquireError::RuntimeEnded`] if
+    /// the client has stopped.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe. The time already waited counts towards the quarantine.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let cluster = quorumlock::sim::SimCluster::new(1);
+    /// # let locker = quorumlock::Locker::builder().sim(&cluster).existing_fleet().connect().await?;
+    /// locker.wait_until_ready().await?;
+    /// let guard = locker.try_acquire("backup").await?;
+    /// guard.release().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn wait_until_ready(&self) -> Result<(), AcquireError> {
+        check_runtime()?;
+        let quorum = self.backend.quorum_size();
+        let (started, mut events) = (self.clock.now(), self.node_events());
+        let mut deadline = due_after(GRACE);
+        let mut quarantine_found: Option<Instant> = None;
+        loop {
+            if let Some(closed) = self.backend.closed() {
+                return Err(closed);
+            }
+            let nodes = self.nodes();
+            match Readiness::of_quorum(&nodes, quorum) {
+                Readiness::Ready => return Ok(()),
+                // The deadline must stop growing, because a node that keeps losing data keeps
+                // restarting its quarantine.
+                Readiness::QuarantinedUntil(end) => {
+                    if quarantine_found.get_or_insert_with(Instant::now).elapsed() < MAY_GROW_FOR {
+                        deadline = deadline.max(end.checked_add(GRACE).unwrap_or(end));
+                    }
+                }
+                Readiness::Joining | Readiness::Unavailable => {}
+            }
+            if Instant::now() >= deadline {
+                let report = |NodeStatus { node, state, .. }| NodeReport {
+                    node,
+                    outcome: state
+                        .grant_failure()
+                        .map_or(NodeOutcome::Pending, NodeOutcome::Failed),
+                };
+                let mut nodes = NodeReports::new(nodes.into_iter().map(report).collect());
+                nodes.context.ignores_node_timeout = !self.backend.uses_node_timeout();
+                let waited = self.clock.now().since(started);
+                return Err(AcquireError::NoQuorum(FailedAttempt {
+                    quorum,
+                    nodes,
+                    attempts: 1,
+                    waited,
+                }));
+            }
+            timeout_at(deadline, events.next()).await.ok();
+        }
+    }
+
+    fn readiness(&self) -> Readiness {
+        Readiness::of_quorum(&self.nodes(), self.backend.quorum_size())
+    }
+
+    /// Waits for a quorum if one will be available once the joining or quarantined nodes are
+    /// admitted. Returns `true` if it waited.
+    pub(crate) async fn wait_for_admission(&self) -> Result<bool, AcquireError> {
+        match self.readiness() {
+            Readiness::Ready | Readiness::Unavailable => Ok(false),
+            Readiness::Joining | Readiness::QuarantinedUntil(_) => {
+                self.wait_until_ready().await.map(|()| true)
+            }
+        }
+    }
+
+    /// Waits until a failed call may be repeated, but no longer than `limit` or until a shutdown.
+    pub(in crate::client) async fn before_retry(&self, limit: Duration) {
+        let pause = timeout(limit, self.backend.before_retry());
+        self.background.until_closing(pause).await;
+    }
+}

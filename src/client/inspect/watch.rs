@@ -1,0 +1,159 @@
+//! Follows the holder of a lock by polling.
+
+use std::{mem, time::Duration};
+
+use futures::{Stream, StreamExt, stream};
+use tokio::time::timeout;
+
+use crate::{
+    backend::{
+        interface::{Change, PolledLock, RecordKind},
+        status::NodeState,
+    },
+    client::locker::{Locker, check_runtime},
+    runtime::clock::Moment,
+    types::{error::AcquireError, holder::Holder},
+};
+
+/// How soon a watcher that relies on notifications detects that the client's runtime has ended.
+const MAX_SLEEP: Duration = Duration::from_secs(5);
+
+impl Locker {
+    /// Returns a stream of the lock's holders: first the current one, then each change.
+    ///
+    /// The stream reads the [`holder`](Self::holder) every 250 ms while it is polled, so it can miss
+    /// brief holders. Use it to find a leader, not to decide whether to act as one. All streams of
+    /// a client share their requests.
+    ///
+    /// Nothing is yielded before the first successful read.
+    /// `None` means that no holder is known. During an outage or quarantine, the stream yields `None` only
+    /// once the last holder's lock may have expired. The stream keeps the client alive, and ends when the client
+    /// is shut down. If the name is invalid, it logs a warning and ends.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let locker = quorumlock::Locker::open("memory://").await?;
+    /// use futures::StreamExt;
+    ///
+    /// let mut leaders = locker.watch_holder("outbox-relay");
+    /// while let Some(leader) = leaders.next().await {
+    ///     match leader {
+    ///         Some(leader) => println!("the leader is {}", leader.identity()),
+    ///         None => println!("no leader"),
+    ///     }
+    /// #   break;
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn watch_holder(
+        &self,
+        name: &str,
+    ) -> impl Stream<Item = Option<Holder>> + Send + Unpin + use<> {
+        let watch = Watch {
+            locker: self.clone(),
+            name: name.to_owned(),
+            has_reported: false,
+            owner: None,
+            expires: self.clock.now(),
+            reread_at: self.clock.now(),
+        };
+        let changes = stream::unfold(watch, |mut watch: Watch| async move {
+            match watch.next_change().await {
+                Ok(holder) => Some((holder, watch)),
+                Err(AcquireError::ShutDown) => None,
+                Err(error) => {
+                    tracing::warn!(lock = watch.name, %error, "cannot watch the lock's holder");
+                    None
+                }
+            }
+        });
+        changes.fuse().boxed()
+    }
+}
+
+struct Watch {
+    locker: Locker,
+    name: String,
+    has_reported: bool,
+    /// The acquisition that was reported last.
+    owner: Option<String>,
+    /// When that acquisition ends unless it is renewed.
+    expires: Moment,
+    /// When to update `expires`, if the shared reads omit the remaining time.
+    reread_at: Moment,
+}
+
+impl Watch {
+    fn may_have_lost_keys(&self) -> bool {
+        self.locker
+            .nodes()
+            .iter()
+            .any(|node| matches!(node.state, NodeState::Joining | NodeState::Quarantined { .. }))
+    }
+
+    /// Waits after a failed read, but not beyond the time at which the stream must yield `None`.
+    async fn pause(&self) {
+        let left = self.expires.since(self.locker.clock.now());
+        self.locker.before_retry(if self.owner.is_some() { left } else { Duration::MAX }).await;
+    }
+
+    fn record_expiry(&mut self, sent: Moment, remaining: Duration) {
+        self.expires = sent.plus(remaining);
+        self.reread_at = sent.plus(remaining.checked_div(2).unwrap_or_default());
+    }
+
+    /// Returns once the shared reads no longer confirm the holder that was reported last. The read
+    /// that follows provides the details of a new holder, or the cause of a failure.
+    async fn while_confirmed(&mut self) -> Result<(), AcquireError> {
+        loop {
+            let change = self.locker.backend.subscribe(&[RecordKind::Lock], &self.name).await;
+            let (sent, polled) = self.locker.lock_poller.next(&self.name).await?;
+            match polled.filter(|polled| self.has_reported && polled.owner == self.owner) {
+                Some(PolledLock { remaining: Some(left), .. }) => self.record_expiry(sent, left),
+                Some(_) if sent < self.reread_at => {}
+                Some(_) | None => return Ok(()),
+            }
+            if let Some(change) = change {
+                wait_for(&self.locker, change).await;
+            }
+        }
+    }
+
+    async fn next_change(&mut self) -> Result<Option<Holder>, AcquireError> {
+        check_runtime()?;
+        let mut is_first_read = !self.has_reported;
+        loop {
+            if !mem::take(&mut is_first_read) {
+                self.while_confirmed().await?;
+            }
+            let sent = self.locker.clock.now();
+            let read = self.locker.holder(&self.name).await;
+            let may_be_held = self.locker.clock.now() < self.expires;
+            let holder = match read {
+                // A valid lock can be left with a minority of its keys until the holder repairs them.
+                Ok(None) if may_be_held && self.may_have_lost_keys() => continue,
+                Ok(holder) => holder,
+                Err(error) if !error.is_retryable() => return Err(error),
+                Err(_) if may_be_held || self.owner.is_none() => {
+                    self.pause().await;
+                    continue;
+                }
+                Err(_) => None,
+            };
+            self.record_expiry(sent, holder.as_ref().map_or(Duration::ZERO, Holder::remaining));
+            let owner = holder.as_ref().map(|holder| &holder.owner);
+            if !self.has_reported || owner != self.owner.as_ref() {
+                (self.has_reported, self.owner) = (true, owner.cloned());
+                return Ok(holder);
+            }
+        }
+    }
+}
+
+async fn wait_for(locker: &Locker, change: Change) {
+    timeout(locker.clock.max_sleep(MAX_SLEEP), locker.background.until_closing(change)).await.ok();
+}

@@ -1,0 +1,65 @@
+//! Records a job's completion before its lock is released.
+
+use std::time::Duration;
+
+use futures::future::OptionFuture;
+use tokio::time::sleep;
+
+use crate::{
+    backend::interface::NewRecord,
+    client::{guard::LockGuard, locker::Locker},
+    types::{error::ReleaseError, report::NodeReports, retention::Retention},
+};
+
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// Why a job that succeeded may run twice.
+pub(in crate::client) enum Unconfirmed {
+    Record(NodeReports),
+    Ownership(ReleaseError),
+}
+
+impl Locker {
+    /// Writes a completion record, then releases the lock. `elapsed` is the time since the job's
+    /// first attempt. The job's `outcome` record is written too, but may fail. Once polled, all
+    /// steps continue even if the future is dropped.
+    pub(super) async fn complete(
+        &self,
+        guard: LockGuard,
+        key: String,
+        retention: Retention,
+        elapsed: Duration,
+        outcome: Option<NewRecord>,
+    ) -> Result<(), Unconfirmed> {
+        let (clock, finished) = (self.clock, self.clock.now());
+        // A server may keep renewing the lock but reject the record, for example when it is full.
+        let limit = guard
+            .remaining()
+            .max(self.default_params().map_or(Duration::ZERO, |params| params.ttl));
+        let task = async move {
+            let lease = guard.lease();
+            let completion = async {
+                loop {
+                    let delay = clock.now().since(finished);
+                    let record =
+                        NewRecord::Completion { retention, elapsed: elapsed.saturating_add(delay) };
+                    match lease.write(&key, &record).await {
+                        Err(_) if lease.remaining() > RETRY_DELAY && delay < limit => {
+                            sleep(RETRY_DELAY).await;
+                        }
+                        result => break result,
+                    }
+                }
+            };
+            let outcome = outcome.as_ref().map(|record| lease.write(lease.name(), record));
+            let (written, _) = tokio::join!(completion, OptionFuture::from(outcome));
+            match (written, guard.release().await) {
+                (Err(nodes), _) => Err(Unconfirmed::Record(nodes)),
+                (_, Err(error)) if error.is_lost() => Err(Unconfirmed::Ownership(error)),
+                _ => Ok(()),
+            }
+        };
+        let stopped = |_| Err(Unconfirmed::Record(NodeReports::new(Vec::new())));
+        self.background.spawn(task).await.unwrap_or_else(stopped)
+    }
+}

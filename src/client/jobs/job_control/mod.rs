@@ -1,0 +1,354 @@
+//! Inspecting and controlling scheduled jobs. Only a removal needs the job's lock.
+
+mod requests;
+
+use std::time::Duration;
+
+use futures::future::try_join_all;
+
+use crate::{
+    backend::interface::{Lease, NewRecord, RecordKind},
+    client::locker::Locker,
+    types::{
+        error::{AcquireError, FailedAttempt},
+        history::{History, Retry},
+        job_request::JobRequest,
+        job_status::{JobOutcome, JobStatus},
+        resource::check_name,
+        schedule::system_time,
+    },
+};
+
+/// Leaves most of the request limit to the application.
+const CONCURRENT_JOBS: usize = 32;
+
+/// The error returned by the methods that control a scheduled job.
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum JobError {
+    /// No replica has scheduled a job with this name.
+    #[error("no replica has scheduled a job named {name:?}")]
+    Unknown {
+        /// The requested name.
+        name: String,
+    },
+    /// The name is invalid, or too few nodes replied. The request may still take effect.
+    #[error(transparent)]
+    Acquire(#[from] AcquireError),
+}
+
+crate::types::error_debug::debug_as_display!(JobError);
+
+impl Locker {
+    /// Returns the state of every job that a replica has [scheduled](Self::schedule), sorted by name.
+    ///
+    /// On Redis, this scans the whole database and needs the `+scan` permission.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`AcquireError::NoQuorum`] if too few nodes reply, or if no job is found during a
+    /// quarantine: replicas register lost jobs again once it ends. Returns
+    /// [`AcquireError::ShutDown`] after a shutdown.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example(locker: quorumlock::Locker) -> Result<(), quorumlock::JobError> {
+    /// for job in locker.jobs().await? {
+    ///     if let Some(error) = &job.last_error {
+    ///         println!("pausing {}, which failed with {error:?}", job.name);
+    ///         locker.pause_job(&job.name).await?;
+    ///     }
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn jobs(&self) -> Result<Vec<JobStatus>, AcquireError> {
+        self.wait_for_startup().await?;
+        let mut names = Vec::from_iter(self.backend.list(RecordKind::History, "").await?);
+        names.retain(|name| check_name(name).is_ok());
+        let mut jobs = Vec::new();
+        for names in names.chunks(CONCURRENT_JOBS) {
+            let page = try_join_all(names.iter().map(|name| self.job_status(name))).await?;
+            jobs.extend(page.into_iter().flatten());
+        }
+        if jobs.is_empty() {
+            self.check_jobs_are_known()?;
+        }
+        Ok(jobs)
+    }
+
+    /// Like [`jobs`](Self::jobs), but for one job, and without the `+scan` permission.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`AcquireError::Options`] for an invalid name. Otherwise, see [`jobs`](Self::jobs).
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe.
+    pub async fn job(&self, name: &str) -> Result<Option<JobStatus>, AcquireError> {
+        check_name(name)?;
+        self.wait_for_startup().await?;
+        let job = self.job_status(name).await?;
+        if job.is_none() {
+            self.check_jobs_are_known().map_err(|error| error.context("find the job", name))?;
+        }
+        Ok(job)
+    }
+
+    async fn job_status(&self, name: &str) -> Result<Option<JobStatus>, AcquireError> {
+        let (Some(mut history), pause, trigger) = tokio::try_join!(
+            self.read_history(name),
+            self.read_request(RecordKind::Pause, name),
+            self.read_request(RecordKind::Trigger, name),
+        )?
+        else {
+            return Ok(None);
+        };
+        let mut last_run = history.last_run();
+        if let Some(run) = last_run.as_mut().filter(|run| run.outcome == JobOutcome::Running) {
+            let holder = self.holder(name).await?;
+            if holder.map(|holder| holder.identity) != run.host {
+                // The run may have ended after the first read.
+                let Some(again) = self.read_history(name).await? else { return Ok(None) };
+                if again == history {
+                    run.outcome = JobOutcome::Interrupted;
+                } else {
+                    history = again;
+                    last_run = history.last_run();
+                }
+            }
+        }
+        let retry = match history.pending_retry(pause.unix_ms) {
+            Some(Retry { needs_standby: true, .. }) if !self.has_standby(name).await => None,
+            retry => retry.map(|retry| retry.due),
+        };
+        let now = self.unix_ms();
+        let deployment = history.deployment(now);
+        let next = retry.or(deployment.map(|own| own.next));
+        let next = next.filter(|next| !pause.is_open && *next < u64::MAX);
+        Ok(Some(JobStatus {
+            name: name.to_owned(),
+            schedule: deployment.map(|own| own.text.clone()),
+            next_run: next.map(system_time),
+            is_paused: pause.is_open,
+            is_triggered: trigger.is_pending(now),
+            last_run,
+            last_error: history.error,
+        }))
+    }
+
+    /// Whether a replica is known to wait for the job's lock.
+    async fn has_standby(&self, name: &str) -> bool {
+        let holders = self.backend.holders(&[name.to_owned()]).await.unwrap_or_default();
+        holders.iter().flatten().any(|holder| holder.waiters > Some(0))
+    }
+
+    /// Stops all replicas from starting scheduled runs and retries of a job, until
+    /// [`resume_job`](Self::resume_job). Returns false if the job was already paused.
+    ///
+    /// A run in progress continues. Replicas read the pause within 2 s, and from then on restore it
+    /// if the servers lose it. Clients older than 0.1.3 ignore the pause.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`JobError::Unknown`] if there is no such job, or [`JobError::Acquire`] if the name
+    /// is invalid, the client is `inspect_only` or too few nodes reply. The call can be repeated.
+    /// During a quarantine, every name is accepted, because the servers may have lost the job.
+    ///
+    /// # Cancel safety
+    ///
+    /// If cancelled, the request may or may not take effect.
+    pub async fn pause_job(&self, name: &str) -> Result<bool, JobError> {
+        self.check_job(name).await?;
+        Ok(self.set_pause(name, true).await?.0)
+    }
+
+    /// Ends a [pause](Self::pause_job). Returns false if the job was not paused.
+    ///
+    /// The job next runs at its first scheduled time after this call; it does not catch up.
+    ///
+    /// The pause ends at once. If the job was paused, or during a quarantine, the call then waits
+    /// 3 s for the replicas to read the change, so that none restores the pause after a crash.
+    /// If the servers fail meanwhile, it retries for up to the client's wait timeout. **Repeat a
+    /// call that fails**, because the job may be paused again.
+    ///
+    /// The resumption is stored even if the call returns [`JobError::Unknown`], because the servers
+    /// may have lost the job with its pause.
+    ///
+    /// # Errors
+    ///
+    /// See [`pause_job`](Self::pause_job).
+    ///
+    /// # Cancel safety
+    ///
+    /// See [`pause_job`](Self::pause_job).
+    pub async fn resume_job(&self, name: &str) -> Result<bool, JobError> {
+        let known = match self.check_job(name).await {
+            Err(error @ JobError::Acquire(_)) => return Err(error),
+            known => known,
+        };
+        // Even an unknown job is resumed, because the servers may have lost it with its pause.
+        let (was_paused, resumed) = self.set_pause(name, false).await?;
+        if was_paused || self.is_quarantined() {
+            self.spread_resumption(name, resumed).await?;
+        }
+        known.map(|()| was_paused)
+    }
+
+    /// Requests one run of a job, even if it is paused. Returns false if an earlier request is
+    /// still waiting, in which case both share one run. During a quarantine, this request replaces
+    /// the earlier one, and gets a run of its own if a replica starts that one meanwhile.
+    ///
+    /// A replica starts the run within 5 s, or after the run in progress. If the current occurrence
+    /// can still start then, because it is due, was missed or has failed, the run is that occurrence:
+    /// it receives the occurrence's time, counts as an attempt, and completes it by succeeding.
+    /// Otherwise it is an extra run, which receives the time of the request and is not retried.
+    ///
+    /// A request expires after a day. Clients older than 0.1.3 ignore it.
+    ///
+    /// # Errors
+    ///
+    /// See [`pause_job`](Self::pause_job). Repeating a failed call can cause a second run.
+    ///
+    /// # Cancel safety
+    ///
+    /// See [`pause_job`](Self::pause_job).
+    pub async fn trigger_job(&self, name: &str) -> Result<bool, JobError> {
+        self.check_job(name).await?;
+        let (stored, now) = (self.read_request(RecordKind::Trigger, name).await?, self.unix_ms());
+        let update = stored.update(true, now);
+        if stored.is_pending(now) {
+            // After a restart, this may be an old request from a snapshot, which replicas close again.
+            if self.is_quarantined() {
+                self.update_trigger(name, update.stamped(now)).await?;
+            }
+            return Ok(false);
+        }
+        // If a later record is closed, a request has been handled since this call began.
+        let later = self.update_trigger(name, update).await?;
+        Ok(later.is_none_or(|later| !later.is_open))
+    }
+
+    /// Withdraws a [requested run](Self::trigger_job) that has not started. Returns false if there
+    /// is none. A run in progress continues.
+    ///
+    /// # Errors
+    ///
+    /// See [`pause_job`](Self::pause_job).
+    ///
+    /// # Cancel safety
+    ///
+    /// See [`pause_job`](Self::pause_job).
+    pub async fn cancel_job_trigger(&self, name: &str) -> Result<bool, JobError> {
+        self.check_job(name).await?;
+        let (stored, now) = (self.read_request(RecordKind::Trigger, name).await?, self.unix_ms());
+        // A failed call may have left its withdrawal on a minority. Any other closed record stays,
+        // because the replica that wrote it may be about to start the run.
+        if !stored.is_open && !stored.is_withdrawn {
+            return Ok(false);
+        }
+        let later = self.update_trigger(name, stored.withdraw(now)).await?;
+        Ok(stored.is_pending(now) && later.is_none())
+    }
+
+    /// Removes a retired job: its history, its pause and any requested run. Returns false if there
+    /// is no such job. Completion records are kept.
+    ///
+    /// This acquires the job's lock, so it waits for a run or a backoff for up to the client's wait
+    /// timeout. A replica that still schedules the job registers it as new, and **runs it even if
+    /// it was paused**. Removing a paused job takes 3 s, like [`resume_job`](Self::resume_job).
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of [`acquire`](Self::acquire), or [`AcquireError::NoQuorum`] if too few
+    /// nodes store the removal. The call can be repeated.
+    ///
+    /// # Cancel safety
+    ///
+    /// If cancelled, the job may be partly removed.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), quorumlock::AcquireError> {
+    /// # let locker = quorumlock::Locker::open("memory://").await.unwrap();
+    /// locker.remove_job("billing").await?;
+    /// assert_eq!(locker.job("billing").await?, None);
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn remove_job(&self, name: &str) -> Result<bool, AcquireError> {
+        let guard = self.acquire(name).await?;
+        let removed = self.remove_records(&*guard.lease()).await;
+        guard.release().await.ok();
+        let (existed, resumed) = removed.map_err(|error| error.context("remove the job", name))?;
+        if let Some(resumed) = resumed {
+            self.spread_resumption(name, resumed).await?;
+        }
+        Ok(existed)
+    }
+
+    /// Supersedes a job's records. Returns whether the job existed, and the end of its pause.
+    async fn remove_records(
+        &self,
+        lease: &dyn Lease,
+    ) -> Result<(bool, Option<JobRequest>), AcquireError> {
+        let name = lease.name();
+        let read = |kind: RecordKind| lease.read(kind, name, Duration::ZERO);
+        let (history, pause, trigger) = tokio::try_join!(
+            read(RecordKind::History),
+            read(RecordKind::Pause),
+            read(RecordKind::Trigger),
+        )?;
+        let (pause, trigger, now) =
+            (JobRequest::parse(pause), JobRequest::parse(trigger), self.unix_ms());
+        if history.is_none() && !pause.is_open && !trigger.is_open {
+            return Ok((false, None));
+        }
+        let existed = History::of_registered_job(history.clone()).is_some();
+        self.update_trigger(name, trigger.withdraw(now)).await?;
+        // No time before a resumption is due, so running replicas treat the job as new.
+        let resumed = pause.update(false, now).stamped(now);
+        self.write_request(RecordKind::Pause, name, resumed).await?;
+        let mut history = History::parse(history);
+        history.remove(now);
+        self.write_history(lease, &mut history).await?;
+        Ok((existed || pause.is_open || trigger.is_open, pause.is_open.then_some(resumed)))
+    }
+
+    /// Fails unless the job is registered, or the servers may just have lost it.
+    async fn check_job(&self, name: &str) -> Result<(), JobError> {
+        check_name(name).map_err(AcquireError::from)?;
+        self.wait_for_startup().await?;
+        if self.read_history(name).await?.is_none() && !self.is_quarantined() {
+            return Err(JobError::Unknown { name: name.to_owned() });
+        }
+        Ok(())
+    }
+
+    /// Stores the next revision of the history of the job that `lease` locks.
+    pub(super) async fn write_history(
+        &self,
+        lease: &dyn Lease,
+        history: &mut History,
+    ) -> Result<(), AcquireError> {
+        let started = self.clock.now();
+        lease.write(lease.name(), &NewRecord::History(history.revise())).await.map_err(|nodes| {
+            let (quorum, waited) = (self.backend.quorum_size(), self.clock.now().since(started));
+            AcquireError::NoQuorum(FailedAttempt { quorum, nodes, attempts: 1, waited })
+                .context("store the history of", lease.name())
+        })
+    }
+
+    /// The time that schedules follow: that of the servers, if they report one.
+    pub(in crate::client) fn unix_ms(&self) -> u64 {
+        self.backend.unix_ms().unwrap_or_else(|| self.clock.unix_ms())
+    }
+}

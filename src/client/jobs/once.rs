@@ -1,0 +1,366 @@
+//! Jobs that run once across all replicas, guarded by a lock and a completion record.
+
+use std::{fmt, pin::pin, sync::Arc, time::Duration};
+
+use tokio::time::sleep;
+
+use super::completion::{RETRY_DELAY, Unconfirmed};
+use crate::{
+    backend::interface::{Lease, NewRecord, RecordKind},
+    client::{
+        guard::{Guard, LockGuard, fenced_guard::FencedGuard},
+        locker::{Locker, run::while_held},
+    },
+    runtime::clock::Moment,
+    types::{
+        error::{AcquireError, ReleaseError},
+        node::NodeFailure,
+        options::LockOptions,
+        record::Record,
+        report::{NodeOutcome, NodeReports, remembered},
+        retention::Retention,
+    },
+};
+
+/// How long waiting callers can detect a success whose cooldown is short or already over.
+const SUCCESS_TTL: Duration = Duration::from_secs(60);
+
+/// The outcome of [`Locker::once`] or [`Locker::once_per`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Once<T> {
+    /// This call ran the job. Contains the job's result.
+    Ran(T),
+    /// The job was skipped because it has already completed.
+    AlreadyRan,
+    /// Another caller holds the job's lock. If its run fails, the next call retries the job.
+    Running,
+}
+
+/// The error returned by [`Locker::once`] and [`Locker::once_per`].
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum OnceError<T, E> {
+    /// The job did not start, because acquiring its lock or reading its completion record failed.
+    #[error("the job did not start: {0}")]
+    Acquire(#[source] AcquireError),
+    /// The job was cancelled because the lock was lost. The next call retries it.
+    #[error("the operation was cancelled because the lock was lost")]
+    Lost,
+    /// The job returned an error. The next call retries it.
+    #[error("the job failed: {0:#}")]
+    Body(E),
+    /// The job completed, but its completion record was not confirmed, so it may run again.
+    #[error("the job succeeded, but may run again because too few nodes stored its completion record [{}]", remembered(.nodes))]
+    NotRemembered {
+        /// The job's result.
+        value: T,
+        /// The outcome on each node.
+        nodes: NodeReports,
+    },
+    /// The job completed, but the lock was lost, so another client may also have run it.
+    #[error("the job succeeded, but another client may also have run it: {error}")]
+    Release {
+        /// The job's result.
+        value: T,
+        /// The error from releasing the lock.
+        #[source]
+        error: ReleaseError,
+    },
+}
+
+/// Prints the message, with the job's error in its `Debug` form.
+impl<T, E: fmt::Debug> fmt::Debug for OnceError<T, E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let printable = match self {
+            Self::Acquire(error) => OnceError::Acquire(error.clone()),
+            Self::Lost => OnceError::Lost,
+            Self::Body(error) => OnceError::Body(format!("{error:?}")),
+            Self::NotRemembered { nodes, .. } => {
+                OnceError::NotRemembered { value: (), nodes: nodes.clone() }
+            }
+            Self::Release { error, .. } => OnceError::Release { value: (), error: error.clone() },
+        };
+        fmt::Display::fmt(&printable, f)
+    }
+}
+
+impl Locker {
+    /// Runs a job unless any replica is running it or has completed it within the last `remember`.
+    ///
+    /// `body` runs under the lock `name`. If it returns `Ok`, a completion record is stored on the
+    /// servers for `remember`. If it fails, panics or loses the lock, nothing is recorded and the
+    /// next call retries. A crash just before the record is written also causes a second run, so
+    /// the job should be safe to repeat.
+    ///
+    /// The guard has a [`fencing_token`](LockGuard::fencing_token), unless Redis cannot issue one
+    /// because the key of the lock's token counter holds other data. The job then runs without it.
+    ///
+    /// If another caller holds the lock, this does not wait. It returns [`Once::AlreadyRan`] if it
+    /// finds a completion record, and [`Once::Running`] otherwise.
+    ///
+    /// Completion records survive application restarts. On Redis, they also survive data loss as
+    /// long as one node keeps a copy.
+    ///
+    /// If too few nodes are available, the call retries until the client's
+    /// [`wait_timeout`](crate::LockerBuilder::wait_timeout) elapses or any quarantine ends, whichever is later.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`OnceError`] if the job could not start, failed or may run twice. If the job
+    /// completed, the error contains its result.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: dropping the future cancels `body` and releases the lock in the background. If
+    /// `body` has already succeeded, its completion record is still written first.
+    ///
+    /// # Examples
+    ///
+    /// To run a job once per calendar day, put the date in its name. Keep the record for longer
+    /// than a day plus the clock skew between replicas.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let locker = quorumlock::Locker::open("memory://").await?;
+    /// # async fn close_the_books(_date: &str) -> Result<u32, std::io::Error> { Ok(7) }
+    /// use quorumlock::Once;
+    /// use std::time::Duration;
+    ///
+    /// let (date, two_days) = ("2026-12-20", Duration::from_secs(2 * 86_400));
+    /// let name = format!("books of {date}");
+    /// match locker.once(&name, two_days, async |_guard| close_the_books(date).await).await? {
+    ///     Once::Ran(entries) => println!("{entries} entries"),
+    ///     Once::AlreadyRan | Once::Running => println!("handled by another replica"),
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn once<T, E, F>(
+        &self,
+        name: &str,
+        remember: Duration,
+        body: F,
+    ) -> Result<Once<T>, OnceError<T, E>>
+    where
+        F: AsyncFnOnce(&mut LockGuard) -> Result<T, E>,
+    {
+        self.once_as(name, Retention::After(remember), body).await
+    }
+
+    /// Runs a job unless any replica has run it recently, as a cooldown of about one `period`.
+    ///
+    /// **Prefer [`schedule`](Self::schedule) for periodic jobs.** This method depends on the callers'
+    /// timers: replicas that started at different times run the job too often, and frequent
+    /// redeployments skip periods.
+    ///
+    /// It works like [`once`](Self::once), but the completion record expires 90% of a period after
+    /// the first attempt. This tolerates timer jitter of 10% of the period, and keeps a newly started
+    /// replica from repeating a recent run.
+    ///
+    /// On etcd, `period` must be at least 5 s.
+    ///
+    /// # Errors
+    ///
+    /// See [`once`](Self::once).
+    ///
+    /// # Cancel safety
+    ///
+    /// See [`once`](Self::once).
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn report() -> Result<(), std::io::Error> { Ok(()) }
+    /// # async fn example(locker: quorumlock::Locker) -> Result<(), Box<dyn std::error::Error>> {
+    /// use std::time::Duration;
+    ///
+    /// let day = Duration::from_secs(86_400);
+    /// let mut timer = tokio::time::interval(day);
+    /// loop {
+    ///     timer.tick().await;
+    ///     locker.once_per("nightly report", day, async |_guard| report().await).await?;
+    /// }
+    /// # }
+    /// ```
+    pub async fn once_per<T, E, F>(
+        &self,
+        name: &str,
+        period: Duration,
+        body: F,
+    ) -> Result<Once<T>, OnceError<T, E>>
+    where
+        F: AsyncFnOnce(&mut LockGuard) -> Result<T, E>,
+    {
+        self.once_as(name, Retention::Period(period), body).await
+    }
+
+    /// Repeats a call of [`once_per`](Self::once_per) that was first made `waited` ago, for a
+    /// caller that stands by while the job is [`Running`](Once::Running).
+    ///
+    /// It also returns [`Once::AlreadyRan`] if a run has succeeded since the first call, even if
+    /// that run outlasted its cooldown. Retry at least every 30 s to detect that.
+    ///
+    /// # Errors
+    ///
+    /// See [`once`](Self::once).
+    ///
+    /// # Cancel safety
+    ///
+    /// See [`once`](Self::once).
+    pub async fn retry_once_per<T, E, F>(
+        &self,
+        name: &str,
+        period: Duration,
+        waited: Duration,
+        body: F,
+    ) -> Result<Once<T>, OnceError<T, E>>
+    where
+        F: AsyncFnOnce(&mut LockGuard) -> Result<T, E>,
+    {
+        self.once_after(name, Retention::Period(period), waited, body).await
+    }
+
+    pub(crate) async fn once_as<G: Guard + From<FencedGuard>, T, E>(
+        &self,
+        name: &str,
+        retention: Retention,
+        body: impl AsyncFnOnce(&mut G) -> Result<T, E>,
+    ) -> Result<Once<T>, OnceError<T, E>> {
+        self.once_after(name, retention, Duration::ZERO, body).await
+    }
+
+    async fn once_after<G: Guard + From<FencedGuard>, T, E>(
+        &self,
+        name: &str,
+        retention: Retention,
+        waited: Duration,
+        body: impl AsyncFnOnce(&mut G) -> Result<T, E>,
+    ) -> Result<Once<T>, OnceError<T, E>> {
+        let invalid = |error| OnceError::Acquire(AcquireError::Options(error));
+        self.backend.check_retention(retention).map_err(invalid)?;
+        let called = self.clock.now();
+        let deadline = called.plus(self.default_params().map_err(invalid)?.wait);
+        let waited = || waited.saturating_add(self.clock.now().since(called));
+        let claimed = self.claim_job(name, retention, deadline, waited).await;
+        let mut guard: G = match claimed.map_err(OnceError::Acquire)? {
+            Once::Ran(guard) => guard,
+            Once::AlreadyRan => return Ok(Once::AlreadyRan),
+            Once::Running => return Ok(Once::Running),
+        };
+        let lease: Arc<dyn Lease> = guard.borrow().lend();
+        let (retention, earlier) =
+            first_attempt(&*lease, retention, self.clock.now().since(called)).await;
+        let began = self.clock.now();
+        // The lock may have expired since its grant, and calling `body` may already start the job.
+        let ended = while_held(&lease, pin!(async { body(&mut guard).await })).await;
+        let value: T =
+            match ended.map_or(Err(OnceError::Lost), |result| result.map_err(OnceError::Body)) {
+                Ok(value) => value,
+                Err(error) => {
+                    guard.into().release().await.ok();
+                    return Err(error);
+                }
+            };
+        let elapsed = earlier.saturating_add(self.clock.now().since(began));
+        let is_brief = retention.ttl(elapsed).is_none_or(|ttl| ttl < SUCCESS_TTL);
+        let success = (is_brief && !matches!(retention, Retention::After(_)))
+            .then_some(NewRecord::Timer { kind: RecordKind::Success, ttl: SUCCESS_TTL });
+        match self.complete(guard.into(), name.to_owned(), retention, elapsed, success).await {
+            Ok(()) => Ok(Once::Ran(value)),
+            Err(Unconfirmed::Record(nodes)) => Err(OnceError::NotRemembered { value, nodes }),
+            Err(Unconfirmed::Ownership(error)) => Err(OnceError::Release { value, error }),
+        }
+    }
+
+    /// Returns the lock in `Once::Ran` if this call should run the job.
+    async fn claim_job<G: Guard + From<FencedGuard>>(
+        &self,
+        name: &str,
+        retention: Retention,
+        deadline: Moment,
+        waited: impl Fn() -> Duration,
+    ) -> Result<Once<G>, AcquireError> {
+        let max_age = retention.ttl(Duration::ZERO).unwrap_or_default();
+        loop {
+            let acquire = |wait| self.acquire_for_job::<G>(name, wait);
+            let Some(guard) = self.acquire_unless_held(name, deadline, true, acquire).await? else {
+                // The holder may only be reading the record of a finished job.
+                let is_done = matches!(self.backend.completion_ttl(name).await, Ok(Some(ttl)) if ttl != Duration::MAX);
+                return Ok(if is_done { Once::AlreadyRan } else { Once::Running });
+            };
+            let lease: Arc<dyn Lease> = guard.borrow().lease();
+            let mut record = lease.read(RecordKind::Completion, name, max_age).await;
+            if record == Ok(None) && matches!(retention, Retention::Period(_)) {
+                // Measured before the read, so that an earlier success never appears recent.
+                let waited = waited();
+                let success = lease.read(RecordKind::Success, name, Duration::ZERO).await;
+                let is_recent =
+                    |success: &Record| SUCCESS_TTL.saturating_sub(success.remaining) < waited;
+                record = success.map(|success| success.filter(is_recent));
+            }
+            if record == Ok(None) {
+                return Ok(Once::Ran(guard));
+            }
+            guard.into().release().await.ok();
+            let Err(error) = record else { return Ok(Once::AlreadyRan) };
+            let is_outage = error.nodes().is_some_and(|nodes| nodes.failed() > 0);
+            if !is_outage || self.clock.now() >= deadline {
+                return Err(error.context("read the completion record of", name));
+            }
+            sleep(RETRY_DELAY).await;
+            self.before_retry(deadline.since(self.clock.now())).await;
+        }
+    }
+
+    /// Acquires the lock with a fencing token, or without one if the servers cannot issue it.
+    async fn acquire_for_job<G: Guard + From<FencedGuard>>(
+        &self,
+        name: &str,
+        wait: Duration,
+    ) -> Result<G, AcquireError> {
+        let options = LockOptions::new().wait_timeout(wait);
+        match self.acquire_as::<FencedGuard>(name, &options).await {
+            Err(error) if is_counter_unusable(&error) => self.acquire_as(name, &options).await,
+            acquired => acquired.map(G::from),
+        }
+    }
+}
+
+/// Whether a Redis node rejected a fenced attempt because its token counter holds other data.
+/// Permissions are no such cause, because an unfenced attempt declares the same keys.
+fn is_counter_unusable(error: &AcquireError) -> bool {
+    let causes = ["ERR quorumlock:", "WRONGTYPE"];
+    let mut nodes = error.nodes().into_iter().flat_map(NodeReports::iter);
+    error.is_no_quorum()
+        && nodes.any(|node| {
+            matches!(&node.outcome, NodeOutcome::Failed(NodeFailure::Rejected { message })
+                if causes.iter().any(|cause| message.contains(cause)))
+        })
+}
+
+/// Records the first attempt of a period. Returns the retention to use, and the time since that attempt.
+///
+/// This is best effort: if it fails, the period counts from the current attempt.
+async fn first_attempt(
+    lease: &dyn Lease,
+    retention: Retention,
+    waited: Duration,
+) -> (Retention, Duration) {
+    if let (Retention::Period(period), Some(ttl)) = (retention, retention.ttl(Duration::ZERO)) {
+        let first =
+            lease.read(RecordKind::FirstAttempt, lease.name(), Duration::ZERO).await.ok().flatten();
+        // A record from a longer period is replaced.
+        if let Some(elapsed) = first.and_then(|first| ttl.checked_sub(first.remaining)) {
+            return (Retention::Retry(period), elapsed);
+        }
+        // The period began when the caller's timer fired. A very late run counts for the next period
+        // instead, because its record would be too short to stop the other waiting replicas.
+        let waited = if waited < period.mul_f64(0.8) { waited } else { Duration::ZERO };
+        let first =
+            NewRecord::Timer { kind: RecordKind::FirstAttempt, ttl: ttl.saturating_sub(waited) };
+        lease.write(lease.name(), &first).await.ok();
+        return (retention, waited);
+    }
+    (retention, Duration::ZERO)
+}

@@ -1,0 +1,213 @@
+//! Acquires a job's lock, and decides from its records whether to start a run.
+
+use std::time::Duration;
+
+use super::{MAX_SLEEP, Run, Scheduler};
+use crate::{
+    backend::{
+        interface::{Lease, RecordKind},
+        metrics,
+    },
+    client::{guard::fenced_guard::FencedGuard, jobs::completion::RETRY_DELAY},
+    types::{
+        error::AcquireError,
+        history::{Decision, Deployment, History},
+        job_request::JobRequest,
+        options::{LockOptions, millis},
+        retention::occurrence_key,
+        schedule::{MAX_SKEW, Occurrence, is_plausible},
+    },
+};
+
+/// A job's records, read under its lock.
+struct Records {
+    is_completed: bool,
+    history: History,
+    pause: JobRequest,
+    trigger: JobRequest,
+}
+
+impl Scheduler<'_> {
+    /// Returns a run if this replica should start one before the next occurrence is due.
+    /// Unless `may_attempt` is set, that can only be a requested run.
+    pub(super) async fn claim(
+        &mut self,
+        occurrence: Occurrence,
+        may_attempt: bool,
+    ) -> Result<Option<Run>, AcquireError> {
+        let (mut delay, mut has_warned) = (RETRY_DELAY, false);
+        while self.now() < occurrence.next {
+            let options = LockOptions::new().wait_timeout(occurrence.left(self.now()));
+            let acquired = tokio::select! {
+                biased;
+                () = self.stopping.cancelled() => return Err(AcquireError::ShutDown),
+                acquired = self.locker.acquire_as(self.name, &options) => acquired,
+            };
+            let claimed = match acquired {
+                Ok(guard) => self.choose_run(guard, occurrence, may_attempt).await,
+                Err(error) => Err(error),
+            };
+            match claimed {
+                _ if self.locker.background.closing.is_cancelled() => {
+                    return Err(AcquireError::ShutDown);
+                }
+                Err(error) if !error.is_retryable() => return Err(error),
+                Ok(run) if !run.as_ref().is_some_and(|run| run.guard.is_lost()) => return Ok(run),
+                Err(error) if !has_warned && !error.is_contended() => {
+                    has_warned = true;
+                    tracing::warn!(job = self.name, %error, "cannot start the job; retrying");
+                }
+                Ok(_) | Err(_) => {}
+            }
+            self.pause(delay.min(occurrence.left(self.now()))).await?;
+            delay = delay.saturating_mul(2).min(MAX_SLEEP);
+        }
+        Ok(None)
+    }
+
+    async fn read(&self, lease: &dyn Lease, at: u64) -> Result<Records, AcquireError> {
+        let (key, age) =
+            (occurrence_key(self.name, at), Duration::from_millis(self.now().saturating_sub(at)));
+        let starts_age = if self.schedule.total_attempts.is_some() { age } else { Duration::ZERO };
+        let (completion, history, pause, trigger) = tokio::try_join!(
+            lease.read(RecordKind::Completion, &key, age),
+            lease.read(RecordKind::History, self.name, starts_age),
+            lease.read(RecordKind::Pause, self.name, Duration::ZERO),
+            lease.read(RecordKind::Trigger, self.name, Duration::ZERO),
+        )?;
+        Ok(Records {
+            is_completed: completion.is_some(),
+            history: History::parse(history),
+            pause: self.monitor.latest_pause(JobRequest::parse(pause)),
+            trigger: self.monitor.latest_trigger(JobRequest::parse(trigger)),
+        })
+    }
+
+    /// Decides what to start, and updates the records accordingly.
+    async fn choose_run(
+        &mut self,
+        guard: FencedGuard,
+        occurrence: Occurrence,
+        may_attempt: bool,
+    ) -> Result<Option<Run>, AcquireError> {
+        let (lease, at) = (guard.lease(), occurrence.at);
+        let Records { is_completed, mut history, pause, trigger } = self.read(&*lease, at).await?;
+        // Read the clock after the records: if the completion record has expired, `now` is past
+        // `occurrence.next`, so the job does not run again.
+        let (now, stored) = (self.now(), history.clone());
+        let since = self.register(&mut history, occurrence, now);
+        history.reconcile(is_completed.then_some(at), now);
+
+        let earliest = since.max(self.resumed_at(pause, now).await);
+        self.completed = is_completed.then_some(at).or(self.completed);
+        let decision = if self.completed == Some(at) || pause.is_open {
+            Decision::Ignore
+        } else {
+            history.decide(&self.schedule, occurrence, earliest, now)
+        };
+        let decision = match self.take_trigger(trigger, now).await? {
+            // After an extra run, the occurrence would repeat its work, or be too late to start.
+            Some(_) if decision == Decision::Start => decision,
+            Some(at) => {
+                history.begin_run(&self.locker.identity, now);
+                self.store_or_warn(&*lease, &mut history).await;
+                return Ok(Some(Run { guard, history, at, occurrence: None }));
+            }
+            None if may_attempt => decision,
+            None => Decision::Ignore,
+        };
+        let missed = || history.missed(&self.schedule, earliest, at);
+        let skipped = match decision {
+            Decision::Start => missed(),
+            Decision::Skip => missed().saturating_add(1),
+            Decision::GiveUp | Decision::Ignore => 0,
+        };
+        match decision {
+            Decision::Start => {
+                history.start(&self.schedule.to_string(), at);
+                history.begin_run(&self.locker.identity, now);
+            }
+            Decision::Skip => history.skip(at),
+            Decision::GiveUp => self.report_giving_up(at),
+            Decision::Ignore => {}
+        }
+        if decision == Decision::Start && self.schedule.total_attempts.is_none() {
+            self.store_or_warn(&*lease, &mut history).await;
+        } else if history != stored {
+            self.locker.write_history(&*lease, &mut history).await?;
+        }
+        self.since = Some(since);
+        self.report_skipped(skipped);
+        let run = Run { guard, history, at, occurrence: Some(occurrence) };
+        Ok((decision == Decision::Start).then_some(run))
+    }
+
+    /// Returns the time of a requested run that this replica must start. Closing the request
+    /// first makes it start at most one run.
+    async fn take_trigger(
+        &mut self,
+        trigger: JobRequest,
+        now: u64,
+    ) -> Result<Option<u64>, AcquireError> {
+        if trigger.is_pending(now) {
+            self.taken = Some((trigger.unix_ms, trigger.update(false, now)));
+        } else {
+            // A write that timed out may have been applied, but only to a minority.
+            self.taken.take_if(|(_, closed)| trigger != *closed);
+        }
+        if let Some((_, closed)) = self.taken {
+            self.locker.write_request(RecordKind::Trigger, self.name, closed).await?;
+            // The servers may lose the write before the next poll.
+            self.monitor.latest_trigger(closed);
+        }
+        Ok(self.taken.map(|(at, _)| at))
+    }
+
+    /// Returns when the job was last resumed, and reports a new pause.
+    async fn resumed_at(&mut self, pause: JobRequest, now: u64) -> u64 {
+        if !std::mem::replace(&mut self.is_paused, pause.is_open) && pause.is_open {
+            tracing::warn!(
+                job = self.name,
+                "the job is paused; no scheduled run or retry starts until it is resumed"
+            );
+        }
+        if pause.is_open || is_plausible(pause.unix_ms, now) {
+            return pause.unix_ms;
+        }
+        // The time comes from a wrong clock, and would block the occurrences just before it.
+        self.locker.write_request(RecordKind::Pause, self.name, pause.update(false, 0)).await.ok();
+        0
+    }
+
+    /// Adds this replica's schedule to the history, and returns when it was first seen.
+    fn register(&self, history: &mut History, occurrence: Occurrence, now: u64) -> u64 {
+        let started = now.saturating_sub(millis(self.locker.clock.now().since(self.started)));
+        let own = Deployment {
+            text: self.schedule.to_string(),
+            // The servers' clocks may have been corrected since the previous reading.
+            since: self
+                .since
+                .map_or(started, |since| since.min(started.saturating_add(millis(MAX_SKEW)))),
+            next: occurrence.next,
+        };
+        history.register(own, self.since.is_none())
+    }
+
+    /// For updates that only affect catching up and reporting, and so need not delay the job.
+    async fn store_or_warn(&self, lease: &dyn Lease, history: &mut History) {
+        if let Err(error) = self.locker.write_history(lease, history).await {
+            tracing::warn!(job = self.name, %error, "cannot store the job's history");
+        }
+    }
+
+    fn report_skipped(&self, skipped: u64) {
+        if skipped > 0 {
+            tracing::warn!(
+                job = self.name,
+                skipped,
+                "skipped occurrences that could not start in time"
+            );
+            metrics::job_skipped(self.name, skipped);
+        }
+    }
+}

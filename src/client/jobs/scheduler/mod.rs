@@ -1,0 +1,285 @@
+//! Runs each occurrence of a job on one replica.
+//!
+//! 1. When an occurrence is due, or an operator requests a run, every replica queues for the job's lock.
+//! 2. The holder reads the job's records and [decides](claim) whether to start a run.
+//! 3. It [runs the job](attempt) and records the outcome. The others stand by in case it fails.
+//!
+//! Throughout, each replica [monitors](monitor) the records for an operator's requests.
+
+mod claim;
+mod attempt;
+mod monitor;
+mod poll;
+
+use std::{
+    convert::Infallible,
+    fmt::Display,
+    pin::pin,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+use self::monitor::Monitor;
+use super::completion::RETRY_DELAY;
+use crate::{
+    backend::metrics,
+    client::{
+        guard::fenced_guard::FencedGuard,
+        locker::{Locker, check_runtime},
+    },
+    runtime::clock::Moment,
+    types::{
+        error::AcquireError,
+        history::History,
+        job_request::JobRequest,
+        retention::check_job_name,
+        schedule::{Occurrence, Schedule, is_plausible},
+    },
+};
+
+/// Timers do not follow the wall clock, so the scheduler rereads it at this interval.
+const MAX_SLEEP: Duration = Duration::from_secs(5);
+
+impl Locker {
+    /// Runs `job` at each time in `schedule`, on one of the replicas that call this with the same `name`.
+    ///
+    /// The job receives a guard for the lock `name`, and the scheduled time. The lock keeps runs
+    /// from overlapping, and a run is cancelled only if the lock is lost. If the job fails or its
+    /// replica crashes, another replica retries it until the next occurrence is due. Each replica
+    /// makes at most [`Schedule::attempts`] attempts.
+    /// After downtime, the latest missed occurrence runs if it is within the
+    /// [catch-up window](Schedule::catch_up). A new or changed schedule starts with its next time.
+    /// [`jobs`](Self::jobs) shows the job's state, and [`pause_job`](Self::pause_job) and
+    /// [`trigger_job`](Self::trigger_job) control it.
+    ///
+    /// Each run gets a clone of `job`, so a counter that it owns starts from the same value every
+    /// time. Capture shared state instead, such as an `&AtomicU64` or an `Arc<Mutex<_>>`; the
+    /// [guide](crate::guide#periodic-jobs) has an example. Give any tasks that `job` spawns a
+    /// [`cancellation_token`](crate::LockGuard::cancellation_token).
+    ///
+    /// **A crash between finishing the job and recording its completion repeats the occurrence.** Use
+    /// the scheduled time as an idempotency key to make that harmless. `docs/jobs.md` has the details.
+    ///
+    /// # Errors
+    ///
+    /// Returns only if the name, schedule or options are invalid, or if the client or its runtime shuts down.
+    /// Errors from `job` are logged and counted. A panic in `job` releases the lock and propagates.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: dropping the future cancels a running job, and another replica takes over.
+    /// To let the job finish, use [`schedule_until`](Self::schedule_until).
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn bill(_: std::time::SystemTime, _: quorumlock::FencingToken) -> std::io::Result<()> { Ok(()) }
+    /// # async fn example(locker: quorumlock::Locker) -> Result<(), quorumlock::AcquireError> {
+    /// use quorumlock::Schedule;
+    /// use std::time::Duration;
+    ///
+    /// let hourly = Schedule::every(Duration::from_secs(3600));
+    /// locker.schedule("billing", hourly, async |guard, at| bill(at, guard.token()).await).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn schedule<E: Display>(
+        &self,
+        name: &str,
+        schedule: Schedule,
+        job: impl AsyncFnOnce(&FencedGuard, SystemTime) -> Result<(), E> + Clone,
+    ) -> Result<Infallible, AcquireError> {
+        Scheduler::new(self, name, schedule)?.run(job).await
+    }
+
+    /// Like [`schedule`](Self::schedule), but drains once `stop` resolves: it starts no further
+    /// run, and returns when the run in progress has finished and been recorded.
+    ///
+    /// After the [drain timeout](Schedule::drain_timeout), the run is cancelled and another
+    /// replica retries it. Call [`shutdown`](Self::shutdown) afterwards, since it cancels the run.
+    ///
+    /// # Errors
+    ///
+    /// See [`schedule`](Self::schedule).
+    ///
+    /// # Cancel safety
+    ///
+    /// See [`schedule`](Self::schedule).
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn bill(_: std::time::SystemTime) -> std::io::Result<()> { Ok(()) }
+    /// # async fn example(locker: quorumlock::Locker, hourly: quorumlock::Schedule) -> Result<(), quorumlock::AcquireError> {
+    /// let stop = tokio::signal::ctrl_c();
+    /// locker.schedule_until("billing", hourly, stop, async |_guard, at| bill(at).await).await?;
+    /// locker.shutdown().await;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn schedule_until<E: Display>(
+        &self,
+        name: &str,
+        schedule: Schedule,
+        stop: impl Future,
+        job: impl AsyncFnOnce(&FencedGuard, SystemTime) -> Result<(), E> + Clone,
+    ) -> Result<(), AcquireError> {
+        let limit = schedule.drain_timeout;
+        let scheduler = Scheduler::new(self, name, schedule)?;
+        let stopping = scheduler.stopping.clone();
+        let mut running = pin!(scheduler.run(job));
+        tokio::select! {
+            biased;
+            _ = stop => stopping.cancel(),
+            Err(error) = &mut running => return Err(error),
+        }
+        match timeout(limit, running).await {
+            Ok(Err(AcquireError::ShutDown)) => {}
+            Ok(Err(error)) => return Err(error),
+            Err(_) => tracing::warn!(
+                job = name,
+                ?limit,
+                "job cancelled because it outlasted the drain timeout"
+            ),
+        }
+        Ok(())
+    }
+}
+
+struct Scheduler<'a> {
+    locker: &'a Locker,
+    name: &'a str,
+    schedule: Schedule,
+    started: Moment,
+    /// When the schedule was first seen, once this replica has registered it.
+    since: Option<u64>,
+    /// Whether the job was paused at the last claim.
+    is_paused: bool,
+    /// The time of a requested run that this replica may have taken, and the record that shows it.
+    taken: Option<(u64, JobRequest)>,
+    /// The latest occurrence that this replica has seen succeed. The servers may lose its record.
+    completed: Option<u64>,
+    monitor: Arc<Monitor>,
+    /// Cancelled by a drain or a shutdown. Every wait then fails with `ShutDown`.
+    stopping: CancellationToken,
+}
+
+/// A run that this replica is about to start.
+struct Run {
+    guard: FencedGuard,
+    history: History,
+    /// The time that the job receives.
+    at: u64,
+    /// `None` for an extra run.
+    occurrence: Option<Occurrence>,
+}
+
+impl<'a> Scheduler<'a> {
+    fn new(locker: &'a Locker, name: &'a str, schedule: Schedule) -> Result<Self, AcquireError> {
+        check_job_name(name)?;
+        schedule.check()?;
+        locker.default_params()?;
+        check_runtime()?;
+        metrics::job_registered(name);
+        #[cfg(feature = "cron")]
+        if let Some(warning) = schedule.warning() {
+            tracing::warn!(job = name, "{warning}");
+        }
+        let stopping = locker.background.closing.child_token();
+        Ok(Self {
+            locker,
+            name,
+            schedule,
+            started: locker.clock.now(),
+            since: None,
+            is_paused: false,
+            taken: None,
+            completed: None,
+            monitor: Arc::new(Monitor::new(locker, name)),
+            stopping,
+        })
+    }
+
+    async fn run<E: Display>(
+        mut self,
+        job: impl AsyncFnOnce(&FencedGuard, SystemTime) -> Result<(), E> + Clone,
+    ) -> Result<Infallible, AcquireError> {
+        let _monitoring = self.monitor.spawn();
+        loop {
+            // The servers' clocks may be unknown until the client is ready.
+            while !self.locker.is_ready() {
+                self.pause(RETRY_DELAY).await?;
+            }
+            let mut occurrence = self.schedule.current(self.now());
+            let (mut failures, mut may_attempt) = (0, true);
+            while may_attempt || self.wait_for_work(&mut occurrence).await? {
+                let run = self.claim(occurrence, may_attempt).await?;
+                // Any run serves the request that this replica has taken.
+                self.taken.take_if(|_| run.is_some());
+                match run {
+                    None => may_attempt = false,
+                    Some(run) if run.occurrence.is_none() => {
+                        self.attempt(run, 0, job.clone()).await?;
+                    }
+                    Some(run) => {
+                        may_attempt = !self.attempt(run, failures, job.clone()).await?;
+                        self.completed = Some(occurrence.at).filter(|_| !may_attempt);
+                        failures = failures.saturating_add(1);
+                        if may_attempt && failures >= self.schedule.attempts {
+                            self.report_giving_up(occurrence.at);
+                            may_attempt = false;
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    fn now(&self) -> u64 {
+        self.locker.unix_ms()
+    }
+
+    /// Sleeps for `duration`. Fails if the scheduler stops.
+    async fn pause(&self, duration: Duration) -> Result<(), AcquireError> {
+        match timeout(duration, self.stopping.cancelled()).await {
+            Ok(()) => Err(AcquireError::ShutDown),
+            Err(_) => self.locker.backend.closed().map_or(Ok(()), Err),
+        }
+    }
+
+    /// Returns true when the records need attention, and false when the next occurrence is due.
+    async fn wait_for_work(&self, occurrence: &mut Occurrence) -> Result<bool, AcquireError> {
+        let own = self.schedule.to_string();
+        // Another schedule, an operator or a loss of data can remove this one from the history.
+        let mut needs_claim = pin!(self.monitor.until(|polled| {
+            polled.trigger.is_pending(self.now()) || !polled.history.lists(&own)
+        }));
+        loop {
+            let now = self.now();
+            if now >= occurrence.next {
+                return Ok(false);
+            }
+            // The clock was far ahead and has been corrected.
+            if !is_plausible(occurrence.at, now) {
+                *occurrence = self.schedule.current(now);
+            }
+            let limit = self.locker.clock.max_sleep(MAX_SLEEP);
+            tokio::select! {
+                biased;
+                paused = self.pause(occurrence.left(now).min(limit)) => paused?,
+                () = &mut needs_claim => return Ok(true),
+            }
+        }
+    }
+
+    fn report_giving_up(&self, at_ms: u64) {
+        tracing::warn!(
+            job = self.name,
+            at_ms,
+            "giving up on the occurrence after its last attempt"
+        );
+    }
+}

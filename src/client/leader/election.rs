@@ -1,0 +1,132 @@
+//! Leader election.
+
+use std::{borrow::Borrow, pin::pin, time::Duration};
+
+use crate::{
+    client::{
+        guard::{Guard, LockGuard, fenced_guard::FencedGuard},
+        locker::{Locker, loss_cause::Hold, run::while_held},
+    },
+    types::{error::AcquireError, error_debug::debug_as_display, options::LockOptions},
+};
+
+/// The error returned by [`Locker::lead_with`], [`Locker::campaign`] and [`Election::changed`](crate::Election::changed).
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum LeadError {
+    /// The arguments are invalid, or the [`Locker`] or its runtime was shut down. Contention and
+    /// unavailable nodes cause this error only if [`Locker::with_options`] sets a timeout.
+    #[error("leader election stopped: {0}")]
+    Acquire(#[from] AcquireError),
+    /// The candidate has [resigned](crate::Election::resign).
+    #[error("leader election stopped: the candidate has resigned")]
+    Resigned,
+}
+
+debug_as_display!(LeadError);
+
+impl Locker {
+    /// Joins a leader election and runs `term` while this replica is the leader.
+    ///
+    /// The leader holds the lock `name` with a fencing token. If it loses the lock, `term` is
+    /// cancelled at its next `.await` that yields. The replica then rejoins the election, and runs a
+    /// clone of `term` when it is elected again. When `term` returns, the replica steps down and
+    /// this method returns its value. Call it again to rejoin the election. Give any tasks that `term`
+    /// spawns a [`cancellation_token`](LockGuard::cancellation_token).
+    ///
+    /// A successor is elected as soon as the leader steps down, or when its lock expires if it
+    /// crashes. While too few nodes are available, the call keeps waiting. Followers can find the
+    /// leader with [`watch_holder`](Self::watch_holder).
+    ///
+    /// [`max_hold`](LockOptions::max_hold) limits every term, even a healthy one. The client logs one
+    /// warning if that limit comes from the builder instead of [`with_options`](Self::with_options).
+    /// To query leadership instead of running a closure, use [`campaign`](Self::campaign).
+    ///
+    /// # Errors
+    ///
+    /// Returns [`LeadError`] if the name or options are invalid, if the client has stopped, or if a
+    /// timeout set by [`with_options`](Self::with_options) elapses before an election is won.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: dropping the future cancels `term` and releases the lock in the background.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let locker = quorumlock::Locker::open("memory://").await?;
+    /// # async fn next_event() -> Option<u32> { None }
+    /// # async fn publish(_event: u32, _token: quorumlock::FencingToken) {}
+    /// locker
+    ///     .lead_with("outbox-relay", async |term| {
+    ///         while let Some(event) = next_event().await {
+    ///             publish(event, term.token()).await;
+    ///         }
+    ///     })
+    ///     .await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[doc(alias = "lead")]
+    pub async fn lead_with<T>(
+        &self,
+        name: &str,
+        term: impl AsyncFnOnce(&FencedGuard) -> T + Clone,
+    ) -> Result<T, LeadError> {
+        loop {
+            let (guard, hold) = self.win_election::<FencedGuard>(name).await?;
+            let term = term.clone();
+            let ended = while_held(&hold.lease, pin!(term(&guard))).await;
+            step_down(&hold, guard.into(), ended.is_none()).await;
+            if let Some(value) = ended {
+                return Ok(value);
+            }
+        }
+    }
+
+    pub(crate) async fn win_election<G: Guard + Borrow<FencedGuard>>(
+        &self,
+        name: &str,
+    ) -> Result<(G, Hold), AcquireError> {
+        self.warn_about_max_hold(name);
+        let options: LockOptions =
+            LockOptions::new().wait_timeout(self.context.defaults.election_wait);
+        let guard: G = self.acquire_as(name, &options).await?;
+        let fenced: &FencedGuard = guard.borrow();
+        tracing::info!(name, token = %fenced.token(), "became leader");
+        let hold = Hold::new(self, fenced.lease());
+        hold.lease.loss().mark_as_leader();
+        Ok((guard, hold))
+    }
+
+    fn warn_about_max_hold(&self, name: &str) {
+        let defaults = &self.context.defaults;
+        let is_inherited = |limit: &Duration| defaults.inherits_max_hold && *limit != Duration::MAX;
+        if let Some(max_hold) = defaults.max_hold.filter(is_inherited) {
+            self.max_hold_warning.call_once(|| {
+                tracing::warn!(
+                    name,
+                    ?max_hold,
+                    "the client's max_hold ends every term of this leader, even a healthy one; set \
+                     max_hold with with_options on the calls that need it"
+                );
+            });
+        }
+    }
+}
+
+/// Taking the guard proves that the term's future, which borrows it, has been dropped.
+pub(crate) async fn step_down(hold: &Hold, guard: LockGuard, was_cancelled: bool) {
+    let name = hold.lease.name();
+    // A slow release must not make an earlier expiry look like the end of `max_hold`.
+    let cause = was_cancelled.then(|| hold.loss_cause());
+    let is_lost = guard.release().await.is_err_and(|error| error.is_lost());
+    let cause = cause.or_else(|| is_lost.then(|| hold.loss_cause()));
+    if let Some(cause) = cause.filter(|_| !hold.lease.loss().has_stepped_down()) {
+        tracing::warn!(name, cause, "lost leadership");
+    } else {
+        tracing::info!(name, "resigned leadership");
+    }
+}

@@ -1,0 +1,235 @@
+//! The basic operations: options, acquisition, node status and shutdown.
+
+use std::{sync::Arc, time::Duration};
+
+use tracing::Instrument;
+
+use super::{Locker, check_runtime};
+use crate::{
+    backend::{
+        interface::{Grant, Pending},
+        metrics::Waiting,
+        status::{NodeEvents, NodeStatus, StatusReceiver},
+    },
+    client::guard::{Guard, GuardContext, LockGuard, fenced_guard::FencedGuard},
+    types::{
+        error::AcquireError,
+        options::{Defaults, LockOptions, LockParams, OptionsError},
+        raw_key_error::RawKeyError,
+        report::Drained,
+        resource::check_name,
+    },
+};
+
+impl Locker {
+    /// Returns a handle to the same client that applies `options` to every call.
+    ///
+    /// The handle is cheap to create, and inherits unset options from `self`. Invalid options are
+    /// reported by the call that uses them. [`wait_timeout`](LockOptions::wait_timeout) also limits
+    /// [`lead_with`](Self::lead_with), which otherwise waits indefinitely. It does not affect
+    /// [`campaign`](Self::campaign), [`schedule`](Self::schedule) or the `try_` methods, except that
+    /// [`try_run`](Self::try_run) retries for that long during an outage.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let locker = quorumlock::Locker::open("memory://").await?;
+    /// use std::time::Duration;
+    ///
+    /// use quorumlock::LockOptions;
+    ///
+    /// let options = LockOptions::new().wait_timeout(Duration::from_millis(500));
+    /// let permit = locker.with_options(options).permit("smtp", 5).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[must_use]
+    #[doc(alias("acquire_with", "acquire_fenced_with"))]
+    pub fn with_options(&self, options: LockOptions) -> Self {
+        let defaults = self.context.defaults.with(options);
+        self.with_context(defaults, None)
+    }
+
+    /// Returns a handle whose errors and guards name `kind` and `name` instead of their own locks.
+    pub(in crate::client) fn acquiring(&self, kind: &'static str, name: &str) -> Self {
+        self.with_context(self.context.defaults, Some((kind, name.to_owned())))
+    }
+
+    fn with_context(&self, defaults: Defaults, subject: Option<(&'static str, String)>) -> Self {
+        let context = GuardContext { defaults, held: Arc::clone(&self.context.held), subject };
+        Self { context: Arc::new(context), ..self.clone() }
+    }
+
+    /// Names the caller's request in the error of an acquisition of `lock`.
+    pub(in crate::client) fn explain(&self, mut error: AcquireError, lock: &str) -> AcquireError {
+        let (action, requested) = self.context.describe("acquire", lock);
+        if let AcquireError::Options(OptionsError::RawKey(
+            RawKeyError::Reserved { name } | RawKeyError::OtherSlot { name, .. },
+        )) = &mut error
+        {
+            requested.clone_into(name);
+        }
+        error.context(&action, requested)
+    }
+
+    /// Acquires the lock named `resource`, waiting until it is free.
+    ///
+    /// Prefer [`run`](Self::run) if the work fits in a closure.
+    ///
+    /// Waiters are served in arrival order across all processes. The call times out after the
+    /// builder's [`wait_timeout`](crate::LockerBuilder::wait_timeout). The lock is renewed in the background until
+    /// the guard is released or dropped.
+    ///
+    /// Locks are not reentrant: a task that already holds the lock waits like any other caller,
+    /// and times out with the message "held by this client".
+    ///
+    /// # Errors
+    ///
+    /// After the timeout, returns the error of the last attempt: usually
+    /// [`AcquireError::Contended`] if the lock is still held, or [`AcquireError::NoQuorum`] if too
+    /// few nodes are available. Returns [`AcquireError::Options`] immediately if the name is empty
+    /// or longer than 1,024 bytes. The caller holds no lock after an error.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: dropping the future releases any partial acquisition in the background.
+    pub async fn acquire(&self, resource: &str) -> Result<LockGuard, AcquireError> {
+        self.acquire_as(resource, &const { LockOptions::new() }).await
+    }
+
+    /// Makes one attempt to acquire the lock, without waiting for its holder.
+    ///
+    /// On Redis, this takes at most one [node timeout](crate::LockerBuilder::node_timeout). It fails
+    /// while the quarantine of restarted servers prevents a quorum, so a short-lived program should
+    /// call [`wait_until_ready`](Self::wait_until_ready) first. Right after
+    /// [`connect_lazy`](crate::LockerBuilder::connect_lazy), it also waits for the client to connect.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`AcquireError::Contended`] if the lock is held. See [`acquire`](Self::acquire) for
+    /// the other errors.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: dropping the future releases any partial acquisition in the background.
+    pub async fn try_acquire(&self, resource: &str) -> Result<LockGuard, AcquireError> {
+        self.acquire_as(resource, &LockOptions::new().wait_timeout(Duration::ZERO)).await
+    }
+
+    /// Acquires the lock with a fencing token, waiting until it is free.
+    ///
+    /// This waits like [`acquire`](Self::acquire). On Redis, it takes an extra round trip only if
+    /// the nodes' token counters differ. See [`FencedGuard`] for an example.
+    ///
+    /// # Errors
+    ///
+    /// See [`acquire`](Self::acquire). Also returns [`AcquireError::NoQuorum`] if too few nodes
+    /// confirm the token.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: dropping the future releases any partial acquisition in the background.
+    pub async fn acquire_fenced(&self, resource: &str) -> Result<FencedGuard, AcquireError> {
+        self.acquire_as(resource, &LockOptions::new()).await
+    }
+
+    /// Makes one attempt to acquire the lock with a fencing token, without waiting for its holder.
+    ///
+    /// On Redis, this can take one node timeout longer than [`try_acquire`](Self::try_acquire).
+    ///
+    /// # Errors
+    ///
+    /// See [`acquire_fenced`](Self::acquire_fenced).
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: dropping the future releases any partial acquisition in the background.
+    pub async fn try_acquire_fenced(&self, resource: &str) -> Result<FencedGuard, AcquireError> {
+        self.acquire_as(resource, &LockOptions::new().wait_timeout(Duration::ZERO)).await
+    }
+
+    pub(crate) async fn acquire_as<G: Guard>(
+        &self,
+        name: &str,
+        options: &LockOptions,
+    ) -> Result<G, AcquireError> {
+        let params = self.context.defaults.params(*options)?;
+        check_name(name)?;
+        self.guarded(name, self.backend.acquire(name, &params, G::IS_FENCED)).await
+    }
+
+    /// Runs one of the caller's acquisitions, with its metrics, span and error message.
+    pub(in crate::client) async fn guarded<G: Guard>(
+        &self,
+        name: &str,
+        acquire: Pending<'_, Grant>,
+    ) -> Result<G, AcquireError> {
+        check_runtime()?;
+        let waiting = Waiting::new(name);
+        let span = tracing::debug_span!("acquire", lock = name);
+        let acquire = self.startup.before(&*self.backend, acquire);
+        let grant = self.background.until_closing(acquire).instrument(span).await;
+        let grant = grant.unwrap_or(Err(AcquireError::ShutDown));
+        waiting.ended(&grant);
+        let grant = grant.map_err(|mut error: AcquireError| {
+            if let AcquireError::Contended(attempt) = &mut error {
+                attempt.nodes.context.is_held_locally = self.context.held.contains(name);
+            }
+            self.explain(error, name)
+        })?;
+        Ok(G::new(grant, Arc::clone(&self.context)))
+    }
+
+    pub(in crate::client) fn default_params(&self) -> Result<LockParams, OptionsError> {
+        self.context.defaults.params(LockOptions::new())
+    }
+
+    /// Returns the last observed status of each node, in configuration order.
+    #[must_use]
+    pub fn nodes(&self) -> Vec<NodeStatus> {
+        self.backend.nodes().into_iter().map(StatusReceiver::status).collect()
+    }
+
+    /// Subscribes to changes in node status, for logging or alerting.
+    ///
+    /// The stream starts with the current status of each node. A slow reader may miss intermediate
+    /// states, but always receives the latest one. The stream ends when the client stops, and does
+    /// not keep the client alive.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example(locker: quorumlock::Locker) {
+    /// use quorumlock::NodeState;
+    ///
+    /// let mut events = locker.node_events();
+    /// while let Some(status) = events.next().await {
+    ///     if status.state != NodeState::Voting {
+    ///         println!("{} for {:?}: {}", status.node, status.since.elapsed(), status.state);
+    ///     }
+    /// }
+    /// # }
+    /// ```
+    pub fn node_events(&self) -> NodeEvents {
+        NodeEvents::new(self.backend.nodes().into_iter())
+    }
+
+    /// Releases all locks, closes all connections and stops the background tasks.
+    ///
+    /// Waits up to about 2 s for nodes to confirm pending releases, and returns a report of the
+    /// unconfirmed ones. Leaders step down, and any remaining guards report their locks as lost.
+    /// Later acquisitions on any clone of this client fail with [`AcquireError::ShutDown`].
+    ///
+    /// Acquisitions in progress fail with the same error. Any locks that they were granted are
+    /// released, even if their futures are no longer polled. The shutdown first waits up to 2 s for
+    /// finished jobs to be recorded.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: the shutdown continues in the background.
+    pub async fn shutdown(&self) -> Drained {
+        self.background.shut_down(&self.backend).await
+    }
+}

@@ -1,0 +1,117 @@
+//! Client tasks that must finish even if their caller is cancelled.
+
+use std::{future::poll_fn, pin::pin, sync::Arc, time::Duration};
+
+use futures::FutureExt;
+use tokio::{sync::oneshot, time::timeout};
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
+
+use crate::{
+    backend::interface::Backend,
+    runtime::{
+        mutex::{Mutex, MutexGuard},
+        spawn::{Spawner, is_in_runtime},
+    },
+    types::{error::AcquireError, report::Drained},
+};
+
+/// How long a shutdown waits for the tasks before it releases their locks.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(in crate::client) struct Background {
+    /// Dropped on shutdown, because it keeps the I/O thread running.
+    spawner: Mutex<Option<Spawner>>,
+    tasks: TaskTracker,
+    /// Cancelled when the shutdown begins.
+    pub(in crate::client) closing: CancellationToken,
+}
+
+impl Background {
+    pub(in crate::client) fn new(spawner: Spawner) -> Self {
+        Self {
+            spawner: Mutex::new(Some(spawner)),
+            tasks: TaskTracker::new(),
+            closing: CancellationToken::new(),
+        }
+    }
+
+    fn spawner(&self) -> MutexGuard<'_, Option<Spawner>> {
+        self.spawner.lock()
+    }
+
+    /// Starts a task on the client's runtime. The receiver fails if the client has stopped.
+    pub(in crate::client) fn spawn<T: Send + 'static>(
+        &self,
+        task: impl Future<Output = T> + Send + 'static,
+    ) -> oneshot::Receiver<T> {
+        self.spawn_untracked(self.tasks.track_future(task))
+    }
+
+    /// Like [`spawn`](Self::spawn), but a shutdown does not wait for the task.
+    pub(in crate::client) fn spawn_untracked<T: Send + 'static>(
+        &self,
+        task: impl Future<Output = T> + Send + 'static,
+    ) -> oneshot::Receiver<T> {
+        let (sender, receiver) = oneshot::channel();
+        if let Some(spawner) = &*self.spawner() {
+            spawner.spawn(task.map(|output| drop(sender.send(output))));
+        }
+        receiver
+    }
+
+    /// Why a task was dropped before it finished.
+    pub(in crate::client) fn stop_reason(&self) -> AcquireError {
+        if self.closing.is_cancelled() {
+            AcquireError::ShutDown
+        } else {
+            AcquireError::RuntimeEnded
+        }
+    }
+
+    /// Runs `future` until the shutdown begins.
+    ///
+    /// The shutdown waits for a poll in progress, so that no request follows its releases. It does
+    /// not wait for the next poll, which may never happen.
+    pub(in crate::client) async fn until_closing<T>(
+        &self,
+        future: impl Future<Output = T>,
+    ) -> Option<T> {
+        let mut until_closing = pin!(async {
+            tokio::select! {
+                biased;
+                () = self.closing.cancelled() => None,
+                output = future => Some(output),
+            }
+        });
+        poll_fn(|context| {
+            let _polling = self.tasks.token();
+            until_closing.as_mut().poll(context)
+        })
+        .await
+    }
+
+    /// Lets the tasks finish, then shuts the backend down. Continues if the caller is cancelled.
+    pub(super) async fn shut_down(self: &Arc<Self>, backend: &Arc<dyn Backend>) -> Drained {
+        self.closing.cancel();
+        self.tasks.close();
+        let (this, backend) = (Arc::clone(self), Arc::clone(backend));
+        let is_busy = !self.tasks.is_empty();
+        let shut_down = async move {
+            if is_busy {
+                timeout(DRAIN_TIMEOUT, this.tasks.wait()).await.ok();
+            }
+            // Not earlier, because another job may finish while its lock is still valid.
+            this.spawner().take();
+            backend.shutdown().await
+        }
+        .boxed()
+        .shared();
+        if !is_in_runtime() {
+            return self.spawn_untracked(shut_down).await.unwrap_or_default();
+        }
+        if let Some(spawner) = self.spawner().as_ref().filter(|_| is_busy) {
+            spawner.spawn(shut_down.clone().map(drop));
+        }
+        shut_down.await
+    }
+}

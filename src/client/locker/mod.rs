@@ -1,0 +1,163 @@
+//! The client: its shared state, and the operations on one lock.
+
+pub(super) mod background;
+pub(super) mod startup;
+pub(super) mod poller;
+pub(crate) mod loss_cause;
+pub(crate) mod run;
+mod acquire;
+mod tickets;
+
+use std::{
+    fmt,
+    panic::{RefUnwindSafe, UnwindSafe},
+    sync::{Arc, Once},
+    time::Duration,
+};
+
+use tokio::sync::Semaphore;
+
+use self::{background::Background, poller::Poller, startup::Startup};
+use super::{guard::GuardContext, slots::queue::Queues};
+use crate::{
+    backend::{
+        interface::{Backend, PolledLock, States},
+        metrics,
+    },
+    runtime::{
+        clock::Clock,
+        rng::RandomSource,
+        spawn::{Environment, is_in_runtime},
+    },
+    types::{
+        error::AcquireError, holder::WATCH_INTERVAL, job_request::POLL_INTERVAL, options::Defaults,
+    },
+};
+
+/// A client for distributed locks on Redis, Valkey, etcd, PostgreSQL or a [store](crate::store).
+///
+/// # Creating a client
+///
+/// - [`Locker::open`] connects to one or more [URLs](crate::LockerBuilder::urls) with default options.
+/// - [`Locker::builder`] also sets the TTL, timeouts, TLS and other [options](crate::LockerBuilder).
+///
+/// Share one client across the application. Cloning is cheap, and clones use the same connections.
+///
+/// # Methods by task
+///
+/// | Task | Methods |
+/// |---|---|
+/// | Run a closure under a lock, with a fencing token | [`run`](Self::run) |
+/// | Run a closure unless the lock is held | [`try_run`](Self::try_run) |
+/// | Acquire a lock and hold a guard | [`acquire`](Self::acquire) |
+/// | Acquire a lock only if it is free | [`try_acquire`](Self::try_acquire) |
+/// | Hold a guard with a fencing token | [`acquire_fenced`](Self::acquire_fenced), [`try_acquire_fenced`](Self::try_acquire_fenced) |
+/// | Change the TTL or timeout of one call | [`with_options`](Self::with_options) |
+/// | Continue a [detached](LockGuard::detach) lock in another process | [`resume`](Self::resume) |
+/// | Elect a leader | [`lead_with`](Self::lead_with) |
+/// | Check whether this replica is the leader | [`campaign`](Self::campaign) |
+/// | Follow the current leader or holder | [`watch_holder`](Self::watch_holder) |
+/// | Run a periodic or cron job on one replica | [`schedule`](Self::schedule), [`schedule_until`](Self::schedule_until) |
+/// | Inspect and control scheduled jobs | [`jobs`](Self::jobs), [`job`](Self::job), [`pause_job`](Self::pause_job), [`resume_job`](Self::resume_job), [`trigger_job`](Self::trigger_job), [`cancel_job_trigger`](Self::cancel_job_trigger), [`remove_job`](Self::remove_job) |
+/// | Run a job once, or with a cooldown | [`once`](Self::once), [`once_per`](Self::once_per), [`retry_once_per`](Self::retry_once_per) |
+/// | Limit concurrency with a semaphore | [`permit`](Self::permit), [`try_permit`](Self::try_permit) |
+/// | Share a lock between readers | [`read`](Self::read), [`write`](Self::write) |
+/// | Acquire multiple locks without deadlock | [`acquire_all`](Self::acquire_all), [`try_acquire_all`](Self::try_acquire_all), [`acquire_all_fenced`](Self::acquire_all_fenced) |
+/// | Wait for the servers, or answer a readiness probe | [`wait_until_ready`](Self::wait_until_ready), [`is_ready`](Self::is_ready) |
+/// | Monitor the servers | [`nodes`](Self::nodes), [`node_events`](Self::node_events), [`diagnose`](Self::diagnose) |
+/// | Inspect held locks | [`holder`](Self::holder), [`holders`](Self::holders), [`holders_with_prefix`](Self::holders_with_prefix), [`holders_of`](Self::holders_of) |
+/// | Release another client's lock | [`force_release`](Self::force_release) |
+/// | Inspect completed jobs | [`completions`](Self::completions), [`completion_ttl`](Self::completion_ttl), [`record_copying`](Self::record_copying) |
+/// | Allow a completed job to run again | [`reset_completion`](Self::reset_completion), [`delete_completion`](Self::delete_completion) |
+/// | Shut down gracefully | [`shutdown`](Self::shutdown) |
+///
+/// The [guide](crate::guide) has examples of the common tasks, and the [guarantees](crate::guarantees)
+/// describe their behaviour under failures.
+///
+/// # Runtimes
+///
+/// On a multi-threaded runtime, connections and renewal run on a
+/// [dedicated thread](crate::LockerBuilder::dedicated_thread). They stop when the last clone and guard are dropped, on
+/// [`shutdown`](Self::shutdown), or when the runtime that created the client shuts down.
+///
+/// Async methods need a tokio runtime with timers enabled, which may differ from the one that created
+/// the client. Outside a runtime, those that can fail return [`AcquireError::NoRuntime`].
+///
+/// # Examples
+///
+/// ```
+/// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let locker = quorumlock::Locker::open("memory://").await?;
+/// // `locker` comes from `Locker::open(urls)`.
+/// let guard = locker.acquire("orders:42").await?;
+/// println!("valid for {:?}", guard.remaining());
+/// assert!(locker.try_acquire("orders:42").await.is_err(), "the lock is already held");
+/// guard.release().await?;
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone)]
+#[doc(alias = "Redlock")]
+pub struct Locker {
+    pub(super) backend: Arc<dyn Backend>,
+    pub(super) background: Arc<Background>,
+    pub(in crate::client) context: Arc<GuardContext>,
+    pub(super) semaphores: Arc<Queues>,
+    /// Limits the attempts of all writers that are draining their readers.
+    pub(super) drains: Arc<Semaphore>,
+    pub(super) startup: Arc<Startup>,
+    pub(super) job_poller: Arc<Poller<States>>,
+    pub(super) lock_poller: Arc<Poller<PolledLock>>,
+    pub(super) max_hold_warning: Arc<Once>,
+    pub(super) clock: Clock,
+    pub(in crate::client) random: RandomSource,
+    pub(in crate::client) identity: Arc<str>,
+}
+
+// A panic in the caller cannot leave the backend half-updated.
+impl UnwindSafe for Locker {}
+impl RefUnwindSafe for Locker {}
+
+impl Locker {
+    pub(in crate::client) fn new(
+        backend: Arc<dyn Backend>,
+        defaults: Defaults,
+        connect_timeout: Duration,
+        environment: Environment,
+    ) -> Self {
+        metrics::describe();
+        let Environment { spawner, clock, random, identity, .. } = environment;
+        let background = Arc::new(Background::new(spawner));
+        let jobs = Poller::new(&backend, &background, clock, POLL_INTERVAL, |backend, names| {
+            backend.poll_jobs(names)
+        });
+        let locks = Poller::new(&backend, &background, clock, WATCH_INTERVAL, |backend, names| {
+            backend.poll_locks(names)
+        });
+        Self {
+            drains: Arc::new(Semaphore::new(backend.max_fan_out())),
+            job_poller: Arc::new(jobs),
+            lock_poller: Arc::new(locks),
+            backend,
+            background,
+            context: Arc::new(GuardContext { defaults, held: Arc::default(), subject: None }),
+            semaphores: Arc::default(),
+            startup: Arc::new(Startup::new(clock, connect_timeout)),
+            max_hold_warning: Arc::new(Once::new()),
+            clock,
+            random,
+            identity: identity.into(),
+        }
+    }
+}
+
+pub(super) fn check_runtime() -> Result<(), AcquireError> {
+    if is_in_runtime() { Ok(()) } else { Err(AcquireError::NoRuntime) }
+}
+
+impl fmt::Debug for Locker {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Locker").field("nodes", &self.nodes()).finish_non_exhaustive()
+    }
+}

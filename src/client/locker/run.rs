@@ -1,0 +1,235 @@
+//! Runs work under a lock, and cancels it if the lock is lost.
+
+use std::{
+    future::poll_fn,
+    pin::{Pin, pin},
+    sync::Arc,
+    task::Poll,
+};
+
+use super::Locker;
+use crate::{
+    backend::loss::{Expiring, lost},
+    client::guard::{LockGuard, fenced_guard::FencedGuard},
+    types::{error::AcquireError, error_debug::debug_as_display, options::LockOptions},
+};
+
+/// The error returned by [`Locker::run`] and [`LockGuard::run`].
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+#[doc(alias = "WithLockError")]
+pub enum RunError {
+    /// The lock was not acquired, so the work did not start.
+    #[error(transparent)]
+    Acquire(#[from] AcquireError),
+    /// The lock was lost. The work may have been cancelled, or may have finished without the lock.
+    #[error(
+        "the lock was lost, so the operation may be incomplete or may have overlapped with another"
+    )]
+    Lost,
+}
+
+debug_as_display!(RunError);
+
+impl RunError {
+    /// Returns `true` if the work did not start because another caller holds the lock or is
+    /// competing for it.
+    #[must_use]
+    pub fn is_contended(&self) -> bool {
+        matches!(self, Self::Acquire(error) if error.is_contended())
+    }
+
+    /// Returns `true` if the lock was acquired and then lost.
+    #[must_use]
+    pub fn is_lost(&self) -> bool {
+        matches!(self, Self::Lost)
+    }
+}
+
+/// Polls the closure to which a guard was [lent](LockGuard::lend). Returns `None` if the lock is
+/// lost first.
+///
+/// Only a closure that returns ends the loan. Otherwise, the end of the guard cancels its
+/// [`lost_token`](LockGuard::lost_token).
+pub(crate) async fn while_held<T>(
+    lease: &Arc<impl Expiring + ?Sized>,
+    body: Pin<&mut impl Future<Output = T>>,
+) -> Option<T> {
+    let value = while_valid(&**lease, body).await?;
+    lease.loss().set_lent(false);
+    Some(value)
+}
+
+/// Polls `body` while the lock is held. Returns `None` if the lock is lost first.
+async fn while_valid<T>(
+    lease: &(impl Expiring + ?Sized),
+    body: Pin<&mut impl Future<Output = T>>,
+) -> Option<T> {
+    until_lost(|| lease.remaining().is_zero(), lost(lease), body).await
+}
+
+/// Like [`while_valid`], for any number of locks.
+pub(in crate::client) async fn until_lost<T>(
+    is_lost: impl Fn() -> bool,
+    lost: impl Future<Output = ()>,
+    mut body: Pin<&mut impl Future<Output = T>>,
+) -> Option<T> {
+    // Check the clock before every poll: after a process pause, the body may wake before the loss
+    // is signalled.
+    let body = poll_fn(|cx| {
+        if is_lost() {
+            return Poll::Ready(None);
+        }
+        body.as_mut().poll(cx).map(Some)
+    });
+    tokio::select! {
+        biased;
+        value = body => value,
+        // Uses a timer of the caller's runtime, because the client's runtime may be blocked or gone.
+        () = lost => None,
+    }
+}
+
+impl LockGuard {
+    /// Runs `work` and returns its output, or cancels it if the lock is lost.
+    ///
+    /// This does not release the lock. [`Locker::run`] describes the limits of cancellation.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`RunError::Lost`] unless the lock is still valid when `work` finishes.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future cancels `work`. The lock stays held, and no token is cancelled.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let locker = quorumlock::Locker::open("memory://").await?;
+    /// # async fn send_mail() {}
+    /// let permit = locker.permit("smtp", 5).await?;
+    /// permit.run(send_mail()).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn run<F: Future>(&self, work: F) -> Result<F::Output, RunError> {
+        let output = while_valid(&*self.lease(), pin!(work)).await;
+        // The last poll may have blocked beyond the validity.
+        output.filter(|_| !self.is_lost()).ok_or(RunError::Lost)
+    }
+}
+
+impl Locker {
+    /// Acquires a lock with a fencing token, runs `body` under it, and releases it.
+    ///
+    /// This waits for the lock like [`acquire`](Self::acquire); use
+    /// [`with_options`](Self::with_options) to change the timeout or TTL. If the lock is lost,
+    /// `body` is cancelled at its next `.await` that yields. Cancellation does not interrupt
+    /// blocking code or stop spawned tasks; give those a
+    /// [`cancellation_token`](LockGuard::cancellation_token). The release does not wait for them.
+    ///
+    /// If `body` succeeds but the servers do not confirm the release, the result is still `Ok`,
+    /// because the lock was valid throughout. The client retries the release in the background.
+    /// To inspect the release or to [`extend`](LockGuard::extend) the lock manually, hold a guard from
+    /// [`acquire`](Self::acquire) instead.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error of `body`, or one of these converted to `E`:
+    ///
+    /// - [`RunError::Acquire`] if the lock was not acquired.
+    /// - [`RunError::Lost`] if `body` was cancelled, or if it succeeded but the lock was lost before
+    ///   the release. Its effects are not rolled back.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future cancels `body` and releases the lock in the background. HTTP servers drop
+    /// a handler when its client disconnects, so spawn a task for work that must finish.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let locker = quorumlock::Locker::open("memory://").await?;
+    /// use std::error::Error;
+    ///
+    /// let balances = quorumlock::fenced::memory::Resources::<i64>::new();
+    /// locker
+    ///     .run("account:7", async |guard| {
+    ///         balances.write("account:7", guard.token(), |balance| *balance += 100)?;
+    ///         Ok::<_, Box<dyn Error>>(())
+    ///     })
+    ///     .await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[doc(alias = "with_lock")]
+    pub async fn run<T, E: From<RunError>>(
+        &self,
+        name: &str,
+        body: impl AsyncFnOnce(&FencedGuard) -> Result<T, E>,
+    ) -> Result<T, E> {
+        let guard = self.acquire_fenced(name).await.map_err(RunError::Acquire)?;
+        run_and_release(guard, body).await
+    }
+
+    /// Like [`run`](Self::run), but returns `Ok(None)` instead of waiting if the lock is held.
+    ///
+    /// An outage does not skip the work: while too few nodes are available, the call retries until
+    /// the client's [`wait_timeout`](crate::LockerBuilder::wait_timeout), as `run` does.
+    ///
+    /// # Errors
+    ///
+    /// See [`run`](Self::run). Contention is not an error.
+    ///
+    /// # Cancel safety
+    ///
+    /// See [`run`](Self::run).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let locker = quorumlock::Locker::open("memory://").await?;
+    /// # async fn load_prices() -> Result<usize, Box<dyn std::error::Error>> { Ok(7) }
+    /// match locker.try_run("cache:prices", async |_guard| load_prices().await).await? {
+    ///     Some(count) => println!("loaded {count} prices"),
+    ///     None => println!("a refresh is already running"),
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn try_run<T, E: From<RunError>>(
+        &self,
+        name: &str,
+        body: impl AsyncFnOnce(&FencedGuard) -> Result<T, E>,
+    ) -> Result<Option<T>, E> {
+        let params = self.default_params().map_err(|error| RunError::Acquire(error.into()))?;
+        let acquire = |wait| async move {
+            self.acquire_as(name, &LockOptions::new().wait_timeout(wait)).await
+        };
+        let deadline = self.clock.now().plus(params.wait);
+        let acquired = self.acquire_unless_held(name, deadline, false, acquire).await;
+        let Some(guard) = acquired.map_err(RunError::Acquire)? else { return Ok(None) };
+        run_and_release(guard, body).await.map(Some)
+    }
+}
+
+async fn run_and_release<T, E: From<RunError>>(
+    guard: FencedGuard,
+    body: impl AsyncFnOnce(&FencedGuard) -> Result<T, E>,
+) -> Result<T, E> {
+    let ended = while_held(&guard.lend(), pin!(body(&guard))).await;
+    let has_expired = guard.is_lost();
+    let released = guard.release().await;
+    let value = ended.ok_or(RunError::Lost)??;
+    if has_expired || released.is_err_and(|error| error.is_lost()) {
+        return Err(RunError::Lost.into());
+    }
+    Ok(value)
+}

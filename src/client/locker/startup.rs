@@ -1,0 +1,84 @@
+//! Makes the first calls of a lazily connected client wait as `connect` does.
+
+use std::time::Duration;
+
+use tokio::sync::OnceCell;
+
+use crate::{
+    backend::{
+        interface::{Backend, Pending},
+        status::{NodeEvents, NodeState},
+    },
+    runtime::clock::{Clock, Moment},
+    types::error::ConnectError,
+};
+
+/// How long after the connect timeout a server that has just started can still be in its bootstrap.
+const MAX_BOOTSTRAP: Duration = Duration::from_secs(12);
+
+/// The wait for a client's first connections. It happens at most once, so later outages cause no delay.
+pub(in crate::client) struct Startup {
+    clock: Clock,
+    /// The connect timeout counts from the creation of the client.
+    deadline: Moment,
+    finished: OnceCell<()>,
+}
+
+impl Startup {
+    pub(in crate::client) fn new(clock: Clock, connect_timeout: Duration) -> Self {
+        Self { clock, deadline: clock.now().plus(connect_timeout), finished: OnceCell::new() }
+    }
+
+    /// Waits on behalf of `connect`, after which no call waits.
+    pub(in crate::client) async fn connect(
+        &self,
+        backend: &dyn Backend,
+        limit: Duration,
+    ) -> Result<(), ConnectError> {
+        let connected = backend.connected(limit).await;
+        self.finished.set(()).ok();
+        connected
+    }
+
+    /// Waits until the client has connected or failed to. The caller's request reports any failure.
+    pub(in crate::client) async fn wait(&self, backend: &dyn Backend) {
+        if !self.finished.initialized() {
+            // Boxed to keep the futures of acquisitions small.
+            Box::pin(self.finished.get_or_init(|| self.wait_for_nodes(backend))).await;
+        }
+    }
+
+    /// Delays a request by [`wait`](Self::wait), without enlarging it once the client has started.
+    pub(in crate::client) fn before<'a, T: 'a>(
+        &'a self,
+        backend: &'a dyn Backend,
+        request: Pending<'a, T>,
+    ) -> Pending<'a, T> {
+        if self.finished.initialized() {
+            return request;
+        }
+        Box::pin(async move {
+            self.wait(backend).await;
+            request.await
+        })
+    }
+
+    async fn wait_for_nodes(&self, backend: &dyn Backend) {
+        let (now, nodes, quorum) = (self.clock.now(), backend.nodes(), backend.quorum_size());
+        let is_ready = nodes.iter().filter(|node| node.is_voting()).count() >= quorum;
+        if is_ready || now >= self.deadline.plus(MAX_BOOTSTRAP) {
+            return;
+        }
+        let mut events = NodeEvents::new(nodes.iter().copied());
+        let usable = || nodes.iter().filter(|node| !has_failed(&node.status().state)).count();
+        tokio::select! {
+            biased;
+            () = async { while usable() >= quorum && events.next().await.is_some() {} } => {}
+            _ = backend.connected(self.deadline.since(now)) => {}
+        }
+    }
+}
+
+fn has_failed(state: &NodeState) -> bool {
+    matches!(state, NodeState::Unreachable { .. } | NodeState::Refused { .. } | NodeState::ShutDown)
+}

@@ -1,0 +1,158 @@
+//! Locks that outlive their guards.
+//!
+//! A backend swaps a lock's owner in one atomic step, so the lock is never free in between:
+//!
+//! 1. [`LockGuard::detach`] ends the guard, and swaps its owner ID for that of a new ticket. No client
+//!    may work under that ID, so mutual exclusion and quarantines do not depend on how long it lasts.
+//! 2. [`Locker::resume`] swaps the ticket's ID for a new one. That is an ordinary grant with a new
+//!    token, except that it never takes a free lock and needs the nodes that confirmed step 1.
+//! 3. An attempt that fails swaps back, so that it can be repeated. A guard never does.
+
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::Locker;
+use crate::{
+    client::guard::{Guard, LockGuard, fenced_guard::FencedGuard},
+    runtime::{backoff::Backoff, spawn::is_in_runtime},
+    types::{
+        error::AcquireError,
+        options::{OptionsError, millis},
+        owner_id::OwnerId,
+        ticket::{DetachError, MAX_KEEP_FOR, ResumeError, Ticket},
+    },
+};
+
+const RETRY: Backoff =
+    Backoff { first: Duration::from_millis(20), cap: Duration::from_millis(500) };
+
+impl LockGuard {
+    /// Ends this guard, but keeps the lock for `keep_for`, and returns the ticket that
+    /// [resumes](Locker::resume) it in any process.
+    ///
+    /// A detached lock needs no renewal, survives [`shutdown`](Locker::shutdown) and the end of the
+    /// process, and is not limited by `max_ttl`. It permits no work until it is resumed.
+    /// **A server restart can end a ticket early**; see the [guarantees](crate::guarantees#tickets).
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`DetachError`] if the lock was lost, too few nodes replied, or `keep_for` is not
+    /// between 1 ms and 30 days. The lock is then released.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: dropping the future releases the lock in the background.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let locker = quorumlock::Locker::open("memory://").await?;
+    /// use std::time::Duration;
+    ///
+    /// let guard = locker.acquire("export:42").await?;
+    /// let text = guard.detach(Duration::from_secs(3600)).await?.to_string();
+    ///
+    /// // In a worker, later:
+    /// let guard = locker.resume(&text.parse()?).await?;
+    /// guard.release().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn detach(self, keep_for: Duration) -> Result<Ticket, DetachError> {
+        check_keep_for(keep_for)?;
+        if self.is_lost() {
+            return Err(DetachError::Lost);
+        }
+        if !is_in_runtime() {
+            return Err(DetachError::Unconfirmed(self.no_runtime()));
+        }
+        let lease = self.lease();
+        lease.loss().end_guard();
+        lease.detach(keep_for).await
+    }
+}
+
+impl FencedGuard {
+    /// Like [`LockGuard::detach`]. The guard that resumes the lock has a larger token.
+    ///
+    /// # Errors
+    ///
+    /// See [`LockGuard::detach`].
+    ///
+    /// # Cancel safety
+    ///
+    /// See [`LockGuard::detach`].
+    pub async fn detach(self, keep_for: Duration) -> Result<Ticket, DetachError> {
+        LockGuard::from(self).detach(keep_for).await
+    }
+}
+
+impl Locker {
+    /// Takes over a lock that was [detached](LockGuard::detach), ahead of any waiters.
+    ///
+    /// A ticket is resumed at most once, and only if no other client has held the lock since it was
+    /// detached. The guard has this client's options and a new, larger token. To release a detached
+    /// lock, resume and release it; to keep it for longer, resume and detach it again.
+    ///
+    /// The call retries until the client's [`wait_timeout`](crate::LockerBuilder::wait_timeout) while the
+    /// servers are unavailable, or while another client holds the lock through the same ticket.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ResumeError::Gone`] if the ticket has ended, and [`ResumeError::Foreign`] if it
+    /// belongs to another deployment. After [`ResumeError::Acquire`], the ticket may still be valid.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: dropping the future restores the detached lock in the background.
+    pub async fn resume(&self, ticket: &Ticket) -> Result<FencedGuard, ResumeError> {
+        let params = self.default_params().map_err(AcquireError::from)?;
+        self.wait_for_startup().await?;
+        let (called, mut attempts) = (self.clock.now(), 0_u32);
+        let resume = async {
+            loop {
+                attempts = attempts.saturating_add(1);
+                let owner = ticket.id.attempt(OwnerId::of_bits(self.random.bits()));
+                let left =
+                    ticket.expires_ms.saturating_sub(self.unix_ms()).min(millis(MAX_KEEP_FOR));
+                let resumed =
+                    self.backend.resume(ticket, owner, Duration::from_millis(left), &params).await;
+                let Err(ResumeError::Acquire(error)) = resumed else { return resumed };
+                let waited = self.clock.now().since(called);
+                if waited >= params.wait || !error.is_retryable() {
+                    let rival = || "another client has presented the same ticket".to_owned();
+                    return Err(error
+                        .waited(waited)
+                        .held_because(rival)
+                        .context("resume", &ticket.name)
+                        .into());
+                }
+                sleep(
+                    RETRY
+                        .random_delay(attempts, &self.random)
+                        .min(params.wait.saturating_sub(waited)),
+                )
+                .await;
+                if !error.is_contended() {
+                    self.before_retry(called.plus(params.wait).since(self.clock.now())).await;
+                }
+            }
+        };
+        let grant = self.background.until_closing(resume).await.ok_or(AcquireError::ShutDown)??;
+        Ok(FencedGuard::new(grant, std::sync::Arc::clone(&self.context)))
+    }
+}
+
+fn check_keep_for(keep_for: Duration) -> Result<(), OptionsError> {
+    let (name, least) = ("keep_for", Duration::from_millis(1));
+    if keep_for < least {
+        Err(OptionsError::TooShort { name, least })
+    } else if keep_for > MAX_KEEP_FOR {
+        Err(OptionsError::TooLong { name, max: MAX_KEEP_FOR })
+    } else {
+        Ok(())
+    }
+}

@@ -1,0 +1,274 @@
+//! All-or-nothing acquisition of multiple locks.
+
+use std::{borrow::Borrow, pin::pin, time::Duration};
+
+use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    client::{
+        guard::{Guard, LockGuard, fenced_guard::FencedGuard},
+        locker::{
+            Locker,
+            run::{RunError, until_lost},
+        },
+    },
+    types::{
+        error::{AcquireError, FailedAttempt, ReleaseError},
+        fencing_token::FencingToken,
+        options::{LockOptions, LockParams, check_count},
+        resource::check_name,
+    },
+};
+
+/// The maximum number of locks in one call.
+const MAX_LOCKS: usize = 64;
+
+/// A set of held locks. The set is lost as soon as any of its locks is lost.
+///
+/// Returned by [`Locker::acquire_all`] and, as `AllGuard<FencedGuard>`, by
+/// [`Locker::acquire_all_fenced`].
+///
+/// # Drop
+///
+/// Dropping the guard releases every lock in the background. See [`LockGuard`].
+#[derive(Debug)]
+#[must_use = "if unused the locks are released immediately"]
+#[clippy::has_significant_drop]
+pub struct AllGuard<G = LockGuard> {
+    guards: Vec<G>,
+}
+
+impl<G: Borrow<LockGuard> + Into<LockGuard>> AllGuard<G> {
+    /// Returns the shortest [remaining validity](LockGuard::remaining) of the locks.
+    #[must_use]
+    pub fn remaining(&self) -> Duration {
+        self.guards.iter().map(|guard| guard.borrow().remaining()).min().unwrap_or_default()
+    }
+
+    /// Returns `true` if any of the locks is lost.
+    #[must_use]
+    pub fn is_lost(&self) -> bool {
+        self.remaining().is_zero()
+    }
+
+    /// Waits until any of the locks is [lost](LockGuard::lost).
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe.
+    pub async fn lost(&self) {
+        let mut losses: FuturesUnordered<_> =
+            self.guards.iter().map(|guard| guard.borrow().lost()).collect();
+        losses.next().await;
+    }
+
+    /// Returns a token that is cancelled when this guard is released or dropped, or when any of the
+    /// locks is lost. See [`LockGuard::cancellation_token`].
+    #[must_use]
+    pub fn cancellation_token(&self) -> CancellationToken {
+        let listeners = self.guards.iter().map(|guard| guard.borrow().lease().loss().listeners());
+        listeners.fold(CancellationToken::new(), |token, lock| lock.share(token)).child_token()
+    }
+
+    /// Runs `work` and returns its output, or cancels it if any of the locks is lost.
+    ///
+    /// See [`Locker::acquire_all`] for an example.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`RunError::Lost`] unless all locks are still valid when `work` finishes.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future cancels `work`. The locks stay held.
+    pub async fn run<F: Future>(&self, work: F) -> Result<F::Output, RunError> {
+        let output = until_lost(|| self.is_lost(), self.lost(), pin!(work)).await;
+        output.filter(|_| !self.is_lost()).ok_or(RunError::Lost)
+    }
+
+    /// Returns the individual guards, sorted by lock name.
+    #[must_use]
+    pub fn guards(&self) -> &[G] {
+        &self.guards
+    }
+
+    /// Releases all locks concurrently and waits for confirmation.
+    ///
+    /// # Errors
+    ///
+    /// See [`LockGuard::release`]. If several releases fail, [`ReleaseError::Lost`] takes
+    /// precedence.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: the releases continue in the background.
+    pub async fn release(self) -> Result<(), ReleaseError> {
+        let releases = self.guards.into_iter().map(|guard| guard.into().release());
+        let errors = join_all(releases).await.into_iter().filter_map(Result::err);
+        errors.max_by_key(ReleaseError::is_lost).map_or(Ok(()), Err)
+    }
+}
+
+impl AllGuard<FencedGuard> {
+    /// Returns the fencing token of the lock `name`, or `None` if it is not in this set.
+    #[must_use]
+    pub fn token(&self, name: &str) -> Option<FencingToken> {
+        self.guards.iter().find(|guard| guard.resource() == name).map(FencedGuard::token)
+    }
+}
+
+impl Locker {
+    /// Acquires up to 64 locks, waiting until all are held.
+    ///
+    /// Locks are acquired in sorted order, so callers with overlapping sets cannot deadlock unless
+    /// they already hold other locks. Duplicate names are ignored. The builder's
+    /// [`wait_timeout`](crate::LockerBuilder::wait_timeout) applies to the whole call.
+    ///
+    /// This takes at least one round trip per lock, even without contention.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error of the first lock that could not be acquired, and releases the others.
+    /// Returns [`AcquireError::Options`] if there are no names or more than 64.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: dropping the future releases any partial acquisition in the background.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let locker = quorumlock::Locker::open("memory://").await?;
+    /// # async fn transfer() {}
+    /// let both = locker.acquire_all(["account:9", "account:7"]).await?;
+    /// both.run(transfer()).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn acquire_all<N: AsRef<str>>(
+        &self,
+        names: impl IntoIterator<Item = N>,
+    ) -> Result<AllGuard, AcquireError> {
+        let names = Self::in_order(names)?;
+        self.take_all(&names, None).await
+    }
+
+    /// Acquires multiple locks if all are free. Makes one attempt per lock, like
+    /// [`try_acquire`](Self::try_acquire).
+    ///
+    /// # Errors
+    ///
+    /// See [`acquire_all`](Self::acquire_all).
+    ///
+    /// # Cancel safety
+    ///
+    /// See [`acquire_all`](Self::acquire_all).
+    pub async fn try_acquire_all<N: AsRef<str>>(
+        &self,
+        names: impl IntoIterator<Item = N>,
+    ) -> Result<AllGuard, AcquireError> {
+        let (names, at_once) = (Self::in_order(names)?, Some(Duration::ZERO));
+        self.take_all(&names, at_once).await
+    }
+
+    /// Acquires multiple locks, each with its own fencing token.
+    ///
+    /// Ordering, limits and the timeout are the same as for [`acquire_all`](Self::acquire_all).
+    ///
+    /// # Errors
+    ///
+    /// See [`acquire_all`](Self::acquire_all).
+    ///
+    /// # Cancel safety
+    ///
+    /// See [`acquire_all`](Self::acquire_all).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let locker = quorumlock::Locker::open("memory://").await?;
+    /// use quorumlock::fenced::memory::Resources;
+    ///
+    /// let balances = Resources::<i64>::new();
+    /// let both = locker.acquire_all_fenced(["account:7", "account:9"]).await?;
+    /// for (guard, change) in both.guards().iter().zip([-100, 100]) {
+    ///     balances.write(guard.resource(), guard.token(), |balance| *balance += change)?;
+    /// }
+    /// both.release().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn acquire_all_fenced<N: AsRef<str>>(
+        &self,
+        names: impl IntoIterator<Item = N>,
+    ) -> Result<AllGuard<FencedGuard>, AcquireError> {
+        let names = Self::in_order(names)?;
+        self.take_all(&names, None).await
+    }
+
+    /// Sorts, deduplicates and validates the names.
+    fn in_order<N: AsRef<str>>(
+        names: impl IntoIterator<Item = N>,
+    ) -> Result<Vec<String>, AcquireError> {
+        let mut names: Vec<_> = names.into_iter().map(|name| name.as_ref().to_owned()).collect();
+        names.sort_unstable();
+        names.dedup();
+        check_count("the number of names", names.len(), MAX_LOCKS)?;
+        names.iter().try_for_each(|name| check_name(name))?;
+        Ok(names)
+    }
+
+    /// Acquires the locks sequentially. `wait` is the total timeout; `None` uses the default.
+    async fn take_all<G: Guard>(
+        &self,
+        names: &[String],
+        wait: Option<Duration>,
+    ) -> Result<AllGuard<G>, AcquireError> {
+        let (began, mut all) = (Instant::now(), AllGuard { guards: Vec::new() });
+        while let Some(name) = names.get(all.guards.len()) {
+            let params = self.default_params()?;
+            let left = wait.unwrap_or(params.wait).saturating_sub(began.elapsed());
+            let next = self.acquire_as::<G>(name, &LockOptions::new().wait_timeout(left)).await;
+            all.guards.push(next.map_err(|mut error| {
+                if let Some(attempt) = error.attempt_mut() {
+                    attempt.waited = began.elapsed();
+                }
+                error
+            })?);
+            if all.guards.len() == names.len() {
+                let earlier = all.guards.iter().rev().skip(1).map(G::borrow);
+                join_all(earlier.map(|guard| guard.refresh(&params))).await;
+            }
+            // An earlier lock may have been lost while waiting for this one.
+            let Some(lost) = all.guards.iter().map(G::borrow).find(|guard| guard.is_lost()) else {
+                continue;
+            };
+            if left.is_zero() {
+                return Err(self.expired(lost, &params, began.elapsed()));
+            }
+            // Start over: reacquiring only the lost lock would violate the lock order.
+            all.guards.clear();
+        }
+        Ok(all)
+    }
+
+    /// The error for a recipe that lost one lock while it waited for another.
+    pub(in crate::client) fn expired(
+        &self,
+        lost: &LockGuard,
+        params: &LockParams,
+        elapsed: Duration,
+    ) -> AcquireError {
+        let quorum = self.backend.quorum_size();
+        let attempt = FailedAttempt { quorum, nodes: lost.nodes(), attempts: 1, waited: elapsed };
+        let (ttl, drift) = (params.ttl, params.drift.over(params.ttl));
+        AcquireError::ValidityUsedUp { ttl, elapsed, drift, attempt }
+            .context("acquire", lost.resource())
+    }
+}

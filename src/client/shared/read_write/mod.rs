@@ -1,0 +1,195 @@
+//! A read/write lock made of ordinary locks: a gate, `<name>#write`, and a semaphore, `<name>#read`.
+//!
+//! A reader holds the gate only while it takes a slot. A writer holds the gate throughout, and first
+//! drains the readers by acquiring and releasing every slot.
+//!
+//! Invariants:
+//!
+//! 1. The gate is still valid after a reader has taken its slot, and after a writer's drain.
+//!    Otherwise a reader could take a slot that has already been drained.
+//! 2. The drain acquires each slot, because reading its holder can miss a valid lock.
+//! 3. Readers and writers wait in the gate's queue, so neither starves.
+//! 4. The gate is not the plain lock `<name>`, whose holders would exclude writers but not readers.
+//! 5. The validity of the returned guard is checked last, because the process may pause at any await.
+
+mod drain;
+
+use std::time::Duration;
+
+use futures::TryFutureExt;
+use tokio::time::sleep;
+
+use crate::{
+    client::{
+        guard::{Guard, LockGuard, fenced_guard::FencedGuard},
+        locker::Locker,
+        slots::Slots,
+    },
+    types::{
+        error::AcquireError,
+        options::{LockParams, OptionsError},
+        resource::check_stem,
+    },
+};
+
+/// A protocol constant: a writer that drained fewer slots would not exclude all readers.
+const READ_SLOTS: usize = 64;
+/// Limits how long a paused reader blocks the gate, and distinguishes it from a writer.
+const READER_GATE_TTL: Duration = Duration::from_secs(3);
+/// A reader whose timeout has elapsed checks at this interval that other readers are still entering.
+const READER_STEP: Duration = Duration::from_secs(1);
+const MAX_READER_STEPS: u32 = 5;
+
+impl Locker {
+    /// Acquires the read/write lock `name` for reading, waiting for any earlier writers.
+    ///
+    /// **A read/write lock does not exclude a plain lock of the same name**, such as one held by
+    /// [`acquire`](Self::acquire) or [`run`](Self::run).
+    ///
+    /// Up to 64 readers hold the lock at a time. Readers enter one by one, so this suits long reads
+    /// better than frequent short ones. A read lock cannot be upgraded, and a nested `read` waits
+    /// behind any queued writer. The call times out like `acquire`, but even with a
+    /// zero timeout, it waits for the readers that are entering.
+    ///
+    /// # Errors
+    ///
+    /// See [`acquire`](Self::acquire). The name can be at most 1,016 bytes long.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: dropping the future releases any partial acquisition in the background.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let locker = quorumlock::Locker::open("memory://").await?;
+    /// # async fn export() {}
+    /// let guard = locker.read("catalog").await?;
+    /// guard.run(export()).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn read(&self, name: &str) -> Result<LockGuard, AcquireError> {
+        let (slots, params) = (&self.read_slots(name)?, self.default_params()?);
+        let locker = self.acquiring("the read lock", name);
+        let take_slot = async |wait: Duration| {
+            let full = || format!("it already has {READ_SLOTS} readers, which is the limit");
+            locker.take_slot(slots, wait).await.map(Some).map_err(|error| error.held_because(full))
+        };
+        locker.behind_gate(name, params.shortened_to(READER_GATE_TTL), take_slot).await
+    }
+
+    /// Acquires the read/write lock `name` for writing, waiting for any earlier readers and writers.
+    ///
+    /// **A read/write lock does not exclude a plain lock of the same name.** Its fencing tokens are
+    /// also a separate sequence, so pass the guard's [`resource`](LockGuard::resource) to token
+    /// checks instead of `name`.
+    ///
+    /// The call times out like [`acquire`](Self::acquire). The wait for
+    /// readers counts towards [`max_hold`](crate::LockOptions::max_hold).
+    ///
+    /// # Errors
+    ///
+    /// See [`read`](Self::read).
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: dropping the future releases any partial acquisition in the background.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let locker = quorumlock::Locker::open("memory://").await?;
+    /// # async fn import(_token: quorumlock::FencingToken) {}
+    /// let guard = locker.write("catalog").await?;
+    /// guard.run(import(guard.token())).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn write(&self, name: &str) -> Result<FencedGuard, AcquireError> {
+        let slots = &self.read_slots(name)?;
+        let drain = |wait: Duration| self.drain(slots, wait).map_ok(|()| None);
+        self.acquiring("the write lock", name).behind_gate(name, None, drain).await
+    }
+
+    fn read_slots(&self, name: &str) -> Result<Slots, OptionsError> {
+        check_stem(name, format!("#read#{READ_SLOTS}").len())?;
+        Slots::new(&format!("{name}#read"), READ_SLOTS, self.default_params()?)
+    }
+
+    /// Runs `step` within one uninterrupted hold of the gate. Returns the slot that `step` took, or
+    /// else the gate, and starts over if that guard is no longer valid.
+    ///
+    /// `step` receives the remainder of the wait timeout. The first hold uses `brief`, if set.
+    async fn behind_gate<G: Guard, F: Future<Output = Result<Option<G>, AcquireError>>>(
+        &self,
+        name: &str,
+        mut brief: Option<LockParams>,
+        step: impl Fn(Duration) -> F,
+    ) -> Result<G, AcquireError> {
+        let (params, called) = (self.default_params()?, self.clock.now());
+        let waited = || self.clock.now().since(called);
+        let left = || params.wait.saturating_sub(waited());
+        let explain = |error: AcquireError| self.explain(error.waited(waited()), name);
+        let gate_name = format!("{name}#write");
+        loop {
+            let params = LockParams { wait: left(), ..brief.take().unwrap_or(params) };
+            let gate: G = match self.take_gate(&gate_name, params).await {
+                // Only writers have a token.
+                Err(error) if error.is_contended() && !G::IS_FENCED => {
+                    let patient = LockParams { wait: Duration::MAX, ..params };
+                    tokio::select! {
+                        biased;
+                        () = self.until_readers_stop_entering(&gate_name) => Err(error),
+                        gate = self.take_gate(&gate_name, patient) => gate,
+                    }
+                }
+                gate => gate,
+            }
+            .map_err(explain)?;
+            let result = gate.borrow().run(Box::pin(step(left()))).await.ok();
+            let guard = match result.transpose().map_err(explain)? {
+                Some(Some(slot)) => {
+                    gate.into().release().await.ok();
+                    slot
+                }
+                Some(None) => {
+                    gate.borrow().refresh(&params).await;
+                    gate
+                }
+                // The gate is lost, which is permanent.
+                None => gate,
+            };
+            if !guard.borrow().is_lost() {
+                return Ok(guard);
+            }
+            if left().is_zero() {
+                return Err(explain(self.expired(guard.borrow(), &params, waited())));
+            }
+        }
+    }
+
+    async fn take_gate<G: Guard>(&self, gate: &str, params: LockParams) -> Result<G, AcquireError> {
+        self.guarded(gate, self.backend.acquire(gate, &params, G::IS_FENCED)).await
+    }
+
+    /// Resolves when the gate has a writer, or has stopped changing hands.
+    async fn until_readers_stop_entering(&self, gate: &str) {
+        let mut previous = None;
+        for _ in 0..MAX_READER_STEPS {
+            let Ok(holder) = self.backend.holder(gate).await else { return };
+            let is_writer =
+                holder.as_ref().is_some_and(|holder| holder.remaining > READER_GATE_TTL);
+            let owner = holder.map(|holder| holder.owner);
+            if is_writer || owner.is_some() && owner == previous {
+                return;
+            }
+            previous = owner;
+            sleep(READER_STEP).await;
+        }
+    }
+}

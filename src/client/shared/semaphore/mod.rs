@@ -1,0 +1,124 @@
+//! A distributed counting semaphore.
+//!
+//! Each permit is an ordinary lock, so mutual exclusion bounds the number of holders.
+
+mod search;
+mod dispatcher;
+
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use self::dispatcher::Dispatcher;
+use crate::{
+    backend::interface::Grant,
+    client::{guard::LockGuard, locker::Locker, slots::Slots},
+    types::error::AcquireError,
+};
+
+impl Locker {
+    /// Acquires a permit from a distributed semaphore, waiting until one is available.
+    ///
+    /// At most `permits` callers hold a permit at a time, across all processes. The waiters of one
+    /// client are served in arrival order; the order between clients is approximate. The call
+    /// times out after the client's [`wait_timeout`](crate::LockerBuilder::wait_timeout).
+    ///
+    /// The permits are ordinary locks named `<name>#1`, `<name>#2` and so on.
+    /// [`LockGuard::resource`] returns a permit's name, which [`holder`](Self::holder) accepts.
+    ///
+    /// All callers should pass the same `permits`. If they differ, the largest value is the
+    /// effective limit: a caller that passes 3 competes for the first three permits only. A reduced
+    /// limit therefore takes effect once every caller uses it.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`AcquireError::Options`] unless `permits` is between 1 and 512. See
+    /// [`acquire`](Self::acquire) for the other errors.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: dropping the future releases any partial acquisition in the background.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let locker = quorumlock::Locker::open("memory://").await?;
+    /// # async fn send_mail() {}
+    /// let permit = locker.permit("send mail", 5).await?; // at most five holders across all processes
+    /// permit.run(send_mail()).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn permit(&self, name: &str, permits: usize) -> Result<LockGuard, AcquireError> {
+        let params = self.default_params()?;
+        let slots = Slots::new(name, permits, params)?;
+        self.take_permit(&slots, params.wait).await
+    }
+
+    /// Acquires a semaphore [`permit`](Self::permit) if one is available, without waiting.
+    ///
+    /// Tries a random permit first. If that is held, reads all permits and tries those that appear
+    /// free. A client's concurrent calls share these reads.
+    ///
+    /// # Errors
+    ///
+    /// See [`try_acquire`](Self::try_acquire).
+    ///
+    /// # Cancel safety
+    ///
+    /// See [`permit`](Self::permit).
+    pub async fn try_permit(&self, name: &str, permits: usize) -> Result<LockGuard, AcquireError> {
+        let slots = Slots::new(name, permits, self.default_params()?)?;
+        self.take_permit(&slots, Duration::ZERO).await
+    }
+
+    async fn take_permit(&self, slots: &Slots, wait: Duration) -> Result<LockGuard, AcquireError> {
+        let locker = self.acquiring("a permit of", &slots.name);
+        locker.take_slot(slots, wait).await.map_err(|error| explain(error, slots.all().count()))
+    }
+
+    pub(super) async fn take_slot(
+        &self,
+        slots: &Slots,
+        wait: Duration,
+    ) -> Result<LockGuard, AcquireError> {
+        self.guarded(&slots.name, Box::pin(self.wait_for_slot(slots, wait))).await
+    }
+
+    async fn wait_for_slot(&self, slots: &Slots, wait: Duration) -> Result<Grant, AcquireError> {
+        let called = self.clock.now();
+        loop {
+            let left = wait.saturating_sub(self.clock.now().since(called));
+            let (entry, mut granted, is_first) = self.semaphores.enter(slots, !left.is_zero());
+            if is_first {
+                drop(self.background.spawn(Dispatcher::new(self.clone(), slots.clone()).run()));
+            }
+            let result = tokio::select! {
+                biased;
+                result = &mut granted => result,
+                () = sleep(left) => {
+                    entry.stop_waiting();
+                    granted.await
+                }
+            };
+            match result
+                .map_err(|_| self.backend.closed().unwrap_or(self.background.stop_reason()))?
+            {
+                // The grant expired before this task was polled.
+                Ok(grant) if grant.lease.remaining().is_zero() => {}
+                result => {
+                    return result.map_err(|error| error.waited(self.clock.now().since(called)));
+                }
+            }
+        }
+    }
+}
+
+fn explain(error: AcquireError, permits: usize) -> AcquireError {
+    error.held_because(|| match permits {
+        1 => "its only permit is held or being acquired".to_owned(),
+        _ => format!("all {permits} permits are held or being acquired"),
+    })
+}

@@ -1,0 +1,111 @@
+//! Semaphores and read/write locks under long holds, frozen waiters and zero timeouts.
+
+use std::{sync::mpsc, thread, time::Duration};
+
+use futures::future::{join_all, try_join_all};
+use tokio::time::timeout;
+
+use crate::{
+    LockOptions, Locker,
+    conformance::{
+        context::{Context, LIMIT, LONG_TTL, SECOND, eventually},
+        runner::{Case, cases},
+    },
+};
+
+pub(super) const CASES: &[Case] = cases![
+    frozen_waiter_blocks_no_permit_for_its_ttl,
+    concurrent_tries_take_every_free_permit,
+    workers_find_the_permits_that_are_not_held_for_long,
+    readers_and_writers_need_no_timeout,
+    errors_name_the_cause,
+];
+
+fn without_waiting(locker: &Locker) -> Locker {
+    locker.with_options(LockOptions::new().wait_timeout(Duration::ZERO))
+}
+
+async fn frozen_waiter_blocks_no_permit_for_its_ttl(cx: &Context) {
+    // The simulator's own tests pause a client.
+    if cx.has_virtual_time {
+        return;
+    }
+    let (a, b) = cx.long_ttl_pair().await;
+    let held = a.permit("pool", 1).await.unwrap();
+    let builder = cx.builder().ttl(LONG_TTL);
+    let ((freeze, frozen), (_thaw, thawed)) =
+        (tokio::sync::oneshot::channel::<()>(), mpsc::channel::<()>());
+    thread::spawn(move || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        runtime.block_on(async {
+            let locker = builder.connect().await.unwrap();
+            tokio::select! {
+                _ = locker.permit("pool", 1) => {}
+                () = async { frozen.await.ok(); thawed.recv().ok(); } => {}
+            }
+        });
+    });
+    let waiters = async || a.holders_of(["pool#1"]).await.ok()?.pop()?.1.waiters();
+    eventually("the waiter", async || waiters().await.is_some_and(|count| count > 0)).await;
+    freeze.send(()).unwrap();
+    tokio::time::sleep(SECOND / 10).await;
+    held.release().await.unwrap();
+    let permit = timeout(LIMIT, b.permit("pool", 1)).await.unwrap().unwrap();
+    assert!(permit.remaining() > LONG_TTL / 2, "{permit:?}");
+    // Outlasts the brief TTL with which it waited.
+    tokio::time::sleep(4 * SECOND).await;
+    permit.release().await.unwrap();
+}
+
+async fn concurrent_tries_take_every_free_permit(cx: &Context) {
+    let (a, b) = cx.long_ttl_pair().await;
+    let tries = [&a, &b].repeat(50).into_iter().map(|locker| locker.try_permit("pool", 100));
+    let _permits = try_join_all(tries).await.unwrap();
+    let error = a.try_permit("pool", 100).await.unwrap_err();
+    assert!(error.is_contended() && error.to_string().contains("all 100 permits"), "{error}");
+}
+
+async fn workers_find_the_permits_that_are_not_held_for_long(cx: &Context) {
+    let (a, b) = cx.long_ttl_pair().await;
+    let _long = try_join_all((0..30).map(|_| a.permit("pool", 32))).await.unwrap();
+    join_all((0..4).map(async |worker| {
+        for _ in 0..10 {
+            let permit = b.permit("pool", 32).await.unwrap();
+            tokio::time::sleep(SECOND / 200 * worker).await;
+            permit.release().await.unwrap();
+        }
+    }))
+    .await;
+}
+
+async fn readers_and_writers_need_no_timeout(cx: &Context) {
+    let (a, b) = cx.long_ttl_pair().await;
+    let (a, b) = (without_waiting(&a), without_waiting(&b));
+    let _readers = try_join_all([&a, &b].repeat(4).into_iter().map(|locker| locker.read("read")))
+        .await
+        .unwrap();
+    assert!(a.write("read").await.unwrap_err().is_contended());
+    let names: Vec<String> = (0..5).map(|index| format!("written{index}")).collect();
+    let _writers = try_join_all(names.iter().map(|name| a.write(name))).await.unwrap();
+    assert!(b.read("written0").await.unwrap_err().is_contended());
+}
+
+async fn errors_name_the_cause(cx: &Context) {
+    let (a, b) = cx.long_ttl_pair().await;
+    let _readers = try_join_all((0..64).map(|_| a.read("lock"))).await.unwrap();
+    let (a, b) = (without_waiting(&a), without_waiting(&b));
+    // The previous call releases the gate in the background.
+    for (locker, is_write, cause) in
+        [(&b, false, "64 readers"), (&a, true, "cannot be upgraded"), (&b, true, "held by readers")]
+    {
+        eventually(cause, async || {
+            let error = if is_write {
+                locker.write("lock").await.err()
+            } else {
+                locker.read("lock").await.err()
+            };
+            error.unwrap().to_string().contains(cause)
+        })
+        .await;
+    }
+}

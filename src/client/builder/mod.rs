@@ -15,7 +15,6 @@ mod start;
 mod reset;
 #[cfg(feature = "cli")]
 mod admit;
-mod startup;
 
 use std::{
     fmt,

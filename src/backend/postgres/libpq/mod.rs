@@ -1,6 +1,5 @@
 //! Connection strings and TLS, as libpq interprets them.
 
-mod root_source;
 #[cfg(feature = "rustls")]
 mod certificate;
 #[cfg(feature = "rustls")]
@@ -9,3 +8,14 @@ pub(crate) mod tls;
 mod conninfo;
 pub(super) mod parameters;
 pub(crate) mod endpoint;
+
+/// The setting that selected the root certificates.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum RootSource {
+    #[default]
+    Parameter,
+    Variable,
+    /// The system's roots, and possibly `~/.postgresql/root.crt`.
+    #[cfg(feature = "rustls")]
+    Default,
+}

@@ -15,7 +15,7 @@ use {
     fred::rustls::{ClientConfig, sign::CertifiedKey},
 };
 
-use super::root_source::RootSource;
+use super::RootSource;
 
 const MIN_VERSION: &str = "PGSSLMINPROTOCOLVERSION";
 

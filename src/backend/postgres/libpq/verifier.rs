@@ -20,8 +20,8 @@ use fred::rustls::{
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject};
 
 use super::{
+    RootSource,
     certificate::{self, Chain},
-    root_source::RootSource,
 };
 
 const UNCHECKED_CRL: &str = "cannot check the certificate revocation list in PGSSLCRL, PGSSLCRLDIR or \

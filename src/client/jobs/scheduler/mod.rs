@@ -9,7 +9,6 @@
 mod claim;
 mod attempt;
 mod monitor;
-mod poll;
 
 use std::{
     convert::Infallible,

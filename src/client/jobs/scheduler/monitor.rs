@@ -1,16 +1,18 @@
 //! Follows a job's records in every state of its replica, and restores updates that the servers lose.
 
-use std::{convert::Infallible, sync::Arc};
+use std::{convert::Infallible, future::pending, sync::Arc};
 
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::DropGuard;
 
-use super::poll::{Polled, next_poll};
 use crate::{
     backend::interface::RecordKind,
     client::locker::Locker,
-    runtime::mutex::Mutex,
-    types::job_request::{JobRequest, KnownPause, KnownTrigger},
+    runtime::{clock::Moment, mutex::Mutex},
+    types::{
+        history::History,
+        job_request::{JobRequest, KnownPause, KnownTrigger},
+    },
 };
 
 pub(super) struct Monitor {
@@ -104,4 +106,26 @@ impl Monitor {
             );
         }
     }
+}
+
+/// One read of a job's records.
+#[derive(Debug, Default)]
+pub(super) struct Polled {
+    /// A time before the read was sent.
+    pub(super) started: Moment,
+    pub(super) history: History,
+    pub(super) pause: JobRequest,
+    pub(super) trigger: JobRequest,
+}
+
+/// Returns the next successful read that the client makes for all of its jobs.
+pub(super) async fn next_poll(locker: &Locker, name: &str) -> Polled {
+    while let Ok((started, states)) = locker.job_poller.next(name).await {
+        if let Some([history, pause, trigger]) = states {
+            let [pause, trigger] = [pause, trigger].map(JobRequest::parse);
+            return Polled { started, history: History::parse(history), pause, trigger };
+        }
+    }
+    // The scheduler reports that the client has stopped.
+    pending().await
 }

@@ -15,10 +15,8 @@ use rcgen::{
     Issuer, KeyPair, KeyUsagePurpose, date_time_ymd,
 };
 
-use super::{
-    super::{root_source::RootSource, verifier},
-    *,
-};
+use super::{super::verifier, *};
+use crate::backend::postgres::libpq::RootSource;
 
 type Edit = fn(&mut [CertificateParams; 3]);
 

@@ -4,7 +4,7 @@ use std::{fmt, time::Duration};
 
 use futures::future::BoxFuture;
 
-use crate::types::{error::ConnectError, node::NodeName};
+use crate::types::{ConnectError, NodeName};
 
 /// The error returned when a fleet cannot be admitted. The call can be repeated once the cause is fixed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

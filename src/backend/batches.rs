@@ -3,7 +3,7 @@
 use futures::{FutureExt, StreamExt, stream};
 
 use super::interface::{RecordKind, States};
-use crate::types::record::Record;
+use crate::types::Record;
 
 /// Keeps a read of many names short on a slow link, without crowding out other requests.
 const CONCURRENT_BATCHES: usize = 4;

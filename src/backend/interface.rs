@@ -17,16 +17,9 @@ use tokio::sync::Semaphore;
 
 use super::{loss::Expiring, status::StatusReceiver};
 use crate::types::{
-    diagnosis::Diagnosis,
-    error::{AcquireError, ConnectError, ExtendError, ReleaseError},
-    fencing_token::FencingToken,
-    holder::Holder,
-    options::{LockParams, OptionsError},
-    owner_id::OwnerId,
-    record::Record,
-    report::{Drained, NodeReports, RecordCopying},
-    retention::Retention,
-    ticket::{DetachError, ResumeError, Ticket},
+    AcquireError, ConnectError, DetachError, Diagnosis, Drained, ExtendError, FencingToken, Holder,
+    LockParams, NodeReports, OptionsError, OwnerId, Record, RecordCopying, ReleaseError,
+    ResumeError, Retention, Ticket,
 };
 
 pub(crate) type Pending<'a, T, E = AcquireError> = BoxFuture<'a, Result<T, E>>;

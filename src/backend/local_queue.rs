@@ -8,7 +8,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::{runtime::mutex::Mutex, types::resource::Key};
+use crate::{runtime::Mutex, types::Key};
 
 /// The maximum number of a client's tasks that wait on the servers for one lock.
 const MAX_WAITERS: usize = 100;

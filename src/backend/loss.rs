@@ -10,10 +10,7 @@ use tokio::{sync::Notify, time::sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::metrics::{Held, Reason};
-use crate::runtime::{
-    mutex::{Mutex, MutexGuard},
-    spawn::is_in_runtime,
-};
+use crate::runtime::{Mutex, MutexGuard, is_in_runtime};
 
 /// How often the clock is polled, because timers do not advance during system suspend.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

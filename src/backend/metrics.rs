@@ -29,7 +29,7 @@ mod recorder {
     use tokio::time::Instant;
 
     use super::Reason;
-    use crate::{backend::status::NodeState, types::error::AcquireError};
+    use crate::{backend::status::NodeState, types::AcquireError};
 
     const ACQUIRE_SECONDS: &str = "quorumlock_acquire_seconds";
     const WAITERS: &str = "quorumlock_waiters";
@@ -202,7 +202,7 @@ mod recorder {
 #[expect(clippy::unused_self, reason = "same signatures as with the feature")]
 mod recorder {
     use super::Reason;
-    use crate::types::error::AcquireError;
+    use crate::types::AcquireError;
 
     pub(crate) fn describe() {}
     pub(crate) fn job_registered(_: &str) {}

@@ -13,7 +13,7 @@ use futures::{FutureExt, future::select_all};
 use tokio::{sync::watch, time::Instant};
 
 use super::capacity::{Class, InFlight};
-use crate::types::node::{NodeFailure, NodeName};
+use crate::types::{NodeFailure, NodeName};
 
 /// The state of a node as seen by this client.
 ///

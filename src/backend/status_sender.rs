@@ -9,7 +9,7 @@ use super::{
     metrics,
     status::{NodeState, Snapshot, StatusReceiver, Transient},
 };
-use crate::types::node::NodeName;
+use crate::types::NodeName;
 
 /// Dropping it publishes [`NodeState::ShutDown`], also when its runtime ends.
 #[derive(Debug)]

@@ -38,11 +38,8 @@ use crate::{
         locker::Locker,
     },
     types::{
-        error::{AcquireError, ConnectError, ReleaseError},
-        fencing_token::FencingToken,
-        options::LockOptions,
-        retention::Retention,
-        ticket::{DetachError, Ticket},
+        AcquireError, ConnectError, DetachError, FencingToken, LockOptions, ReleaseError,
+        Retention, Ticket,
     },
 };
 

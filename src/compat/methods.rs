@@ -9,10 +9,7 @@ use crate::{
         leader::election::{LeadError, step_down},
         locker::{Locker, run::while_held},
     },
-    types::{
-        error::{AcquireError, ConnectError},
-        options::LockOptions,
-    },
+    types::{AcquireError, ConnectError, LockOptions},
 };
 
 impl LockerBuilder {

@@ -3,7 +3,7 @@
 
 use std::{array, iter::Flatten};
 
-use crate::types::owner_id::OwnerId;
+use crate::types::OwnerId;
 
 /// A queue position in protocol v1, encoded in the first three digits of an owner ID.
 #[deprecated(note = "seats are no longer used for waiting")]

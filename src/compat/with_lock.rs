@@ -7,10 +7,7 @@ use crate::{
         guard::{Guard, LockGuard},
         locker::{Locker, run::while_held},
     },
-    types::{
-        error::{AcquireError, ReleaseError},
-        options::LockOptions,
-    },
+    types::{AcquireError, LockOptions, ReleaseError},
 };
 
 /// The error returned by [`Locker::with_lock`](crate::Locker::with_lock).

@@ -16,7 +16,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::StaleToken;
-use crate::{runtime::mutex::Mutex, types::fencing_token::FencingToken};
+use crate::{runtime::Mutex, types::FencingToken};
 
 /// A map of named values, each protected by its own fence.
 ///

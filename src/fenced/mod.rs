@@ -27,7 +27,7 @@ pub mod sqlx;
 #[cfg(any(feature = "postgres", feature = "sqlx", feature = "mysql", feature = "sqlite"))]
 mod sql;
 
-use crate::types::fencing_token::FencingToken;
+use crate::types::FencingToken;
 
 /// The error returned when a resource has already seen a greater token. Nothing was written.
 ///

@@ -29,7 +29,7 @@ use tokio_postgres::{Transaction, types::Type};
 
 pub use super::sql::{CHECK, MIGRATION};
 use super::{StaleToken, sql};
-use crate::types::fencing_token::FencingToken;
+use crate::types::FencingToken;
 
 /// Checks a fencing token and raises the resource's fence to it.
 ///

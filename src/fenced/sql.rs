@@ -1,7 +1,7 @@
 //! The statements and decisions that the SQL checks share.
 
 use super::StaleToken;
-use crate::types::fencing_token::FencingToken;
+use crate::types::FencingToken;
 
 /// The SQL that creates the `quorumlock_fence` table. Add it to your database migrations.
 #[cfg(any(feature = "postgres", feature = "sqlx"))]

@@ -11,3 +11,14 @@ pub(crate) mod io_thread;
 pub(crate) mod spawn;
 pub(crate) mod backoff;
 pub(crate) mod race;
+
+// The items that many modules use.
+pub(crate) use self::{
+    backoff::Backoff,
+    clock::{Clock, Moment, due_after},
+    future_set::FutureSet,
+    mutex::{Mutex, MutexGuard},
+    rng::RandomSource,
+    spawn::{Environment, Placement, Spawner, is_in_runtime},
+    timer::Timer,
+};

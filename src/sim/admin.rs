@@ -21,7 +21,7 @@ use crate::{
             transport::admin::{READ_LOCKS, WAKE, parse_lock},
         },
     },
-    types::{diagnosis::Diagnosis, node::NodeFailure, resource::Key},
+    types::{Diagnosis, Key, NodeFailure},
 };
 
 /// The number of keys that one page of a scan examines.

@@ -6,13 +6,8 @@ use tokio::{runtime::Handle, time::Instant};
 
 use super::{faults::LinkFaults, node::SimNode, world::World};
 use crate::{
-    runtime::{
-        clock::{Clock, SimClock},
-        gate::Gate,
-        rng::RandomSource,
-        spawn::{Environment, Spawner},
-    },
-    types::node::NodeName,
+    runtime::{Clock, Environment, RandomSource, Spawner, clock::SimClock, gate::Gate},
+    types::NodeName,
 };
 
 /// The default identity. `keys` strips it and `set_key` adds it, so tests only handle owner IDs.

@@ -21,10 +21,7 @@ use crate::{
         read_keys::{KeyRead, Values},
         sealed::Sealed,
     },
-    types::{
-        node::{NodeFailure, NodeName, Outcome},
-        resource::Key,
-    },
+    types::{Key, NodeFailure, NodeName, Outcome},
 };
 
 /// One client's handle to a simulated node.

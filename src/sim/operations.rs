@@ -22,10 +22,7 @@ use crate::{
         },
         transport::{reply, request::Encoder},
     },
-    types::{
-        node::{NodeFailure, Outcome},
-        resource::Key,
-    },
+    types::{Key, NodeFailure, Outcome},
 };
 
 /// Placeholders for the digests of [`Script::WORK`]. The server tracks its script cache separately.

@@ -13,10 +13,7 @@ use crate::{
         Operation,
         read_keys::{KeyRead, Values},
     },
-    types::{
-        node::{NodeFailure, Outcome},
-        resource::Key,
-    },
+    types::{Key, NodeFailure, Outcome},
 };
 
 #[derive(Clone, Debug)]

@@ -28,3 +28,26 @@ pub(crate) mod job_request;
 pub(crate) mod history;
 pub(crate) mod ticket;
 pub(crate) mod error_debug;
+
+// The items that many modules use.
+pub(crate) use self::{
+    config_error::ConfigError,
+    credentials::{Credentials, CredentialsCallback},
+    diagnosis::Diagnosis,
+    error::{AcquireError, ConnectError, ExtendError, FailedAttempt, ReleaseError},
+    fencing_token::FencingToken,
+    holder::Holder,
+    job_request::JobRequest,
+    majority::{blocking, quorum},
+    node::{Answer, NodeFailure, NodeName, Outcome},
+    options::{DEFAULT_TTL, Defaults, LockOptions, LockParams, OptionsError, millis},
+    owner_id::OwnerId,
+    raw_key_error::RawKeyError,
+    record::Record,
+    report::{Drained, NodeOutcome, NodeReport, NodeReports, RecordCopying},
+    resource::{Key, Resource, check_name},
+    retention::Retention,
+    ticket::{DETACHED, DetachError, Origin, ResumeError, Ticket, TicketId},
+    urls::redacted,
+    validity::ClockDrift,
+};

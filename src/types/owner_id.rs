@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::runtime::rng::RandomSource;
+use crate::runtime::RandomSource;
 
 /// The unique ID of one attempt to acquire a lock.
 ///

@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use crate::runtime::clock::Moment;
+use crate::runtime::Moment;
 
 /// The clock drift allowance that is subtracted from a lock's validity.
 ///
@@ -68,7 +68,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::runtime::clock::Clock;
+    use crate::runtime::Clock;
 
     const MS: fn(u64) -> Duration = Duration::from_millis;
 

@@ -21,13 +21,7 @@ use super::{
 };
 use crate::{
     backend::interface::{Occupancy, RecordKind},
-    types::{
-        diagnosis::Diagnosis,
-        holder::Holder,
-        node::{Answer, NodeFailure},
-        record::{Record, superseded},
-        report::NodeReports,
-    },
+    types::{Answer, Diagnosis, Holder, NodeFailure, NodeReports, Record, record::superseded},
 };
 
 /// Keeps a page of the longest keys below gRPC's message limit of 4 MiB.

@@ -22,18 +22,10 @@ use crate::{
         leased::health::unavailable,
         status::StatusReceiver,
     },
-    runtime::spawn::Environment,
+    runtime::Environment,
     types::{
-        diagnosis::Diagnosis,
-        error::{AcquireError, ConnectError},
-        fencing_token::FencingToken,
-        holder::Holder,
-        options::{LockParams, OptionsError},
-        owner_id::OwnerId,
-        record::Record,
-        report::{Drained, NodeReports},
-        retention::Retention,
-        ticket::{ResumeError, Ticket},
+        AcquireError, ConnectError, Diagnosis, Drained, FencingToken, Holder, LockParams,
+        NodeReports, OptionsError, OwnerId, Record, ResumeError, Retention, Ticket,
     },
 };
 

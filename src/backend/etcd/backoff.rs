@@ -11,7 +11,7 @@ use tokio::{
 };
 
 use super::timing::{POLL_INTERVAL, RETRY_TIMEOUT};
-use crate::runtime::{clock::due_after, mutex::Mutex, rng::RandomSource};
+use crate::runtime::{Mutex, RandomSource, due_after};
 
 /// How long failures must last for the pause to reach its maximum.
 pub(super) const GROWTH: Duration = Duration::from_secs(8);

@@ -15,7 +15,7 @@ use etcd_client::{
 };
 use tokio::sync::watch;
 
-use crate::{runtime::clock::Moment, types::node::NodeName};
+use crate::{runtime::Moment, types::NodeName};
 
 /// The latest IDs of each member that has replied.
 #[derive(Default)]

@@ -30,10 +30,7 @@ use tokio::{
 };
 
 use super::members::{Class, Members, Outcome, found};
-use crate::types::{
-    node::NodeFailure,
-    report::{NodeOutcome, NodeReports},
-};
+use crate::types::{NodeFailure, NodeOutcome, NodeReports};
 
 /// Half of etcd's default `--max-txn-ops`.
 const BATCH_SIZE: usize = 64;

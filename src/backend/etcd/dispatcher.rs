@@ -9,7 +9,7 @@ use tokio::{
     task::{JoinHandle, unconstrained},
 };
 
-use crate::runtime::spawn::Spawner;
+use crate::runtime::Spawner;
 
 /// The task ends once this handle is dropped and all requests have completed.
 pub(super) struct Dispatcher {

@@ -6,7 +6,7 @@ use etcd_client::ConnectOptions;
 use percent_encoding::percent_decode_str;
 use url::Url;
 
-use crate::types::{config_error::ConfigError, node::NodeName, urls::redacted};
+use crate::types::{ConfigError, NodeName, redacted};
 
 const DEFAULT_PORT: u16 = 2379;
 /// Shorter than the interval at which a member replaces an unresponsive connection.

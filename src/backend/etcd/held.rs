@@ -13,13 +13,8 @@ use crate::{
         metrics::Reason,
     },
     types::{
-        error::{ExtendError, ReleaseError},
-        node::Answer,
-        options::{LockParams, OptionsError},
-        owner_id::OwnerId,
-        record::Record,
-        report::NodeReports,
-        ticket::{DetachError, Ticket},
+        Answer, DetachError, ExtendError, LockParams, NodeReports, OptionsError, OwnerId, Record,
+        ReleaseError, Ticket,
     },
 };
 

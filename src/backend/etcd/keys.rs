@@ -2,7 +2,7 @@
 
 use etcd_client::{Txn, TxnOp};
 
-use crate::{backend::interface::RecordKind, types::owner_id::OwnerId};
+use crate::{backend::interface::RecordKind, types::OwnerId};
 
 pub(super) struct Keys {
     pub(super) prefix: String,

@@ -25,12 +25,8 @@ use crate::{
         leased::{renewal::Renewable, timer::LeaseTimer},
         loss::Expiring,
     },
-    runtime::{
-        clock::{Clock, Moment, due_after},
-        mutex::{Mutex, MutexGuard},
-        rng::RandomSource,
-    },
-    types::{options::LockParams, report::NodeReports},
+    runtime::{Clock, Moment, Mutex, MutexGuard, RandomSource, due_after},
+    types::{LockParams, NodeReports},
 };
 
 /// How long a background revocation is retried.

@@ -21,14 +21,8 @@ use super::{
 };
 use crate::{
     backend::capacity::InFlight,
-    runtime::{
-        mutex::{Mutex, MutexGuard},
-        spawn::Spawner,
-    },
-    types::{
-        node::{NodeFailure, NodeName},
-        report::{NodeOutcome, NodeReport},
-    },
+    runtime::{Mutex, MutexGuard, Spawner},
+    types::{NodeFailure, NodeName, NodeOutcome, NodeReport},
 };
 
 /// The time a new connection gets to complete its handshake before it can be replaced.

@@ -24,11 +24,8 @@ use super::{
 };
 use crate::{
     backend::capacity,
-    runtime::{clock::due_after, spawn::Spawner},
-    types::{
-        node::{Answer, NodeFailure, NodeName},
-        report::{NodeOutcome, NodeReport, NodeReports},
-    },
+    runtime::{Spawner, due_after},
+    types::{Answer, NodeFailure, NodeName, NodeOutcome, NodeReport, NodeReports},
 };
 
 /// The purpose of a request. Each class has its own capacity, so a burst in one cannot starve another.

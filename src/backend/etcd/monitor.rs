@@ -31,8 +31,8 @@ use crate::{
         status::{NodeState, StatusReceiver},
         status_sender::StatusSender,
     },
-    runtime::rng::RandomSource,
-    types::node::NodeFailure,
+    runtime::RandomSource,
+    types::NodeFailure,
 };
 
 const MIN_INTERVAL: Duration = Duration::from_millis(250);

@@ -12,7 +12,7 @@ use crate::{
         batches::{by_job, read_in_batches, state_keys},
         interface::{PolledLock, States},
     },
-    types::record::Record,
+    types::Record,
 };
 
 /// etcd's default `--max-txn-ops`.

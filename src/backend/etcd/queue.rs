@@ -32,14 +32,9 @@ use crate::{
         loss::Expiring,
         metrics::Reason,
     },
-    runtime::clock::{Moment, due_after},
+    runtime::{Moment, due_after},
     types::{
-        error::{AcquireError, ReleaseError},
-        node::{Answer, NodeFailure},
-        options::LockParams,
-        owner_id::OwnerId,
-        report::NodeReports,
-        resource::Key,
+        AcquireError, Answer, Key, LockParams, NodeFailure, NodeReports, OwnerId, ReleaseError,
     },
 };
 

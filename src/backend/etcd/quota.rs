@@ -5,7 +5,7 @@ use std::sync::Arc;
 use etcd_client::{AlarmAction, AlarmType, Client};
 
 use super::member::Member;
-use crate::types::node::NodeFailure;
+use crate::types::NodeFailure;
 
 /// The message for a request that exceeds the quota.
 pub(super) const NO_SPACE: &str = "database space exceeded";

@@ -21,11 +21,8 @@ use crate::{
         metrics::Reason,
     },
     types::{
-        node::{Answer, NodeFailure},
-        options::{LockParams, millis},
-        record::Record,
-        report::{NodeOutcome, NodeReport, NodeReports},
-        retention::Retention,
+        Answer, LockParams, NodeFailure, NodeOutcome, NodeReport, NodeReports, Record, Retention,
+        millis,
     },
 };
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::types::{options::OptionsError, retention::Retention};
+use crate::types::{OptionsError, Retention};
 
 /// Leaves time to renew a lock with another member when one does not reply.
 pub(super) const MIN_LOCK_TTL: Duration = Duration::from_secs(3);

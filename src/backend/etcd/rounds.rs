@@ -26,11 +26,8 @@ use super::{
 };
 use crate::{
     backend::capacity::Permit,
-    runtime::clock::due_after,
-    types::{
-        node::NodeFailure,
-        report::{NodeOutcome, NodeReports},
-    },
+    runtime::due_after,
+    types::{NodeFailure, NodeOutcome, NodeReports},
 };
 
 /// The result of one copy of a request.

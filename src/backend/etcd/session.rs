@@ -30,8 +30,8 @@ use crate::{
         local_queue::LocalQueues,
         status::{NodeEvents, NodeState, StatusReceiver},
     },
-    runtime::{clock::Clock, mutex::Mutex, spawn::Environment},
-    types::{error::ConnectError, report::Drained},
+    runtime::{Clock, Environment, Mutex},
+    types::{ConnectError, Drained},
 };
 
 /// The transaction that reverts each unfinished attempt to resume a ticket, by its lease.

@@ -30,11 +30,8 @@ use crate::{
         loss::Expiring,
     },
     types::{
-        error::AcquireError,
-        node::{Answer, NodeFailure},
-        options::{LockParams, millis},
-        owner_id::OwnerId,
-        ticket::{DETACHED, DetachError, Origin, ResumeError, Ticket, TicketId, fingerprint},
+        AcquireError, Answer, DETACHED, DetachError, LockParams, NodeFailure, Origin, OwnerId,
+        ResumeError, Ticket, TicketId, millis, ticket::fingerprint,
     },
 };
 

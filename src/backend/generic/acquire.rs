@@ -26,14 +26,8 @@ use crate::{
         leased::{health::failed_attempt, timer::LeaseTimer},
         loss::Expiring,
     },
-    runtime::clock::due_after,
-    types::{
-        error::AcquireError,
-        node::{Answer, NodeFailure, Outcome},
-        options::LockParams,
-        owner_id::OwnerId,
-        resource::Key,
-    },
+    runtime::due_after,
+    types::{AcquireError, Answer, Key, LockParams, NodeFailure, Outcome, OwnerId},
 };
 
 impl Session {

@@ -21,11 +21,7 @@ use crate::{
         interface::{Occupancy, RecordKind},
         store::{StoreError, Stored},
     },
-    types::{
-        diagnosis::Diagnosis,
-        holder::Holder,
-        node::{Answer, NodeFailure, Outcome},
-    },
+    types::{Answer, Diagnosis, Holder, NodeFailure, Outcome},
 };
 
 /// A semaphore with more slots is read with one listing.

@@ -19,7 +19,7 @@ use super::{
     queue::{self, Queue},
     turn::{self, Observation, Turn},
 };
-use crate::types::{node::NodeFailure, owner_id::OwnerId};
+use crate::types::{NodeFailure, OwnerId};
 
 pub(super) enum Attempt {
     Granted(Written),

@@ -17,17 +17,10 @@ use crate::{
         leased::health::wait_for_member,
         status::StatusReceiver,
     },
-    runtime::spawn::Environment,
+    runtime::Environment,
     types::{
-        diagnosis::Diagnosis,
-        error::{AcquireError, ConnectError},
-        holder::Holder,
-        node::NodeFailure,
-        options::{LockParams, OptionsError},
-        owner_id::OwnerId,
-        record::Record,
-        report::{Drained, NodeReports},
-        ticket::{ResumeError, Ticket},
+        AcquireError, ConnectError, Diagnosis, Drained, Holder, LockParams, NodeFailure,
+        NodeReports, OptionsError, OwnerId, Record, ResumeError, Ticket,
     },
 };
 

@@ -24,17 +24,10 @@ use crate::{
         status_sender::StatusSender,
         store::{Entry, Health, Locality, Probe, Profile, StoreError, Stored},
     },
-    runtime::{
-        clock::{Clock, Moment, due_after},
-        mutex::Mutex,
-        spawn::{Environment, Spawner},
-    },
+    runtime::{Clock, Environment, Moment, Mutex, Spawner, due_after},
     types::{
-        error::AcquireError,
-        fencing_token::FencingToken,
-        node::{NodeFailure, NodeName, Outcome},
-        options::LockParams,
-        report::{NodeOutcome, NodeReport, NodeReports},
+        AcquireError, FencingToken, LockParams, NodeFailure, NodeName, NodeOutcome, NodeReport,
+        NodeReports, Outcome,
     },
 };
 

@@ -16,8 +16,8 @@ use super::{
 };
 use crate::{
     backend::store::{Entry, Stored, key::join_key},
-    runtime::clock::Moment,
-    types::{node::NodeFailure, options::millis, owner_id::OwnerId},
+    runtime::Moment,
+    types::{NodeFailure, OwnerId, millis},
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -28,8 +28,8 @@ use super::{
 };
 use crate::{
     backend::store::Entry,
-    runtime::{clock::Moment, mutex::Mutex, rng::RandomSource},
-    types::{node::NodeFailure, options::millis, owner_id::OwnerId},
+    runtime::{Moment, Mutex, RandomSource},
+    types::{NodeFailure, OwnerId, millis},
 };
 
 /// A background release is retried for this long, or until its entry must have expired.

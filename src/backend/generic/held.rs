@@ -18,14 +18,8 @@ use crate::{
         metrics::Reason,
     },
     types::{
-        error::{ExtendError, ReleaseError},
-        fencing_token::FencingToken,
-        node::{Answer, NodeFailure},
-        options::LockParams,
-        owner_id::OwnerId,
-        record::Record,
-        report::NodeReports,
-        ticket::{DetachError, Ticket},
+        Answer, DetachError, ExtendError, FencingToken, LockParams, NodeFailure, NodeReports,
+        OwnerId, Record, ReleaseError, Ticket,
     },
 };
 

@@ -4,7 +4,7 @@
 
 use crate::{
     backend::store::Stored,
-    types::{holder::Holder, owner_id::OwnerId},
+    types::{Holder, OwnerId},
 };
 
 /// Each retry of an acquisition is a new holder to the store, so that a quarantine refuses it even

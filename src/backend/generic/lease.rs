@@ -13,8 +13,8 @@ use crate::{
         leased::{renewal::Renewable, timer::LeaseTimer},
         loss::Expiring,
     },
-    runtime::clock::Moment,
-    types::node::NodeFailure,
+    runtime::Moment,
+    types::NodeFailure,
 };
 
 const MIN_RENEWAL_TIMEOUT: Duration = Duration::from_millis(500);

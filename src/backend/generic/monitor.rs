@@ -25,8 +25,8 @@ use crate::{
         status_sender::StatusSender,
         store::{Entry, Health, Probe, StoreError, key::Keys},
     },
-    runtime::clock::Moment,
-    types::{node::NodeFailure, options::millis},
+    runtime::Moment,
+    types::{NodeFailure, millis},
 };
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(60);

@@ -6,7 +6,7 @@
 
 use std::{mem, time::Duration};
 
-use crate::runtime::clock::Moment;
+use crate::runtime::Moment;
 
 const MIN_PAUSE: Duration = Duration::from_millis(250);
 /// With jitter, a client still recovers within 3 s.

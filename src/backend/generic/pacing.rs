@@ -11,7 +11,7 @@ use super::{
     session::Session,
     turn::{self, Observation, Turn},
 };
-use crate::runtime::clock::Moment;
+use crate::runtime::Moment;
 
 /// How often a waiter reads the lock if the store has notifications, in case one is lost.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::calls::{TRIES, Timed, too_many_conflicts};
 use crate::{
     backend::store::{Entry, Stored, key::join_key},
-    types::{node::NodeFailure, owner_id::OwnerId},
+    types::{NodeFailure, OwnerId},
 };
 
 /// The TTL of a queue and of a released lock.

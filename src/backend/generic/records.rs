@@ -18,12 +18,7 @@ use crate::{
         loss::Expiring,
         store::{Entry, Stored},
     },
-    types::{
-        node::NodeFailure,
-        options::millis,
-        record::{Record, superseded},
-        retention::Retention,
-    },
+    types::{NodeFailure, Record, Retention, millis, record::superseded},
 };
 
 impl Session {

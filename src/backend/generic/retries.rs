@@ -10,10 +10,7 @@ use tokio::{
 };
 
 use super::outage::{Evidence, Outage, RetryKind, pause};
-use crate::runtime::{
-    clock::{Clock, Moment},
-    rng::RandomSource,
-};
+use crate::runtime::{Clock, Moment, RandomSource};
 
 pub(super) struct Retries {
     clock: Clock,

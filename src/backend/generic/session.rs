@@ -38,17 +38,8 @@ use crate::{
         status_sender::StatusSender,
         store::{Probe, Profile, key::Keys},
     },
-    runtime::{
-        clock::{Moment, due_after},
-        mutex::Mutex,
-        spawn::Environment,
-    },
-    types::{
-        node::{NodeFailure, NodeName},
-        options::millis,
-        owner_id::OwnerId,
-        report::Drained,
-    },
+    runtime::{Environment, Moment, Mutex, due_after},
+    types::{Drained, NodeFailure, NodeName, OwnerId, millis},
 };
 
 /// How many renewals queue for each of their slots, and therefore precede an acquisition.

@@ -19,11 +19,8 @@ use crate::{
         store::Stored,
     },
     types::{
-        error::AcquireError,
-        node::{Answer, NodeFailure},
-        options::{LockParams, millis},
-        owner_id::OwnerId,
-        ticket::{DETACHED, DetachError, Origin, ResumeError, Ticket, TicketId, fingerprint},
+        AcquireError, Answer, DETACHED, DetachError, LockParams, NodeFailure, Origin, OwnerId,
+        ResumeError, Ticket, TicketId, millis, ticket::fingerprint,
     },
 };
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::{backend::store::Stored, runtime::clock::Moment};
+use crate::{backend::store::Stored, runtime::Moment};
 
 /// How long a free lock is reserved for each waiter ahead, up to `MAX_TURNS` waiters.
 const TURN: Duration = Duration::from_secs(1);

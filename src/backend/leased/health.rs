@@ -6,11 +6,10 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::{
     backend::status::{NodeEvents, NodeState, NodeStatus, StatusReceiver},
-    runtime::clock::due_after,
+    runtime::due_after,
     types::{
-        error::{AcquireError, ConnectError, FailedAttempt},
-        node::NodeFailure,
-        report::{NodeOutcome, NodeReport, NodeReports},
+        AcquireError, ConnectError, FailedAttempt, NodeFailure, NodeOutcome, NodeReport,
+        NodeReports,
     },
 };
 

@@ -3,13 +3,8 @@
 use super::timer::LeaseTimer;
 use crate::{
     backend::{loss::Expiring, metrics::Reason},
-    runtime::clock::Moment,
-    types::{
-        error::{ExtendError, ReleaseError},
-        node::{Answer, NodeFailure, Outcome},
-        options::LockParams,
-        report::NodeReports,
-    },
+    runtime::Moment,
+    types::{Answer, ExtendError, LockParams, NodeFailure, NodeReports, Outcome, ReleaseError},
 };
 
 /// `reply` contains the time before the request was sent, or `None` if the lease is gone.

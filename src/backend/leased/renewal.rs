@@ -14,12 +14,8 @@ use crate::{
         loss::{Expiring, LossSignal, expire_without_runtime},
         metrics::Reason,
     },
-    runtime::{
-        clock::due_after,
-        mutex::{Mutex, MutexGuard},
-        spawn::Spawner,
-    },
-    types::error::AcquireError,
+    runtime::{Mutex, MutexGuard, Spawner, due_after},
+    types::AcquireError,
 };
 
 /// The longest time between scans, because timers do not advance during system suspend.

@@ -14,11 +14,8 @@ use crate::{
         loss::{Expiring, LossSignal},
         metrics::Reason,
     },
-    runtime::{
-        clock::{Clock, Moment},
-        mutex::{Mutex, MutexGuard},
-    },
-    types::{options::LockParams, validity::valid_until},
+    runtime::{Clock, Moment, Mutex, MutexGuard},
+    types::{LockParams, validity::valid_until},
 };
 
 /// How long a renewal may take before the lock is at risk.
@@ -159,7 +156,7 @@ impl LeaseTimer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::options::{Defaults, LockOptions};
+    use crate::types::{Defaults, LockOptions};
 
     #[test]
     fn renewal_neither_revives_a_lease_nor_exceeds_max_hold() {

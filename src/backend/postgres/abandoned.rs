@@ -15,8 +15,8 @@ use tokio::time::Instant;
 
 use super::connection::Connection;
 use crate::{
-    runtime::mutex::Mutex,
-    types::{node::NodeFailure, owner_id::OwnerId},
+    runtime::Mutex,
+    types::{NodeFailure, OwnerId},
 };
 
 /// Matches the query of any client's labelled transaction.

@@ -19,14 +19,8 @@ use crate::{
         loss::Expiring,
         status::NodeState,
     },
-    runtime::clock::{Moment, due_after},
-    types::{
-        error::AcquireError,
-        fencing_token::FencingToken,
-        node::{Answer, NodeFailure, Outcome},
-        options::LockParams,
-        resource::Key,
-    },
+    runtime::{Moment, due_after},
+    types::{AcquireError, Answer, FencingToken, Key, LockParams, NodeFailure, Outcome},
 };
 
 const MIN_STEP: Duration = Duration::from_millis(2);

@@ -21,12 +21,8 @@ use super::{
 use crate::{
     backend::interface::RecordKind,
     types::{
-        diagnosis::Diagnosis,
-        holder::Holder,
-        node::{Answer, NodeFailure, Outcome},
-        options::millis,
-        owner_id::OwnerId,
-        record::{Record, superseded},
+        Answer, Diagnosis, Holder, NodeFailure, Outcome, OwnerId, Record, millis,
+        record::superseded,
     },
 };
 

@@ -13,8 +13,8 @@ use super::{
 };
 use crate::{
     backend::admit::{AdmitError, FleetAdmission},
-    runtime::clock::Clock,
-    types::node::NodeFailure,
+    runtime::Clock,
+    types::NodeFailure,
 };
 
 /// No quarantine is shortened to less.

@@ -13,18 +13,10 @@ use crate::{
         leased::health::wait_for_member,
         status::StatusReceiver,
     },
-    runtime::spawn::Environment,
+    runtime::Environment,
     types::{
-        diagnosis::Diagnosis,
-        error::{AcquireError, ConnectError},
-        fencing_token::FencingToken,
-        holder::Holder,
-        node::NodeFailure,
-        options::LockParams,
-        owner_id::OwnerId,
-        record::Record,
-        report::{Drained, NodeReports},
-        ticket::{ResumeError, Ticket},
+        AcquireError, ConnectError, Diagnosis, Drained, FencingToken, Holder, LockParams,
+        NodeFailure, NodeReports, OwnerId, Record, ResumeError, Ticket,
     },
 };
 

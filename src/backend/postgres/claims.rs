@@ -21,12 +21,8 @@ use super::{
     sql::Bytea,
 };
 use crate::{
-    runtime::{
-        backoff::Backoff,
-        mutex::{Mutex, MutexGuard},
-        rng::RandomSource,
-    },
-    types::{node::NodeFailure, owner_id::OwnerId, ticket::TicketId},
+    runtime::{Backoff, Mutex, MutexGuard, RandomSource},
+    types::{NodeFailure, OwnerId, TicketId},
 };
 
 /// How long a background release is retried.

@@ -17,7 +17,7 @@ use tokio_postgres::{
     error::{DbError, Severity, SqlState},
 };
 
-use crate::types::node::NodeFailure;
+use crate::types::NodeFailure;
 
 /// Replaces the server's message, which may be translated.
 pub(super) const LOCK_TIMEOUT: &str =

@@ -19,11 +19,8 @@ use super::{
     negotiation::{self, Opened},
 };
 use crate::{
-    runtime::{race::first_success, spawn::Spawner},
-    types::{
-        credentials::{Credentials, CredentialsCallback},
-        node::{NodeFailure, NodeName},
-    },
+    runtime::{Spawner, race::first_success},
+    types::{Credentials, CredentialsCallback, NodeFailure, NodeName},
 };
 
 /// How long a host may be unresponsive before the next one is tried as well.

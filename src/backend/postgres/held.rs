@@ -19,13 +19,8 @@ use crate::{
         metrics::Reason,
     },
     types::{
-        error::{ExtendError, ReleaseError},
-        node::{Answer, NodeFailure, Outcome},
-        options::LockParams,
-        owner_id::OwnerId,
-        record::Record,
-        report::NodeReports,
-        ticket::{DetachError, Ticket},
+        Answer, DetachError, ExtendError, LockParams, NodeFailure, NodeReports, Outcome, OwnerId,
+        Record, ReleaseError, Ticket,
     },
 };
 

@@ -13,11 +13,8 @@ use crate::{
         leased::{renewal::Renewable, timer::LeaseTimer},
         loss::Expiring,
     },
-    runtime::clock::Moment,
-    types::{
-        node::NodeFailure,
-        options::{LockParams, OptionsError, millis},
-    },
+    runtime::Moment,
+    types::{LockParams, NodeFailure, OptionsError, millis},
 };
 
 const MIN_RENEWAL_TIMEOUT: Duration = Duration::from_millis(500);

@@ -17,8 +17,8 @@ use super::{
     pool::{PING_INTERVAL, REQUEST_TIMEOUT},
 };
 use crate::{
-    runtime::{backoff::Backoff, rng::RandomSource},
-    types::{node::NodeFailure, owner_id::OwnerId},
+    runtime::{Backoff, RandomSource},
+    types::{NodeFailure, OwnerId},
 };
 
 const RECONNECT: Backoff = Backoff { first: Duration::from_secs(1), cap: Duration::from_secs(8) };

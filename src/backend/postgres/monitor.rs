@@ -21,8 +21,8 @@ use crate::{
         status::{NodeState, StatusReceiver},
         status_sender::StatusSender,
     },
-    runtime::clock::{Moment, due_after},
-    types::{node::NodeFailure, owner_id::OwnerId},
+    runtime::{Moment, due_after},
+    types::{NodeFailure, OwnerId},
 };
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);

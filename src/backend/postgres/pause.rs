@@ -10,7 +10,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use crate::runtime::{backoff::Backoff, rng::RandomSource};
+use crate::runtime::{Backoff, RandomSource};
 
 /// The length of an outage at which the pauses stop growing.
 const RAMP: Duration = Duration::from_secs(10);

@@ -15,7 +15,7 @@ use crate::{
         batches::{by_job, read_in_batches, state_keys},
         interface::{PolledLock, States},
     },
-    types::record::Record,
+    types::Record,
 };
 
 /// The number of rows that one statement looks up.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::{lease::ttl_ms, schema::Revision};
-use crate::{backend::status::NodeState, runtime::clock::due_after};
+use crate::{backend::status::NodeState, runtime::due_after};
 
 /// Ends of a quarantine that are closer than this differ only by measurement noise.
 const NOISE: Duration = Duration::from_millis(250);

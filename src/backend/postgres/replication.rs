@@ -13,7 +13,7 @@ use super::{
     pool::{Call, Pool, REQUEST_TIMEOUT},
     sql::from_hex,
 };
-use crate::types::{diagnosis::Diagnosis, node::NodeFailure, options::millis};
+use crate::types::{Diagnosis, NodeFailure, millis};
 
 /// The default names of clients that stream the log but cannot be promoted.
 const ARCHIVERS: [&str; 2] = ["pg_receivewal", "barman_receive_wal"];

@@ -33,8 +33,8 @@ use crate::{
         status::StatusReceiver,
         status_sender::StatusSender,
     },
-    runtime::spawn::Environment,
-    types::{options::millis, report::Drained},
+    runtime::Environment,
+    types::{Drained, millis},
 };
 
 /// How long a shutdown lets commits wait for a standby. A command exits half a second after its shutdown begins.

@@ -18,11 +18,8 @@ use crate::{
         loss::Expiring,
     },
     types::{
-        error::AcquireError,
-        node::{Answer, NodeFailure},
-        options::{LockParams, OptionsError, millis},
-        owner_id::OwnerId,
-        ticket::{DetachError, Origin, ResumeError, Ticket, TicketId, fingerprint},
+        AcquireError, Answer, DetachError, LockParams, NodeFailure, OptionsError, Origin, OwnerId,
+        ResumeError, Ticket, TicketId, millis, ticket::fingerprint,
     },
 };
 

@@ -16,10 +16,7 @@ use super::{
     pool::{Borrowed, SharedPool},
     profile::Locality,
 };
-use crate::runtime::{
-    clock::{Clock, Moment},
-    mutex::Mutex,
-};
+use crate::runtime::{Clock, Moment, Mutex};
 
 /// A connection that has been idle for this long is checked before it is used.
 const PING_AFTER: Duration = Duration::from_secs(1);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::types::ticket::DETACHED;
+use crate::types::DETACHED;
 
 /// The value of a key: a lock, a wait queue or a job record.
 ///

@@ -11,10 +11,7 @@ use super::{
     profile::{Locality, Profile},
 };
 use crate::{
-    runtime::{
-        clock::{Clock, Moment},
-        mutex::Mutex,
-    },
+    runtime::{Clock, Moment, Mutex},
     types::fencing_token::floor_at,
 };
 

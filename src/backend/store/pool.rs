@@ -5,10 +5,7 @@ use std::{sync::Arc, time::Duration};
 use sqlx::{Database, Error, Pool, pool::PoolConnection};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::runtime::{
-    clock::{Clock, Moment},
-    mutex::Mutex,
-};
+use crate::runtime::{Clock, Moment, Mutex};
 
 /// The shortest time in which the store replaces all of a pool's connections.
 const DISCARD_PERIOD: Duration = Duration::from_secs(1);

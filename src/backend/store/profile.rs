@@ -77,7 +77,7 @@ pub struct Probe {
 impl Default for Probe {
     /// Returns the settings of a default client.
     fn default() -> Self {
-        let longest_ttl = crate::types::options::DEFAULT_TTL;
+        let longest_ttl = crate::types::DEFAULT_TTL;
         Self { prefix: "quorumlock:/".to_owned(), is_read_only: false, longest_ttl }
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use sha1_smol::Sha1;
 
 use super::entry::{Entry, Kind, Stored};
-use crate::types::options::millis;
+use crate::types::millis;
 
 /// The columns `name`, `holder`, `data`, `ttl_ms` and `version`, and the age in milliseconds.
 pub(super) type Row = (Vec<u8>, Option<Vec<u8>>, Vec<u8>, i64, i64, i64);

@@ -9,8 +9,8 @@ use crate::{
         admit::{AdmitError, FleetAdmission},
         redis::fleet::admit::prepare,
     },
-    runtime::{clock::Clock, spawn::is_in_runtime},
-    types::{error::ConnectError, identity},
+    runtime::{Clock, is_in_runtime},
+    types::{ConnectError, identity},
 };
 
 impl LockerBuilder {

@@ -5,7 +5,7 @@ use std::{fmt::Display, sync::Arc};
 use futures::{FutureExt, TryFutureExt};
 
 use super::LockerBuilder;
-use crate::types::credentials::Credentials;
+use crate::types::Credentials;
 #[cfg(feature = "rustls")]
 use crate::types::tls::TlsOptions;
 

@@ -1,7 +1,7 @@
 //! Constructors for `Locker`.
 
 use super::LockerBuilder;
-use crate::{client::locker::Locker, types::error::ConnectError};
+use crate::{client::locker::Locker, types::ConnectError};
 
 impl Locker {
     /// Connects to one URL or a comma-separated list, with default options. The scheme selects the backend.

@@ -8,8 +8,8 @@ use super::LockerBuilder;
 use crate::{
     backend::etcd::{backend::EtcdBackend, endpoint::Endpoint},
     client::locker::Locker,
-    runtime::spawn::Environment,
-    types::{error::ConnectError, options::OptionsError},
+    runtime::Environment,
+    types::{ConnectError, OptionsError},
 };
 
 impl LockerBuilder {

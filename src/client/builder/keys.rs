@@ -1,7 +1,7 @@
 //! Builder options for the layout of keys.
 
 use super::LockerBuilder;
-use crate::types::config_error::ConfigError;
+use crate::types::ConfigError;
 
 impl LockerBuilder {
     /// Sets the prefix of all keys. Defaults to `quorumlock:`, or `quorumlock/` on etcd.

@@ -33,12 +33,8 @@ use crate::{
         generic::erased::ErasedStore,
         redis::transport::{ConnectOptions, endpoint::Server},
     },
-    runtime::spawn::Placement,
-    types::{
-        options::{Defaults, Renewal},
-        urls::split_urls,
-        validity::ClockDrift,
-    },
+    runtime::Placement,
+    types::{ClockDrift, Defaults, options::Renewal, urls::split_urls},
 };
 
 /// Upper bound for `fence_idle_ttl`, because servers reject very large expiry times.

@@ -5,7 +5,7 @@ use tokio::runtime::Handle;
 use super::LockerBuilder;
 #[cfg(doc)]
 use crate::client::locker::Locker;
-use crate::runtime::spawn::Placement;
+use crate::runtime::Placement;
 
 impl LockerBuilder {
     /// Runs connections and renewal on a thread owned by the client, so that blocking application code cannot make it

@@ -13,11 +13,8 @@ use crate::{
         quarantine::Expectation,
     },
     client::locker::Locker,
-    runtime::spawn::Environment,
-    types::{
-        config_error::ConfigError, error::ConnectError, options::check_count, resource::MAX_LEN,
-        urls::redacted,
-    },
+    runtime::Environment,
+    types::{ConfigError, ConnectError, options::check_count, redacted, resource::MAX_LEN},
 };
 
 impl LockerBuilder {

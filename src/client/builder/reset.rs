@@ -6,8 +6,8 @@ use super::{
 };
 use crate::{
     backend::redis::fleet::reset::{FleetReset, NodeList, ResetError},
-    runtime::spawn::is_in_runtime,
-    types::{error::ConnectError, identity, options::OptionsError},
+    runtime::is_in_runtime,
+    types::{ConnectError, OptionsError, identity},
 };
 
 impl LockerBuilder {

@@ -3,8 +3,8 @@
 use crate::{
     backend::redis::transport::endpoint::Server,
     types::{
-        config_error::ConfigError,
-        urls::{is_postgres, redacted, split_scheme},
+        ConfigError, redacted,
+        urls::{is_postgres, split_scheme},
     },
 };
 

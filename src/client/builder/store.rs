@@ -20,15 +20,9 @@ use crate::{
         },
     },
     client::locker::Locker,
-    runtime::{
-        clock::Clock,
-        spawn::{Environment, Placement},
-    },
+    runtime::{Clock, Environment, Placement},
     types::{
-        config_error::ConfigError,
-        error::ConnectError,
-        options::{OptionsError, check_count},
-        urls::{redacted, split_scheme},
+        ConfigError, ConnectError, OptionsError, options::check_count, redacted, urls::split_scheme,
     },
 };
 

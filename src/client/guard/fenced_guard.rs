@@ -10,7 +10,7 @@ use std::{
 use super::{Guard, GuardContext, LockGuard};
 use crate::{
     backend::interface::Grant,
-    types::{error::ReleaseError, fencing_token::FencingToken},
+    types::{FencingToken, ReleaseError},
 };
 
 /// A [`LockGuard`] with a fencing token, which is greater than the token of every earlier holder.

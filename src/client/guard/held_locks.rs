@@ -10,7 +10,7 @@ use foldhash::HashMap;
 
 use crate::{
     backend::interface::Lease,
-    runtime::mutex::{Mutex, MutexGuard},
+    runtime::{Mutex, MutexGuard},
 };
 
 /// Keyed by the hash of the name, to save memory. A collision only makes a message less specific.

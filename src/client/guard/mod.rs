@@ -20,15 +20,10 @@ use crate::{
         interface::{Grant, Lease},
         loss,
     },
-    runtime::spawn::is_in_runtime,
+    runtime::is_in_runtime,
     types::{
-        error::{ExtendError, ReleaseError},
-        fencing_token::FencingToken,
-        node::NodeFailure,
-        options::{Defaults, LockOptions, LockParams},
-        owner_id::OwnerId,
-        report::{NodeOutcome, NodeReports},
-        validity::valid_for,
+        Defaults, ExtendError, FencingToken, LockOptions, LockParams, NodeFailure, NodeOutcome,
+        NodeReports, OwnerId, ReleaseError, validity::valid_for,
     },
 };
 

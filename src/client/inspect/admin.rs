@@ -6,11 +6,7 @@ use crate::{
     backend::interface::RecordKind,
     client::locker::{Locker, check_runtime},
     types::{
-        diagnosis::Diagnosis,
-        error::{AcquireError, FailedAttempt},
-        holder::Holder,
-        report::{NodeReports, RecordCopying},
-        resource::check_name,
+        AcquireError, Diagnosis, FailedAttempt, Holder, NodeReports, RecordCopying, check_name,
         retention::lock_of,
     },
 };

@@ -11,11 +11,8 @@ use tokio::time::{Instant, timeout, timeout_at};
 use crate::{
     backend::status::{NodeState, NodeStatus},
     client::locker::{Locker, check_runtime},
-    runtime::clock::due_after,
-    types::{
-        error::{AcquireError, FailedAttempt},
-        report::{NodeOutcome, NodeReport, NodeReports},
-    },
+    runtime::due_after,
+    types::{AcquireError, FailedAttempt, NodeOutcome, NodeReport, NodeReports},
 };
 
 /// How long `wait_until_ready` keeps extending its deadline after it first observes a quarantine.

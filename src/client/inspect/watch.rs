@@ -11,8 +11,8 @@ use crate::{
         status::NodeState,
     },
     client::locker::{Locker, check_runtime},
-    runtime::clock::Moment,
-    types::{error::AcquireError, holder::Holder},
+    runtime::Moment,
+    types::{AcquireError, Holder},
 };
 
 /// How soon a watcher that relies on notifications detects that the client's runtime has ended.

@@ -8,7 +8,7 @@ use tokio::time::sleep;
 use crate::{
     backend::interface::NewRecord,
     client::{guard::LockGuard, locker::Locker},
-    types::{error::ReleaseError, report::NodeReports, retention::Retention},
+    types::{NodeReports, ReleaseError, Retention},
 };
 
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(50);

@@ -11,14 +11,10 @@ use crate::{
         guard::{Guard, LockGuard, fenced_guard::FencedGuard},
         locker::{Locker, run::while_held},
     },
-    runtime::clock::Moment,
+    runtime::Moment,
     types::{
-        error::{AcquireError, ReleaseError},
-        node::NodeFailure,
-        options::LockOptions,
-        record::Record,
-        report::{NodeOutcome, NodeReports, remembered},
-        retention::Retention,
+        AcquireError, LockOptions, NodeFailure, NodeOutcome, NodeReports, Record, ReleaseError,
+        Retention, report::remembered,
     },
 };
 

@@ -7,8 +7,8 @@ use tokio::time::sleep;
 use super::completion::RETRY_DELAY;
 use crate::{
     client::locker::Locker,
-    runtime::clock::Moment,
-    types::{error::AcquireError, options::LockParams},
+    runtime::Moment,
+    types::{AcquireError, LockParams},
 };
 
 /// The number of retries for a lock that is contended but has no visible holder.

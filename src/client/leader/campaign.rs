@@ -17,11 +17,8 @@ use super::election::{LeadError, step_down};
 use crate::{
     backend::{interface::Lease, loss::lost},
     client::{guard::fenced_guard::FencedGuard, locker::Locker},
-    runtime::mutex::Mutex,
-    types::{
-        error::AcquireError, fencing_token::FencingToken, holder::Holder, options::LockOptions,
-        resource::check_name,
-    },
+    runtime::Mutex,
+    types::{AcquireError, FencingToken, Holder, LockOptions, check_name},
 };
 
 impl Locker {

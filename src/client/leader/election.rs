@@ -7,7 +7,7 @@ use crate::{
         guard::{Guard, LockGuard, fenced_guard::FencedGuard},
         locker::{Locker, loss_cause::Hold, run::while_held},
     },
-    types::{error::AcquireError, error_debug::debug_as_display, options::LockOptions},
+    types::{AcquireError, LockOptions, error_debug::debug_as_display},
 };
 
 /// The error returned by [`Locker::lead_with`], [`Locker::campaign`] and [`Election::changed`](crate::Election::changed).

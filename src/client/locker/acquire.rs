@@ -13,11 +13,8 @@ use crate::{
     },
     client::guard::{Guard, GuardContext, LockGuard, fenced_guard::FencedGuard},
     types::{
-        error::AcquireError,
-        options::{Defaults, LockOptions, LockParams, OptionsError},
-        raw_key_error::RawKeyError,
-        report::Drained,
-        resource::check_name,
+        AcquireError, Defaults, Drained, LockOptions, LockParams, OptionsError, RawKeyError,
+        check_name,
     },
 };
 

@@ -8,11 +8,8 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
     backend::interface::Backend,
-    runtime::{
-        mutex::{Mutex, MutexGuard},
-        spawn::{Spawner, is_in_runtime},
-    },
-    types::{error::AcquireError, report::Drained},
+    runtime::{Mutex, MutexGuard, Spawner, is_in_runtime},
+    types::{AcquireError, Drained},
 };
 
 /// How long a shutdown waits for the tasks before it releases their locks.

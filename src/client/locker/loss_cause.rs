@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::Locker;
 use crate::{
     backend::{interface::Lease, metrics::Reason},
-    runtime::clock::{Clock, Moment},
+    runtime::{Clock, Moment},
 };
 
 /// A lease, and the options that can end it.

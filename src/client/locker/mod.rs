@@ -24,14 +24,8 @@ use crate::{
         interface::{Backend, PolledLock, States},
         metrics,
     },
-    runtime::{
-        clock::Clock,
-        rng::RandomSource,
-        spawn::{Environment, is_in_runtime},
-    },
-    types::{
-        error::AcquireError, holder::WATCH_INTERVAL, job_request::POLL_INTERVAL, options::Defaults,
-    },
+    runtime::{Clock, Environment, RandomSource, is_in_runtime},
+    types::{AcquireError, Defaults, holder::WATCH_INTERVAL, job_request::POLL_INTERVAL},
 };
 
 /// A client for distributed locks on Redis, Valkey, etcd, PostgreSQL or a [store](crate::store).

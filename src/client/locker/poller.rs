@@ -20,11 +20,8 @@ use tokio_util::sync::DropGuard;
 use super::background::Background;
 use crate::{
     backend::interface::Backend,
-    runtime::{
-        clock::{Clock, Moment},
-        mutex::Mutex,
-    },
-    types::error::AcquireError,
+    runtime::{Clock, Moment, Mutex},
+    types::AcquireError,
 };
 
 type Read<T> = for<'a> fn(&'a dyn Backend, &'a [String]) -> BoxFuture<'a, Vec<Option<T>>>;

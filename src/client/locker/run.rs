@@ -11,7 +11,7 @@ use super::Locker;
 use crate::{
     backend::loss::{Expiring, lost},
     client::guard::{LockGuard, fenced_guard::FencedGuard},
-    types::{error::AcquireError, error_debug::debug_as_display, options::LockOptions},
+    types::{AcquireError, LockOptions, error_debug::debug_as_display},
 };
 
 /// The error returned by [`Locker::run`] and [`LockGuard::run`].

@@ -9,8 +9,8 @@ use crate::{
         interface::{Backend, Pending},
         status::{NodeEvents, NodeState},
     },
-    runtime::clock::{Clock, Moment},
-    types::error::ConnectError,
+    runtime::{Clock, Moment},
+    types::ConnectError,
 };
 
 /// How long after the connect timeout a server that has just started can still be in its bootstrap.

@@ -15,12 +15,10 @@ use tokio::time::sleep;
 use super::Locker;
 use crate::{
     client::guard::{Guard, LockGuard, fenced_guard::FencedGuard},
-    runtime::{backoff::Backoff, spawn::is_in_runtime},
+    runtime::{Backoff, is_in_runtime},
     types::{
-        error::AcquireError,
-        options::{OptionsError, millis},
-        owner_id::OwnerId,
-        ticket::{DetachError, MAX_KEEP_FOR, ResumeError, Ticket},
+        AcquireError, DetachError, OptionsError, OwnerId, ResumeError, Ticket, millis,
+        ticket::MAX_KEEP_FOR,
     },
 };
 

@@ -15,10 +15,8 @@ use crate::{
         },
     },
     types::{
-        error::{AcquireError, FailedAttempt, ReleaseError},
-        fencing_token::FencingToken,
-        options::{LockOptions, LockParams, check_count},
-        resource::check_name,
+        AcquireError, FailedAttempt, FencingToken, LockOptions, LockParams, ReleaseError,
+        check_name, options::check_count,
     },
 };
 

@@ -12,11 +12,7 @@ use tokio::sync::Semaphore;
 
 use crate::{
     backend::interface::{Backend, Grant, Occupancy},
-    types::{
-        error::AcquireError,
-        options::{LockParams, OptionsError, check_count},
-        resource::check_stem,
-    },
+    types::{AcquireError, LockParams, OptionsError, options::check_count, resource::check_stem},
 };
 
 const MAX_SLOTS: usize = 512;

@@ -13,8 +13,8 @@ use tokio::sync::{Notify, oneshot};
 use super::Slots;
 use crate::{
     backend::interface::Grant,
-    runtime::mutex::{Mutex, MutexGuard},
-    types::error::AcquireError,
+    runtime::{Mutex, MutexGuard},
+    types::AcquireError,
 };
 
 /// The number of semaphores whose last read is kept.

@@ -52,7 +52,7 @@ use fred::{
 };
 
 use super::StaleToken;
-use crate::types::fencing_token::FencingToken;
+use crate::types::FencingToken;
 
 /// A Redis key that stores the greatest token seen for a resource.
 ///

@@ -2,7 +2,7 @@
 
 use crate::{
     fenced::{StaleToken, sql},
-    types::fencing_token::FencingToken,
+    types::FencingToken,
 };
 
 /// The error returned by a check. Always roll back the transaction after it.

@@ -3,7 +3,7 @@
 use sqlx::{MySql, MySqlConnection, Transaction};
 
 use super::error::CheckError;
-use crate::{fenced::sql, types::fencing_token::FencingToken};
+use crate::{fenced::sql, types::FencingToken};
 
 /// The SQL that creates the `quorumlock_fence` table. Add it to your database migrations.
 pub const MIGRATION: &str = "\

@@ -5,7 +5,7 @@ use sqlx::{PgConnection, Postgres, Transaction};
 use super::error::CheckError;
 use crate::{
     fenced::sql::{self, CHECK},
-    types::fencing_token::FencingToken,
+    types::FencingToken,
 };
 
 /// Always fails, which makes PostgreSQL abort the transaction.

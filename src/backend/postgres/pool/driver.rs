@@ -24,8 +24,8 @@ use crate::{
         connector::Connector,
         sql::Bytea,
     },
-    runtime::clock::{Clock, Moment, due_after},
-    types::node::NodeFailure,
+    runtime::{Clock, Moment, due_after},
+    types::NodeFailure,
 };
 
 /// How long an idle queue waits before it reconnects to clean up after an abandoned transaction.

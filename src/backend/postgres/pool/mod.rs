@@ -39,15 +39,8 @@ use crate::{
         capacity::{Class, InFlight, Permit},
         leased::health::unavailable,
     },
-    runtime::{
-        clock::{Clock, Moment},
-        mutex::Mutex,
-    },
-    types::{
-        error::AcquireError,
-        node::{NodeFailure, NodeName, Outcome},
-        report::{NodeReport, NodeReports},
-    },
+    runtime::{Clock, Moment, Mutex},
+    types::{AcquireError, NodeFailure, NodeName, NodeReport, NodeReports, Outcome},
 };
 
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);

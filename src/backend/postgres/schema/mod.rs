@@ -17,7 +17,7 @@ use std::time::Duration;
 
 pub(super) use self::survey::{Revision, Survey};
 use super::pool::{Call, Pool};
-use crate::types::node::NodeFailure;
+use crate::types::NodeFailure;
 
 macro_rules! upgrade {
     () => {

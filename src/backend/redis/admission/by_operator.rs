@@ -3,7 +3,7 @@
 use super::{At, Fleet, FleetView, Node, Refusal, V1_MAX_TTL_MS, Verdict, by_clock};
 use crate::{
     backend::redis::protocol::{MarkState, Marker},
-    types::owner_id::OwnerId,
+    types::OwnerId,
 };
 
 impl Fleet {

@@ -11,7 +11,7 @@ use std::time::Duration;
 use super::{Node, Observation, Verdict, write};
 use crate::{
     backend::redis::protocol::{Inspection, MarkState, Marker, marker::Cause},
-    types::options::millis,
+    types::millis,
 };
 
 /// An eviction count that no server reaches.

@@ -5,7 +5,7 @@
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use crate::{
-    runtime::{clock::Moment, mutex::Mutex},
+    runtime::{Moment, Mutex},
     types::owner_id::PARTS,
 };
 

@@ -5,7 +5,7 @@ use std::fmt;
 use super::{Node, long_ttl::LONG_QUARANTINE};
 use crate::{
     backend::redis::protocol::{Marker, marker::Cause},
-    types::{node::NodeFailure, options::millis},
+    types::{NodeFailure, millis},
 };
 
 /// Why a node is quarantined.

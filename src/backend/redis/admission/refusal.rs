@@ -8,7 +8,7 @@ use crate::{
     backend::redis::protocol::{
         FleetKeys, Inspection, Marker, Server, server_info::MIN_REDIS_VERSION,
     },
-    types::node::NodeName,
+    types::NodeName,
 };
 
 /// Why a server cannot be a node.

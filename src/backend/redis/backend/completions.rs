@@ -8,11 +8,7 @@ use tokio::time::timeout;
 use super::RedisBackend;
 use crate::{
     backend::{interface::RecordKind, redis::driver::NodeDriver},
-    types::{
-        error::AcquireError,
-        node::{Answer, NodeFailure},
-        report::NodeOutcome,
-    },
+    types::{AcquireError, Answer, NodeFailure, NodeOutcome},
 };
 
 impl RedisBackend {

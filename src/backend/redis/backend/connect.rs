@@ -9,13 +9,8 @@ use crate::{
         redis::admission::QuarantineReason,
         status::{NodeEvents, NodeState, NodeStatus, StatusReceiver, Transient},
     },
-    runtime::clock::due_after,
-    types::{
-        error::ConnectError,
-        majority,
-        node::{NodeFailure, NodeName},
-        report::{NodeOutcome, NodeReport, NodeReports},
-    },
+    runtime::due_after,
+    types::{ConnectError, NodeFailure, NodeName, NodeOutcome, NodeReport, NodeReports, majority},
 };
 
 /// Validates the number and names of the nodes.

@@ -8,15 +8,10 @@ use crate::{
         loss::{Expiring, LossSignal},
         redis::{quorum::renewal::Watched, records::copies::Copies},
     },
-    runtime::clock::Moment,
+    runtime::Moment,
     types::{
-        error::{ExtendError, ReleaseError},
-        options::LockParams,
-        owner_id::OwnerId,
-        record::Record,
-        report::NodeReports,
-        resource::Resource,
-        ticket::{DetachError, Ticket},
+        DetachError, ExtendError, LockParams, NodeReports, OwnerId, Record, ReleaseError, Resource,
+        Ticket,
     },
 };
 

@@ -18,15 +18,9 @@ use crate::{
             quorum::Quorum,
         },
     },
-    runtime::clock::due_after,
+    runtime::due_after,
     types::{
-        error::AcquireError,
-        holder::Holder,
-        majority::quorum,
-        node::{Answer, NodeFailure},
-        owner_id::OwnerId,
-        report::NodeOutcome,
-        resource::Key,
+        AcquireError, Answer, Holder, Key, NodeFailure, NodeOutcome, OwnerId, quorum,
         schedule::is_plausible,
     },
 };

@@ -10,13 +10,7 @@ use crate::{
             quorum::{Quorum, round::Round, tally::Tally},
         },
     },
-    types::{
-        error::AcquireError,
-        majority::{blocking, quorum},
-        node::{Answer, NodeFailure},
-        report::NodeOutcome,
-        resource::Key,
-    },
+    types::{AcquireError, Answer, Key, NodeFailure, NodeOutcome, blocking, quorum},
 };
 
 /// The number of bits in [`Answer::Present`].

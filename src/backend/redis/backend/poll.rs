@@ -16,8 +16,8 @@ use crate::{
             records::copies::{MAX_WAIT, proves_absence},
         },
     },
-    runtime::clock::due_after,
-    types::{record::Record, resource::Key},
+    runtime::due_after,
+    types::{Key, Record},
 };
 
 /// A script blocks the server, which reads this many keys in a few milliseconds.

@@ -11,12 +11,7 @@ use crate::{
             resume::{Resumption, is_gone},
         },
     },
-    types::{
-        error::AcquireError,
-        options::LockParams,
-        owner_id::OwnerId,
-        ticket::{ResumeError, Ticket},
-    },
+    types::{AcquireError, LockParams, OwnerId, ResumeError, Ticket},
 };
 
 impl RedisBackend {

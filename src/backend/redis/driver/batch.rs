@@ -9,7 +9,7 @@ use foldhash::{HashSet, HashSetExt};
 
 use crate::{
     backend::redis::protocol::{AdmissionEpoch, Operation},
-    types::resource::Key,
+    types::Key,
 };
 
 /// An operation waiting to be sent.
@@ -100,7 +100,7 @@ mod tests {
     use super::*;
     use crate::{
         backend::redis::protocol::FleetKeys,
-        types::{owner_id::OwnerId, resource::Key},
+        types::{Key, OwnerId},
     };
 
     fn marker_id() -> Arc<AdmissionEpoch> {

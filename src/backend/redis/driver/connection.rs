@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     backend::redis::protocol::{Link, LinkEvent, LinkId, Node},
-    types::node::NodeFailure,
+    types::NodeFailure,
 };
 
 pub(super) enum Connection<L> {

@@ -9,8 +9,8 @@ use std::{
 };
 
 use crate::{
-    runtime::mutex::{Mutex, MutexGuard},
-    types::node::{Answer, NodeFailure, Outcome},
+    runtime::{Mutex, MutexGuard},
+    types::{Answer, NodeFailure, Outcome},
 };
 
 /// A single-consumer reply queue. Every held lock has one, so it allocates no buffer while empty,
@@ -132,7 +132,7 @@ mod tests {
     use futures::FutureExt;
 
     use super::*;
-    use crate::types::node::Answer;
+    use crate::types::Answer;
 
     #[tokio::test]
     async fn cancelled_wait_loses_no_replies() {

@@ -8,8 +8,8 @@ use std::{
 use tokio::time::{Instant, sleep_until};
 
 use crate::{
-    runtime::{clock::due_after, mutex::Mutex},
-    types::resource::Key,
+    runtime::{Mutex, due_after},
+    types::Key,
 };
 
 /// How long to yield a lock after notifying protocol v1 waiters, which cannot receive hand-offs.

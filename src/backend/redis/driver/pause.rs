@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::runtime::{clock::due_after, rng::RandomSource};
+use crate::runtime::{RandomSource, due_after};
 
 /// The longest pause before jitter. With jitter, a recovery is noticed within 2.5 s.
 const MAX_PAUSE: Duration = Duration::from_secs(2);

@@ -10,12 +10,8 @@ use std::{
 
 use super::ReplyTo;
 use crate::{
-    runtime::clock::Moment,
-    types::{
-        node::{NodeFailure, Outcome},
-        owner_id::OwnerId,
-        resource::Key,
-    },
+    runtime::Moment,
+    types::{Key, NodeFailure, Outcome, OwnerId},
 };
 
 /// A request to release one owner's key.
@@ -170,7 +166,7 @@ mod tests {
     fn release(owner: OwnerId) -> Release {
         Release { key: Key::new("k"), owner, undo_until: None }
     }
-    use crate::types::node::Answer;
+    use crate::types::Answer;
 
     fn pending_releases(owners: &[OwnerId]) -> PendingReleases {
         let mut pending_releases = PendingReleases::new(Arc::default());

@@ -5,7 +5,7 @@
 
 use crate::{
     backend::redis::protocol::{Operation, mirror::MIRROR_PERMISSIONS},
-    types::{node::NodeFailure, ticket::TicketId},
+    types::{NodeFailure, TicketId},
 };
 
 /// What a driver knows about the tickets that its node can honour.

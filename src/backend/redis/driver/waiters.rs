@@ -5,12 +5,8 @@ use std::{collections::BTreeMap, time::Duration};
 use super::ReplyTo;
 use crate::{
     backend::redis::protocol::HandedOver,
-    runtime::clock::Moment,
-    types::{
-        node::{Answer, NodeFailure, Outcome},
-        owner_id::OwnerId,
-        validity::ClockDrift,
-    },
+    runtime::Moment,
+    types::{Answer, ClockDrift, NodeFailure, Outcome, OwnerId},
 };
 
 /// An owner that is waiting for a hand-off.

@@ -12,8 +12,8 @@ use crate::{
         redis::{protocol::Operation, transport::write_refusal},
         status::NodeState,
     },
-    runtime::clock::due_after,
-    types::node::{Answer, NodeFailure, Outcome},
+    runtime::due_after,
+    types::{Answer, NodeFailure, Outcome},
 };
 
 /// How often a node is inspected while it refuses writes.

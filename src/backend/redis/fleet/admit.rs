@@ -24,14 +24,8 @@ use crate::{
             transport::reply::is_transient,
         },
     },
-    runtime::clock::Clock,
-    types::{
-        majority::quorum,
-        node::{NodeFailure, NodeName},
-        options::{DEFAULT_TTL, millis},
-        owner_id::OwnerId,
-        ticket::DETACHED,
-    },
+    runtime::Clock,
+    types::{DEFAULT_TTL, DETACHED, NodeFailure, NodeName, OwnerId, millis, quorum},
 };
 
 /// How often the markers are read again because a client has just replaced one.

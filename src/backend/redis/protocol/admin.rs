@@ -8,7 +8,7 @@ use futures::{TryFutureExt, TryStreamExt, future::BoxFuture, stream::BoxStream};
 use super::marker::FleetKeys;
 use crate::{
     backend::interface::Pending,
-    types::{diagnosis::Diagnosis, node::NodeFailure, resource::Key},
+    types::{Diagnosis, Key, NodeFailure},
 };
 
 /// A lock's key on one node.

@@ -10,7 +10,7 @@ use std::sync::{
 };
 
 use super::{FleetKeys, Inspection, Marker, admin::SCAN_START};
-use crate::types::{fencing_token, resource::Key};
+use crate::types::{Key, fencing_token};
 
 /// The ACL permissions that a client needs to use the mirror.
 pub(crate) const MIRROR_PERMISSIONS: &str = "+time +hmget +hset +hdel +hscan";

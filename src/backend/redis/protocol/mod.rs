@@ -23,10 +23,7 @@ pub use self::{
     server_info::{Inspection, Server},
 };
 
-use crate::types::{
-    node::{NodeFailure, NodeName, Outcome},
-    resource::Key,
-};
+use crate::types::{Key, NodeFailure, NodeName, Outcome};
 
 /// Identifies a connection and its server process.
 ///

@@ -7,10 +7,7 @@ use fred::util::redis_keyslot;
 use super::marker::FleetKeys;
 use crate::{
     backend::interface::RecordKind,
-    types::{
-        identity, options::OptionsError, owner_id::OwnerId, raw_key_error::RawKeyError,
-        resource::Resource, ticket::DETACHED,
-    },
+    types::{DETACHED, OptionsError, OwnerId, RawKeyError, Resource, identity},
 };
 
 /// Every `<prefix><namespace>:<name>` that the library writes.

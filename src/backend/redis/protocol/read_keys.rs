@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::remaining_ttl;
-use crate::types::resource::Key;
+use crate::types::Key;
 
 /// The value and remaining TTL of each key that exists.
 pub(crate) type Values = Vec<Option<(String, Duration)>>;

@@ -25,17 +25,8 @@ use crate::{
         redis::driver::NodeDriver,
         status::{NodeState, NodeStatus},
     },
-    runtime::{
-        backoff::Backoff,
-        clock::{Moment, due_after},
-    },
-    types::{
-        error::{AcquireError, FailedAttempt},
-        node::NodeFailure,
-        options::LockParams,
-        report::NodeOutcome,
-        resource::Key,
-    },
+    runtime::{Backoff, Moment, due_after},
+    types::{AcquireError, FailedAttempt, Key, LockParams, NodeFailure, NodeOutcome},
 };
 
 /// The backoff between failed attempts. Waiting for a held lock happens within one attempt.

@@ -7,11 +7,8 @@ use std::{collections::BTreeMap, mem};
 
 use crate::{
     backend::redis::driver::{NodeDriver, Release},
-    runtime::{
-        clock::Moment,
-        mutex::{Mutex, MutexGuard},
-    },
-    types::{owner_id::OwnerId, resource::Key},
+    runtime::{Moment, Mutex, MutexGuard},
+    types::{Key, OwnerId},
 };
 
 /// Each owner's release, and the [bits](node_bit) of the nodes whose drivers accepted a request.

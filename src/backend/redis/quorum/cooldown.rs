@@ -8,11 +8,8 @@ use std::{collections::BTreeMap, time::Duration};
 use tokio::time::{Instant, sleep_until};
 
 use crate::{
-    runtime::{
-        clock::due_after,
-        mutex::{Mutex, MutexGuard},
-    },
-    types::resource::Key,
+    runtime::{Mutex, MutexGuard, due_after},
+    types::Key,
 };
 
 const MIN_COOLDOWN: Duration = Duration::from_millis(1);

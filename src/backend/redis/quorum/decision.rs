@@ -8,7 +8,7 @@ use super::{
     claim::Claim,
     tally::{Decision, Tally},
 };
-use crate::types::node::NodeFailure;
+use crate::types::NodeFailure;
 
 /// Decides on the requests in flight, within `limit`.
 pub(crate) async fn decide(claim: &mut Claim, limit: Duration) -> Decision {

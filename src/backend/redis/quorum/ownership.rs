@@ -4,11 +4,7 @@
 //! `is_rejoining` returns whether a node is awaiting admission, as it does after a restart.
 
 use super::tally::{Tally, Verdict};
-use crate::types::{
-    majority::blocking,
-    node::{Answer, NodeFailure},
-    report::NodeOutcome,
-};
+use crate::types::{Answer, NodeFailure, NodeOutcome, blocking};
 
 static UNKNOWN: NodeOutcome = NodeOutcome::Failed(NodeFailure::NotAsked);
 static MISSING: NodeOutcome = NodeOutcome::Answered(Answer::Missing);

@@ -16,8 +16,8 @@ use super::{
     throttle::{Permit, Request},
 };
 use crate::{
-    runtime::timer::Timer,
-    types::{options::LockParams, report::NodeOutcome},
+    runtime::Timer,
+    types::{LockParams, NodeOutcome},
 };
 
 /// How one attempt waits in the nodes' queues.

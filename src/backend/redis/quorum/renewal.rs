@@ -26,11 +26,8 @@ use crate::{
         loss::expire_without_runtime,
         redis::driver::{Inbox, Reply, ReplyTo},
     },
-    runtime::{
-        clock::{Clock, Moment},
-        mutex::{Mutex, MutexGuard},
-    },
-    types::{node::Answer, report::NodeOutcome},
+    runtime::{Clock, Moment, Mutex, MutexGuard},
+    types::{Answer, NodeOutcome},
 };
 
 /// How often the clock is polled while locks are held. Unlike timers, the clock includes time

@@ -5,15 +5,10 @@ use tokio::time::timeout;
 use super::{Quorum, claim::Claim, decision::decide, tally::Decision};
 use crate::{
     backend::redis::driver::Release,
-    runtime::clock::Moment,
+    runtime::Moment,
     types::{
-        majority::blocking,
-        node::{Answer, NodeFailure},
-        options::LockParams,
-        owner_id::OwnerId,
-        report::{NodeOutcome, NodeReports},
-        resource::Key,
-        ticket::{Origin, TicketId, fingerprint},
+        Answer, Key, LockParams, NodeFailure, NodeOutcome, NodeReports, Origin, OwnerId, TicketId,
+        blocking, ticket::fingerprint,
     },
 };
 

@@ -6,14 +6,8 @@ use tokio::time::Instant;
 
 use super::votes::Votes;
 use crate::{
-    runtime::{backoff::Backoff, clock::due_after},
-    types::{
-        majority::quorum,
-        node::{Answer, NodeFailure},
-        options::LockParams,
-        owner_id::OwnerId,
-        report::{NodeOutcome, NodeReports},
-    },
+    runtime::{Backoff, due_after},
+    types::{Answer, LockParams, NodeFailure, NodeOutcome, NodeReports, OwnerId, quorum},
 };
 
 /// The longest interval between polls of the nodes that have not granted. Polling recovers from

@@ -7,7 +7,7 @@ use tokio::time::timeout;
 use super::tally::replies_needed;
 use crate::{
     backend::redis::driver::{Inbox, Reply, ReplyTo},
-    types::{node::NodeFailure, report::NodeOutcome},
+    types::{NodeFailure, NodeOutcome},
 };
 
 /// The outcomes of one round so far, including any that arrive after the decision.

@@ -11,7 +11,7 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use crate::{backend::local_queue::LocalQueues, runtime::clock::due_after};
+use crate::{backend::local_queue::LocalQueues, runtime::due_after};
 
 /// The bounds of the interval at which a queued waiter checks whether the nodes are idle.
 const MIN_RECHECK: Duration = Duration::from_millis(20);

@@ -14,8 +14,8 @@ use super::{
     tally::{Decision, Tally, quorum},
 };
 use crate::{
-    runtime::backoff::Backoff,
-    types::{node::Answer, options::LockParams, report::NodeOutcome},
+    runtime::Backoff,
+    types::{Answer, LockParams, NodeOutcome},
 };
 
 /// The backoff between the rounds of a tie-break.
@@ -78,7 +78,7 @@ fn may_win_tie<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::node::NodeFailure;
+    use crate::types::NodeFailure;
 
     #[test]
     fn only_the_oldest_caller_of_a_split_vote_keeps_its_votes() {

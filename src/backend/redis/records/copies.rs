@@ -19,15 +19,9 @@ use crate::{
             quorum::{Quorum, lease::Lease, round::Round, tally::Tally},
         },
     },
-    runtime::clock::Moment,
+    runtime::Moment,
     types::{
-        error::AcquireError,
-        majority::blocking,
-        node::{Answer, NodeFailure},
-        options::millis,
-        record::Record,
-        report::{NodeOutcome, NodeReports},
-        resource::Key,
+        AcquireError, Answer, Key, NodeFailure, NodeOutcome, NodeReports, Record, blocking, millis,
     },
 };
 

@@ -27,8 +27,8 @@ use crate::{
             server_info::info_field,
         },
     },
-    runtime::clock::Clock,
-    types::{diagnosis::Diagnosis, node::NodeFailure, resource::Key},
+    runtime::Clock,
+    types::{Diagnosis, Key, NodeFailure},
 };
 
 /// The timeout for each command and for connecting. It exceeds the timeout of a discovery query, so

@@ -10,7 +10,7 @@ use fred::{clients::Client, types::Value};
 use super::{forbidden::Forbidden, reply::is_transient, socket::request};
 use crate::{
     backend::redis::protocol::{mirror::Mirroring, script::digest},
-    types::{node::NodeFailure, resource::Key},
+    types::{Key, NodeFailure},
 };
 
 /// Sends commands on one connection, each with a timeout.

@@ -7,10 +7,7 @@ use percent_encoding::percent_decode_str;
 use url::Url;
 
 use crate::types::{
-    config_error::ConfigError,
-    credentials::{Credentials, CredentialsCallback},
-    node::NodeName,
-    urls::{redacted, split_scheme},
+    ConfigError, Credentials, CredentialsCallback, NodeName, redacted, urls::split_scheme,
 };
 
 /// The query parameters of every scheme. redis-rs uses the last three.

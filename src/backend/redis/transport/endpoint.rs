@@ -3,7 +3,7 @@
 use fred::types::config::Config;
 
 use super::{ConnectOptions, Endpoint, RedisNode};
-use crate::types::{config_error::ConfigError, node::NodeName};
+use crate::types::{ConfigError, NodeName};
 
 pub(crate) enum Server {
     Url(String),

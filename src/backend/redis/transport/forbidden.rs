@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::atomic::AtomicU32, time::Duration};
 
 use tokio::time::Instant;
 
-use crate::runtime::mutex::{Mutex, MutexGuard};
+use crate::runtime::{Mutex, MutexGuard};
 
 /// How long a refusal is cached. Redis merges equal denials that are less than 60 s apart, so
 /// periodic retries occupy a single entry in its ACL log.

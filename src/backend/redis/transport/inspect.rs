@@ -22,7 +22,7 @@ use crate::{
         remaining_ttl,
         script::{self, Response, Script, V1_MARK_DIGEST, digest},
     },
-    types::{fencing_token, node::NodeFailure, resource::Key},
+    types::{Key, NodeFailure, fencing_token},
 };
 
 /// The commands that queues need. Without them, waiters fall back to polling.

@@ -7,8 +7,8 @@ use fred::types::Value;
 use super::{commands::Commands, reply::mismatched_reply};
 use crate::{
     backend::redis::protocol::{FleetKeys, Inspection, admin::SCAN_START, mirror, remaining_ttl},
-    runtime::rng::RandomSource,
-    types::{node::NodeFailure, resource::Key},
+    runtime::RandomSource,
+    types::{Key, NodeFailure},
 };
 
 impl Commands {

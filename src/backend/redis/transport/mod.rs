@@ -65,11 +65,8 @@ use super::protocol::{
     sealed::Sealed,
 };
 use crate::{
-    runtime::{mutex::Mutex, rng::RandomSource},
-    types::{
-        config_error::ConfigError,
-        node::{NodeFailure, NodeName},
-    },
+    runtime::{Mutex, RandomSource},
+    types::{ConfigError, NodeFailure, NodeName},
 };
 
 const NOT_SERVERLESS: ConfigError = ConfigError::Incompatible {

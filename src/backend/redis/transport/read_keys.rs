@@ -5,7 +5,7 @@ use fred::types::Value;
 use super::{commands::Commands, reply::mismatched_reply};
 use crate::{
     backend::redis::protocol::read_keys::{KeyRead, Values, script},
-    types::node::NodeFailure,
+    types::NodeFailure,
 };
 
 impl Commands {

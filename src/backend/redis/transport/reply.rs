@@ -13,10 +13,7 @@ use crate::{
         script::{self, Response},
     },
     types::{
-        credentials::Credentials,
-        node::{Answer, NodeFailure, Outcome, is_migration},
-        owner_id::OwnerId,
-        record::superseded,
+        Answer, Credentials, NodeFailure, Outcome, OwnerId, node::is_migration, record::superseded,
     },
 };
 
@@ -284,7 +281,7 @@ pub(super) fn unreachable(cause: &str) -> NodeFailure {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::{owner_id::OwnerId, resource::Key};
+    use crate::types::{Key, OwnerId};
 
     #[test]
     fn echoed_password_is_omitted() {

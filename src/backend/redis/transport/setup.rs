@@ -9,7 +9,7 @@ use crate::{
         LinkId,
         server_info::{identifies_process, info_field, run_id},
     },
-    types::node::NodeFailure,
+    types::NodeFailure,
 };
 
 const NO_RUN_ID: &str = "INFO reports no usable run_id, so restarts and failovers cannot be detected; if this is a \

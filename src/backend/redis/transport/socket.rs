@@ -14,7 +14,7 @@ use fred::{
 use tokio_util::task::AbortOnDropHandle;
 
 use super::reply::{CLOSED, failed_call, is_transient, unreachable};
-use crate::types::node::NodeFailure;
+use crate::types::NodeFailure;
 
 /// How many hand-off notifications a data connection buffers. Waiters that miss one retry later.
 /// fred allocates eight buffers of this size.

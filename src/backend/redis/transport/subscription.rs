@@ -21,8 +21,8 @@ use super::{
 };
 use crate::{
     backend::redis::protocol::Inspection,
-    runtime::mutex::{Mutex, MutexGuard},
-    types::{node::NodeFailure, resource::Key},
+    runtime::{Mutex, MutexGuard},
+    types::{Key, NodeFailure},
 };
 
 const SUBSCRIBE: &str = "SUBSCRIBE";

@@ -7,7 +7,7 @@
 use super::{commands::Commands, reply::is_transient};
 use crate::{
     backend::redis::protocol::{FleetKeys, Inspection, server_info::info_field},
-    types::{node::NodeFailure, resource::Key},
+    types::{Key, NodeFailure},
 };
 
 const OUT_OF_MEMORY: &str = "OOM command not allowed";

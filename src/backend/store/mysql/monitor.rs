@@ -18,10 +18,7 @@ use crate::{
         error::{Result, StoreError},
         profile::{Health, Probe},
     },
-    runtime::{
-        clock::{Clock, Moment},
-        mutex::Mutex,
-    },
+    runtime::{Clock, Moment, Mutex},
 };
 
 pub(super) const SCHEMA: &str = include_str!("schema.sql");

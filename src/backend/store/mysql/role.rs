@@ -11,10 +11,7 @@ use sqlx::{Column, Executor, MySqlConnection, Row, mysql::MySqlRow};
 use super::{error::is_unsupported_or_denied, sql};
 use crate::{
     backend::store::error::{Result, StoreError},
-    runtime::{
-        clock::{Clock, Moment},
-        mutex::Mutex,
-    },
+    runtime::{Clock, Moment, Mutex},
 };
 
 /// How long every call checks the role after a replica was found. Other connections may lead to it too.

@@ -17,7 +17,7 @@ use crate::{
         profile::Health,
         row::{Lead, ttl_ms, unsigned},
     },
-    types::options::DEFAULT_TTL,
+    types::DEFAULT_TTL,
 };
 
 /// A longer recorded TTL is reported, because it is the outage after each restart.

@@ -15,10 +15,7 @@ use crate::{
         error::{Result, StoreError},
         row::{signed, ttl_ms, unsigned},
     },
-    runtime::{
-        clock::{Clock, Moment},
-        mutex::Mutex,
-    },
+    runtime::{Clock, Moment, Mutex},
     types::fencing_token::floor_at,
 };
 

@@ -21,11 +21,8 @@ use crate::{
         connections::{Checkout, Connections},
         pool::{Borrowed, SharedPool},
     },
-    runtime::{
-        clock::{Clock, Moment},
-        mutex::Mutex,
-    },
-    types::owner_id::OwnerId,
+    runtime::{Clock, Moment, Mutex},
+    types::OwnerId,
 };
 
 /// SQLite's own waiting backs off to 100 ms, which lets a busy process starve the others.

@@ -32,7 +32,7 @@ use super::{
     profile::{Health, Locality, Probe, Profile},
     row::{self, Lead, Row, SWEEP_BATCH, SWEEP_PAUSE, signed},
 };
-use crate::runtime::clock::Clock;
+use crate::runtime::Clock;
 
 /// Fewer rows than sqlx buffers, so that the statement never waits for its caller.
 const PAGE: u8 = 48;

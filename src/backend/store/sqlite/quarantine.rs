@@ -15,11 +15,8 @@ use sqlx::Row;
 use super::{error::classify, file::Database};
 use crate::{
     backend::store::error::{Result, StoreError},
-    runtime::{
-        clock::{Clock, Moment},
-        mutex::Mutex,
-    },
-    types::options::DEFAULT_TTL,
+    runtime::{Clock, Moment, Mutex},
+    types::DEFAULT_TTL,
 };
 
 const READ_MARKER: &str = "SELECT version FROM quorumlock_entries WHERE name = x'ff00'";

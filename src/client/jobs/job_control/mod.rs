@@ -10,11 +10,9 @@ use crate::{
     backend::interface::{Lease, NewRecord, RecordKind},
     client::locker::Locker,
     types::{
-        error::{AcquireError, FailedAttempt},
+        AcquireError, FailedAttempt, JobRequest, check_name,
         history::{History, Retry},
-        job_request::JobRequest,
         job_status::{JobOutcome, JobStatus},
-        resource::check_name,
         schedule::system_time,
     },
 };

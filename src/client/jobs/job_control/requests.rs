@@ -11,11 +11,8 @@ use crate::{
     },
     client::locker::Locker,
     types::{
-        error::{AcquireError, FailedAttempt},
-        history::History,
-        job_request::{JobRequest, POLL_INTERVAL},
-        record::Record,
-        report::{NodeOutcome, NodeReport, NodeReports},
+        AcquireError, FailedAttempt, JobRequest, NodeOutcome, NodeReport, NodeReports, Record,
+        history::History, job_request::POLL_INTERVAL,
     },
 };
 

@@ -22,10 +22,10 @@ use crate::{
         locker::{loss_cause::Hold, run::while_held},
     },
     types::{
-        error::AcquireError,
+        AcquireError, Retention,
         history::Retry,
-        options::millis,
-        retention::{Retention, occurrence_key},
+        millis,
+        retention::occurrence_key,
         schedule::{MAX_SKEW, system_time},
     },
 };

@@ -10,10 +10,9 @@ use crate::{
     },
     client::{guard::fenced_guard::FencedGuard, jobs::completion::RETRY_DELAY},
     types::{
-        error::AcquireError,
+        AcquireError, JobRequest, LockOptions,
         history::{Decision, Deployment, History},
-        job_request::JobRequest,
-        options::{LockOptions, millis},
+        millis,
         retention::occurrence_key,
         schedule::{MAX_SKEW, Occurrence, is_plausible},
     },

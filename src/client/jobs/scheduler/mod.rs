@@ -29,11 +29,10 @@ use crate::{
         guard::fenced_guard::FencedGuard,
         locker::{Locker, check_runtime},
     },
-    runtime::clock::Moment,
+    runtime::Moment,
     types::{
-        error::AcquireError,
+        AcquireError, JobRequest,
         history::History,
-        job_request::JobRequest,
         retention::check_job_name,
         schedule::{Occurrence, Schedule, is_plausible},
     },

@@ -8,10 +8,11 @@ use tokio_util::sync::DropGuard;
 use crate::{
     backend::interface::RecordKind,
     client::locker::Locker,
-    runtime::{clock::Moment, mutex::Mutex},
+    runtime::{Moment, Mutex},
     types::{
+        JobRequest,
         history::History,
-        job_request::{JobRequest, KnownPause, KnownTrigger},
+        job_request::{KnownPause, KnownTrigger},
     },
 };
 

@@ -7,7 +7,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     client::{locker::Locker, slots::Slots},
-    types::error::AcquireError,
+    types::AcquireError,
 };
 
 /// The slots that have not been drained, and the reason.

@@ -25,11 +25,7 @@ use crate::{
         locker::Locker,
         slots::Slots,
     },
-    types::{
-        error::AcquireError,
-        options::{LockParams, OptionsError},
-        resource::check_stem,
-    },
+    types::{AcquireError, LockParams, OptionsError, resource::check_stem},
 };
 
 /// A protocol constant: a writer that drained fewer slots would not exclude all readers.

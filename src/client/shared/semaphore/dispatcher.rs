@@ -26,8 +26,8 @@ use crate::{
         locker::Locker,
         slots::{Slots, queue::Demand},
     },
-    runtime::clock::due_after,
-    types::error::AcquireError,
+    runtime::due_after,
+    types::AcquireError,
 };
 
 /// The bounds on the attempts in flight. Each success allows one more.

@@ -13,7 +13,7 @@ use self::dispatcher::Dispatcher;
 use crate::{
     backend::interface::Grant,
     client::{guard::LockGuard, locker::Locker, slots::Slots},
-    types::error::AcquireError,
+    types::AcquireError,
 };
 
 impl Locker {

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::types::error::AcquireError;
+use crate::types::AcquireError;
 
 pub(super) struct Search {
     /// The latest request that was made before the search began.

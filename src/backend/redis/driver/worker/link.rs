@@ -10,8 +10,8 @@ use crate::{
         driver::{connection::Connection, pause::Pause},
         protocol::{Link, Node},
     },
-    runtime::clock::due_after,
-    types::node::NodeFailure,
+    runtime::due_after,
+    types::NodeFailure,
 };
 
 impl<N: Node> Worker<N> {

@@ -6,12 +6,8 @@ use crate::{
         driver::{connection::Connection, in_flight::Call},
         protocol::{Node, Operation},
     },
-    runtime::clock::due_after,
-    types::{
-        node::{Answer, NodeFailure, Outcome},
-        options::millis,
-        owner_id::OwnerId,
-    },
+    runtime::due_after,
+    types::{Answer, NodeFailure, Outcome, OwnerId, millis},
 };
 
 impl<N: Node> Worker<N> {

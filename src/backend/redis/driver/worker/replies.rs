@@ -8,7 +8,7 @@ use crate::{
         driver::in_flight::{Call, CallEnd, LockRequest},
         protocol::Node,
     },
-    types::node::{NodeFailure, Outcome},
+    types::{NodeFailure, Outcome},
 };
 
 impl<N: Node> Worker<N> {

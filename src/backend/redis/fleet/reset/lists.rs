@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     backend::redis::{admission::reset_record::Membership, protocol::Marker},
-    types::node::NodeName,
+    types::NodeName,
 };
 
 /// Separates the recorded successors from their quoted key prefix.

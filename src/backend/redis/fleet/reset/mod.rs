@@ -36,14 +36,8 @@ use crate::{
             transport::RedisNode,
         },
     },
-    runtime::clock::Clock,
-    types::{
-        error::ConnectError,
-        node::{NodeFailure, NodeName},
-        options::millis,
-        owner_id::OwnerId,
-        record::Record,
-    },
+    runtime::Clock,
+    types::{ConnectError, NodeFailure, NodeName, OwnerId, Record, millis},
 };
 
 /// The error returned when a fleet cannot be reset. The reset can be repeated once the cause is fixed.

@@ -13,12 +13,7 @@ use crate::{
         },
         protocol::{FleetKeys, Inspection, MarkState, Marker},
     },
-    types::{
-        fencing_token::FencingToken,
-        majority::quorum,
-        node::NodeName,
-        options::{DEFAULT_TTL, millis},
-    },
+    types::{DEFAULT_TTL, FencingToken, NodeName, millis, quorum},
 };
 
 /// The number of resets that a marker records. Every vote reads the marker, so it must stay short.

@@ -18,10 +18,7 @@ use crate::{
             transport::RedisNode,
         },
     },
-    types::{
-        node::{NodeFailure, NodeName},
-        options::millis,
-    },
+    types::{NodeFailure, NodeName, millis},
 };
 
 const TIMEOUT: Duration = Duration::from_secs(5);

@@ -11,7 +11,7 @@ use crate::{
         admission::reset_record::{RETIRED_FOR, SUSPENDED_WITH},
         protocol::{FleetKeys, Inspection},
     },
-    types::node::NodeName,
+    types::NodeName,
 };
 
 /// A node and its state; `None` if it is unreachable.

@@ -20,10 +20,7 @@
 #[path = "../../../../../tests/models/fencing/mod.rs"]
 mod model;
 
-use crate::types::{
-    fencing_token::FencingToken,
-    majority::{blocking, quorum},
-};
+use crate::types::{FencingToken, blocking, quorum};
 
 /// Returns the largest granted value, or `None` without a quorum of grants.
 ///

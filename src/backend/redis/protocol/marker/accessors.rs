@@ -7,7 +7,7 @@ use std::fmt::Display;
 
 use super::{Marker, line::Line};
 #[cfg(feature = "cli")]
-use crate::types::owner_id::OwnerId;
+use crate::types::OwnerId;
 
 /// What started a quarantine on a server that reports its eviction count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -18,8 +18,10 @@ use std::fmt;
 
 pub(crate) use self::accessors::Cause;
 use self::line::Line;
-use crate::types::{fencing_token, node::NodeName, options::millis, resource::Key};
-use crate::{backend::interface::RecordKind, types::owner_id::OwnerId};
+use crate::{
+    backend::interface::RecordKind,
+    types::{Key, NodeName, OwnerId, fencing_token, millis},
+};
 
 /// The marker ID and state that a request expects. A node grants the request only if its marker
 /// starts with `mark`.

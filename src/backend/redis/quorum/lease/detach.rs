@@ -14,13 +14,8 @@ use crate::{
         },
     },
     types::{
-        majority::blocking,
-        node::{Answer, NodeFailure},
-        options::millis,
-        owner_id::OwnerId,
-        report::NodeOutcome,
-        resource::Key,
-        ticket::{DetachError, Ticket, TicketId},
+        Answer, DetachError, Key, NodeFailure, NodeOutcome, OwnerId, Ticket, TicketId, blocking,
+        millis,
     },
 };
 

@@ -16,30 +16,16 @@ mod detach;
 
 use std::{mem, sync::Arc, time::Duration};
 
-use super::{
-    Quorum,
-    attempt::Granted,
-    claim::Claim,
-    ownership::{self},
-    round::Round,
-    tally::Verdict,
-};
+use super::{Quorum, attempt::Granted, claim::Claim, ownership, round::Round, tally::Verdict};
 use crate::{
     backend::{
         loss::{Expiring, LossSignal},
         metrics::Reason,
         redis::driver::ReplyTo,
     },
-    runtime::{
-        clock::Moment,
-        mutex::{Mutex, MutexGuard},
-    },
+    runtime::{Moment, Mutex, MutexGuard},
     types::{
-        error::{ExtendError, ReleaseError},
-        node::Outcome,
-        options::LockParams,
-        owner_id::OwnerId,
-        report::{NodeOutcome, NodeReports},
+        ExtendError, LockParams, NodeOutcome, NodeReports, Outcome, OwnerId, ReleaseError,
         validity::{valid_for, valid_until},
     },
 };
@@ -408,8 +394,8 @@ pub(crate) type SharedLease = Arc<Lease>;
 mod tests {
     use super::*;
     use crate::{
-        runtime::clock::Clock,
-        types::options::{Defaults, LockOptions},
+        runtime::Clock,
+        types::{Defaults, LockOptions},
     };
 
     const MS: fn(u64) -> Duration = Duration::from_millis;

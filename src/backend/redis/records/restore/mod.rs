@@ -42,13 +42,9 @@ use crate::{
         },
         status::NodeEvents,
     },
-    runtime::backoff::Backoff,
+    runtime::Backoff,
     types::{
-        node::NodeFailure,
-        options::{DEFAULT_TTL, LockParams, millis},
-        record::Record,
-        report::RecordCopying,
-        resource::Resource,
+        DEFAULT_TTL, LockParams, NodeFailure, Record, RecordCopying, Resource, millis,
         retention::lock_of,
     },
 };

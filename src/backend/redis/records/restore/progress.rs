@@ -5,7 +5,7 @@
 
 use crate::{
     backend::redis::{admission::AdmissionRecord, protocol::admin::SCAN_START},
-    types::report::RecordCopying,
+    types::RecordCopying,
 };
 
 /// A voting node, from its admission until it restarts or loses its data.

@@ -11,7 +11,15 @@ mod query;
 #[cfg(test)]
 mod tests;
 
-use crate::runtime::mutex::{Mutex, MutexGuard};
+use self::{
+    peers::{Peers, Scope},
+    query::{PeerConnection, Querier},
+};
+use super::{connector::Connector, reply::unreachable};
+use crate::{
+    runtime::{Mutex, MutexGuard},
+    types::{Key, NodeFailure},
+};
 use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 
 use fred::{types::config::Server, util::redis_keyslot};
@@ -22,12 +30,6 @@ use tokio::{
 };
 
 pub(super) use self::report::{Master, own_node_id};
-use self::{
-    peers::{Peers, Scope},
-    query::{PeerConnection, Querier},
-};
-use super::{connector::Connector, reply::unreachable};
-use crate::types::{node::NodeFailure, resource::Key};
 
 /// A round extends to all peers after twice the duration of the previous round, within these
 /// bounds.

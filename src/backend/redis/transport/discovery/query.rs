@@ -24,7 +24,7 @@ use crate::{
             socket::{Purpose, Socket, UNBOUNDED, request, while_open},
         },
     },
-    types::node::NodeFailure,
+    types::NodeFailure,
 };
 
 pub(super) struct Querier {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use fred::types::config::Server;
 
-use crate::{backend::redis::transport::config::parse_address, types::majority::quorum};
+use crate::{backend::redis::transport::config::parse_address, types::quorum};
 
 /// A master during one failover epoch.
 #[derive(Clone, Debug, Eq)]

@@ -6,7 +6,7 @@ mod scripts;
 use std::time::Duration;
 
 use super::*;
-use crate::types::fencing_token::FencingToken;
+use crate::types::FencingToken;
 
 const ID: &str = "0123456789abcdef0123456789abcdef";
 

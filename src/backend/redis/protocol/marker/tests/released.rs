@@ -253,7 +253,7 @@ fn reset_lines_match_those_of_0_1_3() {
 #[cfg(feature = "cli")]
 #[test]
 fn admit_lines_extend_those_of_0_1_3() {
-    use crate::types::owner_id::OwnerId;
+    use crate::types::OwnerId;
 
     let cleared = parse(V0_1_3_CLEARED);
     assert_eq!((cleared.ttls_cleared(), cleared.is_initial()), (Some(406_147_281_586_176), false));

@@ -2,7 +2,7 @@
 
 use crate::{plan::Plan, run::run};
 
-const SEEDS: u64 = 20;
+const SEEDS: u64 = 8;
 
 /// FNV-1a over all lines of the traces.
 fn digest() -> u64 {

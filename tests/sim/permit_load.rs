@@ -13,6 +13,7 @@ use tokio::{
 use crate::{
     several::{left_behind, process},
     support::timing::MS,
+    volume::short_or_long,
 };
 
 async fn pair() -> (SimCluster, Locker, Locker) {
@@ -71,9 +72,10 @@ async fn assert_efficient(tasks: usize, slots: usize, length: Duration) {
 
 #[tokio::test(start_paused = true)]
 async fn slots_stay_busy_with_few_operations() {
-    assert_efficient(20, 5, MS(10_000)).await;
-    assert_efficient(300, 50, MS(5_000)).await;
-    assert_efficient(2_000, 500, MS(2_000)).await;
+    let sizes = [(20, 5, 10_000), (300, 50, 5_000), (2_000, 500, 2_000)];
+    for (tasks, slots, length_ms) in sizes.into_iter().take(short_or_long(2, 3)) {
+        assert_efficient(tasks, slots, MS(length_ms)).await;
+    }
 }
 
 #[tokio::test(start_paused = true)]

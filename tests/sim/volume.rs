@@ -18,6 +18,11 @@ pub(crate) fn number(variable: &str) -> Option<u64> {
     std::env::var(variable).ok().map(|text| text.parse().expect("a number"))
 }
 
+/// Selects the length of a search: short in a debug build, and long in the release build of `.ci/run --full`.
+pub(crate) const fn short_or_long<T: Copy>(short: T, long: T) -> T {
+    if cfg!(debug_assertions) { short } else { long }
+}
+
 /// Fails with the trace of the smallest schedule that still shows the violation.
 #[track_caller]
 pub(crate) fn check(plan: &Plan) -> Report {
@@ -97,7 +102,7 @@ fn check_all(from: u64, runs: u64) {
 }
 
 pub(crate) fn from_and_runs() -> (u64, u64) {
-    let runs = if cfg!(debug_assertions) { 500 } else { 20_000 };
+    let runs = short_or_long(80, 20_000);
     (number("FROM").unwrap_or(0), number("RUNS").unwrap_or(runs))
 }
 
@@ -134,7 +139,7 @@ fn no_schedule_breaks_a_contended_lock() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(if cfg!(debug_assertions) { 100 } else { 2_000 }))]
+    #![proptest_config(ProptestConfig::with_cases(short_or_long(20, 2_000)))]
 
     // Parts of schedules: proptest shrinks a failure to the faults and operations that it needs.
     #[test]
@@ -157,7 +162,7 @@ proptest! {
 
 #[test]
 fn the_same_seed_gives_the_same_trace() {
-    for seed in 0..50 {
+    for seed in 0..short_or_long(10, 50) {
         let plan = Plan::of_seed(seed);
         let (first, second) = (run(&plan, true), run(&plan, true));
         assert!(first.trace.lines().count() > 50, "nothing happened in seed {seed}");

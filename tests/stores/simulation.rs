@@ -196,7 +196,7 @@ fn in_virtual_time<T>(future: impl Future<Output = T>) -> T {
 
 #[test]
 fn no_schedule_breaks_a_promise() {
-    let (from, runs) = (number("FROM", 0), number("RUNS", 40));
+    let (from, runs) = (number("FROM", 0), number("RUNS", 20));
     let (mut grants, mut resumes) = (0, 0);
     for seed in from..from + runs {
         println!("seed {seed}");

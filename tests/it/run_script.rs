@@ -86,16 +86,35 @@ fn complete_machine_runs_everything() {
 fn missing_dependency_is_never_a_full_pass() {
     for program in PROGRAMS {
         let text = Machine::without(&[program]).run(&[], &[], INCOMPLETE);
-        assert_contains(&text, &["will install no packages", "requires root", "skipped: ", "-E"]);
+        assert_contains(
+            &text,
+            &["will install no system packages", "requires root", "skipped: ", "-E"],
+        );
         assert_contains(text.lines().last().unwrap(), &["INCOMPLETE", "not a full pass"]);
     }
+}
+
+#[test]
+fn redis_py_is_installed_without_root() {
+    let text = Machine::without(&["python3"]).run(&["--install"], &[], INCOMPLETE);
+    assert_contains(&text, &["installing redis-py in target/test-python"]);
+}
+
+#[test]
+fn help_and_missing_cargo_install_nothing() {
+    let machine = Machine::without(&["etcd"]);
+    let text = machine.run(&["--help"], &[], 0);
+    assert!(text.contains("tests/run --install") && !text.contains("will install"), "{text}");
+    fs::remove_file(machine.0.path().join("bin/cargo")).unwrap();
+    let text = machine.run(&[], &[], 1);
+    assert!(text.contains("install Rust") && !text.contains("will install"), "{text}");
 }
 
 #[test]
 fn missing_dependency_is_an_error_in_ci() {
     for variable in ["CI", "QUORUMLOCK_NO_SKIP"] {
         let text = Machine::without(&["etcd"]).run(&[], &[(variable, "1")], 1);
-        assert!(text.contains("install: etcd\n") && !text.contains("cargo"), "{text}");
+        assert!(text.contains("install: etcd\n") && !text.contains("cargo "), "{text}");
     }
 }
 

@@ -207,11 +207,6 @@ install_missing() {
         done
         clean_up_installation
     done
-    # Homebrew does not package redis-py.
-    if ! find_dependency redis-py; then
-        say "installing redis-py in target/test-python"
-        { python3 -m venv target/test-python && target/test-python/bin/pip install redis; } || true
-    fi
 }
 
 # Installs what it can. Sets `missing` to the rest, and `cause` to the reason.
@@ -233,7 +228,12 @@ provide_dependencies() {
         cause="$manager failed to install it"
     else
         cause="installing it requires root or passwordless sudo with apt-get, dnf, apk or pacman, or Homebrew"
-        say "will install no packages; missing: $missing"
+        say "will install no system packages; missing: $missing"
+    fi
+    # This needs no root, and Homebrew does not package redis-py.
+    if ! find_dependency redis-py; then
+        say "installing redis-py in target/test-python"
+        { python3 -m venv target/test-python && target/test-python/bin/pip install redis; } || true
     fi
     find_dependency redis || take_from_image "$fallback_image" || true
     find_missing

@@ -100,7 +100,7 @@ lines! {
     /// - Writers: clients and `fleet reset`.
     /// - Readers: clients, and `release` in `lock.lua` if there is no `cause` line.
     /// - Earlier clients: 0.1.1 and 0.1.2 take 2^64 − 1 for a changed count, and replace it before
-    ///   they vote.
+    ///   they vote, unless `allow_eviction` is set.
     Evicted = "evicted_keys: ",
     /// The `master_replid2` of a Sentinel or Cluster master. It precedes `failover`. Since 0.1.1.
     ///
@@ -124,7 +124,7 @@ lines! {
     ///
     /// - Writers: clients that mirror, when they begin a quarantine. Admission removes it.
     /// - Readers: clients, while `evicted_keys` shows that all locks are mirrored.
-    /// - Earlier clients: they replace `evicted_keys`, so their copies have no effect.
+    /// - Earlier clients: they replace `evicted_keys` as described there, so their copies have no effect.
     UnmirroredFor = "unmirrored_for_ms: ",
     /// `<marker ID> <cause>`: what started the quarantine. Bound to the ID. Since 0.1.3.
     ///

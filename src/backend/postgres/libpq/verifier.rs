@@ -148,14 +148,7 @@ impl ServerCertVerifier for Verifier {
             if checks_name { verify_server_name(&leaf, name) } else { Ok(()) }
         };
         let as_libpq = |strict: Result<(), Error>| {
-            let meets_name_constraints = strict.is_ok();
-            let chain = Chain {
-                intermediates,
-                roots: &roots.bundle,
-                meets_name_constraints,
-                now,
-                algorithms,
-            };
+            let chain = Chain { intermediates, roots: &roots.bundle, now, algorithms };
             chain.verify(leaf, roots.checks_name.then_some(name)).map_err(|error| {
                 // rustls has the more detailed errors, unless it refused the certificate's format.
                 let is_format = |strict: &Error| {

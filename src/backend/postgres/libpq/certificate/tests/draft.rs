@@ -1,16 +1,24 @@
 //! Builds certificates field by field. rcgen only signs them, because it cannot write X.509 v1 or malformed fields.
 
-use std::{sync::LazyLock, time::Duration};
+use std::{
+    process::{Command, Output},
+    sync::LazyLock,
+    time::Duration,
+};
 
 use rcgen::{KeyPair, PublicKeyData, SigningKey};
+use rustls_pki_types::{CertificateDer, PrivatePkcs8KeyDer, pem::PemObject};
 use x509_cert::{
     Certificate, TbsCertificate, Version,
     der::{
-        Decode, Encode,
+        Any, Decode, Encode,
         asn1::{BitString, OctetString, UtcTime},
         oid::{
             AssociatedOid, ObjectIdentifier,
-            db::{rfc5912::ECDSA_WITH_SHA_256, rfc8410::ID_ED_25519},
+            db::{
+                rfc5912::{ECDSA_WITH_SHA_256, SHA_256_WITH_RSA_ENCRYPTION},
+                rfc8410::ID_ED_25519,
+            },
         },
     },
     ext::{
@@ -27,19 +35,38 @@ pub(super) const NOW: u64 = 1_800_000_000;
 /// A P-256 key that no chain uses unless an edit selects it.
 pub(super) const OTHER_KEY: usize = 4;
 pub(super) const ED25519_KEY: usize = 5;
+pub(super) const RSA_KEY: usize = 6;
+/// An extension that is encoded with `critical FALSE`, which DER omits. Add it as critical.
+pub(super) const EXPLICIT_DEFAULT: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.3.6");
 
-static KEYS: LazyLock<[KeyPair; 6]> = LazyLock::new(|| {
+static KEYS: LazyLock<[KeyPair; 7]> = LazyLock::new(|| {
     std::array::from_fn(|key| match key {
         ED25519_KEY => KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap(),
+        RSA_KEY => {
+            // ring cannot generate RSA keys.
+            let pem = openssl(|command| command.args(["genpkey", "-algorithm", "RSA"])).stdout;
+            KeyPair::try_from(&PrivatePkcs8KeyDer::from_pem_slice(&pem).unwrap()).unwrap()
+        }
         _ => KeyPair::generate().unwrap(),
     })
 });
+
+/// Runs `openssl` without the system's configuration, which can change what it accepts.
+pub(super) fn openssl(arguments: impl FnOnce(&mut Command) -> &mut Command) -> Output {
+    let empty = tempfile::NamedTempFile::new().unwrap();
+    arguments(Command::new("openssl").env("OPENSSL_CONF", empty.path()))
+        .output()
+        .expect("this test needs the `openssl` command of OpenSSL 3 or later")
+}
 
 #[derive(Clone)]
 #[expect(clippy::struct_excessive_bools, reason = "independent options")]
 pub(super) struct Draft {
     pub(super) tbs: TbsCertificate,
     pub(super) key: usize,
+    pub(super) edit_public_key: fn(&mut SubjectPublicKeyInfoOwned),
+    /// Whether the signature covers the DER encoding instead of the bytes in the certificate.
+    pub(super) signs_canonical_form: bool,
     /// Replaces the issuer's key.
     pub(super) signer: Option<usize>,
     /// Replaces the algorithm in the signed part.
@@ -73,6 +100,8 @@ impl Draft {
                 extensions: None,
             },
             key: position,
+            edit_public_key: |_| {},
+            signs_canonical_form: false,
             signer: None,
             inner_algorithm: None,
             unused_signature_bits: 0,
@@ -120,16 +149,16 @@ impl Draft {
     }
 
     /// Returns the twin, if there is one, and then this certificate.
-    pub(super) fn sign(&self, issuer: &Self) -> Vec<Certificate> {
+    pub(super) fn with_twin(&self) -> Vec<Self> {
         let twin = self.twin.map(|edit| {
             let mut twin = self.clone();
             edit(&mut twin);
             twin
         });
-        twin.iter().chain([self]).map(|draft| draft.sign_one(issuer)).collect()
+        twin.into_iter().chain([self.clone()]).collect()
     }
 
-    fn sign_one(&self, issuer: &Self) -> Certificate {
+    pub(super) fn sign(&self, issuer: &Self) -> CertificateDer<'static> {
         let signer = self.signer.unwrap_or(issuer.key);
         let mut tbs = self.tbs.clone();
         tbs.issuer = issuer.tbs.subject.clone();
@@ -137,15 +166,33 @@ impl Draft {
             tbs.issuer.0.truncate(1);
         }
         tbs.subject_public_key_info = public_key(self.key);
+        (self.edit_public_key)(&mut tbs.subject_public_key_info);
         tbs.signature = algorithm(signer);
         tbs.signature.oid = self.inner_algorithm.unwrap_or(tbs.signature.oid);
-        let signature = KEYS[signer].sign(&tbs.to_der().unwrap()).unwrap();
-        Certificate {
+        let mut message = encode(&tbs);
+        if self.signs_canonical_form {
+            message = TbsCertificate::from_der(&message).unwrap().to_der().unwrap();
+        }
+        let signature = KEYS[signer].sign(&message).unwrap();
+        encode(&Certificate {
             tbs_certificate: tbs,
             signature_algorithm: algorithm(signer),
             signature: BitString::new(self.unused_signature_bits, signature).unwrap(),
+        })
+        .into()
+    }
+}
+
+/// Encodes as DER, except for [`EXPLICIT_DEFAULT`].
+fn encode(value: &impl Encode) -> Vec<u8> {
+    let before_flag = [EXPLICIT_DEFAULT.to_der().unwrap(), vec![1, 1]].concat();
+    let mut der = value.to_der().unwrap();
+    for at in 0..der.len() {
+        if der[..at].ends_with(&before_flag) {
+            der[at] = 0;
         }
     }
+    der
 }
 
 pub(super) fn time(seconds: u64) -> Time {
@@ -153,8 +200,12 @@ pub(super) fn time(seconds: u64) -> Time {
 }
 
 fn algorithm(key: usize) -> AlgorithmIdentifierOwned {
-    let oid = if key == ED25519_KEY { ID_ED_25519 } else { ECDSA_WITH_SHA_256 };
-    AlgorithmIdentifierOwned { oid, parameters: None }
+    let oid = match key {
+        ED25519_KEY => ID_ED_25519,
+        RSA_KEY => SHA_256_WITH_RSA_ENCRYPTION,
+        _ => ECDSA_WITH_SHA_256,
+    };
+    AlgorithmIdentifierOwned { oid, parameters: (key == RSA_KEY).then(Any::null) }
 }
 
 fn public_key(key: usize) -> SubjectPublicKeyInfoOwned {

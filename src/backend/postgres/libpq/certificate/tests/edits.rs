@@ -3,12 +3,13 @@
 use x509_cert::{
     Version,
     der::{
-        asn1::Ia5String,
+        Encode,
+        asn1::{BitString, Ia5String, UintRef},
         oid::{
             AssociatedOid, ObjectIdentifier,
             db::{
                 rfc5280::{ANY_EXTENDED_KEY_USAGE, ID_KP_CLIENT_AUTH, ID_KP_SERVER_AUTH},
-                rfc5912::ECDSA_WITH_SHA_384,
+                rfc5912::{ECDSA_WITH_SHA_384, ID_RSASSA_PSS},
             },
         },
     },
@@ -17,11 +18,12 @@ use x509_cert::{
         KeyUsage, KeyUsages, NameConstraints, SubjectAltName, SubjectKeyIdentifier,
         constraints::name::GeneralSubtree, name::GeneralName,
     },
+    name::Name,
 };
 
 use super::{
     NS_CERT_TYPE,
-    draft::{Draft, ED25519_KEY, NOW, OTHER_KEY, time},
+    draft::{Draft, ED25519_KEY, EXPLICIT_DEFAULT, NOW, OTHER_KEY, RSA_KEY, time},
 };
 
 pub(super) type Edit = (&'static str, fn(&mut Draft));
@@ -49,6 +51,12 @@ pub(super) const HARMLESS: &[Edit] = &[
     ("issuer's serial number", |it| authority(it, None, 1)),
     ("sent", |it| it.is_sent = true),
     ("expired twin", |it| it.twin = Some(expire)),
+    ("RSA", |it| it.key = RSA_KEY),
+    ("explicit default", |it| it.add(EXPLICIT_DEFAULT, true, NULL)),
+    ("non-ASCII DNS name", |it| it.set_der(SubjectAltName::OID, b"\x30\x04\x82\x02\xc3\xbc")),
+    ("NumericString and BIT STRING", |it| {
+        it.tbs.subject.0.extend("2.5.4.5=#120131,2.5.4.45=#03020001".parse::<Name>().unwrap().0);
+    }),
 ];
 
 /// Each of these is a defect at some position, alone or with a second edit.
@@ -65,6 +73,24 @@ pub(super) const SUSPECT: &[Edit] = &[
     ("signer of another type", |it| it.signer = Some(ED25519_KEY)),
     ("wrong inner algorithm", |it| it.inner_algorithm = Some(ECDSA_WITH_SHA_384)),
     ("unused signature bit", |it| it.unused_signature_bits = 1),
+    ("signature of another encoding", |it| {
+        it.add(EXPLICIT_DEFAULT, true, NULL);
+        it.signs_canonical_form = true;
+    }),
+    ("RSA-1024", |it| {
+        it.key = RSA_KEY;
+        it.edit_public_key = |key| {
+            let numbers = [&[0xff; 128][..], &[1, 0, 1]].map(|it| UintRef::new(it).unwrap());
+            key.subject_public_key = BitString::from_bytes(&numbers.to_der().unwrap()).unwrap();
+        };
+    }),
+    ("T61String twin with another key", |it| {
+        it.rename("CN=\u{e9}");
+        it.twin = Some(|twin| {
+            twin.rename("CN=#1401e9");
+            twin.key = OTHER_KEY;
+        });
+    }),
     ("wrong issuer name", |it| it.is_misnamed = true),
     ("issuer's name", |it| it.has_issuers_name = true),
     ("wrong key identifier", |it| it.identify(98, 99)),
@@ -100,6 +126,7 @@ pub(super) const SUSPECT: &[Edit] = &[
     ("malformed key usage", |it| it.set_der(KeyUsage::OID, NULL)),
     ("malformed extended key usage", |it| it.set_der(ExtendedKeyUsage::OID, NULL)),
     ("malformed alternative name", |it| it.set_der(SubjectAltName::OID, NULL)),
+    ("unknown type of alternative name", |it| it.set_der(SubjectAltName::OID, &[0x30, 2, 0x89, 0])),
     ("malformed key identifier", |it| it.set_der(SubjectKeyIdentifier::OID, NULL)),
     ("malformed authority", |it| it.set_der(AuthorityKeyIdentifier::OID, NULL)),
     ("malformed name constraints", |it| it.set_der(NameConstraints::OID, NULL)),
@@ -134,7 +161,51 @@ pub(super) const NAMES: &[Edit] = &[
     ("upper-case common name", |it| it.rename("CN=A.DB.TEST")),
     ("second common name", |it| it.rename("CN=a.db.test,CN=a.b.test")),
     ("BMPString", |it| it.rename("CN=#1e0c0061002e0074006500730074")),
+    ("NUL in the common name", |it| it.rename("CN=#0c03610062")),
     ("email address", |it| it.rename("1.2.840.113549.1.9.1=#1603614062")),
+];
+
+/// Only for the server's certificate, because OpenSSL cannot load a bundle that contains one of these.
+pub(super) const INVALID_SUBJECTS: &[Edit] = &[
+    ("invalid UTF-8", |it| it.rename("CN=#0c02fffe")),
+    ("half a BMPString character", |it| it.rename("CN=#1e0161")),
+    ("INTEGER", |it| it.rename("CN=#020101")),
+];
+
+/// Each of these leaves a root valid that permits `db.test`.
+pub(super) const ROOT_TWINS: &[Edit] = &[
+    ("expired twin without constraints", |it| {
+        it.twin = Some(|twin| {
+            expire(twin);
+            twin.remove(NameConstraints::OID);
+        });
+    }),
+    ("twin that permits test", |it| {
+        it.twin = Some(|twin| constrain(twin, Some(dns("test")), None))
+    }),
+    ("unused cross-certificate", |it| {
+        it.twin =
+            Some(|twin| (twin.is_misnamed, twin.is_bundled, twin.is_sent) = (true, false, true));
+    }),
+    ("RSA-PSS twin", |it| {
+        it.key = RSA_KEY;
+        it.twin = Some(|twin| {
+            twin.edit_public_key =
+                |key| (key.algorithm.oid, key.algorithm.parameters) = (ID_RSASSA_PSS, None);
+        });
+    }),
+];
+
+/// The server identifies its root by the right attributes, but in one relative distinguished name instead of two.
+pub(super) const MERGED_AUTHORITY: [(usize, Edit); 2] = [
+    (1, ("unit", |it| it.rename("OU=certificate authority"))),
+    (
+        0,
+        ("merged authority name", |it| {
+            let name = format!("{}+OU=certificate authority", it.tbs.subject.0[0]);
+            authority(it, Some(&name), 1);
+        }),
+    ),
 ];
 
 pub(super) fn v1(draft: &mut Draft) {

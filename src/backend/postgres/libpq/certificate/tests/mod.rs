@@ -37,14 +37,8 @@ fn verify(host: &str, has_other_root: bool, edit: Edit) -> Result<(), Certificat
     let certificates = [middle.into(), trusted.into()];
     let verify = |intermediates, roots| {
         let algorithms = default_provider().signature_verification_algorithms.all;
-        Chain {
-            intermediates,
-            roots,
-            meets_name_constraints: false,
-            now: UnixTime::now(),
-            algorithms,
-        }
-        .verify(leaf.der(), Some(&host.try_into().unwrap()))
+        Chain { intermediates, roots, now: UnixTime::now(), algorithms }
+            .verify(leaf.der(), Some(&host.try_into().unwrap()))
     };
     let (middle, root) = certificates.split_at(1);
     let result = verify(middle, root);
@@ -56,6 +50,18 @@ fn verify(host: &str, has_other_root: bool, edit: Edit) -> Result<(), Certificat
 /// `bits` is 0x80 for a client, and 0x40 for a server.
 fn ns_cert_type(bits: u8) -> Vec<CustomExtension> {
     vec![CustomExtension::from_oid_content(&[2, 16, 840, 1, 113_730, 1, 1], vec![3, 2, 6, bits])]
+}
+
+#[test]
+fn wildcard_common_name_does_not_escape_name_constraints() {
+    let constrained: Edit = |[root, _, leaf]| {
+        leaf.is_ca = IsCa::NoCa;
+        root.name_constraints = Some(rcgen::NameConstraints {
+            permitted_subtrees: vec![GeneralSubtree::DnsName("other.test".to_owned())],
+            excluded_subtrees: Vec::new(),
+        });
+    };
+    assert_eq!(verify("a.db.test", false, constrained), Err(CertificateError::UnknownIssuer));
 }
 
 #[test]

@@ -2,17 +2,19 @@
 //!
 //! Host names are not compared, because libpq checks them without OpenSSL.
 
-use std::{collections::HashSet, env, fs, process::Command, time::Duration};
+use std::{collections::HashSet, env, fs, time::Duration};
 
 use fred::rustls::{client::danger::ServerCertVerifier, crypto::ring::default_provider};
 use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 use rustls_pki_types::{CertificateDer, UnixTime};
-use x509_cert::{Certificate, der::Encode};
 
 use super::{
     Chain, RootSource,
-    draft::{Draft, NOW},
-    edits::{CONSTRAINTS, Edit, HARMLESS, NAMES, SUSPECT, v1},
+    draft::{Draft, NOW, openssl},
+    edits::{
+        CONSTRAINTS, Edit, HARMLESS, INVALID_SUBJECTS, MERGED_AUTHORITY, NAMES, ROOT_TWINS,
+        SUSPECT, v1,
+    },
     verifier::{Trust, verifier},
 };
 
@@ -26,9 +28,9 @@ struct Case {
 }
 
 struct Certificates {
-    leaf: Certificate,
-    sent: Vec<Certificate>,
-    bundle: Vec<Certificate>,
+    leaf: CertificateDer<'static>,
+    sent: Vec<CertificateDer<'static>>,
+    bundle: Vec<CertificateDer<'static>>,
 }
 
 impl Case {
@@ -59,13 +61,16 @@ impl Case {
         }
         let (mut leaf, mut sent, mut bundle) = (None, Vec::new(), Vec::new());
         for (at, draft) in drafts.iter().enumerate() {
-            let signed = draft.sign(&drafts[issuer(at)]);
-            leaf = leaf.or_else(|| signed.last().cloned());
-            if draft.is_sent && at > 0 {
-                sent.extend(signed.clone());
-            }
-            if draft.is_bundled {
-                bundle.extend(signed);
+            for draft in draft.with_twin() {
+                let signed = draft.sign(&drafts[issuer(at)]);
+                if at == 0 {
+                    leaf = Some(signed.clone());
+                } else if draft.is_sent {
+                    sent.push(signed.clone());
+                }
+                if draft.is_bundled {
+                    bundle.push(signed);
+                }
             }
         }
         Certificates { leaf: leaf.unwrap(), sent, bundle }
@@ -75,34 +80,30 @@ impl Case {
 impl Certificates {
     /// Tries both ways to reach `Chain`: after rustls has refused a chain, and with roots from the environment.
     fn is_accepted(&self) -> bool {
-        let der = |it: &Certificate| CertificateDer::from(it.to_der().unwrap());
-        let [intermediates, roots] =
-            [&self.sent, &self.bundle].map(|all| all.iter().map(der).collect::<Vec<_>>());
-        let (leaf, now) = (der(&self.leaf), UnixTime::since_unix_epoch(Duration::from_secs(NOW)));
+        let Self { leaf, sent, bundle } = self;
+        let now = UnixTime::since_unix_epoch(Duration::from_secs(NOW));
         let chain = Chain {
-            intermediates: &intermediates,
-            roots: &roots,
-            meets_name_constraints: false,
+            intermediates: sent,
+            roots: bundle,
             now,
             algorithms: default_provider().signature_verification_algorithms.all,
         };
-        chain.verify(&leaf, None).is_ok() || {
-            let roots = Some(pem(&self.bundle).into());
+        chain.verify(leaf, None).is_ok() || {
+            let roots = Some(pem(bundle).into());
             let trust =
                 Trust { roots, checks_name: false, source: RootSource::Variable, has_crl: false };
             let name = "a.db.test".try_into().unwrap();
-            verifier(Some(trust)).is_ok_and(|it| {
-                it.verify_server_cert(&leaf, &intermediates, &name, &[], now).is_ok()
-            })
+            verifier(Some(trust))
+                .is_ok_and(|it| it.verify_server_cert(leaf, sent, &name, &[], now).is_ok())
         }
     }
 }
 
-fn pem<'a>(all: impl IntoIterator<Item = &'a Certificate>) -> String {
+fn pem<'a>(all: impl IntoIterator<Item = &'a CertificateDer<'static>>) -> String {
     let mut text = String::new();
     for certificate in all {
         text.push_str("-----BEGIN CERTIFICATE-----\n");
-        for line in certificate.to_der().unwrap().chunks(48) {
+        for line in certificate.chunks(48) {
             text.extend(line.chunks(3).flat_map(base64).chain(['\n']));
         }
         text.push_str("-----END CERTIFICATE-----\n");
@@ -129,14 +130,22 @@ fn openssl_accepts(chains: &[Certificates]) -> Vec<bool> {
     for (name, chain) in names.iter().zip(chains) {
         write(name, pem([&chain.leaf]));
     }
-    let output = Command::new("openssl")
-        .args(["verify", "-purpose", "sslserver", "-verify_name", "ssl_server", "-auth_level", "2"])
-        .args(["-attime", &NOW.to_string(), "-no-CApath", "-no-CAstore"])
-        .args(["-CAfile", "bundle", "-untrusted", "sent"])
-        .args(&names)
-        .current_dir(&directory)
-        .output()
-        .expect("this test needs the `openssl` command of OpenSSL 3 or later");
+    let output = openssl(|command| {
+        command
+            .args([
+                "verify",
+                "-purpose",
+                "sslserver",
+                "-verify_name",
+                "ssl_server",
+                "-auth_level",
+                "2",
+            ])
+            .args(["-attime", &NOW.to_string(), "-no-CApath", "-no-CAstore"])
+            .args(["-CAfile", "bundle", "-untrusted", "sent"])
+            .args(&names)
+            .current_dir(&directory)
+    });
     let stdout = String::from_utf8_lossy(&output.stdout);
     let accepted: HashSet<_> = stdout.lines().filter_map(|it| it.strip_suffix(": OK")).collect();
     assert!(
@@ -183,6 +192,7 @@ fn valid_chains_are_accepted_as_by_openssl() {
     let permits_host = (1, CONSTRAINTS[0]);
     cases.push(Case::new(2, &[permits_host]));
     cases.push(Case::new(2, &[permits_host, (0, NAMES[0])]));
+    cases.extend(ROOT_TWINS.iter().map(|twin| Case::new(2, &[permits_host, (1, *twin)])));
     assert_eq!(compare(&cases), [""; 0]);
 }
 
@@ -201,6 +211,8 @@ fn defects_are_refused_as_by_openssl() {
         &[(1, ("server's name in upper case", |it| it.rename("CN=A.DB.TEST")))],
     ));
     cases.push(Case::new(3, &[(1, V1), (1, bundled)]));
+    cases.push(Case::new(2, &MERGED_AUTHORITY));
+    cases.extend(INVALID_SUBJECTS.iter().map(|subject| Case::new(2, &[(0, *subject)])));
     assert_mixed(&cases);
 }
 

@@ -1,0 +1,177 @@
+//! Compares the names in certificates with each other, with name constraints and with the host.
+
+use std::net::IpAddr;
+
+use x509_cert::{
+    TbsCertificate,
+    der::{
+        self, Any, AnyRef, Decode, Encode, Reader, Tag, TagNumber, Tagged,
+        asn1::BitStringRef,
+        oid::{
+            AssociatedOid, ObjectIdentifier,
+            db::{rfc3280::EMAIL_ADDRESS, rfc4519::CN},
+        },
+    },
+    ext::pkix::{NameConstraints, SubjectAltName, name::GeneralName},
+    name::Name,
+};
+
+const EMAIL: Tag = Tag::ContextSpecific { constructed: false, number: TagNumber::N1 };
+const DNS: Tag = Tag::ContextSpecific { constructed: false, number: TagNumber::N2 };
+const URI: Tag = Tag::ContextSpecific { constructed: false, number: TagNumber::N6 };
+const IP: Tag = Tag::ContextSpecific { constructed: false, number: TagNumber::N7 };
+
+/// Replaces [`SubjectAltName`], which refuses the non-ASCII text that OpenSSL allows.
+struct AlternativeNames<'a>(Vec<AnyRef<'a>>);
+
+impl AssociatedOid for AlternativeNames<'_> {
+    const OID: ObjectIdentifier = SubjectAltName::OID;
+}
+
+impl<'a> Decode<'a> for AlternativeNames<'a> {
+    fn decode<R: Reader<'a>>(reader: &mut R) -> der::Result<Self> {
+        let names = Vec::<AnyRef<'a>>::decode(reader)?;
+        for name in names.iter().filter(|it| ![EMAIL, DNS, URI].contains(&it.tag())) {
+            GeneralName::from_der(&name.to_der()?)?;
+        }
+        Ok(Self(names))
+    }
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Value<'a> {
+    /// OpenSSL ignores case, repeated spaces and the string type.
+    Words(Vec<String>),
+    Exact(&'a Any),
+}
+
+impl<'a> Value<'a> {
+    fn new(value: &'a Any) -> Option<Self> {
+        if value.tag() == Tag::NumericString || value.decode_as::<BitStringRef<'_>>().is_ok() {
+            return Some(Self::Exact(value));
+        }
+        let text = text(value)?;
+        let words = text.split(|it| matches!(it, ' ' | '\t'..='\r')).filter(|it| !it.is_empty());
+        Some(Self::Words(words.map(str::to_owned).collect()))
+    }
+}
+
+/// Returns an attribute's value in lower case, or `None` if it is not valid text.
+fn text(value: &Any) -> Option<String> {
+    let (tag, bytes) = (value.tag(), value.value());
+    let text: Option<String> = if tag == Tag::Utf8String {
+        String::from_utf8(bytes.to_vec()).ok()
+    } else if tag == Tag::BmpString {
+        let decode = |pair: &[u8]| char::from_u32(u16::from_be_bytes(pair.try_into().ok()?).into());
+        bytes.chunks(2).map(decode).collect()
+    } else {
+        let is_latin1 = matches!(tag, Tag::PrintableString | Tag::TeletexString | Tag::Ia5String);
+        is_latin1.then(|| bytes.iter().copied().map(char::from).collect())
+    };
+    text.map(|text| text.to_ascii_lowercase())
+}
+
+/// Returns the sorted attributes of each relative distinguished name, or `None` if a value is invalid.
+fn canonical(name: &Name) -> Option<Vec<Vec<(ObjectIdentifier, Value<'_>)>>> {
+    let parts = name.0.iter().filter(|part| !part.0.is_empty()).map(|part| {
+        let attributes = part.0.iter().map(|it| Some((it.oid, Value::new(&it.value)?)));
+        let mut attributes = attributes.collect::<Option<Vec<_>>>()?;
+        attributes.sort();
+        Some(attributes)
+    });
+    parts.collect()
+}
+
+pub(super) fn is_same_name(left: &Name, right: &Name) -> bool {
+    canonical(left).zip(canonical(right)).is_some_and(|(left, right)| left == right)
+}
+
+/// An invalid issuer name needs no check, because it matches no certificate.
+pub(super) fn has_valid_names(tbs: &TbsCertificate) -> bool {
+    canonical(&tbs.subject).is_some() && tbs.get::<AlternativeNames<'_>>().is_ok()
+}
+
+/// Applies name constraints to the subject fields that rustls ignores. `path` starts with the server.
+pub(super) fn permits_subjects(constraints: NameConstraints, path: &[&TbsCertificate]) -> bool {
+    let subtrees = [constraints.permitted_subtrees, constraints.excluded_subtrees]
+        .map(Option::unwrap_or_default);
+    let restricts_email =
+        subtrees.iter().flatten().any(|it| matches!(it.base, GeneralName::Rfc822Name(_)));
+    if restricts_email && path.iter().any(|tbs| attributes(tbs, EMAIL_ADDRESS).next().is_some()) {
+        return false;
+    }
+    let [permitted, excluded] =
+        subtrees.map(|all| -> Vec<_> { all.iter().filter_map(|it| dns_name(&it.base)).collect() });
+    let Some(hosts) = path.first().and_then(|leaf| common_host_names(leaf)) else { return false };
+    hosts.iter().all(|host| {
+        let contains_host = |domain: &String| {
+            host.strip_suffix(domain).is_some_and(|rest| {
+                rest.is_empty()
+                    || rest.ends_with('.')
+                    || domain.is_empty()
+                    || domain.starts_with('.')
+            })
+        };
+        (permitted.is_empty() || permitted.iter().any(contains_host))
+            && !excluded.iter().any(contains_host)
+    })
+}
+
+/// The common names that are subject to DNS name constraints, in lower case, or `None` if one is malformed.
+fn common_host_names(tbs: &TbsCertificate) -> Option<Vec<String>> {
+    let names = tbs.get::<AlternativeNames<'_>>().ok()?;
+    if names.is_some_and(|(_, names)| names.0.iter().any(|it| it.tag() == DNS)) {
+        return Some(Vec::new());
+    }
+    let is_host = |name: &String| {
+        name.contains('.')
+            && name.chars().all(|it| it.is_ascii_alphanumeric() || "-._".contains(it))
+    };
+    let names = attributes(tbs, CN).map(|it| text(it).filter(|name| !name.contains('\0')));
+    Some(names.collect::<Option<Vec<_>>>()?.into_iter().filter(is_host).collect())
+}
+
+fn dns_name(name: &GeneralName) -> Option<String> {
+    let GeneralName::DnsName(name) = name else { return None };
+    Some(name.as_str().to_ascii_lowercase())
+}
+
+/// The values of one type in the subject's name.
+fn attributes(tbs: &TbsCertificate, oid: ObjectIdentifier) -> impl Iterator<Item = &Any> {
+    let all = tbs.subject.0.iter().flat_map(|part| part.0.iter());
+    all.filter(move |it| it.oid == oid).map(|it| &it.value)
+}
+
+/// The common name counts only if no alternative name has the host's type, which is DNS name or IP address.
+pub(super) fn has_name(tbs: &TbsCertificate, host: &str) -> bool {
+    let Ok(extension) = tbs.get::<AlternativeNames<'_>>() else { return false };
+    let ip = host.parse().ok().map(|ip| match ip {
+        IpAddr::V4(ip) => ip.octets().to_vec(),
+        IpAddr::V6(ip) => ip.octets().to_vec(),
+    });
+    let mut uses_common_name = true;
+    for name in extension.iter().flat_map(|(_, names)| &names.0) {
+        if name.tag() == DNS {
+            uses_common_name &= ip.is_some();
+            if matches_host(name.value(), host) {
+                return true;
+            }
+        } else if let (IP, Some(ip)) = (name.tag(), &ip) {
+            uses_common_name = false;
+            if name.value() == ip {
+                return true;
+            }
+        }
+    }
+    uses_common_name
+        && attributes(tbs, CN).next().is_some_and(|name| matches_host(name.value(), host))
+}
+
+/// A wildcard stands for the first label of a DNS name.
+fn matches_host(pattern: &[u8], host: &str) -> bool {
+    let parent = host.split_once('.').filter(|_| host.parse::<IpAddr>().is_err());
+    match (pattern.strip_prefix(b"*."), parent) {
+        (Some(suffix), Some((_, parent))) => suffix.eq_ignore_ascii_case(parent.as_bytes()),
+        _ => pattern.eq_ignore_ascii_case(host.as_bytes()),
+    }
+}

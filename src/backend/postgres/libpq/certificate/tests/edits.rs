@@ -3,13 +3,13 @@
 use x509_cert::{
     Version,
     der::{
-        Encode,
+        Any, Encode,
         asn1::{BitString, Ia5String, UintRef},
         oid::{
             AssociatedOid, ObjectIdentifier,
             db::{
                 rfc5280::{ANY_EXTENDED_KEY_USAGE, ID_KP_CLIENT_AUTH, ID_KP_SERVER_AUTH},
-                rfc5912::{ECDSA_WITH_SHA_384, ID_RSASSA_PSS},
+                rfc5912::{ECDSA_WITH_SHA_384, ID_RSASSA_PSS, RSA_ENCRYPTION},
             },
         },
     },
@@ -82,6 +82,7 @@ pub(super) const SUSPECT: &[Edit] = &[
         it.edit_public_key = |key| {
             let numbers = [&[0xff; 128][..], &[1, 0, 1]].map(|it| UintRef::new(it).unwrap());
             key.subject_public_key = BitString::from_bytes(&numbers.to_der().unwrap()).unwrap();
+            (key.algorithm.oid, key.algorithm.parameters) = (RSA_ENCRYPTION, Some(Any::null()));
         };
     }),
     ("T61String twin with another key", |it| {
@@ -181,7 +182,7 @@ pub(super) const ROOT_TWINS: &[Edit] = &[
         });
     }),
     ("twin that permits test", |it| {
-        it.twin = Some(|twin| constrain(twin, Some(dns("test")), None))
+        it.twin = Some(|twin| constrain(twin, Some(dns("test")), None));
     }),
     ("unused cross-certificate", |it| {
         it.twin =

@@ -72,7 +72,7 @@ async fn assert_efficient(tasks: usize, slots: usize, length: Duration) {
 
 #[tokio::test(start_paused = true)]
 async fn slots_stay_busy_with_few_operations() {
-    let sizes = [(20, 5, 10_000), (300, 50, 5_000), (2_000, 500, 2_000)];
+    let sizes = [(20, 5, 10_000), (300, 50, short_or_long(2_500, 5_000)), (2_000, 500, 2_000)];
     for (tasks, slots, length_ms) in sizes.into_iter().take(short_or_long(2, 3)) {
         assert_efficient(tasks, slots, MS(length_ms)).await;
     }

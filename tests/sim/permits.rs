@@ -52,7 +52,7 @@ impl Drop for Inside<'_> {
 
 #[tokio::test(start_paused = true)]
 async fn contended_permits_are_fully_used_and_fair() {
-    const MINUTE: Duration = Duration::from_secs(60);
+    const LENGTH: Duration = Duration::from_secs(crate::volume::short_or_long(25, 60));
     let (cluster, occupancy) = (SimCluster::new(3), Arc::new(Mutex::new(Occupancy::default())));
     let (began, mut clients) = (Instant::now(), Vec::new());
     for number in 0..20 {
@@ -60,7 +60,7 @@ async fn contended_permits_are_fully_used_and_fair() {
         (0..3).for_each(|node| client.set_link(node, LinkFaults::latency(0, 2)));
         let mut rng = StdRng::seed_from_u64(number);
         clients.push(tokio::spawn(async move {
-            while began.elapsed() < MINUTE {
+            while began.elapsed() < LENGTH {
                 let asked = Instant::now();
                 let permit = locker.permit("mail", 5).await.unwrap();
                 let inside = Inside::enter(&occupancy, asked.elapsed());

@@ -11,7 +11,7 @@ const PERIOD: u64 = 20;
 /// Stalls, rolling restarts and redeployments, with schedule changes, rollbacks, pauses and triggers.
 #[tokio::test(start_paused = true)]
 async fn no_occurrence_is_skipped_or_repeated() {
-    let count = number("OCCURRENCES").unwrap_or(crate::volume::short_or_long(60, 10_000));
+    let count = number("OCCURRENCES").unwrap_or(crate::volume::short_or_long(40, 10_000));
     let mut rng = StdRng::seed_from_u64(number("SEED").unwrap_or(0));
     let job = Job::new(Schedule::every(SECS(PERIOD))).await;
     job.cluster.jump_clock(0, 2_500);

@@ -103,7 +103,7 @@ fn redis_py_is_installed_without_root() {
 #[test]
 fn help_and_missing_cargo_install_nothing() {
     let machine = Machine::without(&["etcd"]);
-    let text = machine.run(&["--help"], &[], 0);
+    let text = machine.run(&["-E", "x", "--help"], &[], 0);
     assert!(text.contains("tests/run --install") && !text.contains("will install"), "{text}");
     fs::remove_file(machine.0.path().join("bin/cargo")).unwrap();
     let text = machine.run(&[], &[], 1);

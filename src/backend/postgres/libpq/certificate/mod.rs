@@ -5,6 +5,7 @@
 //! current, and each issuer must be a CA. A restriction that is not evaluated, such as an address block, fails the chain.
 //! It must refuse every chain that OpenSSL refuses, and `tests/openssl.rs` compares the two. That rule does not cover
 //! a chain that rustls accepts with `sslrootcert` or the system's roots, which never reaches this module.
+//! Nor does it cover an invalid EC key of the server, which is left to the handshake: it verifies no signature.
 
 mod names;
 
@@ -72,7 +73,7 @@ impl<'a> Parsed<'a> {
 pub(super) struct Chain<'a> {
     pub(super) intermediates: &'a [CertificateDer<'a>],
     pub(super) roots: &'a [CertificateDer<'a>],
-    pub(crate) now: UnixTime,
+    pub(super) now: UnixTime,
     pub(super) algorithms: &'a [&'a dyn SignatureVerificationAlgorithm],
 }
 
@@ -144,7 +145,9 @@ impl Chain<'_> {
     ) -> bool {
         let Ok(Some((_, constraints))) = issuer.tbs().get::<NameConstraints>() else { return true };
         let subjects: Vec<_> = path.iter().map(|it| it.tbs()).collect();
-        permits_subjects(constraints, &subjects)
+        let issuers: Vec<_> = subjects.iter().copied().skip(1).chain([issuer.tbs()]).collect();
+        !repeats_issuer(&issuers)
+            && permits_subjects(constraints, &subjects)
             && self.verify_with_rustls(issuer, path, name).is_ok()
     }
 
@@ -219,6 +222,16 @@ impl Chain<'_> {
             .is_ok_and(|usage| usage.is_none_or(|(_, usage)| usage.0.contains(&ID_KP_SERVER_AUTH)));
         is_for_servers.then_some(()).ok_or(CertificateError::InvalidPurpose)
     }
+}
+
+/// Whether two issuers share a subject and a key. rustls can then skip certificates, whose names escape its checks.
+fn repeats_issuer(issuers: &[&TbsCertificate]) -> bool {
+    issuers.iter().enumerate().any(|(at, issuer)| {
+        issuers.iter().take(at).any(|it| {
+            it.subject == issuer.subject
+                && it.subject_public_key_info == issuer.subject_public_key_info
+        })
+    })
 }
 
 /// Whether the names are valid, and each extension that OpenSSL decodes is valid and occurs at most once.

@@ -6,7 +6,7 @@ use x509_cert::{
     TbsCertificate,
     der::{
         self, Any, AnyRef, Decode, Encode, Reader, Tag, TagNumber, Tagged,
-        asn1::BitStringRef,
+        asn1::{BitStringRef, Ia5StringRef},
         oid::{
             AssociatedOid, ObjectIdentifier,
             db::{rfc3280::EMAIL_ADDRESS, rfc4519::CN},
@@ -20,6 +20,7 @@ const EMAIL: Tag = Tag::ContextSpecific { constructed: false, number: TagNumber:
 const DNS: Tag = Tag::ContextSpecific { constructed: false, number: TagNumber::N2 };
 const URI: Tag = Tag::ContextSpecific { constructed: false, number: TagNumber::N6 };
 const IP: Tag = Tag::ContextSpecific { constructed: false, number: TagNumber::N7 };
+const SMTP_UTF8_MAILBOX: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.5.5.7.8.9");
 
 /// Replaces [`SubjectAltName`], which refuses the non-ASCII text that OpenSSL allows.
 struct AlternativeNames<'a>(Vec<AnyRef<'a>>);
@@ -91,13 +92,14 @@ pub(super) fn has_valid_names(tbs: &TbsCertificate) -> bool {
     canonical(&tbs.subject).is_some() && tbs.get::<AlternativeNames<'_>>().is_ok()
 }
 
-/// Applies name constraints to the subject fields that rustls ignores. `path` starts with the server.
+/// Applies name constraints to the names that rustls ignores. `path` starts with the server.
 pub(super) fn permits_subjects(constraints: NameConstraints, path: &[&TbsCertificate]) -> bool {
     let subtrees = [constraints.permitted_subtrees, constraints.excluded_subtrees]
         .map(Option::unwrap_or_default);
-    let restricts_email =
-        subtrees.iter().flatten().any(|it| matches!(it.base, GeneralName::Rfc822Name(_)));
-    if restricts_email && path.iter().any(|tbs| attributes(tbs, EMAIL_ADDRESS).next().is_some()) {
+    let mail = subtrees
+        .each_ref()
+        .map(|all| -> Vec<_> { all.iter().filter_map(|it| email_name(&it.base)).collect() });
+    if !path.iter().all(|tbs| permits_addresses(&mail, tbs)) {
         return false;
     }
     let [permitted, excluded] =
@@ -114,6 +116,47 @@ pub(super) fn permits_subjects(constraints: NameConstraints, path: &[&TbsCertifi
         };
         (permitted.is_empty() || permitted.iter().any(contains_host))
             && !excluded.iter().any(contains_host)
+    })
+}
+
+/// Applies email constraints to the subject. An `SmtpUTF8Mailbox` is not evaluated, so it fails any of them.
+fn permits_addresses([permitted, excluded]: &[Vec<&str>; 2], tbs: &TbsCertificate) -> bool {
+    let mut addresses = attributes(tbs, EMAIL_ADDRESS);
+    if permitted.is_empty() && excluded.is_empty() {
+        // OpenSSL requires this string type under constraints of any kind.
+        return addresses.all(|it| it.tag() == Tag::Ia5String);
+    }
+    !has_utf8_mailbox(tbs)
+        && addresses.all(|address| {
+            let address = address.decode_as::<Ia5StringRef<'_>>().ok().map(|it| it.as_str());
+            let address = address.filter(|it| !it.contains('\0'));
+            let Some((local, host)) = address.and_then(|it| it.rsplit_once('@')) else {
+                return false;
+            };
+            let contains_address = |base: &&str| matches_address(base, local, host);
+            (permitted.is_empty() || permitted.iter().any(contains_address))
+                && !excluded.iter().any(contains_address)
+        })
+}
+
+/// `base` is a mailbox, a host, or a domain with a leading dot. Only the local part is case-sensitive.
+fn matches_address(base: &str, local: &str, host: &str) -> bool {
+    match base.rsplit_once('@') {
+        Some((name, domain)) => {
+            (name.is_empty() || name == local) && domain.eq_ignore_ascii_case(host)
+        }
+        None if base.starts_with('.') => {
+            host.to_ascii_lowercase().ends_with(&base.to_ascii_lowercase())
+        }
+        None => base.eq_ignore_ascii_case(host),
+    }
+}
+
+fn has_utf8_mailbox(tbs: &TbsCertificate) -> bool {
+    let Ok(extension) = tbs.get::<AlternativeNames<'_>>() else { return true };
+    extension.iter().flat_map(|(_, names)| &names.0).any(|name| {
+        let name = name.to_der().and_then(|der| GeneralName::from_der(&der));
+        matches!(name, Ok(GeneralName::OtherName(it)) if it.type_id == SMTP_UTF8_MAILBOX)
     })
 }
 
@@ -134,6 +177,11 @@ fn common_host_names(tbs: &TbsCertificate) -> Option<Vec<String>> {
 fn dns_name(name: &GeneralName) -> Option<String> {
     let GeneralName::DnsName(name) = name else { return None };
     Some(name.as_str().to_ascii_lowercase())
+}
+
+fn email_name(name: &GeneralName) -> Option<&str> {
+    let GeneralName::Rfc822Name(name) = name else { return None };
+    Some(name.as_str())
 }
 
 /// The values of one type in the subject's name.

@@ -2,12 +2,14 @@
 
 use x509_cert::{
     Version,
+    attr::AttributeTypeAndValue,
     der::{
-        Any, Encode,
+        Any, Encode, Tag,
         asn1::{BitString, Ia5String, UintRef},
         oid::{
             AssociatedOid, ObjectIdentifier,
             db::{
+                rfc3280::EMAIL_ADDRESS,
                 rfc5280::{ANY_EXTENDED_KEY_USAGE, ID_KP_CLIENT_AUTH, ID_KP_SERVER_AUTH},
                 rfc5912::{ECDSA_WITH_SHA_384, ID_RSASSA_PSS, RSA_ENCRYPTION},
             },
@@ -150,9 +152,8 @@ pub(super) const CONSTRAINTS: &[Edit] = &[
     ("twin that permits b.test", |it| {
         it.twin = Some(|twin| constrain(twin, Some(dns("b.test")), None));
     }),
-    ("permits mail to b.test", |it| {
-        constrain(it, Some(GeneralName::Rfc822Name(Ia5String::new("b.test").unwrap())), None);
-    }),
+    ("permits mail to b.test", |it| constrain(it, Some(email("b.test")), None)),
+    ("excludes mail to c.test", |it| constrain(it, None, Some(email("c.test")))),
 ];
 
 /// The names that `CONSTRAINTS` apply to.
@@ -164,6 +165,46 @@ pub(super) const NAMES: &[Edit] = &[
     ("BMPString", |it| it.rename("CN=#1e0c0061002e0074006500730074")),
     ("NUL in the common name", |it| it.rename("CN=#0c03610062")),
     ("email address", |it| it.rename("1.2.840.113549.1.9.1=#1603614062")),
+    ("SmtpUTF8Mailbox", |it| {
+        it.set_der(
+            SubjectAltName::OID,
+            b"\x30\x18\xa0\x16\x06\x08\x2b\x06\x01\x05\x05\x07\x08\x09\xa0\x0a\x0c\x08a@c.test",
+        );
+    }),
+];
+
+pub(super) const EMAIL_CONSTRAINTS: &[Edit] = &[
+    ("permits a mailbox", |it| constrain(it, Some(email("a@B.test")), None)),
+    ("permits a host", |it| constrain(it, Some(email("B.test")), None)),
+    ("permits a domain", |it| constrain(it, Some(email(".B.test")), None)),
+    ("excludes a mailbox", |it| constrain(it, None, Some(email("a@B.test")))),
+    ("excludes any mailbox", |it| constrain(it, None, Some(email("@B.test")))),
+    ("excludes a host", |it| constrain(it, None, Some(email("B.test")))),
+    ("excludes a domain", |it| constrain(it, None, Some(email(".B.test")))),
+    ("restricts only DNS names", |it| constrain(it, Some(dns("db.test")), None)),
+];
+
+/// The addresses in a subject that `EMAIL_CONSTRAINTS` apply to.
+pub(super) const ADDRESSES: &[Edit] = &[
+    ("mailbox", |it| address(it, Tag::Ia5String, "a@b.TEST")),
+    ("upper-case local part", |it| address(it, Tag::Ia5String, "A@b.test")),
+    ("subdomain", |it| address(it, Tag::Ia5String, "a@a.b.TEST")),
+    ("longer host", |it| address(it, Tag::Ia5String, "a@db.test")),
+    ("two at signs", |it| address(it, Tag::Ia5String, "a@c@b.test")),
+    ("no at sign", |it| address(it, Tag::Ia5String, "b.test")),
+    ("UTF8String", |it| address(it, Tag::Utf8String, "a@b.test")),
+];
+
+/// The issuer at 3 can replace the one at 1, which has a name outside `db.test`.
+pub(super) const SHORTCUT: [(usize, Edit); 2] = [
+    (1, NAMES[1]),
+    (
+        3,
+        ("name and key of CA 1", |it| {
+            it.rename("CN=CA 1");
+            it.key = 1;
+        }),
+    ),
 ];
 
 /// Only for the server's certificate, because OpenSSL cannot load a bundle that contains one of these.
@@ -244,6 +285,16 @@ fn constrain(draft: &mut Draft, permitted: Option<GeneralName>, excluded: Option
 
 fn dns(name: &str) -> GeneralName {
     GeneralName::DnsName(Ia5String::new(name).unwrap())
+}
+
+fn email(name: &str) -> GeneralName {
+    GeneralName::Rfc822Name(Ia5String::new(name).unwrap())
+}
+
+fn address(draft: &mut Draft, tag: Tag, text: &str) {
+    let value = Any::new(tag, text.as_bytes()).unwrap();
+    let part = vec![AttributeTypeAndValue { oid: EMAIL_ADDRESS, value }];
+    draft.tbs.subject.0.push(part.try_into().unwrap());
 }
 
 fn oid(text: &str) -> ObjectIdentifier {

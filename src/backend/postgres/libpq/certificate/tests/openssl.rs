@@ -12,8 +12,8 @@ use super::{
     Chain, RootSource,
     draft::{Draft, NOW, openssl},
     edits::{
-        CONSTRAINTS, Edit, HARMLESS, INVALID_SUBJECTS, MERGED_AUTHORITY, NAMES, ROOT_TWINS,
-        SUSPECT, v1,
+        ADDRESSES, CONSTRAINTS, EMAIL_CONSTRAINTS, Edit, HARMLESS, INVALID_SUBJECTS,
+        MERGED_AUTHORITY, NAMES, ROOT_TWINS, SHORTCUT, SUSPECT, v1,
     },
     verifier::{Trust, verifier},
 };
@@ -225,7 +225,27 @@ fn name_constraints_are_enforced_as_by_openssl() {
         cases.push(Case::new(2, &[(1, constraint), (0, name)]));
         cases.push(Case::new(3, &[(2, constraint), (1, name)]));
     }
+    for length in [4, 5] {
+        let edits = [SHORTCUT[0], SHORTCUT[1], (length - 1, CONSTRAINTS[0])];
+        cases.push(Case { has_key_identifiers: true, ..Case::new(length, &edits) });
+    }
+    let nul: Edit = ("NUL in an address", |it| it.rename("1.2.840.113549.1.9.1=#1603004062"));
+    cases.push(Case::new(2, &[(1, EMAIL_CONSTRAINTS[3]), (0, nul)]));
     assert_mixed(&cases);
+}
+
+#[test]
+fn subject_addresses_are_matched_as_by_openssl() {
+    let mut cases = Vec::new();
+    for constraint in EMAIL_CONSTRAINTS {
+        for address in at_each_position(2, ADDRESSES) {
+            cases.push(Case::new(3, &[(2, *constraint), address.edits[0]]));
+        }
+    }
+    let chains: Vec<_> = cases.iter().enumerate().map(|(index, case)| case.build(index)).collect();
+    for ((case, chain), is_valid) in cases.iter().zip(&chains).zip(openssl_accepts(&chains)) {
+        assert_eq!(chain.is_accepted(), is_valid, "{}", case.describe());
+    }
 }
 
 #[test]

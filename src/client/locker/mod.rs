@@ -47,7 +47,7 @@ use crate::{
 /// | Acquire a lock only if it is free | [`try_acquire`](Self::try_acquire) |
 /// | Hold a guard with a fencing token | [`acquire_fenced`](Self::acquire_fenced), [`try_acquire_fenced`](Self::try_acquire_fenced) |
 /// | Change the TTL or timeout of one call | [`with_options`](Self::with_options) |
-/// | Continue a [detached](LockGuard::detach) lock in another process | [`resume`](Self::resume) |
+/// | Continue a [detached](crate::LockGuard::detach) lock in another process | [`resume`](Self::resume) |
 /// | Elect a leader | [`lead_with`](Self::lead_with) |
 /// | Check whether this replica is the leader | [`campaign`](Self::campaign) |
 /// | Follow the current leader or holder | [`watch_holder`](Self::watch_holder) |

@@ -96,7 +96,9 @@ fn missing_dependency_is_never_a_full_pass() {
 
 #[test]
 fn redis_py_is_installed_without_root() {
-    let text = Machine::without(&["python3"]).run(&["--install"], &[], INCOMPLETE);
+    let machine = Machine::without(&[]);
+    machine.stub("python3", "exit 1");
+    let text = machine.run(&["--install"], &[], INCOMPLETE);
     assert_contains(&text, &["installing redis-py in target/test-python"]);
 }
 

@@ -231,7 +231,7 @@ provide_dependencies() {
         say "will install no system packages; missing: $missing"
     fi
     # This needs no root, and Homebrew does not package redis-py.
-    if ! find_dependency redis-py; then
+    if has python3 && ! find_dependency redis-py; then
         say "installing redis-py in target/test-python"
         { python3 -m venv target/test-python && target/test-python/bin/pip install redis; } || true
     fi

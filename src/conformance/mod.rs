@@ -41,6 +41,8 @@ mod cases;
 mod contract;
 mod threads;
 mod races;
+#[doc(hidden)]
+pub mod chaos;
 
 use std::{fmt, rc::Rc};
 

@@ -1,47 +1,30 @@
-//! The environment variables that configure a run.
+//! The environment variables of a search.
+//!
+//! | Variable | Effect |
+//! |---|---|
+//! | `DEPLOYMENT=a,b` | Runs only these deployments |
+//! | `SECONDS_EACH=n` | Starts schedules for this long; by default, each deployment runs one |
+//! | `SEED=n` | Sets the first seed; random by default |
+//! | `FAULT=a,b` | Draws only these faults |
 
-use std::env;
+use std::{env, time::Duration};
 
-use crate::{assumptions::Persistence, availability::CYCLE_SECONDS};
-
-const SECONDS: u64 = 120;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Scenario {
-    Safety,
-    Availability,
-    Both,
-}
-
-#[derive(Clone, Copy, Debug)]
 pub(crate) struct Settings {
-    pub(crate) scenario: Scenario,
+    pub(crate) deployments: Option<Vec<String>>,
+    pub(crate) duration: Duration,
     pub(crate) seed: u64,
-    pub(crate) seconds: u64,
-    /// Applies to the safety scenario only.
-    pub(crate) persistence: Persistence,
+    pub(crate) faults: Vec<String>,
 }
 
 impl Settings {
     pub(crate) fn read() -> Self {
-        let number = |name| env::var(name).ok().map(|value| value.parse().expect("a number"));
-        let persistence = match env::var("CHAOS_PERSISTENCE").as_deref() {
-            Ok("volatile") => Persistence::Volatile,
-            _ => Persistence::Durable,
-        };
-        let scenario = match env::var("CHAOS_SCENARIO").unwrap_or_default().as_str() {
-            "" => Scenario::Both,
-            "safety" => Scenario::Safety,
-            "availability" => Scenario::Availability,
-            other => panic!("unknown CHAOS_SCENARIO {other:?}: use safety or availability"),
-        };
-        let default_seconds =
-            if scenario == Scenario::Availability { CYCLE_SECONDS } else { SECONDS };
+        let number = |name| env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
+        let list = |name| env::var(name).ok().map(|text| text.split(',').map(Into::into).collect());
         Self {
-            scenario,
-            seed: number("SEED").unwrap_or(0),
-            seconds: number("CHAOS_SECONDS").unwrap_or(default_seconds),
-            persistence,
+            deployments: list("DEPLOYMENT"),
+            duration: Duration::from_secs(number("SECONDS_EACH").unwrap_or(0)),
+            seed: number("SEED").unwrap_or_else(|| crate::worker::clock() % 1_000_000_000),
+            faults: list("FAULT").unwrap_or_default(),
         }
     }
 }

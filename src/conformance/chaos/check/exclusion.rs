@@ -1,0 +1,85 @@
+//! Checks mutual exclusion, permits, readers and tokens.
+
+use std::collections::BTreeMap;
+
+use super::{
+    super::{
+        fault::Effect,
+        history::{Event, Mode},
+    },
+    Excuse, Facts, Finding, Hold, Rule,
+};
+
+pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    let mut open: BTreeMap<&str, Vec<&Hold<'_>>> = BTreeMap::new();
+    let mut fenced: BTreeMap<&str, &Hold<'_>> = BTreeMap::new();
+    for hold in &facts.holds {
+        if hold.until == hold.from {
+            findings.extend(expired_grant(facts, hold));
+            continue;
+        }
+        let others = open.entry(hold.lock).or_default();
+        others.retain(|other| other.to > hold.from);
+        findings.extend(overlap(facts, others, hold));
+        others.push(hold);
+        if hold.token.is_some() {
+            let previous = fenced.insert(hold.lock, hold);
+            findings.extend(previous.and_then(|previous| stale_token(facts, previous, hold)));
+        }
+    }
+    findings.extend(facts.entries().filter_map(|entry| {
+        let Event::Outlived { hold } = entry.event else { return None };
+        let hold = facts.hold(hold)?;
+        let text = format!("the token of hold {:?} was not cancelled when it ended", hold.id);
+        let finding = Finding::new(Rule::WorkEndsWithGuard, (hold.from, entry.at), text);
+        Some(finding.of_lock(hold.lock).unless(facts.faults.released(&[hold.client()])))
+    }));
+    findings
+}
+
+/// In real time, the process can be paused between the call's return and its record.
+fn expired_grant(facts: &Facts<'_>, hold: &Hold<'_>) -> Option<Finding> {
+    let text = format!("client {} received an expired guard for {}", hold.client(), hold.lock);
+    let finding = Finding::new(Rule::ValidGrant, (hold.since, hold.from), text);
+    facts.history.profile.is_virtual.then(|| finding.of_lock(hold.lock))
+}
+
+fn overlap(facts: &Facts<'_>, others: &[&Hold<'_>], hold: &Hold<'_>) -> Option<Finding> {
+    let is_allowed = match hold.mode {
+        Mode::Exclusive => others.is_empty(),
+        Mode::Read => others.iter().all(|other| other.mode == Mode::Read),
+        Mode::Permit(permits) => others.len() < permits,
+    };
+    if is_allowed {
+        return None;
+    }
+    // A fault can also expire an early vote of the later holder.
+    let period = (others.iter().map(|other| other.since).fold(hold.since, Ord::min), hold.from);
+    let ids: Vec<_> = others.iter().map(|other| other.id).collect();
+    let text = format!("{} was granted to {:?} while {ids:?} held it", hold.lock, hold.id);
+    let clients: Vec<_> = ids.iter().map(|id| id.0).chain([hold.client()]).collect();
+    let excuse =
+        facts.faults.broken_assumption(hold.lock, period).or(facts.faults.released(&clients));
+    Some(Finding::new(Rule::Exclusion, period, text).of_lock(hold.lock).unless(excuse))
+}
+
+fn stale_token(facts: &Facts<'_>, previous: &Hold<'_>, hold: &Hold<'_>) -> Option<Finding> {
+    let (earlier, later) =
+        previous.token.zip(hold.token).filter(|(earlier, later)| earlier >= later)?;
+    let (faults, period) = (&facts.faults, (previous.since.min(hold.since), hold.from));
+    let ever = |effect| faults.any(effect, (0, hold.from));
+    let excuse = if ever(Effect::UndetectedLoss) {
+        Some(Excuse::UndetectedLoss)
+    } else if ever(Effect::Quarantine) && ever(Effect::ClockSetBack) {
+        Some(Excuse::ClockSetBack)
+    } else if ever(Effect::Quarantine) && ever(Effect::ClockJump) {
+        Some(Excuse::ClockJump)
+    } else {
+        // If the two calls overlap, the guard that was granted first can have been returned last.
+        let may_be_swapped = hold.since <= previous.from && earlier != later;
+        faults.broken_assumption(hold.lock, period).filter(|_| may_be_swapped)
+    };
+    let text = format!("token {later} of {} followed token {earlier}", hold.lock);
+    Some(Finding::new(Rule::IncreasingTokens, period, text).of_lock(hold.lock).unless(excuse))
+}

@@ -1,0 +1,88 @@
+//! The sentences of the manual that permit a violation.
+
+/// A reason why a violation is not a fault of the client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Excuse {
+    ClockJump,
+    ClockSetBack,
+    UndetectedLoss,
+    TotalLoss,
+    PausedLeader,
+    ForcedRelease,
+    LongStall,
+    NotReclaimable,
+    KeyMissingElsewhere,
+    Outage,
+    Quarantine,
+    DuplicatedRequest,
+    UndoneTooLate,
+    LostRecords,
+    NotRecorded,
+    PauseNotRead,
+    ExpiringKey,
+    ReleasedClient,
+    OldAcl,
+}
+
+impl Excuse {
+    pub const ALL: [Self; 19] = [
+        Self::ClockJump,
+        Self::ClockSetBack,
+        Self::UndetectedLoss,
+        Self::TotalLoss,
+        Self::PausedLeader,
+        Self::ForcedRelease,
+        Self::LongStall,
+        Self::NotReclaimable,
+        Self::KeyMissingElsewhere,
+        Self::Outage,
+        Self::Quarantine,
+        Self::DuplicatedRequest,
+        Self::UndoneTooLate,
+        Self::LostRecords,
+        Self::NotRecorded,
+        Self::PauseNotRead,
+        Self::ExpiringKey,
+        Self::ReleasedClient,
+        Self::OldAcl,
+    ];
+
+    /// Returns the page in `docs` and its words, which a test compares with the page.
+    pub fn sentence(self) -> (&'static str, &'static str) {
+        let guarantees = |words| ("guarantees.md", words);
+        let jobs = |words| ("jobs.md", words);
+        match self {
+            Self::ClockJump => {
+                guarantees("No node's wall clock jumps forward by more than the drift allowance.")
+            }
+            Self::ClockSetBack => guarantees("A clock that is set back delays expiry"),
+            Self::UndetectedLoss => guarantees("Each of these cases can allow two holders."),
+            Self::TotalLoss => guarantees("A new client mistakes them for a new deployment"),
+            Self::PausedLeader => guarantees("can revoke leases that its successor has renewed"),
+            Self::ForcedRelease => guarantees("An operator deletes a lock's key."),
+            Self::LongStall => guarantees("that is shorter than half the TTL"),
+            Self::NotReclaimable => {
+                guarantees("The exception is a node that [cannot be reclaimed]")
+            }
+            Self::KeyMissingElsewhere => {
+                guarantees("It cannot reclaim a node that had not granted it the lock")
+            }
+            Self::Outage => guarantees("Once faults and quarantine have ended"),
+            Self::Quarantine => guarantees("A node that may have lost data leaves that list."),
+            Self::DuplicatedRequest => guarantees("`detach` request that a proxy executes twice"),
+            Self::UndoneTooLate => {
+                guarantees("An attempt fails, and its undo is over one TTL late")
+            }
+            Self::LostRecords => {
+                jobs("All nodes lose the record, or a failover promotes a replica")
+            }
+            Self::NotRecorded => {
+                jobs("The process crashes, or loses the lock, between finishing the job")
+            }
+            Self::PauseNotRead => jobs("If the servers lose a pause or resumption that a running"),
+            Self::ExpiringKey => guarantees("In these cases, a key instead expires one TTL after"),
+            Self::ReleasedClient => ("upgrading.md", "Clients of 0.1.3 keep their known faults"),
+            Self::OldAcl => ("operations.md", "can neither free locks nor resume tickets"),
+        }
+    }
+}

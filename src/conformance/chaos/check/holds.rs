@@ -1,0 +1,59 @@
+//! Collects the entries of each hold.
+
+use std::collections::BTreeMap;
+
+use super::super::history::{ClientId, Event, History, Id, Micros, Mode};
+
+#[derive(Clone, Debug)]
+pub(in super::super) struct Hold<'a> {
+    pub(in super::super) id: Id,
+    pub(in super::super) lock: &'a str,
+    pub(in super::super) mode: Mode,
+    pub(super) token: Option<u64>,
+    /// When the acquisition began.
+    pub(super) since: Micros,
+    pub(in super::super) from: Micros,
+    /// When the holder stopped relying on the guard, or its promised validity ended.
+    pub(in super::super) to: Micros,
+    /// The latest promised end of the validity.
+    pub(super) until: Micros,
+    /// When the holder noticed that the lock was lost.
+    pub(in super::super) lost: Option<Micros>,
+}
+
+impl Hold<'_> {
+    pub(in super::super) fn client(&self) -> ClientId {
+        self.id.0
+    }
+}
+
+/// Returns the holds in the order of their start.
+pub(in super::super) fn holds(history: &History) -> Vec<Hold<'_>> {
+    let (mut holds, mut indices) = (Vec::<Hold<'_>>::new(), BTreeMap::new());
+    for entry in &history.entries {
+        let (at, Some(id)) = (entry.at, entry.event.hold()) else { continue };
+        if let Event::Granted { ref lock, mode, token, since, until, .. } = entry.event {
+            indices.insert(id, holds.len());
+            holds.push(Hold {
+                id,
+                lock,
+                mode,
+                token,
+                since,
+                from: at,
+                to: until,
+                until,
+                lost: None,
+            });
+        }
+        let Some(hold) = indices.get(&id).map(|index| &mut holds[*index]) else { continue };
+        if let Event::Renewed { until, .. } = entry.event {
+            (hold.to, hold.until) = (until, until);
+        } else if let Event::Ended { is_lost, .. } = entry.event {
+            (hold.to, hold.lost) = (hold.to.min(at), is_lost.then_some(at));
+        } else if let Event::LostAtRelease { .. } = entry.event {
+            hold.lost.get_or_insert(at);
+        }
+    }
+    holds
+}

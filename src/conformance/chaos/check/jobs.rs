@@ -1,0 +1,137 @@
+//! Checks that jobs do not repeat, and that they obey pauses and triggers.
+
+use std::collections::BTreeMap;
+
+use super::{
+    super::{
+        fault::Effect,
+        history::{Call, Event, Micros, Outcome, SECOND},
+        plan::Recipe,
+    },
+    Excuse, Facts, Finding, Hold, Rule,
+    faults::Period,
+};
+
+/// How long a replica may take from reading a job's records to starting the job.
+const START_DELAY: Micros = 3 * SECOND;
+
+pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
+    [repeats(facts), extra_runs(facts), paused_runs(facts)].concat()
+}
+
+/// Whether the nodes that lost records or could not answer can have been all that had a record.
+fn lost_records(facts: &Facts<'_>, lock: &str, period: Period) -> Option<Excuse> {
+    let faults = &facts.faults;
+    let losses = || faults.during(Effect::LostRecords, period);
+    let is_lost =
+        losses().next().is_some() && faults.leave_no_quorum(losses().chain(faults.outages(period)));
+    is_lost.then_some(Excuse::LostRecords).or(faults.broken_assumption(lock, period))
+}
+
+fn repeats(facts: &Facts<'_>) -> Vec<Finding> {
+    let (mut findings, mut occurrences) = (Vec::new(), BTreeMap::new());
+    // The latest success of each occurrence, and whether it is known to be recorded.
+    let mut successes: BTreeMap<(&str, u64), (&Hold<'_>, Micros, bool)> = BTreeMap::new();
+    for entry in facts.entries() {
+        if let Event::JobStarted { hold, occurrence } = entry.event {
+            let Some(hold) = facts.hold(hold) else { continue };
+            occurrences.insert(hold.id, (hold, occurrence));
+            let Some((first, at, is_recorded)) = successes.remove(&(hold.lock, occurrence)) else {
+                continue;
+            };
+            let period = (first.since, entry.at);
+            let recording = (at.saturating_sub(facts.ttl), at + SECOND);
+            let is_interrupted =
+                first.lost.is_some() || facts.faults.is_disturbed(first.client(), recording);
+            let excuse = lost_records(facts, hold.lock, period)
+                .or((!is_recorded && is_interrupted).then_some(Excuse::NotRecorded))
+                .or(facts.faults.released(&[first.client(), hold.client()]));
+            let text = format!("{:?} ran {} again after {:?} had", hold.id, hold.lock, first.id);
+            findings.push(
+                Finding::new(Rule::JobRunsOnce, period, text).of_lock(hold.lock).unless(excuse),
+            );
+        } else if let Event::JobSucceeded { hold } | Event::JobRecorded { hold } = entry.event {
+            let Some((hold, occurrence)) = occurrences.get(&hold) else { continue };
+            let is_recorded = matches!(entry.event, Event::JobRecorded { .. });
+            successes.insert((hold.lock, *occurrence), (hold, entry.at, is_recorded));
+        }
+    }
+    findings
+}
+
+/// A command of the operator.
+struct Command {
+    call: Call,
+    from: Micros,
+    /// When it returned and whether it changed anything, if its result is known.
+    result: Option<(Micros, bool)>,
+}
+
+fn commands(facts: &Facts<'_>, calls: &[Call]) -> Vec<Command> {
+    let mut commands: Vec<Command> = Vec::new();
+    for entry in facts.entries() {
+        if let Event::Commanding(call) = entry.event {
+            let command = Command { call, from: entry.at, result: None };
+            commands.extend(calls.contains(&call).then_some(command));
+        } else if let Event::Returned { call, outcome, .. } = &entry.event {
+            let Some(last) = commands.last_mut().filter(|last| last.call == *call) else {
+                continue;
+            };
+            let is_known = matches!(outcome, Outcome::Ok | Outcome::Unchanged);
+            last.result = is_known.then_some((entry.at, *outcome == Outcome::Ok));
+        }
+    }
+    commands
+}
+
+fn runs<'a>(facts: &'a Facts<'a>, recipe: Recipe) -> impl Iterator<Item = &'a Hold<'a>> {
+    let lock = facts.history.plan.lock(recipe);
+    facts.holds.iter().filter(move |hold| hold.lock == lock)
+}
+
+/// Each run of the job without occurrences needs a trigger that no earlier run has used.
+fn extra_runs(facts: &Facts<'_>) -> Vec<Finding> {
+    let mut triggers = commands(facts, &[Call::TriggerJob]);
+    // After a lost reply, the call's own retry finds the request and can report no change.
+    triggers.retain(|trigger| {
+        let is_calm = |to| facts.faults.outages((trigger.from, to)).next().is_none();
+        trigger.result.is_none_or(|(to, has_changed)| has_changed || !is_calm(to))
+    });
+    let (mut findings, mut previous) = (Vec::new(), 0);
+    for run in runs(facts, Recipe::Triggers) {
+        let period = (std::mem::replace(&mut previous, run.since), run.from);
+        if triggers.first().is_some_and(|trigger| trigger.from <= run.from) {
+            triggers.remove(0);
+            continue;
+        }
+        let excuse = lost_records(facts, run.lock, (0, run.from)).or(facts.faults.any_released());
+        let text = format!("{:?} ran {} without a new trigger", run.id, run.lock);
+        findings.push(
+            Finding::new(Rule::TriggerRunsOnce, period, text).of_lock(run.lock).unless(excuse),
+        );
+    }
+    findings
+}
+
+fn paused_runs(facts: &Facts<'_>) -> Vec<Finding> {
+    let commands = commands(facts, &[Call::PauseJob, Call::ResumeJob]);
+    let faults = &facts.faults;
+    let check = |run: &Hold<'_>| {
+        let mut earlier = commands.iter().rev().skip_while(|command| command.from > run.from);
+        let pause = earlier.next().filter(|command| command.call == Call::PauseJob)?;
+        let (paused, _) = pause.result?;
+        let is_delayed = faults.is_disturbed(run.client(), (paused, paused + START_DELAY));
+        let delay = if is_delayed { facts.ttl } else { START_DELAY };
+        let period = (pause.from, run.from);
+        // A replica restores a lost pause if it had time to read it first.
+        let has_read = faults.is_calm(run.client(), (pause.from, paused + START_DELAY))
+            && !faults.any(Effect::LostRecords, (pause.from, paused + START_DELAY));
+        let excuse = (lost_records(facts, run.lock, period).filter(|_| !has_read))
+            .map(|_| Excuse::PauseNotRead)
+            .or(faults.any_released());
+        let text = format!("{:?} ran {} although it was paused", run.id, run.lock);
+        let finding = Finding::new(Rule::PausedJobDoesNotRun, period, text);
+        (run.from > paused + delay).then(|| finding.of_lock(run.lock).unless(excuse))
+    };
+    runs(facts, Recipe::Schedule).filter_map(check).collect()
+}

@@ -1,0 +1,169 @@
+//! The checker: a pure function from a history to its violations.
+//!
+//! Each rule finds its violations without regard to the faults, and only then looks for an [`Excuse`]
+//! among the faults that overlap them. Excused violations are counted, so that a generous excuse shows.
+
+mod excuse;
+mod faults;
+mod holds;
+mod exclusion;
+mod tickets;
+mod jobs;
+mod survival;
+mod progress;
+mod conduct;
+
+use std::fmt::{self, Write};
+
+pub use self::excuse::Excuse;
+pub(super) use self::{
+    faults::Faults,
+    holds::{Hold, holds},
+    progress::{Progress, failed_probes, recovery_limit},
+};
+use super::history::{ClientId, Entry, Event, History, Id, Micros, SECOND, micros};
+
+/// What must hold in every schedule.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Rule {
+    /// Valid guards do not overlap, except for readers and up to the number of permits.
+    Exclusion,
+    IncreasingTokens,
+    /// A call does not return a guard that has expired.
+    ValidGrant,
+    /// A ticket resumes at most once, and only if no client has held its lock in between.
+    TicketResumesOnce,
+    /// An occurrence that was recorded does not run again.
+    JobRunsOnce,
+    TriggerRunsOnce,
+    PausedJobDoesNotRun,
+    /// Work that was spawned under a guard is told to stop when the guard ends.
+    WorkEndsWithGuard,
+    HolderSurvives,
+    /// A ticket keeps its lock, and is not `Gone`, until it is used or expires.
+    TicketSurvives,
+    /// A client that can reach a quorum can acquire a free lock.
+    FreeLockIsGranted,
+    ElectionHasLeader,
+    /// Every recipe works again soon after the faults end.
+    Recovery,
+    /// `is_ready` agrees with the results of acquisitions.
+    Readiness,
+    /// No call fails with a permanent error, and no client exits early.
+    NoPermanentError,
+    BoundedRequests,
+    /// Locks, pending releases and memory return to their starting level.
+    Cleanup,
+}
+
+/// A violation of a rule.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Finding {
+    pub rule: Rule,
+    pub text: String,
+    pub excuse: Option<Excuse>,
+    /// The relevant part of the history, and the lock or the client that it concerns.
+    pub from: Micros,
+    pub to: Micros,
+    pub lock: Option<String>,
+    pub client: Option<ClientId>,
+}
+
+/// Returns the violations in a history, including the excused ones.
+pub fn check(history: &History) -> Vec<Finding> {
+    let facts = Facts {
+        history,
+        faults: Faults::new(history),
+        holds: holds(history),
+        ttl: micros(history.plan.ttl),
+    };
+    let checks = [
+        exclusion::check,
+        tickets::check,
+        jobs::check,
+        survival::check,
+        progress::check,
+        conduct::check,
+    ];
+    checks.into_iter().flat_map(|check| check(&facts)).collect()
+}
+
+struct Facts<'a> {
+    history: &'a History,
+    faults: Faults,
+    /// Sorted by their start.
+    holds: Vec<Hold<'a>>,
+    ttl: Micros,
+}
+
+impl Facts<'_> {
+    fn hold(&self, id: Id) -> Option<&Hold<'_>> {
+        self.holds.iter().find(|hold| hold.id == id)
+    }
+
+    fn entries(&self) -> impl Iterator<Item = &Entry> {
+        self.history.entries.iter()
+    }
+}
+
+impl Finding {
+    fn new(rule: Rule, (from, to): (Micros, Micros), text: String) -> Self {
+        Self { rule, text, excuse: None, from, to, lock: None, client: None }
+    }
+
+    fn of_lock(self, lock: &str) -> Self {
+        Self { lock: Some(lock.to_owned()), ..self }
+    }
+
+    fn of_client(self, client: ClientId) -> Self {
+        Self { client: Some(client), ..self }
+    }
+
+    fn unless(self, excuse: Option<Excuse>) -> Self {
+        Self { excuse, ..self }
+    }
+
+    /// Returns the faults up to the violation, and the latest entries about its lock or client.
+    pub fn excerpt(&self, history: &History) -> String {
+        const MAX_LINES: usize = 40;
+        let holds = holds(history);
+        let is_of_lock = |id: &Id| {
+            holds.iter().any(|hold| hold.id == *id && Some(hold.lock) == self.lock.as_deref())
+        };
+        let is_subject = |entry: &Entry| match (entry.event.hold(), &self.lock) {
+            (Some(hold), _) => is_of_lock(&hold),
+            (None, Some(_)) => entry.event.is_command(),
+            (None, None) => self.client.is_none_or(|client| client == entry.client),
+        };
+        let is_fault = |entry: &Entry| {
+            entry.client == 0 && !matches!(entry.event, Event::Requests(_))
+                || matches!(
+                    entry.event,
+                    Event::FaultBegan { .. }
+                        | Event::FaultEnded { .. }
+                        | Event::Started { .. }
+                        | Event::Stalled { .. }
+                        | Event::Stopping
+                )
+        };
+        let entries = history.entries.iter().take_while(|entry| entry.at <= self.to).enumerate();
+        let (mut lines, others): (Vec<_>, Vec<_>) = entries.partition(|(_, entry)| is_fault(entry));
+        let others = others.into_iter().rev().take_while(|(_, entry)| entry.at >= self.from);
+        lines.extend(others.filter(|(_, entry)| is_subject(entry)).take(MAX_LINES));
+        lines.sort_by_key(|(index, _)| *index);
+        lines.iter().fold(String::new(), |mut text, (_, Entry { at, client, event })| {
+            writeln!(text, "{:>9} client {client}: {event:?}", seconds(*at)).ok();
+            text
+        })
+    }
+}
+
+impl fmt::Display for Finding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?} at {}: {}", self.rule, seconds(self.to), self.text)
+    }
+}
+
+fn seconds(time: Micros) -> String {
+    format!("{}.{:03} s", time / SECOND, time % SECOND / 1_000)
+}

@@ -1,0 +1,121 @@
+//! Checks that a ticket keeps its lock, and resumes at most once.
+
+use super::{
+    super::{
+        fault::Effect,
+        history::{ClientId, Event, Id, Micros, Outcome},
+        plan::Setting,
+    },
+    Excuse, Facts, Finding, Hold, Rule,
+};
+
+struct Ticket<'a> {
+    /// The hold that was detached.
+    hold: &'a Hold<'a>,
+    issued: Micros,
+    until: Micros,
+    attempts: Vec<Attempt<'a>>,
+}
+
+struct Attempt<'a> {
+    client: ClientId,
+    from: Micros,
+    /// The end, the outcome and the new hold, unless the client was killed or stopped.
+    end: Option<(Micros, &'a Outcome, Option<Id>)>,
+}
+
+pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
+    let check = |ticket: &Ticket<'_>| {
+        let findings = ticket.reuse(facts).into_iter().chain(ticket.early_end(facts));
+        findings.map(|finding| finding.of_lock(ticket.hold.lock)).collect::<Vec<_>>()
+    };
+    tickets(facts).iter().flat_map(check).collect()
+}
+
+fn tickets<'a>(facts: &'a Facts<'a>) -> Vec<Ticket<'a>> {
+    let mut tickets: Vec<Ticket<'a>> = Vec::new();
+    for entry in facts.entries() {
+        let (at, client) = (entry.at, entry.client);
+        let index = |id| tickets.iter().rposition(|ticket| ticket.hold.id == id);
+        if let Event::Detached { hold, until, .. } = entry.event {
+            let ticket = |hold| Ticket { hold, issued: at, until, attempts: Vec::new() };
+            tickets.extend(facts.hold(hold).map(ticket));
+        } else if let Event::Resuming { ticket } = entry.event {
+            let Some(index) = index(ticket) else { continue };
+            tickets[index].attempts.push(Attempt { client, from: at, end: None });
+        } else if let Event::Resumed { ticket, hold, outcome } = &entry.event {
+            let Some(index) = index(*ticket) else { continue };
+            // Of a client's concurrent attempts, ending the earliest keeps their union intact.
+            let mut attempts = tickets[index].attempts.iter_mut();
+            if let Some(attempt) = attempts.find(|one| one.client == client && one.end.is_none()) {
+                attempt.end = Some((at, outcome, *hold));
+            }
+        }
+    }
+    tickets
+}
+
+impl Ticket<'_> {
+    fn clients(&self) -> Vec<ClientId> {
+        self.attempts.iter().map(|attempt| attempt.client).chain([self.hold.client()]).collect()
+    }
+
+    /// Returns the first valid hold of the lock after the detached one.
+    fn successor<'a>(&self, facts: &'a Facts<'a>) -> Option<&'a Hold<'a>> {
+        let later = facts.holds.iter().skip_while(|hold| hold.id != self.hold.id).skip(1);
+        later.filter(|hold| hold.until > hold.from).find(|hold| hold.lock == self.hold.lock)
+    }
+
+    /// Finds a `resume` that succeeded although the ticket was used, or another client held the lock.
+    fn reuse(&self, facts: &Facts<'_>) -> Option<Finding> {
+        let resumed = self.attempts.iter().filter_map(|attempt| facts.hold(attempt.end?.2?));
+        let successor = self.successor(facts)?;
+        let mut valid = resumed.filter(|hold| hold.until > hold.from);
+        let late = valid.find(|hold| hold.id != successor.id)?;
+        let (faults, period) = (&facts.faults, (self.hold.since, late.from));
+        let duplicated =
+            faults.any(Effect::Reordering, period).then_some(Excuse::DuplicatedRequest);
+        let excuse = (faults.broken_assumption(late.lock, period))
+            .or(duplicated)
+            .or(faults.released(&self.clients()));
+        let text = format!(
+            "the ticket of {:?} resumed as {:?} after {:?} had held the lock",
+            self.hold.id, late.id, successor.id
+        );
+        Some(Finding::new(Rule::TicketResumesOnce, period, text).unless(excuse))
+    }
+
+    /// Finds a `Gone`, or another client's grant, while the ticket was unused and had not expired.
+    fn early_end(&self, facts: &Facts<'_>) -> Option<Finding> {
+        let gone = self.attempts.iter().filter_map(|attempt| attempt.end);
+        let gone = gone.filter(|(_, outcome, _)| **outcome == Outcome::Gone).map(|end| end.0);
+        let granted = self.successor(facts).map(|hold| hold.from);
+        let end =
+            gone.chain(granted).min().filter(|end| (self.issued..self.until).contains(end))?;
+        let attempts = || self.attempts.iter().filter(|attempt| attempt.from <= end);
+        // An attempt that was cancelled or cut short can have used the ticket.
+        let may_have_used = |attempt: &Attempt<'_>| {
+            attempt
+                .end
+                .is_none_or(|(_, outcome, _)| matches!(outcome, Outcome::Ok | Outcome::Cancelled))
+        };
+        if attempts().any(may_have_used) {
+            return None;
+        }
+        let (faults, period) = (&facts.faults, (self.hold.since, end));
+        let has_failed = |attempt: &Attempt<'_>| {
+            attempt.end.is_some_and(|end| *end.1 != Outcome::Gone)
+                && faults.is_disturbed(attempt.client, (attempt.from, end))
+        };
+        let excuses = [
+            (faults.any(Effect::Quarantine, period), Excuse::Quarantine),
+            (attempts().any(has_failed), Excuse::UndoneTooLate),
+            (facts.history.plan.setting == Setting::OldAcl, Excuse::OldAcl),
+        ];
+        let excuse = (faults.broken_assumption(self.hold.lock, period))
+            .or(excuses.into_iter().find_map(|(applies, excuse)| applies.then_some(excuse)))
+            .or(faults.released(&self.clients()));
+        let text = format!("the unused ticket of {:?} ended before its time", self.hold.id);
+        Some(Finding::new(Rule::TicketSurvives, period, text).unless(excuse))
+    }
+}

@@ -1,0 +1,238 @@
+//! The running clients of a schedule, and the history that they send.
+
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeMap,
+    rc::Rc,
+    time::Duration,
+};
+
+use futures::future::join_all;
+use tokio::{
+    sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel},
+    time::{sleep, timeout},
+};
+
+use super::{
+    check::Progress,
+    history::{Call, ClientId, Entry, Event, Id, Outcome},
+    launcher::{Launcher, Process},
+    plan::{Plan, Recipe},
+    workload::{Command, Dice, Role},
+};
+
+/// Exceeds the time that a client needs for any command.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(40);
+/// Exceeds the longest quarantine of a new deployment.
+const START_TIMEOUT: Duration = Duration::from_secs(80);
+
+struct Running {
+    slot: usize,
+    process: Rc<dyn Process>,
+}
+
+pub(super) struct Clients<'a> {
+    launcher: &'a dyn Launcher,
+    plan: &'a Plan,
+    sender: UnboundedSender<Entry>,
+    /// In the order of their arrival.
+    entries: RefCell<Vec<Entry>>,
+    running: RefCell<BTreeMap<ClientId, Running>>,
+    launched: Cell<ClientId>,
+    faults: Cell<u32>,
+    /// The client that was last granted a long-held lock.
+    holder: Cell<ClientId>,
+    progress: RefCell<Option<Progress>>,
+    dice: Dice,
+}
+
+impl<'a> Clients<'a> {
+    pub(super) fn new(
+        launcher: &'a dyn Launcher,
+        plan: &'a Plan,
+    ) -> (Self, UnboundedReceiver<Entry>) {
+        let (sender, receiver) = unbounded_channel();
+        let clients = Self {
+            launcher,
+            plan,
+            sender,
+            entries: RefCell::default(),
+            running: RefCell::default(),
+            launched: Cell::default(),
+            faults: Cell::default(),
+            holder: Cell::default(),
+            progress: RefCell::default(),
+            dice: Dice::new(plan.seed.rotate_left(32)),
+        };
+        (clients, receiver)
+    }
+
+    /// Collects the history while `steps` runs.
+    pub(super) async fn record_during(
+        &self,
+        mut receiver: UnboundedReceiver<Entry>,
+        steps: impl Future<Output = ()>,
+    ) -> Vec<Entry> {
+        tokio::select! {
+            biased;
+            () = async { while let Some(entry) = receiver.recv().await { self.observe(entry) } } => {}
+            () = steps => {}
+        }
+        let mut entries = self.entries.take();
+        entries.extend(std::iter::from_fn(|| receiver.try_recv().ok()));
+        entries.sort_by_key(|entry| entry.at);
+        entries
+    }
+
+    fn observe(&self, entry: Entry) {
+        if let Event::Detached { hold, ticket, .. } = &entry.event {
+            // Some tickets are abandoned, and some are delivered twice.
+            for _ in 0..self.dice.pick(&[0, 1, 1, 1, 1, 2, 2, 2]) {
+                let receiver = self.any(&self.dice);
+                self.send(receiver, Command::Resume { id: *hold, ticket: ticket.clone() });
+            }
+        } else if let Event::Granted { lock, .. } = &entry.event {
+            let is_long = |recipe| *lock == self.plan.lock(recipe);
+            if is_long(Recipe::Election) || is_long(Recipe::TryAcquire) {
+                self.holder.set(entry.client);
+            }
+        }
+        if let Some(progress) = &mut *self.progress.borrow_mut() {
+            progress.observe(&entry);
+        }
+        self.entries.borrow_mut().push(entry);
+    }
+
+    pub(super) fn append(&self, event: Event) {
+        self.sender.send(Entry { at: self.launcher.now(), client: 0, event }).ok();
+    }
+
+    pub(super) fn next_id(&self) -> Id {
+        (0, self.faults.replace(self.faults.get() + 1))
+    }
+
+    fn ids(&self) -> Vec<ClientId> {
+        self.running.borrow().keys().copied().collect()
+    }
+
+    fn any(&self, dice: &Dice) -> ClientId {
+        let ids = self.ids();
+        if ids.is_empty() { 0 } else { dice.pick(&ids) }
+    }
+
+    pub(super) fn victim(&self, dice: &Dice) -> ClientId {
+        let holder = self.holder.get();
+        if dice.chance(50) && self.process(holder).is_some() { holder } else { self.any(dice) }
+    }
+
+    pub(super) fn process(&self, client: ClientId) -> Option<Rc<dyn Process>> {
+        self.running.borrow().get(&client).map(|running| Rc::clone(&running.process))
+    }
+
+    pub(super) fn send(&self, client: ClientId, command: Command) {
+        if let Some(process) = self.process(client) {
+            process.send(command);
+        }
+    }
+
+    fn start(&self, slot: usize) {
+        let id = self.launched.get() + 1;
+        self.launched.set(id);
+        let role = Role { id, slot, is_released: false, plan: self.plan.clone() };
+        let process = self.launcher.launch(role, self.sender.clone());
+        self.running.borrow_mut().insert(id, Running { slot, process });
+    }
+
+    pub(super) fn start_all(&self) {
+        (0..self.plan.clients).for_each(|slot| self.start(slot));
+    }
+
+    pub(super) fn kill_and_replace(&self, client: ClientId) {
+        let Some(running) = self.running.borrow_mut().remove(&client) else { return };
+        running.process.kill();
+        self.start(running.slot);
+    }
+
+    pub(super) async fn stop_and_replace(&self, client: ClientId) {
+        if let Some(slot) = self.stop(client).await {
+            self.start(slot);
+        }
+    }
+
+    pub(super) async fn without_any(&self, fault: impl Future<Output = ()>) {
+        let slots = join_all(self.ids().into_iter().map(|client| self.stop(client))).await;
+        fault.await;
+        slots.into_iter().flatten().for_each(|slot| self.start(slot));
+    }
+
+    /// Shuts down a client, and returns its slot.
+    async fn stop(&self, client: ClientId) -> Option<usize> {
+        let running = self.running.borrow_mut().remove(&client)?;
+        running.process.send(Command::Exit);
+        self.wait_for(client, COMMAND_TIMEOUT, |_| false).await;
+        Some(running.slot)
+    }
+
+    /// Waits until the client has recorded a matching event, or has exited.
+    async fn wait_for(&self, client: ClientId, limit: Duration, matches: impl Fn(&Event) -> bool) {
+        let is_awaited = |entry: &Entry| {
+            entry.client == client
+                && (matches(&entry.event)
+                    || matches!(entry.event, Event::Exited { .. } | Event::Ceased))
+        };
+        let mut seen = 0;
+        let is_recorded = || {
+            let entries = self.entries.borrow();
+            entries[std::mem::replace(&mut seen, entries.len())..].iter().any(is_awaited)
+        };
+        poll(limit, is_recorded).await;
+    }
+
+    pub(super) async fn wait_for_first_locks(&self) {
+        let is_lock = |event: &Event| {
+            let probe = Call::Acquire(Recipe::Probe);
+            matches!(event, Event::Returned { call, outcome: Outcome::Ok, .. } if *call == probe)
+        };
+        join_all(self.ids().into_iter().map(|id| self.wait_for(id, START_TIMEOUT, is_lock))).await;
+    }
+
+    /// Records the end of the faults, and waits until the clients have recovered.
+    pub(super) async fn heal(&self, limit: Duration) {
+        let mut progress = Progress::new(self.plan, self.ids());
+        self.entries.borrow().iter().for_each(|entry| progress.observe(entry));
+        self.progress.replace(Some(progress));
+        self.append(Event::Healed);
+        self.ids().into_iter().for_each(|client| self.send(client, Command::Recover));
+        // A loss can take a TTL to show, but leftovers expire in that time.
+        if self.dice.chance(50) {
+            sleep(self.plan.ttl).await;
+        }
+        poll(limit, || self.progress.borrow().as_ref().is_some_and(Progress::is_complete)).await;
+    }
+
+    /// Stops all calls, lists and removes what they have left, and shuts down the clients.
+    pub(super) async fn finish(&self) {
+        let ids = self.ids();
+        let command = async |client, command, is_done: fn(&Event) -> bool| {
+            self.send(client, command);
+            self.wait_for(client, COMMAND_TIMEOUT, is_done).await;
+        };
+        let is_idle = |event: &Event| matches!(event, Event::Idle { .. });
+        join_all(ids.iter().map(|client| command(*client, Command::Stop, is_idle))).await;
+        let operator = ids.iter().find(|client| self.running.borrow()[client].slot == 0);
+        if let Some(operator) = operator {
+            let is_listed = |event: &Event| matches!(event, Event::Leftovers { .. });
+            command(*operator, Command::CleanUp, is_listed).await;
+        }
+        join_all(ids.iter().map(|client| self.stop(*client))).await;
+    }
+}
+
+async fn poll(limit: Duration, mut is_done: impl FnMut() -> bool) {
+    let wait = async {
+        while !is_done() {
+            sleep(Duration::from_millis(100)).await;
+        }
+    };
+    timeout(limit, wait).await.ok();
+}

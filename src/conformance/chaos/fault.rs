@@ -1,0 +1,56 @@
+//! Describes a fault by its effects, so that the checker needs no knowledge of any deployment.
+
+use serde::{Deserialize, Serialize};
+
+/// What a fault may do according to the guarantees.
+///
+/// Each effect excuses some violations, so declare as few as the guarantees allow. A fault that must
+/// be harmless, such as `SCRIPT FLUSH` or the eviction of a protected lock, has none.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Effect {
+    /// Requests are delayed, lost or rejected while the fault lasts.
+    Stall,
+    /// Requests take longer than the node timeout, but not too long to renew a lock.
+    Latency,
+    /// The nodes start a quarantine, which also ends their tickets.
+    Quarantine,
+    /// The nodes may lose a held lock in a way that prevents the holder from reclaiming it.
+    LostLocks,
+    /// The nodes may lose job records, or return to older ones.
+    LostRecords,
+    /// The nodes lose all their data, so that a new client can mistake them for a new deployment.
+    Emptied,
+    /// Requests may run twice, or after a later request of the same client.
+    Reordering,
+    /// A wall clock jumps forward.
+    ClockJump,
+    /// A wall clock is set back.
+    ClockSetBack,
+    /// The guarantees list the fault as a risk of two holders.
+    UndetectedLoss,
+    /// etcd's leader is paused for longer than a lease has left.
+    PausedLeader,
+    /// An operator frees a lock.
+    ForcedRelease,
+    /// The client's process is killed.
+    Killed,
+}
+
+/// One injected fault.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Fault {
+    pub name: String,
+    pub effects: Vec<Effect>,
+    /// The affected nodes. A deployment with one master is one node, and its replicas are none.
+    pub nodes: Vec<usize>,
+    /// The only affected client, if the others are not affected.
+    pub client: Option<u32>,
+    /// The only affected lock, if the others are not affected.
+    pub lock: Option<String>,
+}
+
+impl Fault {
+    pub fn has(&self, effect: Effect) -> bool {
+        self.effects.contains(&effect)
+    }
+}

@@ -1,0 +1,287 @@
+//! The record of a schedule, and its file format: one JSON value per line.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::{
+    fault::Fault,
+    plan::{Plan, Recipe},
+};
+
+/// Microseconds on a monotonic clock that all clients share, from the start of the schedule.
+pub type Micros = u64;
+
+pub const SECOND: Micros = 1_000_000;
+
+pub fn micros(duration: Duration) -> Micros {
+    duration.as_micros().try_into().unwrap_or(Micros::MAX)
+}
+
+/// Numbers the client processes from 1. A replacement gets a new number, and 0 is the runner.
+pub type ClientId = u32;
+
+/// Identifies a hold or a fault by its client and a sequence number.
+pub type Id = (ClientId, u32);
+
+/// The limits that a deployment's documentation states.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Profile {
+    pub name: String,
+    /// The number of nodes, of which a majority must work.
+    pub nodes: usize,
+    /// The length of a quarantine.
+    pub quarantine: Duration,
+    /// How long after a stall the clients' calls may still fail.
+    pub reconnection: Duration,
+    /// How long the lock of a crashed holder may block others.
+    pub expiry: Duration,
+    /// The longest stall that a holder must survive.
+    pub survivable_stall: Duration,
+    /// Whether time is virtual, so that no time passes between two statements.
+    pub is_virtual: bool,
+}
+
+impl Profile {
+    /// Returns the usual limits for a TTL.
+    pub fn new(name: &str, nodes: usize, ttl: Duration) -> Self {
+        Self {
+            name: name.to_owned(),
+            nodes,
+            quarantine: ttl.max(Duration::from_secs(10)).mul_f64(1.02),
+            reconnection: Duration::from_secs(6),
+            expiry: ttl + Duration::from_secs(4),
+            survivable_stall: ttl / 2,
+            is_virtual: false,
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct History {
+    pub plan: Plan,
+    pub profile: Profile,
+    /// Sorted by time.
+    pub entries: Vec<Entry>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Entry {
+    pub at: Micros,
+    pub client: ClientId,
+    pub event: Event,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Event {
+    /// The client began to connect. A released client is a build of an earlier version.
+    Started {
+        is_released: bool,
+    },
+    /// The client's tasks did not run from `since` until now.
+    Stalled {
+        since: Micros,
+    },
+    /// The client cancelled its calls and dropped its guards.
+    Stopping,
+    /// What the client's requests and releases had come down to after it stopped its calls.
+    Idle {
+        requests: usize,
+    },
+    /// Locks that were still held after all clients had stopped their calls.
+    Leftovers {
+        locks: Vec<String>,
+    },
+    /// The client has shut down, or could not start for this reason.
+    Exited {
+        error: Option<String>,
+    },
+    /// The client's process has ended, for whatever reason.
+    Ceased,
+    /// A call that began at `since` returned a guard, which promised validity `until` then.
+    Granted {
+        hold: Id,
+        lock: String,
+        mode: Mode,
+        token: Option<u64>,
+        since: Micros,
+        until: Micros,
+    },
+    /// The guard promised a later end of its validity.
+    Renewed {
+        hold: Id,
+        until: Micros,
+    },
+    /// The holder stopped relying on the guard.
+    Ended {
+        hold: Id,
+        is_lost: bool,
+    },
+    /// The release reported that the lock had been lost.
+    LostAtRelease {
+        hold: Id,
+    },
+    /// Work that was spawned under the guard was still running after the guard had ended.
+    Outlived {
+        hold: Id,
+    },
+    /// A call that began at `since` has ended.
+    Returned {
+        call: Call,
+        since: Micros,
+        outcome: Outcome,
+    },
+    /// The result of `is_ready` before and after a probe, if the two agree.
+    Ready(bool),
+    /// The guard became a ticket, which must last `until` then.
+    Detached {
+        hold: Id,
+        ticket: String,
+        until: Micros,
+    },
+    /// The client calls `resume` with the ticket of this hold.
+    Resuming {
+        ticket: Id,
+    },
+    /// That call has ended. A new hold precedes this entry if it succeeded.
+    Resumed {
+        ticket: Id,
+        hold: Option<Id>,
+        outcome: Outcome,
+    },
+    /// The hold is a run of the job with its lock's name. `occurrence` is its scheduled time, or 0.
+    JobStarted {
+        hold: Id,
+        occurrence: u64,
+    },
+    JobSucceeded {
+        hold: Id,
+    },
+    /// `once` reported that it had stored the completion record.
+    JobRecorded {
+        hold: Id,
+    },
+    /// The operator begins a job command, which ends with `Returned`.
+    Commanding(Call),
+    FaultBegan {
+        id: Id,
+        fault: Fault,
+    },
+    FaultEnded {
+        id: Id,
+    },
+    /// All faults have ended.
+    Healed,
+    /// The number of requests that the servers have received.
+    Requests(u64),
+    /// The client's resident memory in KiB.
+    Memory(u64),
+}
+
+impl Event {
+    /// Returns the hold that the event concerns.
+    pub fn hold(&self) -> Option<Id> {
+        let (Self::Granted { hold, .. }
+        | Self::Renewed { hold, .. }
+        | Self::Ended { hold, .. }
+        | Self::LostAtRelease { hold }
+        | Self::Outlived { hold }
+        | Self::Detached { hold, .. }
+        | Self::Resuming { ticket: hold }
+        | Self::Resumed { ticket: hold, .. }
+        | Self::JobStarted { hold, .. }
+        | Self::JobSucceeded { hold }
+        | Self::JobRecorded { hold }) = self
+        else {
+            return None;
+        };
+        Some(*hold)
+    }
+
+    /// Whether the event is the start or the end of a job command.
+    pub fn is_command(&self) -> bool {
+        use Call::{CancelTrigger, PauseJob, ResumeJob, TriggerJob};
+        matches!(
+            self,
+            Self::Commanding(_)
+                | Self::Returned { call: PauseJob | ResumeJob | TriggerJob | CancelTrigger, .. }
+        )
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Mode {
+    Exclusive,
+    Read,
+    /// One of this many permits.
+    Permit(usize),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Call {
+    /// The recipe's acquisition.
+    Acquire(Recipe),
+    Extend,
+    Detach,
+    Resume,
+    PauseJob,
+    ResumeJob,
+    TriggerJob,
+    CancelTrigger,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Outcome {
+    Ok,
+    /// The job had already run, or the command changed nothing.
+    Unchanged,
+    Contended,
+    /// The call failed with an error that the caller should retry.
+    Unavailable(String),
+    /// The workload dropped the call.
+    Cancelled,
+    Lost,
+    Gone,
+    /// The call failed with a permanent error.
+    Rejected(String),
+}
+
+impl Outcome {
+    pub fn name(&self) -> &'static str {
+        match self {
+            Self::Ok => "ok",
+            Self::Unchanged => "unchanged",
+            Self::Contended => "contended",
+            Self::Unavailable(_) => "unavailable",
+            Self::Cancelled => "cancelled",
+            Self::Lost => "lost",
+            Self::Gone => "gone",
+            Self::Rejected(_) => "rejected",
+        }
+    }
+}
+
+impl History {
+    /// Returns the time of the last entry.
+    pub fn end(&self) -> Micros {
+        self.entries.last().map_or(0, |entry| entry.at)
+    }
+
+    /// Returns the plan and the profile on the first line, and then one entry per line.
+    pub fn to_json_lines(&self) -> String {
+        let header = serde_json::to_string(&(&self.plan, &self.profile));
+        let lines = [header].into_iter().chain(self.entries.iter().map(serde_json::to_string));
+        lines.map(|line| line.expect("the types have no maps") + "\n").collect()
+    }
+
+    pub fn from_json_lines(text: &str) -> Result<Self, String> {
+        let mut lines = text.lines();
+        let (plan, profile) = serde_json::from_str(lines.next().unwrap_or_default())
+            .map_err(|error| format!("line 1 is not the header of a history: {error}"))?;
+        let entries = lines.zip(2..).map(|(line, number)| {
+            serde_json::from_str(line)
+                .map_err(|error| format!("line {number} is not an entry of a history: {error}"))
+        });
+        Ok(Self { plan, profile, entries: entries.collect::<Result<_, _>>()? })
+    }
+}

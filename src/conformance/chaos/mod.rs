@@ -1,0 +1,47 @@
+//! The fault search: one workload, one history and one checker for every backend.
+//!
+//! A seed determines a *schedule*, which runs in these steps:
+//!
+//! 1. [`Plan::draw`] selects a setting and a subset of the recipes.
+//! 2. [`run`] starts clients, which run the [`workload`] on the public API and append to a [`History`].
+//! 3. It injects a random subset of the [`Deployment`]'s faults, and records the [`Effect`]s of each.
+//! 4. It ends the faults, waits until every recipe works again, and stops the clients.
+//! 5. [`check()`], a pure function of the history, returns the violations. One that an effect
+//!    explains has an [`Excuse`], which quotes the guarantees.
+//! 6. A [`Summary`] adds up the schedules, and [`timeline`] draws one.
+//!
+//! A runner provides the two parts that differ: a [`Deployment`], and a [`Launcher`] for its clients.
+//!
+//! This module is not a stable API. Stores use [`Suite::chaos`](super::Suite::chaos).
+#![allow(
+    missing_docs,
+    clippy::must_use_candidate,
+    clippy::missing_errors_doc,
+    reason = "hidden from the documentation"
+)]
+
+mod fault;
+mod plan;
+mod history;
+pub mod workload;
+mod launcher;
+mod clients;
+mod stage;
+mod schedule;
+mod check;
+mod summary;
+mod plot;
+
+pub use self::{
+    check::{Excuse, Finding, Rule, check},
+    fault::{Effect, Fault},
+    history::{
+        Call, ClientId, Entry, Event, History, Id, Micros, Mode, Outcome, Profile, SECOND, micros,
+    },
+    launcher::{InProcess, Launcher, Process},
+    plan::{Plan, Recipe, Setting},
+    plot::timeline,
+    schedule::{Deployment, Lane, run, run_until},
+    stage::{Injected, Stage},
+    summary::Summary,
+};

@@ -1,0 +1,142 @@
+//! Derives the settings and recipes of a schedule from its seed.
+
+use std::time::Duration;
+
+use rand::{RngExt, SeedableRng, rngs::StdRng};
+use serde::{Deserialize, Serialize};
+
+/// How the clients of a schedule differ from the defaults.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Setting {
+    Default,
+    /// A TTL of 60 s.
+    LongTtl,
+    /// A TTL of 2 s, so that more happens between two faults.
+    ShortTtl,
+    WithoutRenewal,
+    /// The deployment must make its servers durable.
+    TrustDurability,
+    ExistingFleet,
+    /// The launcher passes the store a pool.
+    FromPool,
+    /// The deployment gives some clients the ACL permissions of version 0.1.2.
+    OldAcl,
+}
+
+/// One kind of task in the workload.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Recipe {
+    /// `try_acquire` of a new name, beside `is_ready`. Every schedule has it.
+    Probe,
+    /// `run` on a contended name and on new ones, with spawned work.
+    Run,
+    /// `try_acquire` and `extend` on a name that is usually held.
+    TryAcquire,
+    AcquireAll,
+    /// Dozens of locks that are held for several TTLs.
+    ManyLocks,
+    Permits,
+    ReadWrite,
+    Election,
+    Tickets,
+    Once,
+    /// A frequent job, which an operator pauses and resumes.
+    Schedule,
+    /// A job that only runs when an operator triggers it.
+    Triggers,
+}
+
+impl Recipe {
+    pub const ALL: [Self; 12] = [
+        Self::Probe,
+        Self::Run,
+        Self::TryAcquire,
+        Self::AcquireAll,
+        Self::ManyLocks,
+        Self::Permits,
+        Self::ReadWrite,
+        Self::Election,
+        Self::Tickets,
+        Self::Once,
+        Self::Schedule,
+        Self::Triggers,
+    ];
+
+    /// Returns the name for which all clients contend, if the recipe has one.
+    pub fn lock(self) -> Option<&'static str> {
+        Some(match self {
+            Self::Run => "hot",
+            Self::TryAcquire => "held",
+            Self::AcquireAll => "set",
+            Self::Permits => "permits",
+            Self::ReadWrite => "read-write",
+            Self::Election => "leader",
+            Self::Tickets => "ticket",
+            Self::Schedule => "scheduled",
+            Self::Triggers => "triggered",
+            Self::Probe | Self::ManyLocks | Self::Once => return None,
+        })
+    }
+}
+
+/// The parameters of one schedule. A runner may change them before it starts the schedule.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Plan {
+    pub seed: u64,
+    pub setting: Setting,
+    pub recipes: Vec<Recipe>,
+    pub ttl: Duration,
+    /// The number of clients that run at a time.
+    pub clients: usize,
+    /// How long new faults start.
+    pub length: Duration,
+    /// The average pause between two calls of a task.
+    pub pause: Duration,
+    /// Restricts the faults to these, unless it is empty.
+    pub only_faults: Vec<String>,
+    /// The start of every lock's and job's name.
+    pub prefix: String,
+}
+
+impl Plan {
+    /// Returns the plan of a seed. Three in five have the default setting, and the rest one of `settings`.
+    pub fn draw(seed: u64, settings: &[Setting]) -> Self {
+        let mut rng = StdRng::seed_from_u64(seed);
+        let other = settings.get(rng.random_range(0..settings.len().max(1))).copied();
+        let setting = other.filter(|_| rng.random_ratio(2, 5)).unwrap_or(Setting::Default);
+        let ttl = Duration::from_secs(if setting == Setting::LongTtl {
+            60
+        } else if setting == Setting::ShortTtl {
+            2
+        } else {
+            10
+        });
+        // A few recipes reach states that all of them together would crowd out.
+        let percent = [15, 15, 30, 30, 50, 100][rng.random_range(0..6)];
+        let certain = Recipe::ALL[rng.random_range(1..Recipe::ALL.len())];
+        let recipes = Recipe::ALL.into_iter().filter(|recipe| {
+            rng.random_ratio(percent, 100) || [Recipe::Probe, certain].contains(recipe)
+        });
+        Self {
+            seed,
+            setting,
+            recipes: recipes.collect(),
+            ttl,
+            clients: 3,
+            length: ttl * 4,
+            pause: ttl / 10,
+            only_faults: Vec::new(),
+            prefix: String::new(),
+        }
+    }
+
+    /// Returns the full name of the recipe's [contended lock](Recipe::lock).
+    pub fn lock(&self, recipe: Recipe) -> String {
+        format!("{}{}", self.prefix, recipe.lock().unwrap_or_default())
+    }
+
+    /// Returns a plan with the default setting and all recipes.
+    pub fn with_all_recipes(seed: u64) -> Self {
+        Self { recipes: Recipe::ALL.into(), ..Self::draw(seed, &[]) }
+    }
+}

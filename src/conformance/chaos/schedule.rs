@@ -1,0 +1,200 @@
+//! Runs one schedule: starts the clients, injects faults, and waits for the recovery.
+
+use std::{future::pending, time::Duration};
+
+use futures::future::{LocalBoxFuture, join_all};
+use tokio::{
+    task::LocalSet,
+    time::{Instant, sleep},
+};
+
+use super::{
+    check::recovery_limit,
+    clients::Clients,
+    fault::Effect,
+    history::{Event, History, Profile},
+    launcher::Launcher,
+    plan::Plan,
+    stage::Stage,
+    workload::{Command, Dice},
+};
+
+/// Faults of different lanes can overlap, and those of one lane cannot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Lane {
+    Server,
+    Network,
+    /// Commands of an operator, and faults of the clients.
+    Client,
+}
+
+/// The servers of one schedule.
+pub trait Deployment {
+    fn profile(&self) -> Profile;
+
+    /// Returns the names of the faults that [`inject`](Self::inject) accepts.
+    fn faults(&self) -> Vec<(&'static str, Lane)>;
+
+    /// Causes a fault, records it on `stage`, and returns once it has ended. It may block the thread
+    /// only if the clients are separate processes.
+    fn inject<'a>(&'a self, name: &'a str, stage: &'a Stage<'a>) -> LocalBoxFuture<'a, ()>;
+
+    /// Returns how many requests the servers have received, if that is known.
+    fn requests(&self) -> Option<u64> {
+        None
+    }
+}
+
+const PAUSE: &str = "client pause";
+const KILL: &str = "client kill";
+const RESTART: &str = "client restart";
+const FREE: &str = "free";
+
+/// Runs a schedule, and returns its history and the names of all faults that it could have drawn.
+pub async fn run(
+    deployment: &dyn Deployment,
+    launcher: &dyn Launcher,
+    plan: &Plan,
+) -> (History, Vec<&'static str>) {
+    let mut faults = deployment.faults();
+    faults.extend([RESTART, FREE].map(|name| (name, Lane::Client)));
+    if launcher.has_processes() {
+        faults.extend([PAUSE, KILL].map(|name| (name, Lane::Client)));
+    }
+    let only = &plan.only_faults;
+    faults.retain(|(name, _)| only.is_empty() || only.iter().any(|only| only == name));
+    let profile = deployment.profile();
+    let history = drive(launcher, plan, profile.clone(), async |clients| {
+        let nemesis = Nemesis { deployment, clients, plan, nodes: profile.nodes };
+        tokio::select! {
+            biased;
+            () = nemesis.run(&faults) => {}
+            () = count_requests(deployment, clients) => {}
+        }
+        clients.heal(recovery_limit(&profile, plan)).await;
+    });
+    (history.await, faults.iter().map(|(name, _)| *name).collect())
+}
+
+/// Runs the workload until `stop` resolves, under faults that another party causes.
+///
+/// Those faults are unknown, so they excuse everything but a second holder, a wrong token, a ticket
+/// that resumes twice and the misconduct of a client.
+pub async fn run_until(
+    profile: Profile,
+    launcher: &dyn Launcher,
+    plan: &Plan,
+    stop: impl Future<Output = ()>,
+) -> History {
+    let nodes = profile.nodes;
+    drive(launcher, plan, profile, async |clients| {
+        let (dice, duration) = (&Dice::new(plan.seed), plan.length);
+        let stage = Stage { name: "unknown", clients, nodes, dice, duration, victim: 0 };
+        let effects = [Effect::Stall, Effect::Quarantine, Effect::LostLocks, Effect::LostRecords];
+        let _fault = stage.begin(&stage.all_nodes(), &effects);
+        stop.await;
+    })
+    .await
+}
+
+async fn drive(
+    launcher: &dyn Launcher,
+    plan: &Plan,
+    profile: Profile,
+    faults: impl AsyncFnOnce(&Clients<'_>),
+) -> History {
+    let (clients, entries) = Clients::new(launcher, plan);
+    let steps = async {
+        clients.start_all();
+        faults(&clients).await;
+        clients.finish().await;
+    };
+    let entries = LocalSet::new().run_until(clients.record_during(entries, steps)).await;
+    History { plan: plan.clone(), profile, entries }
+}
+
+async fn count_requests(deployment: &dyn Deployment, clients: &Clients<'_>) {
+    while let Some(count) = deployment.requests() {
+        clients.append(Event::Requests(count));
+        sleep(Duration::from_secs(2)).await;
+    }
+    pending().await
+}
+
+struct Nemesis<'a> {
+    deployment: &'a dyn Deployment,
+    clients: &'a Clients<'a>,
+    plan: &'a Plan,
+    nodes: usize,
+}
+
+impl Nemesis<'_> {
+    /// Injects a subset of the faults. Half of the seeds inject one at a time with long rests, so
+    /// that little is excused. The others overlap the lanes.
+    async fn run(&self, faults: &[(&'static str, Lane)]) {
+        let dice = Dice::new(!self.plan.seed);
+        let percent = dice.pick(&[5, 15, 40]);
+        let certain = dice.below(faults.len().max(1));
+        let enabled =
+            faults.iter().enumerate().filter(|one| dice.chance(percent) || one.0 == certain);
+        let enabled: Vec<_> = enabled.map(|(_, fault)| fault).collect();
+        self.clients.wait_for_first_locks().await;
+        let of_lane = |lane: Option<Lane>| -> Vec<&str> {
+            let faults = enabled.iter().filter(|fault| lane.is_none_or(|lane| lane == fault.1));
+            faults.map(|fault| fault.0).collect()
+        };
+        if dice.chance(50) {
+            self.run_lane(of_lane(None), dice.fork(), &[30, 120, 160]).await;
+        } else {
+            let lanes = [Lane::Server, Lane::Network, Lane::Client].map(Some);
+            join_all(
+                lanes.map(|lane| self.run_lane(of_lane(lane), dice.fork(), &[0, 10, 50, 120])),
+            )
+            .await;
+        }
+    }
+
+    /// `rests` are the possible pauses after a fault, in percent of the TTL.
+    async fn run_lane(&self, names: Vec<&str>, dice: Dice, rests: &[u32]) {
+        let (ttl, end) = (self.plan.ttl, Instant::now() + self.plan.length);
+        let mut rest = ttl / 10 + dice.up_to(ttl / 2);
+        while !names.is_empty() && Instant::now() + rest < end {
+            sleep(rest).await;
+            let percent = dice.pick(&[1, 5, 10, 20, 30, 40, 40, 80, 120, 220]);
+            let stage = Stage {
+                name: dice.pick(&names),
+                clients: self.clients,
+                nodes: self.nodes,
+                dice: &dice,
+                duration: (ttl * percent / 100).min(self.plan.length),
+                victim: self.clients.victim(&dice),
+            };
+            self.inject(&stage).await;
+            rest = ttl * dice.pick(rests) / 100 + dice.up_to(ttl / 10);
+        }
+    }
+
+    async fn inject(&self, stage: &Stage<'_>) {
+        let (clients, victim) = (self.clients, stage.victim);
+        match stage.name {
+            PAUSE => {
+                let Some(process) = clients.process(victim) else { return };
+                let _fault = stage.begin_for_victim(&stage.all_nodes(), &[Effect::Stall]);
+                process.set_paused(true);
+                stage.wait().await;
+                process.set_paused(false);
+            }
+            KILL => {
+                let _fault = stage.begin_for_victim(&[], &[Effect::Killed]);
+                clients.kill_and_replace(victim);
+            }
+            RESTART => {
+                let _fault = stage.begin_for_victim(&[], &[]);
+                clients.stop_and_replace(victim).await;
+            }
+            // The client records this fault, because only it knows when the command runs.
+            FREE => clients.send(victim, Command::Free),
+            name => self.deployment.inject(name, stage).await,
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! Adds up the schedules of a search, and shows which states it never reached.
+
+use std::{collections::BTreeMap, fmt};
+
+use serde::{Deserialize, Serialize};
+
+use super::{
+    check::{Finding, failed_probes},
+    history::{Call, Event, History, Micros, Outcome, SECOND},
+    plan::Recipe,
+};
+
+/// The outcomes that a long search must reach, as named in [`Summary::outcomes`].
+const EXPECTED: [&str; 31] = [
+    "Probe ok",
+    "Probe unavailable",
+    "Run ok",
+    "Run cancelled",
+    "TryAcquire ok",
+    "TryAcquire contended",
+    "AcquireAll ok",
+    "AcquireAll cancelled",
+    "ManyLocks ok",
+    "Permits ok",
+    "Permits contended",
+    "Permits cancelled",
+    "ReadWrite ok",
+    "ReadWrite cancelled",
+    "Election ok",
+    "Tickets ok",
+    "Tickets contended",
+    "Once ok",
+    "Once unchanged",
+    "Extend ok",
+    "Detach ok",
+    "Resume ok",
+    "Resume gone",
+    "PauseJob ok",
+    "ResumeJob ok",
+    "TriggerJob ok",
+    "Schedule run",
+    "Triggers run",
+    "hold renewed",
+    "hold lost",
+    "hold ended",
+];
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Summary {
+    pub schedules: u64,
+    pub time: Micros,
+    pub grants: u64,
+    /// The violations without an excuse.
+    pub violations: u64,
+    /// The longest time in which a client's probes kept failing, after its first lock.
+    pub longest_outage: Micros,
+    pub faults: BTreeMap<String, u64>,
+    pub outcomes: BTreeMap<String, u64>,
+    /// By rule and excuse.
+    pub excuses: BTreeMap<String, u64>,
+}
+
+impl Summary {
+    /// Summarizes a schedule that could have drawn `faults`.
+    pub fn new(history: &History, faults: &[&str], findings: &[Finding]) -> Self {
+        let faults = faults.iter().map(|name| ((*name).to_owned(), 0)).collect();
+        let mut summary = Self { schedules: 1, time: history.end(), faults, ..Self::default() };
+        let jobs = [Recipe::Schedule, Recipe::Triggers].map(|job| (job, history.plan.lock(job)));
+        let mut first_lock = Micros::MAX;
+        for entry in &history.entries {
+            let mut outcome = None;
+            if let Event::Granted { lock, .. } = &entry.event {
+                summary.grants += 1;
+                outcome =
+                    jobs.iter().find(|job| job.1 == *lock).map(|job| format!("{:?} run", job.0));
+            } else if let Event::Renewed { .. } = entry.event {
+                outcome = Some("hold renewed".to_owned());
+            } else if let Event::Ended { is_lost, .. } = entry.event {
+                outcome = Some(if is_lost { "hold lost" } else { "hold ended" }.to_owned());
+            } else if let Event::Returned { call, outcome: result, .. } = &entry.event {
+                if *call == Call::Acquire(Recipe::Probe) && *result == Outcome::Ok {
+                    (summary.grants, first_lock) = (summary.grants + 1, first_lock.min(entry.at));
+                }
+                outcome = Some(if let Call::Acquire(recipe) = call {
+                    format!("{recipe:?} {}", result.name())
+                } else {
+                    format!("{call:?} {}", result.name())
+                });
+            } else if let Event::FaultBegan { fault, .. } = &entry.event {
+                *summary.faults.entry(fault.name.clone()).or_default() += 1;
+            }
+            outcome.into_iter().for_each(|key| *summary.outcomes.entry(key).or_default() += 1);
+        }
+        for Finding { rule, excuse, .. } in findings {
+            match excuse {
+                Some(excuse) => {
+                    *summary.excuses.entry(format!("{rule:?}: {excuse:?}")).or_default() += 1
+                }
+                None => summary.violations += 1,
+            }
+        }
+        let outages = failed_probes(history).into_iter().filter_map(|(_, probes)| {
+            probes.last()?.1.checked_sub(probes.first()?.0.max(first_lock))
+        });
+        Self { longest_outage: outages.max().unwrap_or_default(), ..summary }
+    }
+
+    pub fn add(&mut self, other: &Self) {
+        self.schedules += other.schedules;
+        self.time += other.time;
+        self.grants += other.grants;
+        self.violations += other.violations;
+        self.longest_outage = self.longest_outage.max(other.longest_outage);
+        let tables = [&mut self.faults, &mut self.outcomes, &mut self.excuses];
+        for (sums, counts) in
+            tables.into_iter().zip([&other.faults, &other.outcomes, &other.excuses])
+        {
+            counts.iter().for_each(|(key, count)| *sums.entry(key.clone()).or_default() += count);
+        }
+    }
+
+    /// Returns the faults and outcomes that never occurred. A long search must have none.
+    pub fn unreached(&self) -> Vec<&str> {
+        let faults = self.faults.iter().filter(|(_, count)| **count == 0).map(|(name, _)| &**name);
+        faults.chain(EXPECTED.into_iter().filter(|key| !self.outcomes.contains_key(*key))).collect()
+    }
+}
+
+impl fmt::Display for Summary {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { schedules, grants, violations, .. } = self;
+        let (seconds, outage) = (self.time / SECOND, self.longest_outage.div_ceil(SECOND));
+        write!(
+            f,
+            "{schedules} schedules, {seconds} s, {grants} grants, {violations} violations, \
+             longest outage {outage} s"
+        )?;
+        let tables = [&self.faults, &self.outcomes, &self.excuses];
+        for (title, counts) in ["faults", "outcomes", "excused"].into_iter().zip(tables) {
+            let counts: Vec<_> =
+                counts.iter().map(|(key, count)| format!("{key} {count}")).collect();
+            write!(
+                f,
+                "\n  {title}: {}",
+                if counts.is_empty() { "none".into() } else { counts.join(", ") }
+            )?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,142 @@
+//! The state of one client, and the way in which it makes and records a call.
+
+use std::{cell::Cell, time::Duration};
+
+use futures::{FutureExt, future::LocalBoxFuture};
+use tokio::{
+    sync::mpsc::UnboundedSender,
+    time::{sleep, timeout},
+};
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    super::{
+        history::{Call, Entry, Event, Id, Micros, Outcome},
+        plan::Plan,
+    },
+    Host, Role,
+    dice::Dice,
+    hold::Work,
+};
+use crate::{AcquireError, Locker, RunError};
+
+pub(super) struct Client {
+    pub(super) locker: Locker,
+    pub(super) role: Role,
+    pub(super) dice: Dice,
+    pub(super) spawner: UnboundedSender<Work>,
+    host: Host,
+    sequence: Cell<u32>,
+    recovery: CancellationToken,
+}
+
+impl Client {
+    pub(super) fn new(
+        locker: Locker,
+        role: Role,
+        host: Host,
+        spawner: UnboundedSender<Work>,
+    ) -> Self {
+        let dice = Dice::new(role.plan.seed ^ (u64::from(role.id) << 48));
+        let (sequence, recovery) = Default::default();
+        Self { locker, role, dice, spawner, host, sequence, recovery }
+    }
+
+    pub(super) fn plan(&self) -> &Plan {
+        &self.role.plan
+    }
+
+    pub(super) fn now(&self) -> Micros {
+        (self.host.now)()
+    }
+
+    pub(super) fn append(&self, event: Event) {
+        self.append_at(self.now(), event);
+    }
+
+    pub(super) fn append_at(&self, at: Micros, event: Event) {
+        (self.host.append)(Entry { at, client: self.role.id, event });
+    }
+
+    pub(super) fn next_id(&self) -> Id {
+        (self.role.id, self.sequence.replace(self.sequence.get() + 1))
+    }
+
+    /// Returns a lock name that has never been used.
+    pub(super) fn new_name(&self) -> String {
+        let (client, number) = self.next_id();
+        format!("{}new-{client}-{number}", self.plan().prefix)
+    }
+
+    pub(super) fn start_recovery(&self) {
+        self.recovery.cancel();
+    }
+
+    pub(super) fn is_recovering(&self) -> bool {
+        self.recovery.is_cancelled()
+    }
+
+    /// Sleeps, but not beyond the start of the recovery.
+    pub(super) async fn idle(&self, duration: Duration) {
+        timeout(duration, self.recovery.cancelled()).await.ok();
+    }
+
+    /// Draws the length of a hold. A few need renewals.
+    pub(super) fn hold_time(&self) -> Duration {
+        if self.dice.chance(4) && !self.is_recovering() {
+            self.dice.up_to(self.plan().ttl * 3 / 2)
+        } else {
+            self.dice.any_scale_up_to(self.plan().pause * 4)
+        }
+    }
+
+    pub(super) fn repeat<'a>(
+        &'a self,
+        step: impl AsyncFn(&'a Self) + 'a,
+    ) -> LocalBoxFuture<'a, ()> {
+        let task = async move {
+            loop {
+                sleep(self.dice.up_to(self.plan().pause * 2)).await;
+                step(self).await;
+            }
+        };
+        task.boxed_local()
+    }
+
+    /// Makes a call, which it cancels at a random time in one case out of ten, and records the outcome.
+    pub(super) async fn call<T, E: Into<Outcome>>(
+        &self,
+        call: Call,
+        future: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, Outcome> {
+        let since = self.now();
+        let future = Box::pin(future.map(|result| result.map_err(Into::into)));
+        let result = if self.dice.chance(10) && !self.is_recovering() {
+            let limit = self.dice.any_scale_up_to(self.plan().pause * 2);
+            timeout(limit, future).await.unwrap_or(Err(Outcome::Cancelled))
+        } else {
+            future.await
+        };
+        let outcome = result.as_ref().map_or_else(Clone::clone, |_| Outcome::Ok);
+        self.append(Event::Returned { call, since, outcome });
+        result
+    }
+}
+
+impl From<AcquireError> for Outcome {
+    fn from(error: AcquireError) -> Self {
+        if error.is_contended() {
+            Self::Contended
+        } else if error.is_retryable() {
+            Self::Unavailable(error.to_string())
+        } else {
+            Self::Rejected(error.to_string())
+        }
+    }
+}
+
+impl From<RunError> for Outcome {
+    fn from(error: RunError) -> Self {
+        if let RunError::Acquire(error) = error { error.into() } else { Self::Lost }
+    }
+}

@@ -1,0 +1,120 @@
+//! Records the time in which a client relies on a guard.
+
+use std::time::Duration;
+
+use tokio::{
+    sync::oneshot,
+    time::{Instant, sleep, timeout},
+};
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    super::history::{Event, Id, Micros, Mode, micros},
+    client::Client,
+};
+use crate::{FencedGuard, LockGuard, ReleaseError};
+
+/// Lasts until it is dropped, which the borrow forces to happen before the release.
+///
+/// It records each promise of validity, so that the hold of a paused or killed client counts in full.
+pub(super) struct Hold<'a> {
+    client: &'a Client,
+    guard: &'a LockGuard,
+    pub(super) id: Id,
+    until: Micros,
+}
+
+impl<'a> Hold<'a> {
+    /// Records a guard that a call returned, which began at `since`.
+    pub(super) fn new(
+        client: &'a Client,
+        guard: &'a LockGuard,
+        (lock, mode): (&str, Mode),
+        token: Option<u64>,
+        since: Micros,
+    ) -> Self {
+        // Reading the clock first can only understate the promise.
+        let (now, id) = (client.now(), client.next_id());
+        let until = now + micros(guard.remaining());
+        let lock = lock.to_owned();
+        client.append_at(now, Event::Granted { hold: id, lock, mode, token, since, until });
+        Self { client, guard, id, until }
+    }
+
+    pub(super) fn fenced(client: &'a Client, guard: &'a FencedGuard, since: Micros) -> Self {
+        let lock = (guard.resource(), Mode::Exclusive);
+        Self::new(client, guard, lock, Some(guard.token().get()), since)
+    }
+
+    /// Relies on the guard for this long, or until it is lost.
+    pub(super) async fn keep(&mut self, duration: Duration) {
+        let (end, interval) = (Instant::now() + duration, self.client.plan().ttl / 10);
+        while Instant::now() < end && !self.guard.is_lost() {
+            timeout(interval.min(end - Instant::now()), self.guard.lost()).await.ok();
+            let now = self.client.now();
+            let remaining = self.guard.remaining();
+            let until = now + micros(remaining);
+            if !remaining.is_zero() && until > self.until + micros(interval) {
+                self.until = until;
+                self.client.append_at(now, Event::Renewed { hold: self.id, until });
+            }
+        }
+    }
+
+    /// Keeps the guard while a spawned task watches one of its tokens.
+    pub(super) async fn keep_with_work(&mut self, duration: Duration) {
+        let watches_loss = self.client.dice.chance(50);
+        let guard = self.guard;
+        let token = if watches_loss { guard.lost_token() } else { guard.cancellation_token() };
+        let (finish, finished) = oneshot::channel();
+        self.client.spawner.send(Work { hold: self.id, token, finished }).ok();
+        self.keep(duration).await;
+        // A normal release does not cancel that token, so such a task must end with its closure.
+        if watches_loss {
+            finish.send(()).ok();
+        }
+    }
+}
+
+impl Drop for Hold<'_> {
+    fn drop(&mut self) {
+        self.client.append(Event::Ended { hold: self.id, is_lost: self.guard.is_lost() });
+    }
+}
+
+/// A task that was spawned under a lock, and is not dropped with the call.
+pub(super) struct Work {
+    hold: Id,
+    token: CancellationToken,
+    /// Closes without a value if only the token can stop the task.
+    finished: oneshot::Receiver<()>,
+}
+
+impl Work {
+    pub(super) async fn run(self, client: &Client) {
+        if self.finished.await.is_err() {
+            sleep(Duration::from_millis(10)).await;
+            if !self.token.is_cancelled() {
+                client.append(Event::Outlived { hold: self.hold });
+            }
+        }
+    }
+}
+
+/// Keeps a guard for a while, and then drops it or releases it.
+pub(super) async fn keep_and_end(
+    client: &Client,
+    guard: LockGuard,
+    lock: (&str, Mode),
+    (token, since): (Option<u64>, Micros),
+    duration: Duration,
+) {
+    let hold = {
+        let mut hold = Hold::new(client, &guard, lock, token, since);
+        hold.keep(duration).await;
+        hold.id
+    };
+    if client.dice.chance(70) && guard.release().await.as_ref().is_err_and(ReleaseError::is_lost) {
+        client.append(Event::LostAtRelease { hold });
+    }
+}

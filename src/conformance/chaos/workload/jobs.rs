@@ -1,0 +1,80 @@
+//! Runs one-off and scheduled jobs.
+
+use std::{
+    cell::Cell,
+    time::{Duration, SystemTime},
+};
+
+use super::{
+    super::{
+        history::{Call, Event, Mode, Outcome, micros},
+        plan::Recipe,
+    },
+    client::Client,
+    hold::Hold,
+};
+use crate::{FencedGuard, FencingToken, LockGuard, Once, OnceError, Schedule};
+
+/// Exceeds the time in which clients use a name.
+const REMEMBER: Duration = Duration::from_secs(600);
+/// Its next occurrence is in 2069.
+const NEVER: Duration = Duration::from_secs(50 * 365 * 24 * 3600);
+
+/// All clients try the same few names, which change over time.
+pub(super) async fn once(client: &Client) {
+    let (plan, since) = (client.plan(), client.now());
+    let age = micros(client.dice.up_to(plan.ttl * 3));
+    let number = since.saturating_sub(age) / micros(plan.pause * 4);
+    let (name, run) = (format!("{}once-{number}", plan.prefix), Cell::new(None));
+    let job = async |guard: &mut LockGuard| {
+        let token = guard.fencing_token().map(FencingToken::get);
+        let hold = Hold::new(client, guard, (&name, Mode::Exclusive), token, since);
+        run.set(Some(hold.id));
+        work(client, hold, 0).await
+    };
+    let call = async {
+        match client.locker.once(&name, REMEMBER, job).await {
+            Ok(Once::Ran(())) => Ok(run.get().map(|hold| Event::JobRecorded { hold })),
+            Ok(Once::AlreadyRan) => Err(Outcome::Unchanged),
+            Ok(Once::Running) => Err(Outcome::Contended),
+            Err(OnceError::Acquire(error)) => Err(error.into()),
+            Err(OnceError::Body(_)) => Ok(None),
+            Err(_) => Err(Outcome::Lost),
+        }
+    };
+    if let Ok(Some(recorded)) = client.call(Call::Acquire(Recipe::Once), call).await {
+        client.append(recorded);
+    }
+}
+
+pub(super) async fn frequent(client: &Client) {
+    schedule(client, Recipe::Schedule, client.plan().pause * 3).await;
+}
+
+pub(super) async fn rare(client: &Client) {
+    schedule(client, Recipe::Triggers, NEVER).await;
+}
+
+async fn schedule(client: &Client, recipe: Recipe, period: Duration) {
+    let (name, since) = (client.plan().lock(recipe), client.now());
+    // The start of the acquisition is unknown, and at most a TTL matters to the checker.
+    let ttl = micros(client.plan().ttl);
+    let job = async |guard: &FencedGuard, time: SystemTime| {
+        let occurrence = micros(time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default());
+        work(client, Hold::fenced(client, guard, client.now().saturating_sub(ttl)), occurrence)
+            .await
+    };
+    let Err(error) = client.locker.schedule(&name, Schedule::every(period), job).await;
+    let outcome = Outcome::Rejected(error.to_string());
+    client.append(Event::Returned { call: Call::Acquire(recipe), since, outcome });
+}
+
+async fn work(client: &Client, mut hold: Hold<'_>, occurrence: u64) -> Result<(), &'static str> {
+    client.append(Event::JobStarted { hold: hold.id, occurrence });
+    hold.keep(client.hold_time()).await;
+    if client.dice.chance(15) {
+        return Err("a planned failure");
+    }
+    client.append(Event::JobSucceeded { hold: hold.id });
+    Ok(())
+}

@@ -1,0 +1,140 @@
+//! The recipes that take locks. Each function but `probe` is one step, which its task repeats.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use tokio::time::sleep;
+
+use super::{
+    super::{
+        history::{Call, Event, Mode, Outcome},
+        plan::Recipe,
+    },
+    client::Client,
+    hold::{Hold, keep_and_end},
+};
+use crate::{FencedGuard, LeadError, RunError};
+
+const PERMITS: usize = 2;
+
+/// Measures availability. It is never cancelled, so that a failure always shows.
+pub(super) async fn probe(client: &Client) {
+    let (locker, call) = (&client.locker, Call::Acquire(Recipe::Probe));
+    loop {
+        let (since, was_ready) = (client.now(), locker.is_ready());
+        let result = locker.try_acquire_fenced(&client.new_name()).await;
+        if was_ready == locker.is_ready() {
+            client.append(Event::Ready(was_ready));
+        }
+        let outcome = result.map_or_else(Outcome::from, |_| Outcome::Ok);
+        client.append(Event::Returned { call, since, outcome });
+        sleep(client.plan().pause.clamp(Duration::from_millis(500), Duration::from_secs(2))).await;
+    }
+}
+
+pub(super) async fn run(client: &Client) {
+    let is_hot = client.dice.chance(75);
+    let name = if is_hot { client.plan().lock(Recipe::Run) } else { client.new_name() };
+    let since = client.now();
+    let work = async |guard: &FencedGuard| {
+        Hold::fenced(client, guard, since).keep_with_work(client.hold_time()).await;
+        Ok::<(), RunError>(())
+    };
+    client.call(Call::Acquire(Recipe::Run), client.locker.run(&name, work)).await.ok();
+}
+
+/// The other clients poll, so they find a missing key before the holder's next renewal does.
+pub(super) async fn try_acquire(client: &Client) {
+    let (name, ttl) = (client.plan().lock(Recipe::TryAcquire), client.plan().ttl);
+    let (lock, since) = ((&*name, Mode::Exclusive), client.now());
+    let acquire = client.locker.try_acquire(&name);
+    let Ok(mut guard) = client.call(Call::Acquire(Recipe::TryAcquire), acquire).await else {
+        return;
+    };
+    while client.dice.chance(30) {
+        Hold::new(client, &guard, lock, None, since).keep(client.dice.up_to(ttl)).await;
+        let extend = async {
+            guard.extend(ttl).await.map_err(|error| {
+                if error.is_lost() {
+                    Outcome::Lost
+                } else {
+                    Outcome::Unavailable(error.to_string())
+                }
+            })
+        };
+        client.call(Call::Extend, extend).await.ok();
+        if guard.is_lost() {
+            return;
+        }
+    }
+    keep_and_end(client, guard, lock, (None, since), client.dice.up_to(ttl * 3)).await;
+}
+
+pub(super) async fn acquire_all(client: &Client) {
+    let (set, since) = (client.plan().lock(Recipe::AcquireAll), client.now());
+    let names = (0..3).map(|_| format!("{set}{}", client.dice.pick(&["", "-b", "-c", "-d"])));
+    let mut names: Vec<_> = names.collect();
+    names.sort();
+    names.dedup();
+    names.reverse();
+    let acquire = client.locker.acquire_all_fenced(names);
+    let Ok(all) = client.call(Call::Acquire(Recipe::AcquireAll), acquire).await else { return };
+    let duration = client.hold_time();
+    let mut holds: Vec<_> =
+        all.guards().iter().map(|guard| Hold::fenced(client, guard, since)).collect();
+    join_all(holds.iter_mut().map(|hold| hold.keep(duration))).await;
+}
+
+pub(super) async fn hold_long(client: &Client) {
+    let (name, since) = (client.new_name(), client.now());
+    let acquire = client.locker.acquire(&name);
+    if let Ok(guard) = client.call(Call::Acquire(Recipe::ManyLocks), acquire).await {
+        let duration = client.dice.up_to(client.plan().ttl * 8);
+        keep_and_end(client, guard, (&name, Mode::Exclusive), (None, since), duration).await;
+    }
+}
+
+pub(super) async fn permit(client: &Client) {
+    let (name, since, locker) = (client.plan().lock(Recipe::Permits), client.now(), &client.locker);
+    let acquire = async {
+        if client.dice.chance(25) {
+            locker.try_permit(&name, PERMITS).await
+        } else {
+            locker.permit(&name, PERMITS).await
+        }
+    };
+    if let Ok(guard) = client.call(Call::Acquire(Recipe::Permits), acquire).await {
+        let lock = (&*name, Mode::Permit(PERMITS));
+        keep_and_end(client, guard, lock, (None, since), client.hold_time()).await;
+    }
+}
+
+pub(super) async fn read_or_write(client: &Client) {
+    let (name, since) = (client.plan().lock(Recipe::ReadWrite), client.now());
+    let acquire = async {
+        if client.dice.chance(25) {
+            let guard = client.locker.write(&name).await;
+            guard.map(|guard| (Some(guard.token().get()), guard.into(), Mode::Exclusive))
+        } else {
+            client.locker.read(&name).await.map(|guard| (None, guard, Mode::Read))
+        }
+    };
+    if let Ok((token, guard, mode)) = client.call(Call::Acquire(Recipe::ReadWrite), acquire).await {
+        keep_and_end(client, guard, (&name, mode), (token, since), client.hold_time()).await;
+    }
+}
+
+pub(super) async fn lead(client: &Client) {
+    let (name, since) = (client.plan().lock(Recipe::Election), client.now());
+    let term = async |guard: &FencedGuard| {
+        let duration = client.dice.up_to(client.plan().ttl * 5);
+        Hold::fenced(client, guard, since).keep_with_work(duration).await;
+    };
+    client.call(Call::Acquire(Recipe::Election), client.locker.lead_with(&name, term)).await.ok();
+}
+
+impl From<LeadError> for Outcome {
+    fn from(error: LeadError) -> Self {
+        Self::Rejected(error.to_string())
+    }
+}

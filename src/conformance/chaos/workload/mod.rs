@@ -1,0 +1,191 @@
+//! One client of a schedule. It uses only the public API, and judges nothing.
+
+mod dice;
+mod client;
+mod hold;
+mod locks;
+mod tickets;
+mod jobs;
+mod operator;
+
+use std::time::Duration;
+
+use futures::{FutureExt, StreamExt, future::LocalBoxFuture, stream::FuturesUnordered};
+use serde::{Deserialize, Serialize};
+use tokio::{
+    sync::mpsc::{UnboundedReceiver, unbounded_channel},
+    time::{sleep, timeout},
+};
+
+use self::client::Client;
+pub use self::dice::Dice;
+use super::{
+    history::{ClientId, Entry, Event, Id, Micros, SECOND},
+    plan::{Plan, Recipe, Setting},
+};
+use crate::LockerBuilder;
+
+/// The identity of a client.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Role {
+    pub id: ClientId,
+    /// A replacement takes over the slot. The client in slot 0 also acts as the operator.
+    pub slot: usize,
+    /// Whether the client is a build of an earlier version.
+    pub is_released: bool,
+    pub plan: Plan,
+}
+
+/// The clock and the history of the process that runs a client.
+pub struct Host {
+    pub now: Box<dyn Fn() -> Micros>,
+    /// Must not buffer the entry in the process, which can be killed.
+    pub append: Box<dyn Fn(Entry)>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum Command {
+    /// Resumes a ticket after a random delay.
+    Resume {
+        id: Id,
+        ticket: String,
+    },
+    /// Frees a contended lock by force.
+    Free,
+    /// Stops cancelling calls, holding locks for long and pausing jobs.
+    Recover,
+    /// Ends all calls, and reports when the client is idle.
+    Stop,
+    /// Reports and removes the locks that are left, and removes the jobs.
+    CleanUp,
+    Exit,
+}
+
+/// Runs a client until it receives [`Command::Exit`] or `commands` closes.
+pub async fn run(
+    builder: LockerBuilder,
+    role: Role,
+    host: Host,
+    mut commands: UnboundedReceiver<Command>,
+) {
+    let append = |event| (host.append)(Entry { at: (host.now)(), client: role.id, event });
+    append(Event::Started { is_released: role.is_released });
+    let locker = match configure(builder, &role).connect_lazy() {
+        Ok(locker) => locker,
+        Err(error) => return append(Event::Exited { error: Some(error.to_string()) }),
+    };
+    let (spawner, spawned) = unbounded_channel();
+    let client = Client::new(locker, role, host, spawner);
+    let mut command = work(&client, &mut commands, spawned).await;
+    while let Some(Command::Stop | Command::CleanUp) = command {
+        if matches!(command, Some(Command::Stop)) {
+            wait_until_idle(&client).await;
+        } else {
+            operator::clean_up(&client).await;
+        }
+        command = next_final(&mut commands).await;
+    }
+    drop(client.locker.shutdown().await);
+    client.append(Event::Exited { error: None });
+}
+
+fn configure(builder: LockerBuilder, role: &Role) -> LockerBuilder {
+    let builder = builder.identity(format!("client-{}", role.id)).ttl(role.plan.ttl);
+    match role.plan.setting {
+        Setting::WithoutRenewal => builder.without_renewal(),
+        Setting::TrustDurability => builder.trust_durability(),
+        Setting::ExistingFleet => builder.existing_fleet(),
+        Setting::Default
+        | Setting::LongTtl
+        | Setting::ShortTtl
+        | Setting::FromPool
+        | Setting::OldAcl => builder,
+    }
+}
+
+/// Runs the recipes, and returns the command that ended them.
+async fn work(
+    client: &Client,
+    commands: &mut UnboundedReceiver<Command>,
+    mut spawned: UnboundedReceiver<hold::Work>,
+) -> Option<Command> {
+    let recipes = client.plan().recipes.iter().flat_map(|recipe| tasks(client, *recipe));
+    let mut tasks: FuturesUnordered<_> = recipes.collect();
+    tasks.push(report_stalls(client).boxed_local());
+    let last = loop {
+        tokio::select! {
+            biased;
+            command = commands.recv() => match command {
+                Some(Command::Resume { id, ticket }) => {
+                    tasks.push(tickets::resume(client, id, ticket).boxed_local());
+                }
+                Some(Command::Free) => tasks.push(operator::free(client).boxed_local()),
+                Some(Command::Recover) => client.start_recovery(),
+                last => break last,
+            },
+            Some(work) = spawned.recv() => tasks.push(work.run(client).boxed_local()),
+            _ = tasks.next() => {}
+        }
+    };
+    client.append(Event::Stopping);
+    last
+}
+
+/// Skips the commands that only apply to running recipes.
+async fn next_final(commands: &mut UnboundedReceiver<Command>) -> Option<Command> {
+    loop {
+        let command = commands.recv().await?;
+        if matches!(command, Command::Stop | Command::CleanUp | Command::Exit) {
+            return Some(command);
+        }
+    }
+}
+
+fn tasks(client: &Client, recipe: Recipe) -> Vec<LocalBoxFuture<'_, ()>> {
+    let is_operator = client.role.slot == 0;
+    let operator = |task| Some(task).filter(|_| is_operator);
+    match recipe {
+        Recipe::Probe => vec![locks::probe(client).boxed_local()],
+        Recipe::Run => vec![client.repeat(locks::run), client.repeat(locks::run)],
+        Recipe::TryAcquire => vec![client.repeat(locks::try_acquire)],
+        Recipe::AcquireAll => vec![client.repeat(locks::acquire_all)],
+        Recipe::ManyLocks => (0..12).map(|_| client.repeat(locks::hold_long)).collect(),
+        Recipe::Permits => vec![client.repeat(locks::permit), client.repeat(locks::permit)],
+        Recipe::ReadWrite => vec![client.repeat(locks::read_or_write)],
+        Recipe::Election => vec![client.repeat(locks::lead)],
+        Recipe::Tickets => vec![client.repeat(tickets::issue)],
+        Recipe::Once => vec![client.repeat(jobs::once)],
+        Recipe::Schedule => (operator(client.repeat(operator::pause_and_resume)).into_iter())
+            .chain([client.repeat(jobs::frequent)])
+            .collect(),
+        Recipe::Triggers => (operator(client.repeat(operator::trigger)).into_iter())
+            .chain([client.repeat(jobs::rare)])
+            .collect(),
+    }
+}
+
+/// Records delays of this process, because an overloaded machine is a fault too.
+async fn report_stalls(client: &Client) {
+    loop {
+        let since = client.now() + SECOND / 2;
+        sleep(Duration::from_millis(500)).await;
+        if client.now() > since + SECOND / 4 {
+            client.append(Event::Stalled { since });
+        }
+    }
+}
+
+async fn wait_until_idle(client: &Client) {
+    let requests = || -> usize {
+        client.locker.nodes().iter().map(|node| node.in_flight + node.owed_releases).sum()
+    };
+    let drain = async {
+        // Cancelled acquisitions take a moment to become pending releases.
+        sleep(Duration::from_millis(100)).await;
+        while requests() > 0 {
+            sleep(Duration::from_millis(70)).await;
+        }
+    };
+    let is_idle = timeout(Duration::from_secs(15), drain).await.is_ok();
+    client.append(Event::Idle { requests: if is_idle { 0 } else { requests() } });
+}

@@ -1,0 +1,106 @@
+//! The commands of an operator.
+
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
+use super::{
+    super::{
+        fault::{Effect, Fault},
+        history::{Call, Event, Outcome},
+        plan::Recipe,
+    },
+    client::Client,
+};
+use crate::JobError;
+
+pub(super) async fn pause_and_resume(client: &Client) {
+    let (name, ttl) = (client.plan().lock(Recipe::Schedule), client.plan().ttl);
+    // The previous operator may have left the job paused.
+    while command(client, Call::ResumeJob, client.locker.resume_job(&name)).await.is_none() {
+        sleep(client.plan().pause).await;
+    }
+    client.idle(client.dice.up_to(ttl * 2)).await;
+    if client.is_recovering() {
+        return std::future::pending().await;
+    }
+    command(client, Call::PauseJob, client.locker.pause_job(&name)).await;
+    client.idle(client.dice.up_to(ttl * 3)).await;
+}
+
+pub(super) async fn trigger(client: &Client) {
+    let name = client.plan().lock(Recipe::Triggers);
+    command(client, Call::TriggerJob, client.locker.trigger_job(&name)).await;
+    if client.dice.chance(15) && !client.is_recovering() {
+        command(client, Call::CancelTrigger, client.locker.cancel_job_trigger(&name)).await;
+    }
+    client.idle(client.dice.up_to(client.plan().ttl * 2)).await;
+}
+
+/// Returns whether the command changed anything, or `None` if that is unknown.
+async fn command(
+    client: &Client,
+    call: Call,
+    future: impl Future<Output = Result<bool, JobError>>,
+) -> Option<bool> {
+    client.append(Event::Commanding(call));
+    let future = async {
+        match future.await {
+            Ok(true) => Ok(()),
+            Ok(false) => Err(Outcome::Unchanged),
+            Err(JobError::Acquire(error)) => Err(error.into()),
+            Err(error) => Err(Outcome::Unavailable(error.to_string())),
+        }
+    };
+    match client.call(call, future).await {
+        Ok(()) => Some(true),
+        Err(outcome) => (outcome == Outcome::Unchanged).then_some(false),
+    }
+}
+
+pub(super) async fn free(client: &Client) {
+    let recipe = client.dice.pick(&client.plan().recipes);
+    let name = client.plan().lock(recipe);
+    let Ok(Some(holder)) = client.locker.holder(&name).await else { return };
+    let (id, effects, lock) = (client.next_id(), vec![Effect::ForcedRelease], Some(name.clone()));
+    let fault = Fault { name: "free".to_owned(), effects, nodes: Vec::new(), client: None, lock };
+    client.append(Event::FaultBegan { id, fault });
+    // After a failure, the request may still arrive.
+    if client.locker.force_release(&name, &holder).await.is_ok() {
+        client.append(Event::FaultEnded { id });
+    }
+}
+
+/// Reports the locks that remain held, and removes everything under the schedule's prefix.
+pub(super) async fn clean_up(client: &Client) {
+    let (locker, plan) = (&client.locker, client.plan());
+    let mut locks = Vec::new();
+    let remove = async {
+        let mut holders = Vec::new();
+        // Some backends undo cancelled calls in the background, without counting them as pending.
+        for _ in 0..10 {
+            holders = locker.holders_with_prefix(&plan.prefix).await.unwrap_or_default();
+            let held = holders.iter().filter(|(_, holder)| !holder.is_detached());
+            locks = held.map(|(name, _)| name.clone()).collect();
+            if locks.is_empty() {
+                break;
+            }
+            sleep(plan.ttl / 30).await;
+        }
+        for (name, holder) in holders {
+            locker.force_release(&name, &holder).await.ok();
+        }
+        for recipe in [Recipe::Schedule, Recipe::Triggers] {
+            if plan.recipes.contains(&recipe) {
+                locker.remove_job(&plan.lock(recipe)).await.ok();
+            }
+        }
+        for key in locker.completions().await.unwrap_or_default() {
+            if key.starts_with(&plan.prefix) {
+                locker.delete_completion(&key).await.ok();
+            }
+        }
+    };
+    timeout(Duration::from_secs(30), remove).await.ok();
+    client.append(Event::Leftovers { locks });
+}

@@ -1,0 +1,91 @@
+//! Detaches locks, and resumes the tickets that the runner delivers.
+
+use tokio::time::sleep;
+
+use super::{
+    super::{
+        history::{Call, Event, Id, Outcome, micros},
+        plan::Recipe,
+    },
+    client::Client,
+    hold::Hold,
+};
+use crate::{DetachError, FencedGuard, ResumeError, Ticket};
+
+pub(super) async fn issue(client: &Client) {
+    let (name, since) = (client.plan().lock(Recipe::Tickets), client.now());
+    let name = name + client.dice.pick(&["", "-b", "-c"]);
+    let acquire = client.locker.try_acquire_fenced(&name);
+    if let Ok(guard) = client.call(Call::Acquire(Recipe::Tickets), acquire).await {
+        let hold = keep(client, Hold::fenced(client, &guard, since)).await;
+        if !client.is_recovering() {
+            detach(client, guard, hold).await;
+        }
+    }
+}
+
+pub(super) async fn resume(client: &Client, id: Id, ticket: String) {
+    let ticket: Ticket = ticket.parse().expect("a ticket's text must parse");
+    client.idle(client.dice.any_scale_up_to(client.plan().ttl * 2)).await;
+    // A receiver retries an outage, as the guide's worker does.
+    for _ in 0..3 {
+        let since = client.now();
+        client.append_at(since, Event::Resuming { ticket: id });
+        match client.call(Call::Resume, client.locker.resume(&ticket)).await {
+            Ok(guard) => {
+                let hold = Hold::fenced(client, &guard, since);
+                let outcome = Outcome::Ok;
+                client.append(Event::Resumed { ticket: id, hold: Some(hold.id), outcome });
+                let hold = keep(client, hold).await;
+                if client.dice.chance(30) && !client.is_recovering() {
+                    detach(client, guard, hold).await;
+                }
+                return;
+            }
+            Err(outcome) => {
+                let is_final = outcome == Outcome::Gone;
+                client.append(Event::Resumed { ticket: id, hold: None, outcome });
+                if is_final {
+                    return;
+                }
+            }
+        }
+        sleep(client.plan().pause).await;
+    }
+}
+
+async fn keep(client: &Client, mut hold: Hold<'_>) -> Id {
+    hold.keep(client.hold_time()).await;
+    hold.id
+}
+
+async fn detach(client: &Client, guard: FencedGuard, hold: Id) {
+    let keep_for = client.plan().ttl * 2;
+    // Servers' clocks may run fast by the drift allowance.
+    let until = client.now() + micros(keep_for.mul_f64(0.98));
+    if let Ok(ticket) = client.call(Call::Detach, guard.detach(keep_for)).await {
+        client.append(Event::Detached { hold, ticket: ticket.to_string(), until });
+    }
+}
+
+impl From<DetachError> for Outcome {
+    fn from(error: DetachError) -> Self {
+        if matches!(error, DetachError::Lost) {
+            Self::Lost
+        } else {
+            Self::Unavailable(error.to_string())
+        }
+    }
+}
+
+impl From<ResumeError> for Outcome {
+    fn from(error: ResumeError) -> Self {
+        if let ResumeError::Acquire(error) = error {
+            error.into()
+        } else if matches!(error, ResumeError::Gone) {
+            Self::Gone
+        } else {
+            Self::Rejected(error.to_string())
+        }
+    }
+}

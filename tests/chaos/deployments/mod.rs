@@ -1,0 +1,27 @@
+//! The built-in deployments. Each schedule starts its own servers.
+
+mod redis;
+mod etcd;
+mod postgres;
+mod mysql;
+mod sqlite;
+
+use quorumlock::conformance::chaos::{Deployment, Plan, Setting, workload::Role};
+
+/// Running servers, which stop when they are dropped.
+pub(crate) trait Servers: Deployment {
+    /// Returns the URLs for a new client.
+    fn urls(&self, role: &Role) -> String;
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct Kind {
+    pub(crate) name: &'static str,
+    /// The settings that a seed can draw besides the default.
+    pub(crate) settings: &'static [Setting],
+    pub(crate) start: fn(&Plan) -> Box<dyn Servers>,
+}
+
+pub(crate) fn all() -> Vec<Kind> {
+    [redis::KINDS, etcd::KINDS, postgres::KINDS, mysql::KINDS, sqlite::KINDS].concat()
+}

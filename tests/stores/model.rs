@@ -103,7 +103,7 @@ pub(crate) struct State {
 
 /// The other fields are the extra latency of this connection, and the fault of all its writes.
 #[derive(Clone, Default)]
-pub(crate) struct Model(Arc<Mutex<State>>, Duration, Option<Fault>);
+pub(crate) struct Model(Arc<Mutex<State>>, Duration, Arc<Mutex<Option<Fault>>>);
 
 impl Model {
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
@@ -111,11 +111,17 @@ impl Model {
     }
 
     pub(crate) fn slower_by(&self, latency: Duration) -> Self {
-        Self(Arc::clone(&self.0), latency, self.2)
+        Self(Arc::clone(&self.0), latency, Arc::new(Mutex::new(*self.2.lock().unwrap())))
     }
 
     pub(crate) fn with_writes(&self, fault: Fault) -> Self {
-        Self(Arc::clone(&self.0), self.1, Some(fault))
+        let connection = self.slower_by(self.1);
+        connection.set_write_fault(Some(fault));
+        connection
+    }
+
+    pub(crate) fn set_write_fault(&self, fault: Option<Fault>) {
+        *self.2.lock().unwrap() = fault;
     }
 
     /// A simulated process makes the client follow virtual time.
@@ -160,7 +166,7 @@ impl Model {
 
     /// Waits for the network, and returns the call's fault.
     async fn begin(&self, written: Option<&str>) -> Result<Option<Fault>> {
-        let fault = self.state().fault(written).or(written.and(self.2));
+        let fault = self.state().fault(written).or(written.and(*self.2.lock().unwrap()));
         if let Some(Fault::SlowRequest(delay)) = fault {
             sleep(delay).await;
         }

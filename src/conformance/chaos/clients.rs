@@ -204,7 +204,7 @@ impl<'a> Clients<'a> {
         self.append(Event::Healed);
         self.ids().into_iter().for_each(|client| self.send(client, Command::Recover));
         // A loss can take a TTL to show, but leftovers expire in that time.
-        if self.dice.chance(50) {
+        if self.dice.chance(30) {
             sleep(self.plan.ttl).await;
         }
         poll(limit, || self.progress.borrow().as_ref().is_some_and(Progress::is_complete)).await;

@@ -50,17 +50,23 @@ const KILL: &str = "client kill";
 const RESTART: &str = "client restart";
 const FREE: &str = "free";
 
+/// Returns the faults of the deployment and of its clients.
+pub fn faults(deployment: &dyn Deployment, launcher: &dyn Launcher) -> Vec<(&'static str, Lane)> {
+    let mut faults = deployment.faults();
+    faults.extend([RESTART, FREE].map(|name| (name, Lane::Client)));
+    if launcher.has_processes() {
+        faults.extend([PAUSE, KILL].map(|name| (name, Lane::Client)));
+    }
+    faults
+}
+
 /// Runs a schedule, and returns its history and the names of all faults that it could have drawn.
 pub async fn run(
     deployment: &dyn Deployment,
     launcher: &dyn Launcher,
     plan: &Plan,
 ) -> (History, Vec<&'static str>) {
-    let mut faults = deployment.faults();
-    faults.extend([RESTART, FREE].map(|name| (name, Lane::Client)));
-    if launcher.has_processes() {
-        faults.extend([PAUSE, KILL].map(|name| (name, Lane::Client)));
-    }
+    let mut faults = faults(deployment, launcher);
     let only = &plan.only_faults;
     faults.retain(|(name, _)| only.is_empty() || only.iter().any(|only| only == name));
     let profile = deployment.profile();
@@ -131,38 +137,49 @@ struct Nemesis<'a> {
 impl Nemesis<'_> {
     /// Injects a subset of the faults. Half of the seeds inject one at a time with long rests, so
     /// that little is excused. The others overlap the lanes.
+    ///
+    /// Two faults come first, and rotate with the seed, so that consecutive seeds soon reach all.
     async fn run(&self, faults: &[(&'static str, Lane)]) {
         let dice = Dice::new(!self.plan.seed);
         let percent = dice.pick(&[5, 15, 40]);
-        let certain = dice.below(faults.len().max(1));
-        let enabled =
-            faults.iter().enumerate().filter(|one| dice.chance(percent) || one.0 == certain);
-        let enabled: Vec<_> = enabled.map(|(_, fault)| fault).collect();
+        let turn = usize::try_from(self.plan.seed % (1 << 30)).unwrap() * 2;
+        let first: Vec<_> = faults
+            .iter()
+            .cycle()
+            .skip(turn % faults.len().max(1))
+            .take(2)
+            .map(|one| one.0)
+            .collect();
+        let enabled = faults.iter().filter(|one| dice.chance(percent) || first.contains(&one.0));
+        let enabled: Vec<_> = enabled.collect();
         self.clients.wait_for_first_locks().await;
         let of_lane = |lane: Option<Lane>| -> Vec<&str> {
             let faults = enabled.iter().filter(|fault| lane.is_none_or(|lane| lane == fault.1));
             faults.map(|fault| fault.0).collect()
         };
         if dice.chance(50) {
-            self.run_lane(of_lane(None), dice.fork(), &[30, 120, 160]).await;
+            self.run_lane(of_lane(None), &first, dice.fork(), &[30, 120, 160]).await;
         } else {
             let lanes = [Lane::Server, Lane::Network, Lane::Client].map(Some);
             join_all(
-                lanes.map(|lane| self.run_lane(of_lane(lane), dice.fork(), &[0, 10, 50, 120])),
+                lanes.map(|lane| {
+                    self.run_lane(of_lane(lane), &first, dice.fork(), &[0, 10, 50, 120])
+                }),
             )
             .await;
         }
     }
 
     /// `rests` are the possible pauses after a fault, in percent of the TTL.
-    async fn run_lane(&self, names: Vec<&str>, dice: Dice, rests: &[u32]) {
+    async fn run_lane(&self, names: Vec<&str>, first: &[&str], dice: Dice, rests: &[u32]) {
         let (ttl, end) = (self.plan.ttl, Instant::now() + self.plan.length);
+        let mut first = first.iter().copied().filter(|name| names.contains(name));
         let mut rest = ttl / 10 + dice.up_to(ttl / 2);
         while !names.is_empty() && Instant::now() + rest < end {
             sleep(rest).await;
             let percent = dice.pick(&[1, 5, 10, 20, 30, 40, 40, 80, 120, 220]);
             let stage = Stage {
-                name: dice.pick(&names),
+                name: first.next().unwrap_or_else(|| dice.pick(&names)),
                 clients: self.clients,
                 nodes: self.nodes,
                 dice: &dice,

@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use super::{
     super::{
         fault::Effect,
-        history::{Entry, Event, Micros, Outcome, SECOND},
+        history::{Entry, Event, History, Micros, Outcome, SECOND, micros},
         plan::Setting,
     },
     Excuse, Facts, Finding, Rule,
+    faults::Span,
     progress::probe,
     seconds,
 };
@@ -17,10 +18,9 @@ use super::{
 const MAX_DISAGREEMENT: Micros = 16 * SECOND;
 /// How long an outage lasts before the clients must have slowed down.
 const SLOWDOWN: Micros = 10 * SECOND;
-/// Per second, client and node, for probes, reconnections, polls and repeated releases.
-const BACKGROUND_REQUESTS: u64 = 12;
-/// For each call that ends, and for each second of a held lock's renewal.
-const REQUESTS_PER_CALL: u64 = 4;
+/// The requests per node for each call, and for each second of a recipe's polling, of a held lock's
+/// renewal, and of a client's probes and repeated releases.
+const REQUESTS_PER_ACTIVITY: u64 = 5;
 const MAX_GROWTH_KIB: u64 = 32 * 1024;
 
 pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
@@ -46,38 +46,43 @@ fn check_entry(facts: &Facts<'_>, entry: &Entry) -> Option<Finding> {
         let excuse = faults.outages((entry.at, entry.at)).next().map(|_| Excuse::Outage);
         Some(finding(Rule::Cleanup, text).unless(excuse))
     } else if let Event::Leftovers { locks } = &entry.event {
-        let lock = locks.first()?;
-        // A key can outlast its owner's fault by a TTL, or by the two of a ticket.
-        let expiry = super::super::history::micros(facts.history.profile.expiry);
-        let recent = (entry.at.saturating_sub(expiry + facts.ttl * 2), entry.at);
-        let effects = [Effect::Killed, Effect::Reordering, Effect::Quarantine];
-        let has_exited = |(id, life): (_, &super::faults::Life)| {
-            let stop = (life.to, life.to + 4 * SECOND);
-            life.to >= recent.0
-                && faults.outages(stop).any(|span| span.affects(id))
-                && facts.entries().any(|e| {
-                    e.client == id && e.at < entry.at && matches!(e.event, Event::Exited { .. })
-                })
-        };
-        let may_remain = effects.into_iter().any(|effect| faults.any(effect, recent))
-            || faults.any(Effect::ClockSetBack, (0, entry.at))
-            || faults.lives.iter().map(|(id, life)| (*id, life)).any(has_exited);
-        let text = format!("{locks:?} were still held after all calls had ended");
-        let finding = Finding::new(Rule::Cleanup, recent, text).of_lock(lock);
-        Some(finding.unless(may_remain.then_some(Excuse::ExpiringKey).or(faults.any_released())))
+        leftovers(facts, entry.at, locks)
     } else {
         None
     }
 }
 
+fn leftovers(facts: &Facts<'_>, at: Micros, locks: &[String]) -> Option<Finding> {
+    let faults = &facts.faults;
+    let recent = (at.saturating_sub(micros(facts.history.profile.expiry)), at);
+    // A client's shutdown gives up on a node after a few seconds.
+    let has_given_up = |entry: &Entry| {
+        let shutdown = (entry.at.saturating_sub(4 * SECOND), entry.at);
+        matches!(entry.event, Event::Exited { .. })
+            && (recent.0..at).contains(&entry.at)
+            && faults.outages(shutdown).any(|span| span.affects(entry.client))
+    };
+    let effects = [Effect::Killed, Effect::Reordering, Effect::Quarantine];
+    let may_remain = effects.into_iter().any(|effect| faults.any(effect, recent))
+        || faults.any(Effect::ClockSetBack, (0, at))
+        || facts.entries().any(has_given_up);
+    let text = format!("{locks:?} were still held after all calls had ended");
+    let finding = Finding::new(Rule::Cleanup, recent, text).of_lock(locks.first()?);
+    Some(finding.unless(may_remain.then_some(Excuse::ExpiringKey).or(faults.any_released())))
+}
+
 fn readiness(facts: &Facts<'_>) -> Vec<Finding> {
-    let (mut findings, mut readings, mut wrong) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
+    let (mut findings, mut readings) = (Vec::new(), BTreeMap::new());
+    let mut wrong = BTreeMap::<_, (Micros, bool)>::new();
     for entry in facts.entries() {
         let client = entry.client;
         if let Event::Ready(is_ready) = entry.event {
             readings.insert(client, is_ready);
         } else if let Event::Stalled { .. } = entry.event {
             wrong.remove(&client);
+        } else if let Event::Granted { .. } = entry.event {
+            // A server that only refuses new names is neither ready nor unready.
+            wrong.retain(|other, (_, is_ready)| *other != client || !*is_ready);
         }
         let Some((_, outcome)) = probe(entry) else { continue };
         let reading = readings.remove(&client);
@@ -86,7 +91,7 @@ fn readiness(facts: &Facts<'_>) -> Vec<Finding> {
             wrong.remove(&client);
             continue;
         };
-        let since = *wrong.entry(client).or_insert(entry.at);
+        let (since, _) = *wrong.entry(client).or_insert((entry.at, is_ready));
         if entry.at > since + MAX_DISAGREEMENT {
             wrong.remove(&client);
             let text = format!(
@@ -100,38 +105,31 @@ fn readiness(facts: &Facts<'_>) -> Vec<Finding> {
     findings
 }
 
-/// Compares the requests during each long outage of all clients with the calls that they made.
+/// Compares the requests during each long outage of all clients with what the clients were doing.
 fn floods(facts: &Facts<'_>) -> Vec<Finding> {
-    let (nodes, clients) = (facts.history.profile.nodes, facts.history.plan.clients);
-    let outages = facts.faults.during(Effect::Stall, (0, Micros::MAX));
-    let total =
-        outages.filter(|span| span.fault.client.is_none() && span.fault.nodes.len() == nodes);
-    let check = |span: &super::faults::Span| {
-        let period = span.from + SLOWDOWN..span.to;
-        let mut samples =
-            facts.entries().filter(|entry| period.contains(&entry.at)).filter_map(|entry| {
-                if let Event::Requests(count) = entry.event {
-                    Some((entry.at, count))
-                } else {
-                    None
-                }
-            });
+    let History { plan, profile, .. } = facts.history;
+    let check = |span: &Span| {
+        let entries =
+            || facts.entries().filter(|entry| (span.from + SLOWDOWN..span.to).contains(&entry.at));
+        let mut samples = entries().filter_map(|entry| {
+            if let Event::Requests(count) = entry.event { Some((entry.at, count)) } else { None }
+        });
         let ((from, first), (to, last)) = (samples.next()?, samples.last()?);
-        let length = (to - from).div_ceil(SECOND);
-        let calls = facts.entries().filter(|entry| (from..=to).contains(&entry.at));
-        let calls = calls.filter(|entry| matches!(entry.event, Event::Returned { .. })).count();
+        let is_total = !entries().filter_map(probe).any(|(_, outcome)| *outcome == Outcome::Ok);
+        let calls = entries().filter(|entry| matches!(entry.event, Event::Returned { .. })).count();
         let held = facts.holds.iter().filter(|hold| hold.from < to && hold.to > from).count();
-        let [nodes, clients, calls, held] =
-            [nodes, clients, calls, held].map(|count| u64::try_from(count).unwrap());
-        let limit = nodes
-            * (clients * length * BACKGROUND_REQUESTS
-                + (calls + held * length) * REQUESTS_PER_CALL);
+        let seconds = usize::try_from((to - from).div_ceil(SECOND)).ok()?;
+        let activities = (plan.clients * (plan.recipes.len() + 1) + held) * seconds + calls;
+        let limit = u64::try_from(activities * profile.nodes).ok()? * REQUESTS_PER_ACTIVITY;
         let requests = last.saturating_sub(first);
         let text = format!("the failing servers got {requests} requests, and the limit is {limit}");
         let finding = Finding::new(Rule::BoundedRequests, (from, to), text);
-        (requests > limit).then(|| finding.unless(facts.faults.any_released()))
+        (is_total && requests > limit).then(|| finding.unless(facts.faults.any_released()))
     };
-    total.filter_map(check).collect()
+    let stalls = facts.faults.during(Effect::Stall, (0, Micros::MAX));
+    let is_global =
+        |span: &&Span| span.fault.client.is_none() && span.fault.nodes.len() == profile.nodes;
+    stalls.filter(is_global).filter_map(check).collect()
 }
 
 /// Compares each client's last sample of its memory with its first.

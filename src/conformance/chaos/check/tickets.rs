@@ -104,7 +104,10 @@ impl Ticket<'_> {
         }
         let (faults, period) = (&facts.faults, (self.hold.since, end));
         let has_failed = |attempt: &Attempt<'_>| {
-            attempt.end.is_some_and(|end| *end.1 != Outcome::Gone)
+            // A call that returns `Gone` can have retried for a long time first.
+            attempt
+                .end
+                .is_some_and(|end| *end.1 != Outcome::Gone || end.0 > attempt.from + facts.ttl / 2)
                 && faults.is_disturbed(attempt.client, (attempt.from, end))
         };
         let excuses = [

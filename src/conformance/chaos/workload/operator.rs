@@ -12,7 +12,7 @@ use super::{
     },
     client::Client,
 };
-use crate::JobError;
+use crate::{Holder, JobError};
 
 pub(super) async fn pause_and_resume(client: &Client) {
     let (name, ttl) = (client.plan().lock(Recipe::Schedule), client.plan().ttl);
@@ -59,9 +59,7 @@ async fn command(
 }
 
 pub(super) async fn free(client: &Client) {
-    let recipe = client.dice.pick(&client.plan().recipes);
-    let name = client.plan().lock(recipe);
-    let Ok(Some(holder)) = client.locker.holder(&name).await else { return };
+    let Some((name, holder)) = find_holder(client).await else { return };
     let (id, effects, lock) = (client.next_id(), vec![Effect::ForcedRelease], Some(name.clone()));
     let fault = Fault { name: "free".to_owned(), effects, nodes: Vec::new(), client: None, lock };
     client.append(Event::FaultBegan { id, fault });
@@ -69,6 +67,18 @@ pub(super) async fn free(client: &Client) {
     if client.locker.force_release(&name, &holder).await.is_ok() {
         client.append(Event::FaultEnded { id });
     }
+}
+
+/// Tries several times, because most names are free at any one moment.
+async fn find_holder(client: &Client) -> Option<(String, Holder)> {
+    for _ in 0..10 {
+        let name = client.plan().lock(client.dice.pick(&client.plan().recipes));
+        if let Some(holder) = client.locker.holder(&name).await.ok()? {
+            return Some((name, holder));
+        }
+        sleep(client.plan().pause / 10).await;
+    }
+    None
 }
 
 /// Reports the locks that remain held, and removes everything under the schedule's prefix.

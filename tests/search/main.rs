@@ -1,0 +1,31 @@
+//! The fault search in virtual time, and the tests of its checker.
+//!
+//! `RUNS` sets the number of schedules, and `FROM` the first seed. `SEED` replays one schedule, and
+//! `TRACE=1` adds the simulator's messages. `FAULT=a,b` draws only these faults.
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::panic,
+    clippy::indexing_slicing,
+    clippy::arithmetic_side_effects,
+    clippy::unchecked_time_subtraction,
+    clippy::disallowed_methods,
+    clippy::print_stdout,
+    clippy::wildcard_enum_match_arm,
+    reason = "tests may panic and print diagnostics"
+)]
+
+#[path = "../support"]
+#[allow(dead_code, unreachable_pub, reason = "as in `support/mod.rs`")]
+mod support {
+    pub mod seeds;
+    pub mod timing;
+}
+#[path = "../stores/model.rs"]
+#[allow(dead_code, reason = "the tests of the stores use the rest")]
+mod model;
+
+mod processes;
+mod redis;
+mod store;
+mod schedules;

@@ -1,0 +1,253 @@
+//! Simulated Redis servers, which run the production scripts, and their faults.
+
+use std::time::Duration;
+
+use futures::{FutureExt, future::LocalBoxFuture};
+use quorumlock::{
+    Locker,
+    conformance::chaos::{
+        Deployment,
+        Effect::{self, *},
+        Lane, Plan, Profile, Setting, Stage,
+        workload::Dice,
+    },
+    sim::{LinkFaults, Persistence, SimClient, SimCluster},
+};
+use tokio::time::sleep;
+
+use crate::{
+    processes::Processes,
+    support::timing::{MS, SECOND},
+};
+
+pub(crate) const SETTINGS: &[Setting] = &[
+    Setting::ShortTtl,
+    Setting::ShortTtl,
+    Setting::LongTtl,
+    Setting::WithoutRenewal,
+    Setting::TrustDurability,
+    Setting::ExistingFleet,
+];
+
+const SERVER_FAULTS: [&str; 13] = [
+    "freeze",
+    "crash",
+    "rolling restart",
+    "restart without clients",
+    "flush",
+    "script flush",
+    "eviction",
+    "eviction of any key",
+    "rejected writes",
+    "clock drift",
+    "clock jump",
+    "clock set back",
+    "fleet admit",
+];
+const NETWORK_FAULTS: [&str; 7] = [
+    "partition",
+    "lost requests",
+    "lost replies",
+    "duplicated requests",
+    "slow network",
+    "late replies",
+    "reset connections",
+];
+
+pub(crate) struct Redis {
+    pub(crate) cluster: SimCluster,
+    pub(crate) processes: Processes,
+    plan: Plan,
+    persistence: Persistence,
+    link: LinkFaults,
+    may_evict: bool,
+    may_kill: bool,
+}
+
+impl Redis {
+    pub(crate) fn new(plan: &Plan) -> Self {
+        let dice = Dice::new(plan.seed + 1);
+        let cluster = SimCluster::with_seed(dice.pick(&[1, 1, 1, 3, 3, 3, 3, 4, 5]), plan.seed);
+        let is_trusted = plan.setting == Setting::TrustDurability;
+        let drawn = dice.pick(&[Persistence::None, Persistence::EverySec, Persistence::Always]);
+        let persistence = if is_trusted { Persistence::Always } else { drawn };
+        let (may_evict, may_kill) = (dice.chance(30) && !is_trusted, dice.chance(80));
+        cluster.send_together(dice.pick(&[1, 8]));
+        // With few tokens issued, the real step of 64 would mask a lost counter.
+        cluster.count_in_steps(dice.pick(&[1, 1, 3, 64]));
+        for node in 0..cluster.len() {
+            cluster.set_persistence(node, persistence);
+            cluster.allow_client_kill(node, may_kill);
+            if may_evict {
+                cluster.set_eviction_policy(node, "volatile-lru");
+            }
+        }
+        let (link, nodes) = (LinkFaults::latency(1, dice.pick(&[1, 3, 12])), cluster.len());
+        let configure = move |_, client: &SimClient| {
+            (0..nodes).for_each(|node| client.set_link(node, link));
+            Locker::builder().sim_client(client)
+        };
+        let processes = Processes::new(&cluster, dice, Box::new(configure));
+        Self { cluster, processes, plan: plan.clone(), persistence, link, may_evict, may_kill }
+    }
+
+    fn effects_of_a_crash(&self) -> &'static [Effect] {
+        match self.persistence {
+            Persistence::None => &[Stall, Quarantine, LostRecords, Emptied],
+            Persistence::EverySec => &[Stall, Quarantine, LostRecords, LostLocks],
+            _ if self.plan.setting == Setting::TrustDurability => &[Stall],
+            _ => &[Stall, Quarantine],
+        }
+    }
+
+    async fn crash(&self, stage: &Stage<'_>, nodes: &[usize]) {
+        let _fault = stage.begin(nodes, self.effects_of_a_crash());
+        nodes.iter().for_each(|node| self.cluster.crash(*node));
+        stage.wait().await;
+        nodes.iter().for_each(|node| self.cluster.restart(*node));
+    }
+
+    async fn inject_into_servers(&self, name: &str, stage: &Stage<'_>) {
+        let (cluster, dice, nodes) = (&self.cluster, stage.dice, stage.some_nodes());
+        let each = |action: &dyn Fn(usize)| nodes.iter().copied().for_each(action);
+        let once = |effects, action: &dyn Fn(usize)| {
+            let _fault = stage.begin(&nodes, effects);
+            each(action);
+        };
+        let step = i64::try_from(stage.duration.as_millis()).unwrap();
+        match name {
+            "freeze" => {
+                let _fault = stage.begin(&nodes, &[Stall]);
+                each(&|node| cluster.freeze(node));
+                stage.wait().await;
+                each(&|node| cluster.thaw(node));
+            }
+            "crash" => self.crash(stage, &nodes).await,
+            "rolling restart" => {
+                for node in nodes.iter().take(3) {
+                    self.crash(stage, &[*node]).await;
+                    sleep(self.plan.ttl * 2 + SECOND * 2).await;
+                }
+            }
+            "restart without clients" => stage.without_clients(self.crash(stage, &nodes)).await,
+            "flush" => once(&[Quarantine, LostRecords, Emptied], &|node| cluster.flush_all(node)),
+            "script flush" | "eviction" => {
+                let _fault = stage.begin(&nodes, &[]);
+                for _ in 0..10 {
+                    each(&|node| match name {
+                        "eviction" => cluster.evict(node, |_| dice.chance(50)),
+                        _ => cluster.flush_scripts(node),
+                    });
+                    sleep(dice.up_to(stage.duration / 5)).await;
+                }
+            }
+            "eviction of any key" => {
+                once(&[Quarantine, LostRecords, LostLocks, Emptied], &|node| {
+                    cluster.set_eviction_policy(node, "allkeys-lru");
+                    cluster.evict(node, |_| dice.chance(50));
+                    cluster.set_eviction_policy(node, "volatile-lru");
+                })
+            }
+            "rejected writes" => {
+                let _fault = stage.begin(&nodes, &[Stall]);
+                let error = dice.pick(&[
+                    "READONLY You can't write against a read only replica.",
+                    "MISCONF Errors writing to the AOF file: No space left on device",
+                    "NOPERM this user has no permissions to run this command",
+                ]);
+                each(&|node| cluster.set_error(node, Some(error)));
+                stage.wait().await;
+                each(&|node| cluster.set_error(node, None));
+            }
+            // Together with a client's drift, this stays within the allowance of 1%.
+            "clock drift" => {
+                once(&[], &|node| cluster.set_clock_rate(node, dice.pick(&[-6_000, 6_000])))
+            }
+            "clock jump" => once(&[ClockJump], &|node| cluster.jump_clock(node, step)),
+            "clock set back" => once(&[ClockSetBack], &|node| cluster.jump_clock(node, -step)),
+            _ => self.admit(stage).await,
+        }
+    }
+
+    /// Runs the command once, or twice with an overlap.
+    async fn admit(&self, stage: &Stage<'_>) {
+        let _fault = stage.begin(&stage.all_nodes(), &[Quarantine]);
+        let admit = async |delay| {
+            sleep(delay).await;
+            let builder = Locker::builder().sim(&self.cluster).ttl(self.plan.ttl);
+            builder.prepare_admit().await.ok()?.apply().await.ok()
+        };
+        let delays = [Duration::ZERO, stage.dice.any_scale_up_to(self.plan.ttl)];
+        futures::future::join_all(delays.into_iter().take(stage.dice.pick(&[1, 2])).map(admit))
+            .await;
+    }
+
+    async fn inject_into_network(&self, name: &str, stage: &Stage<'_>) {
+        let (dice, nodes, mut link) = (stage.dice, stage.some_nodes(), self.link);
+        let percent = dice.pick(&[20, 60, 100]);
+        let mut effects = vec![Stall];
+        match name {
+            "partition" => {
+                (link.block_requests, link.block_replies) =
+                    dice.pick(&[(true, true), (true, false), (false, true)]);
+            }
+            "lost requests" => link.lose_request = percent,
+            "lost replies" => link.lose_reply = percent,
+            "duplicated requests" => {
+                (link.duplicate_request, link.duplicate_delay_ms) =
+                    (percent, dice.pick(&[0, 50, 4_000]));
+                effects.push(Reordering);
+            }
+            "slow network" => {
+                (link.latency_ms, effects) = ((1, dice.pick(&[40, 140])), vec![Latency])
+            }
+            _ => link.latency_ms = (1, dice.pick(&[600, 3_000])),
+        }
+        // Without `CLIENT KILL`, the requests of an old connection can follow those of the next.
+        effects.extend((!self.may_kill).then_some(Reordering));
+        let (is_aimed, started) = (dice.chance(60), self.processes.started.borrow().clone());
+        let clients = started.iter().filter(|(id, _)| !is_aimed || **id == stage.victim);
+        let links: Vec<_> = clients.flat_map(|(_, c)| nodes.iter().map(move |n| (c, *n))).collect();
+        let begin = if is_aimed { Stage::begin_for_victim } else { Stage::begin };
+        let _fault = begin(stage, &nodes, &effects);
+        links.iter().for_each(|(client, node)| client.set_link(*node, link));
+        if name == "reset connections" {
+            for _ in 0..2 {
+                sleep(dice.up_to(MS(200))).await;
+                links.iter().for_each(|(client, node)| client.reset_link(*node));
+            }
+        } else {
+            stage.wait().await;
+        }
+        links.iter().for_each(|(client, node)| client.set_link(*node, self.link));
+        // Messages that are under way keep their delay, and a lost one shows at the reply timeout.
+        let is_lossy = name.starts_with("lost") || name == "duplicated requests";
+        sleep(if is_lossy { SECOND * 2 } else { MS(link.latency_ms.1 * 2) }).await;
+    }
+}
+
+impl Deployment for Redis {
+    fn profile(&self) -> Profile {
+        let profile = Profile::new("simulated Redis", self.cluster.len(), self.plan.ttl);
+        Profile { is_virtual: true, quarantine: self.plan.ttl.mul_f64(1.02), ..profile }
+    }
+
+    fn faults(&self) -> Vec<(&'static str, Lane)> {
+        let servers =
+            SERVER_FAULTS.into_iter().filter(|name| self.may_evict || !name.contains("eviction"));
+        let network = NETWORK_FAULTS.map(|name| (name, Lane::Network));
+        servers.map(|name| (name, Lane::Server)).chain(network).collect()
+    }
+
+    fn inject<'a>(&'a self, name: &'a str, stage: &'a Stage<'a>) -> LocalBoxFuture<'a, ()> {
+        if NETWORK_FAULTS.contains(&name) {
+            self.inject_into_network(name, stage).boxed_local()
+        } else {
+            self.inject_into_servers(name, stage).boxed_local()
+        }
+    }
+
+    fn requests(&self) -> Option<u64> {
+        Some(self.cluster.operations())
+    }
+}

@@ -1,0 +1,147 @@
+//! Runs many schedules, and replays one.
+
+use std::{env, fs, path::Path, sync::Mutex};
+
+use quorumlock::conformance::chaos::{
+    self, Finding, History, Plan, Recipe, Summary, workload::Dice,
+};
+
+use crate::{
+    redis::{self, Redis},
+    store::{self, Store},
+    support::seeds::{for_each_seed, number, short_or_long},
+};
+
+/// A search of this many schedules must reach every fault and outcome.
+const LONG: u64 = 1_000;
+
+struct Report {
+    history: History,
+    findings: Vec<Finding>,
+    summary: Summary,
+}
+
+/// Even seeds run on Redis, and odd seeds on a store.
+fn run(seed: u64) -> Report {
+    let is_redis = seed.is_multiple_of(2);
+    let mut plan = Plan::draw(seed, if is_redis { redis::SETTINGS } else { store::SETTINGS });
+    // Many short schedules find more than a few long ones.
+    let dice = Dice::new(seed + 2);
+    (plan.length, plan.pause) =
+        (plan.ttl * dice.pick(&[2, 2, 3]), plan.ttl / dice.pick(&[2, 2, 4, 4, 10]));
+    let max_recipes = if dice.chance(4) { Recipe::ALL.len() } else { dice.pick(&[2, 3, 4]) };
+    while plan.recipes.len() > max_recipes {
+        plan.recipes.remove(1 + dice.below(plan.recipes.len() - 1));
+    }
+    plan.only_faults =
+        env::var("FAULT").iter().flat_map(|list| list.split(',')).map(Into::into).collect();
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    let (history, faults) =
+        runtime.enable_time().start_paused(true).build().unwrap().block_on(async {
+            if is_redis {
+                let redis = Redis::new(&plan);
+                if env::var_os("TRACE").is_some() {
+                    redis.cluster.start_trace();
+                }
+                let result = chaos::run(&redis, &redis.processes, &plan).await;
+                print!("{}", redis.cluster.take_trace());
+                result
+            } else {
+                let store = Store::new(&plan);
+                chaos::run(&store, &store.processes, &plan).await
+            }
+        });
+    let findings = chaos::check(&history);
+    Report { summary: Summary::new(&history, &faults, &findings), history, findings }
+}
+
+impl Report {
+    fn violations(&self) -> impl Iterator<Item = &Finding> {
+        self.findings.iter().filter(|finding| finding.excuse.is_none())
+    }
+
+    /// Saves the history and its timeline, and returns their path without the extension.
+    fn save(&self) -> String {
+        let path = Path::new(env!("CARGO_TARGET_TMPDIR"))
+            .join(format!("search-{}", self.history.plan.seed));
+        fs::write(path.with_extension("jsonl"), self.history.to_json_lines()).unwrap();
+        fs::write(path.with_extension("svg"), chaos::timeline(&self.history, &self.findings))
+            .unwrap();
+        path.display().to_string()
+    }
+
+    #[track_caller]
+    fn assert_no_violation(&self) {
+        let (Some(first), History { plan, profile, .. }) =
+            (self.violations().next(), &self.history)
+        else {
+            return;
+        };
+        panic!(
+            "seed {} ({}, {} nodes, {:?}) violates {first}\n{}history and timeline: {}.*\n\
+             repeat with: SEED={0} cargo test --all-features --test search replay -- --nocapture",
+            plan.seed,
+            profile.name,
+            profile.nodes,
+            plan.setting,
+            first.excerpt(&self.history),
+            self.save(),
+        );
+    }
+}
+
+/// `parity` selects the seeds of one deployment.
+fn search(parity: u64) {
+    let (from, runs) =
+        (number("FROM").unwrap_or(0) / 2, number("RUNS").unwrap_or(short_or_long(60, 10_000)) / 2);
+    let total = Mutex::new(Summary::default());
+    for_each_seed(from, runs, |index| {
+        let report = run(index * 2 + parity);
+        if env::var_os("LIST").is_some() {
+            let h = &report.history;
+            let mut rules = std::collections::BTreeSet::new();
+            for v in report.violations().filter(|v| rules.insert(v.rule)) {
+                let f: Vec<_> =
+                    report.summary.faults.iter().filter(|f| *f.1 > 0).map(|f| f.0).collect();
+                println!("V {} n{} {:?} {v} {f:?}", h.plan.seed, h.profile.nodes, h.plan.setting);
+            }
+        } else {
+            report.assert_no_violation();
+        }
+        total.lock().unwrap().add(&report.summary);
+    });
+    let total = total.into_inner().unwrap();
+    println!("from seed {}: {total}", from * 2);
+    assert!(total.grants > runs * 10, "the schedules made too little progress");
+    assert!(
+        runs * 2 < LONG || total.unreached().is_empty(),
+        "never reached: {:?}",
+        total.unreached()
+    );
+}
+
+#[test]
+fn no_schedule_on_redis_breaks_a_promise() {
+    search(0);
+}
+
+#[test]
+fn no_schedule_on_a_store_breaks_a_promise() {
+    search(1);
+}
+
+#[test]
+fn same_seed_gives_the_same_history() {
+    for seed in 0..short_or_long(4, 50) {
+        let history = run(seed).history;
+        assert!(history == run(seed).history, "seed {seed}");
+        assert!(History::from_json_lines(&history.to_json_lines()) == Ok(history), "seed {seed}");
+    }
+}
+
+#[test]
+fn replay() {
+    let report = run(number("SEED").unwrap_or(0));
+    println!("{}\nhistory and timeline: {}.*", report.summary, report.save());
+    report.assert_no_violation();
+}

@@ -65,6 +65,21 @@ async fn failing_server_receives_few_calls_and_its_recovery_is_noticed() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn read_only_server_does_not_receive_every_pending_release_on_each_connection() {
+    let cluster = cluster(1, 0);
+    let locker = connect(&cluster.client(), SECS(60)).await;
+    let held = join_all((0..100).map(async |n| locker.acquire(&format!("held{n}")).await)).await;
+    set_error(&cluster, Some("READONLY You can't write against a read only replica."));
+    drop(held);
+    sleep(SECS(10)).await;
+    let calls = calls_in(&cluster, SECS(10)).await;
+    assert!((10..=100).contains(&calls), "{calls}");
+    set_error(&cluster, None);
+    sleep(SECS(3)).await;
+    assert_eq!(locker.holders().await.unwrap(), []);
+}
+
+#[tokio::test(start_paused = true)]
 async fn server_that_is_down_receives_few_connection_attempts() {
     let cluster = cluster(1, 0);
     let locker = connect(&cluster.client(), SECS(10)).await;

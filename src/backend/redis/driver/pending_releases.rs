@@ -43,13 +43,15 @@ pub(super) struct PendingReleases {
     /// The rejected releases that await a retry, in the order of their rejection.
     to_retry: VecDeque<OwnerId>,
     missed: usize,
+    /// Whether the node rejected the latest release that it answered.
+    is_rejecting: bool,
     count: Arc<AtomicUsize>,
 }
 
 impl PendingReleases {
     pub(super) fn new(count: Arc<AtomicUsize>) -> Self {
         let (entries, to_send, to_retry) = Default::default();
-        Self { entries, to_send, to_retry, missed: 0, count }
+        Self { entries, to_send, to_retry, missed: 0, is_rejecting: false, count }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -94,6 +96,7 @@ impl PendingReleases {
     /// Removes a completed release and delivers its outcome.
     pub(super) fn settle(&mut self, owner: OwnerId, outcome: Outcome) {
         if let Some(entry) = self.entries.remove(&owner) {
+            self.is_rejecting = false;
             self.missed = self.missed.saturating_sub(usize::from(entry.missed));
             self.count.store(self.entries.len(), Ordering::Relaxed);
             if entry.missed {
@@ -126,6 +129,7 @@ impl PendingReleases {
     /// Reports an error reply, and blocks votes until the release succeeds.
     pub(super) fn rejected(&mut self, owner: OwnerId, failure: NodeFailure) {
         self.unanswered(owner, failure);
+        self.is_rejecting = true;
         if let Some(entry) = self.entries.get_mut(&owner) {
             self.missed = self.missed.saturating_add(usize::from(!entry.missed));
             entry.missed = true;
@@ -138,15 +142,15 @@ impl PendingReleases {
         self.to_send.extend(self.to_retry.pop_front());
     }
 
-    /// Queues every release that is not in flight.
+    /// Queues every release that is not in flight. While the node rejects releases, it queues only one
+    /// of the missed ones: each `READONLY` replaces the connection, so a new one proves no recovery.
     pub(super) fn send_again(&mut self) {
-        self.to_retry.clear();
-        self.to_send = self
-            .entries
-            .iter()
-            .filter(|(_, entry)| !entry.on_the_wire)
-            .map(|(owner, _)| *owner)
-            .collect();
+        let idle = self.entries.iter().filter(|(_, entry)| !entry.on_the_wire);
+        let is_deferred = |owner: &OwnerId| {
+            self.is_rejecting && self.entries.get(owner).is_some_and(|entry| entry.missed)
+        };
+        (self.to_retry, self.to_send) = idle.map(|(owner, _)| *owner).partition(is_deferred);
+        self.retry_one();
     }
 
     /// Resends the pending releases after the node recovers, and blocks votes until they complete.

@@ -1,7 +1,7 @@
 //! The fault search on real servers and client processes. `quorumlock::conformance::chaos` has the
-//! workload and the checker, and [`deployments`] has the servers and their faults.
+//! workload and the checker, and `deployments` has the servers and their faults.
 //!
-//! Run `cargo test --all-features --test chaos`, optionally with the variables in [`settings`].
+//! Run `cargo test --all-features --test chaos`, optionally with the variables in `settings.rs`.
 //! The same executable also runs as the clients.
 #![allow(
     clippy::unwrap_used,
@@ -13,24 +13,55 @@
     clippy::print_stdout,
     clippy::print_stderr,
     clippy::wildcard_enum_match_arm,
+    clippy::wildcard_imports,
     reason = "tests may panic and print progress"
 )]
 
-#[path = "../support/mod.rs"]
-mod support;
+#[cfg(target_os = "linux")]
+#[path = "."]
+mod linux {
+    #[path = "../support/mod.rs"]
+    pub(crate) mod support;
 
-mod worker;
-mod processes;
-mod network;
-mod deployments;
-mod settings;
-mod search;
+    pub(crate) mod worker;
+    pub(crate) mod processes;
+    pub(crate) mod network;
+    pub(crate) mod deployments;
+    pub(crate) mod settings;
+    pub(crate) mod page;
+    pub(crate) mod results;
+    pub(crate) mod report;
+    pub(crate) mod saved;
+    pub(crate) mod search;
+}
 
 use std::process::ExitCode;
 
+#[cfg(target_os = "linux")]
+use linux::*;
+
+#[cfg(target_os = "linux")]
 fn main() -> ExitCode {
-    match std::env::args().nth(1) {
-        Some(argument) if argument == worker::ARGUMENT => worker::main(),
-        _ => search::main(&settings::Settings::read()),
+    if std::env::args().nth(1).is_some_and(|argument| argument == worker::ARGUMENT) {
+        return worker::main();
     }
+    let run = |settings: settings::Settings| {
+        let report = report::Report::new(&settings)?;
+        match &settings.history {
+            Some(path) => saved::check(path, &report)?,
+            None => search::run(&settings, &report)?,
+        }
+        report.finish()
+    };
+    settings::Settings::read().and_then(run).unwrap_or_else(|error| {
+        eprintln!("error: {error}");
+        ExitCode::from(2)
+    })
+}
+
+/// Timestamps and the pausing of processes use Linux-specific interfaces.
+#[cfg(not(target_os = "linux"))]
+fn main() -> ExitCode {
+    println!("chaos: runs on Linux only");
+    ExitCode::SUCCESS
 }

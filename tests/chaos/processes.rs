@@ -2,9 +2,9 @@
 
 use std::{
     cell::RefCell,
-    env,
     io::{BufRead, BufReader, Write},
-    process::{Child, Stdio},
+    path::Path,
+    process::{self, Child, Stdio},
     rc::Rc,
     thread,
 };
@@ -25,12 +25,14 @@ use crate::{
 
 pub(crate) struct Processes<'a> {
     servers: &'a dyn Servers,
+    /// The worker of an earlier version, which runs in the last slot.
+    released: Option<&'a Path>,
     origin: Micros,
 }
 
 impl<'a> Processes<'a> {
-    pub(crate) fn new(servers: &'a dyn Servers) -> Self {
-        Self { servers, origin: clock() }
+    pub(crate) fn new(servers: &'a dyn Servers, released: Option<&'a Path>) -> Self {
+        Self { servers, released, origin: clock() }
     }
 }
 
@@ -40,16 +42,24 @@ impl Launcher for Processes<'_> {
     }
 
     fn launch(&self, role: Role, history: UnboundedSender<Entry>) -> Rc<dyn Process> {
-        let mut command = mortal_command(env::current_exe().unwrap());
+        let released = self.released.filter(|_| role.slot + 1 == role.plan.clients);
+        let role = Role { is_released: released.is_some(), ..role };
+        // A rebuild during a long search replaces the file, but not what this link refers to.
+        let current = || format!("/proc/{}/exe", process::id()).into();
+        let mut command = mortal_command(released.map_or_else(current, Path::to_owned));
         command.arg(worker::ARGUMENT).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut child = spawn(command);
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
         let (client, origin) = (role.id, self.origin);
+        let entry = move |event| Entry { at: clock() - origin, client, event };
         thread::spawn(move || {
             for line in lines.map_while(Result::ok) {
-                history.send(serde_json::from_str(&line).unwrap()).ok();
+                let parsed = serde_json::from_str(&line).unwrap_or_else(|error| {
+                    entry(Event::Exited { error: Some(format!("it wrote {line:?}: {error}")) })
+                });
+                history.send(parsed).ok();
             }
-            history.send(Entry { at: clock() - origin, client, event: Event::Ceased }).ok();
+            history.send(entry(Event::Ceased)).ok();
         });
         let worker = Worker(RefCell::new(child));
         worker.write(&Start { urls: self.servers.urls(&role), role, origin });

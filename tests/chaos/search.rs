@@ -1,54 +1,121 @@
-//! Runs schedules on all selected deployments at once, and reports the results.
+//! Runs schedules on all selected deployments at once.
 
-use std::{fs, path::Path, process::ExitCode, thread, time::Instant};
+use std::{
+    collections::BTreeSet,
+    panic::{AssertUnwindSafe, catch_unwind},
+    thread,
+    time::{Duration, Instant},
+};
 
-use quorumlock::conformance::chaos::{self, Plan, Summary};
+use quorumlock::conformance::chaos::{self, History, Plan, Setting, Summary};
+use tokio::{runtime, time::timeout};
 
 use crate::{
-    deployments::{self, Kind},
+    deployments::Kind,
     processes::Processes,
+    report::{Report, Source},
     settings::Settings,
 };
 
-pub(crate) fn main(settings: &Settings) -> ExitCode {
-    let mut kinds = deployments::all();
-    kinds.retain(|kind| {
-        settings.deployments.as_ref().is_none_or(|names| names.iter().any(|name| name == kind.name))
+/// Spreads the load of starting the servers.
+const STAGGER: Duration = Duration::from_secs(2);
+/// Separates the deployments' seeds, so that they run different plans.
+const SEEDS_EACH: u64 = 1_000_000;
+const SLICE_LENGTH: Duration = Duration::from_secs(25);
+/// A search of this length must reach every fault and outcome.
+const LONG_SEARCH: Duration = Duration::from_secs(30 * 60);
+/// Ends even a search that continues after failures, because its servers may never start.
+const MAX_PANICS: u32 = 3;
+
+pub(crate) fn run(settings: &Settings, report: &Report<'_>) -> Result<(), String> {
+    settings.deployments.iter().try_for_each(|kind| check_fault_names(*kind, settings))?;
+    thread::scope(|scope| {
+        for (kind, index) in settings.deployments.iter().zip(0..) {
+            let seed = settings.seed.wrapping_add(SEEDS_EACH * u64::from(index));
+            let search = move || {
+                thread::sleep(STAGGER * index);
+                search(*kind, seed, settings, report);
+            };
+            // The name appears in the message of a panic.
+            thread::Builder::new().name(kind.name.to_owned()).spawn_scoped(scope, search).unwrap();
+        }
     });
-    let passed = thread::scope(|scope| {
-        let threads: Vec<_> =
-            kinds.iter().map(|kind| scope.spawn(|| search(*kind, settings))).collect();
-        threads.into_iter().filter(|_| true).map(|t| t.join().unwrap_or(false)).collect::<Vec<_>>()
-    });
-    if passed.contains(&false) { ExitCode::FAILURE } else { ExitCode::SUCCESS }
+    Ok(())
 }
 
-fn search(kind: Kind, settings: &Settings) -> bool {
-    let (started, mut total) = (Instant::now(), Summary::default());
-    for seed in settings.seed.. {
-        let mut plan = Plan::draw(seed, kind.settings);
-        plan.only_faults.clone_from(&settings.faults);
-        let servers = (kind.start)(&plan);
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        let (history, faults) =
-            runtime.block_on(chaos::run(&*servers, &Processes::new(&*servers), &plan));
-        let findings = chaos::check(&history);
-        let path =
-            Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{}-{seed}.jsonl", kind.name));
-        fs::write(&path, history.to_json_lines()).unwrap();
-        for finding in findings.iter().filter(|finding| finding.excuse.is_none()) {
-            println!(
-                "{} seed {seed} {:?}: {finding} ({})",
-                kind.name,
-                plan.setting,
-                path.display()
-            );
+/// Only running servers list their faults, and the list can depend on the setting.
+fn check_fault_names(kind: Kind, settings: &Settings) -> Result<(), String> {
+    let mut remaining = [Setting::Default].into_iter().chain(with_default_ttl(kind.settings));
+    let mut known = BTreeSet::new();
+    while let Some(name) = settings.faults.iter().find(|name| !known.contains(name.as_str())) {
+        let Some(setting) = remaining.next() else {
+            let known = Vec::from_iter(known).join(", ");
+            return Err(format!("FAULT: {} has no {name:?}; choose from {known}", kind.name));
+        };
+        let servers = (kind.start)(&Plan { setting, ..Plan::draw(settings.seed, &[]) });
+        let faults = chaos::faults(&*servers, &Processes::new(&*servers, None));
+        known.extend(faults.into_iter().map(|(name, _)| name));
+    }
+    Ok(())
+}
+
+fn search(kind: Kind, mut seed: u64, settings: &Settings, report: &Report<'_>) {
+    let (name, duration) = (kind.name, settings.duration.unwrap_or_default());
+    let (started, mut total, mut panics) = (Instant::now(), Summary::default(), 0);
+    loop {
+        let (plan, repeat) = (plan(kind, seed, settings), settings.repeat(name, seed));
+        println!("{name}: starting seed {seed} with setting {:?}", plan.setting);
+        let schedule = || {
+            let (history, faults) = run_schedule(kind, &plan, settings);
+            report.check(&history, &faults, Source::Run { repeat: &repeat })
+        };
+        if let Ok(summary) = catch_unwind(AssertUnwindSafe(schedule)) {
+            total.add(&summary);
+        } else {
+            panics += 1;
+            let setting = plan.setting;
+            let details = format!("  repeat: {repeat}");
+            report.fail(format!("{name}, seed {seed}, setting {setting:?}: panicked"), &details);
         }
-        total.add(&Summary::new(&history, &faults, &findings));
-        if started.elapsed() >= settings.duration {
+        let has_failed = total.violations > 0 || panics > 0;
+        if has_failed && !settings.writes_results || panics == MAX_PANICS {
+            return;
+        }
+        if started.elapsed() >= duration {
             break;
         }
+        seed = seed.wrapping_add(1);
     }
-    println!("{}: {total}", kind.name);
-    total.violations == 0
+    // Some outcomes need a fault that `FAULT` may exclude.
+    let unreached = total.unreached();
+    if duration >= LONG_SEARCH && settings.faults.is_empty() && !unreached.is_empty() {
+        let details = "  A search proves nothing about states that it does not reach.";
+        report.fail(format!("{name} never reached: {}", unreached.join(", ")), details);
+    }
+}
+
+fn plan(kind: Kind, seed: u64, settings: &Settings) -> Plan {
+    let plan = if settings.duration.is_some() {
+        Plan::draw(seed, kind.settings)
+    } else {
+        Plan { length: SLICE_LENGTH, ..Plan::draw(seed, &with_default_ttl(kind.settings)) }
+    };
+    Plan { only_faults: settings.faults.clone(), ..plan }
+}
+
+fn with_default_ttl(settings: &[Setting]) -> Vec<Setting> {
+    let keeps_ttl = |setting: &Setting| !matches!(setting, Setting::LongTtl | Setting::ShortTtl);
+    settings.iter().copied().filter(keeps_ttl).collect()
+}
+
+/// The servers and the clients stop when they are dropped, and therefore also after a panic.
+fn run_schedule(kind: Kind, plan: &Plan, settings: &Settings) -> (History, Vec<&'static str>) {
+    let servers = (kind.start)(plan);
+    let processes = Processes::new(&*servers, settings.released.as_deref());
+    let runtime = runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let limit = plan.length * 4 + Duration::from_secs(600);
+    let schedule = async { timeout(limit, chaos::run(&*servers, &processes, plan)).await };
+    let (mut history, faults) = runtime.block_on(schedule).expect("a fault must end");
+    kind.name.clone_into(&mut history.profile.name);
+    (history, faults)
 }

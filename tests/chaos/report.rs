@@ -1,0 +1,136 @@
+//! Checks histories, saves them, and prints their violations and totals.
+
+use std::{
+    collections::BTreeSet,
+    fmt::Write,
+    fs,
+    path::{Path, PathBuf},
+    process::ExitCode,
+    sync::Mutex,
+};
+
+use quorumlock::conformance::chaos::{self, Finding, History, Summary};
+
+use crate::{
+    results::Results,
+    settings::{self, Settings},
+};
+
+const MAX_FINDINGS: usize = 3;
+const MAX_LINES: usize = 80;
+const MAX_COLUMNS: usize = 240;
+
+#[derive(Clone, Copy)]
+pub(crate) enum Source<'a> {
+    Run { repeat: &'a str },
+    File(&'a Path),
+}
+
+/// Collects the results of all deployments' threads.
+pub(crate) struct Report<'a> {
+    settings: &'a Settings,
+    directory: PathBuf,
+    results: Mutex<Results>,
+    failures: Mutex<Vec<String>>,
+}
+
+impl<'a> Report<'a> {
+    pub(crate) fn new(settings: &'a Settings) -> Result<Self, String> {
+        let directory = settings.out.clone().unwrap_or_else(|| env!("CARGO_TARGET_TMPDIR").into());
+        fs::create_dir_all(&directory)
+            .map_err(|error| format!("cannot create {}: {error}", directory.display()))?;
+        Ok(Self { settings, directory, results: Mutex::default(), failures: Mutex::default() })
+    }
+
+    /// Checks the history of a schedule that could have drawn `faults`.
+    pub(crate) fn check(&self, history: &History, faults: &[&str], source: Source<'_>) -> Summary {
+        let findings = chaos::check(history);
+        let mut summary = Summary::new(history, faults, &findings);
+        let mut details = describe(history, &findings);
+        if summary.grants == 0 {
+            summary.violations += 1;
+            details += "  No client acquired any lock.\n";
+        }
+        if summary.violations > 0 || self.settings.out.is_some() {
+            details += &self.save(history, &findings, source);
+        }
+        if let violations @ 1.. = summary.violations {
+            let (name, plan) = (&history.profile.name, &history.plan);
+            let (seed, setting) = (plan.seed, plan.setting);
+            let title =
+                format!("{name}, seed {seed}, setting {setting:?}: {violations} violations");
+            self.fail(title, &details);
+        }
+        self.results.lock().unwrap().add_schedule(history, &summary);
+        summary
+    }
+
+    /// Includes the summary of a search that kept no histories.
+    pub(crate) fn include(&self, name: &str, summary: &Summary) {
+        if summary.violations > 0 {
+            let title = format!("{name}: {} violations", summary.violations);
+            self.fail(title, "  Only the summary of that search was saved.");
+        }
+        self.results.lock().unwrap().add(name, summary);
+    }
+
+    pub(crate) fn fail(&self, title: String, details: &str) {
+        println!("\nFAILED {title}\n{details}\n");
+        self.failures.lock().unwrap().push(title);
+    }
+
+    /// Writes the timeline and a new history, and returns the lines that refer to them.
+    fn save(&self, history: &History, findings: &[Finding], source: Source<'_>) -> String {
+        let write = |extension, text: String| {
+            let name = history.profile.name.replace(|c: char| !c.is_alphanumeric(), "-");
+            let path = self.directory.join(format!("{name}-{}.{extension}", history.plan.seed));
+            fs::write(&path, text)
+                .unwrap_or_else(|e| panic!("cannot write {}: {e}", path.display()));
+            path.display().to_string()
+        };
+        let (path, repeat) = match source {
+            Source::Run { repeat } => (write("jsonl", history.to_json_lines()), repeat.to_owned()),
+            Source::File(path) => {
+                let path = path.display().to_string();
+                (path.clone(), settings::command([("HISTORY", path)]))
+            }
+        };
+        let timeline = write("svg", chaos::timeline(history, findings));
+        format!("  history: {path}\n  timeline: {timeline}\n  repeat: {repeat}")
+    }
+
+    /// Prints the totals, and repeats the failures, which a long search has scrolled away.
+    pub(crate) fn finish(self) -> Result<ExitCode, String> {
+        let results = self.results.into_inner().unwrap();
+        let failures = self.failures.into_inner().unwrap();
+        for (name, total) in &results.totals {
+            println!("{name}: {total}");
+        }
+        for title in &failures {
+            println!("FAILED {title}");
+        }
+        if self.settings.writes_results {
+            results.publish()?;
+        }
+        Ok(if failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    }
+}
+
+/// Shows the first violation of each rule, because later ones usually have the same cause.
+fn describe(history: &History, findings: &[Finding]) -> String {
+    let mut violations: Vec<_> = findings.iter().filter(|one| one.excuse.is_none()).collect();
+    violations.sort_by_key(|finding| finding.to);
+    let (mut rules, mut text) = (BTreeSet::new(), String::new());
+    for finding in violations.iter().filter(|one| rules.insert(one.rule)).take(MAX_FINDINGS) {
+        writeln!(text, "  {finding}").unwrap();
+        let excerpt = finding.excerpt(history);
+        let omitted = excerpt.lines().count().saturating_sub(MAX_LINES);
+        if omitted > 0 {
+            writeln!(text, "    ({omitted} earlier lines omitted)").unwrap();
+        }
+        for line in excerpt.lines().skip(omitted) {
+            writeln!(text, "    {line:.MAX_COLUMNS$}").unwrap();
+        }
+    }
+    text
+}

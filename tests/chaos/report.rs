@@ -9,7 +9,7 @@ use std::{
     sync::Mutex,
 };
 
-use quorumlock::conformance::chaos::{self, Finding, History, Summary};
+use quorumlock::conformance::chaos::{self, Call, Event, Finding, History, Outcome, Summary};
 
 use crate::{
     results::Results,
@@ -47,9 +47,9 @@ impl<'a> Report<'a> {
         let findings = chaos::check(history);
         let mut summary = Summary::new(history, faults, &findings);
         let mut details = describe(history, &findings);
-        if summary.grants == 0 {
+        if let Some(reason) = emptiness(history, &summary) {
             summary.violations += 1;
-            details += "  No client acquired any lock.\n";
+            writeln!(details, "  {reason}").unwrap();
         }
         if summary.violations > 0 || self.settings.out.is_some() {
             details += &self.save(history, &findings, source);
@@ -113,6 +113,24 @@ impl<'a> Report<'a> {
             results.publish()?;
         }
         Ok(if failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    }
+}
+
+/// Returns why a schedule has tested nothing. The checker would excuse a released client that never works.
+fn emptiness(history: &History, summary: &Summary) -> Option<&'static str> {
+    let clients_with = |matches: fn(&Event) -> bool| -> BTreeSet<_> {
+        history.entries.iter().filter(|one| matches(&one.event)).map(|one| one.client).collect()
+    };
+    let released = clients_with(|event| *event == Event::Started { is_released: true });
+    let working = clients_with(|event| {
+        matches!(event, Event::Returned { call: Call::Acquire(_), outcome: Outcome::Ok, .. })
+    });
+    if summary.grants == 0 {
+        Some("No client acquired any lock.")
+    } else if !released.is_empty() && released.is_disjoint(&working) {
+        Some("No released client acquired any lock.")
+    } else {
+        None
     }
 }
 

@@ -40,7 +40,7 @@ impl Settings {
         if let Some(path) = released.as_ref().filter(|path| !path.is_file()) {
             let path = path.display();
             return Err(format!(
-                "CHAOS_RELEASED: {path} is no file; run tests/chaos/released/build"
+                "CHAOS_RELEASED: {path} is not a file; run tests/chaos/released/build"
             ));
         }
         Ok(Self {

@@ -29,3 +29,4 @@ mod processes;
 mod redis;
 mod store;
 mod schedules;
+mod checker;

@@ -1,6 +1,6 @@
 //! Simulated Redis servers, which run the production scripts, and their faults.
 
-use std::time::Duration;
+use std::{cell::Cell, time::Duration};
 
 use futures::{FutureExt, future::LocalBoxFuture};
 use quorumlock::{
@@ -29,7 +29,8 @@ pub(crate) const SETTINGS: &[Setting] = &[
     Setting::ExistingFleet,
 ];
 
-const SERVER_FAULTS: [&str; 13] = [
+const SERVER_FAULTS: [&str; 14] = [
+    "failover",
     "freeze",
     "crash",
     "rolling restart",
@@ -62,12 +63,18 @@ pub(crate) struct Redis {
     link: LinkFaults,
     may_evict: bool,
     may_kill: bool,
+    /// The current master, if the servers are one Sentinel or Cluster deployment.
+    master: Cell<Option<usize>>,
 }
 
 impl Redis {
     pub(crate) fn new(plan: &Plan) -> Self {
         let dice = Dice::new(plan.seed + 1);
-        let cluster = SimCluster::with_seed(dice.pick(&[1, 1, 1, 3, 3, 3, 3, 4, 5]), plan.seed);
+        let master = dice.chance(15).then_some(0);
+        let cluster = match master {
+            Some(_) => SimCluster::deployment(2, plan.seed),
+            None => SimCluster::with_seed(dice.pick(&[1, 1, 1, 3, 3, 3, 3, 4, 5]), plan.seed),
+        };
         let is_trusted = plan.setting == Setting::TrustDurability;
         let drawn = dice.pick(&[Persistence::None, Persistence::EverySec, Persistence::Always]);
         let persistence = if is_trusted { Persistence::Always } else { drawn };
@@ -88,7 +95,29 @@ impl Redis {
             Locker::builder().sim_client(client)
         };
         let processes = Processes::new(&cluster, dice, Box::new(configure));
-        Self { cluster, processes, plan: plan.clone(), persistence, link, may_evict, may_kill }
+        Self {
+            cluster,
+            processes,
+            plan: plan.clone(),
+            persistence,
+            link,
+            may_evict,
+            may_kill,
+            master: master.into(),
+        }
+    }
+
+    fn servers(&self, nodes: &[usize]) -> Vec<usize> {
+        self.master.get().map_or(nodes.into(), |master| vec![master])
+    }
+
+    /// Promotes a replica that lags by a random time. The old master keeps accepting writes.
+    async fn fail_over(&self, stage: &Stage<'_>, master: usize) {
+        let _fault = stage.begin(&[0], &[Quarantine, LostLocks, LostRecords]);
+        self.cluster.replicate_to(1 - master);
+        sleep(stage.dice.any_scale_up_to(self.plan.ttl)).await;
+        self.cluster.fail_over(1 - master);
+        self.master.set(Some(1 - master));
     }
 
     fn effects_of_a_crash(&self) -> &'static [Effect] {
@@ -102,6 +131,7 @@ impl Redis {
 
     async fn crash(&self, stage: &Stage<'_>, nodes: &[usize]) {
         let _fault = stage.begin(nodes, self.effects_of_a_crash());
+        let nodes = self.servers(nodes);
         nodes.iter().for_each(|node| self.cluster.crash(*node));
         stage.wait().await;
         nodes.iter().for_each(|node| self.cluster.restart(*node));
@@ -109,7 +139,7 @@ impl Redis {
 
     async fn inject_into_servers(&self, name: &str, stage: &Stage<'_>) {
         let (cluster, dice, nodes) = (&self.cluster, stage.dice, stage.some_nodes());
-        let each = |action: &dyn Fn(usize)| nodes.iter().copied().for_each(action);
+        let each = |action: &dyn Fn(usize)| self.servers(&nodes).into_iter().for_each(action);
         let once = |effects, action: &dyn Fn(usize)| {
             let _fault = stage.begin(&nodes, effects);
             each(action);
@@ -165,6 +195,7 @@ impl Redis {
             }
             "clock jump" => once(&[ClockJump], &|node| cluster.jump_clock(node, step)),
             "clock set back" => once(&[ClockSetBack], &|node| cluster.jump_clock(node, -step)),
+            "failover" => self.fail_over(stage, self.servers(&nodes)[0]).await,
             _ => self.admit(stage).await,
         }
     }
@@ -207,7 +238,9 @@ impl Redis {
         effects.extend((!self.may_kill).then_some(Reordering));
         let (is_aimed, started) = (dice.chance(60), self.processes.started.borrow().clone());
         let clients = started.iter().filter(|(id, _)| !is_aimed || **id == stage.victim);
-        let links: Vec<_> = clients.flat_map(|(_, c)| nodes.iter().map(move |n| (c, *n))).collect();
+        let servers = self.servers(&nodes);
+        let links: Vec<_> =
+            clients.flat_map(|(_, c)| servers.iter().map(move |n| (c, *n))).collect();
         let begin = if is_aimed { Stage::begin_for_victim } else { Stage::begin };
         let _fault = begin(stage, &nodes, &effects);
         links.iter().for_each(|(client, node)| client.set_link(*node, link));
@@ -228,13 +261,16 @@ impl Redis {
 
 impl Deployment for Redis {
     fn profile(&self) -> Profile {
-        let profile = Profile::new("simulated Redis", self.cluster.len(), self.plan.ttl);
+        let nodes = self.master.get().map_or(self.cluster.len(), |_| 1);
+        let profile = Profile::new("simulated Redis", nodes, self.plan.ttl);
         Profile { is_virtual: true, quarantine: self.plan.ttl.mul_f64(1.02), ..profile }
     }
 
     fn faults(&self) -> Vec<(&'static str, Lane)> {
-        let servers =
-            SERVER_FAULTS.into_iter().filter(|name| self.may_evict || !name.contains("eviction"));
+        let servers = SERVER_FAULTS.into_iter().filter(|name| match *name {
+            "failover" => self.master.get().is_some(),
+            name => self.may_evict || !name.contains("eviction"),
+        });
         let network = NETWORK_FAULTS.map(|name| (name, Lane::Network));
         servers.map(|name| (name, Lane::Server)).chain(network).collect()
     }

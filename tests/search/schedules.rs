@@ -23,7 +23,7 @@ struct Report {
 
 /// Even seeds run on Redis, and odd seeds on a store.
 fn run(seed: u64) -> Report {
-    let is_redis = seed.is_multiple_of(2);
+    let is_redis = seed % 2 == 0;
     let mut plan = Plan::draw(seed, if is_redis { redis::SETTINGS } else { store::SETTINGS });
     // Many short schedules find more than a few long ones.
     let dice = Dice::new(seed + 2);

@@ -121,6 +121,10 @@ pub enum Event {
     LostAtRelease {
         hold: Id,
     },
+    /// The release reported that no other client had held the lock.
+    Confirmed {
+        hold: Id,
+    },
     /// Work that was spawned under the guard was still running after the guard had ended.
     Outlived {
         hold: Id,
@@ -185,6 +189,7 @@ impl Event {
         | Self::Renewed { hold, .. }
         | Self::Ended { hold, .. }
         | Self::LostAtRelease { hold }
+        | Self::Confirmed { hold }
         | Self::Outlived { hold }
         | Self::Detached { hold, .. }
         | Self::Resuming { ticket: hold }
@@ -222,6 +227,7 @@ pub enum Call {
     /// The recipe's acquisition.
     Acquire(Recipe),
     Extend,
+    Release,
     Detach,
     Resume,
     PauseJob,

@@ -11,7 +11,7 @@ use super::{
 };
 
 /// The outcomes that a long search must reach, as named in [`Summary::outcomes`].
-const EXPECTED: [&str; 31] = [
+const EXPECTED: [&str; 32] = [
     "Probe ok",
     "Probe unavailable",
     "Run ok",
@@ -32,6 +32,7 @@ const EXPECTED: [&str; 31] = [
     "Once ok",
     "Once unchanged",
     "Extend ok",
+    "Release ok",
     "Detach ok",
     "Resume ok",
     "Resume gone",

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::{
     super::{
         fault::Effect,
-        history::{Event, Mode},
+        history::{Event, Micros, Mode},
     },
     Excuse, Facts, Finding, Hold, Rule,
 };
@@ -28,14 +28,34 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
             findings.extend(previous.and_then(|previous| stale_token(facts, previous, hold)));
         }
     }
-    findings.extend(facts.entries().filter_map(|entry| {
-        let Event::Outlived { hold } = entry.event else { return None };
-        let hold = facts.hold(hold)?;
-        let text = format!("the token of hold {:?} was not cancelled when it ended", hold.id);
-        let finding = Finding::new(Rule::WorkEndsWithGuard, (hold.from, entry.at), text);
-        Some(finding.of_lock(hold.lock).unless(facts.faults.released(&[hold.client()])))
-    }));
+    for entry in facts.entries() {
+        if let Event::Outlived { hold } = entry.event {
+            findings.extend(facts.hold(hold).map(|hold| stray_work(facts, hold, entry.at)));
+        } else if let Event::Confirmed { hold } = entry.event {
+            findings.extend(facts.hold(hold).and_then(|hold| hidden_holder(facts, hold)));
+        }
+    }
     findings
+}
+
+fn stray_work(facts: &Facts<'_>, hold: &Hold<'_>, at: Micros) -> Finding {
+    let text = format!("the token of hold {:?} was not cancelled when it ended", hold.id);
+    let finding = Finding::new(Rule::WorkEndsWithGuard, (hold.from, at), text);
+    finding.of_lock(hold.lock).unless(facts.faults.released(&[hold.client()]))
+}
+
+/// Finds a holder that a confirmed release should have revealed.
+fn hidden_holder(facts: &Facts<'_>, hold: &Hold<'_>) -> Option<Finding> {
+    let later = &facts.holds[facts.holds.partition_point(|other| other.from <= hold.from)..];
+    let mut during = later.iter().take_while(|other| other.from < hold.ended);
+    let other = during.find(|other| other.lock == hold.lock && other.until > other.from)?;
+    let period = (hold.since.min(other.since), hold.ended);
+    let excuse = (facts.faults.broken_assumption(hold.lock, period))
+        .or(facts.faults.released(&[hold.client(), other.client()]));
+    let text =
+        format!("{:?} released {} with Ok after {:?} had held it", hold.id, hold.lock, other.id);
+    let finding = Finding::new(Rule::ReleaseResult, period, text).of_lock(hold.lock);
+    (hold.mode == Mode::Exclusive).then(|| finding.unless(excuse))
 }
 
 /// In real time, the process can be paused between the call's return and its record.

@@ -15,6 +15,8 @@ pub(in super::super) struct Hold<'a> {
     pub(in super::super) from: Micros,
     /// When the holder stopped relying on the guard, or its promised validity ended.
     pub(in super::super) to: Micros,
+    /// When the holder stopped using the guard, valid or not.
+    pub(super) ended: Micros,
     /// The latest promised end of the validity.
     pub(super) until: Micros,
     /// When the holder noticed that the lock was lost.
@@ -42,6 +44,7 @@ pub(in super::super) fn holds(history: &History) -> Vec<Hold<'_>> {
                 since,
                 from: at,
                 to: until,
+                ended: until,
                 until,
                 lost: None,
             });
@@ -50,7 +53,7 @@ pub(in super::super) fn holds(history: &History) -> Vec<Hold<'_>> {
         if let Event::Renewed { until, .. } = entry.event {
             (hold.to, hold.until) = (until, until);
         } else if let Event::Ended { is_lost, .. } = entry.event {
-            (hold.to, hold.lost) = (hold.to.min(at), is_lost.then_some(at));
+            (hold.to, hold.ended, hold.lost) = (hold.to.min(at), at, is_lost.then_some(at));
         } else if let Event::LostAtRelease { .. } = entry.event {
             hold.lost.get_or_insert(at);
         }

@@ -13,7 +13,10 @@ mod survival;
 mod progress;
 mod conduct;
 
-use std::fmt::{self, Write};
+use std::{
+    collections::BTreeMap,
+    fmt::{self, Write},
+};
 
 pub use self::excuse::Excuse;
 pub(super) use self::{
@@ -29,6 +32,8 @@ pub enum Rule {
     /// Valid guards do not overlap, except for readers and up to the number of permits.
     Exclusion,
     IncreasingTokens,
+    /// A release returns `Ok` only if no other client has held the lock in the meantime.
+    ReleaseResult,
     /// A call does not return a guard that has expired.
     ValidGrant,
     /// A ticket resumes at most once, and only if no client has held its lock in between.
@@ -71,10 +76,12 @@ pub struct Finding {
 
 /// Returns the violations in a history, including the excused ones.
 pub fn check(history: &History) -> Vec<Finding> {
+    let holds = holds(history);
     let facts = Facts {
         history,
         faults: Faults::new(history),
-        holds: holds(history),
+        indices: holds.iter().enumerate().map(|(index, hold)| (hold.id, index)).collect(),
+        holds,
         ttl: micros(history.plan.ttl),
     };
     let checks = [
@@ -93,12 +100,13 @@ struct Facts<'a> {
     faults: Faults,
     /// Sorted by their start.
     holds: Vec<Hold<'a>>,
+    indices: BTreeMap<Id, usize>,
     ttl: Micros,
 }
 
 impl Facts<'_> {
     fn hold(&self, id: Id) -> Option<&Hold<'_>> {
-        self.holds.iter().find(|hold| hold.id == id)
+        self.indices.get(&id).map(|index| &self.holds[*index])
     }
 
     fn entries(&self) -> impl Iterator<Item = &Entry> {

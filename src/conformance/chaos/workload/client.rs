@@ -18,7 +18,7 @@ use super::{
     dice::Dice,
     hold::Work,
 };
-use crate::{AcquireError, Locker, RunError};
+use crate::{AcquireError, LockOptions, Locker, RunError};
 
 pub(super) struct Client {
     pub(super) locker: Locker,
@@ -79,6 +79,12 @@ impl Client {
     /// Sleeps, but not beyond the start of the recovery.
     pub(super) async fn idle(&self, duration: Duration) {
         timeout(duration, self.recovery.cancelled()).await.ok();
+    }
+
+    /// Returns the client, in one case out of five with a short wait timeout.
+    pub(super) fn waiter(&self) -> Locker {
+        let options = LockOptions::new().wait_timeout(self.dice.any_scale_up_to(self.plan().ttl));
+        if self.dice.chance(20) { self.locker.with_options(options) } else { self.locker.clone() }
     }
 
     /// Draws the length of a hold. A few need renewals.

@@ -9,7 +9,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    super::history::{Event, Id, Micros, Mode, micros},
+    super::history::{Call, Event, Id, Micros, Mode, Outcome, micros},
     client::Client,
 };
 use crate::{FencedGuard, LockGuard, ReleaseError};
@@ -114,7 +114,18 @@ pub(super) async fn keep_and_end(
         hold.keep(duration).await;
         hold.id
     };
-    if client.dice.chance(70) && guard.release().await.as_ref().is_err_and(ReleaseError::is_lost) {
-        client.append(Event::LostAtRelease { hold });
+    if client.dice.chance(30) {
+        return;
+    }
+    match client.call(Call::Release, guard.release()).await {
+        Ok(()) => client.append(Event::Confirmed { hold }),
+        Err(Outcome::Lost) => client.append(Event::LostAtRelease { hold }),
+        Err(_) => {}
+    }
+}
+
+impl From<ReleaseError> for Outcome {
+    fn from(error: ReleaseError) -> Self {
+        if error.is_lost() { Self::Lost } else { Self::Unavailable(error.to_string()) }
     }
 }

@@ -40,7 +40,7 @@ pub(super) async fn run(client: &Client) {
         Hold::fenced(client, guard, since).keep_with_work(client.hold_time()).await;
         Ok::<(), RunError>(())
     };
-    client.call(Call::Acquire(Recipe::Run), client.locker.run(&name, work)).await.ok();
+    client.call(Call::Acquire(Recipe::Run), client.waiter().run(&name, work)).await.ok();
 }
 
 /// The other clients poll, so they find a missing key before the holder's next renewal does.
@@ -77,7 +77,8 @@ pub(super) async fn acquire_all(client: &Client) {
     names.sort();
     names.dedup();
     names.reverse();
-    let acquire = client.locker.acquire_all_fenced(names);
+    let locker = client.waiter();
+    let acquire = locker.acquire_all_fenced(names);
     let Ok(all) = client.call(Call::Acquire(Recipe::AcquireAll), acquire).await else { return };
     let duration = client.hold_time();
     let mut holds: Vec<_> =
@@ -95,7 +96,8 @@ pub(super) async fn hold_long(client: &Client) {
 }
 
 pub(super) async fn permit(client: &Client) {
-    let (name, since, locker) = (client.plan().lock(Recipe::Permits), client.now(), &client.locker);
+    let (name, since, locker) =
+        (client.plan().lock(Recipe::Permits), client.now(), client.waiter());
     let acquire = async {
         if client.dice.chance(25) {
             locker.try_permit(&name, PERMITS).await
@@ -113,10 +115,10 @@ pub(super) async fn read_or_write(client: &Client) {
     let (name, since) = (client.plan().lock(Recipe::ReadWrite), client.now());
     let acquire = async {
         if client.dice.chance(25) {
-            let guard = client.locker.write(&name).await;
+            let guard = client.waiter().write(&name).await;
             guard.map(|guard| (Some(guard.token().get()), guard.into(), Mode::Exclusive))
         } else {
-            client.locker.read(&name).await.map(|guard| (None, guard, Mode::Read))
+            client.waiter().read(&name).await.map(|guard| (None, guard, Mode::Read))
         }
     };
     if let Ok((token, guard, mode)) = client.call(Call::Acquire(Recipe::ReadWrite), acquire).await {

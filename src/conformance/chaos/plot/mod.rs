@@ -1,0 +1,182 @@
+//! Draws a history as an SVG timeline. This file fills the [rows](row), and [`svg`] writes them.
+
+mod row;
+mod svg;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use self::row::{Lane, Mark, Paint, Scale, Section, colour};
+use super::{
+    check::{Faults, Finding, failed_probes, holds},
+    fault::Fault,
+    history::{Call, ClientId, Event, History, Micros, Mode, Outcome, SECOND},
+    plan::Recipe,
+};
+
+/// The longest pause between two probes of a running client.
+const PROBE_INTERVAL: Micros = 2 * SECOND;
+
+/// Returns a self-contained SVG image of the faults, holds, probes and unexcused findings.
+pub fn timeline(history: &History, findings: &[Finding]) -> String {
+    let scale = Scale { end: history.end() };
+    let violations: Vec<_> = findings.iter().filter(|finding| finding.excuse.is_none()).collect();
+    let (faults, bands) = faults(history, scale);
+    let mut rules = Section::new("Violations");
+    let mut locks = locks(history, &violations, scale);
+    let mut probes = probes(history, scale);
+    for Finding { rule, to, lock, client, .. } in &violations {
+        let lock = lock.as_deref().map(|lock| locks.row(short_name(history, lock)));
+        let subject = lock.or_else(|| client.map(|client| probes.row(&client_name(client))));
+        for row in subject.into_iter().chain([rules.row(&format!("{rule:?}"))]) {
+            row.mark(Mark::Violation, 0, scale.x(*to));
+        }
+    }
+    let title = format!(
+        "{}, seed {}, TTL {:?}: {} violation{}",
+        history.profile.name,
+        history.plan.seed,
+        history.plan.ttl,
+        violations.len(),
+        if violations.len() == 1 { "" } else { "s" }
+    );
+    let clients = history.entries.iter().map(|entry| entry.client).max().unwrap_or_default();
+    svg::document(&title, scale, clients, &bands, &[rules, faults, locks, probes])
+}
+
+fn short_name<'a>(history: &History, lock: &'a str) -> &'a str {
+    lock.strip_prefix(&history.plan.prefix).unwrap_or(lock)
+}
+
+fn client_name(client: ClientId) -> String {
+    format!("client {client}")
+}
+
+/// Returns a row for each kind of fault, and the union of all faults.
+fn faults(history: &History, scale: Scale) -> (Section, Lane) {
+    let (mut section, mut bands) = (Section::new("Faults"), Lane::default());
+    let mut add = |name: &str, caption: String, from, to| {
+        let (row, pixels) = (section.row(name), scale.pixels(from, to));
+        let lane = row.lane(0);
+        let is_hidden = lane.runs().any(|(run, _)| run.contains(&pixels.start));
+        lane.paint(pixels.clone(), Paint::Fault);
+        if !is_hidden && !caption.is_empty() && svg::text_width(&caption) < pixels.len() {
+            row.captions.insert(pixels.start, caption);
+        }
+        bands.paint(pixels, Paint::Fault);
+    };
+    for span in Faults::new(history).spans {
+        let caption = target(history, &span.fault);
+        match &*span.fault.name {
+            // This fault covers the whole run, so only the probes show when the servers failed.
+            "unknown" => {
+                for (_, from, to) in outages(history) {
+                    add("failed probes", String::new(), from, to);
+                }
+            }
+            "" => add("client stall", caption, span.from, span.to),
+            name => add(name, caption, span.from, span.to),
+        }
+    }
+    (section, bands)
+}
+
+fn target(history: &History, fault: &Fault) -> String {
+    let nodes: Vec<_> = fault.nodes.iter().map(ToString::to_string).collect();
+    match (fault.client, &fault.lock, nodes.len()) {
+        (Some(client), ..) => client_name(client),
+        (_, Some(lock), _) => short_name(history, lock).to_owned(),
+        (.., count) if count == 0 || history.profile.nodes == 1 => String::new(),
+        (.., 1) => format!("node {}", nodes[0]),
+        _ => format!("nodes {}", nodes.join(", ")),
+    }
+}
+
+fn outages(history: &History) -> impl Iterator<Item = (ClientId, Micros, Micros)> {
+    let series = failed_probes(history).into_iter();
+    series.filter_map(|(client, probes)| Some((client, probes.first()?.0, probes.last()?.1)))
+}
+
+fn locks(history: &History, violations: &[&Finding], scale: Scale) -> Section {
+    let holds = holds(history);
+    let violated: BTreeSet<_> = violations.iter().filter_map(|one| one.lock.as_deref()).collect();
+    let recipe = |lock: &str| {
+        Recipe::ALL.into_iter().find(|recipe| {
+            let suffix =
+                recipe.lock().and_then(|name| short_name(history, lock).strip_prefix(name));
+            suffix.is_some_and(|suffix| suffix.is_empty() || suffix.starts_with('-'))
+        })
+    };
+    let mut shown: BTreeSet<_> = holds.iter().map(|hold| hold.lock).collect();
+    shown.retain(|lock| recipe(lock).is_some() || violated.contains(lock));
+    let mut order = Vec::from_iter(&shown);
+    order.sort_by_key(|lock| (recipe(lock).is_none(), recipe(lock)));
+    let mut section = Section::new("Locks");
+    for lock in order {
+        section.row(short_name(history, lock));
+    }
+    for (lock, from, to) in tickets(history) {
+        let row = section.row(short_name(history, lock));
+        row.lane(0).paint(scale.pixels(from, to), Paint::Detached);
+    }
+    for hold in holds.iter().filter(|hold| shown.contains(hold.lock)) {
+        let (row, colour) = (section.row(short_name(history, hold.lock)), colour(hold.client()));
+        // Readers leave the first lane to the writers.
+        let (first, paint) = match hold.mode {
+            Mode::Exclusive => (0, Paint::Exclusive(colour)),
+            Mode::Read => (1, Paint::Shared(colour)),
+            Mode::Permit(_) => (0, Paint::Shared(colour)),
+        };
+        let lane = row.stack(first, hold.from, hold.to);
+        row.lane(lane).paint(scale.pixels(hold.from, hold.to), paint);
+        if let Some(lost) = hold.lost {
+            row.mark(Mark::Lost, lane, scale.x(lost));
+        }
+    }
+    section
+}
+
+/// Returns each ticket's lock and period, which ends with its expiry or the lock's next grant.
+fn tickets(history: &History) -> Vec<(&str, Micros, Micros)> {
+    let mut tickets = Vec::new();
+    let (mut locks, mut open) = (BTreeMap::new(), BTreeMap::<&str, (Micros, Micros)>::new());
+    for entry in &history.entries {
+        if let Event::Granted { hold, lock, .. } = &entry.event {
+            locks.insert(hold, &**lock);
+            let ticket = open.remove(&**lock);
+            tickets.extend(ticket.map(|(from, until)| (&**lock, from, entry.at.min(until))));
+        } else if let Event::Detached { hold, until, .. } = &entry.event {
+            open.extend(locks.get(hold).map(|lock| (*lock, (entry.at, *until))));
+        }
+    }
+    tickets.extend(open.into_iter().map(|(lock, (from, until))| (lock, from, until)));
+    tickets
+}
+
+fn probes(history: &History, scale: Scale) -> Section {
+    let (mut section, mut successes) = (Section::new("New names"), BTreeMap::new());
+    for entry in &history.entries {
+        let client = entry.client;
+        if let Event::Started { .. } = entry.event {
+            section.row(&client_name(client));
+        } else if let Event::Returned { call: Call::Acquire(Recipe::Probe), since, outcome } =
+            &entry.event
+        {
+            let previous = successes.remove(&client);
+            if *outcome == Outcome::Ok {
+                let from = previous.filter(|at| at + PROBE_INTERVAL * 11 / 10 >= *since);
+                let pixels = scale.pixels(from.unwrap_or(*since), entry.at);
+                let row = section.row(&client_name(client));
+                row.lane(0).paint(pixels, Paint::Exclusive(colour(client)));
+                successes.insert(client, entry.at);
+            }
+        }
+    }
+    // Failures come last, so that successes in the same pixel do not hide them.
+    for (client, from, to) in outages(history) {
+        section.row(&client_name(client)).lane(0).paint(scale.pixels(from, to), Paint::Failed);
+    }
+    section
+}
+
+#[cfg(test)]
+mod tests;

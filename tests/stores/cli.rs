@@ -80,6 +80,29 @@ async fn subcommands_work_on_sqlite() {
 }
 
 #[tokio::test]
+async fn verify_all_passes_and_cleans_up_on_sqlite() {
+    let file = File::new();
+    let url = file.url();
+    let mut verify = command(&url, &["verify", "--all", "--ttl", "5s", "--duration", "2m"]);
+    let locker = Locker::open(&url).await.unwrap();
+    let verify = verify.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+    let records = async {
+        while locker.completions().await.unwrap_or_default().is_empty() {
+            sleep(MS(100)).await;
+        }
+    };
+    timeout(LIMIT * 3, records).await.unwrap();
+    kill_process(Pid::from_raw(verify.id().unwrap().try_into().unwrap()).unwrap(), Signal::TERM)
+        .unwrap();
+    let ended = verify.wait_with_output().await.unwrap();
+    let report = String::from_utf8_lossy(&ended.stdout);
+    assert!(ended.status.success() && report.contains("passed"), "{ended:?}");
+    assert_eq!(locker.holders().await, Ok(vec![]));
+    assert_eq!(output(&url, &["jobs"]).await, "");
+    assert_eq!(locker.completions().await, Ok(vec![]));
+}
+
+#[tokio::test]
 async fn subcommands_work_on_mysql() {
     let server = MySql::start();
     for subcommand in ["doctor", "status", "jobs"] {

@@ -15,7 +15,7 @@ use crate::duration;
 /// outage of more than 1 s. Lost locks and earlier outages are only reported.
 #[derive(Args, Debug)]
 pub(crate) struct Verify {
-    /// Length of the test, at most 1d
+    /// Length of the test, at most 1d, or 1h with --all
     #[arg(long, value_name = "TIME", value_parser = duration::parse, default_value = "1m")]
     pub(crate) duration: Duration,
     /// Number of clients; each makes at most 20 acquisitions per second
@@ -27,6 +27,12 @@ pub(crate) struct Verify {
     /// Print the report as JSON
     #[arg(long)]
     pub(crate) json: bool,
+    /// Also test semaphores, read/write locks, elections, tickets and jobs
+    #[arg(long)]
+    pub(crate) all: bool,
+    /// Write an SVG timeline of the holders and outages; requires --all
+    #[arg(long, value_name = "FILE", requires = "all")]
+    pub(crate) plot: Option<PathBuf>,
 }
 
 #[derive(Debug, Subcommand)]

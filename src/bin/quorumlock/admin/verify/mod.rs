@@ -2,6 +2,7 @@
 
 mod report;
 mod workload;
+mod all;
 
 use std::{
     convert::Infallible,
@@ -12,7 +13,7 @@ use std::{
 use futures::future::{join_all, select_all, try_join_all};
 use quorumlock::{AcquireError, Locker, LockerBuilder, OptionsError, OwnerId, RawKeyError};
 use tokio::{
-    signal::unix::{SignalKind, signal},
+    signal::unix::{Signal, SignalKind, signal},
     time::{MissedTickBehavior, interval, sleep},
 };
 
@@ -31,6 +32,9 @@ use crate::{
 const MAX_DURATION: Duration = Duration::from_secs(24 * 3600);
 
 pub(crate) async fn verify(fleet: &Fleet, verify: Verify) -> Result<End, Failure> {
+    if verify.all {
+        return all::verify(fleet, &verify).await;
+    }
     if verify.duration.is_zero() || verify.duration > MAX_DURATION {
         return Err(Failure::new(
             End::Usage,
@@ -39,23 +43,18 @@ pub(crate) async fn verify(fleet: &Fleet, verify: Verify) -> Result<End, Failure
     }
     let options = |builder: LockerBuilder| builder.ttl(verify.ttl);
     let clients = try_join_all((0..verify.clients).map(|_| fleet.connect_with(options))).await?;
-    let listen = |kind: SignalKind| signal(kind).map_err(|error| Failure::new(End::Usage, &error));
-    let mut interrupt = listen(SignalKind::interrupt())?;
-    let mut terminate = listen(SignalKind::terminate())?;
+    let mut signals = Signals::listen()?;
 
     let workload = Workload::new(scratch_prefix(&clients).await);
     let runs =
         clients.iter().enumerate().map(|(index, client)| Box::pin(workload.run(index, client)));
-    note(&format!(
-        "testing for {:?}; restart the servers or trigger a failover now",
-        verify.duration
-    ));
+    announce(verify.duration);
+    let progress = || workload.report.borrow().progress(workload.started.elapsed());
     let error = tokio::select! {
         (error, ..) = select_all(runs) => Some(error),
-        never = show_progress(&workload) => match never {},
+        never = show_progress(progress) => match never {},
         () = sleep(verify.duration) => None,
-        _ = interrupt.recv() => None,
-        _ = terminate.recv() => None,
+        () = signals.recv() => None,
     };
     let elapsed = workload.started.elapsed();
     join_all(clients.iter().map(Locker::shutdown)).await;
@@ -65,6 +64,24 @@ pub(crate) async fn verify(fleet: &Fleet, verify: Verify) -> Result<End, Failure
     let mut report = workload.report.into_inner();
     write(report.render(elapsed, verify.json));
     Ok(report.verdict(elapsed).0)
+}
+
+/// SIGINT and SIGTERM, which end the test early.
+struct Signals([Signal; 2]);
+
+impl Signals {
+    fn listen() -> Result<Self, Failure> {
+        let listen = |kind| signal(kind).map_err(|error| Failure::new(End::Usage, &error));
+        Ok(Self([listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?]))
+    }
+
+    async fn recv(&mut self) {
+        select_all(self.0.iter_mut().map(|signal| Box::pin(signal.recv()))).await;
+    }
+}
+
+fn announce(duration: Duration) {
+    note(&format!("testing for {duration:?}; restart the servers or trigger a failover now"));
 }
 
 /// Returns a unique prefix for lock names. Raw keys in a Cluster also need the key prefix's hash tag.
@@ -79,13 +96,13 @@ async fn scratch_prefix(clients: &[Locker]) -> String {
     }
 }
 
-async fn show_progress(workload: &Workload) -> Infallible {
+async fn show_progress(line: impl Fn() -> String) -> Infallible {
     let seconds: u64 = if io::stderr().is_terminal() { 1 } else { 5 };
     let mut ticks = interval(Duration::from_secs(seconds));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     ticks.reset();
     loop {
         ticks.tick().await;
-        note(&workload.report.borrow().progress(workload.started.elapsed()));
+        note(&line());
     }
 }

@@ -62,18 +62,28 @@ impl Report {
         }
     }
 
-    fn longest_outage(&self, now: Duration) -> Duration {
+    pub(super) fn longest_outage(&self, now: Duration) -> Duration {
         self.longest_outage.max(self.current_outage(now).unwrap_or_default())
     }
 
-    fn current_outage(&self, now: Duration) -> Option<Duration> {
+    pub(super) fn current_outage(&self, now: Duration) -> Option<Duration> {
         self.failing_since.values().map(|since| now.saturating_sub(*since)).max()
     }
 
     pub(super) fn verdict(&self, now: Duration) -> (End, &'static str) {
-        if self.overlaps > 0 || self.token_order_violations > 0 {
+        self.verdict_of(self.overlaps > 0 || self.token_order_violations > 0, self.grants, now)
+    }
+
+    /// Combines the probes with the results of the checks.
+    pub(super) fn verdict_of(
+        &self,
+        has_violation: bool,
+        grants: u64,
+        now: Duration,
+    ) -> (End, &'static str) {
+        if has_violation {
             (End::Exited(1), "failed")
-        } else if self.grants == 0 || self.current_outage(now) > Some(MAX_FINAL_OUTAGE) {
+        } else if grants == 0 || self.current_outage(now) > Some(MAX_FINAL_OUTAGE) {
             (End::NoQuorum, "inconclusive")
         } else {
             (End::Exited(0), "passed")
@@ -89,6 +99,13 @@ impl Report {
         )
     }
 
+    /// Returns the remark that follows the result.
+    pub(super) fn final_outage(&self, now: Duration) -> String {
+        self.current_outage(now).map_or(String::new(), |time| {
+            format!(" (locks were still unavailable at the end, for {time:.1?})")
+        })
+    }
+
     pub(super) fn render(&mut self, now: Duration, as_json: bool) -> String {
         self.latencies.sort_unstable();
         let [p50, p90, p99, max] = [50, 90, 99, 100].map(|percent: usize| {
@@ -98,7 +115,6 @@ impl Report {
         let Self { grants, overlaps, token_order_violations, lost_locks, .. } = *self;
         let (result, outage) = (self.verdict(now).1, self.longest_outage(now));
         if as_json {
-            let ms = |time: Duration| (time.as_secs_f64() * 1e6).round() / 1e3;
             let report = json!({
                 "result": result,
                 "duration_ms": ms(now),
@@ -114,9 +130,7 @@ impl Report {
         }
         let [p50, p90, p99, max] = [p50, p90, p99, max]
             .map(|time| time.map_or("-".to_owned(), |time| format!("{time:.1?}")));
-        let unavailable = self.current_outage(now).map_or(String::new(), |time| {
-            format!(" (locks were still unavailable at the end, for {time:.1?})")
-        });
+        let unavailable = self.final_outage(now);
         let outage = outage.as_secs_f64();
         format!(
             "result:               {result}{unavailable}\n\
@@ -128,6 +142,10 @@ impl Report {
              uncontended latency:  p50 {p50}, p90 {p90}, p99 {p99}, max {max}\n"
         )
     }
+}
+
+pub(super) fn ms(time: Duration) -> f64 {
+    (time.as_secs_f64() * 1e6).round() / 1e3
 }
 
 #[cfg(test)]

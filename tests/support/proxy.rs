@@ -68,6 +68,12 @@ impl Proxy {
         format!("redis://{}", self.addr)
     }
 
+    /// Passes new connections to this port of 127.0.0.1. Existing connections keep their server.
+    pub fn retarget(&self, target_port: u16) {
+        self.settle_accepts();
+        self.shared.lock().target.set_port(target_port);
+    }
+
     /// Forwards all traffic immediately, starting with buffered bytes.
     pub fn pass(&self) {
         self.switch(Mode::Pass);

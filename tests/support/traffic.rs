@@ -32,7 +32,6 @@ const READ_SIZE: usize = 16 * 1024;
 /// State shared between the proxy handle and its threads.
 #[derive(Debug)]
 pub(super) struct Shared {
-    target: SocketAddr,
     state: Mutex<State>,
     /// Notified when a write finishes, a marker is accepted or the threads of a link exit.
     changed: Condvar,
@@ -42,6 +41,8 @@ pub(super) type Locked<'a> = MutexGuard<'a, State>;
 
 #[derive(Debug)]
 pub(super) struct State {
+    /// The server for new connections.
+    pub(super) target: SocketAddr,
     pub(super) mode: Mode,
     pub(super) is_ended: bool,
     /// Connections accepted; the count gives each link its id.
@@ -78,6 +79,7 @@ impl State {
 impl Shared {
     pub(super) fn new(target: SocketAddr) -> Self {
         let state = State {
+            target,
             mode: Mode::Pass,
             is_ended: false,
             connections: 0,
@@ -88,7 +90,7 @@ impl Shared {
             markers: BTreeSet::new(),
             rewrites: VecDeque::new(),
         };
-        Self { target, state: Mutex::new(state), changed: Condvar::new() }
+        Self { state: Mutex::new(state), changed: Condvar::new() }
     }
 
     pub(super) fn lock(&self) -> Locked<'_> {
@@ -227,7 +229,8 @@ pub(super) fn accept_all(listener: &TcpListener, shared: &Arc<Shared>) {
 
 /// Connects a client to the server and starts the threads that serve the two.
 fn connect(shared: &Arc<Shared>, id: u64, client: TcpStream) -> io::Result<()> {
-    let upstream = TcpStream::connect_timeout(&shared.target, CONNECT_LIMIT)?;
+    let target = shared.lock().target;
+    let upstream = TcpStream::connect_timeout(&target, CONNECT_LIMIT)?;
     upstream.set_nodelay(true)?;
     client.set_nodelay(true)?;
     let link = Link::new(client, upstream);

@@ -42,6 +42,9 @@ const START_LIMIT: Duration = Duration::from_secs(60);
 const STOP_LIMIT: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(5);
 
+/// Additional variables for a server's process.
+pub type Environment = Vec<(&'static str, PathBuf)>;
+
 /// A PostgreSQL server owned by one test.
 ///
 /// # Drop
@@ -52,6 +55,7 @@ pub struct Postgres {
     child: Mutex<Option<Child>>,
     port: u16,
     dir: TempDir,
+    environment: Environment,
 }
 
 impl Postgres {
@@ -64,7 +68,12 @@ impl Postgres {
     /// Like [`start`](Self::start), with further lines of `postgresql.conf`, such as `fsync=on`.
     #[track_caller]
     pub fn with_settings(settings: &[&str]) -> Self {
-        let server = Self::without_data();
+        Self::with_environment(settings, Vec::new())
+    }
+
+    #[track_caller]
+    pub fn with_environment(settings: &[&str], environment: Environment) -> Self {
+        let server = Self::without_data(environment);
         initialize(&Unprivileged::find(), &server.data());
         let defaults = [
             "listen_addresses='127.0.0.1'",
@@ -82,7 +91,11 @@ impl Postgres {
 
     /// Starts an asynchronous standby that replicates from `port`, which is a server or its proxy.
     pub fn standby_of(port: u16) -> Self {
-        let server = Self::without_data();
+        Self::standby_with_environment(port, Vec::new())
+    }
+
+    pub fn standby_with_environment(port: u16, environment: Environment) -> Self {
+        let server = Self::without_data(environment);
         let mut command = Unprivileged::find().command(&binary("pg_basebackup"), false);
         command.args(["-d", &url_of(port), "-R", "--no-sync", "--checkpoint=fast", "-D"]);
         output_of(command.arg(server.data()));
@@ -104,10 +117,10 @@ impl Postgres {
         ClientProgram(spawn(command))
     }
 
-    fn without_data() -> Self {
+    fn without_data(environment: Environment) -> Self {
         let dir = tempfile::tempdir().expect("a temporary directory");
         Unprivileged::find().give(dir.path());
-        Self { child: Mutex::default(), port: free_port(), dir }
+        Self { child: Mutex::default(), port: free_port(), dir, environment }
     }
 
     fn data(&self) -> PathBuf {
@@ -129,6 +142,7 @@ impl Postgres {
         self.stop(Signal::INT);
         let mut command = Unprivileged::find().command(&binary("postgres"), true);
         command
+            .envs(self.environment.iter().cloned())
             .arg("-D")
             .arg(self.data())
             .arg("-k")
@@ -141,6 +155,11 @@ impl Postgres {
     pub fn crash(&self) {
         // Unlike SIGKILL, SIGQUIT stops all server processes and frees their shared memory.
         self.stop(Signal::QUIT);
+    }
+
+    /// Shuts the server down cleanly.
+    pub fn shut_down(&self) {
+        self.stop(Signal::INT);
     }
 
     fn stop(&self, signal: Signal) {
@@ -185,10 +204,21 @@ impl Postgres {
     /// Runs SQL as the superuser, and returns the rows as text.
     #[track_caller]
     pub fn sql(&self, sql: &str) -> String {
+        self.psql(&["-c", sql])
+    }
+
+    /// Runs a script in one transaction. It may be too long for a command line.
+    #[track_caller]
+    pub fn load(&self, script: &str) {
+        self.psql(&["-1", "-v", "ON_ERROR_STOP=1", "-f", &self.write("script.sql", script)]);
+    }
+
+    #[track_caller]
+    fn psql(&self, arguments: &[&str]) -> String {
         let mut command = Command::new(binary("psql"));
         // DDL can deadlock with a client's background calls. The client must be the one to retry.
         command.env("PGOPTIONS", "-c deadlock_timeout=1min");
-        output_of(command.args(["-XqAt", "-d", &self.url(), "-c", sql]))
+        output_of(command.args(["-XqAt", "-d", &self.url()]).args(arguments))
     }
 
     /// Runs `pg_dump` as the user in `url`, and returns SQL that [`sql`](Self::sql) can load.
@@ -266,10 +296,16 @@ pub struct PgBouncer {
 impl PgBouncer {
     #[track_caller]
     pub fn start(server: &Postgres) -> Self {
+        Self::for_user(server, SUPERUSER)
+    }
+
+    /// Starts a pooler that connects to the server as `user`, whichever user a client names.
+    #[track_caller]
+    pub fn for_user(server: &Postgres, user: &str) -> Self {
         let (dir, port) = (tempfile::tempdir().expect("a temporary directory"), free_port());
         // Round robin moves clients between server connections, which exposes any use of session state.
         let config = format!(
-            "[databases]\npostgres = host=127.0.0.1 port={} user={SUPERUSER}\n[pgbouncer]\n\
+            "[databases]\npostgres = host=127.0.0.1 port={} user={user}\n[pgbouncer]\n\
              listen_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\nauth_type = any\n\
              pool_mode = transaction\ndefault_pool_size = 8\nmax_client_conn = 500\n\
              server_round_robin = 1\nserver_login_retry = 0.1\n",

@@ -173,6 +173,11 @@ impl Proxy {
         self.shared.lock().connections
     }
 
+    /// Counts the chunks that clients have sent. Pipelined requests can share a chunk.
+    pub fn requests(&self) -> u64 {
+        self.shared.lock().requests
+    }
+
     /// How many clients are connected.
     pub fn open(&self) -> usize {
         self.shared.lock().links.values().filter(|link| !link.is_client_gone).count()

@@ -47,6 +47,8 @@ pub(super) struct State {
     pub(super) is_ended: bool,
     /// Connections accepted; the count gives each link its id.
     pub(super) connections: u64,
+    /// Chunks received from clients.
+    pub(super) requests: u64,
     pub(super) links: BTreeMap<u64, Link>,
     /// Links whose threads have not ended yet.
     pub(super) threads: usize,
@@ -83,6 +85,7 @@ impl Shared {
             mode: Mode::Pass,
             is_ended: false,
             connections: 0,
+            requests: 0,
             links: BTreeMap::new(),
             threads: 0,
             writes: 0,
@@ -111,6 +114,8 @@ impl Shared {
     fn arrive(&self, id: u64, direction: Direction, mut bytes: Vec<u8>) -> bool {
         let mut state = self.lock();
         state.rewrite(&mut bytes);
+        let is_request = direction == Direction::Requests && !bytes.is_empty();
+        state.requests = state.requests.saturating_add(is_request.into());
         let Some(link) = state.links.get_mut(&id) else {
             return false;
         };

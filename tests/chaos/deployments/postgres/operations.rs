@@ -35,10 +35,11 @@ impl Database {
             stage.wait().await;
             dump
         };
-        let _fault = stage.begin(NODE, &effects);
+        let fault = stage.begin(NODE, &effects);
         self.pair.primary().load(&format!("DROP SCHEMA quorumlock CASCADE; {script}"));
+        drop(fault);
         if is_empty {
-            self.shorten_quarantine().await;
+            self.shorten_quarantine(stage).await;
         }
         self.replicate_change();
     }
@@ -100,7 +101,11 @@ impl Database {
     }
 
     /// An unused schema has no record of TTLs, so its quarantine is longer than the profile's.
-    pub(super) async fn shorten_quarantine(&self) {
+    pub(super) async fn shorten_quarantine(&self, stage: &Stage<'_>) {
+        if self.plan.setting == Setting::LongTtl {
+            return;
+        }
+        let _fault = stage.begin(NODE, &[Effect::Quarantine]);
         // The command starts a quarantine itself, which would hide a client's failure to do so.
         sleep(Duration::from_secs(3)).await;
         let port = self.pair.primary().port();

@@ -66,10 +66,10 @@ impl Database {
         sleep(stage.dice.up_to(stage.duration / 2)).await;
         self.promote(stage);
         pair.move_address();
-        if is_unused {
-            self.shorten_quarantine().await;
-        }
         drop(fault);
+        if is_unused {
+            self.shorten_quarantine(stage).await;
+        }
         pair.add_standby();
         pair.set_synchronous(pair.is_synchronous);
     }

@@ -79,11 +79,12 @@ impl Database {
     pub(super) async fn switch_over(&self, stage: &Stage<'_>) {
         let pair = &self.pair;
         pair.catch_up();
-        let _fault = stage.begin(NODE, self.recovery_effects());
+        let fault = stage.begin(NODE, self.recovery_effects());
         pair.primary().demote();
         self.promote(stage);
         sleep(stage.dice.up_to(stage.duration / 2)).await;
         pair.move_address();
+        drop(fault);
         pair.set_synchronous(pair.is_synchronous);
     }
 

@@ -125,7 +125,8 @@ impl Pair {
     /// Sets whether commits wait for the standby, and waits until it has all earlier commits.
     pub(super) fn set_synchronous(&self, is_synchronous: bool) {
         let (names, state) = if is_synchronous { ("*", "sync") } else { ("", "async") };
-        self.replication.pass();
+        // Commits must not wait for a standby that is still behind.
+        self.catch_up();
         configure(&self.primary(), "synchronous_standby_names", names);
         self.until_standby(&format!("sync_state = '{state}'"));
         self.catch_up();

@@ -46,7 +46,7 @@ impl Database {
 
     /// Makes the server read-only, revokes a privilege or fills the disk.
     pub(super) async fn reject_writes(&self, stage: &Stage<'_>) {
-        let _fault = stage.begin(NODE, &[Effect::Stall]);
+        let fault = stage.begin(NODE, &[Effect::Stall]);
         let privilege =
             stage.dice.pick(&["UPDATE ON quorumlock.locks", "USAGE ON SCHEMA quorumlock"]);
         let (revoke, grant) =
@@ -60,15 +60,18 @@ impl Database {
                 configure(&self.pair.primary(), "default_transaction_read_only", "off");
             }
         }
+        drop(fault);
+        self.replicate_change();
     }
 
     pub(super) async fn limit_connections(&self, stage: &Stage<'_>) {
         let limit = |count: i32| format!("ALTER ROLE {USER} CONNECTION LIMIT {count}");
-        let _fault = stage.begin(NODE, &[Effect::Stall]);
+        let fault = stage.begin(NODE, &[Effect::Stall]);
         self.pair.primary().sql(&limit(stage.dice.pick(&[0, 2, 5])));
         self.terminate_backends(stage.dice.pick(&[0, 50, 100]));
         stage.wait().await;
         self.pair.primary().sql(&limit(-1));
+        drop(fault);
         self.replicate_change();
     }
 
@@ -76,7 +79,6 @@ impl Database {
         self.pair.primary().sql(change);
         stage.wait().await;
         self.pair.primary().sql(undo);
-        self.replicate_change();
     }
 
     /// Commits durably, so that no crash or failover reverts the operator's last change.

@@ -168,10 +168,14 @@ impl Etcds {
     /// The number of calls to a gRPC method that a member has received since it started.
     #[track_caller]
     pub fn calls(&self, index: usize, method: &str) -> u64 {
-        let metrics = self.members[index].http_get("/metrics").expect("metrics");
         let series = format!("grpc_server_started_total{{grpc_method=\"{method}\"");
-        let line = metrics.lines().find(|line| line.starts_with(&series)).expect("a counter");
-        line.rsplit(' ').next().and_then(|count| count.parse().ok()).expect("an integer")
+        self.metric(index, &series).expect("a counter")
+    }
+
+    /// The value of the first series with this prefix, if the member replies.
+    pub fn metric(&self, index: usize, series: &str) -> Option<u64> {
+        let metrics = self.members[index].http_get("/metrics").ok()?;
+        metrics.lines().find(|line| line.starts_with(series))?.rsplit(' ').next()?.parse().ok()
     }
 
     /// Pauses a member. Its connections stay open.
@@ -199,9 +203,10 @@ impl Etcds {
     #[track_caller]
     pub fn back_up(&self) -> TempDir {
         let backup = tempfile::tempdir().expect("a temporary directory");
-        (0..self.members.len()).for_each(|index| self.freeze(index));
+        let running = || self.members.iter().filter(|member| member.child().is_some());
+        self.pids().into_iter().for_each(freeze);
         copy_directory(self.data.path(), backup.path()).expect("a copy of the data");
-        (0..self.members.len()).for_each(|index| self.thaw(index));
+        running().for_each(|member| member.signal(Signal::CONT));
         backup
     }
 

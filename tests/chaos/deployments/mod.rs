@@ -1,6 +1,7 @@
 //! The built-in deployments. Each schedule starts its own servers.
 
 mod redis;
+mod failover;
 mod etcd;
 mod postgres;
 mod mysql;
@@ -23,5 +24,6 @@ pub(crate) struct Kind {
 }
 
 pub(crate) fn all() -> Vec<Kind> {
-    [redis::KINDS, etcd::KINDS, postgres::KINDS, mysql::KINDS, sqlite::KINDS].concat()
+    [redis::KINDS, failover::KINDS, etcd::KINDS, postgres::KINDS, mysql::KINDS, sqlite::KINDS]
+        .concat()
 }

@@ -90,6 +90,11 @@ impl Cluster {
         Migration { source, target, slot }
     }
 
+    /// Makes a replica follow the lock master.
+    pub fn attach(&self, replica: usize) {
+        self.servers[replica].ok(&["CLUSTER", "REPLICATE", &id(self.master_server())]);
+    }
+
     fn is_settled(&self, server: &Server) -> bool {
         let nodes = text(server, "NODES");
         text(server, "INFO").contains("cluster_state:ok")
@@ -132,6 +137,13 @@ impl Deployment for Cluster {
 
     fn switch_by_hand(&self) {
         self.servers[self.replicas()[0]].ok(&["CLUSTER", "FAILOVER"]);
+    }
+
+    fn set_automatic_failover(&self, replicas: &[usize], is_enabled: bool) {
+        let value = if is_enabled { "no" } else { "yes" };
+        for index in replicas {
+            self.servers[*index].ok(&["CONFIG", "SET", "cluster-replica-no-failover", value]);
+        }
     }
 
     fn relocate(&self, index: usize) {

@@ -33,20 +33,8 @@ pub trait Deployment: Send + Sync {
     /// Waits until all replicas are in sync and all members agree on the topology.
     fn settle(&self);
 
-    /// The processes that decide on failovers.
-    fn peers(&self) -> &[Server] {
-        self.servers()
-    }
-
-    /// The end of each peer's log.
-    fn logs(&self) -> String {
-        let tail = |peer: &Server| {
-            let log = peer.log();
-            let lines: Vec<&str> = log.lines().collect();
-            lines[lines.len().saturating_sub(30)..].join("\n") + "\n\n"
-        };
-        self.peers().iter().map(tail).collect()
-    }
+    /// Sets whether a failure of the lock master leads to a failover. A Cluster changes this on `replicas`.
+    fn set_automatic_failover(&self, replicas: &[usize], is_enabled: bool);
 
     /// Waits for a majority to report the same master, because a busy peer may not reply in time.
     fn agreed_master(&self) -> usize {

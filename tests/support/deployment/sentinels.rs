@@ -9,6 +9,10 @@ use super::{
 
 type Fields = BTreeMap<String, String>;
 
+/// Values of `down-after-milliseconds`.
+const FAST_MS: u32 = 1_000;
+const MANUAL_MS: u32 = 600_000;
+
 pub struct Sentinels {
     servers: Vec<Server>,
     peers: Vec<Server>,
@@ -19,17 +23,17 @@ pub struct Sentinels {
 impl Sentinels {
     /// Fails over after one second, and uses Sentinel's default gossip periods.
     pub fn start() -> Self {
-        Self::launch(1_000, false)
+        Self::launch(FAST_MS, false)
     }
 
     /// Like [`Self::start`], with shorter gossip periods.
     pub fn fast() -> Self {
-        Self::launch(1_000, true)
+        Self::launch(FAST_MS, true)
     }
 
     /// Like [`Self::fast`], but only fails over on request.
     pub fn manual() -> Self {
-        Self::launch(600_000, true)
+        Self::launch(MANUAL_MS, true)
     }
 
     fn launch(down_after_ms: u32, has_short_periods: bool) -> Self {
@@ -90,6 +94,11 @@ impl Sentinels {
         format!("redis-sentinel://{}?sentinelServiceName=mymaster", self.peers[index].addr())
     }
 
+    pub fn restart_sentinel(&self, index: usize) {
+        self.peers[index].restart();
+        self.set_periods(index);
+    }
+
     /// Restarts a sentinel on a new port with the same ID.
     pub fn relocate_sentinel(&self, index: usize) {
         self.peers[index].relocate();
@@ -131,10 +140,6 @@ impl Deployment for Sentinels {
         &self.servers
     }
 
-    fn peers(&self) -> &[Server] {
-        &self.peers
-    }
-
     fn master(&self) -> Option<usize> {
         let report = |sentinel: &Server| {
             let address = sentinel.command(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster"]);
@@ -148,6 +153,13 @@ impl Deployment for Sentinels {
             self.peers[0].command(&["SENTINEL", "FAILOVER", "mymaster"])
                 == Reply::Text("OK".to_owned())
         });
+    }
+
+    fn set_automatic_failover(&self, _replicas: &[usize], is_enabled: bool) {
+        let ms = if is_enabled { FAST_MS } else { MANUAL_MS }.to_string();
+        for sentinel in &self.peers {
+            sentinel.ok(&["SENTINEL", "SET", "mymaster", "down-after-milliseconds", &ms]);
+        }
     }
 
     fn relocate(&self, index: usize) {

@@ -1,1 +1,0 @@
-pub(super) const KINDS: &[super::Kind] = &[];

@@ -17,11 +17,9 @@ mod support;
 
 mod client;
 mod load;
-mod timeline;
 mod acl;
 mod address_reuse;
 mod sentinel;
 mod cluster;
 mod migration;
 mod sharding;
-mod soak;

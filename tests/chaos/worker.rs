@@ -37,7 +37,11 @@ pub(crate) fn clock() -> Micros {
 
 pub(crate) fn main() -> ExitCode {
     let read_line = || io::stdin().lines().next()?.ok();
-    let Start { role, urls, origin } = serde_json::from_str(&read_line().unwrap()).unwrap();
+    let Start { mut role, urls, origin } = serde_json::from_str(&read_line().unwrap()).unwrap();
+    // On PostgreSQL, this is a setting of the database, and the builder rejects it.
+    if urls.starts_with("postgres:") && role.plan.setting == Setting::TrustDurability {
+        role.plan.setting = Setting::Default;
+    }
     let (sender, commands) = unbounded_channel();
     thread::spawn(move || {
         while let Some(line) = read_line() {

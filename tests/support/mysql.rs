@@ -89,10 +89,14 @@ impl MySql {
 
     /// Shuts the server down cleanly, and starts it with one more option.
     pub fn restart_with(&mut self, arg: &str) {
-        self.sql("SHUTDOWN");
-        self.child.lock().unwrap().take().unwrap().wait().unwrap();
+        self.shut_down();
         self.args.push(arg.to_owned());
         self.restart();
+    }
+
+    pub fn shut_down(&self) {
+        self.sql("SHUTDOWN");
+        self.child.lock().unwrap().take().unwrap().wait().unwrap();
     }
 
     pub fn kill(&self) {
@@ -122,6 +126,48 @@ impl MySql {
         self.sql("START REPLICA");
     }
 
+    /// Replaces the tables with those of `primary`, and replicates from there. Requires MariaDB.
+    pub fn copy_and_replicate_from(&self, primary: &Self) {
+        let (port, dump) = (primary.port, primary.dump(&["--master-data"]));
+        self.load(&format!(
+            "STOP REPLICA; RESET REPLICA ALL; SET sql_log_bin = 0;
+            CHANGE MASTER TO MASTER_HOST='127.0.0.1', MASTER_PORT={port}, MASTER_USER='root', MASTER_USE_GTID=no;
+            {dump}
+            START REPLICA;"
+        ));
+    }
+
+    /// Waits until this replica has applied all writes that `primary` has logged so far.
+    pub fn catch_up_with(&self, primary: &Self) {
+        let (file, offset) = primary.log_position();
+        let events = self.sql(&format!("SELECT MASTER_POS_WAIT('{file}', {offset}, 60)"));
+        assert!(events.parse::<u64>().is_ok(), "replication has stopped: {}", self.log());
+    }
+
+    /// Returns the file and the offset at which the binary log ends.
+    pub fn log_position(&self) -> (String, u64) {
+        let status = self.sql("SHOW MASTER STATUS");
+        let mut columns = status.split('\t');
+        (columns.next().unwrap().to_owned(), columns.next().unwrap().parse().unwrap())
+    }
+
+    /// Dumps `app` without locking its tables. Requires MariaDB.
+    pub fn dump(&self, options: &[&str]) -> String {
+        let mut command = Command::new(tool("mariadb-dump"));
+        command.args(["--no-defaults", "-uroot", "--single-transaction", "--hex-blob", "-S"]);
+        let output = command.arg(self.socket()).args(options).arg("app").output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    /// Runs a script, which can be too long for a command line.
+    pub fn load(&self, script: &str) {
+        let path = self.dir.path().join("script.sql");
+        fs::write(&path, script).unwrap();
+        let output = self.client().arg("app").stdin(File::open(path).unwrap()).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    }
+
     /// Runs SQL as `root` in `app`, and returns the rows as text.
     #[track_caller]
     pub fn sql(&self, sql: &str) -> String {
@@ -129,9 +175,7 @@ impl MySql {
     }
 
     pub fn run(&self, database: &str, sql: &str) -> Result<String, String> {
-        let mut command = Command::new(tool(if is_mariadb() { "mariadb" } else { "mysql" }));
-        command.args(["--no-defaults", "-uroot", "-NB", "-S"]).arg(self.socket());
-        let output = command.args(["-e", sql, database]).output().unwrap();
+        let output = self.client().args(["-e", sql, database]).output().unwrap();
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
         if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
     }
@@ -146,6 +190,12 @@ impl MySql {
 
     pub fn url(&self) -> String {
         format!("mysql://root@127.0.0.1:{}/app", self.port)
+    }
+
+    fn client(&self) -> Command {
+        let mut command = Command::new(tool(if is_mariadb() { "mariadb" } else { "mysql" }));
+        command.args(["--no-defaults", "-uroot", "-NB", "-S"]).arg(self.socket());
+        command
     }
 
     fn socket(&self) -> PathBuf {

@@ -291,6 +291,39 @@ async fn queued_write_grants_nothing_in_a_restored_file() {
     assert!(error.to_string().contains("may have lost locks"), "{error}");
 }
 
+#[cfg(unix)]
+#[tokio::test]
+async fn pool_follows_a_replaced_file_and_grants_nothing_in_it() {
+    for has_old_connection in [false, true] {
+        let file = File::new();
+        let options = SqliteConnectOptions::new().filename(file.path()).create_if_missing(true);
+        let pool = SqlitePoolOptions::new().max_connections(1).connect_with(options).await.unwrap();
+        let (store, backup) =
+            (SqliteStore::from_pool(pool.clone()), file.path().with_extension("backup"));
+        store.probe(&Probe::default()).await.unwrap();
+        fs::copy(file.path(), &backup).unwrap();
+        store.put("x", None, &lock(HOUR)).await.unwrap().unwrap();
+
+        let connection = pool.acquire().await.unwrap();
+        fs::rename(backup, file.path()).unwrap();
+        if has_old_connection {
+            // The store detects the new file while the application uses the connection.
+            store.put("x", None, &lock(HOUR)).await.unwrap_err();
+            drop(connection);
+        } else {
+            connection.close().await.unwrap();
+        }
+        let taken = store.put("x", None, &lock(HOUR)).await;
+        assert!(matches!(taken, Err(StoreError::Quarantined(_))), "{taken:?}");
+
+        // The first write finds the old connection.
+        let record = Entry::new(None, HOUR, "");
+        store.put("first", None, &record).await.ok();
+        store.put("second", None, &record).await.unwrap().unwrap();
+        assert_eq!(store.get("x").await.unwrap(), None);
+    }
+}
+
 #[tokio::test]
 async fn hard_link_and_copy_of_the_file_do_not_split_the_clients() {
     let file = File::new();

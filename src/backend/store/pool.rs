@@ -53,6 +53,14 @@ impl<DB: Database> SharedPool<DB> {
         left.checked_sub(1).map(|fewer| *left = fewer).is_some()
     }
 
+    /// Closes the pool's idle connections.
+    #[cfg(feature = "sqlite")]
+    pub(super) fn discard_idle(&self) {
+        for mut connection in (0..self.pool.num_idle()).map_while(|_| self.pool.try_acquire()) {
+            connection.close_on_drop();
+        }
+    }
+
     pub(super) async fn reserve(&self) -> Result<Reservation<DB>, Error> {
         let permit = Arc::clone(&self.permits).acquire_owned().await;
         Ok(Reservation { pool: self.pool.clone(), permit: permit.map_err(|_| Error::PoolClosed)? })

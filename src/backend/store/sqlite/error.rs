@@ -1,6 +1,6 @@
 //! Classifies SQLite's errors by their effect.
 
-use sqlx::Error;
+use sqlx::{Error, error::DatabaseError};
 
 use crate::backend::store::error::{Result, StoreError};
 
@@ -35,6 +35,11 @@ pub(super) fn cause(error: &Error) -> Option<Cause> {
         1 | 11 | 26 => Some(Cause::Unusable),
         _ => None,
     }
+}
+
+/// Whether a write failed with `SQLITE_READONLY_DBMOVED`, because its file was deleted or replaced.
+pub(super) fn is_moved(error: &Error) -> bool {
+    error.as_database_error().and_then(DatabaseError::code).is_some_and(|code| code == "1032")
 }
 
 pub(super) fn has<T>(result: &sqlx::Result<T>, expected: Cause) -> bool {

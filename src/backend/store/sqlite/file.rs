@@ -15,7 +15,7 @@ use sqlx::{
 };
 use tokio::{sync::MutexGuard, time::sleep};
 
-use super::error::{Cause, has};
+use super::error::{Cause, has, is_moved};
 use crate::{
     backend::store::{
         connections::{Checkout, Connections},
@@ -109,13 +109,15 @@ impl Database {
 
     /// Returns the ID of the file at `path`, so that connections follow the path to a new file.
     fn identify(&self) -> sqlx::Result<u64> {
-        if let Connections::Shared(_) = self.connections {
-            return Ok(0);
-        }
         let (metadata, mut known) = (self.path.metadata(), self.file.lock());
         let id = metadata.as_ref().map_or(0, file_id);
         match *known {
-            Some((old, _)) if old != id => *known = Some((id, Some(Clock::System.now()))),
+            Some((old, _)) if old != id => {
+                *known = Some((id, Some(Clock::System.now())));
+                if let Connections::Shared(pool) = &self.connections {
+                    pool.discard_idle();
+                }
+            }
             None if metadata.is_ok() => *known = Some((id, None)),
             Some(_) | None => {}
         }
@@ -141,10 +143,18 @@ impl Database {
         query: impl Execute<'q, Sqlite> + 'q,
     ) -> sqlx::Result<Vec<SqliteRow>> {
         let mut checkout = match &self.connections {
-            Connections::Shared(pool) => Checkout::Shared(borrow(pool).await?),
+            Connections::Shared(pool) => {
+                // The pool's options decide whether a missing file is an error.
+                self.identify().ok();
+                Checkout::Shared(borrow(pool).await?)
+            }
             private @ Connections::Private(_) => private.checkout(self.identify()?).await?,
         };
         let rows = checkout.connection().fetch_all(query).await;
+        if let Checkout::Shared(borrowed) = &mut checkout {
+            // A connection that was in use when the file was replaced still has the old one.
+            borrowed.is_reusable = !rows.as_ref().is_err_and(is_moved);
+        }
         // SQLite silently opens a file read-only, so a connection would outlast a change of permissions.
         if rows.is_ok() || has(&rows, Cause::Busy) || has(&rows, Cause::Constraint) {
             checkout.keep();

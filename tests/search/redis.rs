@@ -227,7 +227,7 @@ impl Redis {
             "duplicated requests" => {
                 (link.duplicate_request, link.duplicate_delay_ms) =
                     (percent, dice.pick(&[0, 50, 4_000]));
-                effects.push(Reordering);
+                effects.extend([Reordering, RevivedTickets]);
             }
             "slow network" => {
                 (link.latency_ms, effects) = ((1, dice.pick(&[40, 140])), vec![Latency])

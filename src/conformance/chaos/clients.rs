@@ -9,7 +9,10 @@ use std::{
 
 use futures::future::join_all;
 use tokio::{
-    sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel},
+    sync::{
+        Mutex,
+        mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel},
+    },
     time::{sleep, timeout},
 };
 
@@ -38,6 +41,8 @@ pub(super) struct Clients<'a> {
     /// In the order of their arrival.
     entries: RefCell<Vec<Entry>>,
     running: RefCell<BTreeMap<ClientId, Running>>,
+    /// Keeps a restart from starting a client during a fault that must have none.
+    restart: Mutex<()>,
     launched: Cell<ClientId>,
     faults: Cell<u32>,
     /// The client that was last granted a long-held lock.
@@ -58,6 +63,7 @@ impl<'a> Clients<'a> {
             sender,
             entries: RefCell::default(),
             running: RefCell::default(),
+            restart: Mutex::default(),
             launched: Cell::default(),
             faults: Cell::default(),
             holder: Cell::default(),
@@ -154,12 +160,14 @@ impl<'a> Clients<'a> {
     }
 
     pub(super) async fn stop_and_replace(&self, client: ClientId) {
+        let _turn = self.restart.lock().await;
         if let Some(slot) = self.stop(client).await {
             self.start(slot);
         }
     }
 
     pub(super) async fn without_any(&self, fault: impl Future<Output = ()>) {
+        let _turn = self.restart.lock().await;
         let slots = join_all(self.ids().into_iter().map(|client| self.stop(client))).await;
         fault.await;
         slots.into_iter().flatten().for_each(|slot| self.start(slot));

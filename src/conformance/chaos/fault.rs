@@ -20,6 +20,8 @@ pub enum Effect {
     LostRecords,
     /// The nodes lose all their data, so that a new client can mistake them for a new deployment.
     Emptied,
+    /// A restore or a repeated Redis request can make a used ticket valid again.
+    RevivedTickets,
     /// Requests may run twice, or after a later request of the same client.
     Reordering,
     /// A wall clock jumps forward.

@@ -43,6 +43,11 @@ pub trait Deployment {
     fn requests(&self) -> Option<u64> {
         None
     }
+
+    /// Returns whether a client that was just paused holds a file lock, and so stalls all others.
+    fn is_blocked(&self) -> LocalBoxFuture<'_, bool> {
+        Box::pin(async { false })
+    }
 }
 
 const PAUSE: &str = "client pause";
@@ -198,6 +203,8 @@ impl Nemesis<'_> {
                 let Some(process) = clients.process(victim) else { return };
                 let _fault = stage.begin_for_victim(&stage.all_nodes(), &[Effect::Stall]);
                 process.set_paused(true);
+                let is_blocked = self.deployment.is_blocked().await;
+                let _all = is_blocked.then(|| stage.begin(&stage.all_nodes(), &[Effect::Stall]));
                 stage.wait().await;
                 process.set_paused(false);
             }

@@ -82,7 +82,8 @@ impl Sqlite {
         let sql = format!("VACUUM INTO '{}'", backup.display());
         self.run_briefly(stage, &[Effect::Stall], &sql).await;
         stage.wait().await;
-        self.change_file(stage, &LOSS, || fs::rename(&backup, self.path()).unwrap()).await;
+        let effects = [&LOSS[..], &[Effect::RevivedTickets]].concat();
+        self.change_file(stage, &effects, || fs::rename(&backup, self.path()).unwrap()).await;
     }
 
     async fn cause(&self, name: &str, stage: &Stage<'_>) {
@@ -121,7 +122,7 @@ impl Sqlite {
 
 impl Deployment for Sqlite {
     fn profile(&self) -> Profile {
-        Profile::new("sqlite", 1, self.ttl)
+        Profile { has_local_quarantine: true, ..Profile::new("sqlite", 1, self.ttl) }
     }
 
     fn faults(&self) -> Vec<(&'static str, Lane)> {
@@ -130,6 +131,15 @@ impl Deployment for Sqlite {
 
     fn inject<'a>(&'a self, name: &'a str, stage: &'a Stage<'a>) -> LocalBoxFuture<'a, ()> {
         self.cause(name, stage).boxed_local()
+    }
+
+    fn is_blocked(&self) -> LocalBoxFuture<'_, bool> {
+        Box::pin(async {
+            let mut connection = self.run("PRAGMA busy_timeout = 400").await;
+            let is_blocked = connection.execute("BEGIN EXCLUSIVE").await.is_err();
+            connection.close().await.unwrap();
+            is_blocked
+        })
     }
 }
 

@@ -39,7 +39,9 @@ fn check_entry(facts: &Facts<'_>, entry: &Entry) -> Option<Finding> {
         let text = format!("client {client} failed: {error}");
         Some(finding(Rule::NoPermanentError, text).unless(excuse.or(faults.released(&[client]))))
     } else if entry.event == Event::Ceased {
-        let has_crashed = faults.lives.get(&client).is_none_or(|life| life.to > entry.at);
+        let mut kills = faults.during(Effect::Killed, (0, entry.at));
+        let has_crashed = !kills.any(|span| span.affects(client))
+            && faults.lives.get(&client).is_none_or(|life| life.to > entry.at);
         has_crashed.then(|| finding(Rule::NoPermanentError, format!("client {client} crashed")))
     } else if let Event::Idle { requests: requests @ 1.. } = entry.event {
         let text = format!("client {client} still had {requests} requests or pending releases");

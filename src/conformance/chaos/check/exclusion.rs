@@ -79,8 +79,11 @@ fn overlap(facts: &Facts<'_>, others: &[&Hold<'_>], hold: &Hold<'_>) -> Option<F
     let ids: Vec<_> = others.iter().map(|other| other.id).collect();
     let text = format!("{} was granted to {:?} while {ids:?} held it", hold.lock, hold.id);
     let clients: Vec<_> = ids.iter().map(|id| id.0).chain([hold.client()]).collect();
-    let excuse =
-        facts.faults.broken_assumption(hold.lock, period).or(facts.faults.released(&clients));
+    let must_quarantine = facts.history.profile.has_local_quarantine
+        && facts.faults.witnessed_losses(hold.client(), period);
+    let excuse = (facts.faults.broken_assumption(hold.lock, period))
+        .filter(|excuse| *excuse != Excuse::TotalLoss || !must_quarantine)
+        .or(facts.faults.released(&clients));
     Some(Finding::new(Rule::Exclusion, period, text).of_lock(hold.lock).unless(excuse))
 }
 

@@ -14,7 +14,7 @@ pub enum Excuse {
     KeyMissingElsewhere,
     Outage,
     Quarantine,
-    DuplicatedRequest,
+    RevivedTicket,
     UndoneTooLate,
     LostRecords,
     NotRecorded,
@@ -37,7 +37,7 @@ impl Excuse {
         Self::KeyMissingElsewhere,
         Self::Outage,
         Self::Quarantine,
-        Self::DuplicatedRequest,
+        Self::RevivedTicket,
         Self::UndoneTooLate,
         Self::LostRecords,
         Self::NotRecorded,
@@ -69,7 +69,7 @@ impl Excuse {
             }
             Self::Outage => guarantees("Once faults and quarantine have ended"),
             Self::Quarantine => guarantees("A node that may have lost data leaves that list."),
-            Self::DuplicatedRequest => guarantees("`detach` request that a proxy executes twice"),
+            Self::RevivedTicket => guarantees("A used ticket can become valid again after"),
             Self::UndoneTooLate => {
                 guarantees("An attempt fails, and its undo is over one TTL late")
             }

@@ -109,10 +109,14 @@ impl Faults {
     pub(super) fn is_calm(&self, client: ClientId, period: Period) -> bool {
         let Some(life) = self.lives.get(&client) else { return false };
         // A new deployment can start with a quarantine.
-        let max_start = if client <= 3 { 70 * SECOND } else { 0 } + self.reconnection;
+        let max_start = if self.is_first(life) { 70 * SECOND } else { 0 } + self.reconnection;
         life.ready.min(life.from + max_start) <= period.0
             && period.1 <= life.to
             && !self.leave_no_quorum(self.outages(period).filter(|span| span.affects(client)))
+    }
+
+    fn is_first(&self, life: &Life) -> bool {
+        self.lives.values().all(|other| other.ready >= life.from)
     }
 
     /// Whether the client may have been unable to complete a request at some time in the period.
@@ -141,6 +145,12 @@ impl Faults {
             (self.is_total_loss(period), Excuse::TotalLoss),
         ];
         excuses.into_iter().find_map(|(applies, excuse)| applies.then_some(excuse))
+    }
+
+    /// Whether the client had acquired a lock before each loss of all data in the period.
+    pub(super) fn witnessed_losses(&self, client: ClientId, period: Period) -> bool {
+        let ready = self.lives.get(&client).map_or(Micros::MAX, |life| life.ready);
+        self.during(Effect::Emptied, period).all(|span| ready < span.from)
     }
 
     /// Whether every node was emptied, and a client that had seen none of them before connected.
@@ -173,15 +183,18 @@ fn spans(history: &History) -> Vec<Span> {
 }
 
 fn lives(history: &History) -> BTreeMap<ClientId, Life> {
-    let (mut lives, end) = (BTreeMap::new(), history.end());
+    let (mut lives, mut killed, end) = (BTreeMap::new(), BTreeSet::new(), history.end());
     for entry in &history.entries {
         let mut client = entry.client;
         if let Event::Started { is_released } = entry.event {
-            lives.insert(client, Life { from: entry.at, ready: end, to: end, is_released });
+            // A process can record its start just after the runner has recorded its kill.
+            let to = if killed.contains(&client) { entry.at } else { end };
+            lives.insert(client, Life { from: entry.at, ready: end, to, is_released });
         }
         let mut has_ended = matches!(entry.event, Event::Stopping | Event::Exited { .. });
         if let Event::FaultBegan { fault, .. } = &entry.event {
             (client, has_ended) = (fault.client.unwrap_or_default(), fault.has(Effect::Killed));
+            killed.extend(has_ended.then_some(client));
         }
         let Some(life) = lives.get_mut(&client) else { continue };
         if has_ended {

@@ -140,6 +140,7 @@ impl Finding {
         };
         let is_subject = |entry: &Entry| match (entry.event.hold(), &self.lock) {
             (Some(hold), _) => is_of_lock(&hold),
+            (None, _) if matches!(entry.event, Event::Stalled { .. }) => true,
             (None, Some(_)) => entry.event.is_command(),
             (None, None) => self.client.is_none_or(|client| client == entry.client),
         };
@@ -150,7 +151,6 @@ impl Finding {
                     Event::FaultBegan { .. }
                         | Event::FaultEnded { .. }
                         | Event::Started { .. }
-                        | Event::Stalled { .. }
                         | Event::Stopping
                 )
         };

@@ -122,8 +122,9 @@ fn vacancies(facts: &Facts<'_>) -> Vec<Finding> {
     let (lock, limit) = (plan.lock(Recipe::Election), micros(profile.expiry) + facts.ttl * 3);
     let terms =
         facts.holds.iter().filter(|hold| hold.lock == lock).map(|hold| (hold.from, hold.to));
+    let end = facts.faults.lives.values().map(|life| life.to).max().unwrap_or_default();
     let (mut findings, mut vacant_since) = (Vec::new(), 0);
-    for (from, to) in terms.chain([(facts.history.end(), 0)]) {
+    for (from, to) in terms.chain([(end, 0)]) {
         let starts = (vacant_since..from.saturating_sub(limit)).step_by(500_000);
         let mut windows = starts.map(|start| (start, start + limit)).peekable();
         if let Some(first) = windows.peek().copied() {

@@ -73,10 +73,8 @@ impl Ticket<'_> {
         let mut valid = resumed.filter(|hold| hold.until > hold.from);
         let late = valid.find(|hold| hold.id != successor.id)?;
         let (faults, period) = (&facts.faults, (self.hold.since, late.from));
-        let duplicated =
-            faults.any(Effect::Reordering, period).then_some(Excuse::DuplicatedRequest);
         let excuse = (faults.broken_assumption(late.lock, period))
-            .or(duplicated)
+            .or(faults.any(Effect::RevivedTickets, period).then_some(Excuse::RevivedTicket))
             .or(faults.released(&self.clients()));
         let text = format!(
             "the ticket of {:?} resumed as {:?} after {:?} had held the lock",

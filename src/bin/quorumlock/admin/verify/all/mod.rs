@@ -111,8 +111,6 @@ fn conclude(
     let mut findings = chaos::check(history);
     // As without `--all`, a permanent error means that the settings do not suit the servers.
     findings.retain(|finding| finding.rule != Rule::NoPermanentError);
-    // No client is a candidate during the cleanup.
-    findings.retain(|one| one.rule != Rule::ElectionHasLeader || one.to <= chaos::micros(elapsed));
     let report = Report { history, findings: &findings, tally, elapsed };
     let mut end = report.verdict().0;
     if let Some((path, mut file)) = plot {

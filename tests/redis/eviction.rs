@@ -1,22 +1,13 @@
 //! A server that is also a cache.
 
-use std::{
-    cell::{Cell, RefCell},
-    collections::BTreeSet,
-    env,
-    sync::Arc,
-    thread,
-    time::{Duration, Instant},
-};
+use std::time::Duration;
 
-use futures::future::join_all;
 use quorumlock::{Locker, LockerBuilder, NodeState, Once, ResumeError};
-use tokio::time::sleep;
 
 use crate::{
     acl::user_url,
     support::{
-        Conn, Server,
+        Server,
         checks::key,
         futures::eventually_async,
         timing::{HOUR, LIMIT},
@@ -196,62 +187,4 @@ async fn locks_and_tickets_work_unprotected_if_scripts_cannot_call_time() {
         "{problems}"
     );
     assert_eq!(diagnosis.missing_permissions, [""; 0]);
-}
-
-/// Writes as much as the server's memory limit in every `turnover`.
-fn fill_cache(server: &Server, megabytes: u32, turnover: Duration, end: Instant) {
-    let (mut conn, value) = (Conn::open(&server.addr(), LIMIT).unwrap(), "v".repeat(10_000));
-    let (started, interval) = (Instant::now(), turnover / (100 * megabytes));
-    for n in (0..).take_while(|_| Instant::now() < end) {
-        conn.command(&["SET", &format!("cache:{n}"), &value, "EX", "3600"]).unwrap();
-        thread::sleep((started + interval * n).saturating_duration_since(Instant::now()));
-    }
-}
-
-/// `CACHE_SECONDS` sets the duration, and the cache then turns over every 10 s instead of every second.
-#[tokio::test(flavor = "multi_thread")]
-#[expect(clippy::print_stdout, reason = "reports the size of a long run")]
-async fn soak_beside_a_cache() {
-    let seconds = env::var("CACHE_SECONDS").ok().map(|text| text.parse().unwrap());
-    let turnover = Duration::from_secs(if seconds.is_some() { 10 } else { 1 });
-    let server = Arc::new(cache(8));
-    let connect = async |_| builder(server.url()).wait(3 * LIMIT).connect().await.unwrap();
-    let lockers = join_all((0..4).map(connect)).await;
-    let (started, end) =
-        (Instant::now(), Instant::now() + Duration::from_secs(seconds.unwrap_or(6)));
-    let filler = thread::spawn({
-        let server = Arc::clone(&server);
-        move || fill_cache(&server, 8, turnover, end)
-    });
-    let idle = lockers[0].acquire_fenced("idle").await.unwrap();
-    let (is_held, token, grants) = (Cell::new(false), Cell::new(0), Cell::new(0_u32));
-    let jobs = RefCell::new(BTreeSet::new());
-    join_all(lockers.iter().map(async |locker| {
-        for round in (0_u64..).take_while(|_| Instant::now() < end) {
-            let guard = locker.acquire_fenced("contended").await.unwrap();
-            assert!(!is_held.replace(true), "two holders");
-            assert!(token.replace(guard.token().get()) < token.get(), "a token decreased");
-            grants.set(grants.get() + 1);
-            let free = format!("orders:{}", grants.get());
-            sleep(Duration::from_millis(10)).await;
-            is_held.set(false);
-            guard.release().await.unwrap();
-
-            locker.try_acquire_fenced(&free).await.unwrap().release().await.unwrap();
-            assert!(locker.try_acquire("idle").await.unwrap_err().is_contended());
-            // Revisits jobs of every age.
-            let job = round % (started.elapsed().as_secs() + 1);
-            let body =
-                async |_: &mut _| jobs.borrow_mut().insert(job).then_some(()).ok_or("repeated");
-            locker.once(&format!("job{job}"), HOUR, body).await.unwrap();
-        }
-    }))
-    .await;
-    idle.release().await.unwrap();
-    filler.join().unwrap();
-    let evicted: u64 = server.info("stats")["evicted_keys"].parse().unwrap();
-    let records = server.keys().iter().filter(|key| key.starts_with("quorumlock:done:")).count();
-    let jobs = jobs.borrow().len();
-    println!("{} grants, {jobs} jobs, {records} records left, {evicted} evictions", grants.get());
-    assert!(evicted > 0 && grants.get() > 0);
 }

@@ -10,7 +10,7 @@
 use std::{
     fs::{self, File},
     io,
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::{Child, Command, Stdio},
     sync::{
         Mutex, MutexGuard, PoisonError,
@@ -84,6 +84,18 @@ impl Server {
             let dir = server.dir.path();
             let shim = build_shim(dir).expect("a C compiler, `cc`, to build docker/clock_shim.c");
             server.clock = Some((shim, WallClock::create(dir.join("clock"))));
+            server
+        })
+    }
+
+    /// Combines [`with_args`](Self::with_args) and [`with_clock`](Self::with_clock), using a shim
+    /// that is already built.
+    #[track_caller]
+    pub fn with_shim(args: &[&str], shim: &Path) -> Self {
+        Self::launch_one(|| {
+            let mut server = Self::new(args);
+            let clock = WallClock::create(server.dir.path().join("clock"));
+            server.clock = Some((shim.to_owned(), clock));
             server
         })
     }

@@ -115,11 +115,12 @@ impl Masters {
     }
 
     pub(super) async fn hide_fields(&self, stage: &Stage<'_>, nodes: &[usize]) {
+        let relay = self.relay.as_ref().unwrap();
         let fields: Vec<_> =
             OPTIONAL_FIELDS.into_iter().filter(|_| stage.dice.chance(50)).collect();
         let _fault = stage.begin(nodes, &[]);
-        nodes.iter().for_each(|index| self.relays[*index].hide(&fields));
+        relay.hide(&fields);
         stage.wait().await;
-        nodes.iter().for_each(|index| self.relays[*index].hide(&[]));
+        relay.hide(&[]);
     }
 }

@@ -1,7 +1,7 @@
 //! Independent Redis masters: one, three or five processes, one that is also a cache, or containers.
 //!
-//! A client reaches a [`Node`] through a [`Proxy`] and a [`Relay`]. All faults that send commands to
-//! a node are in one lane, so they find it running.
+//! A client reaches a [`Node`] through a [`Proxy`]. All faults that send commands to a node are in
+//! one lane, so they find it running.
 
 mod docker;
 mod acl;
@@ -72,7 +72,9 @@ struct Masters {
     has_clocks: bool,
     _cache: Option<Cache>,
     proxies: Vec<Proxy>,
-    relays: Vec<Relay>,
+    /// Only a single server has one, because several have too short a node timeout for a second hop
+    /// on a busy machine.
+    relay: Option<Relay>,
     nodes: Vec<Node>,
     _dir: TempDir,
 }
@@ -107,7 +109,8 @@ fn start(name: &'static str, count: usize, plan: &Plan) -> Box<dyn Servers> {
     let nodes: Vec<_> = (0..count).map(node).collect();
     // Some hosted services never report their policy.
     let hidden = (name == EVICTING && dice.chance(30)).then_some("maxmemory_policy");
-    let relays: Vec<_> = nodes.iter().map(|node| Relay::start(node.port(), hidden)).collect();
+    let relay = (count == 1).then(|| Relay::start(nodes[0].port(), hidden));
+    let proxy = |node: &Node| Proxy::start(relay.as_ref().map_or(node.port(), Relay::port));
     // Beside a client with the old ACL, constant evictions would be one endless quarantine.
     let has_cache = name == EVICTING && setting != Setting::OldAcl;
     Box::new(Masters {
@@ -119,8 +122,8 @@ fn start(name: &'static str, count: usize, plan: &Plan) -> Box<dyn Servers> {
         has_evicted: Cell::new(false),
         has_clocks: !matches!(runtime, Runtime::Docker(docker::Image { shim: None, .. })),
         _cache: has_cache.then(|| Cache::start(nodes[0].port())),
-        proxies: relays.iter().map(|relay| Proxy::start(relay.port())).collect(),
-        relays,
+        proxies: nodes.iter().map(proxy).collect(),
+        relay,
         nodes,
         _dir: dir,
     })
@@ -138,7 +141,7 @@ impl Masters {
     }
 
     fn each(&self, nodes: &[usize], action: impl Fn(&Node)) {
-        nodes.iter().for_each(|index| action(&self.nodes[*index]));
+        nodes.iter().map(|index| &self.nodes[*index]).for_each(action);
     }
 
     async fn inject(&self, name: &str, stage: &Stage<'_>) {
@@ -216,7 +219,7 @@ impl Deployment for Masters {
     }
 
     fn requests(&self) -> Option<u64> {
-        Some(self.relays.iter().map(Relay::requests).sum())
+        self.relay.as_ref().map(Relay::requests)
     }
 }
 

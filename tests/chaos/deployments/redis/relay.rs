@@ -31,7 +31,8 @@ impl Relay {
     pub(super) fn start(server_port: u16, always_hidden: Option<&'static str>) -> Self {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let shared = Arc::new(Shared { always_hidden, ..Shared::default() });
-        let relay = Self { port: listener.local_addr().unwrap().port(), shared: shared.clone() };
+        let relay =
+            Self { port: listener.local_addr().unwrap().port(), shared: Arc::clone(&shared) };
         thread::spawn(move || {
             let clients = listener.incoming().flatten();
             for client in clients.take_while(|_| !shared.is_stopped.load(SeqCst)) {

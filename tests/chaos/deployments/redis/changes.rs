@@ -118,7 +118,9 @@ impl Masters {
         let relay = self.relay.as_ref().unwrap();
         let fields: Vec<_> =
             OPTIONAL_FIELDS.into_iter().filter(|_| stage.dice.chance(50)).collect();
-        let _fault = stage.begin(nodes, &[]);
+        // A count that disappears or returns has changed, so unprotected locks may have been evicted.
+        let is_in_doubt = fields.contains(&"evicted_keys") && !self.is_protected();
+        let _fault = stage.begin(nodes, if is_in_doubt { &[Quarantine] } else { &[] });
         relay.hide(&fields);
         stage.wait().await;
         relay.hide(&[]);

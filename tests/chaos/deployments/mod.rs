@@ -24,6 +24,14 @@ pub(crate) struct Kind {
 }
 
 pub(crate) fn all() -> Vec<Kind> {
-    [redis::KINDS, failover::KINDS, etcd::KINDS, postgres::KINDS, mysql::KINDS, sqlite::KINDS]
-        .concat()
+    [
+        redis::KINDS,
+        redis::in_docker().as_slice(),
+        failover::KINDS,
+        etcd::KINDS,
+        postgres::KINDS,
+        mysql::KINDS,
+        sqlite::KINDS,
+    ]
+    .concat()
 }

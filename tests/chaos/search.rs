@@ -1,8 +1,9 @@
-//! Runs schedules on all selected deployments at once.
+//! Runs schedules on the selected deployments: all at once, or two per core in the slice for CI.
 
 use std::{
     collections::BTreeSet,
     panic::{AssertUnwindSafe, catch_unwind},
+    sync::Mutex,
     thread,
     time::{Duration, Instant},
 };
@@ -20,7 +21,7 @@ use crate::{
 /// Spreads the load of starting the servers.
 const STAGGER: Duration = Duration::from_secs(2);
 /// Separates the deployments' seeds, so that they run different plans.
-const SEEDS_EACH: u64 = 1_000_000;
+const SEEDS_EACH: u64 = 1_000_003;
 const SLICE_LENGTH: Duration = Duration::from_secs(25);
 /// A search of this length must reach every fault and outcome.
 const LONG_SEARCH: Duration = Duration::from_secs(30 * 60);
@@ -29,15 +30,18 @@ const MAX_PANICS: u32 = 3;
 
 pub(crate) fn run(settings: &Settings, report: &Report<'_>) -> Result<(), String> {
     settings.deployments.iter().try_for_each(|kind| check_fault_names(*kind, settings))?;
+    let queue = Mutex::new(settings.deployments.iter().zip(0..));
+    let next = || queue.lock().unwrap().next();
+    let cores = thread::available_parallelism().map_or(1, usize::from);
+    let threads = if settings.duration.is_some() { settings.deployments.len() } else { cores * 2 };
     thread::scope(|scope| {
-        for (kind, index) in settings.deployments.iter().zip(0..) {
-            let seed = settings.seed.wrapping_add(SEEDS_EACH * u64::from(index));
-            let search = move || {
-                thread::sleep(STAGGER * index);
-                search(*kind, seed, settings, report);
-            };
-            // The name appears in the message of a panic.
-            thread::Builder::new().name(kind.name.to_owned()).spawn_scoped(scope, search).unwrap();
+        for thread in 0..threads {
+            scope.spawn(move || {
+                thread::sleep(STAGGER * thread.try_into().unwrap());
+                while let Some((kind, index)) = next() {
+                    search(*kind, settings.seed.wrapping_add(SEEDS_EACH * index), settings, report);
+                }
+            });
         }
     });
     Ok(())
@@ -100,7 +104,8 @@ fn plan(kind: Kind, seed: u64, settings: &Settings) -> Plan {
     } else {
         Plan { length: SLICE_LENGTH, ..Plan::draw(seed, &with_default_ttl(kind.settings)) }
     };
-    Plan { only_faults: settings.faults.clone(), ..plan }
+    // Half of the usual rate, so that a small machine can run many deployments at once.
+    Plan { only_faults: settings.faults.clone(), pause: plan.pause * 2, ..plan }
 }
 
 fn with_default_ttl(settings: &[Setting]) -> Vec<Setting> {

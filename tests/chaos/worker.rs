@@ -50,11 +50,19 @@ pub(crate) fn main() -> ExitCode {
     });
     let (client, now) = (role.id, move || clock() - origin);
     let host = Host { now: Box::new(now), append: Box::new(|entry| append(&entry)) };
-    let report_memory = async {
-        loop {
-            sleep(Duration::from_secs(5)).await;
-            let Some(kib) = resident_kib() else { continue };
-            append(&Entry { at: now(), client, event: Event::Memory(kib) });
+    let monitor = async {
+        let (mut since, mut waited) = (now(), time_without_a_core());
+        for second in 1.. {
+            sleep(Duration::from_secs(1)).await;
+            let (at, total) = (now(), time_without_a_core());
+            // On an overloaded machine, calls time out although no single delay is long.
+            if total.saturating_sub(waited) > (at - since) / 2 {
+                append(&Entry { at, client, event: Event::Stalled { since } });
+            }
+            if let Some(kib) = resident_kib().filter(|_| second % 5 == 0) {
+                append(&Entry { at, client, event: Event::Memory(kib) });
+            }
+            (since, waited) = (at, total);
         }
     };
     // Like most services, so that the client renews on its I/O thread.
@@ -62,7 +70,7 @@ pub(crate) fn main() -> ExitCode {
     runtime.unwrap().block_on(async {
         tokio::select! {
             () = workload::run(builder(&urls, role.plan.setting), role.clone(), host, commands) => {}
-            () = report_memory => {}
+            () = monitor => {}
         }
     });
     ExitCode::SUCCESS
@@ -90,6 +98,16 @@ fn from_pool(url: &str) -> LockerBuilder {
 /// Writes the line at once, so that a kill cannot lose or split it.
 fn append(entry: &Entry) {
     io::stdout().write_all((serde_json::to_string(entry).unwrap() + "\n").as_bytes()).ok();
+}
+
+/// Returns how long the threads of this process have waited for the scheduler in total.
+fn time_without_a_core() -> Micros {
+    let threads = fs::read_dir("/proc/self/task").into_iter().flatten().flatten();
+    let nanos = threads.filter_map(|thread| {
+        let statistics = fs::read_to_string(thread.path().join("schedstat")).ok()?;
+        statistics.split(' ').nth(1)?.parse::<u64>().ok()
+    });
+    nanos.sum::<u64>() / 1_000
 }
 
 fn resident_kib() -> Option<u64> {

@@ -7,6 +7,7 @@
 //! | `MUTANT=a,b` | Runs only these mutants |
 //! | `SEARCH=1` | Replaces killers that are missing, ineffective or match several tests |
 //! | `SEEDS=n` | Sets the number of schedules that a search tries; 1000 by default |
+//! | `HUNT=1` | Measures the fault search instead, on the mutants in `hunt.toml` |
 //! | `JOBS=n` | Sets the number of concurrent mutants; one per core by default |
 //!
 //! To direct a search, record a target and a broad filter as the killer first.
@@ -31,6 +32,7 @@ mod tree;
 mod runner;
 mod search;
 mod adapters;
+mod hunt;
 
 use std::{
     cell::LazyCell,
@@ -61,6 +63,9 @@ fn main() -> ExitCode {
     for mutant in catalog::mutants(root()) {
         let site = source::locate(&sources, &mutant).unwrap();
         mutations.push(Mutation::new(mutant, site, &sources));
+    }
+    if env::var("HUNT").is_ok_and(|value| value == "1") {
+        return hunt::run(Tree::new(root(), &sources), mutations);
     }
     let (in_adapters, in_library): (Vec<usize>, Vec<usize>) = selection(&mutations)
         .into_iter()

@@ -34,6 +34,8 @@ pub(crate) struct Tree<'a> {
     pub(crate) path: PathBuf,
     target: PathBuf,
     sources: &'a [Source],
+    /// The Cargo profile.
+    pub(crate) profile: &'static str,
 }
 
 impl<'a> Tree<'a> {
@@ -44,7 +46,7 @@ impl<'a> Tree<'a> {
         }
         let path = target.join("tree");
         copy_files(root, &path, sources);
-        Self { path, target, sources }
+        Self { path, target, sources, profile: "test" }
     }
 
     /// Builds all switched mutants at once. A switch that does not compile is removed, such as a second closure type
@@ -100,7 +102,14 @@ impl<'a> Tree<'a> {
             if *name == "lib" { "--lib".to_owned() } else { format!("--test={name}") }
         };
         let output = Command::new(env!("CARGO"))
-            .args(["test", "--no-run", "--all-features", "--color=never"])
+            .args([
+                "test",
+                "--no-run",
+                "--all-features",
+                "--color=never",
+                "--profile",
+                self.profile,
+            ])
             .arg("--message-format=json-diagnostic-short,json-render-diagnostics")
             .args(targets.iter().map(flag))
             .env("CARGO_TARGET_DIR", &self.target)

@@ -1,7 +1,8 @@
 //! The fault search in virtual time, and the tests of its checker.
 //!
 //! `RUNS` sets the number of schedules, and `FROM` the first seed. `SEED` replays one schedule, and
-//! `TRACE=1` adds the simulator's messages. `FAULT=a,b` draws only these faults.
+//! `TRACE=1` adds the simulator's messages. `FAULT=a,b` draws only these faults. With
+//! `CHAOS_OUT=dir`, a search continues after violations, and saves its summary for the results page.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,

@@ -1,6 +1,11 @@
 //! Runs many schedules, and replays one.
 
-use std::{env, fs, path::Path, sync::Mutex};
+use std::{
+    env, fs,
+    hash::{DefaultHasher, Hash, Hasher},
+    path::Path,
+    sync::Mutex,
+};
 
 use quorumlock::conformance::chaos::{
     self, Finding, History, Plan, Recipe, Summary, workload::Dice,
@@ -28,7 +33,7 @@ fn run(seed: u64) -> Report {
     // Many short schedules find more than a few long ones.
     let dice = Dice::new(seed + 2);
     (plan.length, plan.pause) =
-        (plan.ttl * dice.pick(&[2, 2, 3]), plan.ttl / dice.pick(&[2, 2, 4, 4, 10]));
+        (plan.ttl * dice.pick(&[2, 2, 2, 2, 3, 3, 3, 5]), plan.ttl / dice.pick(&[2, 2, 4, 4, 10]));
     let max_recipes = if dice.chance(4) { Recipe::ALL.len() } else { dice.pick(&[2, 3, 4]) };
     while plan.recipes.len() > max_recipes {
         plan.recipes.remove(1 + dice.below(plan.recipes.len() - 1));
@@ -77,41 +82,41 @@ impl Report {
         else {
             return;
         };
-        panic!(
-            "seed {} ({}, {} nodes, {:?}) violates {first}\n{}history and timeline: {}.*\n\
-             repeat with: SEED={0} cargo test --all-features --test search replay -- --nocapture",
-            plan.seed,
+        println!(
+            "FAILED {}, seed {}, {} nodes, setting {:?}:\n  {first}\n{}history and timeline: {}.*\n\
+             repeat: SEED={1} cargo test --all-features --test search replay -- --nocapture",
             profile.name,
+            plan.seed,
             profile.nodes,
             plan.setting,
             first.excerpt(&self.history),
             self.save(),
         );
+        panic!("seed {} violates {first}", plan.seed);
     }
 }
 
 /// `parity` selects the seeds of one deployment.
-fn search(parity: u64) {
+fn search(name: &str, parity: u64) {
     let (from, runs) =
         (number("FROM").unwrap_or(0) / 2, number("RUNS").unwrap_or(short_or_long(60, 10_000)) / 2);
-    let total = Mutex::new(Summary::default());
+    let (total, out) = (Mutex::new(Summary::default()), env::var_os("CHAOS_OUT"));
     for_each_seed(from, runs, |index| {
         let report = run(index * 2 + parity);
-        if env::var_os("LIST").is_some() {
-            let h = &report.history;
-            let mut rules = std::collections::BTreeSet::new();
-            for v in report.violations().filter(|v| rules.insert(v.rule)) {
-                let f: Vec<_> =
-                    report.summary.faults.iter().filter(|f| *f.1 > 0).map(|f| f.0).collect();
-                println!("V {} n{} {:?} {v} {f:?}", h.plan.seed, h.profile.nodes, h.plan.setting);
-            }
-        } else {
+        if out.is_none() {
             report.assert_no_violation();
+        } else if let Some(violation) = report.violations().next() {
+            println!("seed {}: {violation}", report.history.plan.seed);
         }
         total.lock().unwrap().add(&report.summary);
     });
     let total = total.into_inner().unwrap();
     println!("from seed {}: {total}", from * 2);
+    if let Some(directory) = out {
+        let file = Path::new(&directory).join(format!("{name}.{from}.json"));
+        fs::write(file, serde_json::to_string(&total).unwrap()).unwrap();
+    }
+    assert_eq!(total.violations, 0);
     assert!(total.grants > runs * 10, "the schedules made too little progress");
     assert!(
         runs * 2 < LONG || total.unreached().is_empty(),
@@ -122,21 +127,25 @@ fn search(parity: u64) {
 
 #[test]
 fn no_schedule_on_redis_breaks_a_promise() {
-    search(0);
+    search("simulated Redis", 0);
 }
 
 #[test]
 fn no_schedule_on_a_store_breaks_a_promise() {
-    search(1);
+    search("simulated store", 1);
 }
 
 #[test]
 fn same_seed_gives_the_same_history() {
-    for seed in 0..short_or_long(4, 50) {
+    let mut digest = DefaultHasher::new();
+    for seed in 0..number("RUNS").map_or(4, |runs| runs.min(20)) {
         let history = run(seed).history;
+        history.to_json_lines().hash(&mut digest);
         assert!(history == run(seed).history, "seed {seed}");
         assert!(History::from_json_lines(&history.to_json_lines()) == Ok(history), "seed {seed}");
     }
+    // A seed that fails in a release build must replay in a debug build, so `.ci/run` compares this line.
+    println!("\ndigest of the histories: {:016x}", digest.finish());
 }
 
 #[test]

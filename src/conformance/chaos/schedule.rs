@@ -182,7 +182,7 @@ impl Nemesis<'_> {
         let mut rest = ttl / 10 + dice.up_to(ttl / 2);
         while !names.is_empty() && Instant::now() + rest < end {
             sleep(rest).await;
-            let percent = dice.pick(&[1, 5, 10, 20, 30, 40, 40, 80, 120, 220]);
+            let percent = dice.pick(&[1, 5, 10, 20, 30, 35, 40, 80, 120, 160, 220, 500]);
             let stage = Stage {
                 name: first.next().unwrap_or_else(|| dice.pick(&names)),
                 clients: self.clients,

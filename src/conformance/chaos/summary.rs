@@ -76,6 +76,8 @@ impl Summary {
                     jobs.iter().find(|job| job.1 == *lock).map(|job| format!("{:?} run", job.0));
             } else if let Event::Renewed { .. } = entry.event {
                 outcome = Some("hold renewed".to_owned());
+            } else if let Event::Stalled { .. } = entry.event {
+                outcome = Some("client stalled".to_owned());
             } else if let Event::Ended { is_lost, .. } = entry.event {
                 outcome = Some(if is_lost { "hold lost" } else { "hold ended" }.to_owned());
             } else if let Event::Returned { call, outcome: result, .. } = &entry.event {

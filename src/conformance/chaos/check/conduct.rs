@@ -14,8 +14,8 @@ use super::{
     seconds,
 };
 
-/// Covers two inspections of a node and their timeouts.
-const MAX_DISAGREEMENT: Micros = 16 * SECOND;
+/// Covers the interval between two inspections of a node, and the timeout of one.
+const MAX_DISAGREEMENT: Micros = 10 * SECOND;
 /// How long an outage lasts before the clients must have slowed down.
 const SLOWDOWN: Micros = 10 * SECOND;
 /// The requests per node for each call, and for each second of a recipe's polling, of a held lock's

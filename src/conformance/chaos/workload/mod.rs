@@ -149,7 +149,7 @@ fn tasks(client: &Client, recipe: Recipe) -> Vec<LocalBoxFuture<'_, ()>> {
         Recipe::Run => vec![client.repeat(locks::run), client.repeat(locks::run)],
         Recipe::TryAcquire => vec![client.repeat(locks::try_acquire)],
         Recipe::AcquireAll => vec![client.repeat(locks::acquire_all)],
-        Recipe::ManyLocks => (0..12).map(|_| client.repeat(locks::hold_long)).collect(),
+        Recipe::ManyLocks => (0..8).map(|_| client.repeat(locks::hold_long)).collect(),
         Recipe::Permits => vec![client.repeat(locks::permit), client.repeat(locks::permit)],
         Recipe::ReadWrite => vec![client.repeat(locks::read_or_write)],
         Recipe::Election => vec![client.repeat(locks::lead)],

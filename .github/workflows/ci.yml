@@ -103,7 +103,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - run: tests/run --test redis --test hosted --test failover --test conformance
-      - run: cargo test --all-features --test chaos
+      - run: docker pull "$QUORUMLOCK_IMAGE" && DEPLOYMENT=redis-docker cargo test --all-features --test chaos
 
   stores:
     strategy:
@@ -138,7 +138,7 @@ jobs:
       - run: rustup toolchain install nightly --profile minimal
       - run: cargo update
       - run: tests/run
-      - run: SEED=$RANDOM CHAOS_SECONDS=900 cargo test --all-features --test chaos
+      - run: CHAOS_SECONDS=900 cargo test --all-features --release --test chaos
       # Build the documentation with the docs.rs configuration.
       - run: cargo doc --no-deps --all-features
         env:

@@ -8,13 +8,13 @@ use crate::{
 };
 
 /// The targets that need no server.
-pub(crate) const IN_PROCESS: [&str; 2] = ["lib", "sim"];
+pub(crate) const IN_PROCESS: [&str; 3] = ["lib", "sim", "search"];
 /// Searched only for mutants without a recorded target.
 pub(crate) const WITH_SERVERS: [&str; 4] = ["redis", "hosted", "failover", "etcd"];
-/// Tests that are slow, or that fail on any change in behaviour.
-const EXCLUDED: [&str; 5] = ["fencing::model", "volume::", "routine_faults", "soak::", "digest::"];
-/// The tests that replay the schedule `SEED`.
-const REPLAYS: [&str; 2] = ["volume::replay", "routine::trace"];
+/// Tests that are slow, or that depend on a seed.
+const EXCLUDED: [&str; 5] = ["fencing::model", "soak::", "::no_schedule_", "::same_seed", REPLAY];
+/// The test in `search` that replays the schedule `SEED`.
+const REPLAY: &str = "schedules::replay";
 /// A failure is preferred to a hang, until this many tests have hung.
 const MAX_HANGS: usize = 4;
 
@@ -41,7 +41,8 @@ pub(crate) fn search(trial: &Trial<'_>, previous: Option<&Killer>) -> Option<Kil
         .filter(|filter| is_useful(&filter.target))
         .find_map(|filter| fastest(trial, filter))
     else {
-        return (is_useful("sim") && previous.is_none_or(|killer| killer.target == "sim"))
+        let is_simulated = |killer: &Killer| ["sim", "search"].contains(&&*killer.target);
+        return (is_useful("search") && previous.is_none_or(is_simulated))
             .then(|| first_seed(trial))?;
     };
     // Without its module path, the name stays valid when the test moves.
@@ -75,21 +76,9 @@ fn fastest(trial: &Trial<'_>, filter: &Killer) -> Option<Killer> {
 
 fn first_seed(trial: &Trial<'_>) -> Option<Killer> {
     let seeds: u64 = env::var("SEEDS").map_or(1_000, |seeds| seeds.parse().unwrap());
-    let replay = |test: &str, seed: u64| Killer {
-        target: "sim".to_owned(),
-        test: test.to_owned(),
-        seed: Some(seed),
-    };
-    // Routine schedules are much longer, so fewer are tried.
-    let mut schedules = (0..seeds)
-        .flat_map(|seed| {
-            [
-                Some(replay(REPLAYS[0], seed)),
-                (seed % 10 == 0).then(|| replay(REPLAYS[1], seed / 10)),
-            ]
-        })
-        .flatten();
-    schedules.find(|test| {
+    let replay =
+        |seed| Killer { target: "search".to_owned(), test: REPLAY.to_owned(), seed: Some(seed) };
+    (0..seeds).map(replay).find(|test| {
         trial.run(test, Duration::from_secs(10)) != Outcome::Passed && trial.check(test).is_ok()
     })
 }

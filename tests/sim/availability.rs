@@ -111,6 +111,19 @@ async fn waiters_beyond_the_capacity_leave_room_for_other_callers() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn callers_of_one_lock_leave_room_for_another_lock() {
+    for wait_ms in [0, 30_000] {
+        let cluster = SimCluster::new(3);
+        let builder = Locker::builder().max_in_flight(16).wait(MS(wait_ms));
+        let (_, locker) = connect(&cluster, builder).await;
+        let load = join_all((0..50).map(async |_| locker.acquire("r").await.map(drop)));
+        let (load, other) = futures::future::join(load, locker.try_acquire("other")).await;
+        assert!(other.is_ok(), "{other:?}");
+        assert!(wait_ms == 0 || load.iter().all(Result::is_ok), "{load:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn renewal_is_sent_while_acquires_fill_the_capacity() {
     let cluster = SimCluster::new(1);
     let (process, locker) = connect(&cluster, impatient().max_in_flight(2)).await;

@@ -196,7 +196,7 @@ fn failover_schedules_preserve_exclusion_and_recover() {
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         runtime.enable_time().start_paused(true).build().unwrap().block_on(run_schedule(seed))
     };
-    let seeds = crate::volume::short_or_long(10, 30);
+    let seeds = crate::support::seeds::short_or_long(10, 30);
     let acquisitions: usize = (0..seeds).map(run).sum();
     assert!(acquisitions as u64 > 2 * seeds, "only {acquisitions} acquisitions");
 }

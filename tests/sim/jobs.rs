@@ -120,7 +120,7 @@ async fn job_runs_although_abandoned_votes_are_split() {
 /// Three replicas whose timers differ by up to 400 ms, and a node that restarts now and then.
 #[tokio::test(start_paused = true)]
 async fn job_runs_once_in_each_of_many_periods() {
-    const PERIODS: usize = crate::volume::short_or_long(150, 1_000);
+    const PERIODS: usize = crate::support::seeds::short_or_long(150, 1_000);
     const PERIOD: Duration = Duration::from_secs(10);
     let cluster = SimCluster::new(3);
     let began = Instant::now() + PERIOD;

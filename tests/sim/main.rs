@@ -1,7 +1,6 @@
-//! Thousands of schedules in virtual time, each a function of its seed.
+//! Scenarios on simulated Redis servers, in virtual time. The random fault search is in `tests/search`.
 //!
-//! `SEED=123 cargo test --features sim --test sim replay -- --nocapture` replays one schedule and
-//! prints its trace. `RUNS` sets the number of schedules and `FROM` the first seed.
+//! `RUNS` sets the length of `script_search`, and `FROM` its first seed.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -23,6 +22,7 @@ mod support {
     pub mod admit;
     pub mod conformance;
     pub mod futures;
+    pub mod seeds;
     pub mod sim_world;
     pub mod timing;
 }
@@ -40,6 +40,8 @@ mod waiting;
 mod far;
 mod availability;
 mod failing_servers;
+mod reconnection;
+mod time_limits;
 mod force_release;
 mod late_renewals;
 mod confirmation;
@@ -63,26 +65,14 @@ mod permit_load;
 mod mixed_load;
 mod fast_paths;
 mod tickets;
-mod workload_tickets;
 mod read_write;
-mod recipe;
 mod raw_keys;
 mod restarts;
-mod restart_search;
 mod eviction;
 mod eviction_count;
 mod ties;
 mod token_order;
 mod optional_commands;
 mod nodes;
-mod plan;
-mod contended;
-mod history;
-mod workload;
-mod run;
-mod volume;
 mod script_search;
-mod routine;
-mod regressions;
-mod digest;
 mod matrix;

@@ -12,8 +12,7 @@ use tokio::{
 
 use crate::{
     several::{left_behind, process},
-    support::timing::MS,
-    volume::short_or_long,
+    support::{seeds::short_or_long, timing::MS},
 };
 
 async fn pair() -> (SimCluster, Locker, Locker) {

@@ -52,7 +52,7 @@ impl Drop for Inside<'_> {
 
 #[tokio::test(start_paused = true)]
 async fn contended_permits_are_fully_used_and_fair() {
-    const LENGTH: Duration = Duration::from_secs(crate::volume::short_or_long(25, 60));
+    const LENGTH: Duration = Duration::from_secs(crate::support::seeds::short_or_long(25, 60));
     let (cluster, occupancy) = (SimCluster::new(3), Arc::new(Mutex::new(Occupancy::default())));
     let (began, mut clients) = (Instant::now(), Vec::new());
     for number in 0..20 {

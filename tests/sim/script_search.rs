@@ -12,10 +12,9 @@ use quorumlock::{
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio::time::{Duration, sleep};
 
-use crate::{
-    plan::pick,
-    support::admit::Admitted,
-    volume::{for_each_seed, from_and_runs},
+use crate::support::{
+    admit::Admitted,
+    seeds::{for_each_seed, from_and_runs},
 };
 
 const KEY: &str = "test:lock:a";
@@ -156,6 +155,16 @@ async fn play(steps: &[(Step, usize)], denied: Option<&str>) -> Option<usize> {
     None
 }
 
+fn pick<'a, T>(rng: &mut StdRng, of: &'a [T]) -> &'a T {
+    &of[rng.random_range(0..of.len())]
+}
+
+/// Returns one of the scripts' optional commands for a quarter of the seeds.
+fn denied_command(rng: &mut StdRng) -> Option<&'static str> {
+    let command = *pick(rng, &["TIME", "ZADD", "ZPOPMIN", "ZREMRANGEBYLEX", "PUBLISH"]);
+    rng.random_ratio(1, 4).then_some(command)
+}
+
 #[test]
 fn only_its_owner_takes_away_a_counted_vote() {
     let weighted: Vec<Step> =
@@ -165,7 +174,7 @@ fn only_its_owner_takes_away_a_counted_vote() {
         let rng = &mut StdRng::seed_from_u64(seed);
         let mut steps: Vec<_> =
             (0..80).map(|_| (*pick(rng, &weighted), rng.random_range(0..3))).collect();
-        let denied = crate::plan::denied_command(rng);
+        let denied = denied_command(rng);
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_time()
             .start_paused(true)

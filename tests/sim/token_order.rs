@@ -71,6 +71,29 @@ async fn token_increases_after_a_client_with_a_slow_clock_readmits_a_node() {
     assert!(later > earlier, "{later} after {earlier}");
 }
 
+/// The two quorums share only node 1, whose counter is behind until the first holder raises it.
+#[tokio::test(start_paused = true)]
+async fn token_increases_without_the_node_that_issued_the_previous_one() {
+    let cluster = SimCluster::new(3);
+    cluster.count_in_steps(1);
+    let locker = connect(&cluster.client()).await;
+    let acquire_without = async |nodes: &[usize]| {
+        for node in nodes {
+            cluster.set_key(*node, "quorumlock:lock:x", Some("another"), Some(MS(50)));
+        }
+        let token = locker.try_acquire_fenced("x").await.map(|guard| guard.token());
+        sleep(MS(100)).await;
+        token
+    };
+    // Each failed attempt advances the counter of node 0.
+    for _ in 0..5 {
+        acquire_without(&[1, 2]).await.unwrap_err();
+    }
+    let earlier = acquire_without(&[2]).await.unwrap();
+    let later = acquire_without(&[0]).await.unwrap();
+    assert!(later > earlier, "{later} after {earlier}");
+}
+
 /// The floor gains 2,048 tokens per millisecond, so it stays ahead of 100,000 new names per second.
 #[tokio::test(start_paused = true)]
 async fn new_names_leave_no_keys_and_consume_one_token_each() {

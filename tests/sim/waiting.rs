@@ -324,7 +324,7 @@ async fn intermittent_contenders_are_not_delayed() {
             let (_, locker) = process(&cluster).await;
             processes.push(async move {
                 let mut longest = Duration::ZERO;
-                for _ in 0..crate::volume::short_or_long(25, 100) {
+                for _ in 0..crate::support::seeds::short_or_long(25, 100) {
                     let started = Instant::now();
                     let guard = locker.acquire("r").await.unwrap();
                     longest = longest.max(started.elapsed());

@@ -1,6 +1,4 @@
 //! The generic backend on a model store in virtual time, and the stores of this crate.
-//!
-//! `RUNS` sets the number of simulated schedules, and `FROM` the first seed.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -25,7 +23,6 @@ mod waiting;
 mod cleanup;
 mod outages;
 mod slow;
-mod simulation;
 mod memory;
 mod polling;
 #[cfg(any(feature = "mysql", feature = "sqlite"))]

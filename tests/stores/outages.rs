@@ -7,6 +7,7 @@ use futures::{
     future::{join, join_all},
 };
 use quorumlock::{Locker, NodeState, Once, sim::SimCluster};
+use rand::{SeedableRng, rngs::StdRng};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
@@ -350,4 +351,16 @@ async fn lazy_client_waits_out_a_permanent_error() {
     let started = Instant::now();
     let error = locker.acquire("x").await.unwrap_err();
     assert!(error.to_string().contains("HTTP 403") && started.elapsed() > SECS(19), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn holder_keeps_its_lock_while_one_call_in_fifty_fails() {
+    for seed in 0..20 {
+        let model = Model::default();
+        let [holder, waiter] = model.clients().await;
+        let guard = holder.acquire("x").await.unwrap();
+        model.state().chaos = Some((StdRng::seed_from_u64(seed), 0.02));
+        let waiting = timeout(5 * MINUTE, waiter.lead_with("x", async |_| ())).await;
+        assert!(waiting.is_err() && !guard.is_lost(), "seed {seed}");
+    }
 }

@@ -4,8 +4,10 @@
 //! simulation, so the first renewal is due at 1,100 ms.
 
 mod renewal;
+mod extension;
 mod loss;
 mod repair;
+mod survival;
 mod release;
 mod compat;
 

@@ -55,6 +55,20 @@ async fn node_down_at_acquisition_is_repaired_and_released() {
     assert_eq!(holders(&cluster), [0; 0]);
 }
 
+// Without the repair, a node that refuses `try_acquire` needs no release.
+#[tokio::test(start_paused = true)]
+async fn node_that_refused_the_acquire_is_repaired_and_released() {
+    let cluster = SimCluster::new(3);
+    let locker = builder(&cluster.client()).connect().await.unwrap();
+    cluster.set_key(2, KEY, Some("another"), Some(MS(5)));
+    let guard = locker.try_acquire("r").await.unwrap();
+    pass(RENEW_EVERY * 2).await;
+    assert_eq!(owner_on(&cluster, 2), Some(guard.owner_id().to_string()));
+    guard.release().await.unwrap();
+    pass(MS(1)).await;
+    assert_eq!(holders(&cluster), [0; 0]);
+}
+
 // The node may have granted the lock to another client and then restored our key from an older copy
 // of its data.
 #[tokio::test(start_paused = true)]

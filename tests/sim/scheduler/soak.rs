@@ -3,7 +3,7 @@
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::*;
-use crate::volume::number;
+use crate::support::seeds::{number, short_or_long};
 
 /// One round of faults lasts this many seconds. A schedule runs in each round or in every other one.
 const PERIOD: u64 = 20;
@@ -11,7 +11,7 @@ const PERIOD: u64 = 20;
 /// Stalls, rolling restarts and redeployments, with schedule changes, rollbacks, pauses and triggers.
 #[tokio::test(start_paused = true)]
 async fn no_occurrence_is_skipped_or_repeated() {
-    let count = number("OCCURRENCES").unwrap_or(crate::volume::short_or_long(40, 10_000));
+    let count = number("OCCURRENCES").unwrap_or(short_or_long(40, 10_000));
     let mut rng = StdRng::seed_from_u64(number("SEED").unwrap_or(0));
     let job = Job::new(Schedule::every(SECS(PERIOD))).await;
     job.cluster.jump_clock(0, 2_500);

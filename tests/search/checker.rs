@@ -228,7 +228,9 @@ fn client_behaves_during_and_after_an_outage() {
     outage.clone().failing(2..30, true).violates(&[Rule::Readiness]);
     let counted = outage.clone().at(20_000, 0, Event::Requests(0));
     counted.clone().at(30_000, 0, Event::Requests(200)).violates(&[]);
-    counted.at(30_000, 0, Event::Requests(400)).violates(&[Rule::BoundedRequests]);
+    counted.clone().at(30_000, 0, Event::Requests(500)).violates(&[Rule::BoundedRequests]);
+    let refused = counted.fault((1_000, 40_000), &[0], &[Stall, Refusal]);
+    refused.at(30_000, 0, Event::Requests(200)).violates(&[Rule::BoundedRequests]);
     let memory = outage.clone().at(5_000, 1, Event::Memory(10_000));
     memory.at(60_000, 1, Event::Memory(50_000)).violates(&[Rule::Cleanup]);
     for (event, rule) in [

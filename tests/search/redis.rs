@@ -179,7 +179,7 @@ impl Redis {
                 })
             }
             "rejected writes" => {
-                let _fault = stage.begin(&nodes, &[Stall]);
+                let _fault = stage.begin(&nodes, &[Stall, Refusal]);
                 let error = dice.pick(&[
                     "READONLY You can't write against a read only replica.",
                     "MISCONF Errors writing to the AOF file: No space left on device",

@@ -89,6 +89,7 @@ impl Store {
         let effects = match name {
             "exceeded quota" => &[Latency][..],
             "random failures" => &[Stall, Reordering],
+            "outage" => &[Stall, Refusal],
             _ => &[Stall],
         };
         let _fault = stage.begin(&[0], effects);
@@ -96,6 +97,8 @@ impl Store {
         stage.wait().await;
         set(&mut self.model.state(), false);
         if name == "random failures" {
+            // The latest write arrives after 131 s.
+            stage.begin(&[0], &[Reordering]).never_end();
             // A call that is under way stays slow until it times out.
             sleep(self.plan.ttl / 2).await;
         }

@@ -110,7 +110,11 @@ impl<'a> Clients<'a> {
     }
 
     pub(super) fn append(&self, event: Event) {
-        self.sender.send(Entry { at: self.launcher.now(), client: 0, event }).ok();
+        self.append_for(0, event);
+    }
+
+    fn append_for(&self, client: ClientId, event: Event) {
+        self.sender.send(Entry { at: self.launcher.now(), client, event }).ok();
     }
 
     pub(super) fn next_id(&self) -> Id {
@@ -176,13 +180,25 @@ impl<'a> Clients<'a> {
     /// Shuts down a client, and returns its slot.
     async fn stop(&self, client: ClientId) -> Option<usize> {
         let running = self.running.borrow_mut().remove(&client)?;
+        running.process.set_paused(false);
         running.process.send(Command::Exit);
-        self.wait_for(client, COMMAND_TIMEOUT, |_| false).await;
+        let is_running = !self.wait_for(client, COMMAND_TIMEOUT, |_| false).await;
+        if is_running {
+            self.append_for(
+                client,
+                Event::Exited { error: Some("it did not shut down".to_owned()) },
+            );
+        }
         Some(running.slot)
     }
 
-    /// Waits until the client has recorded a matching event, or has exited.
-    async fn wait_for(&self, client: ClientId, limit: Duration, matches: impl Fn(&Event) -> bool) {
+    /// Waits until the client has recorded a matching event, or has exited. Returns `false` at the limit.
+    async fn wait_for(
+        &self,
+        client: ClientId,
+        limit: Duration,
+        matches: impl Fn(&Event) -> bool,
+    ) -> bool {
         let is_awaited = |entry: &Entry| {
             entry.client == client
                 && (matches(&entry.event)
@@ -193,7 +209,7 @@ impl<'a> Clients<'a> {
             let entries = self.entries.borrow();
             entries[std::mem::replace(&mut seen, entries.len())..].iter().any(is_awaited)
         };
-        poll(limit, is_recorded).await;
+        poll(limit, is_recorded).await
     }
 
     pub(super) async fn wait_for_first_locks(&self) {
@@ -236,11 +252,11 @@ impl<'a> Clients<'a> {
     }
 }
 
-async fn poll(limit: Duration, mut is_done: impl FnMut() -> bool) {
+async fn poll(limit: Duration, mut is_done: impl FnMut() -> bool) -> bool {
     let wait = async {
         while !is_done() {
             sleep(Duration::from_millis(100)).await;
         }
     };
-    timeout(limit, wait).await.ok();
+    timeout(limit, wait).await.is_ok()
 }

@@ -10,6 +10,8 @@ use serde::{Deserialize, Serialize};
 pub enum Effect {
     /// Requests are delayed, lost or rejected while the fault lasts.
     Stall,
+    /// Even reads fail, so the clients must slow down to a few requests per second. It excuses nothing.
+    Refusal,
     /// Requests take longer than the node timeout, but not too long to renew a lock.
     Latency,
     /// The nodes start a quarantine, which also ends their tickets.

@@ -27,12 +27,21 @@ pub struct Stage<'a> {
 #[must_use]
 pub struct Injected<'a> {
     clients: &'a Clients<'a>,
-    id: Id,
+    id: Option<Id>,
+}
+
+impl Injected<'_> {
+    /// Lets the fault last for the rest of the schedule.
+    pub fn never_end(mut self) {
+        self.id = None;
+    }
 }
 
 impl Drop for Injected<'_> {
     fn drop(&mut self) {
-        self.clients.append(Event::FaultEnded { id: self.id });
+        if let Some(id) = self.id {
+            self.clients.append(Event::FaultEnded { id });
+        }
     }
 }
 
@@ -59,7 +68,7 @@ impl<'a> Stage<'a> {
         let id = self.clients.next_id();
         let fault = Fault { name, effects, nodes, client, lock: None };
         self.clients.append(Event::FaultBegan { id, fault });
-        Injected { clients: self.clients, id }
+        Injected { clients: self.clients, id: Some(id) }
     }
 
     /// Waits for the fault's duration.

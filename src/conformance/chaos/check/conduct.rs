@@ -18,9 +18,11 @@ use super::{
 const MAX_DISAGREEMENT: Micros = 10 * SECOND;
 /// How long an outage lasts before the clients must have slowed down.
 const SLOWDOWN: Micros = 10 * SECOND;
-/// The requests per node for each call, and for each second of a recipe's polling, of a held lock's
-/// renewal, and of a client's probes and repeated releases.
-const REQUESTS_PER_ACTIVITY: u64 = 5;
+/// The requests per second and node of a client's probes and retries, or of one lock's renewal.
+const RETRIES: usize = 5;
+/// The same for a recipe's waiters, which keep polling while reads succeed.
+const POLLS: usize = 10;
+const REQUESTS_PER_CALL: usize = 3;
 const MAX_GROWTH_KIB: u64 = 32 * 1024;
 
 pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
@@ -121,8 +123,10 @@ fn floods(facts: &Facts<'_>) -> Vec<Finding> {
         let calls = entries().filter(|entry| matches!(entry.event, Event::Returned { .. })).count();
         let held = facts.holds.iter().filter(|hold| hold.from < to && hold.to > from).count();
         let seconds = usize::try_from((to - from).div_ceil(SECOND)).ok()?;
-        let activities = (plan.clients * (plan.recipes.len() + 1) + held) * seconds + calls;
-        let limit = u64::try_from(activities * profile.nodes).ok()? * REQUESTS_PER_ACTIVITY;
+        let polls = if span.fault.has(Effect::Refusal) { 0 } else { plan.recipes.len() * POLLS };
+        let rate = plan.clients * (RETRIES + polls) + held * RETRIES;
+        let limit =
+            u64::try_from((rate * seconds + calls * REQUESTS_PER_CALL) * profile.nodes).ok()?;
         let requests = last.saturating_sub(first);
         let text = format!("the failing servers got {requests} requests, and the limit is {limit}");
         let finding = Finding::new(Rule::BoundedRequests, (from, to), text);

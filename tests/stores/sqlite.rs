@@ -325,6 +325,26 @@ async fn pool_follows_a_replaced_file_and_grants_nothing_in_it() {
 }
 
 #[tokio::test]
+async fn pool_with_a_relative_path_survives_a_change_of_directory() {
+    // The working directory belongs to the whole process, so the test runs in one of its own.
+    if std::env::var_os("IS_ALONE").is_none() {
+        let (mut test, home) = (
+            std::process::Command::new(std::env::current_exe().unwrap()),
+            tempfile::tempdir().unwrap(),
+        );
+        test.arg("pool_with_a_relative_path").env("IS_ALONE", "1").current_dir(&home);
+        return assert!(test.status().unwrap().success());
+    }
+    let pool = SqlitePoolOptions::new().max_connections(1).connect("sqlite://app.db?mode=rwc");
+    let store = SqliteStore::from_pool(pool.await.unwrap());
+    store.probe(&Probe::default()).await.unwrap();
+    fs::create_dir("other").unwrap();
+    std::env::set_current_dir("other").unwrap();
+    store.put("x", None, &lock(HOUR)).await.unwrap().unwrap();
+    assert!(!fs::exists("app.db").unwrap());
+}
+
+#[tokio::test]
 async fn hard_link_and_copy_of_the_file_do_not_split_the_clients() {
     let file = File::new();
     let locker = Locker::open(&file.url()).await.unwrap();

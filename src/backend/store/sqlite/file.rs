@@ -5,7 +5,7 @@
 use std::{
     fs::{self, File, Metadata},
     io::{self, ErrorKind},
-    path::{Path, PathBuf},
+    path::{self, Path, PathBuf},
     time::Duration,
 };
 
@@ -34,6 +34,8 @@ const MIN_PAUSE: Duration = Duration::from_millis(1);
 pub(super) struct Database {
     pub(super) connections: Connections<Sqlite>,
     pub(super) path: PathBuf,
+    /// The path to inspect. That of a pool is absolute, because its connections outlast a change of directory.
+    location: PathBuf,
     /// Queues this client's statements in order.
     turn: tokio::sync::Mutex<Pace>,
     /// The ID of the latest file at `path`, and when that file replaced another one.
@@ -68,7 +70,17 @@ impl Database {
     }
 
     fn new(connections: Connections<Sqlite>, path: PathBuf) -> Self {
-        Self { connections, path, turn: tokio::sync::Mutex::default(), file: Mutex::default() }
+        // Private connections follow a relative path, so their file has to as well.
+        let absolute =
+            matches!(connections, Connections::Shared(_)).then(|| path::absolute(&path).ok());
+        let location = absolute.flatten().unwrap_or_else(|| path.clone());
+        Self {
+            connections,
+            path,
+            location,
+            turn: tokio::sync::Mutex::default(),
+            file: Mutex::default(),
+        }
     }
 
     pub(super) async fn turn(&self) -> Turn<'_> {
@@ -109,9 +121,12 @@ impl Database {
 
     /// Returns the ID of the file at `path`, so that connections follow the path to a new file.
     fn identify(&self) -> sqlx::Result<u64> {
-        let (metadata, mut known) = (self.path.metadata(), self.file.lock());
+        let (metadata, mut known) = (self.location.metadata(), self.file.lock());
+        let is_hidden = metadata.as_ref().is_err_and(|error| error.kind() != ErrorKind::NotFound);
         let id = metadata.as_ref().map_or(0, file_id);
         match *known {
+            // The application's connections still work after it has dropped its privileges.
+            _ if is_hidden && matches!(self.connections, Connections::Shared(_)) => {}
             Some((old, _)) if old != id => {
                 *known = Some((id, Some(Clock::System.now())));
                 if let Connections::Shared(pool) = &self.connections {

@@ -244,6 +244,30 @@ fn client_behaves_during_and_after_an_outage() {
 }
 
 #[test]
+fn old_or_small_fault_excuses_nothing() {
+    let (lock, mode, token) = ("x".to_owned(), Mode::Exclusive, None);
+    let late = Event::Granted { hold: B, lock, mode, token, since: 0, until: 70_000_000 };
+    let freed = script(1).fault((2_000, 90_000), &[], &[ForcedRelease]);
+    freed.grant(60_000, A).at(62_000, 2, late).violates(&[Rule::Exclusion]);
+
+    let stall = || Event::Stalled { since: 15_000_000 };
+    let lost = script(3).at(15_300, 1, stall()).grant(20_000, A).end(29_900, A, true);
+    lost.violates(&[Rule::HolderSurvives]);
+
+    let repeated = script(5).job(1_000, A, "x").job(50_000, B, "x").at(15_300, 2, stall());
+    repeated.fault((20_000, 20_001), &[0], &[LostRecords]).violates(&[Rule::JobRunsOnce]);
+    let repeated = script(5).job(20_000, A, "x").job(21_000, B, "x");
+    repeated.fault((15_000, 15_100), &[0], &[Stall]).violates(&[Rule::JobRunsOnce]);
+
+    let set_back = script(3).fault((1_000, 1_000), &[0], &[ClockSetBack]);
+    set_back.failing(120..190, false).violates(&[Rule::FreeLockIsGranted]);
+
+    let withdrawn = script(1).command(1_000, Call::TriggerJob).command(1_100, Call::CancelTrigger);
+    let triggered = withdrawn.command(50_000, Call::TriggerJob).job(51_000, A, "triggered");
+    triggered.job(120_000, B, "triggered").violates(&[Rule::TriggerRunsOnce]);
+}
+
+#[test]
 fn summary_names_what_never_occurred() {
     let history = script(1).fault((1, 2), &[0], &[]).0;
     let summary = Summary::new(&history, &["fault", "other"], &[]);

@@ -234,8 +234,8 @@ impl<'a> Clients<'a> {
         poll(limit, || self.progress.borrow().as_ref().is_some_and(Progress::is_complete)).await;
     }
 
-    /// Stops all calls, lists and removes what they have left, and shuts down the clients.
-    pub(super) async fn finish(&self) {
+    /// Stops all calls, optionally lists and removes what they have left, and shuts down the clients.
+    pub(super) async fn finish(&self, cleans_up: bool) {
         let ids = self.ids();
         let command = async |client, command, is_done: fn(&Event) -> bool| {
             self.send(client, command);
@@ -244,7 +244,7 @@ impl<'a> Clients<'a> {
         let is_idle = |event: &Event| matches!(event, Event::Idle { .. });
         join_all(ids.iter().map(|client| command(*client, Command::Stop, is_idle))).await;
         let operator = ids.iter().find(|client| self.running.borrow()[client].slot == 0);
-        if let Some(operator) = operator {
+        if let Some(operator) = operator.filter(|_| cleans_up) {
             let is_listed = |event: &Event| matches!(event, Event::Leftovers { .. });
             command(*operator, Command::CleanUp, is_listed).await;
         }

@@ -28,7 +28,7 @@ pub enum Effect {
     Reordering,
     /// A wall clock jumps forward.
     ClockJump,
-    /// A wall clock is set back.
+    /// A wall clock is set back, by at most the length of the schedule.
     ClockSetBack,
     /// The guarantees list the fault as a risk of two holders.
     UndetectedLoss,

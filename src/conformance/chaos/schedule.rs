@@ -83,6 +83,7 @@ pub async fn run(
             () = count_requests(deployment, clients) => {}
         }
         clients.heal(recovery_limit(&profile, plan)).await;
+        clients.finish(true).await;
     });
     (history.await, faults.iter().map(|(name, _)| *name).collect())
 }
@@ -90,7 +91,8 @@ pub async fn run(
 /// Runs the workload until `stop` resolves, under faults that another party causes.
 ///
 /// Those faults are unknown, so they excuse everything but a second holder, a wrong token, a ticket
-/// that resumes twice and the misconduct of a client.
+/// that resumes twice and the misconduct of a client. The caller cleans up, because a listing would
+/// scan the whole database.
 pub async fn run_until(
     profile: Profile,
     launcher: &dyn Launcher,
@@ -102,8 +104,9 @@ pub async fn run_until(
         let (dice, duration) = (&Dice::new(plan.seed), plan.length);
         let stage = Stage { name: "unknown", clients, nodes, dice, duration, victim: 0 };
         let effects = [Effect::Stall, Effect::Quarantine, Effect::LostLocks, Effect::LostRecords];
-        let _fault = stage.begin(&stage.all_nodes(), &effects);
+        stage.begin(&stage.all_nodes(), &effects).never_end();
         stop.await;
+        clients.finish(false).await;
     })
     .await
 }
@@ -118,7 +121,6 @@ async fn drive(
     let steps = async {
         clients.start_all();
         faults(&clients).await;
-        clients.finish().await;
     };
     let entries = LocalSet::new().run_until(clients.record_during(entries, steps)).await;
     History { plan: plan.clone(), profile, entries }

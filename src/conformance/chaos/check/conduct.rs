@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::{
     super::{
         fault::Effect,
-        history::{Entry, Event, History, Micros, Outcome, SECOND, micros},
+        history::{Call, Entry, Event, History, Micros, Outcome, SECOND, micros},
         plan::Setting,
     },
     Excuse, Facts, Finding, Rule,
@@ -37,7 +37,9 @@ fn check_entry(facts: &Facts<'_>, entry: &Entry) -> Option<Finding> {
     if let Event::Returned { outcome: Outcome::Rejected(error), .. }
     | Event::Exited { error: Some(error) } = &entry.event
     {
-        let excuse = (facts.history.plan.setting == Setting::OldAcl).then_some(Excuse::OldAcl);
+        let is_resume = matches!(entry.event, Event::Returned { call: Call::Resume, .. });
+        let excuse =
+            (is_resume && facts.history.plan.setting == Setting::OldAcl).then_some(Excuse::OldAcl);
         let text = format!("client {client} failed: {error}");
         Some(finding(Rule::NoPermanentError, text).unless(excuse.or(faults.released(&[client]))))
     } else if entry.event == Event::Ceased {
@@ -67,7 +69,10 @@ fn leftovers(facts: &Facts<'_>, at: Micros, locks: &[String]) -> Option<Finding>
             && faults.outages(shutdown).any(|span| span.affects(entry.client))
     };
     let effects = [Effect::Killed, Effect::Reordering, Effect::Quarantine];
-    let may_remain = effects.into_iter().any(|effect| faults.any(effect, recent))
+    // Real servers can execute an abandoned request late, or give a dead holder's lease another TTL.
+    let is_delayed = !facts.history.profile.is_virtual && faults.any(Effect::Stall, recent);
+    let may_remain = is_delayed
+        || effects.into_iter().any(|effect| faults.any(effect, recent))
         || faults.any(Effect::ClockSetBack, (0, at))
         || facts.entries().any(has_given_up);
     let text = format!("{locks:?} were still held after all calls had ended");
@@ -82,8 +87,6 @@ fn readiness(facts: &Facts<'_>) -> Vec<Finding> {
         let client = entry.client;
         if let Event::Ready(is_ready) = entry.event {
             readings.insert(client, is_ready);
-        } else if let Event::Stalled { .. } = entry.event {
-            wrong.remove(&client);
         } else if let Event::Granted { .. } = entry.event {
             // A server that only refuses new names is neither ready nor unready.
             wrong.retain(|other, (_, is_ready)| *other != client || !*is_ready);
@@ -98,6 +101,11 @@ fn readiness(facts: &Facts<'_>) -> Vec<Finding> {
         let (since, _) = *wrong.entry(client).or_insert((entry.at, is_ready));
         if entry.at > since + MAX_DISAGREEMENT {
             wrong.remove(&client);
+            // A client can record the end of a probe before the pause that delayed it.
+            let mut stalls = facts.faults.during(Effect::Stall, (since, entry.at));
+            if stalls.any(|span| span.is_observed() && span.affects(client)) {
+                continue;
+            }
             let text = format!(
                 "is_ready() of client {client} was {is_ready} since {}, against every probe",
                 seconds(since)

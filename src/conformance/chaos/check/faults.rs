@@ -26,6 +26,11 @@ impl Span {
         self.from <= to && from <= self.to
     }
 
+    /// Whether a client reported this stall, as opposed to the runner injecting it.
+    pub(super) fn is_observed(&self) -> bool {
+        self.fault.name.is_empty()
+    }
+
     pub(super) fn affects(&self, client: ClientId) -> bool {
         self.fault.client.is_none_or(|only| only == client)
     }
@@ -136,7 +141,9 @@ impl Faults {
 
     /// Returns why a lock may have been taken from its holder in the period.
     pub(super) fn broken_assumption(&self, lock: &str, period: Period) -> Option<Excuse> {
-        let mut freed = self.during(Effect::ForcedRelease, period);
+        // However late the command runs, it only frees the holder that it read at its start.
+        let mut freed =
+            self.during(Effect::ForcedRelease, period).filter(|span| span.from >= period.0);
         let excuses = [
             (freed.any(|span| span.fault.lock.as_deref() == Some(lock)), Excuse::ForcedRelease),
             (self.any(Effect::ClockJump, period), Excuse::ClockJump),

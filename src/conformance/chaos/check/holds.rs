@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::super::history::{ClientId, Event, History, Id, Micros, Mode};
+use super::super::history::{ClientId, Event, History, Id, Micros, Mode, micros};
 
 #[derive(Clone, Debug)]
 pub(in super::super) struct Hold<'a> {
@@ -35,6 +35,8 @@ pub(in super::super) fn holds(history: &History) -> Vec<Hold<'_>> {
     for entry in &history.entries {
         let (at, Some(id)) = (entry.at, entry.event.hold()) else { continue };
         if let Event::Granted { ref lock, mode, token, since, until, .. } = entry.event {
+            // A candidate can wait for minutes, but its grant depends only on recent votes.
+            let since = since.max(at.saturating_sub(micros(history.plan.ttl * 2)));
             indices.insert(id, holds.len());
             holds.push(Hold {
                 id,

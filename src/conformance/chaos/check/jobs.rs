@@ -9,7 +9,7 @@ use super::{
         plan::Recipe,
     },
     Excuse, Facts, Finding, Hold, Rule,
-    faults::Period,
+    faults::{Period, Span},
 };
 
 /// How long a replica may take from reading a job's records to starting the job.
@@ -19,12 +19,16 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
     [repeats(facts), extra_runs(facts), paused_runs(facts)].concat()
 }
 
-/// Whether the nodes that lost records or could not answer can have been all that had a record.
-fn lost_records(facts: &Facts<'_>, lock: &str, period: Period) -> Option<Excuse> {
+/// Whether the nodes that lost a record, or missed its write or its read, can have been a quorum.
+fn lost_records<'a>(
+    facts: &'a Facts<'_>,
+    lock: &str,
+    period: Period,
+    missed: impl Iterator<Item = &'a Span>,
+) -> Option<Excuse> {
     let faults = &facts.faults;
     let losses = || faults.during(Effect::LostRecords, period);
-    let is_lost =
-        losses().next().is_some() && faults.leave_no_quorum(losses().chain(faults.outages(period)));
+    let is_lost = losses().next().is_some() && faults.leave_no_quorum(losses().chain(missed));
     is_lost.then_some(Excuse::LostRecords).or(faults.broken_assumption(lock, period))
 }
 
@@ -42,8 +46,13 @@ fn repeats(facts: &Facts<'_>) -> Vec<Finding> {
             let period = (first.since, entry.at);
             let recording = (at.saturating_sub(facts.ttl), at + SECOND);
             let is_interrupted =
-                first.lost.is_some() || facts.faults.is_disturbed(first.client(), recording);
-            let excuse = lost_records(facts, hold.lock, period)
+                first.lost.is_some() || !facts.faults.is_calm(first.client(), recording);
+            let outages = |hold: &Hold<'_>, period| {
+                let client = hold.client();
+                facts.faults.outages(period).filter(move |span| span.affects(client))
+            };
+            let missed = outages(first, recording).chain(outages(hold, (hold.since, hold.from)));
+            let excuse = lost_records(facts, hold.lock, period, missed)
                 .or((!is_recorded && is_interrupted).then_some(Excuse::NotRecorded))
                 .or(facts.faults.released(&[first.client(), hold.client()]));
             let text = format!("{:?} ran {} again after {:?} had", hold.id, hold.lock, first.id);
@@ -97,14 +106,22 @@ fn extra_runs(facts: &Facts<'_>) -> Vec<Finding> {
         let is_calm = |to| facts.faults.outages((trigger.from, to)).next().is_none();
         trigger.result.is_none_or(|(to, has_changed)| has_changed || !is_calm(to))
     });
+    let withdrawals = commands(facts, &[Call::CancelTrigger]);
     let (mut findings, mut previous) = (Vec::new(), 0);
     for run in runs(facts, Recipe::Triggers) {
+        // A run that had already begun can be recorded up to a TTL after a withdrawal.
+        let is_settled = |command: &&Command| command.result.is_some_and(|(to, _)| to < run.since);
+        if let Some(withdrawal) = withdrawals.iter().rfind(is_settled) {
+            triggers.retain(|trigger| trigger.result.is_none_or(|(to, _)| to > withdrawal.from));
+        }
         let period = (std::mem::replace(&mut previous, run.since), run.from);
         if triggers.first().is_some_and(|trigger| trigger.from <= run.from) {
             triggers.remove(0);
             continue;
         }
-        let excuse = lost_records(facts, run.lock, (0, run.from)).or(facts.faults.any_released());
+        let excuse =
+            lost_records(facts, run.lock, (0, run.from), facts.faults.outages((0, run.from)))
+                .or(facts.faults.any_released());
         let text = format!("{:?} ran {} without a new trigger", run.id, run.lock);
         findings.push(
             Finding::new(Rule::TriggerRunsOnce, period, text).of_lock(run.lock).unless(excuse),
@@ -126,9 +143,10 @@ fn paused_runs(facts: &Facts<'_>) -> Vec<Finding> {
         // A replica restores a lost pause if it had time to read it first.
         let has_read = faults.is_calm(run.client(), (pause.from, paused + START_DELAY))
             && !faults.any(Effect::LostRecords, (pause.from, paused + START_DELAY));
-        let excuse = (lost_records(facts, run.lock, period).filter(|_| !has_read))
-            .map(|_| Excuse::PauseNotRead)
-            .or(faults.any_released());
+        let excuse = (lost_records(facts, run.lock, period, faults.outages(period))
+            .filter(|_| !has_read))
+        .map(|_| Excuse::PauseNotRead)
+        .or(faults.any_released());
         let text = format!("{:?} ran {} although it was paused", run.id, run.lock);
         let finding = Finding::new(Rule::PausedJobDoesNotRun, period, text);
         (run.from > paused + delay).then(|| finding.of_lock(run.lock).unless(excuse))

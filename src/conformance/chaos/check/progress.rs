@@ -109,8 +109,13 @@ fn refusals(facts: &Facts<'_>) -> Vec<Finding> {
     failed_probes(facts.history).into_iter().filter_map(check).collect()
 }
 
+/// Each step delays an expiry or a scheduled time by its size, which is at most the schedule's length.
 fn set_back(facts: &Facts<'_>, until: Micros) -> Option<Excuse> {
-    facts.faults.any(Effect::ClockSetBack, (0, until)).then_some(Excuse::ClockSetBack)
+    let History { plan, profile, .. } = facts.history;
+    let steps = facts.faults.during(Effect::ClockSetBack, (0, until));
+    let end = steps.fold(0, |end: Micros, step| end.max(step.to) + micros(plan.length));
+    let grace = micros(profile.expiry + profile.quarantine) + facts.ttl * 3;
+    (end > 0 && until <= end + grace).then_some(Excuse::ClockSetBack)
 }
 
 /// One candidate that reaches the servers must lead within four TTLs, whatever the others do.

@@ -24,7 +24,7 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
 fn excuse(facts: &Facts<'_>, hold: &Hold<'_>, lost: Micros) -> Option<Excuse> {
     let (faults, profile) = (&facts.faults, &facts.history.profile);
     // Only faults since the start of the last successful renewal can have prevented the next one.
-    let last_ttl = (hold.until.min(lost).saturating_sub(facts.ttl * 11 / 10), lost);
+    let last_ttl = (hold.until.min(lost).saturating_sub(facts.ttl * 11 / 10).max(hold.since), lost);
     let stalls =
         || faults.during(Effect::Stall, last_ttl).filter(|span| span.affects(hold.client()));
     let delays = || stalls().chain(faults.during(Effect::Latency, last_ttl));
@@ -54,7 +54,8 @@ fn extent<'a>(spans: impl Iterator<Item = &'a Span>) -> Micros {
 /// intervals after its grant, or after another fault and the expiry of the keys that it left.
 fn may_lack_keys(facts: &Facts<'_>, hold: &Hold<'_>, from: Micros, to: Micros) -> bool {
     let faults = &facts.faults;
-    let mut failures = faults.outages((from, to)).filter(|span| span.affects(hold.client()));
+    let failures = faults.outages((from, to));
+    let mut failures = failures.filter(|span| !span.is_observed() && span.affects(hold.client()));
     facts.history.profile.nodes > 1
         && failures.any(|failure| {
             let before = (failure.from.saturating_sub(facts.ttl * 2), to);

@@ -15,8 +15,6 @@ use super::{
 };
 use crate::{FencedGuard, FencingToken, LockGuard, Once, OnceError, Schedule};
 
-/// Exceeds the time in which clients use a name.
-const REMEMBER: Duration = Duration::from_secs(600);
 /// Its next occurrence is in 2069.
 const NEVER: Duration = Duration::from_secs(50 * 365 * 24 * 3600);
 
@@ -32,8 +30,10 @@ pub(super) async fn once(client: &Client) {
         run.set(Some(hold.id));
         work(client, hold, 0).await
     };
+    // Exceeds the time in which clients use a name, and any step of a clock.
+    let remember = (plan.ttl * 10).max(Duration::from_secs(600));
     let call = async {
-        match client.locker.once(&name, REMEMBER, job).await {
+        match client.locker.once(&name, remember, job).await {
             Ok(Once::Ran(())) => Ok(run.get().map(|hold| Event::JobRecorded { hold })),
             Ok(Once::AlreadyRan) => Err(Outcome::Unchanged),
             Ok(Once::Running) => Err(Outcome::Contended),

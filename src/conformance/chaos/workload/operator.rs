@@ -21,8 +21,9 @@ pub(super) async fn pause_and_resume(client: &Client) {
         sleep(client.plan().pause).await;
     }
     client.idle(client.dice.up_to(ttl * 2)).await;
+    // A pause that failed or was cancelled can still arrive, so the next step resumes again.
     if client.is_recovering() {
-        return std::future::pending().await;
+        return;
     }
     command(client, Call::PauseJob, client.locker.pause_job(&name)).await;
     client.idle(client.dice.up_to(ttl * 3)).await;
@@ -63,10 +64,8 @@ pub(super) async fn free(client: &Client) {
     let (id, effects, lock) = (client.next_id(), vec![Effect::ForcedRelease], Some(name.clone()));
     let fault = Fault { name: "free".to_owned(), effects, nodes: Vec::new(), client: None, lock };
     client.append(Event::FaultBegan { id, fault });
-    // After a failure, the request may still arrive.
-    if client.locker.force_release(&name, &holder).await.is_ok() {
-        client.append(Event::FaultEnded { id });
-    }
+    client.locker.force_release(&name, &holder).await.ok();
+    client.append(Event::FaultEnded { id });
 }
 
 /// Tries several times, because most names are free at any one moment.

@@ -124,5 +124,7 @@ impl Masters {
         relay.hide(&fields);
         stage.wait().await;
         relay.hide(&[]);
+        // The count's return starts another quarantine, at the next inspection.
+        sleep(if is_in_doubt { DETECTION } else { Duration::ZERO }).await;
     }
 }

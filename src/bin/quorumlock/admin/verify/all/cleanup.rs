@@ -1,4 +1,4 @@
-//! Removes what the workload's own cleanup has missed, for example without the `SCAN` permission.
+//! Removes what the workload has left, by name, so that no database is scanned.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

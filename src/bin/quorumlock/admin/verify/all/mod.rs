@@ -57,8 +57,6 @@ async fn test(fleet: &Fleet, verify: &Verify, operator: &Locker) -> Result<End, 
     let builders = RefCell::new(builders?);
     let plan = plan(verify, scratch_prefix(slice::from_ref(operator)).await);
     let profile = Profile::new("quorumlock verify", operator.nodes().len(), verify.ttl);
-    // A server may still be down at the end, so its pending releases are no violation.
-    let profile = Profile { reconnection: MAX_DURATION, ..profile };
     let mut signals = Signals::listen()?;
     let next_builder = || builders.borrow_mut().pop().unwrap_or_else(Locker::builder);
     let monitor = Monitor::new(InProcess::new(next_builder));

@@ -20,6 +20,8 @@
 //! The checks of concurrent writes call the store from several threads of tokio's blocking pool, for
 //! a second each. They find a race only if it occurs in that time, and cannot find one between
 //! processes or after a crash. [Writing a store](crate::store#testing-a-store) lists these limits.
+//!
+//! [`Suite::chaos`] adds a randomized search, which runs all recipes under faults.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -43,8 +45,10 @@ mod threads;
 mod races;
 #[doc(hidden)]
 pub mod chaos;
+mod network;
+mod search;
 
-use std::{fmt, rc::Rc};
+use std::{fmt, rc::Rc, time::Duration};
 
 use futures::FutureExt;
 
@@ -88,15 +92,19 @@ pub async fn run<S: Store>(connect: impl Fn() -> S + 'static) -> Result<(), Fail
 pub struct Suite<S> {
     connect: Rc<dyn Fn() -> S>,
     disruption: Option<Disruption>,
+    chaos_ttl: Duration,
+    chaos_takeover: Option<Duration>,
 }
 
 impl<S: Store> Suite<S> {
     /// Creates a suite. Each call of `connect` must return a new connection to the same data.
     pub fn new(connect: impl Fn() -> S + 'static) -> Self {
-        Self { connect: Rc::new(connect), disruption: None }
+        let chaos_ttl = Duration::from_secs(10);
+        Self { connect: Rc::new(connect), disruption: None, chaos_ttl, chaos_takeover: None }
     }
 
-    /// Sets a fault that the suite injects twice, such as a crash and restart or a failover.
+    /// Sets a fault such as a crash and restart or a failover. [`run`](Self::run) injects it twice, and
+    /// [`chaos`](Self::chaos) at random times.
     ///
     /// Without it, the suite cannot check rule 8, or the part of rule 6 about lost writes. Return when
     /// the server accepts connections again, and do not block the thread in the meantime.
@@ -105,6 +113,22 @@ impl<S: Store> Suite<S> {
         F: Future<Output = ()> + 'static,
     {
         self.disruption = Some(Rc::new(move || inject().boxed_local()));
+        self
+    }
+
+    /// Sets the TTL of the clients in [`chaos`](Self::chaos). Defaults to 10 s.
+    ///
+    /// A holder must survive a disruption that is clearly shorter than half of the TTL, so use the TTL
+    /// that you recommend for the store. A schedule's length is proportional to it.
+    pub fn chaos_ttl(mut self, ttl: Duration) -> Self {
+        self.chaos_ttl = ttl;
+        self
+    }
+
+    /// Sets how long a crashed holder's lock may block `try_acquire` in [`chaos`](Self::chaos).
+    /// Defaults to the TTL plus 4 s.
+    pub fn chaos_takeover(mut self, limit: Duration) -> Self {
+        self.chaos_takeover = Some(limit);
         self
     }
 
@@ -162,6 +186,50 @@ impl<S: Store> Suite<S> {
             failures.extend(runner::run(case, &subject).await.err());
         }
         Failures::check(failures)
+    }
+
+    /// Searches for violations of the guarantees, by running the recipes under random faults.
+    ///
+    /// Each random seed determines a *schedule* of about five TTLs, in which three clients run some
+    /// of the recipes. The faults are the [`disruption`](Self::disruption), partitions, lost and slow
+    /// replies, and writes that are late, duplicated or interrupted. The recorded history must show
+    /// mutual exclusion, increasing tokens, jobs and tickets that run once, and a timely recovery.
+    /// A disruption may only lose writes if it changes the store's
+    /// [generation](crate::store::Stored::epoch).
+    ///
+    /// Schedules start until `duration` has passed, so zero runs one. If tokio's clock is paused, the
+    /// search runs in virtual time, which only suits a store that uses that clock and no I/O.
+    ///
+    /// | Environment variable | Effect |
+    /// |---|---|
+    /// | `CHAOS_SECONDS` | Overrides `duration` |
+    /// | `CHAOS_SEED` | Sets the first seed. It repeats the recipes and the draw of faults, but not the exact timing |
+    /// | `CHAOS_OUT` | Saves each history in this directory as `NAME-SEED.jsonl`, with the store's [name](crate::store::Profile::name) |
+    ///
+    /// # Errors
+    ///
+    /// Stops after the first schedule with a violation, and returns its seed and the relevant part of
+    /// its history. Also fails if a variable is invalid, or a history cannot be saved.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancelling stops the clients, but can interrupt the disruption and leave the server down.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() {
+    /// use std::time::Duration;
+    ///
+    /// use quorumlock::{conformance::Suite, store::MemoryStore};
+    ///
+    /// let store = MemoryStore::new();
+    /// Suite::new(move || store.clone()).chaos(Duration::from_secs(60)).await.unwrap();
+    /// # }
+    /// ```
+    pub async fn chaos(&self, duration: Duration) -> Result<(), Failures> {
+        Box::pin(search::run(self, duration)).await.map_err(Failures)
     }
 }
 

@@ -9,7 +9,7 @@ use tokio::time::sleep;
 use crate::{
     directory::{Directory, Race},
     model::{Defect, Model},
-    support::timing::SECOND,
+    support::timing::{HOUR, MINUTE, SECOND},
 };
 
 fn suite(defect: Option<Defect>) -> Suite<Model> {
@@ -91,6 +91,22 @@ async fn each_broken_rule_is_reported() {
         let Err(failures) = suite(Some(defect)).run().await else { panic!("{defect:?} passed") };
         let is_named = failures.as_slice().iter().any(|failure| failure.case.starts_with(case));
         assert!(is_named, "{defect:?}: {failures}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn store_that_reports_its_lost_writes_passes_the_fault_search() {
+    suite(None).chaos(MINUTE).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn fault_search_alone_rejects_broken_stores() {
+    for defect in [Defect::UnconditionalUpdate, Defect::NoQuarantine, Defect::VersionsRestart] {
+        let result = suite(Some(defect)).chaos(10 * HOUR).await;
+        let Err(failures) = result else { panic!("{defect:?} passed") };
+        let report = failures.to_string();
+        let is_complete = ["violates", " client ", "CHAOS_SEED="].map(|text| report.contains(text));
+        assert_eq!(is_complete, [true; 3], "{defect:?}: {report}");
     }
 }
 

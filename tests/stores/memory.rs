@@ -29,6 +29,12 @@ async fn passes_the_public_suite() {
     conformance::run(move || store.clone()).await.unwrap();
 }
 
+#[tokio::test(start_paused = true)]
+async fn passes_the_fault_search() {
+    let store = MemoryStore::new();
+    conformance::Suite::new(move || store.clone()).chaos(MINUTE).await.unwrap();
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn is_ready_at_once_and_runs_on_the_callers_runtime() {
     let tasks = || Handle::current().metrics().num_alive_tasks();

@@ -1,6 +1,6 @@
 //! The conformance suite, and failures of servers.
 
-use std::{cell::RefCell, rc::Rc};
+use std::{cell::RefCell, rc::Rc, time::Duration};
 
 use quorumlock::{
     conformance::Suite,
@@ -12,8 +12,7 @@ use tokio::time::timeout;
 
 use crate::server::{HOUR, SECOND, Server, assert_contended, eventually, lock, locker, renewed};
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn conformance_suite_passes() {
+async fn suite() -> Suite<ConsulStore> {
     // The suite runs dozens of clients from one address.
     let server = Server::start(json!({ "limits": { "http_max_conns_per_client": 2_000 } })).await;
     let (builder, server) = (server.store(), Rc::new(RefCell::new(server)));
@@ -25,7 +24,18 @@ async fn conformance_suite_passes() {
             eventually("a restart", async || store.probe(&Probe::default()).await.is_ok()).await;
         }
     };
-    Suite::new(move || builder.clone().build().unwrap()).disruption(restart).run().await.unwrap();
+    Suite::new(move || builder.clone().build().unwrap()).disruption(restart)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn conformance_suite_passes() {
+    suite().await.run().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn chaos_finds_no_violation() {
+    // The README's measurement for `try_acquire` at the default TTL, and the default margin.
+    suite().await.chaos_takeover(36 * SECOND).chaos(Duration::ZERO).await.unwrap();
 }
 
 /// Returns three voters, the leader first.

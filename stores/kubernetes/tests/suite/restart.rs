@@ -1,25 +1,35 @@
 //! Kills and restarts the API server.
 
-use std::{cell::Cell, rc::Rc};
+use std::{cell::Cell, rc::Rc, time::Duration};
 
 use quorumlock::{
     conformance::Suite,
     store::{Probe, Store, StoreError},
 };
+use quorumlock_kubernetes::KubernetesStore;
 
 use crate::{SECOND, cluster::Cluster, connect, eventually};
 
-#[tokio::test]
-async fn store_passes_the_conformance_suite() {
+async fn suite() -> Suite<KubernetesStore> {
     let cluster = Rc::new(Cluster::start().await);
-    let suite = Suite::new(cluster.stores().await).disruption(move || {
+    Suite::new(cluster.stores().await).disruption(move || {
         let cluster = Rc::clone(&cluster);
         async move {
             cluster.kill_api_server();
             cluster.start_api_server().await;
         }
-    });
-    suite.run().await.unwrap();
+    })
+}
+
+#[tokio::test]
+async fn store_passes_the_conformance_suite() {
+    suite().await.run().await.unwrap();
+}
+
+#[tokio::test]
+async fn chaos_finds_no_violation() {
+    // The rate of calls is inversely proportional to the TTL. At 10 s, it can saturate the API server.
+    suite().await.chaos_ttl(30 * SECOND).chaos(Duration::ZERO).await.unwrap();
 }
 
 #[tokio::test]

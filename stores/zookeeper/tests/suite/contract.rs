@@ -18,9 +18,7 @@ use crate::{
     },
 };
 
-/// On a multi-threaded runtime, each client calls its store on a dedicated thread.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn conformance_suite_passes() {
+async fn suite() -> Suite<ZooKeeperStore> {
     let ensemble = Rc::new(Ensemble::start().await);
     let address = ensemble.address();
     let restart_leader = move || {
@@ -30,8 +28,19 @@ async fn conformance_suite_passes() {
             ensemble.restore().await;
         }
     };
-    let suite = Suite::new(move || ZooKeeperStore::new(&address)).disruption(restart_leader);
-    suite.run().await.unwrap();
+    Suite::new(move || ZooKeeperStore::new(&address)).disruption(restart_leader)
+}
+
+/// On a multi-threaded runtime, each client calls its store on a dedicated thread.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn conformance_suite_passes() {
+    suite().await.run().await.unwrap();
+}
+
+/// Uses the TTL that the README recommends.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn chaos_finds_no_violation() {
+    suite().await.chaos_ttl(Duration::from_secs(20)).chaos(Duration::ZERO).await.unwrap();
 }
 
 #[tokio::test]

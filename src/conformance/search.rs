@@ -1,0 +1,241 @@
+//! Runs the fault search on a store, with clients in this process.
+
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeSet,
+    env, fs,
+    path::Path,
+    sync::{Arc, atomic::Ordering},
+    thread,
+    time::Duration,
+};
+
+use futures::{FutureExt, future::LocalBoxFuture};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{
+    Failure, Suite,
+    chaos::{
+        self, Deployment, Effect, Event, Finding, History, InProcess, Lane, Plan, Profile, Setting,
+        Stage, Summary,
+    },
+    network::{Connection, Fault, Network},
+    random_prefix,
+};
+use crate::{
+    Locker, OwnerId,
+    store::{Entry, Store},
+};
+
+const DISRUPTION: &str = "disruption";
+const NETWORK_FAULTS: [&str; 6] = [
+    "partition",
+    "lost replies",
+    "slow replies",
+    "late writes",
+    "duplicated writes",
+    "interrupted writes",
+];
+
+/// Runs schedules until one fails or `duration` has passed.
+pub(super) async fn run<S: Store>(
+    suite: &Suite<S>,
+    duration: Duration,
+) -> Result<(), Vec<Failure>> {
+    let duration = number("CHAOS_SECONDS")?.map_or(duration, Duration::from_secs);
+    let random = u64::try_from(OwnerId::random().bits() >> 100).unwrap();
+    let mut seed = number("CHAOS_SEED")?.map_or(random * 2, |seed| seed % (1 << 62));
+    outrun_system_clock().await;
+    let (started, mut total) = (Instant::now(), Summary::default());
+    loop {
+        let (history, faults) = Schedule::new(suite, seed).run().await;
+        let findings = chaos::check(&history);
+        total.add(&Summary::new(&history, &faults, &findings));
+        let mut failures = violations(&history, &findings);
+        failures.extend(save(&history).err());
+        if !failures.is_empty() || started.elapsed() >= duration {
+            println!("chaos up to seed {seed}: {total}\n  not reached: {:?}", total.unreached());
+            return if failures.is_empty() { Ok(()) } else { Err(failures) };
+        }
+        seed += 1;
+    }
+}
+
+fn number(variable: &'static str) -> Result<Option<u64>, Vec<Failure>> {
+    let Some(text) = env::var_os(variable) else { return Ok(None) };
+    let text = text.to_string_lossy();
+    let message = format!("{text:?} is not a whole number");
+    text.parse().map(Some).map_err(|_| vec![Failure { case: variable, message }])
+}
+
+/// A client follows a paused clock only while that is ahead of the system's.
+async fn outrun_system_clock() {
+    let before = Instant::now();
+    thread::sleep(Duration::from_millis(1));
+    if before.elapsed().is_zero() {
+        sleep(Duration::from_secs(3_600)).await;
+    }
+}
+
+/// Returns the first violation of each rule.
+fn violations(history: &History, findings: &[Finding]) -> Vec<Failure> {
+    let (seed, mut rules) = (history.plan.seed, BTreeSet::new());
+    let describe = |finding: &Finding| {
+        let message = format!(
+            "seed {seed} violates {finding}\n{}To repeat the schedule, run this test with \
+             CHAOS_SEED={seed}. Add CHAOS_OUT=<directory> to save its whole history.",
+            finding.excerpt(history)
+        );
+        Failure { case: "chaos", message }
+    };
+    let unexcused = findings.iter().filter(|finding| finding.excuse.is_none());
+    unexcused.filter(|finding| rules.insert(finding.rule)).map(describe).collect()
+}
+
+fn save(history: &History) -> Result<(), Failure> {
+    let Some(directory) = env::var_os("CHAOS_OUT") else { return Ok(()) };
+    // The name is often an address, or a list of them.
+    let name = history.profile.name.chars().take(64);
+    let name: String = name.map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).collect();
+    let path = Path::new(&directory).join(format!("{name}-{}.jsonl", history.plan.seed));
+    let result =
+        fs::create_dir_all(&directory).and_then(|()| fs::write(&path, history.to_json_lines()));
+    result.map_err(|error| Failure {
+        case: "CHAOS_OUT",
+        message: format!("cannot write {}: {error}", path.display()),
+    })
+}
+
+struct Schedule<'a, S> {
+    suite: &'a Suite<S>,
+    plan: Plan,
+    network: Arc<Network>,
+    /// A connection that the network's faults do not affect.
+    observer: S,
+    /// For each disruption, whether the store's generation changed.
+    losses: RefCell<Vec<bool>>,
+}
+
+impl<'a, S: Store> Schedule<'a, S> {
+    fn new(suite: &'a Suite<S>, seed: u64) -> Self {
+        let (ttl, prefix) = (suite.chaos_ttl, random_prefix());
+        let drawn = Plan::draw(seed, &[Setting::Default, Setting::WithoutRenewal]);
+        let mut plan = Plan { ttl, length: ttl * 4, pause: ttl / 10, prefix, ..drawn };
+        // The disruption tests the store most, so every other schedule has it, starting with the first.
+        if suite.disruption.is_some() && seed % 2 == 0 {
+            let other = usize::try_from(seed / 2 % (1 << 30)).unwrap() % NETWORK_FAULTS.len();
+            plan.only_faults = vec![DISRUPTION.to_owned(), NETWORK_FAULTS[other].to_owned()];
+        }
+        let observer = (suite.connect)();
+        Self { suite, plan, network: Arc::default(), observer, losses: RefCell::default() }
+    }
+
+    async fn run(self) -> (History, Vec<&'static str>) {
+        // Clients are numbered in the order of their start.
+        let client = Cell::new(0);
+        let launcher = InProcess::new(|| {
+            client.set(client.get() + 1);
+            let (store, network) = ((self.suite.connect)(), Arc::clone(&self.network));
+            Locker::builder().store(Connection::new(store, network, client.get()))
+        });
+        let (mut history, faults) = chaos::run(&self, &launcher, &self.plan).await;
+        self.observer.close().await;
+        self.declare_losses(&mut history);
+        (history, faults)
+    }
+
+    /// Only a disruption that changed the generation may lose writes, which is unknown at its start.
+    fn declare_losses(&self, history: &mut History) {
+        let disruptions = history.entries.iter_mut().filter_map(|entry| {
+            let Event::FaultBegan { fault, .. } = &mut entry.event else { return None };
+            (fault.name == DISRUPTION).then_some(fault)
+        });
+        for (fault, _) in disruptions.zip(self.losses.take()).filter(|(_, is_loss)| *is_loss) {
+            fault.effects.extend([Effect::Quarantine, Effect::LostLocks, Effect::LostRecords]);
+        }
+    }
+
+    async fn disrupt(&self, stage: &Stage<'_>) {
+        let Some(disruption) = &self.suite.disruption else { return };
+        let before = self.generation().await;
+        let _fault = stage.begin(&[0], &[Effect::Stall]);
+        disruption().await;
+        let after = self.generation().await;
+        self.losses.borrow_mut().push(before.zip(after).is_some_and(|(old, new)| old != new));
+    }
+
+    /// Waits until the store accepts a write, and returns its generation.
+    async fn generation(&self) -> Option<u64> {
+        let read = async || {
+            let (key, entry) = (random_prefix(), Entry::new(None, Duration::from_secs(60), ""));
+            self.observer.put(&key, None, &entry).await.ok()?;
+            let stored = self.observer.get(&key).await.ok()??;
+            self.observer.delete(&key, stored.version).await.ok();
+            Some(stored.epoch)
+        };
+        let deadline = Instant::now() + Duration::from_secs(30);
+        while Instant::now() < deadline {
+            if let Ok(Some(generation)) = timeout(Duration::from_secs(3), read()).await {
+                return Some(generation);
+            }
+            sleep(Duration::from_millis(100)).await;
+        }
+        None
+    }
+
+    async fn disturb_network(&self, name: &str, stage: &Stage<'_>) {
+        use Effect::{Latency, Reordering, Stall};
+        let (dice, ttl) = (stage.dice, self.plan.ttl);
+        let delay = ttl * dice.pick(&[3, 12, 35, 120]) / 100;
+        let (fault, effects) = match name {
+            "partition" => (dice.pick(&[Fault::Partition, Fault::Refusal]), &[Stall][..]),
+            "lost replies" => (Fault::LostReply, &[Stall][..]),
+            "late writes" => (Fault::LateWrite(delay), &[Stall, Reordering][..]),
+            "duplicated writes" => (Fault::DuplicatedWrite(delay), &[Reordering][..]),
+            "interrupted writes" => {
+                let limit = dice.any_scale_up_to(Duration::from_millis(50));
+                (Fault::InterruptedWrite(limit), &[Stall, Reordering][..])
+            }
+            // A renewal may take half of the remaining validity.
+            _ if delay < ttl / 5 => (Fault::SlowReply(delay), &[Latency][..]),
+            _ => (Fault::SlowReply(delay), &[Stall][..]),
+        };
+        let victim = dice.chance(60).then_some(stage.victim);
+        let begin = if victim.is_some() { Stage::begin_for_victim } else { Stage::begin };
+        let injected = begin(stage, &[0], effects);
+        self.network.fault.send_replace(Some((fault, victim)));
+        stage.wait().await;
+        self.network.fault.send_replace(None);
+        if let Fault::SlowReply(_) = fault {
+            sleep(delay).await;
+        } else if let Fault::LateWrite(_) | Fault::DuplicatedWrite(_) = fault {
+            drop(injected);
+            let _under_way = begin(stage, &[0], &[Reordering]);
+            sleep(delay).await;
+        }
+    }
+}
+
+impl<S: Store> Deployment for Schedule<'_, S> {
+    fn profile(&self) -> Profile {
+        let profile = Profile::new(&self.observer.profile().name, 1, self.plan.ttl);
+        Profile { expiry: self.suite.chaos_takeover.unwrap_or(profile.expiry), ..profile }
+    }
+
+    fn faults(&self) -> Vec<(&'static str, Lane)> {
+        let disruption = self.suite.disruption.iter().map(|_| (DISRUPTION, Lane::Server));
+        disruption.chain(NETWORK_FAULTS.map(|name| (name, Lane::Network))).collect()
+    }
+
+    fn inject<'a>(&'a self, name: &'a str, stage: &'a Stage<'a>) -> LocalBoxFuture<'a, ()> {
+        if name == DISRUPTION {
+            self.disrupt(stage).boxed_local()
+        } else {
+            self.disturb_network(name, stage).boxed_local()
+        }
+    }
+
+    fn requests(&self) -> Option<u64> {
+        Some(self.network.calls.load(Ordering::Relaxed))
+    }
+}

@@ -94,13 +94,20 @@ pub struct Suite<S> {
     disruption: Option<Disruption>,
     chaos_ttl: Duration,
     chaos_takeover: Option<Duration>,
+    chaos_seed: Option<u64>,
 }
 
 impl<S: Store> Suite<S> {
     /// Creates a suite. Each call of `connect` must return a new connection to the same data.
     pub fn new(connect: impl Fn() -> S + 'static) -> Self {
         let chaos_ttl = Duration::from_secs(10);
-        Self { connect: Rc::new(connect), disruption: None, chaos_ttl, chaos_takeover: None }
+        Self {
+            connect: Rc::new(connect),
+            disruption: None,
+            chaos_ttl,
+            chaos_takeover: None,
+            chaos_seed: None,
+        }
     }
 
     /// Sets a fault such as a crash and restart or a failover. [`run`](Self::run) injects it twice, and
@@ -129,6 +136,12 @@ impl<S: Store> Suite<S> {
     /// Defaults to the TTL plus 4 s.
     pub fn chaos_takeover(mut self, limit: Duration) -> Self {
         self.chaos_takeover = Some(limit);
+        self
+    }
+
+    /// Sets the first seed of [`chaos`](Self::chaos), which is otherwise random.
+    pub fn chaos_seed(mut self, seed: u64) -> Self {
+        self.chaos_seed = Some(seed);
         self
     }
 
@@ -190,7 +203,7 @@ impl<S: Store> Suite<S> {
 
     /// Searches for violations of the guarantees, by running the recipes under random faults.
     ///
-    /// Each random seed determines a *schedule* of about five TTLs, in which three clients run some
+    /// Each seed determines a *schedule* of about five TTLs, in which three clients run some
     /// of the recipes. The faults are the [`disruption`](Self::disruption), partitions, lost and slow
     /// replies, and writes that are late, duplicated or interrupted. The recorded history must show
     /// mutual exclusion, increasing tokens, jobs and tickets that run once, and a timely recovery.
@@ -203,7 +216,7 @@ impl<S: Store> Suite<S> {
     /// | Environment variable | Effect |
     /// |---|---|
     /// | `CHAOS_SECONDS` | Overrides `duration` |
-    /// | `CHAOS_SEED` | Sets the first seed. It repeats the recipes and the draw of faults, but not the exact timing |
+    /// | `CHAOS_SEED` | Overrides the first seed. It repeats the recipes and the draw of faults, but not the exact timing |
     /// | `CHAOS_OUT` | Saves each history in this directory as `NAME-SEED.jsonl`, with the store's [name](crate::store::Profile::name) |
     ///
     /// # Errors
@@ -225,7 +238,7 @@ impl<S: Store> Suite<S> {
     /// use quorumlock::{conformance::Suite, store::MemoryStore};
     ///
     /// let store = MemoryStore::new();
-    /// Suite::new(move || store.clone()).chaos(Duration::from_secs(60)).await.unwrap();
+    /// Suite::new(move || store.clone()).chaos_seed(1).chaos(Duration::ZERO).await.unwrap();
     /// # }
     /// ```
     pub async fn chaos(&self, duration: Duration) -> Result<(), Failures> {

@@ -44,7 +44,8 @@ pub(super) async fn run<S: Store>(
 ) -> Result<(), Vec<Failure>> {
     let duration = number("CHAOS_SECONDS")?.map_or(duration, Duration::from_secs);
     let random = u64::try_from(OwnerId::random().bits() >> 100).unwrap();
-    let mut seed = number("CHAOS_SEED")?.map_or(random * 2, |seed| seed % (1 << 62));
+    let mut seed =
+        number("CHAOS_SEED")?.or(suite.chaos_seed).map_or(random * 2, |seed| seed % (1 << 62));
     outrun_system_clock().await;
     let (started, mut total) = (Instant::now(), Summary::default());
     loop {

@@ -96,13 +96,13 @@ async fn each_broken_rule_is_reported() {
 
 #[tokio::test(start_paused = true)]
 async fn store_that_reports_its_lost_writes_passes_the_fault_search() {
-    suite(None).chaos(MINUTE).await.unwrap();
+    suite(None).chaos_seed(0).chaos(MINUTE).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
 async fn fault_search_alone_rejects_broken_stores() {
     for defect in [Defect::UnconditionalUpdate, Defect::NoQuarantine, Defect::VersionsRestart] {
-        let result = suite(Some(defect)).chaos(10 * HOUR).await;
+        let result = suite(Some(defect)).chaos_seed(0).chaos(10 * HOUR).await;
         let Err(failures) = result else { panic!("{defect:?} passed") };
         let report = failures.to_string();
         let is_complete = ["violates", " client ", "CHAOS_SEED="].map(|text| report.contains(text));

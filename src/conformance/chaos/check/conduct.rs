@@ -6,7 +6,7 @@ use super::{
     super::{
         fault::Effect,
         history::{Call, Entry, Event, History, Micros, Outcome, SECOND, micros},
-        plan::Setting,
+        plan::{Recipe, Setting},
     },
     Excuse, Facts, Finding, Rule,
     faults::Span,
@@ -16,12 +16,18 @@ use super::{
 
 /// Covers the interval between two inspections of a node, and the timeout of one.
 const MAX_DISAGREEMENT: Micros = 10 * SECOND;
+/// Allows more time if each request takes a whole timeout.
+const MAX_WRONG_PROBES: u32 = 4;
 /// How long an outage lasts before the clients must have slowed down.
 const SLOWDOWN: Micros = 10 * SECOND;
-/// The requests per second and node of a client's probes and retries, or of one lock's renewal.
+/// The requests per second and node of a client's probes and retries.
 const RETRIES: usize = 5;
 /// The same for a recipe's waiters, which keep polling while reads succeed.
 const POLLS: usize = 10;
+/// The same for a held lock, whose renewal never pauses.
+const RENEWALS: usize = 20;
+/// A writer acquires and releases every slot of its lock.
+const SWEEP: usize = 64 * 4;
 const REQUESTS_PER_CALL: usize = 3;
 const MAX_GROWTH_KIB: u64 = 32 * 1024;
 
@@ -82,14 +88,14 @@ fn leftovers(facts: &Facts<'_>, at: Micros, locks: &[String]) -> Option<Finding>
 
 fn readiness(facts: &Facts<'_>) -> Vec<Finding> {
     let (mut findings, mut readings) = (Vec::new(), BTreeMap::new());
-    let mut wrong = BTreeMap::<_, (Micros, bool)>::new();
+    let mut wrong = BTreeMap::<_, (Micros, bool, u32)>::new();
     for entry in facts.entries() {
         let client = entry.client;
         if let Event::Ready(is_ready) = entry.event {
             readings.insert(client, is_ready);
         } else if let Event::Granted { .. } = entry.event {
             // A server that only refuses new names is neither ready nor unready.
-            wrong.retain(|other, (_, is_ready)| *other != client || !*is_ready);
+            wrong.retain(|other, (_, is_ready, _)| *other != client || !*is_ready);
         }
         let Some((_, outcome)) = probe(entry) else { continue };
         let reading = readings.remove(&client);
@@ -98,8 +104,10 @@ fn readiness(facts: &Facts<'_>) -> Vec<Finding> {
             wrong.remove(&client);
             continue;
         };
-        let (since, _) = *wrong.entry(client).or_insert((entry.at, is_ready));
-        if entry.at > since + MAX_DISAGREEMENT {
+        let (since, _, probes) = wrong.entry(client).or_insert((entry.at, is_ready, 0));
+        *probes += 1;
+        let since = *since;
+        if entry.at > since + MAX_DISAGREEMENT && *probes > MAX_WRONG_PROBES {
             wrong.remove(&client);
             // A client can record the end of a probe before the pause that delayed it.
             let mut stalls = facts.faults.during(Effect::Stall, (since, entry.at));
@@ -128,17 +136,24 @@ fn floods(facts: &Facts<'_>) -> Vec<Finding> {
         });
         let ((from, first), (to, last)) = (samples.next()?, samples.last()?);
         let is_total = !entries().filter_map(probe).any(|(_, outcome)| *outcome == Outcome::Ok);
+        // Another fault can make the clients reconnect, and resend their requests.
+        let mut stalls = facts.faults.during(Effect::Stall, (from, to));
+        let is_alone = stalls.all(|other| other.from == span.from || other.is_observed());
         let calls = entries().filter(|entry| matches!(entry.event, Event::Returned { .. })).count();
         let held = facts.holds.iter().filter(|hold| hold.from < to && hold.to > from).count();
         let seconds = usize::try_from((to - from).div_ceil(SECOND)).ok()?;
-        let polls = if span.fault.has(Effect::Refusal) { 0 } else { plan.recipes.len() * POLLS };
-        let rate = plan.clients * (RETRIES + polls) + held * RETRIES;
-        let limit =
-            u64::try_from((rate * seconds + calls * REQUESTS_PER_CALL) * profile.nodes).ok()?;
+        let may_read = usize::from(!span.fault.has(Effect::Refusal));
+        let rate =
+            plan.clients * (RETRIES + may_read * plan.recipes.len() * POLLS) + held * RENEWALS;
+        let sweeps =
+            may_read * usize::from(plan.recipes.contains(&Recipe::ReadWrite)) * plan.clients;
+        let limit = rate * seconds + calls * REQUESTS_PER_CALL + sweeps * SWEEP;
+        let limit = u64::try_from(limit * profile.nodes).ok()?;
         let requests = last.saturating_sub(first);
         let text = format!("the failing servers got {requests} requests, and the limit is {limit}");
         let finding = Finding::new(Rule::BoundedRequests, (from, to), text);
-        (is_total && requests > limit).then(|| finding.unless(facts.faults.any_released()))
+        (is_total && is_alone && requests > limit)
+            .then(|| finding.unless(facts.faults.any_released()))
     };
     let stalls = facts.faults.during(Effect::Stall, (0, Micros::MAX));
     let is_global =

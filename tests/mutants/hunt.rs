@@ -22,8 +22,6 @@ use crate::{
 
 /// The share of the mutants that the search must find.
 const MIN_PERCENT: usize = 60;
-/// Searches on real servers mostly wait, so several run at once.
-const SERVER_SEARCHES: usize = 3;
 
 pub(crate) fn run(mut tree: Tree<'_>, mut mutations: Vec<Mutation<'_>>) -> ExitCode {
     let list = fs::read_to_string(crate::root().join("tests/mutants/hunt.toml")).unwrap();
@@ -53,31 +51,21 @@ fn hunt(executables: &Executables, mutation: &Mutation<'_>, deployment: &str) ->
     // Under root, PostgreSQL runs as another user.
     Command::new("chmod").arg("755").arg(scratch.path()).status().unwrap();
     let is_virtual = deployment.starts_with("on_");
-    let start = |_| {
-        let mut command = Command::new(&executables[if is_virtual { "search" } else { "chaos" }]);
-        if is_virtual {
-            let from = (RandomState::new().hash_one(0) >> 24).to_string();
-            command.args([deployment, "--nocapture"]).env("RUNS", "1000000").env("FROM", from);
-        }
-        command.env("DEPLOYMENT", deployment).env("CHAOS_SECONDS", seconds.to_string());
-        command.env_remove("SEED").env_remove("FAULT").env("TMPDIR", scratch.path());
-        command.envs(mutation.environment()).stdout(Stdio::piped()).stderr(Stdio::null());
-        let mut child = command.spawn().unwrap();
-        let (output, sender) = (BufReader::new(child.stdout.take().unwrap()), sender.clone());
-        thread::spawn(move || {
-            let lines = output.lines().map_while(Result::ok);
-            let report: Vec<_> =
-                lines.skip_while(|line| !line.contains("FAILED ")).take(2).collect();
-            if !report.is_empty() {
-                sender.send(report.concat()).ok();
-            }
-        });
-        child
-    };
-    let children: Vec<_> = (0..if is_virtual { 1 } else { SERVER_SEARCHES }).map(start).collect();
-    let violation = violations.recv_timeout(Duration::from_secs(seconds)).ok();
-    for mut child in children {
-        child.kill().and_then(|()| child.wait()).unwrap();
+    let mut command = Command::new(&executables[if is_virtual { "search" } else { "chaos" }]);
+    if is_virtual {
+        let from = (RandomState::new().hash_one(0) >> 24).to_string();
+        command.args([deployment, "--nocapture"]).env("RUNS", "1000000").env("FROM", from);
     }
-    violation
+    command.env("DEPLOYMENT", deployment).env("CHAOS_SECONDS", seconds.to_string());
+    command.env_remove("SEED").env_remove("FAULT").env("TMPDIR", scratch.path());
+    command.envs(mutation.environment()).stdout(Stdio::piped()).stderr(Stdio::null());
+    let mut child = command.spawn().unwrap();
+    let lines = BufReader::new(child.stdout.take().unwrap()).lines().map_while(Result::ok);
+    thread::spawn(move || {
+        let report = lines.skip_while(|line| !line.contains("FAILED ")).take(2);
+        sender.send(report.collect::<String>()).ok();
+    });
+    let violation = violations.recv_timeout(Duration::from_secs(seconds)).ok();
+    child.kill().and_then(|()| child.wait()).unwrap();
+    violation.filter(|report| !report.is_empty())
 }

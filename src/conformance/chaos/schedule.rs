@@ -131,7 +131,7 @@ async fn count_requests(deployment: &dyn Deployment, clients: &Clients<'_>) {
         clients.append(Event::Requests(count));
         sleep(Duration::from_secs(2)).await;
     }
-    pending().await
+    pending::<()>().await;
 }
 
 struct Nemesis<'a> {

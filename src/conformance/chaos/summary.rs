@@ -92,12 +92,14 @@ impl Summary {
             } else if let Event::FaultBegan { fault, .. } = &entry.event {
                 *summary.faults.entry(fault.name.clone()).or_default() += 1;
             }
-            outcome.into_iter().for_each(|key| *summary.outcomes.entry(key).or_default() += 1);
+            if let Some(key) = outcome {
+                *summary.outcomes.entry(key).or_default() += 1;
+            }
         }
         for Finding { rule, excuse, .. } in findings {
             match excuse {
                 Some(excuse) => {
-                    *summary.excuses.entry(format!("{rule:?}: {excuse:?}")).or_default() += 1
+                    *summary.excuses.entry(format!("{rule:?}: {excuse:?}")).or_default() += 1;
                 }
                 None => summary.violations += 1,
             }
@@ -118,7 +120,9 @@ impl Summary {
         for (sums, counts) in
             tables.into_iter().zip([&other.faults, &other.outcomes, &other.excuses])
         {
-            counts.iter().for_each(|(key, count)| *sums.entry(key.clone()).or_default() += count);
+            for (key, count) in counts {
+                *sums.entry(key.clone()).or_default() += count;
+            }
         }
     }
 

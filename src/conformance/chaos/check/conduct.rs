@@ -119,7 +119,10 @@ fn readiness(facts: &Facts<'_>) -> Vec<Finding> {
                 seconds(since)
             );
             let finding = Finding::new(Rule::Readiness, (since, entry.at), text).of_client(client);
-            findings.push(finding.unless(facts.faults.released(&[client])));
+            // A server that cannot renew or release is not ready, even if it still grants new names.
+            let is_impaired = !is_ready && facts.faults.any(Effect::Stall, (since, since));
+            let excuse = is_impaired.then_some(Excuse::Outage).or(facts.faults.released(&[client]));
+            findings.push(finding.unless(excuse));
         }
     }
     findings

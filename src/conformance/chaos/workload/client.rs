@@ -16,7 +16,7 @@ use super::{
     },
     Host, Role,
     dice::Dice,
-    hold::Work,
+    spawned::Work,
 };
 use crate::{AcquireError, LockOptions, Locker, RunError};
 

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use tokio::{
     sync::oneshot,
-    time::{Instant, sleep, timeout},
+    time::{Instant, timeout},
 };
-use tokio_util::sync::CancellationToken;
 
 use super::{
     super::history::{Call, Event, Id, Micros, Mode, Outcome, micros},
     client::Client,
+    spawned::Work,
 };
 use crate::{FencedGuard, LockGuard, ReleaseError};
 
@@ -79,25 +79,6 @@ impl<'a> Hold<'a> {
 impl Drop for Hold<'_> {
     fn drop(&mut self) {
         self.client.append(Event::Ended { hold: self.id, is_lost: self.guard.is_lost() });
-    }
-}
-
-/// A task that was spawned under a lock, and is not dropped with the call.
-pub(super) struct Work {
-    hold: Id,
-    token: CancellationToken,
-    /// Closes without a value if only the token can stop the task.
-    finished: oneshot::Receiver<()>,
-}
-
-impl Work {
-    pub(super) async fn run(self, client: &Client) {
-        if self.finished.await.is_err() {
-            sleep(Duration::from_millis(10)).await;
-            if !self.token.is_cancelled() {
-                client.append(Event::Outlived { hold: self.hold });
-            }
-        }
     }
 }
 

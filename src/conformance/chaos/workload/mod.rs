@@ -1,6 +1,7 @@
 //! One client of a schedule. It uses only the public API, and judges nothing.
 
 mod dice;
+mod spawned;
 mod client;
 mod hold;
 mod locks;
@@ -74,16 +75,17 @@ pub async fn run(
         Ok(locker) => locker,
         Err(error) => return append(Event::Exited { error: Some(error.to_string()) }),
     };
-    let (spawner, spawned) = unbounded_channel();
-    let client = Client::new(locker, role, host, spawner);
+    let (sender, spawned) = unbounded_channel();
+    let client = Client::new(locker, role, host, sender);
     let mut command = work(&client, &mut commands, spawned).await;
-    while let Some(Command::Stop | Command::CleanUp) = command {
-        if matches!(command, Some(Command::Stop)) {
-            wait_until_idle(&client).await;
-        } else {
-            operator::clean_up(&client).await;
+    loop {
+        match command {
+            Some(Command::Stop) => wait_until_idle(&client).await,
+            Some(Command::CleanUp) => operator::clean_up(&client).await,
+            Some(Command::Resume { .. } | Command::Free | Command::Recover) => {}
+            Some(Command::Exit) | None => break,
         }
-        command = next_final(&mut commands).await;
+        command = commands.recv().await;
     }
     drop(client.locker.shutdown().await);
     client.append(Event::Exited { error: None });
@@ -107,7 +109,7 @@ fn configure(builder: LockerBuilder, role: &Role) -> LockerBuilder {
 async fn work(
     client: &Client,
     commands: &mut UnboundedReceiver<Command>,
-    mut spawned: UnboundedReceiver<hold::Work>,
+    mut spawned: UnboundedReceiver<spawned::Work>,
 ) -> Option<Command> {
     let recipes = client.plan().recipes.iter().flat_map(|recipe| tasks(client, *recipe));
     let mut tasks: FuturesUnordered<_> = recipes.collect();
@@ -123,22 +125,14 @@ async fn work(
                 Some(Command::Recover) => client.start_recovery(),
                 last => break last,
             },
-            Some(work) = spawned.recv() => tasks.push(work.run(client).boxed_local()),
+            Some(work) = spawned.recv() => {
+                tasks.push(work.run(|event| client.append(event)).boxed_local());
+            }
             _ = tasks.next() => {}
         }
     };
     client.append(Event::Stopping);
     last
-}
-
-/// Skips the commands that only apply to running recipes.
-async fn next_final(commands: &mut UnboundedReceiver<Command>) -> Option<Command> {
-    loop {
-        let command = commands.recv().await?;
-        if matches!(command, Command::Stop | Command::CleanUp | Command::Exit) {
-            return Some(command);
-        }
-    }
 }
 
 fn tasks(client: &Client, recipe: Recipe) -> Vec<LocalBoxFuture<'_, ()>> {

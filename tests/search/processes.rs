@@ -47,7 +47,11 @@ impl Launcher for Processes {
         let may_append = Rc::clone(&is_alive);
         let host = Host {
             now: Box::new(move || micros(cluster.now())),
-            append: Box::new(move |entry| drop(may_append.get().then(|| history.send(entry)))),
+            append: Box::new(move |entry| {
+                if may_append.get() {
+                    history.send(entry).ok();
+                }
+            }),
         };
         let (sender, commands) = unbounded_channel();
         let run = workload::run((self.configure)(role.id, &client), role, host, commands);

@@ -134,9 +134,13 @@ impl Redis {
     async fn crash(&self, stage: &Stage<'_>, nodes: &[usize]) {
         let _fault = stage.begin(nodes, self.effects_of_a_crash());
         let nodes = self.servers(nodes);
-        nodes.iter().for_each(|node| self.cluster.crash(*node));
+        for node in &nodes {
+            self.cluster.crash(*node);
+        }
         stage.wait().await;
-        nodes.iter().for_each(|node| self.cluster.restart(*node));
+        for node in &nodes {
+            self.cluster.restart(*node);
+        }
     }
 
     async fn inject_into_servers(&self, name: &str, stage: &Stage<'_>) {
@@ -178,7 +182,7 @@ impl Redis {
                     cluster.set_eviction_policy(node, "allkeys-lru");
                     cluster.evict(node, |_| dice.chance(50));
                     cluster.set_eviction_policy(node, "volatile-lru");
-                })
+                });
             }
             "rejected writes" => {
                 let _fault = stage.begin(&nodes, &[Stall, Refusal]);
@@ -195,7 +199,7 @@ impl Redis {
             }
             // Together with a client's drift, this stays within the allowance of 1%.
             "clock drift" => {
-                once(&[], &|node| cluster.set_clock_rate(node, dice.pick(&[-6_000, 6_000])))
+                once(&[], &|node| cluster.set_clock_rate(node, dice.pick(&[-6_000, 6_000])));
             }
             "clock jump" => once(&[ClockJump], &|node| cluster.jump_clock(node, step)),
             "clock set back" => once(&[ClockSetBack], &|node| cluster.jump_clock(node, -step)),
@@ -234,7 +238,7 @@ impl Redis {
                 effects.extend([Reordering, RevivedTickets]);
             }
             "slow network" => {
-                (link.latency_ms, effects) = ((1, dice.pick(&[40, 140])), vec![Latency])
+                (link.latency_ms, effects) = ((1, dice.pick(&[40, 140])), vec![Latency]);
             }
             _ => link.latency_ms = (1, dice.pick(&[600, 3_000])),
         }
@@ -247,16 +251,22 @@ impl Redis {
             clients.flat_map(|(_, c)| servers.iter().map(move |n| (c, *n))).collect();
         let begin = if is_aimed { Stage::begin_for_victim } else { Stage::begin };
         let _fault = begin(stage, &nodes, &effects);
-        links.iter().for_each(|(client, node)| client.set_link(*node, link));
+        for (client, node) in &links {
+            client.set_link(*node, link);
+        }
         if name == "reset connections" {
             for _ in 0..2 {
                 sleep(dice.up_to(MS(200))).await;
-                links.iter().for_each(|(client, node)| client.reset_link(*node));
+                for (client, node) in &links {
+                    client.reset_link(*node);
+                }
             }
         } else {
             stage.wait().await;
         }
-        links.iter().for_each(|(client, node)| client.set_link(*node, self.link));
+        for (client, node) in &links {
+            client.set_link(*node, self.link);
+        }
         // Messages that are under way keep their delay, and a lost one shows at the reply timeout.
         let is_lossy = name.starts_with("lost") || name == "duplicated requests";
         sleep(if is_lossy { SECOND * 2 } else { MS(link.latency_ms.1 * 2) }).await;

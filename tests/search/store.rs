@@ -149,7 +149,7 @@ impl Deployment for Store {
                 "failover" => self.fail_over(stage).await,
                 "failover without clients" => stage.without_clients(self.fail_over(stage)).await,
                 _ if FAULTS.contains(&(name, Lane::Server)) => {
-                    self.inject_into_store(name, stage).await
+                    self.inject_into_store(name, stage).await;
                 }
                 _ => self.inject_into_writes(name, stage).await,
             }

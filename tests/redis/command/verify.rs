@@ -117,7 +117,9 @@ fn verify_all_fails_and_plots_if_a_lock_key_is_deleted() {
         eventually("a holder", LIMIT, || {
             let mut held = locks(&fleet[0]);
             held.retain(|key| key.ends_with(":held"));
-            held.iter().for_each(|key| drop(fleet[0].command(&["DEL", key])));
+            for key in &held {
+                fleet[0].command(&["DEL", key]);
+            }
             !held.is_empty()
         });
     }

@@ -166,7 +166,8 @@ impl Link for SimLink {
             if let Some(confirmed) = confirmed {
                 confirmed.await?;
             }
-            Ok(Inspection { reign, ..info })
+            // Like the real transport, which does not read the persistence settings of a deployment.
+            Ok(Inspection { is_durable: info.is_durable && reign.is_none(), reign, ..info })
         }
     }
 

@@ -126,7 +126,9 @@ impl Redis {
         match self.persistence {
             Persistence::None => &[Stall, Quarantine, LostRecords, Emptied],
             Persistence::EverySec => &[Stall, Quarantine, LostRecords, LostLocks],
-            _ if self.plan.setting == Setting::TrustDurability => &[Stall],
+            _ if self.plan.setting == Setting::TrustDurability && self.master.get().is_none() => {
+                &[Stall]
+            }
             _ => &[Stall, Quarantine],
         }
     }

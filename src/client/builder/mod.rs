@@ -391,11 +391,11 @@ impl LockerBuilder {
     }
 
     /// Skips the restart quarantine for nodes configured with `appendonly yes` and `appendfsync
-    /// always`, unless they can evict unprotected locks.
+    /// always`, unless they can evict unprotected locks. It has no effect behind Sentinel or in a Cluster.
     ///
     /// The client can only check the *current* configuration. **Two clients can hold the same
     /// lock** if the server had different settings before the restart, if its disk lost writes, or
-    /// if it was restored from a backup.
+    /// if it was restored from a backup or replaced by a replica.
     pub fn trust_durability(mut self) -> Self {
         self.trust_durability = true;
         self

@@ -103,6 +103,9 @@ impl SqliteStore {
     /// Uses the application's pool, on the application's runtime.
     ///
     /// Renewals then wait while the pool is exhausted or that runtime is blocked.
+    ///
+    /// **Give the pool an absolute path.** After a change of the working directory, its new
+    /// connections otherwise open another file, in which held locks are free.
     #[must_use]
     pub fn from_pool(pool: SqlitePool) -> Self {
         Self::new(Database::shared(pool))

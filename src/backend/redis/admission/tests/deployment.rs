@@ -24,19 +24,6 @@ fn reinstated_master_is_quarantined() {
 }
 
 #[test]
-fn failover_to_a_durable_replica_is_no_trusted_restart() {
-    let reign = |failover| Some(FailoverEpoch { failover, replid2: "0".to_owned() });
-    let mut case = Case::voting(1);
-    case.fleet.trusts_durability = true;
-    case.change(0, MS(0), |info| (info.reign, info.is_durable) = (reign(3), true));
-    let counted = case.written(0, MS(0));
-    case.mark(0, MS(0), &counted);
-    case.change(0, MS(0), |info| info.reign = reign(4));
-    let waits = case.written(0, MS(0));
-    assert_eq!((waits.state, waits.reign), (MarkState::Waiting, reign(4)));
-}
-
-#[test]
 fn promoted_replica_without_marker_is_quarantined() {
     for (failover, expected) in [(0, 0), (1, TTL_MS)] {
         let mut case = Case::fresh(1);

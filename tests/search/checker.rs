@@ -260,7 +260,7 @@ fn old_or_small_fault_excuses_nothing() {
     repeated.fault((15_000, 15_100), &[0], &[Stall]).violates(&[Rule::JobRunsOnce]);
 
     let set_back = script(3).fault((1_000, 1_000), &[0], &[ClockSetBack]);
-    set_back.failing(120..190, false).violates(&[Rule::FreeLockIsGranted]);
+    set_back.failing(10..190, false).violates(&[Rule::FreeLockIsGranted]);
 
     let withdrawn = script(1).command(1_000, Call::TriggerJob).command(1_100, Call::CancelTrigger);
     let triggered = withdrawn.command(50_000, Call::TriggerJob).job(51_000, A, "triggered");

@@ -244,6 +244,7 @@ impl Redis {
             }
             _ => link.latency_ms = (1, dice.pick(&[600, 3_000])),
         }
+        effects.extend((name.starts_with("lost") && percent < 100).then_some(Intermittent));
         // Without `CLIENT KILL`, the requests of an old connection can follow those of the next.
         effects.extend((!self.may_kill).then_some(Reordering));
         let (is_aimed, started) = (dice.chance(60), self.processes.started.borrow().clone());

@@ -88,7 +88,7 @@ impl Store {
         };
         let effects = match name {
             "exceeded quota" => &[Latency][..],
-            "random failures" => &[Stall, Reordering],
+            "random failures" => &[Stall, Intermittent, Reordering],
             "outage" => &[Stall, Refusal],
             _ => &[Stall],
         };

@@ -12,6 +12,8 @@ pub enum Effect {
     Stall,
     /// Even reads fail, so the clients must slow down to a few requests per second. It excuses nothing.
     Refusal,
+    /// Requests fail at random, so `is_ready` may return either result.
+    Intermittent,
     /// Requests take longer than the node timeout, but not too long to renew a lock.
     Latency,
     /// The nodes start a quarantine, which also ends their tickets.

@@ -66,7 +66,10 @@ fn check_entry(facts: &Facts<'_>, entry: &Entry) -> Option<Finding> {
 
 fn leftovers(facts: &Facts<'_>, at: Micros, locks: &[String]) -> Option<Finding> {
     let faults = &facts.faults;
-    let recent = (at.saturating_sub(micros(facts.history.profile.expiry)), at);
+    let expiry = at.saturating_sub(micros(facts.history.profile.expiry));
+    // A stall can hold back the last request of a client that has died meanwhile.
+    let stalls = faults.during(Effect::Stall, (expiry, at));
+    let recent = (stalls.map(|span| span.from).fold(expiry, Ord::min), at);
     // A client's shutdown gives up on a node after a few seconds.
     let has_given_up = |entry: &Entry| {
         let shutdown = (entry.at.saturating_sub(4 * SECOND), entry.at);
@@ -104,6 +107,7 @@ fn readiness(facts: &Facts<'_>) -> Vec<Finding> {
             wrong.remove(&client);
             continue;
         };
+        wrong.retain(|other, (_, was_ready, _)| *other != client || *was_ready == is_ready);
         let (since, _, probes) = wrong.entry(client).or_insert((entry.at, is_ready, 0));
         *probes += 1;
         let since = *since;
@@ -120,7 +124,8 @@ fn readiness(facts: &Facts<'_>) -> Vec<Finding> {
             );
             let finding = Finding::new(Rule::Readiness, (since, entry.at), text).of_client(client);
             // A server that cannot renew or release is not ready, even if it still grants new names.
-            let is_impaired = !is_ready && facts.faults.any(Effect::Stall, (since, since));
+            let is_impaired = (!is_ready && facts.faults.any(Effect::Stall, (since, since)))
+                || facts.faults.any(Effect::Intermittent, (since, entry.at));
             let excuse = is_impaired.then_some(Excuse::Outage).or(facts.faults.released(&[client]));
             findings.push(finding.unless(excuse));
         }

@@ -110,7 +110,9 @@ fn extra_runs(facts: &Facts<'_>) -> Vec<Finding> {
     let (mut findings, mut previous) = (Vec::new(), 0);
     for run in runs(facts, Recipe::Triggers) {
         // A run that had already begun can be recorded up to a TTL after a withdrawal.
-        let is_settled = |command: &&Command| command.result.is_some_and(|(to, _)| to < run.since);
+        let is_settled = |command: &&Command| {
+            command.result.is_some_and(|(to, has_changed)| has_changed && to < run.since)
+        };
         if let Some(withdrawal) = withdrawals.iter().rfind(is_settled) {
             triggers.retain(|trigger| trigger.result.is_none_or(|(to, _)| to > withdrawal.from));
         }

@@ -99,7 +99,8 @@ fn refusals(facts: &Facts<'_>) -> Vec<Finding> {
             Some((first.0, last.1))
         });
         let windows: Vec<_> = windows.collect();
-        let calm = windows.iter().find(|window| facts.faults.is_calm(client, **window));
+        let calm = windows.iter().filter(|window| facts.faults.is_calm(client, **window));
+        let calm = calm.min_by_key(|window| set_back(facts, window.1).is_some());
         let period = *calm.or(windows.first())?;
         let text =
             format!("client {client} could not acquire a new name since {}", seconds(period.0));
@@ -133,9 +134,10 @@ fn vacancies(facts: &Facts<'_>) -> Vec<Finding> {
         let starts = (vacant_since..from.saturating_sub(limit)).step_by(500_000);
         let mut windows = starts.map(|start| (start, start + limit)).peekable();
         if let Some(first) = windows.peek().copied() {
-            let mut clients = facts.faults.lives.keys();
+            let is_calm =
+                |window: &_| facts.faults.lives.keys().any(|id| facts.faults.is_calm(*id, *window));
             let calm =
-                clients.find_map(|id| windows.clone().find(|w| facts.faults.is_calm(*id, *w)));
+                windows.filter(is_calm).min_by_key(|window| set_back(facts, window.1).is_some());
             let period = (vacant_since, calm.unwrap_or(first).1);
             let text = format!("{lock} had no leader since {}", seconds(vacant_since));
             let excuse = (calm.is_none().then_some(Excuse::Outage))

@@ -364,3 +364,22 @@ async fn holder_keeps_its_lock_while_one_call_in_fifty_fails() {
         assert!(waiting.is_err() && !guard.is_lost(), "seed {seed}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn rejected_completion_record_is_retried_at_a_falling_rate() {
+    let model = Model::default();
+    let locker = patient(&model, MINUTE).await;
+    let job = locker.once("job", HOUR, async |_| {
+        model.state().is_full = true;
+        Ok::<_, String>(())
+    });
+    let outage = async {
+        sleep(SECS(5)).await;
+        let calls = calls_during(&model, SECS(10)).await;
+        model.state().is_full = false;
+        calls
+    };
+    let (result, calls) = join(job, outage).await;
+    assert!(matches!(result, Ok(Once::Ran(()))), "{result:?}");
+    assert!(calls < 100, "{calls} calls");
+}

@@ -12,6 +12,8 @@ use crate::{
 };
 
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(50);
+/// The longest pause between two writes of a record. It leaves a shutdown time for several.
+const MAX_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Why a job that succeeded may run twice.
 pub(in crate::client) enum Unconfirmed {
@@ -45,7 +47,7 @@ impl Locker {
                         NewRecord::Completion { retention, elapsed: elapsed.saturating_add(delay) };
                     match lease.write(&key, &record).await {
                         Err(_) if lease.remaining() > RETRY_DELAY && delay < limit => {
-                            sleep(RETRY_DELAY).await;
+                            sleep(retry_delay(delay, lease.remaining())).await;
                         }
                         result => break result,
                     }
@@ -62,4 +64,9 @@ impl Locker {
         let stopped = |_| Err(Unconfirmed::Record(NodeReports::new(Vec::new())));
         self.background.spawn(task).await.unwrap_or_else(stopped)
     }
+}
+
+/// Grows with the age of the failure, to spare the server, and shrinks again before the lock expires.
+fn retry_delay(failing_for: Duration, remaining: Duration) -> Duration {
+    failing_for.min(remaining).div_f64(4.0).clamp(RETRY_DELAY, MAX_RETRY_DELAY)
 }

@@ -73,13 +73,17 @@ fn search(kind: Kind, mut seed: u64, settings: &Settings, report: &Report<'_>) {
             let (history, faults) = run_schedule(kind, &plan, settings);
             report.check(&history, &faults, Source::Run { repeat: &repeat })
         };
-        if let Ok(summary) = catch_unwind(AssertUnwindSafe(schedule)) {
-            total.add(&summary);
-        } else {
-            panics += 1;
-            let setting = plan.setting;
-            let details = format!("  repeat: {repeat}");
-            report.fail(format!("{name}, seed {seed}, setting {setting:?}: panicked"), &details);
+        match catch_unwind(AssertUnwindSafe(schedule)) {
+            Ok(summary) => total.add(&summary),
+            Err(panic) => {
+                panics += 1;
+                let message = panic.downcast_ref::<String>().map(String::as_str);
+                let message = message.or(panic.downcast_ref::<&str>().copied()).unwrap_or_default();
+                let setting = plan.setting;
+                let details = format!("  {message}\n  repeat: {repeat}");
+                report
+                    .fail(format!("{name}, seed {seed}, setting {setting:?}: panicked"), &details);
+            }
         }
         let has_failed = total.violations > 0 || panics > 0;
         if has_failed && !settings.writes_results || panics == MAX_PANICS {

@@ -225,7 +225,10 @@ fn locks_are_granted_while_a_quorum_works() {
 fn client_behaves_during_and_after_an_outage() {
     let outage = script(1).fault((1_000, 40_000), &[0], &[Stall]);
     outage.clone().failing(2..30, false).violates(&[]);
-    outage.clone().failing(2..30, true).violates(&[Rule::Readiness]);
+    let ready = outage.clone().failing(2..20, true);
+    ready.clone().violates(&[Rule::Readiness]);
+    let (call, outcome) = (Call::Acquire(Recipe::Once), Outcome::Unchanged);
+    ready.at(11_500, 1, Event::Returned { call, since: 11_400_000, outcome }).violates(&[]);
     let counted = outage.clone().at(20_000, 0, Event::Requests(0));
     counted.clone().at(30_000, 0, Event::Requests(200)).violates(&[]);
     counted.clone().at(30_000, 0, Event::Requests(500)).violates(&[Rule::BoundedRequests]);

@@ -89,6 +89,19 @@ fn leftovers(facts: &Facts<'_>, at: Micros, locks: &[String]) -> Option<Finding>
     Some(finding.unless(may_remain.then_some(Excuse::ExpiringKey).or(faults.any_released())))
 }
 
+/// `once` also holds its lock to find that the job has already run.
+fn shows_a_grant(event: &Event) -> bool {
+    matches!(
+        event,
+        Event::Granted { .. }
+            | Event::Returned {
+                call: Call::Acquire(Recipe::Once),
+                outcome: Outcome::Unchanged,
+                ..
+            }
+    )
+}
+
 fn readiness(facts: &Facts<'_>) -> Vec<Finding> {
     let (mut findings, mut readings) = (Vec::new(), BTreeMap::new());
     let mut wrong = BTreeMap::<_, (Micros, bool, u32)>::new();
@@ -96,7 +109,7 @@ fn readiness(facts: &Facts<'_>) -> Vec<Finding> {
         let client = entry.client;
         if let Event::Ready(is_ready) = entry.event {
             readings.insert(client, is_ready);
-        } else if let Event::Granted { .. } = entry.event {
+        } else if shows_a_grant(&entry.event) {
             // A server that only refuses new names is neither ready nor unready.
             wrong.retain(|other, (_, is_ready, _)| *other != client || !*is_ready);
         }

@@ -18,7 +18,7 @@ use crate::{
             AdmissionEpoch, FleetKeys, Marker, Operation, mirror,
             read_keys::{self, KeyRead, Values},
             remaining_ttl,
-            script::{Response, Script, copy_record, exists, update_record},
+            script::{Response, Script, copy_record, exists, mirrored_batch, update_record},
         },
         transport::{reply, request::Encoder},
     },
@@ -137,7 +137,7 @@ impl Context<'_> {
         } else if !self.master.knows_scripts {
             None
         } else if script == MIRROR_DIGEST {
-            Some(mirror::batch_script())
+            Some(mirrored_batch())
         } else {
             Script::WORK
                 .iter()

@@ -18,6 +18,7 @@ mod reconnect;
 mod conformance;
 mod replies;
 mod batching;
+mod shortcuts;
 mod fenced;
 #[cfg(feature = "sim")]
 mod differential;

@@ -2,14 +2,14 @@
 //! can evict keys.
 //!
 //! `mirror_entry.lua` describes the hash. A client that mirrors sends every lock operation to
-//! [`batch_script`], and accesses keys through [`commands_script`]. Other servers run neither.
+//! [`mirrored_batch`], and accesses keys through [`commands_script`]. Other servers run neither.
 
 use std::sync::{
     OnceLock,
     atomic::{AtomicU8, Ordering},
 };
 
-use super::{FleetKeys, Inspection, Marker, admin::SCAN_START};
+use super::{FleetKeys, Inspection, Marker, admin::SCAN_START, script::mirrored_batch};
 use crate::types::{Key, fencing_token};
 
 /// The ACL permissions that a client needs to use the mirror.
@@ -17,22 +17,9 @@ pub(crate) const MIRROR_PERMISSIONS: &str = "+time +hmget +hset +hdel +hscan";
 /// Precedes the cursor in the second part of a scan, which covers the evicted keys.
 const MIRROR_CURSOR: &str = "m";
 
-/// Returns the script for lock operations. It takes the arguments of a batch, and the mirror's key.
-pub(crate) const fn batch_script() -> &'static str {
-    concat!(
-        include_str!("lua/lock.lua"),
-        include_str!("lua/mirror_entry.lua"),
-        include_str!("lua/mirror.lua"),
-        include_str!("lua/tickets.lua"),
-        include_str!("lua/batch.lua"),
-        include_str!("lua/fast_paths.lua"),
-        include_str!("lua/mirror_batch.lua")
-    )
-}
-
-/// Returns [`batch_script`] tagged with a server's `run_id`, like the other lock scripts.
+/// Returns [`mirrored_batch`] tagged with a server's `run_id`, like the other lock scripts.
 pub(crate) fn batch_script_for(run_id: &str) -> String {
-    format!("-- {run_id}\n{}", batch_script())
+    format!("-- {run_id}\n{}", mirrored_batch())
 }
 
 /// Returns the script that inspects the mirror, and reads, writes, deletes and lists keys.

@@ -66,7 +66,7 @@ pub(crate) fn decode(value: &Value, requested: &Operation) -> Outcome {
     decode_response(reply.as_deref(), requested, is_ours)
 }
 
-/// Parses a hand-off notification published by `lock.lua`.
+/// Parses a hand-off notification published by `queue.lua`.
 pub(crate) fn handed_over(text: &str) -> Option<HandedOver> {
     let mut words = text.split(' ');
     let owner = OwnerId::parse(words.next()?)?;

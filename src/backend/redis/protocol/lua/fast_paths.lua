@@ -1,5 +1,5 @@
--- Handles the uncontended start of a group with few commands. It follows batch.lua, and only defines functions.
--- A group's keys follow KEYS[at], and `done` operations precede it. Each fast path has the same effect as lock.lua, and
+-- Handles the uncontended start of a group with few commands. It follows channels.lua and batch.lua.
+-- A group's keys follow KEYS[at], and `done` operations precede it. Each fast path has the effect of `execute`, and
 -- returns the number of operations that it ran and their replies.
 
 -- Returns the values of `size` keys. The ACL need not allow MGET; checking that first keeps the ACL log clean.
@@ -31,12 +31,13 @@ local function set_free(at, limit, done, ttl)
   return limit
 end
 
--- As `next_token` for each lock, but accesses the max only twice. Leaves invalid numbers to lock.lua.
+-- As `next_token` for each lock, but accesses the max only twice. Leaves invalid numbers to `acquire`.
 -- A fleet of one node has no second round, so it creates no counter: a missing counter equals the max.
 local function acquire_fenced(at, size, limit, done, ttl, idle)
-  local floor, is_valid, stored_max = tonumber(string.match(marker, '\nfloor: (%d+)')), pcall(read_number, KEYS[2])
-  local max = is_valid and (stored_max or 0)
-  if not max or math.max(max, floor) + limit > 9007199254740991 then
+  local floor = tonumber(string.match(marker, '\nfloor: (%d+)', string.find(marker, '\nfloor: ', 1, true)))
+  local stored_max = tonumber(redis.pcall('GET', KEYS[2]) or 0)
+  local max = stored_max
+  if not max or max < 0 or max % 1 ~= 0 or math.max(max, floor) + limit > 9007199254740991 then
     return 0, ''
   end
   local first, counters = at + size, {}
@@ -59,13 +60,15 @@ local function acquire_fenced(at, size, limit, done, ttl, idle)
   if count == 0 then
     return 0, ''
   end
+  -- '%d' is twice as fast, but overflows on a server whose `long` has 32 bits.
+  local decimal = format('%d', 2 ^ 52) == '4503599627370496' and '%d' or '%.0f'
   for i = 1, count do
     local last = counters[i] or max
     local token = (last > floor and last or floor) + 1
-    max, tokens[i] = token > max and token or max, format('%.0f', token)
+    max, tokens[i] = token > max and token or max, format(decimal, token)
   end
   if max ~= stored_max then
-    redis.call('SET', KEYS[2], format('%.0f', max))
+    redis.call('SET', KEYS[2], format(decimal, max))
   end
   for i = 1, count do
     if counters[i] or has_peers then

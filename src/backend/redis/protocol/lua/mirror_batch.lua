@@ -1,12 +1,12 @@
--- Entry point for all lock operations on a server that can evict. It follows lock.lua, mirror.lua, batch.lua and
--- fast_paths.lua.
+-- Entry point for all lock operations on a server that can evict. It follows mirror.lua, batch.lua and fast_paths.lua.
 -- KEYS: those of batch.lua, and then the mirror. It replaces the marker and the max in a batch of extensions without
 -- a marker ID, because a slot migration may have moved those.
 local mirror, max_key = KEYS[#KEYS], KEYS[2]
 local stored = redis.call('HMGET', mirror, 'id', 'max')
 
 -- A mirror with another ID has lost entries. The node must then behave as if it had lost its marker.
-local expected_id = is_readable and string.match(marker, '\nmirror: (%x+)')
+local id_line = is_readable and string.find(marker, '\nmirror: ', 1, true)
+local expected_id = id_line and string.match(marker, '\nmirror: (%x+)', id_line)
 if expected_id and expected_id ~= stored[1] then
   marker, is_admitted, marker_id = '', false, marker_id == '-' and marker_id or '?'
 end

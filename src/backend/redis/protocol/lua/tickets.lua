@@ -1,4 +1,4 @@
--- The swaps between a holder and a detached lock. This file follows lock.lua, and only defines functions.
+-- The swaps between a holder and a detached lock. It follows tokens.lua, and only defines functions.
 -- They leave the queue alone. A ticket's owner ID ends in 16 zeros, and every attempt to resume it shares the other
 -- 16 digits.
 

@@ -43,13 +43,13 @@ lines! {
     ///
     /// - Writers: clients, `fleet admit` and `fleet reset`. A new ID makes all clients inspect the
     ///   node before their next vote.
-    /// - Readers: clients; `mark.lua`, which echoes it; and `single.lua`, `batch.lua` and
-    ///   `lock.lua`, which compare the marker's first 48 bytes with those in the request.
+    /// - Readers: clients; `mark.lua`, which echoes it; and the lock scripts, which
+    ///   compare the marker's first 48 bytes with those in the request.
     Id = "",
     /// `admitted` or `waiting`. Since 0.1.0.
     ///
     /// - Writers: clients, `fleet admit` and `fleet reset`.
-    /// - Readers: clients, and the scripts as part of those 48 bytes. `release` in `lock.lua` also
+    /// - Readers: clients, and the scripts as part of those 48 bytes. `release.lua` also
     ///   looks for `waiting` at a fixed offset.
     State = "state: ",
     /// The server process for which the marker was written. Since 0.1.0.
@@ -79,7 +79,7 @@ lines! {
     /// The node only issues tokens above this number. Since 0.1.0.
     ///
     /// - Writers: clients, `fleet admit` and `fleet reset`.
-    /// - Readers: clients, `fleet reset`, `lock.lua` and `fast_paths.lua`.
+    /// - Readers: clients, `fleet reset`, `tokens.lua`, `single_acquire.lua` and `fast_paths.lua`.
     Floor = "floor: ",
 
     /// The longest TTL requested since the quarantine began. Since 0.1.1.
@@ -98,7 +98,7 @@ lines! {
     /// 2^64 − 1 means that all locks are mirrored.
     ///
     /// - Writers: clients and `fleet reset`.
-    /// - Readers: clients, and `release` in `lock.lua` if there is no `cause` line.
+    /// - Readers: clients, and `release.lua` if there is no `cause` line.
     /// - Earlier clients: 0.1.1 and 0.1.2 take 2^64 − 1 for a changed count, and replace it before
     ///   they vote, unless `allow_eviction` is set.
     Evicted = "evicted_keys: ",
@@ -129,7 +129,7 @@ lines! {
     /// `<marker ID> <cause>`: what started the quarantine. Bound to the ID. Since 0.1.3.
     ///
     /// - Writers: clients that begin a quarantine and record an eviction count. Admission removes it.
-    /// - Readers: clients, for the reported reason, and `release` in `lock.lua`, to distinguish data
+    /// - Readers: clients, for the reported reason, and `release.lua`, to distinguish data
     ///   loss from an eviction. The script does not compare the ID.
     /// - Earlier clients: their quarantines have no recorded cause.
     Cause = "cause: ",

@@ -39,11 +39,16 @@ fn scripts_search_for_the_prefixes_of_the_table() {
         .collect();
     let evicted_keys = format!("%x+ {}", Cause::KeysEvicted.words());
     let expected = [
-        ("lock.lua", Line::Floor, "(%d+)"),
-        ("lock.lua", Line::Cause, ""),
-        ("lock.lua", Line::Cause, evicted_keys.as_str()),
-        ("lock.lua", Line::Evicted, "[1-9]"),
+        ("release.lua", Line::Cause, ""),
+        ("release.lua", Line::Cause, evicted_keys.as_str()),
+        ("release.lua", Line::Evicted, "[1-9]"),
+        ("tokens.lua", Line::Floor, ""),
+        ("tokens.lua", Line::Floor, "(%d+)"),
+        ("single_acquire.lua", Line::Floor, ""),
+        ("single_acquire.lua", Line::Floor, "(%d+)"),
+        ("fast_paths.lua", Line::Floor, ""),
         ("fast_paths.lua", Line::Floor, "(%d+)"),
+        ("mirror_batch.lua", Line::Mirror, ""),
         ("mirror_batch.lua", Line::Mirror, "(%x+)"),
     ];
     let expected =

@@ -52,7 +52,7 @@ const DEFAULT_MAX_IN_FLIGHT: usize = 1024;
 ///
 /// | Subject | Options |
 /// |---|---|
-/// | Lifetime of a lock | [`ttl`](Self::ttl), [`max_ttl`](Self::max_ttl), [`renew_every`](Self::renew_every), [`max_hold`](Self::max_hold), [`clock_drift`](Self::clock_drift) |
+/// | Lifetime of a lock | [`ttl`](Self::ttl), [`max_ttl`](Self::max_ttl), [`renew_every`](Self::renew_every), [`max_hold`](Self::max_hold), [`release_in_background`](Self::release_in_background), [`clock_drift`](Self::clock_drift) |
 /// | Timeouts and load | [`wait_timeout`](Self::wait_timeout), [`node_timeout`](Self::node_timeout), [`connect_timeout`](Self::connect_timeout), [`max_in_flight`](Self::max_in_flight) |
 /// | Stored keys | [`key_prefix`](Self::key_prefix), [`raw_lock_keys`](Self::raw_lock_keys), [`identity`](Self::identity), [`fence_idle_ttl`](Self::fence_idle_ttl) |
 /// | Data loss | [`new_fleet`](Self::new_fleet), [`existing_fleet`](Self::existing_fleet), [`trust_durability`](Self::trust_durability), [`allow_eviction`](Self::allow_eviction) |
@@ -318,6 +318,13 @@ impl LockerBuilder {
     /// scheduled jobs, so prefer to set it per call with [`Locker::with_options`].
     pub fn max_hold(mut self, max_hold: Duration) -> Self {
         self.defaults.max_hold = Some(max_hold);
+        self
+    }
+
+    /// Sets the default of [`LockOptions::release_in_background`](crate::LockOptions::release_in_background),
+    /// with which `run` and `try_run` do not wait for the release. Defaults to `false`.
+    pub fn release_in_background(mut self, is_enabled: bool) -> Self {
+        self.defaults.release_in_background = is_enabled;
         self
     }
 

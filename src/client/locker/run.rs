@@ -134,7 +134,8 @@ impl Locker {
     /// If `body` succeeds but the servers do not confirm the release, the result is still `Ok`,
     /// because the lock was valid throughout. The client retries the release in the background.
     /// To inspect the release or to [`extend`](LockGuard::extend) the lock manually, hold a guard from
-    /// [`acquire`](Self::acquire) instead.
+    /// [`acquire`](Self::acquire) instead. To return without waiting for the release, set
+    /// [`release_in_background`](LockOptions::release_in_background).
     ///
     /// # Errors
     ///
@@ -174,7 +175,7 @@ impl Locker {
         body: impl AsyncFnOnce(&FencedGuard) -> Result<T, E>,
     ) -> Result<T, E> {
         let guard = self.acquire_fenced(name).await.map_err(RunError::Acquire)?;
-        run_and_release(guard, body).await
+        self.run_and_release(guard, body).await
     }
 
     /// Like [`run`](Self::run), but returns `Ok(None)` instead of waiting if the lock is held.
@@ -216,20 +217,23 @@ impl Locker {
         let deadline = self.clock.now().plus(params.wait);
         let acquired = self.acquire_unless_held(name, deadline, false, acquire).await;
         let Some(guard) = acquired.map_err(RunError::Acquire)? else { return Ok(None) };
-        run_and_release(guard, body).await.map(Some)
+        self.run_and_release(guard, body).await.map(Some)
     }
-}
 
-async fn run_and_release<T, E: From<RunError>>(
-    guard: FencedGuard,
-    body: impl AsyncFnOnce(&FencedGuard) -> Result<T, E>,
-) -> Result<T, E> {
-    let ended = while_held(&guard.lend(), pin!(body(&guard))).await;
-    let has_expired = guard.is_lost();
-    let released = guard.release().await;
-    let value = ended.ok_or(RunError::Lost)??;
-    if has_expired || released.is_err_and(|error| error.is_lost()) {
-        return Err(RunError::Lost.into());
+    async fn run_and_release<T, E: From<RunError>>(
+        &self,
+        guard: FencedGuard,
+        body: impl AsyncFnOnce(&FencedGuard) -> Result<T, E>,
+    ) -> Result<T, E> {
+        let ended = while_held(&guard.lend(), pin!(body(&guard))).await;
+        let has_expired = guard.is_lost();
+        // Otherwise, dropping the guard releases the lock.
+        let was_gone = !self.context.defaults.release_in_background
+            && guard.release().await.is_err_and(|error| error.is_lost());
+        let value = ended.ok_or(RunError::Lost)??;
+        if has_expired || was_gone {
+            return Err(RunError::Lost.into());
+        }
+        Ok(value)
     }
-    Ok(value)
 }

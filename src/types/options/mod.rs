@@ -36,6 +36,7 @@ pub struct LockOptions {
     wait_timeout: Option<Duration>,
     renewal: Option<Renewal>,
     max_hold: Option<Duration>,
+    release_in_background: Option<bool>,
 }
 
 /// Whether and when a held lock is renewed.
@@ -53,7 +54,13 @@ impl LockOptions {
     /// Creates options that inherit every value from the client.
     #[must_use]
     pub const fn new() -> Self {
-        Self { ttl: None, wait_timeout: None, renewal: None, max_hold: None }
+        Self {
+            ttl: None,
+            wait_timeout: None,
+            renewal: None,
+            max_hold: None,
+            release_in_background: None,
+        }
     }
 
     /// Sets how long the servers keep the lock after it is granted or renewed.
@@ -109,6 +116,22 @@ impl LockOptions {
         self.max_hold = Some(max_hold);
         self
     }
+
+    /// Sets whether [`run`](crate::Locker::run) and [`try_run`](crate::Locker::try_run) return without
+    /// waiting for the release, which saves one round trip. Off by default; no other method is affected.
+    ///
+    /// The closure is still cancelled if the lock is lost, and the result is only `Ok` if the lock was
+    /// valid when the closure finished. However:
+    ///
+    /// - The call misses a loss that only the release reveals, such as a key that an operator has deleted
+    ///   since the last renewal.
+    /// - The lock stays held briefly, so an immediate [`try_acquire`](crate::Locker::try_acquire) can fail.
+    /// - A process that exits without [`shutdown`](crate::Locker::shutdown) can leave the lock for one TTL.
+    #[must_use]
+    pub const fn release_in_background(mut self, is_enabled: bool) -> Self {
+        self.release_in_background = Some(is_enabled);
+        self
+    }
 }
 
 pub(crate) fn check_count(
@@ -142,6 +165,7 @@ pub(crate) struct Defaults {
     /// Whether `max_hold` comes from the builder instead of `with_options`.
     pub(crate) inherits_max_hold: bool,
     pub(crate) fence_idle_ttl: Option<Duration>,
+    pub(crate) release_in_background: bool,
 }
 
 impl Default for Defaults {
@@ -158,6 +182,7 @@ impl Default for Defaults {
             max_hold: None,
             inherits_max_hold: true,
             fence_idle_ttl: None,
+            release_in_background: false,
         }
     }
 }
@@ -195,6 +220,8 @@ impl Defaults {
             renewal: options.renewal.unwrap_or(self.renewal),
             max_hold: options.max_hold.or(self.max_hold),
             inherits_max_hold: self.inherits_max_hold && options.max_hold.is_none(),
+            release_in_background: (options.release_in_background)
+                .unwrap_or(self.release_in_background),
             ..self
         }
     }

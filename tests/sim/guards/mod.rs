@@ -4,6 +4,7 @@ mod cancellation;
 #[cfg(feature = "metrics")]
 mod losses;
 mod calls;
+mod background_release;
 mod unique_job;
 
 use std::error::Error;

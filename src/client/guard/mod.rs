@@ -23,19 +23,35 @@ use crate::{
     runtime::is_in_runtime,
     types::{
         Defaults, ExtendError, FencingToken, LockOptions, LockParams, NodeFailure, NodeOutcome,
-        NodeReports, OwnerId, ReleaseError, validity::valid_for,
+        NodeReports, OptionsError, OwnerId, ReleaseError, validity::valid_for,
     },
 };
 
 /// The state that a [`Locker`](crate::Locker) shares with its guards.
 pub(crate) struct GuardContext {
     pub(super) defaults: Defaults,
+    /// The validated `defaults`, which most acquisitions use unchanged.
+    default_params: Option<LockParams>,
     pub(in crate::client) held: Arc<HeldLocks>,
     /// The description and name of what the caller requested, if its locks have other names.
     pub(in crate::client) subject: Option<(&'static str, String)>,
 }
 
 impl GuardContext {
+    pub(super) fn new(
+        defaults: Defaults,
+        held: Arc<HeldLocks>,
+        subject: Option<(&'static str, String)>,
+    ) -> Self {
+        Self { defaults, default_params: defaults.params(LockOptions::new()).ok(), held, subject }
+    }
+
+    /// Merges `options` with the defaults and validates the result.
+    pub(super) fn params(&self, options: &LockOptions) -> Result<LockParams, OptionsError> {
+        let validated = self.default_params.filter(|_| *options == LockOptions::new());
+        validated.map_or_else(|| self.defaults.params(*options), Ok)
+    }
+
     /// Returns the action and the name for the message of an error about `lock`.
     pub(super) fn describe<'a>(&'a self, action: &str, lock: &'a str) -> (String, &'a str) {
         match &self.subject {

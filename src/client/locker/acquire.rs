@@ -55,7 +55,7 @@ impl Locker {
     }
 
     fn with_context(&self, defaults: Defaults, subject: Option<(&'static str, String)>) -> Self {
-        let context = GuardContext { defaults, held: Arc::clone(&self.context.held), subject };
+        let context = GuardContext::new(defaults, Arc::clone(&self.context.held), subject);
         Self { context: Arc::new(context), ..self.clone() }
     }
 
@@ -152,7 +152,7 @@ impl Locker {
         name: &str,
         options: &LockOptions,
     ) -> Result<G, AcquireError> {
-        let params = self.context.defaults.params(*options)?;
+        let params = self.context.params(options)?;
         check_name(name)?;
         self.guarded(name, self.backend.acquire(name, &params, G::IS_FENCED)).await
     }
@@ -180,7 +180,7 @@ impl Locker {
     }
 
     pub(in crate::client) fn default_params(&self) -> Result<LockParams, OptionsError> {
-        self.context.defaults.params(LockOptions::new())
+        self.context.params(&LockOptions::new())
     }
 
     /// Returns the last observed status of each node, in configuration order.

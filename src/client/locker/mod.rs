@@ -135,7 +135,7 @@ impl Locker {
             lock_poller: Arc::new(locks),
             backend,
             background,
-            context: Arc::new(GuardContext { defaults, held: Arc::default(), subject: None }),
+            context: Arc::new(GuardContext::new(defaults, Arc::default(), None)),
             semaphores: Arc::default(),
             startup: Arc::new(Startup::new(clock, connect_timeout)),
             max_hold_warning: Arc::new(Once::new()),

@@ -1,14 +1,14 @@
 //! Tracks the releases that a node has not confirmed. The worker performs the I/O.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::VecDeque,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
     },
 };
 
-use super::ReplyTo;
+use super::{ByOwner, ReplyTo};
 use crate::{
     runtime::Moment,
     types::{Key, NodeFailure, Outcome, OwnerId},
@@ -38,7 +38,7 @@ struct PendingRelease {
 /// paused server's buffer executes later, and its TTL starts then.
 #[derive(Debug)]
 pub(super) struct PendingReleases {
-    entries: BTreeMap<OwnerId, PendingRelease>,
+    entries: ByOwner<PendingRelease>,
     to_send: VecDeque<OwnerId>,
     /// The rejected releases that await a retry, in the order of their rejection.
     to_retry: VecDeque<OwnerId>,
@@ -95,7 +95,7 @@ impl PendingReleases {
 
     /// Removes a completed release and delivers its outcome.
     pub(super) fn settle(&mut self, owner: OwnerId, outcome: Outcome) {
-        if let Some(entry) = self.entries.remove(&owner) {
+        if let Some(entry) = self.entries.remove(owner) {
             self.is_rejecting = false;
             self.missed = self.missed.saturating_sub(usize::from(entry.missed));
             self.count.store(self.entries.len(), Ordering::Relaxed);
@@ -146,10 +146,12 @@ impl PendingReleases {
     /// of the missed ones: each `READONLY` replaces the connection, so a new one proves no recovery.
     pub(super) fn send_again(&mut self) {
         let idle = self.entries.iter().filter(|(_, entry)| !entry.on_the_wire);
+        let mut idle: Vec<_> = idle.map(|(owner, _)| *owner).collect();
+        idle.sort_unstable();
         let is_deferred = |owner: &OwnerId| {
             self.is_rejecting && self.entries.get(owner).is_some_and(|entry| entry.missed)
         };
-        (self.to_retry, self.to_send) = idle.map(|(owner, _)| *owner).partition(is_deferred);
+        (self.to_retry, self.to_send) = idle.into_iter().partition(is_deferred);
         self.retry_one();
     }
 

@@ -1,8 +1,8 @@
 //! Tracks the owners that are queued on the node through this connection.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
-use super::ReplyTo;
+use super::{ByOwner, ReplyTo};
 use crate::{
     backend::redis::protocol::HandedOver,
     runtime::Moment,
@@ -40,7 +40,7 @@ impl HandOff {
 
 /// The latest request of each waiter.
 #[derive(Debug, Default)]
-pub(super) struct Queue(BTreeMap<OwnerId, Waiting>);
+pub(super) struct Queue(ByOwner<Waiting>);
 
 impl Queue {
     /// Records a request, replacing the owner's previous one.
@@ -70,7 +70,7 @@ impl Queue {
     }
 
     pub(super) fn leave(&mut self, owner: OwnerId) {
-        self.0.remove(&owner);
+        self.0.remove(owner);
     }
 
     /// Reports that the key has no time left, so that the owner repeats its request. A request that
@@ -93,7 +93,7 @@ impl Queue {
     ) -> Option<HandOff> {
         let HandedOver { owner, number, waited, token } = lock;
         self.0.get(&owner).filter(|waiting| waiting.number == number)?;
-        let Waiting { requested, reply_to, .. } = self.0.remove(&owner)?;
+        let Waiting { requested, reply_to, .. } = self.0.remove(owner)?;
         let later = waited.saturating_sub(drift.over(waited));
         let answer = token.map_or(Answer::Done, Answer::Counted);
         Some(HandOff { reply_to, answer, later: later.min(now.since(requested)) })
@@ -102,7 +102,7 @@ impl Queue {
     /// The connection has ended, so no hand-off will be delivered. Returns the owners whose request
     /// is in doubt.
     pub(super) fn end(&mut self, failure: &NodeFailure) -> impl Iterator<Item = OwnerId> + use<> {
-        let all = std::mem::take(&mut self.0);
+        let all = self.0.take_sorted();
         let mut owners = Vec::new();
         for (owner, Waiting { reply_to, is_in_doubt, .. }) in all {
             owners.extend(is_in_doubt.then_some(owner));

@@ -3,19 +3,17 @@
 //! A claim belongs to its caller's future, which may be neither polled nor dropped. An owner stays
 //! listed from its first request until its release is queued or the watchdog has its lease.
 
-use std::{collections::BTreeMap, mem};
-
 use crate::{
-    backend::redis::driver::{NodeDriver, Release},
+    backend::redis::driver::{ByOwner, NodeDriver, Release},
     runtime::{Moment, Mutex, MutexGuard},
     types::{Key, OwnerId},
 };
 
 /// Each owner's release, and the [bits](node_bit) of the nodes whose drivers accepted a request.
-type ByOwner = BTreeMap<OwnerId, (Release, u64)>;
+type Requests = ByOwner<(Release, u64)>;
 
 #[derive(Debug, Default)]
-pub(crate) struct Acquiring(Mutex<ByOwner>);
+pub(crate) struct Acquiring(Mutex<Requests>);
 
 /// In a fleet of over 64 nodes, some share a bit, which only causes needless releases.
 pub(super) fn node_bit(index: usize) -> u64 {
@@ -23,7 +21,7 @@ pub(super) fn node_bit(index: usize) -> u64 {
 }
 
 impl Acquiring {
-    fn by_owner(&self) -> MutexGuard<'_, ByOwner> {
+    fn by_owner(&self) -> MutexGuard<'_, Requests> {
         self.0.lock()
     }
 
@@ -34,13 +32,13 @@ impl Acquiring {
     }
 
     pub(crate) fn remove(&self, owner: OwnerId) {
-        self.by_owner().remove(&owner);
+        self.by_owner().remove(owner);
     }
 
     /// The watchdog must be closed first, so that none of these votes can become a valid lease.
     pub(crate) fn release_all(&self, drivers: &[NodeDriver]) {
-        let by_owner = mem::take(&mut *self.by_owner());
-        for (release, nodes) in by_owner.into_values() {
+        let by_owner = self.by_owner().take_sorted();
+        for (_, (release, nodes)) in by_owner {
             for (index, driver) in drivers.iter().enumerate() {
                 if nodes & node_bit(index) != 0 {
                     driver.release(release.clone(), None);

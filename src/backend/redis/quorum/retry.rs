@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::votes::Votes;
+use super::{tally::PerNode, votes::Votes};
 use crate::{
     runtime::{Backoff, due_after},
     types::{Answer, LockParams, NodeFailure, NodeOutcome, NodeReports, OwnerId, quorum},
@@ -115,7 +115,7 @@ impl RetrySchedule {
             NodeOutcome::Answered(_) => Duration::ZERO,
             NodeOutcome::Pending | NodeOutcome::Failed(_) => Duration::MAX,
         };
-        let mut all: Vec<Duration> = votes.outcomes().map(free_after).collect();
+        let mut all: PerNode<Duration> = votes.outcomes().map(free_after).collect();
         all.sort_unstable();
         let index = quorum(all.len()).saturating_sub(1);
         let free_after = all.get(index).copied().unwrap_or(Duration::MAX);

@@ -37,7 +37,7 @@ impl<N: Node> Worker<N> {
         }
         let timed_out = matches!(outcome, Err(NodeFailure::Timeout { .. }));
         match call {
-            Call::LockRequest(request) => self.request_completed(request, outcome),
+            Call::LockRequest(request) => self.request_completed(*request, outcome),
             Call::Release { owner, .. } => {
                 self.release_answered(owner, outcome);
                 if timed_out {
@@ -58,7 +58,7 @@ impl<N: Node> Worker<N> {
             Call::LockRequest(request) if self.is_superseded(&request) => {
                 request.answer(LockRequest::SUPERSEDED);
             }
-            Call::LockRequest(request) => self.request(request),
+            Call::LockRequest(request) => self.request(*request),
             Call::Release { owner, .. } => self.send_release(owner),
             Call::Probe { .. } => self.send_probe(),
         }
@@ -83,7 +83,7 @@ impl<N: Node> Worker<N> {
                     request.answer(Err(failure.clone()));
                 }
                 Call::LockRequest(request) => {
-                    self.deferred.push(LockRequest { may_have_run: true, ..request });
+                    self.deferred.push(LockRequest { may_have_run: true, ..*request });
                 }
                 Call::Release { owner, .. } => {
                     self.pending_releases.unanswered(owner, failure.clone());

@@ -280,6 +280,9 @@ impl Lease {
     /// Releases the lock without waiting for replies.
     pub(crate) fn release_in_background(&self) {
         let mut state = self.state();
+        if state.claim.is_released() {
+            return;
+        }
         let lost = state.claim.now() >= state.valid_until;
         let ends_now = state.end_lease(lost);
         drop(state);

@@ -33,6 +33,15 @@ fn empty_fleet_waits_one_second_and_is_reinspected() {
 }
 
 #[test]
+fn client_does_not_race_another_clients_bootstrap() {
+    let mut case = Case::fresh(3);
+    (0..3).for_each(|index| drop(case.write(index, MS(0))));
+    case.mark(2, BOOTSTRAP_WAIT, &case.marker(2));
+    assert!(matches!(case.verdict(0, BOOTSTRAP_WAIT + MS(299)), Verdict::Wait { .. }));
+    assert_eq!(case.written(0, BOOTSTRAP_WAIT + MS(300)).max_ttl_ms, TTL_MS);
+}
+
+#[test]
 fn used_or_unreachable_node_prevents_bootstrap() {
     type Change = fn(&mut Case);
     let changes: [(&str, Change); 4] = [

@@ -19,6 +19,7 @@ mod conformance;
 mod replies;
 mod batching;
 mod fenced;
+mod fenced_with_redis_crate;
 #[cfg(feature = "sim")]
 mod differential;
 mod locking;

@@ -14,8 +14,10 @@
 //! }
 //! ```
 //!
-//! Pass your own client for the server that stores the data, which need not be one of the lock's
-//! nodes. It must run Valkey, or Redis 6.2 or later.
+//! The methods of [`Fence`] take a [fred] client for the server that stores the data, which need not
+//! be one of the lock's nodes. That server must run Valkey, or Redis 6.2 or later.
+//!
+#![doc = include_str!("other_clients.md")]
 //!
 //! # Durability requirements
 //!

@@ -13,6 +13,12 @@ use crate::duration;
 ///
 /// Exits with status 1 if a check fails, and 69 if no lock was granted or the test ends during an
 /// outage of more than 1 s. Lost locks and earlier outages are only reported.
+///
+/// The report shows overlapping holders, tokens out of order, lost locks, the longest outage of any
+/// client, and uncontended latency. Scratch names start with "quorumlock:verify-".
+///
+/// JSON fields without --all: result, duration_ms, grants, overlaps, token_order_violations,
+/// lost_locks, longest_outage_ms, unavailable_at_end_ms, and latency_ms with p50, p90, p99 and max.
 #[derive(Args, Debug)]
 pub(crate) struct Verify {
     /// Length of the test, at most 1d, or 1h with --all
@@ -28,6 +34,32 @@ pub(crate) struct Verify {
     #[arg(long)]
     pub(crate) json: bool,
     /// Also test semaphores, read/write locks, elections, tickets and jobs
+    ///
+    /// By default, four clients hold about 35 locks, including sets of locks, and acquire 10 to 20
+    /// per second. The history is kept in memory and checked at the end. SIGINT or SIGTERM ends the
+    /// test early, and a second signal skips the cleanup and the report.
+    ///
+    /// Only violations fail the test: two holders, too many permits, a reader beside a writer, a
+    /// token out of order, a ticket that resumed twice, or a client that misreported its state.
+    /// Each is listed, and the first 20 have an excerpt of the history. The exit status is 64 if a
+    /// call failed with a permanent error.
+    ///
+    /// The other lines of the report are tolerated, because an outage or data loss can cause them.
+    /// "lost locks" ended before their holders released them. "longest outage" is the longest time
+    /// in which a client could not acquire a free lock. "repeated jobs", "repeated triggers" and
+    /// "runs while paused" are runs that a stored record would have prevented; make your jobs
+    /// idempotent if your faults cause these. "tickets ended early" ended before they were resumed
+    /// or had expired. "leaderless periods" lasted for more than four TTLs. "untested" lists the
+    /// features that never succeeded, for example because the test was short.
+    ///
+    /// Afterwards, the command removes its locks, tickets, jobs and completion records, and prints
+    /// a notice if a server did not confirm that. The documented ACL permissions suffice. Token
+    /// counters expire after 5 s, and a store's released entries after a minute. Three small
+    /// records of each of its two jobs remain, which no command lists.
+    ///
+    /// JSON fields: result, duration_ms, grants, lost_locks, longest_outage_ms,
+    /// unavailable_at_end_ms, tolerated, untested, and violations with rule, at_ms, lock,
+    /// description and excerpt.
     #[arg(long)]
     pub(crate) all: bool,
     /// Write an SVG timeline of the holders and outages; requires --all
@@ -48,9 +80,24 @@ pub(crate) enum FleetAction {
 /// increasing. If the command fails or is interrupted, run it again.
 ///
 /// Exits with status 75 if the nodes are still in use.
+///
+/// That includes a lock that is requested during the wait, however briefly; running clients then
+/// keep working. The command needs the +scan ACL permission. If a majority of the old nodes is
+/// unreachable or empty, it waits for at least 60 s, jobs may run again, and the order of tokens
+/// depends on the clocks. Afterwards, clients refuse the removed nodes with an error that names the
+/// new nodes, but not their URLs.
+///
+/// Exits with status 64, before it writes anything, if an old fleet could stay in use beside the
+/// new one. First check --from, its database numbers and key_prefix. If the old nodes have lost
+/// their data, stop them, or run one client with the old list first. Servers that were never used
+/// need no reset. To undo an interrupted reset, swap the two lists.
+///
+/// A removed node returns only if --from lists a reachable node of the fleet that replaced it, or
+/// of a later one. If that fleet is down or has lost its data, stop its clients and its empty
+/// servers, delete quorumlock:marker on each removed node, and repeat the reset.
 #[derive(Args, Debug)]
 pub(crate) struct Reset {
-    /// Comma-separated URLs of the old nodes; needed if any are removed or renamed
+    /// Comma-separated URLs of the old nodes; needed to remove or rename nodes, or to add a removed one
     #[arg(long, value_name = "URL,…")]
     pub(crate) from: Option<String>,
     /// Config file of the old nodes, if they need other settings
@@ -68,6 +115,21 @@ pub(crate) struct Reset {
 /// locks. Fencing tokens keep increasing. If the command fails or is interrupted, run it again.
 ///
 /// Exits with status 75 if it detects a lock with a longer TTL.
+///
+/// It detects such a lock if a node stores it or a connected client reports it. A lost lock counts
+/// until its last validity ends or its guard is dropped. The check of Redis nodes needs the +scan
+/// ACL permission, and is skipped without it. If the nodes have lost the key, the command cannot
+/// detect a holder that is cut off or older than 0.1.3. It never detects the locks of other
+/// libraries.
+///
+/// On Redis, a quorum must be reachable, and --ttl becomes the nodes' longest TTL. Afterwards, run
+/// BGSAVE on servers that persist only snapshots, because the next snapshot can be an hour away.
+/// Repeat the command if a server loads an older snapshot, if an unreachable node returns with its
+/// data, or if the nodes lose their data within 5 s, before every client has inspected them.
+///
+/// On PostgreSQL, connect as the owner of the schema. The command checks the stored locks of all
+/// key prefixes, but cannot detect a lock that the server has lost. It waits only for the rest of
+/// the shortened quarantine.
 #[derive(Args, Debug)]
 pub(crate) struct Admit {
     /// Longest TTL of any lock that may still be held; values below 10s count as 10s

@@ -17,6 +17,17 @@ pub(crate) struct Format {
 ///
 /// Exits with status 1 if no matching lock is held. On Redis, omitting the name requires the +scan
 /// ACL permission, and counting waiters requires +zrange.
+///
+/// A key that was set by hand has the holder "(unknown)". On Redis, AGE is the time since the
+/// holder first requested the lock, including its wait. It is empty for detached and resumed locks,
+/// and on other backends. WAITERS counts the waiters that are queued on the servers, but not those
+/// that poll or are queued inside a client. It is empty if the count is unknown.
+///
+/// With raw_lock_keys, a name or prefix is required. If nothing is found while a node is
+/// quarantined, a notice is printed; repeat the command after the quarantine.
+///
+/// JSON fields for each lock: lock, holder, remaining_ms (null without a TTL), and waiters and
+/// age_ms (null if unknown).
 #[derive(Args, Debug)]
 pub(crate) struct Who {
     /// Show only this lock, including its permits, readers and writer
@@ -33,6 +44,11 @@ pub(crate) struct Who {
 ///
 /// Shows the holder and prompts for confirmation. A running holder may overlap with the next holder
 /// until it detects the loss, on Redis at its next renewal. If possible, stop the holder instead.
+///
+/// Exits with status 1 if the lock is not held, and 69 if the deletion fails on so many nodes that
+/// the holder may still have a quorum. If nothing is found while a node is quarantined, repeat the
+/// command after the quarantine. With raw_lock_keys, keys that quorumlock did not write are
+/// refused.
 #[derive(Args, Debug)]
 pub(crate) struct Free {
     /// Name of the lock
@@ -46,6 +62,10 @@ pub(crate) struct Free {
 ///
 /// Without a subcommand, prints the table of "jobs status", and then the completion records of jobs
 /// that have no schedule. With only --json, prints the records of "jobs list".
+///
+/// During a quarantine, "jobs" and "jobs status" exit with status 69 if they find nothing, because
+/// the servers may have lost the jobs. The JSON fields of pause, resume, run, cancel and remove are
+/// job and changed.
 #[derive(Args, Debug)]
 pub(crate) struct Jobs {
     #[command(subcommand)]
@@ -61,6 +81,13 @@ pub(crate) enum JobsAction {
     ///
     /// Times are in UTC. Exits with status 1 if NAME is not a scheduled job. On Redis, this
     /// requires the +scan ACL permission unless NAME is given.
+    ///
+    /// The outcome is running, succeeded, failed, interrupted, or unknown for a client older than
+    /// 0.1.3. A next run in the past means that a run is in progress or that no machine schedules
+    /// the job.
+    ///
+    /// JSON fields for each job: job, schedule, next_run, paused, run_requested, last_start,
+    /// duration_ms, outcome, host and last_error. Times are RFC 3339, and unknown values are null.
     Status {
         /// Show only this job
         name: Option<String>,
@@ -114,11 +141,19 @@ pub(crate) enum JobsAction {
     ///
     /// A completion record prevents a job from running again until the record expires. On Redis,
     /// this requires the +scan ACL permission.
+    ///
+    /// JSON fields for each record: job and remaining_ms.
     List,
     /// Delete a completion record, so that its job can run again
     ///
     /// Holds the job's lock during the deletion. Exits with status 1 if the record does not exist,
     /// 75 if the job is running, and 69 unless every node confirms the deletion.
+    ///
+    /// One remaining copy would restore the others, so repeat the command when all nodes are
+    /// reachable. For a scheduled job, prefer "jobs run", because a reset occurrence only runs
+    /// again once a machine restarts its scheduler.
+    ///
+    /// JSON fields: job and deleted.
     Reset {
         /// Name of the record, as listed by `quorumlock jobs list`
         name: String,

@@ -1,6 +1,7 @@
 //! Command-line arguments, from which the help, man pages and completions are generated.
 #![expect(clippy::doc_markdown, reason = "these comments are terminal help text")]
 
+mod reference;
 mod deployment;
 mod inspect;
 mod run;
@@ -11,6 +12,7 @@ use std::path::PathBuf;
 use clap::{Parser, Subcommand};
 use clap_complete::Shell;
 
+use self::reference::{ALL_STATUSES, OUTPUT};
 pub(crate) use self::{
     deployment::{Admit, FleetAction, Reset, Verify},
     inspect::{Format, Free, Jobs, JobsAction, Who},
@@ -23,6 +25,7 @@ pub(crate) use self::{
 /// A lock has one holder at a time across all machines that use the same servers.
 #[derive(Debug, Parser)]
 #[command(name = "quorumlock", version, after_help = EXAMPLES)]
+#[command(after_long_help = format!("{EXAMPLES}\n\n{ALL_STATUSES}\n\n{OUTPUT}"))]
 pub(crate) struct Arguments {
     #[command(flatten)]
     pub(crate) servers: Servers,
@@ -45,13 +48,28 @@ pub(crate) enum Action {
     /// Show the state of each server
     ///
     /// Exits with status 69 if too few servers are available to grant locks.
+    ///
+    /// A healthy fleet that has never been used is reported as able to lock, unless existing_fleet
+    /// or serverless is set, or its only server has just started.
+    ///
+    /// JSON fields, which are also printed during an outage: can_lock, refusal, job_records, and
+    /// nodes with node, votes and state.
+    ///
+    /// job_records shows whether job records have been copied to restarted Redis nodes. It is
+    /// "copied" if the next node can be restarted, "pending" if copying has not finished, "denied"
+    /// if the clients lack the +scan ACL permission, and null unless there are several Redis nodes.
     Status(Format),
     Who(Who),
     Free(Free),
     Jobs(Jobs),
     /// Check the servers for problems and suggest fixes
     ///
-    /// Exits with status 1 if a problem is found.
+    /// Exits with status 1 if a problem is found or any node is not voting. Warnings do not change
+    /// the status. They include a Redis quarantine that is or would be longer than a minute, and
+    /// the risk of a paused etcd leader.
+    ///
+    /// JSON fields: is_well, those of "quorumlock status" except job_records, and for each node
+    /// also master, version, policy, appendonly, lacks_rights, clock_off_ms, to_do and warnings.
     Doctor(Format),
     Verify(Verify),
     /// Change the list of Redis nodes, or end a long quarantine

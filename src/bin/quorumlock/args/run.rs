@@ -4,6 +4,7 @@ use std::{ffi::OsString, time::Duration};
 
 use clap::Args;
 
+use super::reference::{PROCESSES, STATUSES};
 use crate::duration;
 
 /// Run a command while holding a lock
@@ -20,19 +21,27 @@ use crate::duration;
 /// The command receives the lock name in QUORUMLOCK_NAME and a fencing token in QUORUMLOCK_TOKEN.
 /// The token is greater than that of every earlier holder.
 #[derive(Args, Debug)]
-#[command(after_long_help = STATUSES, after_help = STATUSES)]
+#[command(after_long_help = format!("{STATUSES}\n\n{PROCESSES}"), after_help = STATUSES)]
 pub(crate) struct Run {
     /// Do not wait if another process holds the lock
     ///
     /// This still waits for a quarantine: with the default TTL, 10 s after a Redis or MySQL restart
     /// or a PostgreSQL crash. Use -w 0 to fail instead; on Redis, such runs keep failing until a
     /// client stays connected for the whole quarantine.
+    ///
+    /// On SQLite, a run also waits for up to 30 s while other processes keep committing to the
+    /// file, and as long again to release its lock. The first run on a single Redis server that has
+    /// just started waits for up to 11 s, and fails if -w is shorter.
     #[arg(short = 'n', long, conflicts_with = "wait")]
     pub(crate) no_wait: bool,
     /// Maximum time to wait for the lock, such as 30s or 5m [default: no limit]
     ///
     /// Time spent connecting or waiting for a quarantine counts towards this limit. Unreachable
     /// servers are retried for TIME, but at least 2 s; without this option, for 5 s.
+    ///
+    /// A connection attempt always gets 2 s, or connect_timeout if that is shorter. On a single
+    /// Redis server that has just started, a limit below 6 s is exceeded by 1 s more. A handshake
+    /// or attempt in progress may finish up to a few seconds after the limit.
     #[arg(short = 'w', long, value_name = "TIME", value_parser = duration::parse)]
     pub(crate) wait: Option<Duration>,
     /// Exit status if the lock is already held; 0 also suppresses the message
@@ -43,6 +52,11 @@ pub(crate) struct Run {
     /// Use this when cron starts the same job on several machines, and set TIME to the interval
     /// between runs. After a success, all machines skip the command until 90% of TIME has passed
     /// since it started. After a failure, the next machine runs it. QUORUMLOCK_TOKEN is not set.
+    ///
+    /// If the command is running on another machine, this run waits for it. It takes over if that
+    /// run fails, and skips if it succeeds, even after the period has ended. Shortening TIME does
+    /// not shorten an existing record; a warning is printed while that record outlasts the new
+    /// period.
     #[arg(long, value_name = "TIME", value_parser = duration::parse, group = "mode")]
     pub(crate) once_per: Option<Duration>,
     /// Use a semaphore that allows up to NUMBER concurrent commands (at most 512)
@@ -69,6 +83,11 @@ pub(crate) struct Run {
 /// There is one leader at a time. If leadership is lost, the command is terminated as described in
 /// "quorumlock run --help", and restarted after re-election. If the command exits on its own,
 /// quorumlock exits with the same status. Warnings, such as outages, are printed to stderr.
+///
+/// A command that is missing, is not executable or names a missing script interpreter is refused
+/// before connecting. The warnings name each cause of a node's outage, such as rejected
+/// credentials, and the node's recovery. An outage shorter than 2 s may not be reported. quorumlock
+/// also exits when --max-hold elapses.
 #[derive(Args, Debug)]
 pub(crate) struct Task {
     #[command(flatten)]
@@ -87,6 +106,10 @@ pub(crate) struct Task {
 /// attempts, but never after the next run is due. The command is supervised as described in
 /// "quorumlock run --help", and also receives its scheduled time in QUORUMLOCK_SCHEDULED_AT, in
 /// seconds since the Unix epoch.
+///
+/// The command is checked, and outages are reported, as described in "quorumlock lead --help".
+/// Failed and skipped runs are reported too. After SIGTERM, SIGINT, SIGHUP or SIGQUIT, the exit
+/// status is 128 plus the signal's number.
 #[derive(Args, Debug)]
 #[command(override_usage = "quorumlock cron [OPTIONS] <NAME> <SCHEDULE> <COMMAND>...
        quorumlock cron [OPTIONS] --next <NUMBER> <SCHEDULE>")]
@@ -95,6 +118,8 @@ pub(crate) struct Cron {
     #[arg(long, value_name = "ZONE", default_value = "UTC")]
     pub(crate) tz: String,
     /// How late a missed run may still start
+    ///
+    /// Values below 5s count as 5s.
     #[arg(long, value_name = "TIME", value_parser = duration::parse, default_value = "1h")]
     pub(crate) catch_up: Duration,
     /// Maximum number of attempts per scheduled time on this machine
@@ -107,7 +132,8 @@ pub(crate) struct Cron {
     ///
     /// SIGTERM, SIGINT, SIGHUP and SIGQUIT are then not forwarded, and no new run starts. After TIME
     /// or a second signal, the command is terminated, and the run counts as failed even if it exits
-    /// with status 0. Ctrl-C on a terminal still reaches the command directly.
+    /// with status 0. Signals that reach the command directly bypass the drain, as with Ctrl-C on a
+    /// terminal or systemd's default KillMode.
     ///
     /// Without this option, the signal is forwarded immediately, quorumlock waits for the command,
     /// and the run counts as complete if the command exits with status 0.
@@ -163,12 +189,3 @@ pub(crate) struct Watch {
     #[arg(required = true)]
     pub(crate) command: Vec<OsString>,
 }
-
-const STATUSES: &str = "\
-Exit status: the command's own status, 128 + N if signal N terminated it, or:
-   64  invalid arguments or config file
-   69  too few servers are available; the command did not run
-   70  the lock was lost before the command finished, or --max-hold elapsed
-   75  the lock is already held (see -E)
-  126  the command could not be executed
-  127  the command was not found";

@@ -13,6 +13,11 @@ pub(crate) struct Servers {
     /// etcd://, postgres://, mysql:// and sqlite:// URLs need a build with the matching feature.
     /// Other users of this machine can read the command line, so put URLs with passwords in
     /// QUORUMLOCK_NODES or the config file.
+    ///
+    /// URLs can also be separated by whitespace. Schemes are case-insensitive, and a bare host or
+    /// host:port is a Redis server. After a URL with credentials, a database or another scheme, the
+    /// next entry needs its own scheme. memory:// is refused, because it would not exclude other
+    /// processes.
     #[arg(long, value_name = "URL,…", global = true)]
     #[arg(env = "QUORUMLOCK_NODES", hide_env_values = true)]
     pub(crate) nodes: Vec<String>,
@@ -21,10 +26,18 @@ pub(crate) struct Servers {
     /// Defaults to ~/.config/quorumlock.toml, or else /etc/quorumlock.toml. The file can also set
     /// key_prefix, max_ttl, password_file, timeouts, TLS and more. Use the same settings as
     /// other programs that share these locks.
+    ///
+    /// An empty variable counts as unset. If QUORUMLOCK_NODES replaces the nodes of an explicitly
+    /// named file, a notice is printed, and the file's other settings still apply.
+    ///
+    /// The trailing newline of password_file is ignored. The file is reread for each new
+    /// connection, except on etcd and MySQL, or if any URL has its own password. The boolean
+    /// settings and named_nodes apply only to Redis, except that PostgreSQL supports
+    /// existing_fleet.
     #[arg(long, value_name = "FILE", global = true, env = "QUORUMLOCK_CONFIG")]
     #[arg(value_hint = clap::ValueHint::FilePath)]
     pub(crate) config: Option<OsString>,
-    /// Log connections, node states and warnings to stderr
+    /// Log connections, node states, warnings and --once-per skips to stderr
     #[arg(short, long, global = true)]
     pub(crate) verbose: bool,
 }

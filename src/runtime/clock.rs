@@ -4,6 +4,10 @@
 //! count that time. `CLOCK_BOOTTIME` on Linux and `CLOCK_MONOTONIC` on macOS include it;
 //! `std::time::Instant` does not. Other Unix systems use `CLOCK_MONOTONIC`, and the rest use
 //! `Instant`. Only fencing tokens protect against a hypervisor that stops the guest's clocks.
+//!
+//! Each decision reads the clock once. Timers do not advance during a suspend, so a task that waits
+//! for a loss polls the clock every 100 ms. The memory store uses tokio's clock instead, so that it
+//! follows paused time.
 
 use std::time::{Duration, SystemTime};
 

@@ -1,6 +1,29 @@
 //! The stored form of job records: `<writer>[ <unix_ms>[ <starts>[ <revision> <details>]]]`.
 //!
 //! Every version reads the fields that it knows, and ignores the rest.
+//!
+//! | Key on Redis | Purpose | Lifetime |
+//! |---|---|---|
+//! | `quorumlock:done:<name>` | Completion of `once` or `once_per` | `remember`, or 90% of the period |
+//! | `quorumlock:done:<name>@occurrence:<Unix ms>` | Completion of one occurrence | Until 5 minutes after the next occurrence |
+//! | `quorumlock:started:<name>` | First attempt of a `once_per` period | 90% of the period |
+//! | `quorumlock:succeeded:<name>` | Success of `once_per` with less than a minute of cooldown left | 1 minute |
+//! | `quorumlock:job:<name>` | History of a scheduled job | 400 days; unlimited on etcd |
+//! | `quorumlock:pause:<name>` | Latest pause or resumption | 100 years; unlimited on etcd |
+//! | `quorumlock:trigger:<name>` | Latest request for a run | 400 days; unlimited on etcd |
+//!
+//! On PostgreSQL, records are rows of `quorumlock.records`, with the same names and lifetimes. On a
+//! store, the lifetimes are also the same, and the keys start with `quorumlock:/done/` and so on.
+//! On etcd, the keys start with `quorumlock/done/` and so on, and leases last at least 2 s. An etcd
+//! record without a deadline is valid for as long as its key exists.
+//!
+//! In a `job` record, the time is that of the latest occurrence that was started or skipped, or
+//! `-`, and the third field counts its starts. The revision and the form-encoded details exist
+//! since 0.1.3; older clients ignore and overwrite them. `pause` and `trigger` records have the
+//! same layout. `history/format.rs` lists the details.
+//!
+//! A removal overwrites a job's three records instead of deleting them, so that no outdated copy
+//! can replace them.
 
 use std::time::Duration;
 

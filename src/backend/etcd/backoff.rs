@@ -2,6 +2,10 @@
 //!
 //! All failing calls take turns, and the [`pause`] between turns grows. As soon as a repeated request succeeds or a member
 //! recovers, they all continue. Other successes prove nothing: a full cluster still serves reads and keep-alives.
+//!
+//! Failing acquisitions, releases and probes slow down to a total of three requests per second.
+//! They resume within 3 s of a recovery, or 0.9 s per member if there are more than three. Renewals
+//! of held locks and job records do not slow down.
 
 use std::time::Duration;
 

@@ -5,6 +5,9 @@
 //!
 //! A member keeps its ID while it is unreachable, unless another member has left that cluster since its last reply. The
 //! cluster was then rebuilt, and the member may never return.
+//!
+//! While the client uses no cluster, it sends only probes and discards the replies to other
+//! requests.
 
 use std::collections::BTreeMap;
 

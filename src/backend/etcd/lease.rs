@@ -1,4 +1,6 @@
 //! etcd leases. Each keeps alive the key of one holder, waiter or completion record.
+//!
+//! New leases are delayed while there is a backlog of renewals.
 
 use std::{
     collections::BTreeSet,

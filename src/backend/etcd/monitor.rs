@@ -4,6 +4,8 @@
 //! can is then checked for the `NOSPACE` alarm. While the alarm lasts, that check is the whole probe.
 //!
 //! After an acquisition was denied, the probe is an empty write, until the client has the permission to write again.
+//!
+//! Each member is probed about every 5 s, and more often after a failure.
 
 use std::{
     pin::pin,

@@ -1,4 +1,7 @@
 //! One attempt on a lock: reads it, and then takes it or joins its queue.
+//!
+//! On MySQL, the read is skipped if the client's previous acquisition created its key, so a new
+//! name per call costs two statements. After a conflict, the attempt reads as usual.
 
 use std::{
     mem,

@@ -2,6 +2,9 @@
 //!
 //! An *operation* is a short sequence of calls. It runs as a task, so a caller that is cancelled or no
 //! longer polled neither interrupts a write nor keeps a connection busy.
+//!
+//! Acquisitions, renewals, releases and background releases have separate limits, and acquisitions
+//! wait for queued renewals.
 
 use std::{
     pin::pin,

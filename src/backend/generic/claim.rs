@@ -6,6 +6,13 @@
 //! 2. If a write of the claim has applied or can still apply, [`Stake`] names a version at which a
 //!    release either replaces that write or makes it conflict.
 //! 3. A rewrite never ends the entry before a confirmed earlier write would have.
+//!
+//! After a conflict, a renewal continues if a read shows the same holder. A retried acquisition is
+//! a new holder to the store, so that a quarantine refuses it.
+//!
+//! If an insertion has no reply and the lock was released long ago, the release rewrites that
+//! entry, so that no sweep makes room for the insertion. An insertion that arrives after a crashed
+//! holder's entry was swept blocks the lock for one TTL.
 
 use std::{sync::atomic::Ordering, time::Duration};
 

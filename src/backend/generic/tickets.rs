@@ -1,4 +1,6 @@
 //! Detaches and resumes locks. A ticket carries the store's generation, so that lost writes cannot revive it.
+//!
+//! `resume` compares the generation before and after its write.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,4 +1,6 @@
 //! Decides when a waiter may take a lock, and when it reads the lock again.
+//!
+//! A free lock is reserved for 1 s per waiter ahead, and for at most 4 s.
 
 use std::time::Duration;
 

@@ -5,6 +5,12 @@
 //!
 //! Termination makes the transaction visible although it is not replicated. This is safe: no client receives its reply,
 //! and any later grant or renewal waits for a later position in the log.
+//!
+//! A client thus keeps at most four backends, apart from a brief overlap when it reconnects or
+//! shuts down. A shutdown terminates the waiting ones through an additional connection. This needs
+//! `track_activities` and access to `pg_stat_activity`, as by default. If the role may not call
+//! `pg_terminate_backend`, up to four abandoned backends remain in addition. Those of a killed
+//! client are terminated after a minute, at the next such timeout in a client of the same role.
 
 use std::sync::{
     Arc,

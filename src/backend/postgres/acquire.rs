@@ -1,4 +1,12 @@
 //! Acquires a lock. A waiter takes a queue position, and polls until it is first and the lock is free.
+//!
+//! Positions expire after 3 s without a poll. Without a `listen_url`, the first waiter polls after
+//! 2 ms, slowing to 100 ms while the queue does not move. Waiters further back, and clients with
+//! over 100 waiters, poll less often but at least once per second. A release wakes the next waiter
+//! immediately if it belongs to the same client or has a `listen_url`.
+//!
+//! A waiter that may have been granted the lock twice without being able to use it releases the
+//! lock and queues again.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,6 +1,13 @@
 //! Probes the server, publishes its state and clock, and deletes expired rows.
 //!
 //! Probes use the connection for renewals, so that it is open and tested before a lock depends on it.
+//!
+//! After a failed acquisition, the probe locks a scratch name, and the node is unwritable until
+//! that succeeds.
+//!
+//! A token is one more than the greatest of the row's previous token, `token_floor`, and the clock
+//! formula used on Redis. Every 10 s, each client deletes expired rows and raises `token_floor` in
+//! the same transaction.
 
 use std::{ops::ControlFlow, sync::Arc, time::Duration};
 

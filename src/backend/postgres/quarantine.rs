@@ -1,6 +1,20 @@
 //! Decides what a client reports to the server's quarantine, and interprets the server's answer.
 //!
 //! The rules themselves are in `schema/quarantine.sql`, so that they also apply to earlier clients.
+//!
+//! Each grant and renewal checks that the server process, the database, the `locks` table and the
+//! unlogged `marker` row are those of the last *review*. If not, it runs a new review, which
+//! compares the system identifier, the OIDs of the database and the table, and the timeline. If the
+//! same postmaster is still running, only a backend died and recovery has replayed every commit, so
+//! no quarantine is needed.
+//!
+//! The countdown starts at the review, not at the end of recovery, and so does the new TTL of each
+//! stored lease. A server that was started from a snapshot looks like one that crashed, and the
+//! original can keep granting locks until clients are redirected.
+//!
+//! Hosted services differ in what reveals a loss. Neon empties unlogged tables whenever a compute
+//! wakes up, and runs with `fsync` off because commits are durable elsewhere. Aurora keeps unlogged
+//! tables through a failover, so only the timeline reveals it.
 
 use std::time::Duration;
 

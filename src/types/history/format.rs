@@ -1,4 +1,16 @@
-//! Converts a history to and from its record. `docs/jobs.md` lists the fields.
+//! Converts a history to and from its record.
+//!
+//! These are the details of history records and, in the last row, of pause and trigger records.
+//!
+//! | Detail | Value, with times in Unix milliseconds |
+//! |---|---|
+//! | `schedule` | First seen, next occurrence, and the schedule's text; repeated for up to four schedules |
+//! | `legacy` | Present until a client of 0.1.3 or later starts an occurrence |
+//! | `success` | The latest successful occurrence, and the time until which its completion record decides |
+//! | `run`, `error` | Start, duration, outcome and host of the latest run, and its error |
+//! | `retry` | The end of the backoff, and 1 if the replica that failed has no attempts left |
+//! | `removed` | Present from a removal until the next occurrence. Without a `schedule`, the job is not listed, except by 0.1.3 |
+//! | `opened`, `closed`, `withdrawn` | When a pause or trigger was requested; when it was resumed or started; when a trigger was cancelled |
 
 use std::time::{Duration, SystemTime};
 

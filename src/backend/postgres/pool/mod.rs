@@ -9,6 +9,10 @@
 //! 5. A renewal's timeout also limits the transaction that it shares or waits for, so that it can reconnect in time.
 //! 6. A new connection first ends the replication wait of the one that it replaces, so backends do not accumulate.
 //! 7. The connection for renewals stays open until its replacement is, because a slow handshake may never complete.
+//!
+//! Lock names are hashed to three connections. Up to 64 calls share a transaction, and if one
+//! aborts it, each is retried alone. Renewals use a fourth connection in batches of up to 512, and
+//! skip locked rows.
 
 mod driver;
 

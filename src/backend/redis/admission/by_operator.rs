@@ -1,4 +1,7 @@
 //! The markers that `fleet admit` writes.
+//!
+//! A second command replaces the announced TTL, which erases any objections to the first. It also
+//! removes the first command's announcement, so that the first command fails.
 
 use super::{At, Fleet, FleetView, Node, Refusal, V1_MAX_TTL_MS, Verdict, by_clock};
 use crate::{

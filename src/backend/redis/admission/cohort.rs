@@ -2,6 +2,9 @@
 //!
 //! Equal floors do not prove this: while tokens are ahead of the clock, a node that is readmitted
 //! after data loss receives about the same floor as the others.
+//!
+//! Nodes with the marker line `initial` and the same floor have lost no job records, and copy none
+//! to each other.
 
 use crate::backend::redis::protocol::Marker;
 use crate::types::fencing_token::{FLOORS_PER_MS, FLOORS_SINCE_MS};

@@ -2,6 +2,17 @@
 //!
 //! A node that no client may use has a sentence in place of its member list. The sentence contains
 //! a comma and matches no list, so clients and resets of every release refuse the node and print it.
+//!
+//! - `none, suspended by a fleet reset of <nodes>`: the node is in the new list and is not yet
+//!   admitted. A repeated reset must list all these old and new nodes.
+//! - `none, retired by a fleet reset in favour of <nodes>`: the node was removed. Each successor is
+//!   followed by `/<database>` unless that is 0, and the list by `with key_prefix "<prefix>"` if
+//!   the prefix changed. A later reset that lists the node must also list these successors, or
+//!   return it from a fleet that descends from them.
+//!
+//! The line `resets` shows that descent, with the numbers of the latest eight resets. A client that
+//! has observed a node's removal refuses the node until its marker records that reset or a later
+//! one, and names the client's fleet.
 
 use crate::backend::redis::protocol::Marker;
 

@@ -2,6 +2,10 @@
 //!
 //! A separate command costs the client more than the operation costs the server, so concurrent
 //! operations are sent as one command. The driver never waits for a batch to fill.
+//!
+//! A batch has up to 128 operations. Under load, the driver first yields to runnable tasks so that
+//! they can join it. Within a batch, the driver moves releases together without reordering the
+//! operations on any one lock. Consecutive operations of the same kind and parameters form a group.
 
 use std::{collections::VecDeque, sync::Arc};
 

@@ -1,4 +1,7 @@
 //! Yields a lock to protocol v1 waiters, which are not in the servers' queues.
+//!
+//! To avoid starving them, about one release in eight notifies them. If one is waiting, the
+//! releasing client then leaves the lock free for 20 ms.
 
 use std::{
     sync::atomic::{AtomicBool, Ordering},

@@ -2,6 +2,18 @@
 //!
 //! The driver's copy of the node's lineage may be older than the ticket, so it never ends one. Every
 //! request goes to the node, which first checks the marker ID that the lineage was read with.
+//!
+//! A detached lock is a lock key with the value `<ticket ID>@detached lock`; `tickets.lua`
+//! describes the ID and the swaps. The undo of a failed attempt stays pending like a release.
+//!
+//! A *lineage* is the start of a marker ID, and identifies a period in which the node has lost
+//! nothing. Only the addition of the mirror and a restart that `trust_durability` covers continue
+//! it under a new ID. A ticket records the lineage of each node that confirmed it within the
+//! validity of its vote, and is resumed only under a marker of that lineage.
+//!
+//! If a holder finds a detached lock in place of its own key, that lock can only be a leftover,
+//! because the holder has a quorum. An extension therefore treats it as a missing key, and the
+//! repair of that key overwrites it.
 
 use crate::{
     backend::redis::protocol::{Operation, mirror::MIRROR_PERMISSIONS},

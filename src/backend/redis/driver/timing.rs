@@ -1,4 +1,9 @@
 //! The intervals and limits of the [admission](super::admission) state machine.
+//!
+//! The client also inspects a node after connecting and after an unexpected reply. While a node
+//! keeps failing, the interval grows to about 2 s, unless a renewal needs the inspection. Rejected
+//! releases are retried at the same interval, one at a time until one completes. A Sentinel or
+//! Cluster master that refuses locks is inspected more often, because it may have been deposed.
 
 use std::time::Duration;
 

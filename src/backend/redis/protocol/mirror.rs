@@ -3,6 +3,14 @@
 //!
 //! `mirror_entry.lua` describes the hash. A client that mirrors sends every lock operation to
 //! [`batch_script`], and accesses keys through [`commands_script`]. Other servers run neither.
+//!
+//! Each operation first restores a missing key from its unexpired entry. Grants, hand-offs and
+//! renewals write the entry, and an entry that no longer matches its key is deleted. The entry also
+//! keeps the highest sequence number, because the queue that identifies duplicates can be evicted.
+//! Inspections and one grant in 16 remove a page of expired entries.
+//!
+//! A client mirrors unless `INFO` rules out eviction, and also if the node's marker names a mirror.
+//! Adding that name changes the marker's ID, which stops unmirrored votes.
 
 use std::sync::{
     OnceLock,

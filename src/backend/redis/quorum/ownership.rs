@@ -2,6 +2,10 @@
 //!
 //! The functions are pure, and return `None` while pending replies can still decide the result.
 //! `is_rejoining` returns whether a node is awaiting admission, as it does after a restart.
+//!
+//! Restarted and voting nodes are counted separately, because a quarantined node cannot grant the
+//! lock to another client. If one node restarts while a waiter has the key on another, the lock is
+//! at risk but not lost.
 
 use super::tally::{Tally, Verdict};
 use crate::types::{Answer, NodeFailure, NodeOutcome, blocking};

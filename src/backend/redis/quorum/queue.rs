@@ -2,6 +2,14 @@
 //!
 //! Each node queues the request, and hands its key over when the holder releases it. The waiter repeats its request
 //! from time to time, which keeps its queue entries and its votes from expiring.
+//!
+//! - If no node queues the waiter, as without the ACL permissions for queues, it releases a
+//!   minority of votes after four offers and starts over.
+//! - A waiter without votes retries about every 2 s, or once per TTL if that is shorter. It also
+//!   retries when the lock is due to expire.
+//! - Holders renew with `extend`, because another acquire request would offer their vote.
+//! - After a hand-off, validity starts at the request time plus the time spent queued, minus drift,
+//!   and never later than the notification's arrival.
 
 use std::time::Duration;
 

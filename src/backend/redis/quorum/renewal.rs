@@ -2,6 +2,14 @@
 //!
 //! The task follows a schedule ordered by due time. Locks that are due at about the same time are
 //! renewed in batches.
+//!
+//! If a voting node lacks a key, the client restores it and counts that node from the next renewal
+//! on. Once all nodes vote and the keys of dead clients have expired, every node therefore has the
+//! key within three renewal intervals.
+//!
+//! If too few nodes reply within the node timeout, the lock is at risk, and the client retries
+//! after a quarter of the remaining validity. Earlier requests stay open until validity ends, and
+//! each reply is dated from its own request.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -3,6 +3,10 @@
 //! Callers that start together can split the votes, so that none of them has a quorum although the
 //! lock is free. The oldest of them therefore keeps its votes, and requests those that the others
 //! release when they fail.
+//!
+//! A refusal shows whether the key's owner started later than the caller. The caller stops at an
+//! earlier owner, at a rival with a quorum, or at the node timeout, so a held lock costs no extra
+//! round trip.
 
 use std::time::Duration;
 

@@ -3,6 +3,8 @@
 //! A record is written to a quorum before the lock is released, and read from a quorum after the
 //! lock is granted. The next holder therefore finds it on at least one node, unless that node has
 //! lost its data.
+//!
+//! If the nodes that replied may have lost data, a read waits up to 2 s for the others.
 
 use std::{sync::Arc, time::Duration};
 

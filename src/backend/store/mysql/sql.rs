@@ -7,6 +7,9 @@
 //! the server's start time, shifted by 24 bits. The state row is therefore *current* while its `server`
 //! matches and its `serial` is a recent value of that counter. Every statement that writes an entry
 //! checks this itself, so no reconnection or proxy can come between the check and the write.
+//!
+//! `AUTO_INCREMENT` or the clock alone could produce decreasing versions, because their value is
+//! chosen before a stalled insertion applies.
 
 macro_rules! now {
     () => {

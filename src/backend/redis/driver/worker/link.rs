@@ -1,4 +1,11 @@
 //! Handles new, unresponsive and lost connections.
+//!
+//! After 2 s without a reply, the driver replaces the connection. Until the new one is ready,
+//! renewal replies on the old one still count, except with Sentinel or Cluster.
+//!
+//! The new connection first discards the old one with `CLIENT KILL`. If that is forbidden, an owner
+//! whose request was in flight gets no new vote from the node, and a waiter continues under a new
+//! owner ID.
 
 use std::time::Duration;
 

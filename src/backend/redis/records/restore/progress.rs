@@ -2,6 +2,9 @@
 //!
 //! The value is `<stage> <instance>...`. The first instance is the node's own and the others are
 //! the targets, so the value stops applying when any of them restarts or loses its data.
+//!
+//! The cursor is stored after every 1,000 keys. After a crash, another client continues from there
+//! within 10 s, once the lock `<prefix>copying` is free.
 
 use crate::{
     backend::redis::{admission::AdmissionRecord, protocol::admin::SCAN_START},

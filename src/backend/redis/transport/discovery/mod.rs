@@ -3,6 +3,18 @@
 //! A deposed master that was paused or partitioned may still accept writes. The client therefore
 //! queries the master's peers when it connects, and again before each vote counts. One such query
 //! of several peers is a round.
+//!
+//! A vote counts only after peers, queried after the vote arrived, report the same server and
+//! failover epoch. Concurrent votes share one round.
+//!
+//! The client adopts a master and checks its ID before it writes anything. A marker for the same
+//! process and epoch therefore proves adoption to a client that starts during an outage. The marker
+//! also records `master_replid2`, so a server that has been a replica in the meantime is
+//! quarantined even if it has not restarted. Importing an unrelated slot can change a master's
+//! epoch, with the same effect.
+//!
+//! The client does not follow `ASK` redirections. If a migration is aborted, the source grants the
+//! locks whose keys have already moved, so renewing them on the target would be unsafe.
 
 mod report;
 mod resolve;

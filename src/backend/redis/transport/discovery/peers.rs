@@ -7,6 +7,13 @@
 //! - it replies at a seed address;
 //! - it is a Cluster node whose ID a member lists; or
 //! - it is a sentinel that reports the adopted master, or the same master as a member in the same round.
+//!
+//! IDs cannot detect a foreign server in two cases:
+//!
+//! - Sentinels accept any server that replies at the master's address, and the client follows them.
+//!   Until they notice the master's failure, this includes a server that they cannot log in to.
+//! - A foreign sentinel at a reused address counts towards the majority if it also reports the same
+//!   master address and epoch.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

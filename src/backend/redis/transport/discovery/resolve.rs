@@ -3,6 +3,17 @@
 //! Peers learn of a failover at different times, but never return to an earlier view. Every quorum
 //! that confirms a master intersects every quorum that adopts its successor, so a confirmation
 //! proves that no successor was adopted before it.
+//!
+//! A Cluster has these quorums:
+//!
+//! | Shards | Adopting a new master requires | Confirming the current master requires |
+//! |---|---|---|
+//! | N > 1 | ⌈N/2⌉ other masters | the same, or ⌊N/2⌋ other masters and every replica of the lock master |
+//! | 1 | the new master itself | the master itself, and no replica reporting a promotion |
+//!
+//! With one shard, the client stops waiting for a replica after 100 ms, and retries a failed one
+//! every 2 s. Until a replica reports its promotion, the client keeps using a deposed master that
+//! still replies.
 
 use std::collections::BTreeSet;
 

@@ -18,6 +18,9 @@ use crate::types::{NodeFailure, NodeName};
 /// The state of a node as seen by this client.
 ///
 /// Only nodes in the [`Voting`](Self::Voting) state can grant locks.
+///
+/// The `quorumlock_node` metric has a lowercase label, such as `catchingup`, for each state except
+/// `Connecting` and `ShutDown`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum NodeState {
@@ -47,6 +50,16 @@ pub enum NodeState {
     ///
     /// The client keeps sending requests, so held locks are renewed and released if the server allows it. The node
     /// votes again, without a quarantine, as soon as it accepts writes.
+    ///
+    /// A client detects this state from a refused request, or within about 5 s if it is idle.
+    ///
+    /// A Redis server that is at its `maxmemory` but can evict keys is not affected, and Redis 6
+    /// does not apply `min-replicas-to-write` to locks. A Redis server that restarts in this state
+    /// because of `MISCONF` or `NOREPLICAS` cannot begin its quarantine, so held locks cannot be
+    /// reclaimed and expire.
+    ///
+    /// PostgreSQL is unwritable while the commits of lock clients wait for a synchronous standby.
+    /// Without such commits, it counts as ready.
     Unwritable {
         /// The cause, and how to fix it.
         why: String,
@@ -145,11 +158,15 @@ pub struct NodeStatus {
     /// The number of requests that are queued or awaiting a reply. Acquisitions, background
     /// renewals and other requests from holders are limited separately; this is the largest of the
     /// three counts.
+    ///
+    /// Alert if this approaches `max_in_flight`.
     pub in_flight: usize,
     /// The limit on `in_flight`. Requests over the limit fail immediately with
     /// [`NodeFailure::Overloaded`].
     pub max_in_flight: usize,
     /// The number of releases that the node has not acknowledged yet.
+    ///
+    /// Alert if this grows while the node is voting.
     pub owed_releases: usize,
 }
 

@@ -14,7 +14,11 @@
 //!   and `sqlite` feature, respectively.
 //!
 //! If you implement your own check, it must be atomic with the write. See
-//! [Checking a token](crate::guarantees#checking-a-token) for the other requirements and a plain SQL version.
+//! [Checking a token](crate::guarantees#checking-a-token) for the other requirements. A resource
+//! accepts an expired holder's write until the next holder presents its token, but still applies
+//! all writes in token order.
+//!
+#![doc = include_str!("sql.md")]
 
 pub mod memory;
 pub mod redis;

@@ -17,6 +17,20 @@ pub struct Diagnosis {
     /// Whether Redis's append-only file is enabled, if known.
     pub append_only: Option<bool>,
     /// The permissions that the user lacks, in the syntax of `ACL SETUSER`.
+    ///
+    /// If a required permission is revoked later, the node becomes `Refused` within 5 s, and
+    /// recovers when the permission is restored. Refused optional commands are retried after 30 s.
+    /// `CLIENT` commands, and `SUBSCRIBE` on Redis 6, are retried on the next connection.
+    ///
+    /// - Without the permissions for queues, a client's waiters poll. Other clients' waiters that
+    ///   rely on it for a hand-off or notification can take up to 2 s. So can its own waiters on
+    ///   Redis 6 without `PUBLISH`. A holder also cannot restore its missing keys while others
+    ///   wait.
+    /// - Without `PING`, waiters poll, because the client cannot confirm its subscription.
+    /// - Without `CLIENT KILL`, a holder whose connection broke during the acquisition may be
+    ///   unable to use that node until the node restarts.
+    /// - Without `MGET`, batched releases use slightly more server CPU, and polling runs one `GET`
+    ///   for each idle job instead of one `MGET` for 250 jobs.
     pub missing_permissions: Vec<String>,
     /// The difference between the server's wall clock and the client's, if known.
     pub clock_offset: Option<Duration>,

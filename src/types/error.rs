@@ -73,6 +73,10 @@ impl fmt::Display for FailedAttempt {
 ///
 /// The caller holds no lock. Any partial acquisition is released in the background.
 ///
+/// On Redis, a failed attempt is [`NoQuorum`](Self::NoQuorum) if no node refused it, or if the
+/// unknown outcomes both rule out a quorum and outnumber the refusals. Otherwise it is
+/// [`Contended`](Self::Contended).
+///
 /// # Examples
 ///
 /// ```

@@ -68,15 +68,7 @@ impl Schedule {
 
     /// Runs whenever a cron expression matches in an IANA time zone, such as `Europe/Berlin` or `UTC`.
     ///
-    /// The expression has five fields, or six with leading seconds, or is a shorthand such as `@daily`.
-    /// A `CRON_TZ=` or `TZ=` prefix overrides `time_zone`. `@every 5m` is the same as
-    /// [`every`](Self::every): it is aligned to the Unix epoch, whatever the time zone or start time.
-    ///
-    /// If both the day of month and the day of week are restricted, the job runs when either matches.
-    ///
-    /// When daylight saving time skips a scheduled time, the job runs right after the gap. When a
-    /// time occurs twice, the job runs only the first time. An expression that matches all 24 hours
-    /// follows elapsed time instead, so it also runs during the repeated hour.
+    #[doc = include_str!("cron.md")]
     ///
     /// # Errors
     ///
@@ -122,6 +114,10 @@ impl Schedule {
     }
 
     /// Sets how often each replica attempts one occurrence. Defaults to 3, and must not be zero.
+    ///
+    /// The backoff after a failure starts at 5 s or a twentieth of the period, whichever is
+    /// shorter. It doubles after each failure on that replica, up to 5 minutes. A restarted replica
+    /// starts counting again, so [`total_attempts`](Self::total_attempts) also applies.
     pub fn attempts(mut self, per_replica: u32) -> Self {
         self.attempts = per_replica;
         self

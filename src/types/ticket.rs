@@ -26,6 +26,8 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_');
 /// A ticket converts to and from URL-safe text with `to_string` and `parse`, and with the `serde`
 /// feature it is serialized as that text. **Treat it as a secret**, because any client that has it
 /// can take the lock. Its `Debug` output shows only the lock's name.
+///
+#[doc = include_str!("ticket.md")]
 #[derive(Clone, PartialEq, Eq)]
 #[must_use = "without its ticket, the lock stays blocked until it expires"]
 pub struct Ticket {

@@ -25,6 +25,10 @@ use crate::{
 /// Locks, job records and tickets end with the process. Fencing tokens start from the wall clock, so
 /// they keep increasing across restarts unless that clock is set back.
 ///
+/// The store is ready at once. Waiters, idle jobs and watchers do not poll, and a released lock
+/// leaves nothing behind. Renewal runs on the application's runtime, so a task that blocks it for a
+/// whole TTL loses the locks, unless you set `dedicated_thread`.
+///
 /// # Examples
 ///
 /// ```

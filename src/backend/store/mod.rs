@@ -1,6 +1,6 @@
 //! Locks in memory, on SQLite and MySQL, and on any store with compare-and-swap.
 //!
-#![doc = include_str!("../../../docs/custom-stores.md")]
+#![doc = include_str!("writing.md")]
 
 mod entry;
 mod error;

@@ -39,6 +39,7 @@ impl LockerBuilder {
     /// # Ok(())
     /// # }
     /// ```
+    #[doc(hidden)]
     pub async fn prepare_admit(mut self) -> Result<FleetAdmission, AdmitError> {
         if !is_in_runtime() {
             return Err(ConnectError::NoRuntime.into());
@@ -59,7 +60,7 @@ impl LockerBuilder {
                 prepare(nodes, fleet, ttl, Clock::System).await
             }
             BackendKind::Store(_) => Err(AdmitError::Unsupported {
-                reason: "only Redis and PostgreSQL can be admitted; docs/stores.md explains how to end a quarantine on MySQL",
+                reason: "only Redis and PostgreSQL can be admitted; docs/backends/mysql.md explains how to end a quarantine on MySQL",
             }),
             #[cfg(feature = "etcd")]
             BackendKind::Etcd => Err(AdmitError::Unsupported {

@@ -14,6 +14,15 @@ impl LockerBuilder {
     ///
     /// Every Redis or etcd URL must have a TLS scheme, such as `rediss://`; otherwise [`connect`](Self::connect) fails.
     /// On PostgreSQL, this option implies `sslmode=verify-full`, unless the URL specifies `verify-ca`.
+    ///
+    /// If sentinels or Cluster nodes announce an IP address, the server's certificate must be valid
+    /// for a host name in the URL or for that address. The client uses the application's default
+    /// rustls provider if one is installed, and ring otherwise.
+    ///
+    /// TLS settings in a fred configuration also apply to all connections, even without the
+    /// `rustls` feature. In that case, set the seeds' `tls_server_name` to verify announced IP
+    /// addresses. Without the feature, such a connection waits for each address of a host name in
+    /// turn.
     #[cfg(feature = "rustls")]
     #[cfg_attr(docsrs, doc(cfg(feature = "rustls")))]
     pub fn tls(mut self, options: TlsOptions) -> Self {
@@ -30,6 +39,9 @@ impl LockerBuilder {
     /// retry while a server is down. If it fails or exceeds half of [`connect_timeout`](Self::connect_timeout), the
     /// connection is retried. Discovery connections wait for at most 2 s. A callback that times out may keep running for up
     /// to 30 s, so that it can fill its cache. Its error messages appear in the client's errors and logs.
+    ///
+    /// Open connections are not re-authenticated. If the server closes one when its token expires,
+    /// the client reconnects and keeps its locks. This option works on Redis and PostgreSQL.
     ///
     /// # Examples
     ///
@@ -76,6 +88,24 @@ impl LockerBuilder {
     ///
     /// Implies [`existing_fleet`](Self::existing_fleet), so the first lock on an empty database waits for one TTL.
     /// The client never sends `CLIENT KILL`.
+    ///
+    /// The option requires a single standalone or Cluster URL. It does not help if `run_id` differs
+    /// between connections, because each change still starts a quarantine.
+    ///
+    /// # Missing `INFO` fields
+    ///
+    /// Other fields can be missing with or without this option.
+    ///
+    /// | Missing field | Behaviour |
+    /// |---|---|
+    /// | `run_id` | The server is refused without `serverless()`. |
+    /// | `role`, `loading`, `cluster_enabled` | The server is treated as a ready standalone master until it rejects a command. |
+    /// | `redis_version`, `valkey_version` | The version is not checked. |
+    /// | `maxmemory_policy` | The server is assumed to evict unless `maxmemory` and `evicted_keys` are 0. |
+    /// | `evicted_keys` | Evictions of unprotected locks are not detected. If the field disappears while clients run, the server is quarantined once, unless all locks are protected. |
+    /// | `server_time_usec` | The client sends `TIME`, or uses its own clock. |
+    /// | `connected_slaves` | The node status reports no replicas. |
+    /// | `master_replid2` | Failovers are detected by epoch and `run_id` only. |
     pub fn serverless(mut self) -> Self {
         self.connection.is_serverless = true;
         self

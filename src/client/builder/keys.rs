@@ -10,6 +10,8 @@ impl LockerBuilder {
     ///
     /// An empty prefix logs a warning, because metadata keys such as `max` can then overwrite application keys. To
     /// share locks with another library, use [`raw_lock_keys`](Self::raw_lock_keys).
+    ///
+    #[doc = include_str!("key_prefix.md")]
     pub fn key_prefix(mut self, key_prefix: impl Into<String>) -> Self {
         self.key_prefix = Some(key_prefix.into());
         self
@@ -28,6 +30,22 @@ impl LockerBuilder {
     ///
     /// A lock name must not be a metadata key. If the prefix has a hash tag, as it always does in a Cluster, the name
     /// must also hash to the same slot. Other names fail with a [`RawKeyError`](crate::RawKeyError).
+    ///
+    /// Waiters poll up to 75 ms apart, so they notice a foreign release within 250 ms unless the
+    /// nodes are slow. The pause after a release lasts at least 1 ms, ends early at the wait
+    /// timeout, and does not apply to `try_acquire`. It roughly halves one client's throughput on a
+    /// lock that it takes repeatedly, even without other clients, so allow for it in wait timeouts.
+    /// The other library has no such pause, so one of its clients that reacquires in a tight loop
+    /// can delay all others.
+    ///
+    /// An existing key of any type blocks the lock with that name, and this library never changes
+    /// or deletes it. [`holder`](crate::Locker::holder) reports a foreign string as a holder, and
+    /// ignores keys of other types. A value counts as this library's if it has a TTL and the format
+    /// `<32 hexadecimal digits>@<identity>`.
+    ///
+    /// Among quorumlock clients, quarantines and rolling restarts work as they do with prefixed
+    /// keys, but raw keys are not protected from eviction. An empty prefix is no substitute for
+    /// this option, because the keys would still start with `lock:`.
     ///
     /// # Examples
     ///

@@ -59,23 +59,9 @@ const DEFAULT_MAX_IN_FLIGHT: usize = 1024;
 /// | Connections | [`credentials`](Self::credentials), `tls`, `listen_url`, [`serverless`](Self::serverless), [`inspect_only`](Self::inspect_only) |
 /// | Threads | [`dedicated_thread`](Self::dedicated_thread), [`runtime`](Self::runtime) |
 ///
-/// On etcd, `node_timeout`, `fence_idle_ttl` and `new_fleet` have no effect. Setting
-/// `existing_fleet`, `trust_durability`, `allow_eviction`, `serverless`, `credentials`,
-/// `raw_lock_keys`, `named_nodes` or a non-default `max_in_flight` makes `connect` fail with
-/// [`OptionsError::Unsupported`](crate::OptionsError::Unsupported). The same applies to
-/// PostgreSQL, except that it supports `existing_fleet`, `credentials` and a `node_timeout` above 3 s, and rejects
-/// `trust_durability` with a `ConfigError`. A [`store`](Self::store) rejects the same options as etcd and also `tls`, and
-/// supports a `node_timeout` above 3 s. In memory, the options for data loss are accepted and have no effect.
-///
 /// The `Debug` output omits the URLs, because they may contain passwords.
 ///
-/// # Fleets and quarantine
-///
-/// A *fleet* is the set of Redis nodes that clients share under one key prefix. A node that may
-/// have lost data, for example in a restart, could grant a lock that is still held. The client
-/// therefore *quarantines* the node: it acquires no locks there until the lost ones would have
-/// expired. See [`max_ttl`](Self::max_ttl) and [`existing_fleet`](Self::existing_fleet) for the
-/// settings that control how long this takes.
+#[doc = include_str!("backends.md")]
 ///
 /// # Examples
 ///
@@ -172,12 +158,7 @@ impl LockerBuilder {
     /// | one `sqlite://path` | an SQLite file; requires the `sqlite` feature |
     /// | `memory://` | a new [`MemoryStore`](crate::store::MemoryStore), which only this client uses |
     ///
-    /// For TLS, use `rediss`, `valkeys`, `etcds` or PostgreSQL's `sslmode`, and enable the `rustls` feature.
-    /// MySQL uses `ssl-mode`, and needs no further feature.
-    ///
-    /// One server, Sentinel deployment or Cluster is a single node, with a quorum of one. No locks can be
-    /// acquired while its master is unavailable. After a restart with persisted data, a failover or a
-    /// restore, the master is [quarantined](Self#fleets-and-quarantine) for the longest TTL in use.
+    #[doc = include_str!("urls.md")]
     #[doc(alias = "single_node")]
     pub fn urls(mut self, list: &str) -> Self {
         self = self.nodes(split_urls(list));
@@ -269,6 +250,10 @@ impl LockerBuilder {
     /// **When this option is set explicitly, a Redis, PostgreSQL or MySQL server grants no locks for this long
     /// after every possible data loss.** With a single server, that is an outage, which `quorumlock fleet
     /// admit` can end early on the first two. Held locks are renewed, so long TTLs are rarely needed.
+    ///
+    /// Each Redis node records the longest TTL used since its last quarantine began, and later
+    /// quarantines last at least that long. This record does not replace the option, because all
+    /// nodes that have it can lose their data or be unreachable.
     pub fn max_ttl(mut self, max_ttl: Duration) -> Self {
         self.defaults.max_ttl = max_ttl;
         self.max_ttl = Some(max_ttl);
@@ -291,12 +276,19 @@ impl LockerBuilder {
     ///
     /// A waiting acquisition doubles the timeout after each attempt that
     /// times out, up to a quarter of the TTL or 1 s, whichever is shorter.
+    ///
+    /// Set it well above normal latency and well below the TTL. If replies take longer, held locks
+    /// are kept, but `at_risk` resolves, and `try_acquire`, `holder`, `extend` and `release` fail.
+    /// A node counts as unresponsive after at most 1 s. The CLI's `run`, `lead` and `cron` omit the
+    /// default's upper bound.
     pub fn node_timeout(mut self, node_timeout: Duration) -> Self {
         self.defaults.node_timeout = Some(node_timeout);
         self
     }
 
     /// Sets the interval between automatic renewals of a held lock. Defaults to a third of the TTL.
+    ///
+    /// The CLI's `run`, `lead` and `cron` use a quarter of the TTL.
     pub fn renew_every(mut self, renew_every: Duration) -> Self {
         self.defaults.renewal = Renewal::Every(renew_every);
         self
@@ -353,9 +345,13 @@ impl LockerBuilder {
 
     /// Sets the maximum number of acquire requests in flight to one node. Defaults to 1024.
     ///
-    /// Waiting acquisitions use at most a quarter of this limit, and queue in the client beyond that. A
-    /// `try_acquire` over the limit fails with [`NodeFailure::Overloaded`](crate::NodeFailure::Overloaded). Renewals and
-    /// releases each have a separate limit of the same size.
+    /// The initial requests and the polls of waiting acquisitions each use at most a quarter of
+    /// this limit, and queue in the client beyond that. A `try_acquire` never queues. It fails with
+    /// [`NodeFailure::Overloaded`](crate::NodeFailure::Overloaded) at the limit, and with
+    /// `Contended` if a quarter of the limit is in flight for the same name.
+    ///
+    /// Renewals, releases and other requests on held locks each have a separate limit of the same
+    /// size. Raise the limit for high throughput over long round trips.
     pub fn max_in_flight(mut self, max_in_flight: usize) -> Self {
         self.max_in_flight = max_in_flight;
         self
@@ -385,6 +381,8 @@ impl LockerBuilder {
     /// unused, and the quarantine lasts for the database's `max_ttl_ms`.
     ///
     /// Overrides an earlier call to [`new_fleet`](Self::new_fleet).
+    ///
+    #[doc = include_str!("existing_fleet.md")]
     pub fn existing_fleet(mut self) -> Self {
         (self.new_fleet, self.existing_fleet) = (false, true);
         self
@@ -395,7 +393,8 @@ impl LockerBuilder {
     ///
     /// The client can only check the *current* configuration. **Two clients can hold the same
     /// lock** if the server had different settings before the restart, if its disk lost writes, or
-    /// if it was restored from a backup or replaced by a replica.
+    /// if it was restored from a backup or replaced by a replica. For example, `appendfsync always`
+    /// may have been enabled just before the restart, or the restart may revert an evicting policy.
     pub fn trust_durability(mut self) -> Self {
         self.trust_durability = true;
         self
@@ -405,6 +404,8 @@ impl LockerBuilder {
     /// then hold the same lock.** Other locks survive eviction without this option.
     ///
     /// A node that evicts its marker under an `allkeys-*` policy is still quarantined.
+    ///
+    #[doc = include_str!("eviction.md")]
     pub fn allow_eviction(mut self) -> Self {
         self.allow_eviction = true;
         self

@@ -15,6 +15,10 @@ impl LockerBuilder {
     /// The thread stops when the last clone and guard of the client are dropped, on [`Locker::shutdown`], or when the
     /// runtime that called `connect` shuts down. A hung process keeps its locks unless [`max_hold`](Self::max_hold) is
     /// set. Simulated clients ignore this option.
+    ///
+    /// One blocked tokio worker can stall the timers of its whole runtime, which is why this is the
+    /// default. The thread is named `quorumlock-io`, and logs to the `tracing` subscriber that was
+    /// current in `connect`.
     pub fn dedicated_thread(mut self) -> Self {
         self.placement = Placement::DedicatedThread;
         self

@@ -23,6 +23,8 @@ impl LockerBuilder {
     /// `url` must reach the same database **without a transaction pooler** such as `PgBouncer`. It can be the client's main
     /// URL. The client opens one more connection, and polls while that connection is down.
     ///
+    /// With one pooler per server, list the servers themselves in this URL.
+    ///
     /// # Examples
     ///
     /// ```no_run

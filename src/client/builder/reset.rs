@@ -37,6 +37,7 @@ impl LockerBuilder {
     /// # Ok(())
     /// # }
     /// ```
+    #[doc(hidden)]
     pub async fn prepare_reset(self, old: Self) -> Result<FleetReset, ResetError> {
         FleetReset::prepare(old.node_list()?, self.node_list()?).await
     }

@@ -21,6 +21,26 @@ use crate::{
 /// Tokens are unique per lock. If one acquisition returns before another starts, it has the smaller
 /// token. This order does not depend on clocks, provided no node loses acknowledged writes.
 ///
+/// # Tokens after data loss
+///
+/// Before a Redis node votes again, its counters are raised above both the other nodes' tokens and
+/// a floor that is derived from the current time. Tokens can still decrease in these cases:
+///
+/// - A node is readmitted while the clocks are behind by more than the length of the quarantine,
+///   and a majority of the other nodes cannot be read, as when all nodes lose their data. The floor
+///   then depends on the median of the clocks of the client and of the nodes that report their time
+///   promptly. With only one such node, the earlier of the two clocks counts, so one slow client is
+///   enough.
+/// - A node rolls back undetected, and issues the same numbers again.
+/// - `quorumlock:max`, the marker or a counter is edited manually, or `quorumlock:max` is evicted
+///   while a client cannot use the mirror.
+///
+/// On PostgreSQL and MySQL, tokens keep increasing after data loss unless the new server's clock is
+/// behind by more than the quarantine. On PostgreSQL, they can also decrease if `token_floor` has
+/// moved them ahead of the clock. On etcd, a restore needs `--bump-revision`.
+///
+/// After a decrease, resources reject new tokens until these catch up with the stored fences.
+///
 /// # Examples
 ///
 /// ```
@@ -74,6 +94,7 @@ impl FencedGuard {
     ///
     /// This happens when the counters of Redis nodes differ, which is rare for a lock in regular
     /// use. It only happens on Redis.
+    #[doc(hidden)]
     #[must_use]
     pub fn was_raised(&self) -> bool {
         self.was_raised

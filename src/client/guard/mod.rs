@@ -161,6 +161,14 @@ impl LockGuard {
     /// Redis, from a majority of nodes), or when the client is shut down. Under the
     /// [assumptions](crate::guarantees#mutual-exclusion), this resolves before another client can acquire the lock.
     ///
+    /// A missing key is detected by the next renewal, within the renewal interval plus one node
+    /// timeout. If too few nodes reply, renewal is retried until the validity ends.
+    /// [`max_hold`](LockOptions::max_hold) takes effect immediately, and a shutdown within 2 s,
+    /// once pending completion records are written.
+    ///
+    /// This future depends on the runtime, so it resolves late if the process is paused.
+    /// [`remaining`](Self::remaining) reads the clock, and is correct even then.
+    ///
     /// # Cancel safety
     ///
     /// Cancel safe.
@@ -201,6 +209,8 @@ impl LockGuard {
     /// guard does not cancel this token. The exception is a guard that a method such as
     /// [`Locker::run`](crate::Locker::run) passes to a closure: if that closure is dropped or
     /// panics, the token is cancelled before the release.
+    ///
+    /// That cancellation does not count as a loss.
     #[must_use]
     pub fn lost_token(&self) -> CancellationToken {
         self.lease.loss().listeners().lost.child_token()
@@ -301,6 +311,22 @@ impl LockGuard {
     ///
     /// On Redis, this sends the release to every node and waits up to about one node timeout for a
     /// majority.
+    ///
+    /// `Ok` means that a quorum still had the holder's key, so no other client acquired the lock in
+    /// the meantime. On Redis, this has the following exceptions:
+    ///
+    /// - For a lock that was never renewed, `Ok` is reliable even if a clock jumps, except during
+    ///   the first node timeout after the grant. Votes are still arriving then, so a jump can let
+    ///   another client acquire and release the lock unnoticed.
+    /// - Renewal restores missing keys. For a renewed lock, `Ok` therefore assumes that no clock
+    ///   jumped and no key was deleted manually.
+    /// - A data loss before the holder's next renewal undoes a
+    ///   [`force_release`](crate::Locker::force_release), a manual deletion or an undetected loss.
+    ///   The holder reclaims its lock, and the result can be `Ok` although another client held the
+    ///   lock in between.
+    ///
+    /// If the nodes lose their data and the lock is released before it was reclaimed, the result is
+    /// `Unconfirmed`.
     ///
     /// # Errors
     ///

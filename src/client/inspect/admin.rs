@@ -24,6 +24,8 @@ impl Locker {
     /// With [raw keys](crate::LockerBuilder::raw_lock_keys), a string that this library did not write is reported as a
     /// holder with an empty identity. If the key has no TTL, the remaining time is `Duration::MAX`.
     ///
+    /// On etcd, the remaining time is rounded down to whole seconds.
+    ///
     /// # Errors
     ///
     /// Returns [`AcquireError::Options`] for an invalid name, or [`AcquireError::NoQuorum`] if too
@@ -151,6 +153,9 @@ impl Locker {
     /// holder may still reclaim it there. Check [`holder`](Self::holder) after the quarantine, and
     /// repeat the call if necessary.
     ///
+    /// On Redis, the call opens a new connection to each node. On etcd, it revokes the holder's
+    /// lease.
+    ///
     /// # Errors
     ///
     /// Returns [`AcquireError::NoQuorum`] if the deletion failed on so many nodes that the holder may still have a quorum.
@@ -230,11 +235,17 @@ impl Locker {
         self.backend.completion_ttl(key).await
     }
 
-    /// Acquires the lock of the record's job, calls [`delete_completion`](Self::delete_completion) and releases the lock.
+    /// Deletes a completion record under its job's lock, so that the job can run again. Returns
+    /// whether the record existed. [`completions`](Self::completions) lists the keys.
+    ///
+    /// For a scheduled job, prefer [`trigger_job`](Self::trigger_job), because a running scheduler
+    /// does not return to an occurrence that it has handled.
     ///
     /// # Errors
     ///
-    /// Returns the errors of [`acquire`](Self::acquire) and `delete_completion`.
+    /// Returns the errors of [`acquire`](Self::acquire), [`AcquireError::Options`] for an invalid
+    /// key, or [`AcquireError::NoQuorum`] if the deletion is not confirmed. On Redis, every node
+    /// must confirm it, because one remaining copy restores the others.
     ///
     /// # Cancel safety
     ///
@@ -284,6 +295,7 @@ impl Locker {
     /// # Ok(())
     /// # }
     /// ```
+    #[doc(hidden)]
     pub async fn delete_completion(&self, key: &str) -> Result<bool, AcquireError> {
         check_name(key)?;
         self.wait_for_startup().await?;
@@ -324,6 +336,14 @@ impl Locker {
     ///
     /// This needs no quorum. To diagnose servers on which [`open`](Self::open) fails, create the client with
     /// [`connect_lazy`](crate::LockerBuilder::connect_lazy).
+    ///
+    /// On PostgreSQL, the checks cover `fsync`, autovacuum, long-running and prepared transactions,
+    /// and replication. Without `pg_read_all_stats`, the client cannot see the age of other roles'
+    /// transactions, and recognizes backup tools only by their default `application_name`. It warns
+    /// if `pg_stat_replication` lists too few standbys, which is normal on some hosted services.
+    ///
+    /// On a store, the check writes a scratch entry, unless the client is
+    /// [`inspect_only`](crate::LockerBuilder::inspect_only).
     ///
     /// # Cancel safety
     ///

@@ -100,6 +100,10 @@ impl Locker {
     /// If too few nodes are available, the call retries until the client's
     /// [`wait_timeout`](crate::LockerBuilder::wait_timeout) elapses or any quarantine ends, whichever is later.
     ///
+    /// After a success, the client writes the record before it releases the lock. It retries for up
+    /// to one TTL while the lock is valid, and [`shutdown`](Self::shutdown) waits up to 2 s for it.
+    /// If that fails, the result is [`OnceError::NotRemembered`].
+    ///
     /// # Errors
     ///
     /// Returns a [`OnceError`] if the job could not start, failed or may run twice. If the job
@@ -156,6 +160,11 @@ impl Locker {
     ///
     /// On etcd, `period` must be at least 5 s.
     ///
+    /// After a successful retry, the record is kept for at least 10% of the period, unless the
+    /// period ends first. For example, with a 10 h period, the cooldown ends 9 h after the first
+    /// attempt. If a retry succeeds at 8.5 h, it ends at 9.5 h. Shortening the period does not
+    /// shorten an existing record.
+    ///
     /// # Errors
     ///
     /// See [`once`](Self::once).
@@ -204,6 +213,7 @@ impl Locker {
     /// # Cancel safety
     ///
     /// See [`once`](Self::once).
+    #[doc(hidden)]
     pub async fn retry_once_per<T, E, F>(
         &self,
         name: &str,

@@ -80,6 +80,9 @@ impl Locker {
 /// **Losing leadership does not cancel any work.** The answer of [`is_leader`](Self::is_leader) can
 /// be outdated by the time you act on it, so protect writes with the [`token`](Self::token). An
 /// application that hangs keeps leading for as long as its client renews the lock.
+///
+/// Under the [assumptions](crate::guarantees#mutual-exclusion) of any lock, at most one candidate
+/// reports leadership at any instant, even after a process pause.
 #[derive(Clone)]
 #[must_use = "dropping the last clone leaves the election"]
 pub struct Election {

@@ -42,6 +42,19 @@ impl Locker {
     /// warning if that limit comes from the builder instead of [`with_options`](Self::with_options).
     /// To query leadership instead of running a closure, use [`campaign`](Self::campaign).
     ///
+    /// # Comparison with client-go
+    ///
+    /// This table compares the election with that of Kubernetes
+    /// [client-go](https://github.com/kubernetes/client-go/blob/master/tools/leaderelection/leaderelection.go)
+    /// at its usual settings.
+    ///
+    /// | Property | client-go | `lead_with` |
+    /// |---|---|---|
+    /// | Concurrent leaders | Possible | Impossible under the [assumptions](crate::guarantees#mutual-exclusion); otherwise fencing rejects the earlier leader |
+    /// | Takeover after a crash | 13 s to 24 s | When the TTL expires, within about 10 s |
+    /// | Takeover after stepping down | Within 4.4 s; you must stop the work first | One round trip after the work ends |
+    /// | Loss of leadership | The work is signalled to stop | The future is dropped, and the replica becomes a candidate again |
+    ///
     /// # Errors
     ///
     /// Returns [`LeadError`] if the name or options are invalid, if the client has stopped, or if a

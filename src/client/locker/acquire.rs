@@ -82,6 +82,20 @@ impl Locker {
     /// Locks are not reentrant: a task that already holds the lock waits like any other caller,
     /// and times out with the message "held by this client".
     ///
+    /// # Waiting
+    ///
+    /// A client queues at most 100 tasks per lock on the servers. Further tasks queue locally. If
+    /// they time out there, they return `Contended` with `attempts: 0`.
+    ///
+    /// On Redis, a paused waiter can still receive one hand-off within 5 s of its last request,
+    /// which blocks the lock for one TTL. With raw keys or without the ACL permissions for queues,
+    /// waiters poll and are served in no particular order.
+    ///
+    /// On PostgreSQL and stores, dead or frozen waiters delay the queue by up to about 4 s. An
+    /// acquisition that reaches PostgreSQL after its client has given up blocks the lock for at
+    /// most one TTL. On a store, a failed or cancelled acquisition is undone in the background, for
+    /// up to a minute or its TTL. If the client exits first, the lock can stay blocked for one TTL.
+    ///
     /// # Errors
     ///
     /// After the timeout, returns the error of the last attempt: usually
@@ -102,6 +116,12 @@ impl Locker {
     /// while the quarantine of restarted servers prevents a quorum, so a short-lived program should
     /// call [`wait_until_ready`](Self::wait_until_ready) first. Right after
     /// [`connect_lazy`](crate::LockerBuilder::connect_lazy), it also waits for the client to connect.
+    ///
+    /// Of several simultaneous calls for a free lock, exactly one normally succeeds. If they split
+    /// the votes of Redis nodes, the oldest call keeps its votes and retries until the node
+    /// timeout. That can take ten round trips, so distant nodes need a longer timeout. Abandoned
+    /// keys can still leave a tie without a winner. So can a hung node with the deciding vote,
+    /// until the clients have failed to reconnect to it.
     ///
     /// # Errors
     ///

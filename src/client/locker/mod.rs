@@ -53,7 +53,7 @@ use crate::{
 /// | Follow the current leader or holder | [`watch_holder`](Self::watch_holder) |
 /// | Run a periodic or cron job on one replica | [`schedule`](Self::schedule), [`schedule_until`](Self::schedule_until) |
 /// | Inspect and control scheduled jobs | [`jobs`](Self::jobs), [`job`](Self::job), [`pause_job`](Self::pause_job), [`resume_job`](Self::resume_job), [`trigger_job`](Self::trigger_job), [`cancel_job_trigger`](Self::cancel_job_trigger), [`remove_job`](Self::remove_job) |
-/// | Run a job once, or with a cooldown | [`once`](Self::once), [`once_per`](Self::once_per), [`retry_once_per`](Self::retry_once_per) |
+/// | Run a job once, or with a cooldown | [`once`](Self::once), [`once_per`](Self::once_per) |
 /// | Limit concurrency with a semaphore | [`permit`](Self::permit), [`try_permit`](Self::try_permit) |
 /// | Share a lock between readers | [`read`](Self::read), [`write`](Self::write) |
 /// | Acquire multiple locks without deadlock | [`acquire_all`](Self::acquire_all), [`try_acquire_all`](Self::try_acquire_all), [`acquire_all_fenced`](Self::acquire_all_fenced) |
@@ -62,7 +62,7 @@ use crate::{
 /// | Inspect held locks | [`holder`](Self::holder), [`holders`](Self::holders), [`holders_with_prefix`](Self::holders_with_prefix), [`holders_of`](Self::holders_of) |
 /// | Release another client's lock | [`force_release`](Self::force_release) |
 /// | Inspect completed jobs | [`completions`](Self::completions), [`completion_ttl`](Self::completion_ttl), [`record_copying`](Self::record_copying) |
-/// | Allow a completed job to run again | [`reset_completion`](Self::reset_completion), [`delete_completion`](Self::delete_completion) |
+/// | Allow a completed job to run again | [`reset_completion`](Self::reset_completion) |
 /// | Shut down gracefully | [`shutdown`](Self::shutdown) |
 ///
 /// The [guide](crate::guide) has examples of the common tasks, and the [guarantees](crate::guarantees)
@@ -70,9 +70,14 @@ use crate::{
 ///
 /// # Runtimes
 ///
-/// On a multi-threaded runtime, connections and renewal run on a
-/// [dedicated thread](crate::LockerBuilder::dedicated_thread). They stop when the last clone and guard are dropped, on
-/// [`shutdown`](Self::shutdown), or when the runtime that created the client shuts down.
+/// On a multi-threaded runtime, connections and renewal normally run on a
+/// [dedicated thread](crate::LockerBuilder::dedicated_thread). They run on the application's runtime
+/// if that is a current-thread runtime, or if the store is in memory or uses the application's pool
+/// or client, as with `from_pool`. Blocking that runtime then delays renewal.
+///
+/// Connections and renewal stop when the last clone and guard are dropped, on
+/// [`shutdown`](Self::shutdown), or when the runtime that created the client shuts down. A process
+/// that forks must connect after the fork.
 ///
 /// Async methods need a tokio runtime with timers enabled, which may differ from the one that created
 /// the client. Outside a runtime, those that can fail return [`AcquireError::NoRuntime`].
@@ -91,6 +96,8 @@ use crate::{
 /// # Ok(())
 /// # }
 /// ```
+///
+#[doc = include_str!("reference.md")]
 #[derive(Clone)]
 #[doc(alias = "Redlock")]
 pub struct Locker {

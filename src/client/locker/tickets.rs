@@ -31,7 +31,7 @@ impl LockGuard {
     ///
     /// A detached lock needs no renewal, survives [`shutdown`](Locker::shutdown) and the end of the
     /// process, and is not limited by `max_ttl`. It permits no work until it is resumed.
-    /// **A server restart can end a ticket early**; see the [guarantees](crate::guarantees#tickets).
+    /// **A server restart can end a ticket early**; [`Ticket`] lists the cases.
     ///
     /// # Errors
     ///

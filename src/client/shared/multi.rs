@@ -126,6 +126,14 @@ impl Locker {
     ///
     /// This takes at least one round trip per lock, even without contention.
     ///
+    /// If the call loses one lock while it waits for another, it releases all of them and starts
+    /// over within its wait timeout. Callers that already hold other locks can deadlock until that
+    /// timeout, so request all locks in one call.
+    ///
+    /// If the call has waited while it held a lock, it extends that lock before it returns, so that
+    /// the guard starts with the validity of a plain lock. This can take one more node timeout. If
+    /// the extension fails, the guard has only the lock's remaining validity.
+    ///
     /// # Errors
     ///
     /// Returns the error of the first lock that could not be acquired, and releases the others.

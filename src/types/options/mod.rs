@@ -63,6 +63,9 @@ impl LockOptions {
     ///
     /// The value is truncated to milliseconds. On etcd, it is then rounded up to whole seconds,
     /// with a minimum of 3 s.
+    ///
+    /// A renewed etcd lock can reuse a lease, and then starts with as little as two thirds of its
+    /// TTL.
     #[must_use]
     pub const fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = Some(ttl);

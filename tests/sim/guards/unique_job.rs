@@ -22,8 +22,9 @@ async fn export() -> Result<(), Box<dyn Error + Send + Sync>> {
 }
 
 #[test]
-fn guide_contains_the_tested_recipe() {
-    assert!(include_str!("../../../docs/guide.md").contains(include_str!("unique_job_recipe.rs")));
+fn documentation_contains_the_tested_recipe() {
+    let docs = include_str!("../../../src/types/ticket.md");
+    assert!(docs.contains(include_str!("unique_job_recipe.rs")));
 }
 
 #[tokio::test(start_paused = true)]

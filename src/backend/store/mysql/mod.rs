@@ -39,6 +39,37 @@ const CONCURRENCY: usize = 3;
 /// in use. All clients must connect to the same primary. A read-only server or a running replica is
 /// neither read nor written.
 ///
+/// A missing privilege makes `connect` fail before it changes anything.
+///
+/// # Replicas
+///
+/// Clients, including those that only inspect, refuse a server that has `read_only` or
+/// `innodb_read_only` set, or whose replication is running. They close such a connection, even one
+/// from the application's pool, so that later calls reach the new primary after a failover.
+///
+/// | Server | Privilege for the check | Without the privilege |
+/// |---|---|---|
+/// | MySQL | `REPLICATION CLIENT` | No writable replica is detected, and `doctor` warns of it. |
+/// | MariaDB | `SLAVE MONITOR` | A replica is detected only while its SQL thread runs, and `doctor` warns of it. Each check, normally one in 5 s, adds to `Access_denied_errors`. |
+///
+/// A writable replica whose replication is stopped counts as promoted. A writable primary that
+/// starts to replicate is used until a probe reaches it. That takes up to 5 s, or longer if a pool
+/// has connections to both servers. A pooled connection to it that stays unused for the next 60 s
+/// is trusted again.
+///
+/// Behind a proxy for Galera, a client whose connections stay on the old node reconnects once
+/// another client has used the new one, provided that a new connection answers within 1 s.
+/// Otherwise, it starts another quarantine.
+///
+/// # Restarts and restores
+///
+/// After a restart, the quarantine counts from the server's start. Clients record their `ttl` and
+/// explicit `max_ttl` when they connect, and any longer TTL before its first use.
+///
+/// Clients detect a restored dump by the tables' creation time, within 5 s. During a restore,
+/// running clients leave missing tables alone for 10 s, but a new process creates them, which makes
+/// the restore fail.
+///
 /// # Examples
 ///
 /// ```no_run
@@ -65,6 +96,10 @@ impl MySqlStore {
 
     /// Uses connections of its own: one while idle, and up to 17 under load. Nothing is opened before
     /// the first call.
+    ///
+    /// Pass `&pool.connect_options()` to reuse the settings of the application's pool. The server
+    /// may count a connection as aborted if a call times out, the account has used up its query
+    /// limit, or the client is dropped without `shutdown`.
     #[must_use]
     pub fn open(options: &MySqlConnectOptions) -> Self {
         Self::new(Connections::private(options.clone()), Route::Fixed(Arc::new(options.clone())))
@@ -74,6 +109,16 @@ impl MySqlStore {
     ///
     /// Renewals then wait while the pool is exhausted or that runtime is blocked, so a busy
     /// application can lose its locks. Prefer [`open`](Self::open).
+    ///
+    /// - A pool with one connection is used in full.
+    /// - With fewer than 8 connections, acquisitions run one at a time, so a blocked row can make
+    ///   unrelated ones fail.
+    /// - With fewer than 4, one unanswered renewal blocks all other calls for up to 30 s.
+    /// - If the idle connections stop answering, each timeout discards only one, so a pool with 16
+    ///   or more can lose its locks.
+    ///
+    /// Each call shortens the session's lock timeouts, turns off `sql_safe_updates` and then
+    /// restores these settings, which takes two more round trips.
     #[must_use]
     pub fn from_pool(pool: MySqlPool) -> Self {
         Self::new(Connections::Shared(SharedPool::new(pool.clone())), Route::Pool(pool))

@@ -66,6 +66,18 @@ const SETTINGS: &str = "
 /// transactions would delay renewals. **Never open that file with ordinary file I/O in a client
 /// process**, not even to copy it: closing it drops SQLite's file locks, which allows two holders.
 ///
+/// The file uses a rollback journal, and concurrent writes of one client share a commit.
+///
+/// # Losing the file
+///
+/// Running clients detect a deleted or truncated file, and a dropped or emptied table. They then
+/// grant no lock for the longest TTL that they have used or read, and at least 10 s. The table's
+/// one row with a negative `version` identifies it, so deleting that row has the same effect.
+///
+/// A new process grants held locks at once, and so does any client after a restore in place. A
+/// running client does so too if other processes have refilled a truncated file with exactly as
+/// many commits as before.
+///
 /// # Examples
 ///
 /// ```
@@ -106,6 +118,10 @@ impl SqliteStore {
     ///
     /// **Give the pool an absolute path.** After a change of the working directory, its new
     /// connections otherwise open another file, in which held locks are free.
+    ///
+    /// The database must be a file. sqlx can close an in-memory database at any time, which allows
+    /// two holders, and `diagnose` warns of it. With a `busy_timeout` above 0.5 s, a locked
+    /// database can appear as a timeout.
     #[must_use]
     pub fn from_pool(pool: SqlitePool) -> Self {
         Self::new(Database::shared(pool))

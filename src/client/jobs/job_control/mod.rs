@@ -179,6 +179,9 @@ impl Locker {
     /// The resumption is stored even if the call returns [`JobError::Unknown`], because the servers
     /// may have lost the job with its pause.
     ///
+    /// A replica that is cut off for those 3 s can still restore the pause after a data loss,
+    /// unless another replica has read the resumption.
+    ///
     /// # Errors
     ///
     /// See [`pause_job`](Self::pause_job).
@@ -209,6 +212,15 @@ impl Locker {
     /// Otherwise it is an extra run, which receives the time of the request and is not retried.
     ///
     /// A request expires after a day. Clients older than 0.1.3 ignore it.
+    ///
+    /// A request that is still waiting when an occurrence becomes due therefore gets no run of its
+    /// own. An interrupted occurrence counts as failed here. The run is always an extra one if
+    /// [`total_attempts`](crate::Schedule::total_attempts) is used up, or if the job has been
+    /// paused since the occurrence.
+    ///
+    /// An extra run is not retried even if its replica crashes before the start. An occurrence that
+    /// becomes due during it waits, for up to [`catch_up`](crate::Schedule::catch_up). If a request
+    /// that was started or cancelled returns from a snapshot, a running replica closes it again.
     ///
     /// # Errors
     ///

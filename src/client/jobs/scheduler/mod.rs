@@ -54,12 +54,35 @@ impl Locker {
     /// [`trigger_job`](Self::trigger_job) control it.
     ///
     /// Each run gets a clone of `job`, so a counter that it owns starts from the same value every
-    /// time. Capture shared state instead, such as an `&AtomicU64` or an `Arc<Mutex<_>>`; the
-    /// [guide](crate::guide#periodic-jobs) has an example. Give any tasks that `job` spawns a
+    /// time. Capture shared state instead, such as an `&AtomicU64` or an `Arc<Mutex<_>>`, as in
+    /// the second example below. Give any tasks that `job` spawns a
     /// [`cancellation_token`](crate::LockGuard::cancellation_token).
     ///
     /// **A crash between finishing the job and recording its completion repeats the occurrence.** Use
     /// the scheduled time as an idempotency key to make that harmless. `docs/jobs.md` has the details.
+    ///
+    /// # Changing a schedule
+    ///
+    /// Only times after a schedule was first seen can be due or count as skipped. Moving a daily
+    /// job from 09:00 to 09:30 at 09:40 therefore runs it next at 09:30 the following day. An
+    /// occurrence that has succeeded does not run again under another schedule that contains the
+    /// same time. A schedule is identified by its text, so another spelling of the same times
+    /// counts as new.
+    ///
+    /// During a rollout, both schedules run their own occurrences. Once either starts a run, no
+    /// earlier occurrence is retried or caught up. That run also discards every schedule that no
+    /// running replica uses, so a later rollback counts as a new schedule. Until then, the status
+    /// shows the schedule that was deployed last.
+    ///
+    /// # Clocks and load
+    ///
+    /// On Redis, due times follow the median of the servers' clocks. On etcd and on stores that do
+    /// not report their time, each replica uses its own clock.
+    ///
+    /// Each replica reads the records of all its jobs together, every 2 s. For 1,000 idle jobs,
+    /// that takes 2 requests per second on each Redis node, 1.5 on PostgreSQL or a store, and 12 on
+    /// etcd. Skipped occurrences are counted by the next replica that acquires the job's lock, up
+    /// to 10,000 at a time.
     ///
     /// # Errors
     ///
@@ -83,6 +106,27 @@ impl Locker {
     /// locker.schedule("billing", hourly, async |guard, at| bill(at, guard.token()).await).await?;
     /// # Ok(())
     /// # }
+    /// ```
+    ///
+    /// This job keeps its counter behind a reference:
+    ///
+    /// ```no_run
+    /// use std::{
+    ///     convert::Infallible,
+    ///     sync::atomic::{AtomicU64, Ordering},
+    /// };
+    ///
+    /// use quorumlock::{AcquireError, Locker, Schedule};
+    ///
+    /// async fn count_runs(locker: &Locker, schedule: Schedule) -> Result<Infallible, AcquireError> {
+    ///     let runs = AtomicU64::new(0);
+    ///     locker
+    ///         .schedule("report", schedule, async |_guard, _at| {
+    ///             println!("earlier runs on this replica: {}", runs.fetch_add(1, Ordering::Relaxed));
+    ///             Ok::<_, Infallible>(())
+    ///         })
+    ///         .await
+    /// }
     /// ```
     pub async fn schedule<E: Display>(
         &self,

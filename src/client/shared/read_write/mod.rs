@@ -47,6 +47,18 @@ impl Locker {
     /// behind any queued writer. The call times out like `acquire`, but even with a
     /// zero timeout, it waits for the readers that are entering.
     ///
+    /// The lock consists of ordinary locks: the *gate* `<name>#write`, and the slots
+    /// `<name>#read#1` to `#64`. Do not use these suffixes for other locks. A reader holds the gate
+    /// while it takes a slot, so metrics count two acquisitions.
+    ///
+    /// - Readers get no fencing token, so a paused writer's late write can arrive during a read.
+    /// - A reader that crashes while it holds the gate blocks new readers and writers for 3 s, or
+    ///   for its full TTL if it has already lost the gate once.
+    /// - After its timeout, a reader recognizes a writer at the gate by a TTL above 3 s. Otherwise,
+    ///   it fails once the gate has had the same holder for 1 s.
+    /// - Fairness requires the servers' queues, so it does not hold with raw keys or without the
+    ///   ACL permissions for queues.
+    ///
     /// # Errors
     ///
     /// See [`acquire`](Self::acquire). The name can be at most 1,016 bytes long.
@@ -85,6 +97,10 @@ impl Locker {
     ///
     /// The call times out like [`acquire`](Self::acquire). The wait for
     /// readers counts towards [`max_hold`](crate::LockOptions::max_hold).
+    ///
+    /// Metrics count only the acquisition of the [gate](Self::read), so the wait for readers
+    /// appears as hold time. After such a wait, the call extends the gate as
+    /// [`acquire_all`](Self::acquire_all) extends its locks.
     ///
     /// # Errors
     ///

@@ -10,6 +10,9 @@
 //! 2. All requests are cancelled when the last caller leaves.
 //! 3. A burst of callers does not become a burst of requests.
 //! 4. A caller is refused only by a search that began after its call.
+//!
+//! A search takes one read per node for every 64 permits, and is repeated at least once a second.
+//! The client queues for two permits per waiter, and for more every 200 ms.
 
 use std::{collections::VecDeque, time::Duration};
 

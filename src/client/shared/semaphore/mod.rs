@@ -30,6 +30,17 @@ impl Locker {
     /// effective limit: a caller that passes 3 competes for the first three permits only. A reduced
     /// limit therefore takes effect once every caller uses it.
     ///
+    /// A client's waiters are only ordered if they use the same count, TTL, renewal and hold limit.
+    ///
+    /// A crashed holder's permit becomes free after the TTL. A paused holder's permit also expires,
+    /// so concurrency can exceed the limit when that holder resumes.
+    ///
+    /// A paused waiter blocks a permit for about 2 s on Redis and 4 s elsewhere, whatever its TTL.
+    /// On Redis and etcd, it waits with a brief TTL and extends that before it returns the guard,
+    /// which adds a round trip or two to a hand-off. A pause during that extension blocks one
+    /// permit per waiter for the full TTL. If the extension fails, the caller waits again with its
+    /// full TTL.
+    ///
     /// # Errors
     ///
     /// Returns [`AcquireError::Options`] unless `permits` is between 1 and 512. See

@@ -150,6 +150,10 @@ struct Readme;
 #[doc = include_str!("../docs/migration.md")]
 struct Migration;
 
+#[cfg(all(doctest, feature = "cron", feature = "postgres"))]
+#[doc = include_str!("../docs/jobs.md")]
+struct Jobs;
+
 pub use fred;
 /// The version of `metrics` that this crate reports to. A recorder that is installed through
 /// another version receives nothing.
@@ -158,13 +162,13 @@ pub use fred;
 pub use metrics;
 
 #[cfg(feature = "cli")]
-#[cfg_attr(docsrs, doc(cfg(feature = "cli")))]
+#[doc(hidden)]
 pub use crate::backend::admit::{AdmitError, FleetAdmission};
 #[cfg(feature = "postgres")]
 #[cfg_attr(docsrs, doc(cfg(feature = "postgres")))]
 pub use crate::backend::postgres::schema::{POSTGRES_SCHEMA, POSTGRES_UPGRADE};
 #[cfg(feature = "cli")]
-#[cfg_attr(docsrs, doc(cfg(feature = "cli")))]
+#[doc(hidden)]
 pub use crate::backend::redis::fleet::reset::{FleetReset, ResetError};
 #[cfg(feature = "etcd")]
 #[cfg_attr(docsrs, doc(cfg(feature = "etcd")))]

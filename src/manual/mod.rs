@@ -6,9 +6,9 @@
 /// How to use quorumlock, task by task.
 ///
 #[doc = include_str!("links.md")]
-// The page's doctests need these features.
+// The page's doctests need this feature.
 #[cfg_attr(
-    any(not(doctest), all(feature = "cron", feature = "postgres", feature = "sim")),
+    any(not(doctest), feature = "postgres"),
     doc = include_str!("../../docs/guide.md")
 )]
 #[cfg(doc)]

@@ -1,4 +1,4 @@
-//! The recipe in `docs/deployments.md` that spreads locks over the shards of a Cluster.
+//! The recipe in `LockerBuilder::key_prefix` that spreads locks over the shards of a Cluster.
 
 use quorumlock::{ConnectError, Locker};
 

@@ -1,13 +1,14 @@
-//! The SQL in `docs/guarantees.md` is the SQL that is tested.
+//! The SQL in `docs/guarantees.md` and in the documentation of `fenced` is the SQL that is tested.
 
 use quorumlock::fenced::postgres::{CHECK, MIGRATION};
 
-const GUARANTEES: &str = include_str!("../../docs/guarantees.md");
+const DOCS: &str =
+    concat!(include_str!("../../docs/guarantees.md"), include_str!("../../src/fenced/sql.md"));
 
 /// The only block of SQL in the docs that begins with these words.
 #[track_caller]
 pub(crate) fn sql(beginning: &str) -> &'static str {
-    let blocks = GUARANTEES.split("```sql\n").skip(1).map(|rest| rest.split("```").next().unwrap());
+    let blocks = DOCS.split("```sql\n").skip(1).map(|rest| rest.split("```").next().unwrap());
     let mut blocks = blocks.filter(|block| block.starts_with(beginning));
     let block = blocks.next().unwrap_or_else(|| panic!("no SQL begins with {beginning:?}"));
     assert_eq!(blocks.next(), None, "more than one begins with {beginning:?}");

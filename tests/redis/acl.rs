@@ -12,7 +12,7 @@ use crate::support::{
 
 /// The timeout for expected events.
 const SOON: Duration = Duration::from_secs(10);
-/// The full ACL from `docs/operations.md`.
+/// The full ACL from `docs/backends/redis.md`.
 const PERMISSIONS: &str = "on >pw resetkeys ~quorumlock:* resetchannels &quorumlock:* -@all +evalsha +eval \
      +script|load +ping +info +client|id +client|kill +exists +pttl +get +set +pexpire +del +incr \
      +subscribe +publish +time +zadd +zpopmin +zremrangebylex";

@@ -253,7 +253,7 @@ pub async fn run(locker: &Locker, name: &str) -> Result<(), RunError> {
     locker.run(name, async |_| Ok(())).await
 }
 
-/// Selects a client as in the sharding recipe of `docs/deployments.md`.
+/// Selects a client as in the sharding recipe of `LockerBuilder::key_prefix`.
 fn shard<'a>(lockers: &'a [Locker], name: &str) -> &'a Locker {
     &lockers[usize::from(fred::util::redis_keyslot(name.as_bytes())) % lockers.len()]
 }

@@ -144,8 +144,9 @@ impl Session {
             }
             Ok(Err(StoreError::Unavailable(cause))) => Diagnosis::unreachable(address, &cause),
             Ok(Err(error @ StoreError::Quarantined(_))) => {
-                let problem =
-                    format!("{error}; wait, or see docs/stores.md to end a long quarantine");
+                let problem = format!(
+                    "{error}; wait, or see docs/backends/mysql.md to end a long quarantine"
+                );
                 Diagnosis { address, problems: vec![problem], ..Diagnosis::default() }
             }
             Ok(Err(StoreError::Throttled(cause, _))) => {

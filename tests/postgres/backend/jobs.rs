@@ -8,8 +8,8 @@ use super::*;
 include!("billing.rs");
 
 #[tokio::test]
-async fn guide_job_takes_effect_once_although_its_process_crashes() {
-    assert!(include_str!("../../../docs/guide.md").contains(include_str!("billing.rs")));
+async fn documented_job_takes_effect_once_although_its_process_crashes() {
+    assert!(include_str!("../../../docs/jobs.md").contains(include_str!("billing.rs")));
     let server = Postgres::start();
     let mut db = server.migrated().await;
     server.sql("CREATE TABLE billing_runs (scheduled_at timestamptz PRIMARY KEY); CREATE TABLE accounts AS SELECT 100 AS balance");

@@ -119,7 +119,9 @@ fn add_app(server: &Postgres) -> String {
 }
 
 fn documented_grants() -> impl Iterator<Item = &'static str> {
-    include_str!("../../../docs/deployments.md").lines().filter(|line| line.starts_with("GRANT "))
+    include_str!("../../../docs/backends/postgres.md")
+        .lines()
+        .filter(|line| line.starts_with("GRANT "))
 }
 
 fn url_as(login: &str, server: &Postgres) -> String {

@@ -135,7 +135,7 @@ async fn each_version_and_each_quarantine_is_timed_separately() {
 
 #[tokio::test]
 async fn documented_statement_ends_one_quarantine() {
-    let manual = include_str!("../../../docs/stores.md");
+    let manual = include_str!("../../../docs/backends/mysql.md");
     let mut blocks = manual.split("```sql").skip(1).map(|rest| rest.split("```").next().unwrap());
     let remedy = blocks.find(|block| block.contains("open_at_ms")).unwrap();
     let remedy = format!("SET sql_safe_updates = 1; {remedy}");

@@ -189,7 +189,7 @@ const TABLES: &[Table] = &[
         title: "Cluster sharding",
         about: &[
             "each shard's share of the server CPU time, with 640 tasks and one client per hash tag, \
-             as in the [sharding recipe](deployments.md#sharding-locks). The three masters have no \
+             as in the [sharding recipe](backends/redis.md#cluster). The three masters have no \
              replicas and share their cores with the clients, so the busiest shard's CPU time is a \
              better guide to capacity than the rate.",
         ],

@@ -35,7 +35,12 @@ macro_rules! upgrade {
 ///
 /// The first client installs it automatically, unless it lacks the `CREATE` privilege or a publication would replicate
 /// the new tables. In those cases, run it once as a migration, in one transaction, and grant the clients the privileges
-/// in `docs/deployments.md`. `quorumlock schema` prints it.
+/// in `docs/backends/postgres.md`. `quorumlock schema` prints it.
+///
+/// With a missing privilege or an unknown schema version, `connect` fails and changes nothing. A
+/// role named `quorumlock` needs `public` as its `search_path`. PostgreSQL would otherwise create
+/// that role's new tables in this schema, where a second `quorumlock_fence` table could hide the
+/// original.
 pub const POSTGRES_SCHEMA: &str = concat!(
     include_str!("base.sql"),
     upgrade!(),
@@ -49,6 +54,17 @@ pub const POSTGRES_SCHEMA: &str = concat!(
 /// idempotent, and clients of any release may keep running. `quorumlock schema --upgrade` prints it.
 ///
 /// It fails with a lock timeout instead of delaying renewals for long, for example during a `pg_dump`. Repeat it later.
+///
+/// That timeout is 500 ms. Clients do not upgrade from revision 1 if a publication would replicate
+/// the new tables; `docs/upgrading.md` has the steps for that case. The upgrade from revision 2
+/// adds no tables.
+///
+/// Clients that cannot upgrade the schema keep working on the older revision:
+///
+/// | Revision | Limitations |
+/// |---|---|
+/// | 1 | Every quarantine lasts `max_ttl_ms`, `existing_fleet` has no effect, and only crashes, promotions and an emptied marker are detected. |
+/// | 2 | A lock can get two holders after a promotion that keeps the timeline or misses the schema's first use, after a delayed request, or with a TTL above 10 s on a replacement server. |
 pub const POSTGRES_UPGRADE: &str = concat!(
     include_str!("guard_start.sql"),
     upgrade!(),
@@ -127,7 +143,8 @@ pub(super) async fn upgrade(pool: &Pool) -> Result<(), NodeFailure> {
 /// Checks that this client understands the schema. Returns `false` if the settings row is missing.
 pub(super) async fn check_version(pool: &Pool) -> Result<bool, NodeFailure> {
     let call = Call::new("SELECT max(version) FROM quorumlock.settings").reserved();
-    let advice = "check the schema quorumlock, and grant the privileges in docs/deployments.md";
+    let advice =
+        "check the schema quorumlock, and grant the privileges in docs/backends/postgres.md";
     match pool.call(call).await.map_err(|failure| advise(failure, advice))?.word(0) {
         "1" => Ok(true),
         "" => Ok(false),

@@ -40,7 +40,7 @@ impl Survey {
             Some(name) => format!(
                 "the schema quorumlock is not installed, because its tables would join the publication {name} and stop \
                  subscribers that lack them: keep the locks in another database, or run the output of `quorumlock schema` \
-                 on the subscribers first, as described in docs/deployments.md"
+                 on the subscribers first, as described in docs/backends/postgres.md"
             ),
             None => format!("the schema quorumlock is not installed: {GRANT_CREATE}"),
         })

@@ -22,7 +22,7 @@ pub(crate) enum Refusal {
     Replica,
     #[error("it is a node of a cluster; use a single redis-cluster:// URL")]
     Cluster,
-    #[error("the user lacks ACL permissions for {commands} on {key}; see docs/operations.md")]
+    #[error("the user lacks ACL permissions for {commands} on {key}; see docs/backends/redis.md")]
     Forbidden { commands: String, key: String },
     #[error("it is the same server as {0}")]
     SameServer(NodeName),

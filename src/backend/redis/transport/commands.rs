@@ -59,7 +59,7 @@ impl Commands {
                     tracing::warn!(
                         command,
                         error = message,
-                        "optional command refused; see docs/operations.md for the effect"
+                        "optional command refused; see docs/backends/redis.md for the effect"
                     );
                 }
                 Ok(None)

@@ -58,7 +58,9 @@ impl Excuse {
             Self::ClockSetBack => guarantees("A clock that is set back delays expiry"),
             Self::UndetectedLoss => guarantees("Each of these cases can allow two holders."),
             Self::TotalLoss => guarantees("A new client mistakes them for a new deployment"),
-            Self::PausedLeader => guarantees("can revoke leases that its successor has renewed"),
+            Self::PausedLeader => {
+                ("backends/etcd.md", "can revoke leases that its successor has renewed")
+            }
             Self::ForcedRelease => guarantees("An operator deletes a lock's key."),
             Self::LongStall => guarantees("that is shorter than half the TTL"),
             Self::NotReclaimable => {
@@ -82,7 +84,7 @@ impl Excuse {
             Self::PauseNotRead => jobs("If the servers lose a pause or resumption that a running"),
             Self::ExpiringKey => guarantees("In these cases, a key instead expires one TTL after"),
             Self::ReleasedClient => ("upgrading.md", "Clients of 0.1.3 keep their known faults"),
-            Self::OldAcl => ("operations.md", "can neither free locks nor resume tickets"),
+            Self::OldAcl => ("backends/redis.md", "can neither free locks nor resume tickets"),
         }
     }
 }

@@ -9,7 +9,7 @@ pub(super) const PASSWORD: &str = "pw";
 const OLD_RULES: &str = "~quorumlock:* resetchannels &quorumlock:* -@all +evalsha +eval \
     +script|load +ping +info +client|id +client|kill +exists +pttl +get +set +pexpire +del +incr \
     +subscribe +publish +time +zadd +zpopmin +zremrangebylex";
-/// The mirror's commands, and those that `docs/operations.md` lists for single features.
+/// The mirror's commands, and those that `docs/backends/redis.md` lists for single features.
 const NEWER_RULES: &str = "+hmget +hset +hdel +hscan +config|get +zrange +mget +scan";
 
 /// A node is refused without one of these.

@@ -7,6 +7,10 @@ use crate::{files_under, prose, read, root};
 /// The documentation included in the published crate.
 const PACKAGED: [&str; 5] = ["docs", "README.md", "CHANGELOG.md", "LICENSE-MIT", "LICENSE-APACHE"];
 
+/// The pages in `docs` that do not count as part of the manual.
+const APPENDICES: [&str; 3] = ["docs/benchmarks.md", "docs/chaos-results.md", "docs/kleppmann"];
+const MAX_WORDS: usize = 21_000;
+
 fn pages() -> Vec<PathBuf> {
     let mut pages = files_under("docs");
     pages.extend(
@@ -93,18 +97,59 @@ fn included_pages_link_to_rustdoc_targets() {
     assert!(unused.is_empty(), "unused in src/manual/links.md: {unused:?}");
 }
 
+/// Covers error messages as well as comments.
 #[test]
 fn pages_referenced_in_source_exist() {
     let sources =
         ["src", "tests", "examples", "benches/suite/src"].into_iter().flat_map(files_under);
     for source in sources.chain([PathBuf::from("Cargo.toml")]) {
         let text = read(&source);
-        for rest in
-            text.split("`docs/").skip(1).filter(|rest| rest.starts_with(char::is_alphanumeric))
-        {
-            let page = rest.split('`').next().unwrap_or_default();
+        for rest in ["`docs/", " docs/"].into_iter().flat_map(|start| text.split(start).skip(1)) {
+            let is_in_path = |c: char| c.is_alphanumeric() || "/.-*".contains(c);
+            let page = rest.split(|c| !is_in_path(c)).next().unwrap_or_default();
+            let page = page.trim_end_matches('.');
             let is_there = root().join("docs").join(page).exists() || page.contains('*');
             assert!(is_there, "{}: docs/{page}", source.display());
         }
     }
+}
+
+/// Rustdoc does not check the anchor in a link to an included page.
+#[test]
+fn rustdoc_links_to_existing_headings() {
+    for page in ["guide", "guarantees"] {
+        let anchors = anchors(&prose(&read(format!("docs/{page}.md"))));
+        for source in files_under("src") {
+            let text = read(&source);
+            for rest in text.split(&format!("crate::{page}#")).skip(1) {
+                let anchor = rest.split([')', '\n']).next().unwrap_or_default();
+                let is_there = anchors.iter().any(|known| known == anchor);
+                assert!(is_there, "{}: {page}#{anchor}", source.display());
+            }
+        }
+    }
+}
+
+/// The messages of released versions send their readers to these pages.
+#[test]
+fn pages_named_by_released_messages_lead_to_their_subject() {
+    for (page, target) in [
+        ("docs/operations.md", "backends/redis.md#acl-permissions"),
+        ("docs/deployments.md", "backends/postgres.md#privileges"),
+        ("docs/deployments.md", "backends/postgres.md#logical-replication"),
+        ("docs/stores.md", "backends/mysql.md#ending-a-long-quarantine"),
+    ] {
+        assert!(links(&prose(&read(page))).contains(&target), "{page} must link to {target}");
+    }
+}
+
+/// Counts like `wc -w`, including code and tables.
+#[test]
+fn manual_stays_within_its_word_limit() {
+    let mut pages = files_under("docs");
+    pages.retain(|page| page.extension().is_some_and(|extension| extension == "md"));
+    pages.retain(|page| !APPENDICES.iter().any(|appendix| page.starts_with(appendix)));
+    pages.push(PathBuf::from("README.md"));
+    let words: usize = pages.iter().map(|page| read(page).split_whitespace().count()).sum();
+    assert!(words <= MAX_WORDS, "{words} words; CONTRIBUTING.md says where details belong");
 }

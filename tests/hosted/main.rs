@@ -1,4 +1,10 @@
 //! Hosted Redis: provider imitations, credentials, TLS and socket types, all on loopback.
+//!
+//! | Provider | Imitated behaviour |
+//! |---|---|
+//! | Azure Cache for Redis | `INFO` without `loading`; a TLS Cluster that announces IP addresses |
+//! | Redis Cloud | `CROSSSLOT` errors; RESP2 only |
+//! | Serverless services | A constant `run_id`; scripts that need a key |
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,

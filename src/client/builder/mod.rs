@@ -389,7 +389,7 @@ impl LockerBuilder {
     }
 
     /// Skips the restart quarantine for nodes configured with `appendonly yes` and `appendfsync
-    /// always`, unless they can evict unprotected locks. It has no effect behind Sentinel or in a Cluster.
+    /// always`, unless they can evict unprotected locks, or could before the restart. It has no effect behind Sentinel or in a Cluster.
     ///
     /// The client can only check the *current* configuration. **Two clients can hold the same
     /// lock** if the server had different settings before the restart, if its disk lost writes, or

@@ -156,6 +156,8 @@ impl Locker {
     /// On Redis, the call opens a new connection to each node. On etcd, it revokes the holder's
     /// lease.
     ///
+    /// A Redis key whose TTL was removed with `PERSIST` remains until it is released or deleted.
+    ///
     /// # Errors
     ///
     /// Returns [`AcquireError::NoQuorum`] if the deletion failed on so many nodes that the holder may still have a quorum.

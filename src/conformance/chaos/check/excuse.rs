@@ -64,24 +64,24 @@ impl Excuse {
             Self::ForcedRelease => guarantees("An operator deletes a lock's key."),
             Self::LongStall => guarantees("that is shorter than half the TTL"),
             Self::NotReclaimable => {
-                guarantees("The exception is a node that [cannot be reclaimed]")
+                guarantees("The exception is a node on which it [cannot restore its key]")
             }
             Self::KeyMissingElsewhere => {
-                guarantees("It cannot reclaim a node that had not granted it the lock")
+                guarantees("The node had not granted the lock to this holder.")
             }
             Self::Outage => guarantees("Once faults and quarantine have ended"),
-            Self::Quarantine => guarantees("A node that may have lost data leaves that list."),
+            Self::Quarantine => guarantees("A node that may have lost data no longer counts."),
             Self::RevivedTicket => guarantees("A used ticket can become valid again after"),
             Self::UndoneTooLate => {
-                guarantees("An attempt fails, and its undo is over one TTL late")
+                guarantees("the client takes more than one TTL to put the ticket back")
             }
             Self::LostRecords => {
-                jobs("All nodes lose the record, or a failover promotes a replica")
+                jobs("All nodes lose the record, or a failover promotes a server")
             }
             Self::NotRecorded => {
                 jobs("The process crashes, or loses the lock, between finishing the job")
             }
-            Self::PauseNotRead => jobs("If the servers lose a pause or resumption that a running"),
+            Self::PauseNotRead => jobs("Running replicas remember whether a job is paused."),
             Self::ExpiringKey => guarantees("In these cases, a key instead expires one TTL after"),
             Self::ReleasedClient => ("upgrading.md", "Clients of 0.1.3 keep their known faults"),
             Self::OldAcl => ("backends/redis.md", "can neither free locks nor resume tickets"),

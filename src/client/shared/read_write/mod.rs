@@ -95,6 +95,10 @@ impl Locker {
     /// also a separate sequence, so pass the guard's [`resource`](LockGuard::resource) to token
     /// checks instead of `name`.
     ///
+    /// To replace a plain lock with a read/write lock, first deploy code that takes `acquire(name)`
+    /// and then `write(name)`. Then deploy code that takes only `read` or `write`. Store the two
+    /// kinds of token separately, and check both while the code takes both locks.
+    ///
     /// The call times out like [`acquire`](Self::acquire). The wait for
     /// readers counts towards [`max_hold`](crate::LockOptions::max_hold).
     ///

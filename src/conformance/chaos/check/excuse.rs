@@ -75,13 +75,11 @@ impl Excuse {
             Self::UndoneTooLate => {
                 guarantees("the client takes more than one TTL to put the ticket back")
             }
-            Self::LostRecords => {
-                jobs("All nodes lose the record, or a failover promotes a server")
-            }
+            Self::LostRecords => jobs("All nodes lose the record, or a failover promotes a server"),
             Self::NotRecorded => {
                 jobs("The process crashes, or loses the lock, between finishing the job")
             }
-            Self::PauseNotRead => jobs("Running replicas remember whether a job is paused."),
+            Self::PauseNotRead => jobs("Each running replica caches whether a job is paused."),
             Self::ExpiringKey => guarantees("In these cases, a key instead expires one TTL after"),
             Self::ReleasedClient => ("upgrading.md", "Clients of 0.1.3 keep their known faults"),
             Self::OldAcl => ("backends/redis.md", "can neither free locks nor resume tickets"),

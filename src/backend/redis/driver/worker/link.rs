@@ -3,6 +3,9 @@
 //! After 2 s without a reply, the driver replaces the connection. Until the new one is ready,
 //! renewal replies on the old one still count, except with Sentinel or Cluster.
 //!
+//! When a frozen server resumes, it executes its buffered commands, and their TTLs start only then.
+//! A release therefore stays pending even after the TTL has passed.
+//!
 //! The new connection first discards the old one with `CLIENT KILL`. If that is forbidden, an owner
 //! whose request was in flight gets no new vote from the node, and a waiter continues under a new
 //! owner ID.

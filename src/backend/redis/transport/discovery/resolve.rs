@@ -4,6 +4,9 @@
 //! that confirms a master intersects every quorum that adopts its successor, so a confirmation
 //! proves that no successor was adopted before it.
 //!
+//! fred's own Sentinel and Cluster clients are not used, because they send requests to a new master
+//! before it can be inspected.
+//!
 //! A Cluster has these quorums:
 //!
 //! | Shards | Adopting a new master requires | Confirming the current master requires |

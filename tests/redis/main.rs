@@ -20,6 +20,7 @@ mod replies;
 mod batching;
 mod shortcuts;
 mod fenced;
+mod fenced_with_redis_crate;
 #[cfg(feature = "sim")]
 mod differential;
 mod locking;

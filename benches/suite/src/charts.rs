@@ -58,6 +58,7 @@ fn colour(subject: &str) -> RGBColor {
     match subject {
         OURS => PRIMARY,
         _ if subject.starts_with(OURS) => LIGHT,
+        _ if subject == Kind::Floor.name() => GREY,
         _ => PEER,
     }
 }
@@ -177,7 +178,12 @@ pub fn throughput(data: &Dataset) -> Svg {
     }
     bars(
         "Pairs per second (higher is better)",
-        &[("run, new names", PRIMARY), ("acquire, reused names", LIGHT), ("rslock", PEER)],
+        &[
+            ("run, new names", PRIMARY),
+            ("acquire, reused names", LIGHT),
+            ("rslock", PEER),
+            ("floor", GREY),
+        ],
         vec![("Redis on loopback", all)],
     )
 }

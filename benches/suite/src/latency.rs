@@ -11,8 +11,8 @@ use crate::{
 pub const NAME: &str = "latency";
 pub const NODES: [usize; 3] = [1, 3, 5];
 
-const KINDS: [Kind; 5] =
-    [Kind::Ours, Kind::Acquire, Kind::OnRuntime, Kind::Rslock, Kind::Distributed];
+const KINDS: [Kind; 6] =
+    [Kind::Ours, Kind::Acquire, Kind::OnRuntime, Kind::Rslock, Kind::Distributed, Kind::Floor];
 
 pub fn run(plan: Plan, data: &mut Dataset) {
     let fleets: Vec<Fleet> = plan.settings(&NODES).iter().copied().map(Fleet::start).collect();

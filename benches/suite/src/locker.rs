@@ -11,8 +11,9 @@ use rslock::LockManager;
 #[cfg(feature = "etcd")]
 use crate::baselines::etcd::Session;
 use crate::{
-    baselines::{postgres::Baseline, sqlx::LeaseTable},
+    baselines::{floor::Floor, postgres::Baseline, sqlx::LeaseTable},
     error::Failure,
+    plan::on_new_thread,
 };
 
 /// The default TTL for all scenarios.
@@ -31,6 +32,8 @@ pub enum Kind {
     Dropped,
     /// Like `Acquire`, on the caller's runtime instead of the I/O thread.
     OnRuntime,
+    /// The lower bound in [`Floor`], for one server.
+    Floor,
     Rslock,
     Distributed,
     #[cfg(feature = "etcd")]
@@ -46,6 +49,7 @@ impl Kind {
         Self::Acquire,
         Self::Dropped,
         Self::OnRuntime,
+        Self::Floor,
         Self::Rslock,
         Self::Distributed,
         #[cfg(feature = "etcd")]
@@ -58,6 +62,7 @@ impl Kind {
             Self::Acquire => "quorumlock, acquire",
             Self::Dropped => "quorumlock, guard.run",
             Self::OnRuntime => "quorumlock, runtime(handle)",
+            Self::Floor => "floor",
             Self::Rslock => "rslock",
             Self::Distributed => "distributed-lock-redis",
             #[cfg(feature = "etcd")]
@@ -78,6 +83,7 @@ impl Kind {
             Self::Ours | Self::Acquire | Self::Dropped | Self::OnRuntime => {
                 &["eval", "evalsha", "subscribe", "unsubscribe", "ping"]
             }
+            Self::Floor => &["evalsha"],
             Self::Rslock => &["set", "eval", "evalsha"],
             Self::Distributed => &["set", "eval"],
             #[cfg(feature = "etcd")]
@@ -109,6 +115,8 @@ pub enum AnyLocker {
     Sql(Arc<Baseline>),
     /// Only runs uncontended pairs.
     Table(Arc<tokio::sync::Mutex<LeaseTable>>),
+    /// Only runs uncontended pairs.
+    Floor(Floor),
     Rslock(LockManager),
     Distributed(Arc<RedisLockProvider>),
     #[cfg(feature = "etcd")]
@@ -132,6 +140,11 @@ impl AnyLocker {
             Kind::Ours => Self::Ours(open(kind, urls, ttl).await?),
             Kind::Acquire | Kind::OnRuntime => Self::Acquire(open(kind, urls, ttl).await?),
             Kind::Dropped => Self::Dropped(open(kind, urls, ttl).await?),
+            Kind::Floor => {
+                let [url] = urls else { return Err("the floor supports only one server".into()) };
+                let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+                Self::Floor(Floor::connect(url, &on_new_thread(runtime)).await?)
+            }
             Kind::Rslock => Self::Rslock(LockManager::new(urls.to_vec())),
             Kind::Distributed => {
                 let builder = RedisLockProvider::builder().urls(urls).expiry(ttl);
@@ -174,6 +187,7 @@ impl AnyLocker {
             Self::Sharded(lockers) => Ok(run(shard(lockers, name), name).await?),
             Self::Dropped(locker) => Ok(locker.acquire_fenced(name).await?.run(async {}).await?),
             Self::Table(table) => table.lock().await.pair(name, TTL).await,
+            Self::Floor(floor) => floor.pair(name).await,
             _ => self.release(self.acquire(name).await?).await,
         }
     }
@@ -199,6 +213,7 @@ impl AnyLocker {
                 tokio::time::sleep(delay).await;
             },
             Self::Table(_) => Err("a lease table cannot hold a lock".into()),
+            Self::Floor(_) => Err("the floor cannot hold a lock".into()),
             Self::Sql(baseline) => {
                 baseline.acquire(resource).await?;
                 Ok(Held::Sql(resource.into()))

@@ -1,6 +1,8 @@
 //! Run modes: full, quick and smoke.
 
-use std::time::Duration;
+use std::{future, thread, time::Duration};
+
+use tokio::runtime::{Builder, Handle, Runtime};
 
 /// Determines the durations and settings of the scenarios.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,6 +37,13 @@ pub fn in_turn<T: Copy>(all: &[T], repetition: usize) -> impl Iterator<Item = T>
 }
 
 /// Creates a runtime with one worker per core, like a typical service.
-pub fn runtime() -> tokio::runtime::Runtime {
-    tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("a runtime")
+pub fn runtime() -> Runtime {
+    Builder::new_multi_thread().enable_all().build().expect("a runtime")
+}
+
+/// Drives a single-threaded runtime on a new thread until the process exits.
+pub fn on_new_thread(runtime: Runtime) -> Handle {
+    let handle = runtime.handle().clone();
+    thread::spawn(move || runtime.block_on(future::pending::<()>()));
+    handle
 }

@@ -29,7 +29,7 @@ pub const LOADS: [Load; 5] = [
     Load { nodes: 3, clients: 4, tasks: 64 },
     Load { nodes: 3, clients: 4, tasks: 640 },
 ];
-pub const KINDS: [Kind; 3] = [Kind::Ours, Kind::Acquire, Kind::Rslock];
+pub const KINDS: [Kind; 4] = [Kind::Ours, Kind::Acquire, Kind::Rslock, Kind::Floor];
 
 impl Load {
     pub const fn one_task(nodes: usize) -> Self {
@@ -69,7 +69,7 @@ pub fn rounds(plan: Plan, kinds: &[Kind]) -> impl Iterator<Item = Vec<Kind>> {
     (0..rounds).map(|round| in_turn(kinds, round).collect())
 }
 
-/// Measures each implementation once, in its own process.
+/// Measures each implementation once, in its own process. The floor runs only on one node.
 pub fn compare(
     plan: Plan,
     data: &mut Dataset,
@@ -87,7 +87,7 @@ pub fn compare(
     };
     let (urls, clients, tasks) = (urls.join(","), load.clients.to_string(), load.tasks.to_string());
     let pids: Vec<u32> = fleet.iter().map(Server::pid).collect();
-    for kind in kinds.iter().copied() {
+    for kind in kinds.iter().copied().filter(|kind| *kind != Kind::Floor || load.nodes == 1) {
         data.undisturbed(|data| {
             // Expiring the previous subject's keys would otherwise count against this one.
             fleet.iter().for_each(|server| server.ok(&["FLUSHALL"]));

@@ -2,5 +2,6 @@
 
 #[cfg(feature = "etcd")]
 pub mod etcd;
+pub mod floor;
 pub mod postgres;
 pub mod sqlx;

@@ -22,6 +22,7 @@ const HEAD: &str = "\
 A *pair* is one acquisition and release with no work in between. Unless stated otherwise, quorumlock's pair is the recommended call:
 `run`, which is fenced, with a new lock name each time. `acquire` stands for the unfenced `acquire` and `release` on a name that each task reuses.
 The main comparison is with `lock` and `unlock` of the rslock crate, which has no fencing tokens, automatic renewal or quarantine.
+The *floor* is a lower bound on the cost of quorumlock's design on one server: a bare fred client on an I/O thread, with batching and minimal scripts that check the admission marker, issue a token and look for waiters. It has no renewal, timeouts, queueing or reconnection.
 
 Clients and servers share [one machine](#method), so ratios are more meaningful than absolute figures.
 Each ratio is the median of several rounds, followed by its range. A range that includes 1 is a *tie*.";
@@ -49,6 +50,7 @@ pub fn write(data: &Dataset, runs: &[Run], out: &Path) -> Result<(), Failure> {
         "Latency and throughput on loopback",
         &[
             summary::loopback(data),
+            summary::floor(data),
             chart("latency", "Latency by mode and backend", charts::latency(data))?,
             chart("throughput", "Throughput by concurrency", charts::throughput(data))?,
         ],

@@ -11,6 +11,8 @@ use crate::{
     zones,
 };
 
+const RSLOCK: &str = Kind::Rslock.name();
+
 pub fn network(data: &Dataset) -> Option<String> {
     let ms = |row: &str, kind: Kind| {
         Some(with_unit(data.median(zones::NAME, row, P50, kind.name())? / 1e3, "ms"))
@@ -53,6 +55,18 @@ pub fn loopback(data: &Dataset) -> Option<String> {
     ))
 }
 
+pub fn floor(data: &Dataset) -> Option<String> {
+    let load = LOADS[0];
+    let ratio =
+        |kind: Kind| data.relative(uncontended::NAME, &load.setting(), PAIRS, kind.name(), RSLOCK);
+    Some(format!(
+        "With {} tasks on one node, `run` reaches {} times rslock's rate, and the floor {}.",
+        load.tasks,
+        ratio(Kind::Ours)?,
+        ratio(Kind::Floor)?,
+    ))
+}
+
 pub fn availability(data: &Dataset) -> Option<String> {
     let [quorum, single, peer_quorum, peer_single] = timeline::CELLS.map(|(kind, _, row)| {
         Some(data.get(timeline::NAME, row, timeline::GAP.name, kind.name())?.text())
@@ -89,7 +103,6 @@ pub fn frozen_node(data: &Dataset) -> Option<String> {
 
 /// Compares one or two typical workloads of each scenario with the closest alternative.
 pub fn comparison(data: &Dataset) -> Option<String> {
-    let rslock = Kind::Rslock.name();
     let mut lines = Vec::new();
     let mut add = |workload: &str, scenario: &str, row: &str, metric: Metric, peer: &str| {
         let Some(ratio) = data.relative(scenario, row, metric, OURS, peer) else { return };
@@ -103,14 +116,14 @@ pub fn comparison(data: &Dataset) -> Option<String> {
             .push(format!("| {workload}: {row} | {} | {peer} | {ratio} | {result} |", metric.name));
     };
     for row in [zones::SINGLE, zones::QUORUM] {
-        add("Network", zones::NAME, row, PAIRS, rslock);
+        add("Network", zones::NAME, row, PAIRS, RSLOCK);
     }
-    add("Loopback", latency::NAME, &setting(1, 1), PAIRS, rslock);
+    add("Loopback", latency::NAME, &setting(1, 1), PAIRS, RSLOCK);
     for (load, metric) in [(LOADS[1], PAIRS), (LOADS[4], PAIRS), (LOADS[4], SERVER_CPU)] {
-        add("Loopback", uncontended::NAME, &load.setting(), metric, rslock);
+        add("Loopback", uncontended::NAME, &load.setting(), metric, RSLOCK);
     }
     for metric in [ACQUISITIONS, WAIT_P99] {
-        add("One contended lock", contention::NAME, &contention::setting(10, 1), metric, rslock);
+        add("One contended lock", contention::NAME, &contention::setting(10, 1), metric, RSLOCK);
     }
     add("PostgreSQL", postgres::NAME, postgres::UNCONTENDED, PAIRS, postgres::UPDATE);
     add("etcd", "etcd", "64 tasks", PAIRS, ETCD_SERVICE);

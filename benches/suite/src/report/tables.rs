@@ -13,6 +13,7 @@ use crate::{
 };
 
 const RSLOCK: &str = Kind::Rslock.name();
+const FLOOR: &str = Kind::Floor.name();
 const ACQUIRE: &str = Kind::Acquire.name();
 const DROPPED: &str = Kind::Dropped.name();
 const ON_RUNTIME: &str = Kind::OnRuntime.name();
@@ -38,6 +39,7 @@ enum Column {
 
 const RUN_VERSUS_RSLOCK: Column = Ratio("`run` × rslock", PAIRS, OURS, RSLOCK);
 const ACQUIRE_VERSUS_RSLOCK: Column = Ratio("`acquire` × rslock", PAIRS, ACQUIRE, RSLOCK);
+const FLOOR_VERSUS_RSLOCK: Column = Ratio("floor × rslock", PAIRS, FLOOR, RSLOCK);
 
 const TABLES: &[Table] = &[
     Table {
@@ -57,14 +59,15 @@ const TABLES: &[Table] = &[
         scenario: uncontended::NAME,
         title: "Uncontended locks",
         about: &[
-            "loopback, with the tasks spread evenly over the clients. The first two ratios compare \
-             pairs per second; for server CPU per pair, lower is better. A round ends before its \
+            "loopback, with the tasks spread evenly over the clients. Ratios compare pairs per second \
+             or server CPU per pair, for which lower is better. A round ends before its \
              token counters expire, so only [`memory`](#server-memory) includes that CPU time.",
         ],
         columns: &[
             Ours(PAIRS),
             RUN_VERSUS_RSLOCK,
             ACQUIRE_VERSUS_RSLOCK,
+            FLOOR_VERSUS_RSLOCK,
             Ours(SERVER_CPU),
             Ratio("server CPU, `run` × rslock", SERVER_CPU, OURS, RSLOCK),
             Ratio("server CPU, `acquire` × rslock", SERVER_CPU, ACQUIRE, RSLOCK),
@@ -84,6 +87,7 @@ const TABLES: &[Table] = &[
             ACQUIRE_VERSUS_RSLOCK,
             Ratio("`acquire` with `runtime(handle)` × rslock", PAIRS, ON_RUNTIME, RSLOCK),
             Ratio("`run` × distributed-lock-redis", PAIRS, OURS, Kind::Distributed.name()),
+            FLOOR_VERSUS_RSLOCK,
         ],
     },
     Table {
@@ -311,13 +315,18 @@ impl Table {
     fn rows(&self, data: &Dataset) -> Option<String> {
         let Self { scenario, columns, .. } = self;
         data.of(scenario).next()?;
+        let settings = data.settings(scenario);
+        let is_measured = |column: &&Column| {
+            settings.iter().any(|row| column.cell(data, scenario, row).is_some())
+        };
+        let columns: Vec<&Column> = columns.iter().filter(is_measured).collect();
         let headings: Vec<String> = columns.iter().map(|column| column.heading()).collect();
         let mut lines = vec![format!(
             "| setting | {} |\n|---|{}",
             headings.join(" | "),
             "--:|".repeat(columns.len())
         )];
-        for row in data.settings(scenario) {
+        for row in settings {
             let cells: Vec<String> = columns
                 .iter()
                 .map(|column| column.cell(data, scenario, row).unwrap_or_default())

@@ -6,7 +6,7 @@
 use std::{
     env,
     io::{self, BufRead, BufReader, Lines, Write},
-    process::{Child, ChildStdout, Stdio},
+    process::{Child, ChildStdout, Command, Stdio},
 };
 
 use crate::support::process::{mortal_command, spawn};
@@ -22,7 +22,11 @@ pub struct Running {
 
 impl Running {
     pub fn start(arguments: &[&str]) -> Self {
-        let mut command = mortal_command(env::current_exe().expect("this program"));
+        Self::start_with(mortal_command(env::current_exe().expect("this program")), arguments)
+    }
+
+    /// Like `start`, with a command that runs this program under a tool.
+    pub fn start_with(mut command: Command, arguments: &[&str]) -> Self {
         command.arg(ARGUMENT).args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut process = spawn(command);
         let lines = BufReader::new(process.stdout.take().expect("piped")).lines();

@@ -4,7 +4,7 @@ use std::{fmt, sync::Arc, time::Duration};
 
 use distributed_lock_core::traits::{DistributedLock, LockHandle, LockProvider};
 use distributed_lock_redis::{RedisLockHandle, RedisLockProvider};
-use quorumlock::{LockGuard, Locker, RunError};
+use quorumlock::{LockGuard, Locker, LockerBuilder, RunError};
 use rand::RngExt;
 use rslock::LockManager;
 
@@ -273,12 +273,15 @@ fn shard<'a>(lockers: &'a [Locker], name: &str) -> &'a Locker {
     &lockers[usize::from(fred::util::redis_keyslot(name.as_bytes())) % lockers.len()]
 }
 
-/// Connects this library, skipping the startup quarantine of empty Redis servers.
+/// Configures this library to skip the startup quarantine of empty Redis servers.
+pub fn builder(urls: &[String], ttl: Duration) -> LockerBuilder {
+    let builder = Locker::builder().urls(&urls.join(",")).ttl(ttl);
+    if urls[0].starts_with("redis") { builder.new_fleet() } else { builder }
+}
+
+/// Connects this library.
 pub async fn open(kind: Kind, urls: &[String], ttl: Duration) -> Result<Locker, Failure> {
-    let mut builder = Locker::builder().urls(&urls.join(",")).ttl(ttl);
-    if urls[0].starts_with("redis") {
-        builder = builder.new_fleet();
-    }
+    let mut builder = builder(urls, ttl);
     if kind == Kind::OnRuntime {
         builder = builder.runtime(tokio::runtime::Handle::current());
     }

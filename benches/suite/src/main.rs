@@ -17,6 +17,7 @@ mod dataset;
 mod charts;
 mod child;
 mod contention;
+mod counts;
 mod cpu;
 mod delay;
 mod deployments;
@@ -67,6 +68,7 @@ const SCENARIOS: &[(&str, Scenario)] = &[
     (zones::NAME, zones::run),
     (uncontended::NAME, uncontended::run),
     (latency::NAME, latency::run),
+    (counts::NAME, counts::run),
     (second_round::NAME, second_round::run),
     (memory::NAME, memory::run),
     (overload::NAME, overload::run),
@@ -92,6 +94,7 @@ fn main() -> ExitCode {
     match arguments[..] {
         [child::ARGUMENT, "pairs", ref rest @ ..] => uncontended::child_pairs(rest),
         [child::ARGUMENT, "contend", ref rest @ ..] => contention::contend(rest),
+        [child::ARGUMENT, counts::client::MODE, ref rest @ ..] => counts::client::run(rest),
         [child::ARGUMENT, "permits", ref rest @ ..] => shared::child_permits(rest),
         [child::ARGUMENT, "hold", ref rest @ ..] => renewals::child_holds(rest),
         [child::ARGUMENT, "wait", ref rest @ ..] => renewals::child_waits(rest),
@@ -186,8 +189,10 @@ impl Arguments {
             }
         }
         data.figures = runs.iter().flat_map(|run| run.figures.clone()).collect();
-        if let Some(table) = report::table(&data, uncontended::NAME) {
-            println!("\n{table}\n");
+        for scenario in [uncontended::NAME, counts::NAME] {
+            if let Some(table) = report::table(&data, scenario) {
+                println!("\n{table}\n");
+            }
         }
         for line in targets::check(&data) {
             println!("{line}");

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use self::Limit::{AtLeast, AtMost};
 use crate::{
+    counts::{self, INSTRUCTIONS},
     dataset::{Dataset, Metric, OURS, with_unit},
     latency,
     locker::Kind,
@@ -99,6 +100,13 @@ fn absolute(data: &Dataset) -> Vec<String> {
             ));
         }
     };
+    for (row, max) in [
+        (counts::SERVER_SINGLE, 130.0),
+        (counts::SERVER_BATCHED, 46.0),
+        (counts::CLIENT_BATCHED, 40.0),
+    ] {
+        add(counts::NAME, row.name, INSTRUCTIONS, AtMost(max));
+    }
     for row in overload::NODES.map(|nodes| setting(nodes, overload::MAX_TASKS)) {
         add(overload::NAME, &row, overload::OF_PEAK, AtLeast(80.0));
         add(overload::NAME, &row, renewals::LOST, AtMost(0.0));

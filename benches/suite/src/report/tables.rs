@@ -3,6 +3,7 @@
 use self::Column::{Named, Of, Ours, OwnRatio, Ratio};
 use crate::{
     contention::{self, ACQUISITIONS, WAIT_P99},
+    counts::{self, INSTRUCTIONS},
     dataset::{Dataset, ETCD_SERVICE, Metric, OURS, with_unit},
     deployments, eviction, failing, latency,
     locker::Kind,
@@ -88,6 +89,22 @@ const TABLES: &[Table] = &[
             Ratio("`acquire` with `runtime(handle)` × rslock", PAIRS, ON_RUNTIME, RSLOCK),
             Ratio("`run` × distributed-lock-redis", PAIRS, OURS, Kind::Distributed.name()),
             FLOOR_VERSUS_RSLOCK,
+        ],
+    },
+    Table {
+        scenario: counts::NAME,
+        title: "Instruction counts",
+        about: &[
+            "thousands of user-space instructions per pair, counted by callgrind with one Redis \
+             server and default settings. The counts exclude startup, connection and the kernel. \
+             The client's tasks, its I/O thread and the server take turns, so batch sizes and \
+             counts do not depend on the machine's load. The server's batches come from 32 tasks, \
+             whose commands rslock pipelines.",
+        ],
+        columns: &[
+            Named("`run`", INSTRUCTIONS, OURS),
+            Named("rslock", INSTRUCTIONS, RSLOCK),
+            Named("floor", INSTRUCTIONS, FLOOR),
         ],
     },
     Table {

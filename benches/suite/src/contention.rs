@@ -1,7 +1,9 @@
 //! Measures hand-off rate and wait times for a contended lock.
 
 use std::{
-    hint, thread,
+    hint,
+    sync::atomic::{AtomicUsize, Ordering::Relaxed},
+    thread,
     time::{Duration, Instant},
 };
 
@@ -24,7 +26,7 @@ pub const FAIRNESS: Metric = Metric::new("fairness (Jain)", "");
 pub const COMMANDS: Metric = Metric::new("commands per node and acquisition", "");
 
 const MASTERS: usize = 5;
-const HOLD: Duration = Duration::from_millis(1);
+pub const HOLD: Duration = Duration::from_millis(1);
 /// Pairs of process count and tasks per process.
 pub const CELLS: [(usize, usize); 3] = [(10, 1), (50, 1), (1, 1_000)];
 /// `distributed-lock-redis` has no built-in waiting, and no client gets its lock after a split
@@ -41,25 +43,18 @@ pub fn setting(processes: usize, tasks: usize) -> String {
 
 pub fn run(plan: Plan, data: &mut Dataset) {
     let fleet = Fleet::start(MASTERS);
-    let mut turn = 0;
     for (processes, tasks) in plan.settings(&CELLS).iter().copied() {
         for repetition in 0..plan.pick(3, 1) {
             for kind in in_turn(KINDS, repetition) {
-                // All contenders start at once, so the warm-up must outlast one full round.
-                let once_round = Duration::from_millis(2 * (processes * tasks) as u64);
-                let (warm_up, time) = (plan.ms(500, 200).max(once_round), plan.ms(1_500, 700));
-                let contest = Contest { kind, processes, tasks, warm_up, time };
-                data.undisturbed(|data| {
-                    turn += 1;
-                    let resource = format!("contended-{turn}");
-                    contest.hold(data, &fleet, &fleet.urls().join(","), &resource);
-                });
+                let contest = Contest::new(plan, kind, processes, tasks);
+                contest.measure(data, (NAME, &setting(processes, tasks)), &fleet, &fleet.urls());
             }
         }
     }
 }
 
-struct Contest {
+/// Processes whose tasks contend for one lock.
+pub struct Contest {
     kind: Kind,
     processes: usize,
     tasks: usize,
@@ -69,7 +64,37 @@ struct Contest {
 }
 
 impl Contest {
-    fn hold(&self, data: &mut Dataset, fleet: &Fleet, urls: &str, resource: &str) {
+    pub fn new(plan: Plan, kind: Kind, processes: usize, tasks: usize) -> Self {
+        // All contenders start at once, so the warm-up must outlast one full round.
+        let one_round = Duration::from_millis(2 * (processes * tasks) as u64);
+        let (warm_up, time) = (plan.ms(500, 200).max(one_round), plan.ms(1_500, 700));
+        Self { kind, processes, tasks, warm_up, time }
+    }
+
+    /// Records one repetition in `row`, which is a scenario and a setting.
+    pub fn measure(
+        &self,
+        data: &mut Dataset,
+        row: (&'static str, &str),
+        fleet: &Fleet,
+        urls: &[String],
+    ) {
+        static CONTESTS: AtomicUsize = AtomicUsize::new(0);
+        data.undisturbed(|data| {
+            // A previous contest may have left its lock held.
+            let resource = format!("contended-{}", CONTESTS.fetch_add(1, Relaxed));
+            self.hold(data, row, fleet, &urls.join(","), &resource);
+        });
+    }
+
+    fn hold(
+        &self,
+        data: &mut Dataset,
+        (scenario, setting): (&'static str, &str),
+        fleet: &Fleet,
+        urls: &str,
+        resource: &str,
+    ) {
         let Self { kind, processes, tasks, warm_up, time } = self;
         let start = |_| {
             Running::start(&[
@@ -91,8 +116,7 @@ impl Contest {
             children.into_iter().flat_map(Running::rest).map(|line| Waits::read(&line)).collect();
         let used = commands(fleet, *kind) - before;
 
-        let setting = setting(*processes, *tasks);
-        let mut add = |metric, sample| data.add(NAME, &setting, metric, *kind, sample);
+        let mut add = |metric, sample| data.add(scenario, setting, metric, *kind, sample);
         let got: Vec<f64> = contenders.iter().map(|waits| waits.got.len() as f64).collect();
         let handoffs: f64 = got.iter().sum();
         // Waits cut short by the end of the run are included as lower bounds.
@@ -105,7 +129,7 @@ impl Contest {
         add(WAIT_P99, ms(0.99));
         add(WAIT_MAX, ms(1.0));
         if handoffs > 0.0 {
-            add(COMMANDS, used as f64 / MASTERS as f64 / handoffs);
+            add(COMMANDS, used as f64 / fleet.len() as f64 / handoffs);
         }
         // Fairness metrics are only meaningful if every contender had time for two turns.
         if fair * 2.0 < time.as_secs_f64() * 1_000.0 {

@@ -48,6 +48,7 @@ mod timeline;
 mod uncontended;
 mod wide_area;
 mod zones;
+mod zones_load;
 /// Server and proxy fixtures shared with the library's tests.
 #[path = "../../../tests/support/mod.rs"]
 mod support;
@@ -66,6 +67,7 @@ type Scenario = fn(Plan, &mut Dataset);
 
 const SCENARIOS: &[(&str, Scenario)] = &[
     (zones::NAME, zones::run),
+    (zones_load::NAME, zones_load::run),
     (uncontended::NAME, uncontended::run),
     (latency::NAME, latency::run),
     (counts::NAME, counts::run),

@@ -42,8 +42,13 @@ pub fn write(data: &Dataset, runs: &[Run], out: &Path) -> Result<(), Failure> {
         }
     };
     section(
-        "Latency on a network",
-        &[summary::network(data), chart("network", "Latency on a network", charts::network(data))?],
+        "Latency and throughput on a network",
+        &[
+            summary::network(data),
+            chart("network", "Latency on a network", charts::network(data))?,
+            summary::network_throughput(data),
+            summary::network_contention(data),
+        ],
     );
     section("Comparison with alternatives", &[summary::comparison(data)]);
     section(

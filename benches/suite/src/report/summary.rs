@@ -8,7 +8,7 @@ use crate::{
     measure::{P50, PAIRS, SERVER_CPU},
     postgres, timeline,
     uncontended::{self, LOADS, setting},
-    zones,
+    zones, zones_load,
 };
 
 const RSLOCK: &str = Kind::Rslock.name();
@@ -19,12 +19,16 @@ pub fn network(data: &Dataset) -> Option<String> {
     };
     let mut text = format!(
         "With a 1 ms round trip to one node, `run` takes {} and rslock {}. Both wait for the \
-         acquisition and for the release. [`guard.run` followed by a drop]\
-         (guide.md#latency-sensitive-handlers) releases in the background, and takes {}.",
+         acquisition and for the release.",
         ms(zones::SINGLE, Kind::Ours)?,
         ms(zones::SINGLE, Kind::Rslock)?,
-        ms(zones::SINGLE, Kind::Dropped)?,
     );
+    text.extend(ms(zones::SINGLE, Kind::Dropped).map(|time| {
+        format!(
+            " [`guard.run` followed by a drop](guide.md#latency-sensitive-handlers) releases in \
+             the background, and takes {time}."
+        )
+    }));
     let quorum = || {
         Some(format!(
             "\n\nOn three nodes at 1 ms, `run` takes {} and rslock {}. quorumlock waits for the \
@@ -39,6 +43,40 @@ pub fn network(data: &Dataset) -> Option<String> {
     };
     text.extend(quorum());
     Some(text)
+}
+
+pub fn network_throughput(data: &Dataset) -> Option<String> {
+    let rate = |row: &str| {
+        let ratio = data.relative(zones_load::NAME, row, PAIRS, OURS, RSLOCK)?;
+        let rate = with_unit(data.median(zones_load::NAME, row, PAIRS, OURS)?, "");
+        Some(format!("{rate} pairs per second, or {ratio} times rslock's rate"))
+    };
+    let mut text = format!(
+        "With {} concurrent tasks and one node at 1 ms, `run` completes {}.",
+        zones_load::TASKS,
+        rate(zones_load::SINGLE)?,
+    );
+    text.extend(
+        rate(zones_load::QUORUM).map(|rate| format!(" On three nodes, it completes {rate}.")),
+    );
+    Some(text)
+}
+
+pub fn network_contention(data: &Dataset) -> Option<String> {
+    let (scenario, row) = (zones_load::NAME, zones_load::CONTENDED);
+    let wait =
+        |subject| Some(with_unit(data.median(scenario, row, WAIT_P99, subject)?, WAIT_P99.unit));
+    Some(format!(
+        "When {} clients contend for one lock at 1 ms and each holds it for {} ms, quorumlock \
+         acquires it at {} times rslock's rate. A release hands the lock to the next waiter, \
+         whereas rslock's waiters retry after a random delay. The 99th percentile of the wait is \
+         {} with quorumlock and {} with rslock.",
+        zones_load::CONTENDERS,
+        contention::HOLD.as_millis(),
+        data.relative(scenario, row, ACQUISITIONS, OURS, RSLOCK)?,
+        wait(OURS)?,
+        wait(RSLOCK)?,
+    ))
 }
 
 pub fn loopback(data: &Dataset) -> Option<String> {
@@ -117,6 +155,14 @@ pub fn comparison(data: &Dataset) -> Option<String> {
     };
     for row in [zones::SINGLE, zones::QUORUM] {
         add("Network", zones::NAME, row, PAIRS, RSLOCK);
+    }
+    for (row, metric) in [
+        (zones_load::SINGLE, PAIRS),
+        (zones_load::QUORUM, PAIRS),
+        (zones_load::CONTENDED, ACQUISITIONS),
+        (zones_load::CONTENDED, WAIT_P99),
+    ] {
+        add("Network", zones_load::NAME, row, metric, RSLOCK);
     }
     add("Loopback", latency::NAME, &setting(1, 1), PAIRS, RSLOCK);
     for (load, metric) in [(LOADS[1], PAIRS), (LOADS[4], PAIRS), (LOADS[4], SERVER_CPU)] {

@@ -11,6 +11,7 @@ use crate::{
     memory, overload,
     postgres::{self, ADVISORY, HANDOFFS, UPDATE},
     profile, renewals, second_round, sharding, shared, stores, uncontended, wide_area, zones,
+    zones_load,
 };
 
 const RSLOCK: &str = Kind::Rslock.name();
@@ -53,6 +54,24 @@ const TABLES: &[Table] = &[
             RUN_VERSUS_RSLOCK,
             Ratio("`guard.run` and drop × rslock", PAIRS, DROPPED, RSLOCK),
             ACQUIRE_VERSUS_RSLOCK,
+            Ours(zones::ERROR),
+        ],
+    },
+    Table {
+        scenario: zones_load::NAME,
+        title: "Availability zones under load",
+        about: &[
+            "the same proxies, which share the cores with the clients and servers. The tasks share \
+             one client and lock different names. The contending clients are separate processes \
+             that call `acquire`, hold the lock for 1 ms, then request it again.",
+        ],
+        columns: &[
+            Ours(PAIRS),
+            RUN_VERSUS_RSLOCK,
+            Ours(ACQUISITIONS),
+            Ratio("× rslock", ACQUISITIONS, OURS, RSLOCK),
+            Ours(WAIT_P99),
+            Of(WAIT_P99, RSLOCK),
             Ours(zones::ERROR),
         ],
     },

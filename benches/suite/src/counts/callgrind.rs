@@ -37,7 +37,9 @@ impl Profile {
         let text = fs::read_to_string(self.0.path().join("part.2"))
             .expect("callgrind should find the boundary function; is the program stripped?");
         fs::create_dir_all(file.parent().expect("a directory")).expect("a directory for profiles");
-        fs::write(file, &text).expect("a writable profile");
+        // `callgrind_annotate` mistakes the cost of a call that began before the first boundary for
+        // the caller's own cost, because its call count is zero.
+        fs::write(file, text.replace("\ncalls=0 ", "\ncalls=1 ")).expect("a writable profile");
         let total = text.lines().find_map(|line| line.strip_prefix("totals:"));
         total.and_then(|total| total.trim().parse().ok()).expect("a total in the profile")
     }

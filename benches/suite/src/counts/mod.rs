@@ -46,8 +46,8 @@ pub const CLIENT_BATCHED: Row = Row { name: "client, 64 tasks", side: Side::Clie
 const ROWS: [Row; 4] = [SERVER_SINGLE, SERVER_BATCHED, CLIENT_SINGLE, CLIENT_BATCHED];
 const KINDS: [Kind; 3] = [Kind::Ours, Kind::Rslock, Kind::Floor];
 
-/// Minimizes the server's periodic work, which grows with the duration of a run.
-const SERVER_ARGUMENTS: [&str; 2] = ["--hz", "1"];
+/// Minimizes the server's work that depends on elapsed time: periodic tasks and the slow log.
+const SERVER_ARGUMENTS: [&str; 4] = ["--hz", "1", "--slowlog-log-slower-than", "-1"];
 /// The default node timeout for one server.
 const STALL: Duration = Duration::from_secs(1);
 const ATTEMPTS: usize = 3;

@@ -8,8 +8,10 @@ use crate::{
     measure::{P50, PAIRS, SERVER_CPU},
     postgres, timeline,
     uncontended::{self, LOADS, setting},
-    zones,
+    zones, zones_load,
 };
+
+const RSLOCK: &str = Kind::Rslock.name();
 
 pub fn network(data: &Dataset) -> Option<String> {
     let ms = |row: &str, kind: Kind| {
@@ -17,12 +19,16 @@ pub fn network(data: &Dataset) -> Option<String> {
     };
     let mut text = format!(
         "With a 1 ms round trip to one node, `run` takes {} and rslock {}. Both wait for the \
-         acquisition and for the release. [`guard.run` followed by a drop]\
-         (guide.md#latency-sensitive-handlers) releases in the background, and takes {}.",
+         acquisition and for the release.",
         ms(zones::SINGLE, Kind::Ours)?,
         ms(zones::SINGLE, Kind::Rslock)?,
-        ms(zones::SINGLE, Kind::Dropped)?,
     );
+    text.extend(ms(zones::SINGLE, Kind::Dropped).map(|time| {
+        format!(
+            " [`guard.run` followed by a drop](guide.md#latency-sensitive-handlers) releases in \
+             the background, and takes {time}."
+        )
+    }));
     let quorum = || {
         Some(format!(
             "\n\nOn three nodes at 1 ms, `run` takes {} and rslock {}. quorumlock waits for the \
@@ -39,6 +45,40 @@ pub fn network(data: &Dataset) -> Option<String> {
     Some(text)
 }
 
+pub fn network_throughput(data: &Dataset) -> Option<String> {
+    let rate = |row: &str| {
+        let ratio = data.relative(zones_load::NAME, row, PAIRS, OURS, RSLOCK)?;
+        let rate = with_unit(data.median(zones_load::NAME, row, PAIRS, OURS)?, "");
+        Some(format!("{rate} pairs per second, or {ratio} times rslock's rate"))
+    };
+    let mut text = format!(
+        "With {} concurrent tasks and one node at 1 ms, `run` completes {}.",
+        zones_load::TASKS,
+        rate(zones_load::SINGLE)?,
+    );
+    text.extend(
+        rate(zones_load::QUORUM).map(|rate| format!(" On three nodes, it completes {rate}.")),
+    );
+    Some(text)
+}
+
+pub fn network_contention(data: &Dataset) -> Option<String> {
+    let (scenario, row) = (zones_load::NAME, zones_load::CONTENDED);
+    let wait =
+        |subject| Some(with_unit(data.median(scenario, row, WAIT_P99, subject)?, WAIT_P99.unit));
+    Some(format!(
+        "When {} clients contend for one lock at 1 ms and each holds it for {} ms, quorumlock \
+         acquires it at {} times rslock's rate. A release hands the lock to the next waiter, \
+         whereas rslock's waiters retry after a random delay. The 99th percentile of the wait is \
+         {} with quorumlock and {} with rslock.",
+        zones_load::CONTENDERS,
+        contention::HOLD.as_millis(),
+        data.relative(scenario, row, ACQUISITIONS, OURS, RSLOCK)?,
+        wait(OURS)?,
+        wait(RSLOCK)?,
+    ))
+}
+
 pub fn loopback(data: &Dataset) -> Option<String> {
     let [one, three, five] = latency::NODES.map(|nodes| {
         Some(with_unit(data.median(latency::NAME, &setting(nodes, 1), P50, OURS)?, P50.unit))
@@ -50,6 +90,18 @@ pub fn loopback(data: &Dataset) -> Option<String> {
          I/O thread, and registers each lock for renewal. It batches the requests of concurrent \
          tasks.",
         one?, three?, five?,
+    ))
+}
+
+pub fn floor(data: &Dataset) -> Option<String> {
+    let load = LOADS[0];
+    let ratio =
+        |kind: Kind| data.relative(uncontended::NAME, &load.setting(), PAIRS, kind.name(), RSLOCK);
+    Some(format!(
+        "With {} tasks on one node, `run` reaches {} times rslock's rate, and the floor {}.",
+        load.tasks,
+        ratio(Kind::Ours)?,
+        ratio(Kind::Floor)?,
     ))
 }
 
@@ -89,7 +141,6 @@ pub fn frozen_node(data: &Dataset) -> Option<String> {
 
 /// Compares one or two typical workloads of each scenario with the closest alternative.
 pub fn comparison(data: &Dataset) -> Option<String> {
-    let rslock = Kind::Rslock.name();
     let mut lines = Vec::new();
     let mut add = |workload: &str, scenario: &str, row: &str, metric: Metric, peer: &str| {
         let Some(ratio) = data.relative(scenario, row, metric, OURS, peer) else { return };
@@ -103,14 +154,22 @@ pub fn comparison(data: &Dataset) -> Option<String> {
             .push(format!("| {workload}: {row} | {} | {peer} | {ratio} | {result} |", metric.name));
     };
     for row in [zones::SINGLE, zones::QUORUM] {
-        add("Network", zones::NAME, row, PAIRS, rslock);
+        add("Network", zones::NAME, row, PAIRS, RSLOCK);
     }
-    add("Loopback", latency::NAME, &setting(1, 1), PAIRS, rslock);
+    for (row, metric) in [
+        (zones_load::SINGLE, PAIRS),
+        (zones_load::QUORUM, PAIRS),
+        (zones_load::CONTENDED, ACQUISITIONS),
+        (zones_load::CONTENDED, WAIT_P99),
+    ] {
+        add("Network", zones_load::NAME, row, metric, RSLOCK);
+    }
+    add("Loopback", latency::NAME, &setting(1, 1), PAIRS, RSLOCK);
     for (load, metric) in [(LOADS[1], PAIRS), (LOADS[4], PAIRS), (LOADS[4], SERVER_CPU)] {
-        add("Loopback", uncontended::NAME, &load.setting(), metric, rslock);
+        add("Loopback", uncontended::NAME, &load.setting(), metric, RSLOCK);
     }
     for metric in [ACQUISITIONS, WAIT_P99] {
-        add("One contended lock", contention::NAME, &contention::setting(10, 1), metric, rslock);
+        add("One contended lock", contention::NAME, &contention::setting(10, 1), metric, RSLOCK);
     }
     add("PostgreSQL", postgres::NAME, postgres::UNCONTENDED, PAIRS, postgres::UPDATE);
     add("etcd", "etcd", "64 tasks", PAIRS, ETCD_SERVICE);

@@ -3,6 +3,7 @@
 use self::Column::{Named, Of, Ours, OwnRatio, Ratio};
 use crate::{
     contention::{self, ACQUISITIONS, WAIT_P99},
+    counts::{self, INSTRUCTIONS},
     dataset::{Dataset, ETCD_SERVICE, Metric, OURS, with_unit},
     deployments, eviction, failing, latency,
     locker::Kind,
@@ -10,9 +11,11 @@ use crate::{
     memory, overload,
     postgres::{self, ADVISORY, HANDOFFS, UPDATE},
     profile, renewals, second_round, sharding, shared, stores, uncontended, wide_area, zones,
+    zones_load,
 };
 
 const RSLOCK: &str = Kind::Rslock.name();
+const FLOOR: &str = Kind::Floor.name();
 const ACQUIRE: &str = Kind::Acquire.name();
 const DROPPED: &str = Kind::Dropped.name();
 const ON_RUNTIME: &str = Kind::OnRuntime.name();
@@ -38,6 +41,7 @@ enum Column {
 
 const RUN_VERSUS_RSLOCK: Column = Ratio("`run` × rslock", PAIRS, OURS, RSLOCK);
 const ACQUIRE_VERSUS_RSLOCK: Column = Ratio("`acquire` × rslock", PAIRS, ACQUIRE, RSLOCK);
+const FLOOR_VERSUS_RSLOCK: Column = Ratio("floor × rslock", PAIRS, FLOOR, RSLOCK);
 
 const TABLES: &[Table] = &[
     Table {
@@ -54,17 +58,36 @@ const TABLES: &[Table] = &[
         ],
     },
     Table {
+        scenario: zones_load::NAME,
+        title: "Availability zones under load",
+        about: &[
+            "the same proxies, which share the cores with the clients and servers. The tasks share \
+             one client and lock different names. The contending clients are separate processes \
+             that call `acquire`, hold the lock for 1 ms, then request it again.",
+        ],
+        columns: &[
+            Ours(PAIRS),
+            RUN_VERSUS_RSLOCK,
+            Ours(ACQUISITIONS),
+            Ratio("× rslock", ACQUISITIONS, OURS, RSLOCK),
+            Ours(WAIT_P99),
+            Of(WAIT_P99, RSLOCK),
+            Ours(zones::ERROR),
+        ],
+    },
+    Table {
         scenario: uncontended::NAME,
         title: "Uncontended locks",
         about: &[
-            "loopback, with the tasks spread evenly over the clients. The first two ratios compare \
-             pairs per second; for server CPU per pair, lower is better. A round ends before its \
+            "loopback, with the tasks spread evenly over the clients. Ratios compare pairs per second \
+             or server CPU per pair, for which lower is better. A round ends before its \
              token counters expire, so only [`memory`](#server-memory) includes that CPU time.",
         ],
         columns: &[
             Ours(PAIRS),
             RUN_VERSUS_RSLOCK,
             ACQUIRE_VERSUS_RSLOCK,
+            FLOOR_VERSUS_RSLOCK,
             Ours(SERVER_CPU),
             Ratio("server CPU, `run` × rslock", SERVER_CPU, OURS, RSLOCK),
             Ratio("server CPU, `acquire` × rslock", SERVER_CPU, ACQUIRE, RSLOCK),
@@ -84,6 +107,23 @@ const TABLES: &[Table] = &[
             ACQUIRE_VERSUS_RSLOCK,
             Ratio("`acquire` with `runtime(handle)` × rslock", PAIRS, ON_RUNTIME, RSLOCK),
             Ratio("`run` × distributed-lock-redis", PAIRS, OURS, Kind::Distributed.name()),
+            FLOOR_VERSUS_RSLOCK,
+        ],
+    },
+    Table {
+        scenario: counts::NAME,
+        title: "Instruction counts",
+        about: &[
+            "thousands of user-space instructions per pair, counted by callgrind with one Redis \
+             server and default settings. The counts exclude startup, connection and the kernel. \
+             The client's tasks, its I/O thread and the server take turns, so batch sizes and \
+             counts do not depend on the machine's load. The server's batches come from 32 tasks, \
+             whose commands rslock pipelines.",
+        ],
+        columns: &[
+            Named("`run`", INSTRUCTIONS, OURS),
+            Named("rslock", INSTRUCTIONS, RSLOCK),
+            Named("floor", INSTRUCTIONS, FLOOR),
         ],
     },
     Table {
@@ -311,13 +351,18 @@ impl Table {
     fn rows(&self, data: &Dataset) -> Option<String> {
         let Self { scenario, columns, .. } = self;
         data.of(scenario).next()?;
+        let settings = data.settings(scenario);
+        let is_measured = |column: &&Column| {
+            settings.iter().any(|row| column.cell(data, scenario, row).is_some())
+        };
+        let columns: Vec<&Column> = columns.iter().filter(is_measured).collect();
         let headings: Vec<String> = columns.iter().map(|column| column.heading()).collect();
         let mut lines = vec![format!(
             "| setting | {} |\n|---|{}",
             headings.join(" | "),
             "--:|".repeat(columns.len())
         )];
-        for row in data.settings(scenario) {
+        for row in settings {
             let cells: Vec<String> = columns
                 .iter()
                 .map(|column| column.cell(data, scenario, row).unwrap_or_default())

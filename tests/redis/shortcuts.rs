@@ -131,7 +131,9 @@ impl Side {
         let arguments = ["7", &values, &width, MARKER_ID, "-", is_single_node, &operation];
         match self.call(&self.digests[0], &keys, &arguments) {
             Reply::Text(text) => text.lines().skip(1).map(describe).collect(),
-            _ => vec![describe("5"); size],
+            Reply::Nil | Reply::Int(_) | Reply::Array(_) | Reply::Error(_) => {
+                vec![describe("5"); size]
+            }
         }
     }
 

@@ -133,6 +133,9 @@ pub async fn tokens_are_exact_and_stop_at_the_limit(world: &impl World) {
     assert_eq!(send(&link, acquire_fenced(owner)).await, counted(limit));
     assert_eq!(send(&link, raise(owner, limit)).await, Ok(Answer::Done));
     assert_numbers(world, [Some(limit), Some(limit)]);
+    // A duplicate that gets no token must not delete the lock.
+    let refused = send(&link, acquire_fenced(owner)).await;
+    assert!(matches!(refused, Err(NodeFailure::Rejected { .. })), "{refused:?}");
     assert_eq!(send(&link, release(owner)).await, Ok(Answer::Done));
     let refused = send(&link, acquire_fenced(owner)).await;
     assert!(matches!(refused, Err(NodeFailure::Rejected { .. })), "{refused:?}");

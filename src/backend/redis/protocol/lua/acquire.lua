@@ -56,7 +56,8 @@ local function acquire(keys, marker, value, ttl, idle, sequence_text, channel)
   if not is_granted and not (set and sequence < 2) then
     holder = redis.pcall('GET', lock)
   end
-  if holder == value and not may_offer then
+  local is_duplicate = holder == value and not may_offer
+  if is_duplicate then
     local left = redis.call('PTTL', lock)
     if left >= 0 and left < tonumber(ttl) then
       redis.call('PEXPIRE', lock, ttl)
@@ -101,9 +102,12 @@ local function acquire(keys, marker, value, ttl, idle, sequence_text, channel)
     return '1 0 '
   end
   -- Redis does not roll back after an error, so a lock that cannot get a token is deleted here.
+  -- A duplicate keeps the key, because the client may already hold the lock.
   local has_token, token = pcall(next_token, keys, marker, idle)
   if not has_token then
-    redis.call('DEL', lock)
+    if not is_duplicate then
+      redis.call('DEL', lock)
+    end
     fail(token)
   end
   return '1 ' .. token .. ' '

@@ -249,6 +249,10 @@ impl StatusReceiver {
         (self.status_with(snapshot), transient)
     }
 
+    pub(crate) fn pending_releases(&self) -> usize {
+        self.pending_count.load(Ordering::Relaxed)
+    }
+
     /// Whether the node is admitted and receives vote requests.
     pub(crate) fn is_voting(&self) -> bool {
         matches!(self.snapshot.borrow().state, NodeState::Voting | NodeState::Unwritable { .. })
@@ -275,7 +279,7 @@ impl StatusReceiver {
             replicas,
             in_flight: self.in_flight.busiest(),
             max_in_flight: self.max_in_flight,
-            owed_releases: self.pending_count.load(Ordering::Relaxed),
+            owed_releases: self.pending_releases(),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Background releases, sweeps and shutdown.
 
 use futures::future::join_all;
-use quorumlock::{Once, RunError, sim::SimCluster};
+use quorumlock::{LockOptions, Once, RunError, sim::SimCluster};
 use rand::{SeedableRng, rngs::StdRng};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -91,4 +91,21 @@ async fn full_store_is_still_swept() {
     model.state().is_full = true;
     sleep(3 * MINUTE).await;
     assert!(!a.is_ready() && model.state().slots.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn background_releases_do_not_pile_up() {
+    let model = Model::default();
+    let [a] = model.clients().await;
+    let guards = join_all((0..300).map(async |name| a.acquire(&format!("{name}")).await)).await;
+    let locker = a.with_options(LockOptions::new().release_in_background(true));
+    let mut waits = Vec::new();
+    for backlog in [Vec::new(), guards] {
+        let finished = locker.run("x", async |_| {
+            drop(backlog);
+            Ok::<_, RunError>(Instant::now())
+        });
+        waits.push(!finished.await.unwrap().elapsed().is_zero());
+    }
+    assert_eq!(waits, [false, true]);
 }

@@ -9,10 +9,16 @@ use std::{
 
 use super::Locker;
 use crate::{
-    backend::loss::{Expiring, lost},
+    backend::{
+        loss::{Expiring, lost},
+        status::StatusReceiver,
+    },
     client::guard::{LockGuard, fenced_guard::FencedGuard},
     types::{AcquireError, LockOptions, error_debug::debug_as_display},
 };
+
+/// The number of pending releases from which `release_in_background` has no effect.
+const MAX_PENDING_RELEASES: usize = 128;
 
 /// The error returned by [`Locker::run`] and [`LockGuard::run`].
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
@@ -228,12 +234,18 @@ impl Locker {
         let ended = while_held(&guard.lend(), pin!(body(&guard))).await;
         let has_expired = guard.is_lost();
         // Otherwise, dropping the guard releases the lock.
-        let was_gone = !self.context.defaults.release_in_background
-            && guard.release().await.is_err_and(|error| error.is_lost());
+        let was_gone =
+            self.awaits_release() && guard.release().await.is_err_and(|error| error.is_lost());
         let value = ended.ok_or(RunError::Lost)??;
         if has_expired || was_gone {
             return Err(RunError::Lost.into());
         }
         Ok(value)
+    }
+
+    /// Waiting is the only backpressure on releases, so a client with a backlog waits in any case.
+    fn awaits_release(&self) -> bool {
+        let has_backlog = |node: &&StatusReceiver| node.pending_releases() >= MAX_PENDING_RELEASES;
+        !self.context.defaults.release_in_background || self.backend.nodes().iter().all(has_backlog)
     }
 }

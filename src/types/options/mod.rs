@@ -121,15 +121,21 @@ impl LockOptions {
     }
 
     /// Sets whether [`run`](crate::Locker::run) and [`try_run`](crate::Locker::try_run) return without
-    /// waiting for the release, which saves one round trip. Off by default; no other method is affected.
+    /// waiting for the release, which saves one round trip. Off by default. Other methods ignore it.
     ///
     /// The closure is still cancelled if the lock is lost, and the result is only `Ok` if the lock was
     /// valid when the closure finished. However:
     ///
     /// - The call misses a loss that only the release reveals, such as a key that an operator has deleted
     ///   since the last renewal.
-    /// - The lock stays held briefly, so an immediate [`try_acquire`](crate::Locker::try_acquire) can fail.
+    /// - The lock stays held briefly, so an immediate [`try_acquire`](crate::Locker::try_acquire) can fail,
+    ///   and `try_run` or [`once`](crate::Locker::once) can skip its work.
     /// - A process that exits without [`shutdown`](crate::Locker::shutdown) can leave the lock for one TTL.
+    ///   So can a current-thread runtime that stays idle after `block_on`, unless the client has a
+    ///   [`dedicated_thread`](crate::LockerBuilder::dedicated_thread).
+    ///
+    /// The call still waits while 128 releases are pending. On etcd, the option saves no time overall,
+    /// because a background release revokes the lease that the next acquisition would have reused.
     #[must_use]
     pub const fn release_in_background(mut self, is_enabled: bool) -> Self {
         self.release_in_background = Some(is_enabled);

@@ -119,7 +119,7 @@ pub fn network(data: &Dataset) -> Svg {
     let panel = |row| {
         let bars = [
             ("run", Kind::Ours),
-            ("guard.run, then drop", Kind::Dropped),
+            ("release_in_background", Kind::Dropped),
             ("acquire and release", Kind::Acquire),
             ("rslock", Kind::Rslock),
         ]

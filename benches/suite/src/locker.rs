@@ -4,7 +4,7 @@ use std::{fmt, sync::Arc, time::Duration};
 
 use distributed_lock_core::traits::{DistributedLock, LockHandle, LockProvider};
 use distributed_lock_redis::{RedisLockHandle, RedisLockProvider};
-use quorumlock::{LockGuard, Locker, LockerBuilder, RunError};
+use quorumlock::{LockGuard, LockOptions, Locker, LockerBuilder, RunError};
 use rand::RngExt;
 use rslock::LockManager;
 
@@ -28,7 +28,7 @@ pub enum Kind {
     Ours,
     /// This library's unfenced `acquire` and `release`, on a reused name.
     Acquire,
-    /// `acquire_fenced` with a new name, `guard.run`, and a drop that releases in the background.
+    /// Like `Ours`, with `release_in_background`.
     Dropped,
     /// Like `Acquire`, on the caller's runtime instead of the I/O thread.
     OnRuntime,
@@ -60,7 +60,7 @@ impl Kind {
         match self {
             Self::Ours => "quorumlock",
             Self::Acquire => "quorumlock, acquire",
-            Self::Dropped => "quorumlock, guard.run",
+            Self::Dropped => "quorumlock, release_in_background",
             Self::OnRuntime => "quorumlock, runtime(handle)",
             Self::Floor => "floor",
             Self::Rslock => "rslock",
@@ -109,7 +109,6 @@ impl fmt::Display for Kind {
 pub enum AnyLocker {
     Ours(Locker),
     Acquire(Locker),
-    Dropped(Locker),
     /// One client per hash tag of a Cluster.
     Sharded(Arc<[Locker]>),
     Sql(Arc<Baseline>),
@@ -139,7 +138,10 @@ impl AnyLocker {
         Ok(match kind {
             Kind::Ours => Self::Ours(open(kind, urls, ttl).await?),
             Kind::Acquire | Kind::OnRuntime => Self::Acquire(open(kind, urls, ttl).await?),
-            Kind::Dropped => Self::Dropped(open(kind, urls, ttl).await?),
+            Kind::Dropped => {
+                let options = LockOptions::new().release_in_background(true);
+                Self::Ours(open(kind, urls, ttl).await?.with_options(options))
+            }
             Kind::Floor => {
                 let [url] = urls else { return Err("the floor supports only one server".into()) };
                 let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -185,7 +187,6 @@ impl AnyLocker {
         match self {
             Self::Ours(locker) => Ok(run(locker, name).await?),
             Self::Sharded(lockers) => Ok(run(shard(lockers, name), name).await?),
-            Self::Dropped(locker) => Ok(locker.acquire_fenced(name).await?.run(async {}).await?),
             Self::Table(table) => table.lock().await.pair(name, TTL).await,
             Self::Floor(floor) => floor.pair(name).await,
             _ => self.release(self.acquire(name).await?).await,
@@ -195,7 +196,7 @@ impl AnyLocker {
     /// Waits until the lock is acquired.
     pub async fn acquire(&self, resource: &str) -> Result<Held, Failure> {
         match self {
-            Self::Ours(locker) | Self::Acquire(locker) | Self::Dropped(locker) => {
+            Self::Ours(locker) | Self::Acquire(locker) => {
                 Ok(Held::Ours(locker.acquire(resource).await?))
             }
             Self::Sharded(lockers) => {
@@ -226,7 +227,7 @@ impl AnyLocker {
     /// Stops background tasks.
     pub async fn shutdown(self) {
         match self {
-            Self::Ours(locker) | Self::Acquire(locker) | Self::Dropped(locker) => {
+            Self::Ours(locker) | Self::Acquire(locker) => {
                 locker.shutdown().await;
             }
             Self::Sharded(lockers) => {

@@ -25,8 +25,8 @@ pub fn network(data: &Dataset) -> Option<String> {
     );
     text.extend(ms(zones::SINGLE, Kind::Dropped).map(|time| {
         format!(
-            " [`guard.run` followed by a drop](guide.md#latency-sensitive-handlers) releases in \
-             the background, and takes {time}."
+            " With [`release_in_background`](guide.md#latency-sensitive-handlers), `run` takes \
+             {time}."
         )
     }));
     let quorum = || {

@@ -52,7 +52,7 @@ const TABLES: &[Table] = &[
         columns: &[
             Ours(P50),
             RUN_VERSUS_RSLOCK,
-            Ratio("`guard.run` and drop × rslock", PAIRS, DROPPED, RSLOCK),
+            Ratio("`release_in_background` × rslock", PAIRS, DROPPED, RSLOCK),
             ACQUIRE_VERSUS_RSLOCK,
             Ours(zones::ERROR),
         ],

@@ -2,6 +2,7 @@
 //!
 //! | Provider | Imitated behaviour |
 //! |---|---|
+//! | Amazon `ElastiCache` | An address that moves after a failover; rotating credentials |
 //! | Azure Cache for Redis | `INFO` without `loading`; a TLS Cluster that announces IP addresses |
 //! | Redis Cloud | `CROSSSLOT` errors; RESP2 only |
 //! | Serverless services | A constant `run_id`; scripts that need a key |

@@ -2,6 +2,7 @@
 //!
 //! A probe is a linearizable read, so it only succeeds if the member can reach a quorum of the cluster. A member that
 //! can is then checked for the `NOSPACE` alarm. While the alarm lasts, that check is the whole probe.
+//! Before 3.4.20 and 3.5.7, a full etcd also rejects the reads that confirm renewals, which ends held locks.
 //!
 //! After an acquisition was denied, the probe is an empty write, until the client has the permission to write again.
 //!

@@ -84,8 +84,9 @@ impl Locker {
     ///
     /// # Waiting
     ///
-    /// A client queues at most 100 tasks per lock on the servers. Further tasks queue locally. If
-    /// they time out there, they return `Contended` with `attempts: 0`.
+    /// A client queues at most 100 tasks per lock on the servers, or four on a store other than
+    /// memory. Further tasks queue locally. If they time out there, they return `Contended` with
+    /// `attempts: 0`.
     ///
     /// On Redis, a paused waiter can still receive one hand-off within 5 s of its last request,
     /// which blocks the lock for one TTL. With raw keys or without the ACL permissions for queues,

@@ -97,6 +97,7 @@ impl Locker {
     ///
     /// The call retries until the client's [`wait_timeout`](crate::LockerBuilder::wait_timeout) while the
     /// servers are unavailable, or while another client holds the lock through the same ticket.
+    /// It waits for that client because a failed attempt restores the detached lock.
     ///
     /// # Errors
     ///

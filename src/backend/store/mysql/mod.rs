@@ -66,6 +66,9 @@ const CONCURRENCY: usize = 3;
 /// After a restart, the quarantine counts from the server's start. Clients record their `ttl` and
 /// explicit `max_ttl` when they connect, and any longer TTL before its first use.
 ///
+/// A backup that locks the tables blocks all renewals, including those of a lock that protects the
+/// backup itself.
+///
 /// Clients detect a restored dump by the tables' creation time, within 5 s. During a restore,
 /// running clients leave missing tables alone for 10 s, but a new process creates them, which makes
 /// the restore fail.

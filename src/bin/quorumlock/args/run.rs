@@ -176,7 +176,8 @@ pub(crate) struct Hold {
     /// Terminate the command after it has run for this long, and fail with status 70
     ///
     /// The command receives SIGTERM after TIME and SIGKILL a quarter of the TTL later. The lock is
-    /// held until the command has exited.
+    /// held until the command has exited. With cron, the run counts as failed, and quorumlock keeps
+    /// running.
     #[arg(long, value_name = "TIME", value_parser = duration::parse_positive)]
     pub(crate) max_hold: Option<Duration>,
 }

@@ -211,8 +211,6 @@ impl Locker {
     /// it receives the occurrence's time, counts as an attempt, and completes it by succeeding.
     /// Otherwise it is an extra run, which receives the time of the request and is not retried.
     ///
-    /// A request expires after a day. Clients older than 0.1.3 ignore it.
-    ///
     /// A request that is still waiting when an occurrence becomes due therefore gets no run of its
     /// own. An interrupted occurrence counts as failed here. The run is always an extra one if
     /// [`total_attempts`](crate::Schedule::total_attempts) is used up, or if the job has been
@@ -221,6 +219,8 @@ impl Locker {
     /// An extra run is not retried even if its replica crashes before the start. An occurrence that
     /// becomes due during it waits, for up to [`catch_up`](crate::Schedule::catch_up). If a request
     /// that was started or cancelled returns from a snapshot, a running replica closes it again.
+    ///
+    /// A request expires after a day. Clients older than 0.1.3 ignore it.
     ///
     /// # Errors
     ///

@@ -150,8 +150,10 @@ fn readiness(facts: &Facts<'_>) -> Vec<Finding> {
 fn floods(facts: &Facts<'_>) -> Vec<Finding> {
     let History { plan, profile, .. } = facts.history;
     let check = |span: &Span| {
-        let entries =
-            || facts.entries().filter(|entry| (span.from + SLOWDOWN..span.to).contains(&entry.at));
+        // A client that starts during the outage needs as long to slow down as the others did.
+        let starts = facts.faults.lives.values().map(|life| life.from).filter(|at| *at < span.to);
+        let slow = starts.fold(span.from, Ord::max) + SLOWDOWN..span.to;
+        let entries = || facts.entries().filter(|entry| slow.contains(&entry.at));
         let mut samples = entries().filter_map(|entry| {
             if let Event::Requests(count) = entry.event { Some((entry.at, count)) } else { None }
         });

@@ -22,31 +22,22 @@ const MIN_PERCENT: usize = 60;
 /// A search on real servers mostly waits, so several with different seeds run at once.
 const REAL_SEARCHES: usize = 4;
 
-pub(crate) fn run(mut tree: Tree<'_>, mut mutations: Vec<Mutation<'_>>) -> ExitCode {
+pub(crate) fn run(tree: &Tree<'_>, mut mutations: Vec<Mutation<'_>>) -> ExitCode {
     let list = fs::read_to_string(crate::root().join("tests/mutants/hunt.toml")).unwrap();
     let deployments: BTreeMap<String, String> = toml::from_str(&list).unwrap();
     mutations.retain(|mutation| deployments.contains_key(&mutation.mutant.name));
     assert_eq!(mutations.len(), deployments.len(), "hunt.toml has an unknown mutant");
     let (selected, found) = (crate::selection(&mutations), Mutex::new(0));
-    // Only the search in virtual time is limited by the CPU.
-    for (target, profile) in [("search", "release"), ("chaos", "test")] {
-        let mut indices = selected.clone();
-        indices.retain(|at| {
-            is_virtual(&deployments[&mutations[*at].mutant.name]) == (target == "search")
-        });
-        if indices.is_empty() {
-            continue;
-        }
-        tree.profile = profile;
-        let executable = &tree.build_shared(&mut mutations, &[target].into())[target];
-        in_parallel(indices.iter().map(|index| &mutations[*index]), |mutation| {
-            let name = &mutation.mutant.name;
-            assert!(mutation.is_switched, "{name} needs its own build");
-            let result = Search { executable, deployment: &deployments[name] }.hunt(mutation);
-            *found.lock().unwrap() += usize::from(result.is_ok());
-            println!("{name}: {}", result.unwrap_or_else(|reason| format!("MISSED: {reason}")));
-        });
-    }
+    let executables = tree.build_shared(&mut mutations, &["search", "chaos"].into());
+    in_parallel(selected.iter().map(|index| &mutations[*index]), |mutation| {
+        let name = &mutation.mutant.name;
+        assert!(mutation.is_switched, "{name} needs its own build");
+        let deployment = &deployments[name];
+        let executable = &executables[if is_virtual(deployment) { "search" } else { "chaos" }];
+        let result = Search { executable, deployment }.hunt(mutation);
+        *found.lock().unwrap() += usize::from(result.is_ok());
+        println!("{name}: {}", result.unwrap_or_else(|reason| format!("MISSED: {reason}")));
+    });
     let found = found.into_inner().unwrap();
     println!("\nfound {found} of {}", selected.len());
     if found * 100 >= selected.len() * MIN_PERCENT { ExitCode::SUCCESS } else { ExitCode::FAILURE }

@@ -65,7 +65,8 @@ fn main() -> ExitCode {
         mutations.push(Mutation::new(mutant, site, &sources));
     }
     if env::var("HUNT").is_ok_and(|value| value == "1") {
-        return hunt::run(Tree::new(root(), &sources), mutations);
+        // Unoptimized clients stall each other, which excuses outages.
+        return hunt::run(&Tree::new(root(), &sources, "release"), mutations);
     }
     let (in_adapters, in_library): (Vec<usize>, Vec<usize>) = selection(&mutations)
         .into_iter()
@@ -73,7 +74,8 @@ fn main() -> ExitCode {
     let total = in_adapters.len() + in_library.len();
     let failures = Failures::default();
     if !in_library.is_empty() {
-        run_library(&Tree::new(root(), &sources), &mut mutations, &in_library, &killers, &failures);
+        let tree = Tree::new(root(), &sources, "test");
+        run_library(&tree, &mut mutations, &in_library, &killers, &failures);
     }
     let copy = LazyCell::new(|| Adapters::new(root()));
     for mutation in in_adapters.iter().map(|index| &mutations[*index]) {

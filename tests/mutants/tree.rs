@@ -35,18 +35,19 @@ pub(crate) struct Tree<'a> {
     target: PathBuf,
     sources: &'a [Source],
     /// The Cargo profile.
-    pub(crate) profile: &'static str,
+    profile: &'static str,
 }
 
 impl<'a> Tree<'a> {
-    pub(crate) fn new(root: &Path, sources: &'a [Source]) -> Self {
+    pub(crate) fn new(root: &Path, sources: &'a [Source], profile: &'static str) -> Self {
         let target = root.join("target/mutants");
-        if !target.join("debug").exists() {
-            copy_dependencies(&root.join("target/debug"), &target.join("debug"));
+        let output = if profile == "test" { "debug" } else { profile };
+        if !target.join(output).exists() {
+            copy_dependencies(&root.join("target").join(output), &target.join(output));
         }
         let path = target.join("tree");
         copy_files(root, &path, sources);
-        Self { path, target, sources, profile: "test" }
+        Self { path, target, sources, profile }
     }
 
     /// Builds all switched mutants at once. A switch that does not compile is removed, such as a second closure type

@@ -1,8 +1,8 @@
 //! How new and short-lived clients get a lock from servers that have just started.
 
 use quorumlock::{
-    AcquireError, LockOptions, Locker, Once,
-    sim::{Persistence, SimCluster},
+    AcquireError, LockOptions, Locker, NodeState, Once,
+    sim::{LinkFaults, Persistence, SimCluster},
 };
 use tokio::time::sleep;
 
@@ -168,4 +168,23 @@ async fn error_after_a_flush_names_new_fleet_for_tests() {
     locker.shutdown().await;
     cluster.flush_all(0);
     drop(builder().new_fleet().connect().await.unwrap().try_acquire("r").await.unwrap());
+}
+
+#[tokio::test(start_paused = true)]
+async fn client_that_joins_at_the_end_of_a_bootstrap_causes_no_quarantine() {
+    for delay in (1_000..1_030).step_by(2) {
+        let cluster = SimCluster::with_seed(3, 1);
+        let start = |latencies: [u64; 3]| {
+            let client = cluster.client();
+            for (node, ms) in latencies.into_iter().enumerate() {
+                client.set_link(node, LinkFaults::latency(ms, ms));
+            }
+            Locker::builder().sim_client(&client).connect_lazy().unwrap()
+        };
+        let first = start([1, 3, 3]);
+        sleep(MS(delay)).await;
+        let _second = start([1, 1, 1]);
+        sleep(MS(4_000)).await;
+        assert!(first.nodes().iter().all(|node| node.state == NodeState::Voting), "{delay} ms");
+    }
 }

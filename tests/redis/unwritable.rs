@@ -242,3 +242,21 @@ async fn longer_extension_succeeds_or_names_the_cause() {
         guard.extend(TTL * 2).await.unwrap();
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn acquisition_that_is_resent_to_a_full_server_leaves_no_key() {
+    let server = Server::start();
+    let proxy = Proxy::start(server.port());
+    let locker = builder(proxy.url()).ttl(TTL * 2).node_timeout(TTL / 6).connect().await.unwrap();
+    locker.acquire("first").await.unwrap().release().await.unwrap();
+    let is_set = || server.command(&["GET", "quorumlock:lock:r"]).into_text().is_some();
+    proxy.drop_replies();
+    let client = locker.clone();
+    let attempt = tokio::spawn(async move { client.try_acquire("r").await.map(drop) });
+    eventually("the grant", LIMIT, is_set);
+    set_refusal(&server, "OOM", true);
+    proxy.cut_and_pass();
+    let result = attempt.await.unwrap();
+    assert!(!result.is_err_and(|error| error.is_contended()));
+    eventually("the release", LIMIT, || !is_set());
+}

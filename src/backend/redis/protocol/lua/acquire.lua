@@ -52,10 +52,7 @@ local function acquire(keys, marker, value, ttl, idle, sequence_text, channel)
     end
   end
 
-  local holder
-  if not is_granted and not (set and sequence < 2) then
-    holder = redis.pcall('GET', lock)
-  end
+  local holder = not is_granted and redis.pcall('GET', lock)
   local is_duplicate = holder == value and not may_offer
   if is_duplicate then
     local left = redis.call('PTTL', lock)

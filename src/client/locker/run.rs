@@ -17,9 +17,6 @@ use crate::{
     types::{AcquireError, LockOptions, error_debug::debug_as_display},
 };
 
-/// The number of pending releases from which `release_in_background` has no effect.
-const MAX_PENDING_RELEASES: usize = 128;
-
 /// The error returned by [`Locker::run`] and [`LockGuard::run`].
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -245,7 +242,9 @@ impl Locker {
 
     /// Waiting is the only backpressure on releases, so a client with a backlog waits in any case.
     fn awaits_release(&self) -> bool {
-        let has_backlog = |node: &&StatusReceiver| node.pending_releases() >= MAX_PENDING_RELEASES;
-        !self.context.defaults.release_in_background || self.backend.nodes().iter().all(has_backlog)
+        let has_backlog = |node: &&StatusReceiver| {
+            node.pending_releases() / 2 >= self.backend.max_fan_out() && node.is_voting()
+        };
+        !self.context.defaults.release_in_background || self.backend.nodes().iter().any(has_backlog)
     }
 }

@@ -134,8 +134,11 @@ impl LockOptions {
     ///   So can a current-thread runtime that stays idle after `block_on`, unless the client has a
     ///   [`dedicated_thread`](crate::LockerBuilder::dedicated_thread).
     ///
-    /// The call still waits while 128 releases are pending. On etcd, the option saves no time overall,
-    /// because a background release revokes the lease that the next acquisition would have reused.
+    /// The call still waits if a server has a backlog of releases: half of `max_in_flight` on Redis, 128 on
+    /// PostgreSQL and etcd, and four per concurrent call on a store.
+    ///
+    /// On etcd, the option saves no time overall, because a background release revokes the lease that
+    /// the next acquisition would have reused.
     #[must_use]
     pub const fn release_in_background(mut self, is_enabled: bool) -> Self {
         self.release_in_background = Some(is_enabled);

@@ -88,3 +88,16 @@ async fn loss_before_the_closure_ends_is_still_reported() {
         assert_eq!(blocked.await, Err(RunError::Lost));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn releases_in_flight_on_a_healthy_server_are_no_backlog() {
+    let locker = distant_client(&SimCluster::new(1)).await;
+    let task = async |task| {
+        for round in 0..3 {
+            let name = format!("{task}:{round}");
+            let finished = locker.run(&name, async |_| Ok::<_, RunError>(Instant::now())).await;
+            assert!(finished.unwrap().elapsed().is_zero());
+        }
+    };
+    futures::future::join_all((0..300).map(task)).await;
+}

@@ -231,10 +231,10 @@ fn client_behaves_during_and_after_an_outage() {
     ready.at(11_500, 1, Event::Returned { call, since: 11_400_000, outcome }).violates(&[]);
     let counted = outage.clone().at(20_000, 0, Event::Requests(0));
     counted.clone().at(30_000, 0, Event::Requests(200)).violates(&[]);
-    let flood = counted.clone().at(30_000, 0, Event::Requests(500));
-    let joined = |ms| flood.clone().at(ms, 3, Event::Started { is_released: false });
-    joined(9_000).violates(&[Rule::BoundedRequests]);
-    joined(19_000).violates(&[]);
+    counted.clone().at(30_000, 0, Event::Requests(500)).violates(&[Rule::BoundedRequests]);
+    let joined = counted.clone().at(29_000, 3, Event::Started { is_released: false });
+    joined.clone().at(30_000, 0, Event::Requests(500)).violates(&[]);
+    joined.at(30_000, 0, Event::Requests(700)).violates(&[Rule::BoundedRequests]);
     let refused = counted.fault((1_000, 40_000), &[0], &[Stall, Refusal]);
     refused.at(30_000, 0, Event::Requests(200)).violates(&[Rule::BoundedRequests]);
     let memory = outage.clone().at(5_000, 1, Event::Memory(10_000));

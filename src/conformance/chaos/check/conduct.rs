@@ -28,6 +28,8 @@ const POLLS: usize = 10;
 const RENEWALS: usize = 20;
 /// A writer acquires and releases every slot of its lock.
 const SWEEP: usize = 64 * 4;
+/// The additional requests of a client that starts during an outage, until it has slowed down.
+const STARTUP: usize = 200;
 const REQUESTS_PER_CALL: usize = 3;
 const MAX_GROWTH_KIB: u64 = 32 * 1024;
 
@@ -150,10 +152,8 @@ fn readiness(facts: &Facts<'_>) -> Vec<Finding> {
 fn floods(facts: &Facts<'_>) -> Vec<Finding> {
     let History { plan, profile, .. } = facts.history;
     let check = |span: &Span| {
-        // A client that starts during the outage needs as long to slow down as the others did.
-        let starts = facts.faults.lives.values().map(|life| life.from).filter(|at| *at < span.to);
-        let slow = starts.fold(span.from, Ord::max) + SLOWDOWN..span.to;
-        let entries = || facts.entries().filter(|entry| slow.contains(&entry.at));
+        let entries =
+            || facts.entries().filter(|entry| (span.from + SLOWDOWN..span.to).contains(&entry.at));
         let mut samples = entries().filter_map(|entry| {
             if let Event::Requests(count) = entry.event { Some((entry.at, count)) } else { None }
         });
@@ -170,7 +170,9 @@ fn floods(facts: &Facts<'_>) -> Vec<Finding> {
             plan.clients * (RETRIES + may_read * plan.recipes.len() * POLLS) + held * RENEWALS;
         let sweeps =
             may_read * usize::from(plan.recipes.contains(&Recipe::ReadWrite)) * plan.clients;
-        let limit = rate * seconds + calls * REQUESTS_PER_CALL + sweeps * SWEEP;
+        let lives = facts.faults.lives.values();
+        let starts = lives.filter(|life| (span.from..to).contains(&life.from)).count();
+        let limit = rate * seconds + calls * REQUESTS_PER_CALL + sweeps * SWEEP + starts * STARTUP;
         let limit = u64::try_from(limit * profile.nodes).ok()?;
         let requests = last.saturating_sub(first);
         let text = format!("the failing servers got {requests} requests, and the limit is {limit}");

@@ -9,10 +9,7 @@ use std::{
 
 use super::Locker;
 use crate::{
-    backend::{
-        loss::{Expiring, lost},
-        status::StatusReceiver,
-    },
+    backend::loss::{Expiring, lost},
     client::guard::{LockGuard, fenced_guard::FencedGuard},
     types::{AcquireError, LockOptions, error_debug::debug_as_display},
 };
@@ -242,9 +239,14 @@ impl Locker {
 
     /// Waiting is the only backpressure on releases, so a client with a backlog waits in any case.
     fn awaits_release(&self) -> bool {
-        let has_backlog = |node: &&StatusReceiver| {
-            node.pending_releases() / 2 >= self.backend.max_fan_out() && node.is_voting()
-        };
-        !self.context.defaults.release_in_background || self.backend.nodes().iter().any(has_backlog)
+        !self.context.defaults.release_in_background || self.has_backlog()
+    }
+
+    /// A node's backlog does not count while a quorum of the others keeps up.
+    fn has_backlog(&self) -> bool {
+        let (nodes, limit) = (self.backend.nodes(), self.backend.max_fan_out().saturating_mul(2));
+        let keeping_up = nodes.iter().filter(|node| node.pending_releases() < limit);
+        keeping_up.clone().count() < nodes.len()
+            && keeping_up.filter(|node| node.is_voting()).count() < self.backend.quorum_size()
     }
 }

@@ -134,7 +134,7 @@ impl LockOptions {
     ///   So can a current-thread runtime that stays idle after `block_on`, unless the client has a
     ///   [`dedicated_thread`](crate::LockerBuilder::dedicated_thread).
     ///
-    /// The call still waits if a server has a backlog of releases: half of `max_in_flight` on Redis, 128 on
+    /// The call still waits if releases pile up. The limit is half of `max_in_flight` on Redis, 128 on
     /// PostgreSQL and etcd, and four per concurrent call on a store.
     ///
     /// On etcd, the option saves no time overall, because a background release revokes the lease that

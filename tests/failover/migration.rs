@@ -8,7 +8,11 @@ use tokio::time::Instant;
 
 use crate::{
     client::{PAST_TTL, TTL, acquire, assert_exclusive, assert_held, builder, connect, throughout},
-    support::deployment::{Cluster, Deployment},
+    support::{
+        deployment::{Cluster, Deployment},
+        eventually,
+        timing::LIMIT,
+    },
 };
 
 /// Acquires the locks concurrently, so that their renewals are batched.
@@ -115,4 +119,17 @@ async fn mirrored_locks_are_renewed_after_the_marker_has_moved() {
     let migration = cluster.begin_migration();
     migration.move_only(&["{quorumlock:}marker", "{quorumlock:}max"]);
     throughout(2 * PAST_TTL, async || held.iter().for_each(assert_held)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn client_is_not_ready_while_the_slot_is_migrating() {
+    let cluster = Cluster::manual(3);
+    let client = connect(&cluster.url()).await;
+    acquire(&client, "before").await.release().await.unwrap();
+    let migration = cluster.begin_migration();
+    eventually("the refusal", LIMIT, || client.nodes()[0].state.to_string().contains("migrating"));
+    throughout(TTL, async || assert!(!client.is_ready())).await;
+    migration.abort();
+    eventually("the recovery", LIMIT, || client.is_ready());
+    acquire(&client, "after").await.release().await.unwrap();
 }

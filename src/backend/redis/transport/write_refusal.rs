@@ -3,14 +3,16 @@
 //! `INFO` alone cannot decide this. A server at its memory limit may be able to evict, and a failed snapshot only stops
 //! writes with `stop-writes-on-bgsave-error`. If `INFO` shows a possible cause, the client therefore sends `SET XX` for
 //! a key that never exists. The server checks it like an acquisition's `SET`, but stores and replicates nothing.
+//! A Cluster node redirects it while the slot is migrating, when it also refuses to create keys.
 
 use super::{commands::Commands, reply::is_transient};
 use crate::{
     backend::redis::protocol::{FleetKeys, Inspection, server_info::info_field},
-    types::{Key, NodeFailure},
+    types::{Key, NodeFailure, node::is_migration},
 };
 
 const OUT_OF_MEMORY: &str = "OOM command not allowed";
+const MIGRATING: &str = "the slot of the locks is migrating; finish or abort the migration";
 
 /// The text of each error reply, and its explanation.
 const REFUSALS: [(&str, &str); 3] = [
@@ -29,7 +31,8 @@ const REFUSALS: [(&str, &str); 3] = [
 pub(crate) fn explain(failure: &NodeFailure) -> Option<&'static str> {
     let NodeFailure::Rejected { message } = failure else { return None };
     // Redis before 7.0 prefixes the errors of a script.
-    REFUSALS.into_iter().find(|(text, _)| message.contains(text)).map(|(_, why)| why)
+    let refusal = REFUSALS.into_iter().find(|(text, _)| message.contains(text));
+    refusal.map(|(_, why)| why).or(is_migration(message).then_some(MIGRATING))
 }
 
 pub(super) fn is_out_of_memory(failure: &NodeFailure) -> bool {
@@ -47,7 +50,7 @@ fn may_refuse(info: &str) -> bool {
     let is_unlimited = is("maxmemory", "0");
     let can_persist = is("rdb_last_bgsave_status", "ok") && is("aof_last_write_status", "ok");
     let needs_replicas = info_field(info, "min_slaves_good_slaves").is_some();
-    !is_unlimited || !can_persist || needs_replicas
+    !is_unlimited || !can_persist || needs_replicas || is("cluster_enabled", "1")
 }
 
 impl Commands {
@@ -90,6 +93,7 @@ mod tests {
             healthy.replace("bgsave_status:ok", "bgsave_status:err"),
             healthy.replace("write_status:ok", "write_status:err"),
             format!("{healthy}min_slaves_good_slaves:0\r\n"),
+            format!("{healthy}cluster_enabled:1\r\n"),
             String::new(),
         ] {
             assert!(may_refuse(&info), "{info}");

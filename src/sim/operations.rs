@@ -11,6 +11,7 @@ use fred::{
 use super::{
     commands::{Context, Value},
     interpreter::{eval, eval_list},
+    wire::Holder,
 };
 use crate::{
     backend::redis::{
@@ -172,15 +173,21 @@ impl Context<'_> {
     }
 
     /// Returns a key's value and remaining TTL, through the `mirror` if there is one.
-    pub(super) fn holder(&mut self, mirror: Option<&Key>, key: &Key) -> Option<(String, Duration)> {
+    pub(super) fn holder(
+        &mut self,
+        mirror: Option<&Key>,
+        key: &Key,
+    ) -> Result<Holder, NodeFailure> {
         let Some(mirror) = mirror else {
-            return self
-                .master
-                .text(key, self.now)
-                .zip(remaining_ttl(self.master.pttl(key.as_str(), self.now)));
+            let pttl = self.master.pttl(key.as_str(), self.now);
+            return match self.execute(&["GET", key.as_str()]) {
+                Ok(Value::Text(value)) => Ok(Some(value).zip(remaining_ttl(pttl))),
+                Ok(_) => Ok(None),
+                Err(message) => Err(NodeFailure::Rejected { message }),
+            };
         };
-        let [pttl, value] =
-            <[String; 2]>::try_from(self.on_mirror(&[mirror, key], &["read"]).ok()?).ok()?;
-        Some((value, remaining_ttl(pttl.parse().ok()?)?))
+        let mut reply = self.on_mirror(&[mirror, key], &["read"])?.into_iter();
+        let remaining = reply.next().and_then(|pttl| remaining_ttl(pttl.parse().ok()?));
+        Ok(reply.next().zip(remaining))
     }
 }

@@ -36,7 +36,7 @@ pub(super) enum Reply {
     Answers(Result<Vec<Outcome>, NodeFailure>),
     Inspected(Box<Inspection>),
     Marked(bool),
-    Holder(Holder),
+    Holder(Result<Holder, NodeFailure>),
     Values(Result<Values, NodeFailure>),
     HandedOver(HandedOver),
     Closed(&'static str),
@@ -89,7 +89,7 @@ pub(super) enum Answer {
     Batch(Result<Vec<Outcome>, NodeFailure>),
     Inspect(Box<Inspection>),
     Mark(bool),
-    Holder(Holder),
+    Holder(Result<Holder, NodeFailure>),
     Values(Result<Values, NodeFailure>),
 }
 
@@ -116,7 +116,7 @@ impl PendingReply {
                 drop(requested.send(Ok(written)));
             }
             (Self::Holder(requested), Answer::Holder(holder)) if is_in_step => {
-                drop(requested.send(Ok(holder)));
+                drop(requested.send(holder));
             }
             (Self::Values(requested), Answer::Values(values)) if is_in_step => {
                 drop(requested.send(values));

@@ -186,3 +186,24 @@ async fn outage_or_late_retry_does_not_cost_the_next_period() {
         assert_eq!(run(Ok(())).await, Ok(Once::Ran(())), "outage: {is_outage}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn rejected_read_of_the_record_does_not_repeat_the_job() {
+    for policy in ["noeviction", "volatile-lru"] {
+        for delay in 0..40 {
+            let cluster = SimCluster::new(1);
+            cluster.set_eviction_policy(0, policy);
+            let (client, locker) = process(&cluster).await;
+            assert_eq!(once(&locker).await, Ok(Once::Ran(7)));
+            client.set_link(0, LinkFaults::latency(4, 4));
+            let fault = async {
+                sleep(MS(delay)).await;
+                cluster.set_error(0, Some("BUSY Redis is busy running a script"));
+                sleep(MS(30)).await;
+                cluster.set_error(0, None);
+            };
+            let ((), result) = tokio::join!(fault, once(&locker));
+            assert_eq!(result, Ok(Once::AlreadyRan), "{policy}, after {delay} ms");
+        }
+    }
+}

@@ -16,8 +16,8 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{
     Failure, Suite,
     chaos::{
-        self, Deployment, Effect, Event, Finding, History, InProcess, Lane, Plan, Profile, Setting,
-        Stage, Summary,
+        self, Deployment, Effect, Event, Finding, History, InProcess, Layer, Plan, Profile,
+        Setting, Stage, Summary,
     },
     network::{Connection, Fault, Network},
     random_prefix,
@@ -223,9 +223,9 @@ impl<S: Store> Deployment for Schedule<'_, S> {
         Profile { expiry: self.suite.chaos_takeover.unwrap_or(profile.expiry), ..profile }
     }
 
-    fn faults(&self) -> Vec<(&'static str, Lane)> {
-        let disruption = self.suite.disruption.iter().map(|_| (DISRUPTION, Lane::Server));
-        disruption.chain(NETWORK_FAULTS.map(|name| (name, Lane::Network))).collect()
+    fn faults(&self) -> Vec<(&'static str, Layer)> {
+        let disruption = self.suite.disruption.iter().map(|_| (DISRUPTION, Layer::Server));
+        disruption.chain(NETWORK_FAULTS.map(|name| (name, Layer::Network))).collect()
     }
 
     fn inject<'a>(&'a self, name: &'a str, stage: &'a Stage<'a>) -> LocalBoxFuture<'a, ()> {

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use quorumlock::conformance::chaos::{Effect, Lane, Stage};
+use quorumlock::conformance::chaos::{Effect, Layer, Stage};
 
 use crate::support::Proxy;
 
@@ -18,8 +18,8 @@ const NAMES: [&str; 7] = [
     "slow network",
 ];
 
-pub(crate) fn faults() -> impl Iterator<Item = (&'static str, Lane)> {
-    NAMES.into_iter().map(|name| (name, Lane::Network))
+pub(crate) fn faults() -> impl Iterator<Item = (&'static str, Layer)> {
+    NAMES.into_iter().map(|name| (name, Layer::Network))
 }
 
 /// Injects one of [`faults`] into the proxies of `nodes`.

@@ -8,7 +8,7 @@ use quorumlock::{
     conformance::chaos::{
         Deployment,
         Effect::{self, *},
-        Lane, Plan, Profile, Setting, Stage,
+        Layer, Plan, Profile, Setting, Stage,
         workload::Dice,
     },
     sim::{LinkFaults, Persistence, SimClient, SimCluster},
@@ -283,13 +283,13 @@ impl Deployment for Redis {
         Profile { is_virtual: true, quarantine: self.plan.ttl.mul_f64(1.02), ..profile }
     }
 
-    fn faults(&self) -> Vec<(&'static str, Lane)> {
+    fn faults(&self) -> Vec<(&'static str, Layer)> {
         let servers = SERVER_FAULTS.into_iter().filter(|name| match *name {
             "failover" => self.master.get().is_some(),
             name => self.may_evict || !name.contains("eviction"),
         });
-        let network = NETWORK_FAULTS.map(|name| (name, Lane::Network));
-        servers.map(|name| (name, Lane::Server)).chain(network).collect()
+        let network = NETWORK_FAULTS.map(|name| (name, Layer::Network));
+        servers.map(|name| (name, Layer::Server)).chain(network).collect()
     }
 
     fn inject<'a>(&'a self, name: &'a str, stage: &'a Stage<'a>) -> LocalBoxFuture<'a, ()> {

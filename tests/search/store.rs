@@ -5,7 +5,7 @@ use std::{cell::RefCell, collections::BTreeMap, rc::Rc};
 use futures::{FutureExt, future::LocalBoxFuture};
 use quorumlock::{
     conformance::chaos::{
-        ClientId, Deployment, Effect::*, Lane, Plan, Profile, Setting, Stage, workload::Dice,
+        ClientId, Deployment, Effect::*, Layer, Plan, Profile, Setting, Stage, workload::Dice,
     },
     sim::{SimClient, SimCluster},
 };
@@ -26,17 +26,17 @@ pub(crate) const SETTINGS: &[Setting] = &[
     Setting::WithoutRenewal,
 ];
 
-const FAULTS: [(&str, Lane); 10] = [
-    ("outage", Lane::Server),
-    ("full store", Lane::Server),
-    ("exceeded quota", Lane::Server),
-    ("failover", Lane::Server),
-    ("failover without clients", Lane::Server),
-    ("random failures", Lane::Server),
-    ("lost replies", Lane::Network),
-    ("late writes", Lane::Network),
-    ("duplicated writes", Lane::Network),
-    ("slow writes", Lane::Network),
+const FAULTS: [(&str, Layer); 10] = [
+    ("outage", Layer::Server),
+    ("full store", Layer::Server),
+    ("exceeded quota", Layer::Server),
+    ("failover", Layer::Server),
+    ("failover without clients", Layer::Server),
+    ("random failures", Layer::Server),
+    ("lost replies", Layer::Network),
+    ("late writes", Layer::Network),
+    ("duplicated writes", Layer::Network),
+    ("slow writes", Layer::Network),
 ];
 
 pub(crate) struct Store {
@@ -139,7 +139,7 @@ impl Deployment for Store {
         Profile { is_virtual: true, ..Profile::new("simulated store", 1, self.plan.ttl) }
     }
 
-    fn faults(&self) -> Vec<(&'static str, Lane)> {
+    fn faults(&self) -> Vec<(&'static str, Layer)> {
         FAULTS.into()
     }
 
@@ -148,7 +148,7 @@ impl Deployment for Store {
             match name {
                 "failover" => self.fail_over(stage).await,
                 "failover without clients" => stage.without_clients(self.fail_over(stage)).await,
-                _ if FAULTS.contains(&(name, Lane::Server)) => {
+                _ if FAULTS.contains(&(name, Layer::Server)) => {
                     self.inject_into_store(name, stage).await;
                 }
                 _ => self.inject_into_writes(name, stage).await,

@@ -19,9 +19,9 @@ use super::{
     workload::{Command, Dice},
 };
 
-/// Faults of different lanes can overlap, and those of one lane cannot.
+/// Faults of different layers can overlap, and those of one layer cannot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Lane {
+pub enum Layer {
     Server,
     Network,
     /// Commands of an operator, and faults of the clients.
@@ -33,7 +33,7 @@ pub trait Deployment {
     fn profile(&self) -> Profile;
 
     /// Returns the names of the faults that [`inject`](Self::inject) accepts.
-    fn faults(&self) -> Vec<(&'static str, Lane)>;
+    fn faults(&self) -> Vec<(&'static str, Layer)>;
 
     /// Causes a fault, records it on `stage`, and returns once it has ended. It may block the thread
     /// only if the clients are separate processes.
@@ -56,11 +56,11 @@ const RESTART: &str = "client restart";
 const FREE: &str = "free";
 
 /// Returns the faults of the deployment and of its clients.
-pub fn faults(deployment: &dyn Deployment, launcher: &dyn Launcher) -> Vec<(&'static str, Lane)> {
+pub fn faults(deployment: &dyn Deployment, launcher: &dyn Launcher) -> Vec<(&'static str, Layer)> {
     let mut faults = deployment.faults();
-    faults.extend([RESTART, FREE].map(|name| (name, Lane::Client)));
+    faults.extend([RESTART, FREE].map(|name| (name, Layer::Client)));
     if launcher.has_processes() {
-        faults.extend([PAUSE, KILL].map(|name| (name, Lane::Client)));
+        faults.extend([PAUSE, KILL].map(|name| (name, Layer::Client)));
     }
     faults
 }
@@ -143,10 +143,10 @@ struct Nemesis<'a> {
 
 impl Nemesis<'_> {
     /// Injects a subset of the faults. Half of the seeds inject one at a time with long rests, so
-    /// that little is excused. The others overlap the lanes.
+    /// that little is excused. The others overlap the layers.
     ///
     /// Two faults come first, and rotate with the seed, so that consecutive seeds soon reach all.
-    async fn run(&self, faults: &[(&'static str, Lane)]) {
+    async fn run(&self, faults: &[(&'static str, Layer)]) {
         let dice = Dice::new(!self.plan.seed);
         let percent = dice.pick(&[5, 15, 40]);
         let turn = usize::try_from(self.plan.seed % (1 << 30)).unwrap() * 2;
@@ -160,25 +160,23 @@ impl Nemesis<'_> {
         let enabled = faults.iter().filter(|one| dice.chance(percent) || first.contains(&one.0));
         let enabled: Vec<_> = enabled.collect();
         self.clients.wait_for_first_locks().await;
-        let of_lane = |lane: Option<Lane>| -> Vec<&str> {
-            let faults = enabled.iter().filter(|fault| lane.is_none_or(|lane| lane == fault.1));
+        let of_layer = |layer: Option<Layer>| -> Vec<&str> {
+            let faults = enabled.iter().filter(|fault| layer.is_none_or(|layer| layer == fault.1));
             faults.map(|fault| fault.0).collect()
         };
         if dice.chance(50) {
-            self.run_lane(of_lane(None), &first, dice.fork(), &[30, 120, 160]).await;
+            self.run_layer(of_layer(None), &first, dice.fork(), &[30, 120, 160]).await;
         } else {
-            let lanes = [Lane::Server, Lane::Network, Lane::Client].map(Some);
-            join_all(
-                lanes.map(|lane| {
-                    self.run_lane(of_lane(lane), &first, dice.fork(), &[0, 10, 50, 120])
-                }),
-            )
+            let layers = [Layer::Server, Layer::Network, Layer::Client].map(Some);
+            join_all(layers.map(|layer| {
+                self.run_layer(of_layer(layer), &first, dice.fork(), &[0, 10, 50, 120])
+            }))
             .await;
         }
     }
 
     /// `rests` are the possible pauses after a fault, in percent of the TTL.
-    async fn run_lane(&self, names: Vec<&str>, first: &[&str], dice: Dice, rests: &[u32]) {
+    async fn run_layer(&self, names: Vec<&str>, first: &[&str], dice: Dice, rests: &[u32]) {
         let (ttl, end) = (self.plan.ttl, Instant::now() + self.plan.length);
         let mut first = first.iter().copied().filter(|name| names.contains(name));
         let mut rest = ttl / 10 + dice.up_to(ttl / 2);

@@ -4,7 +4,7 @@ use std::{cell::Cell, thread, time::Duration};
 
 use futures::{FutureExt, future::LocalBoxFuture};
 use quorumlock::conformance::chaos::{
-    Deployment, Effect, Lane, Plan, Profile, Setting, Stage,
+    Deployment, Effect, Layer, Plan, Profile, Setting, Stage,
     workload::{Dice, Role},
 };
 use sqlx::{Connection, Executor, MySqlConnection};
@@ -242,8 +242,8 @@ impl Deployment for MariaDb {
         Profile::new("mariadb", 1, self.plan.ttl)
     }
 
-    fn faults(&self) -> Vec<(&'static str, Lane)> {
-        FAULTS.map(|name| (name, Lane::Server)).into_iter().chain(network::faults()).collect()
+    fn faults(&self) -> Vec<(&'static str, Layer)> {
+        FAULTS.map(|name| (name, Layer::Server)).into_iter().chain(network::faults()).collect()
     }
 
     fn inject<'a>(&'a self, name: &'a str, stage: &'a Stage<'a>) -> LocalBoxFuture<'a, ()> {

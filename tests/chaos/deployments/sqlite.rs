@@ -4,7 +4,7 @@ use std::{fs, path::PathBuf, time::Duration};
 
 use futures::{FutureExt, future::LocalBoxFuture};
 use quorumlock::conformance::chaos::{
-    Deployment, Effect, Lane, Plan, Profile, Setting, Stage, workload::Role,
+    Deployment, Effect, Layer, Plan, Profile, Setting, Stage, workload::Role,
 };
 use sqlx::{
     ConnectOptions, Connection, Executor, SqliteConnection, raw_sql, sqlite::SqliteConnectOptions,
@@ -125,8 +125,8 @@ impl Deployment for Sqlite {
         Profile { has_local_quarantine: true, ..Profile::new("sqlite", 1, self.ttl) }
     }
 
-    fn faults(&self) -> Vec<(&'static str, Lane)> {
-        FAULTS.map(|name| (name, Lane::Server)).into()
+    fn faults(&self) -> Vec<(&'static str, Layer)> {
+        FAULTS.map(|name| (name, Layer::Server)).into()
     }
 
     fn inject<'a>(&'a self, name: &'a str, stage: &'a Stage<'a>) -> LocalBoxFuture<'a, ()> {

@@ -17,7 +17,7 @@ use quorumlock::{
         Effect::{
             Latency, LostLocks, LostRecords, PausedLeader, Reordering, Stall, UndetectedLoss,
         },
-        Lane, Plan, Profile, Setting, Stage,
+        Layer, Plan, Profile, Setting, Stage,
         workload::Role,
     },
     etcd::etcd_client::AlarmAction,
@@ -240,8 +240,8 @@ impl Deployment for Etcd {
         Profile { quarantine: Duration::ZERO, expiry, ..usual }
     }
 
-    fn faults(&self) -> Vec<(&'static str, Lane)> {
-        FAULTS.into_iter().map(|name| (name, Lane::Server)).chain(network::faults()).collect()
+    fn faults(&self) -> Vec<(&'static str, Layer)> {
+        FAULTS.into_iter().map(|name| (name, Layer::Server)).chain(network::faults()).collect()
     }
 
     fn inject<'a>(&'a self, name: &'a str, stage: &'a Stage<'a>) -> LocalBoxFuture<'a, ()> {

@@ -12,7 +12,7 @@ use futures::{FutureExt, future::LocalBoxFuture};
 use quorumlock::conformance::chaos::{
     Deployment,
     Effect::{self, LostLocks, LostRecords, Quarantine, Stall},
-    Lane, Plan, Profile, Setting, Stage,
+    Layer, Plan, Profile, Setting, Stage,
     workload::Role,
 };
 use tokio::{task::spawn_blocking, time::sleep};
@@ -186,8 +186,8 @@ impl<T: Topology> Deployment for Failover<T> {
         Profile::new(T::NAME, 1, self.ttl)
     }
 
-    fn faults(&self) -> Vec<(&'static str, Lane)> {
-        COMMON_FAULTS.iter().chain(T::FAULTS).map(|name| (*name, Lane::Server)).collect()
+    fn faults(&self) -> Vec<(&'static str, Layer)> {
+        COMMON_FAULTS.iter().chain(T::FAULTS).map(|name| (*name, Layer::Server)).collect()
     }
 
     fn inject<'a>(&'a self, name: &'a str, stage: &'a Stage<'a>) -> LocalBoxFuture<'a, ()> {

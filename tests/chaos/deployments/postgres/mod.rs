@@ -13,7 +13,7 @@ mod operations;
 
 use futures::future::LocalBoxFuture;
 use quorumlock::conformance::chaos::{
-    Deployment, Effect, Lane, Plan, Profile, Setting, Stage,
+    Deployment, Effect, Layer, Plan, Profile, Setting, Stage,
     workload::{Dice, Role},
 };
 
@@ -86,9 +86,9 @@ impl Deployment for Database {
         Profile::new("postgres", 1, self.plan.ttl)
     }
 
-    fn faults(&self) -> Vec<(&'static str, Lane)> {
-        let faults = SERVER_FAULTS.into_iter().map(|name| (name, Lane::Server));
-        faults.chain([("fleet admit", Lane::Client)]).chain(network::faults()).collect()
+    fn faults(&self) -> Vec<(&'static str, Layer)> {
+        let faults = SERVER_FAULTS.into_iter().map(|name| (name, Layer::Server));
+        faults.chain([("fleet admit", Layer::Client)]).chain(network::faults()).collect()
     }
 
     fn inject<'a>(&'a self, name: &'a str, stage: &'a Stage<'a>) -> LocalBoxFuture<'a, ()> {

@@ -1,7 +1,7 @@
 //! Independent Redis masters: one, three or five processes, one that is also a cache, or containers.
 //!
 //! A client reaches a [`Node`] through a [`Proxy`]. All faults that send commands to a node are in
-//! one lane, so they find it running.
+//! one layer, so they find it running.
 
 mod docker;
 mod acl;
@@ -16,7 +16,7 @@ use std::{cell::Cell, env, time::Duration};
 
 use futures::future::LocalBoxFuture;
 use quorumlock::conformance::chaos::{
-    Deployment, Effect, Lane, Plan, Profile, Setting, Stage,
+    Deployment, Effect, Layer, Plan, Profile, Setting, Stage,
     workload::{Dice, Role},
 };
 use tempfile::TempDir;
@@ -189,7 +189,7 @@ impl Deployment for Masters {
         Profile::new(self.name, self.nodes.len(), self.ttl)
     }
 
-    fn faults(&self) -> Vec<(&'static str, Lane)> {
+    fn faults(&self) -> Vec<(&'static str, Layer)> {
         let (is_cache, is_single) = (self.name == EVICTING, self.nodes.len() == 1);
         let faults = [
             ("freeze", true),
@@ -210,8 +210,8 @@ impl Deployment for Masters {
             ("missing INFO fields", is_single),
         ];
         let faults = faults.into_iter().filter(|(_, applies)| *applies);
-        let faults = faults.map(|(name, _)| (name, Lane::Server));
-        faults.chain([("fleet admit", Lane::Client)]).chain(network::faults()).collect()
+        let faults = faults.map(|(name, _)| (name, Layer::Server));
+        faults.chain([("fleet admit", Layer::Client)]).chain(network::faults()).collect()
     }
 
     fn inject<'a>(&'a self, name: &'a str, stage: &'a Stage<'a>) -> LocalBoxFuture<'a, ()> {

@@ -64,7 +64,7 @@ impl Excuse {
             Self::ForcedRelease => guarantees("An operator deletes a lock's key."),
             Self::LongStall => guarantees("that is shorter than half the TTL"),
             Self::NotReclaimable => {
-                guarantees("The exception is a node on which it [cannot restore its key]")
+                guarantees("This requires that the holder [can restore its key]")
             }
             Self::KeyMissingElsewhere => {
                 guarantees("The node had not granted the lock to this holder.")
@@ -72,9 +72,7 @@ impl Excuse {
             Self::Outage => guarantees("Once faults and quarantine have ended"),
             Self::Quarantine => guarantees("A node that may have lost data no longer counts."),
             Self::RevivedTicket => guarantees("A used ticket can become valid again after"),
-            Self::UndoneTooLate => {
-                guarantees("the client takes more than one TTL to put the ticket back")
-            }
+            Self::UndoneTooLate => guarantees("the client cannot undo it within one TTL"),
             Self::LostRecords => jobs("All nodes lose the record, or a failover promotes a server"),
             Self::NotRecorded => {
                 jobs("The process crashes, or loses the lock, between finishing the job")
@@ -82,7 +80,7 @@ impl Excuse {
             Self::PauseNotRead => jobs("Each running replica caches whether a job is paused."),
             Self::ExpiringKey => guarantees("In these cases, a key instead expires one TTL after"),
             Self::ReleasedClient => ("upgrading.md", "Clients of 0.1.3 keep their known faults"),
-            Self::OldAcl => ("backends/redis.md", "can neither free locks nor resume tickets"),
+            Self::OldAcl => ("backends/redis.md", "`force_release` and `resume` fail"),
         }
     }
 }

@@ -102,10 +102,14 @@ async fn a_frozen_node_costs_its_timeout_once_and_votes_again_when_it_is_back() 
         |outcome: &NodeOutcome| *outcome == NodeOutcome::Failed(NodeFailure::Unresponsive);
     assert_eq!(indices(&no_quorum(&error).nodes, is_unresponsive), [0, 1]);
 
+    // A node only catches up on the releases that its driver has already received.
+    let are_pending = || [0, 1].iter().all(|n| node(&locker, *n).owed_releases == 1);
+    eventually("the releases to be pending", HALF_TTL, are_pending);
     fleet[0].thaw();
     fleet[1].thaw();
     eventually("both to vote again", HALF_TTL, || all_vote(&locker));
-    assert!(no_keys([&fleet[0], &fleet[1]]), "a node that votes has caught up");
+    let keys = [fleet[0].keys(), fleet[1].keys()].concat();
+    assert!(keys.is_empty(), "a node that votes has caught up: {keys:?}");
     locker.try_acquire("b").await.unwrap().release().await.unwrap();
     wait_until_clean(&locker, &fleet, HALF_TTL);
 }

@@ -72,7 +72,9 @@ impl Excuse {
             Self::Outage => guarantees("Once faults and quarantine have ended"),
             Self::Quarantine => guarantees("A node that may have lost data no longer counts."),
             Self::RevivedTicket => guarantees("A used ticket can become valid again after"),
-            Self::UndoneTooLate => guarantees("the client cannot undo it within one TTL"),
+            Self::UndoneTooLate => {
+                guarantees("cannot roll back the unfinished call within one TTL")
+            }
             Self::LostRecords => jobs("All nodes lose the record, or a failover promotes a server"),
             Self::NotRecorded => {
                 jobs("The process crashes, or loses the lock, between finishing the job")

@@ -31,8 +31,8 @@
 //! - **Failovers**: replication is asynchronous, so a promoted replica may lack recent values and
 //!   fences.
 //! - **Eviction**: use `noeviction` or a `volatile-` policy. An `allkeys-` policy evicts fences.
-//! - **Manual changes**: do not delete the fence, set a TTL on it or bypass it. Renaming or
-//!   restoring a value does not move its fence.
+//! - **Manual changes**: do not delete the fence while a stale writer may exist, and never set a TTL
+//!   on it or bypass it. Renaming or restoring a value does not move its fence.
 //!
 //! # Cluster
 //!

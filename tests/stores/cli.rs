@@ -80,7 +80,18 @@ async fn subcommands_work_on_sqlite() {
 }
 
 #[tokio::test]
-async fn verify_all_passes_and_cleans_up_on_sqlite() {
+async fn verify_all_limits_its_connections_on_mysql() {
+    let server = MySql::start();
+    let args = ["verify", "--all", "--clients", "5"];
+    let refused = command(&server.url(), &args).output().await.unwrap();
+    assert_eq!(refused.status.code(), Some(64), "{refused:?}");
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("at most 4"), "{refused:?}");
+}
+
+#[tokio::test]
+async fn verify_all_cleans_up_after_a_hangup_on_sqlite() {
+    // With a handler here, the child cannot inherit an ignored SIGHUP, as it would under `nohup`.
+    let _handler = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::hangup()).unwrap();
     let file = File::new();
     let url = file.url();
     let mut verify = command(&url, &["verify", "--all", "--ttl", "5s", "--duration", "2m"]);
@@ -92,7 +103,7 @@ async fn verify_all_passes_and_cleans_up_on_sqlite() {
         }
     };
     timeout(LIMIT * 3, records).await.unwrap();
-    kill_process(Pid::from_raw(verify.id().unwrap().try_into().unwrap()).unwrap(), Signal::TERM)
+    kill_process(Pid::from_raw(verify.id().unwrap().try_into().unwrap()).unwrap(), Signal::HUP)
         .unwrap();
     let ended = verify.wait_with_output().await.unwrap();
     let report = String::from_utf8_lossy(&ended.stdout);

@@ -99,6 +99,12 @@ pub struct Plan {
 }
 
 impl Plan {
+    /// Returns the pause between a client's probes, which measure availability.
+    #[must_use]
+    pub fn probe_pause(&self) -> Duration {
+        self.pause.clamp(Duration::from_millis(500), Duration::from_secs(2))
+    }
+
     /// Returns the plan of a seed. Three in five have the default setting, and the rest one of `settings`.
     pub fn draw(seed: u64, settings: &[Setting]) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);

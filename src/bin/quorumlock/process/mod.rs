@@ -15,7 +15,7 @@ mod program;
 pub(crate) use self::{
     job::Job,
     program::check_command,
-    signals::{Signals, exit_by_interrupt},
+    signals::{Signals, exit_by_interrupt, not_ignored},
     tree::is_ancestor,
     watcher::watch,
 };

@@ -135,7 +135,9 @@ fn forwarded() -> impl Iterator<Item = Signal> {
 }
 
 /// Removes the signals that this process ignores. Removes none without `/proc`.
-fn not_ignored(signals: impl IntoIterator<Item = Signal>) -> impl Iterator<Item = Signal> {
+pub(crate) fn not_ignored(
+    signals: impl IntoIterator<Item = Signal>,
+) -> impl Iterator<Item = Signal> {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let set = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     let set = set.and_then(|set| u64::from_str_radix(set.trim(), 16).ok()).unwrap_or(0);

@@ -1,7 +1,5 @@
 //! The recipes that take locks. Each function but `probe` is one step, which its task repeats.
 
-use std::time::Duration;
-
 use futures::future::join_all;
 use tokio::time::sleep;
 
@@ -28,7 +26,7 @@ pub(super) async fn probe(client: &Client) {
         }
         let outcome = result.map_or_else(Outcome::from, |_| Outcome::Ok);
         client.append(Event::Returned { call, since, outcome });
-        sleep(client.plan().pause.clamp(Duration::from_millis(500), Duration::from_secs(2))).await;
+        sleep(client.plan().probe_pause()).await;
     }
 }
 

@@ -25,6 +25,7 @@ use crate::{
         failure::{Failure, note},
         show::write,
     },
+    process::not_ignored,
     settings::servers::Fleet,
 };
 
@@ -67,12 +68,22 @@ pub(crate) async fn verify(fleet: &Fleet, verify: Verify) -> Result<End, Failure
 }
 
 /// SIGINT and SIGTERM, which end the test early.
-struct Signals([Signal; 2]);
+struct Signals(Vec<Signal>);
 
 impl Signals {
     fn listen() -> Result<Self, Failure> {
-        let listen = |kind| signal(kind).map_err(|error| Failure::new(End::Usage, &error));
-        Ok(Self([listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?]))
+        Self(Vec::new()).with(SignalKind::interrupt())?.with(SignalKind::terminate())
+    }
+
+    /// Adds SIGHUP, unless it is ignored.
+    fn with_hangup(self) -> Result<Self, Failure> {
+        let is_ignored = not_ignored([rustix::process::Signal::HUP]).next().is_none();
+        if is_ignored { Ok(self) } else { self.with(SignalKind::hangup()) }
+    }
+
+    fn with(mut self, kind: SignalKind) -> Result<Self, Failure> {
+        self.0.push(signal(kind).map_err(|error| Failure::new(End::Usage, &error))?);
+        Ok(self)
     }
 
     async fn recv(&mut self) {

@@ -10,6 +10,9 @@ use crate::exit::End;
 /// A longer outage at the end is inconclusive, because violations tend to appear during recovery.
 const MAX_FINAL_OUTAGE: Duration = Duration::from_secs(1);
 
+/// A probe that is pending for longer counts as an outage, because a hung server fails no call.
+const MAX_PROBE_TIME: Duration = Duration::from_secs(2);
+
 #[derive(Default)]
 pub(super) struct Report {
     grants: u64,
@@ -19,6 +22,8 @@ pub(super) struct Report {
     largest_tokens: BTreeMap<String, FencingToken>,
     /// The start of the current outage of each client that has one.
     failing_since: BTreeMap<usize, Duration>,
+    /// When each client's next probe is due to start.
+    next_probes: BTreeMap<usize, Duration>,
     longest_outage: Duration,
     latencies: Vec<Duration>,
 }
@@ -62,28 +67,34 @@ impl Report {
         }
     }
 
+    pub(super) fn expect_probe(&mut self, client: usize, at: Duration) {
+        self.next_probes.insert(client, at);
+    }
+
     pub(super) fn longest_outage(&self, now: Duration) -> Duration {
         self.longest_outage.max(self.current_outage(now).unwrap_or_default())
     }
 
     pub(super) fn current_outage(&self, now: Duration) -> Option<Duration> {
-        self.failing_since.values().map(|since| now.saturating_sub(*since)).max()
+        let age = |since: &Duration| now.saturating_sub(*since);
+        let overdue = self.next_probes.values().map(age).filter(|age| *age > MAX_PROBE_TIME);
+        self.failing_since.values().map(age).chain(overdue).max()
     }
 
     pub(super) fn verdict(&self, now: Duration) -> (End, &'static str) {
-        self.verdict_of(self.overlaps > 0 || self.token_order_violations > 0, self.grants, now)
+        self.verdict_of(self.overlaps > 0 || self.token_order_violations > 0, self.grants > 0, now)
     }
 
     /// Combines the probes with the results of the checks.
     pub(super) fn verdict_of(
         &self,
         has_violation: bool,
-        grants: u64,
+        has_tested: bool,
         now: Duration,
     ) -> (End, &'static str) {
         if has_violation {
             (End::Exited(1), "failed")
-        } else if grants == 0 || self.current_outage(now) > Some(MAX_FINAL_OUTAGE) {
+        } else if !has_tested || self.current_outage(now) > Some(MAX_FINAL_OUTAGE) {
             (End::NoQuorum, "inconclusive")
         } else {
             (End::Exited(0), "passed")
@@ -92,7 +103,7 @@ impl Report {
 
     pub(super) fn progress(&self, now: Duration) -> String {
         let Self { grants, overlaps, lost_locks, .. } = self;
-        let state = if self.failing_since.is_empty() { "available" } else { "UNAVAILABLE" };
+        let state = if self.current_outage(now).is_none() { "available" } else { "UNAVAILABLE" };
         format!(
             "{}s: {state}; grants {grants}, overlaps {overlaps}, lost locks {lost_locks}",
             now.as_secs()
@@ -175,6 +186,20 @@ mod tests {
         assert!(report.render(ms(500), true).contains(r#""unavailable_at_end_ms": 500.0"#));
         report.probed(0, ms(2000), ms(2001), true);
         assert_eq!(report.verdict(ms(4000)).1, "passed");
+    }
+
+    #[test]
+    fn probe_that_hangs_is_an_outage() {
+        let ms = Duration::from_millis;
+        let mut report = Report::default();
+        report.granted("a", FencingToken::new(1), false);
+        report.expect_probe(0, ms(1000));
+        assert_eq!(report.verdict(ms(3000)).1, "passed");
+        assert_eq!(report.verdict(ms(3001)).1, "inconclusive");
+        report.probed(0, ms(1000), ms(5000), true);
+        report.expect_probe(0, ms(6000));
+        assert_eq!(report.verdict(ms(6000)).1, "passed");
+        assert_eq!(report.longest_outage(ms(6000)), ms(4000));
     }
 
     #[test]

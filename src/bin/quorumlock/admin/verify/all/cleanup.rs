@@ -10,9 +10,10 @@ use quorumlock::{
     AcquireError, Locker,
     conformance::chaos::{Event, History, Plan, Recipe},
 };
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
-const TIMEOUT: Duration = Duration::from_secs(20);
+const MIN_TIMEOUT: Duration = Duration::from_secs(20);
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const CONCURRENT_DELETIONS: usize = 8;
 const JOBS: [Recipe; 2] = [Recipe::Schedule, Recipe::Triggers];
 
@@ -33,8 +34,8 @@ pub(super) async fn remove_leftovers(locker: &Locker, history: &History) -> bool
             }));
         }
     }
-    let remove = async {
-        for (name, holder) in locker.holders_of(tickets).await? {
+    let remove = async || {
+        for (name, holder) in locker.holders_of(tickets.clone()).await? {
             locker.force_release(&name, &holder).await?;
         }
         for job in JOBS.map(|job| history.plan.lock(job)) {
@@ -45,9 +46,19 @@ pub(super) async fn remove_leftovers(locker: &Locker, history: &History) -> bool
         // A deletion fails while one Redis node is down, but still clears the other nodes.
         let deletions = stream::iter(&records).map(|key| locker.delete_completion(key));
         let deleted: Vec<_> = deletions.buffer_unordered(CONCURRENT_DELETIONS).collect().await;
-        Ok::<_, AcquireError>(deleted.iter().all(Result::is_ok))
+        deleted.into_iter().try_for_each(|result| result.map(drop))
     };
-    matches!(timeout(TIMEOUT, remove).await, Ok(Ok(true)))
+    let retry = async {
+        loop {
+            let result: Result<(), AcquireError> = remove().await;
+            if !result.as_ref().is_err_and(AcquireError::is_retryable) {
+                return result.is_ok();
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    };
+    // Removing a job takes its lock, so it may have to wait for a quarantine.
+    timeout(MIN_TIMEOUT.max(history.plan.ttl.saturating_mul(2)), retry).await.unwrap_or(false)
 }
 
 pub(super) fn advice(plan: &Plan) -> String {
@@ -56,4 +67,27 @@ pub(super) fn advice(plan: &Plan) -> String {
         "the cleanup did not finish on every server. Locks and tickets expire by themselves. If \
          `quorumlock jobs` lists {scheduled} or {triggered}, run `quorumlock jobs remove` for them"
     )
+}
+
+#[cfg(all(test, feature = "sim"))]
+mod tests {
+    use quorumlock::{conformance::chaos::Profile, sim::SimCluster};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn cleanup_outlasts_an_outage_of_one_ttl() {
+        let (cluster, ttl) = (SimCluster::new(1), Duration::from_secs(30));
+        let builder = Locker::builder().new_fleet().wait_timeout(Duration::from_secs(1));
+        let locker = builder.sim_client(&cluster.client()).connect().await.unwrap();
+        let plan = Plan { ttl, ..Plan::with_all_recipes(0) };
+        let history = History { profile: Profile::new("test", 1, ttl), plan, entries: vec![] };
+        cluster.freeze(0);
+        assert!(!remove_leftovers(&locker, &history).await);
+        let recover = async {
+            sleep(ttl).await;
+            cluster.thaw(0);
+        };
+        assert!(tokio::join!(remove_leftovers(&locker, &history), recover).0);
+    }
 }

@@ -34,11 +34,19 @@ use crate::{
 
 /// Bounds the memory for the history, and the time to check it.
 const MAX_DURATION: Duration = Duration::from_secs(3600);
+/// Each client can open 17 connections, and a server accepts 151 by default.
+const MAX_MYSQL_CLIENTS: u8 = 4;
 
 pub(super) async fn verify(fleet: &Fleet, verify: &Verify) -> Result<End, Failure> {
     if verify.duration.is_zero() || verify.duration > MAX_DURATION {
         let why = "with --all, --duration must be greater than zero and at most 1h";
         return Err(Failure::new(End::Usage, why));
+    }
+    if fleet.is_mysql() && verify.clients > MAX_MYSQL_CLIENTS {
+        let why = format!(
+            "with --all, --clients must be at most {MAX_MYSQL_CLIENTS} on MySQL, or the test could use up the server's connections"
+        );
+        return Err(Failure::new(End::Usage, &why));
     }
     // The workload's clients connect lazily, so this one reports invalid settings. It also cleans up.
     let operator = fleet.connect_with(|builder| builder.ttl(verify.ttl)).await?;
@@ -57,7 +65,8 @@ async fn test(fleet: &Fleet, verify: &Verify, operator: &Locker) -> Result<End, 
     let builders = RefCell::new(builders?);
     let plan = plan(verify, scratch_prefix(slice::from_ref(operator)).await);
     let profile = Profile::new("quorumlock verify", operator.nodes().len(), verify.ttl);
-    let mut signals = Signals::listen()?;
+    // A closed terminal must not leave the jobs behind.
+    let mut signals = Signals::listen()?.with_hangup()?;
     let next_builder = || builders.borrow_mut().pop().unwrap_or_else(Locker::builder);
     let monitor = Monitor::new(InProcess::new(next_builder));
 

@@ -28,12 +28,14 @@ pub(super) struct Tally {
 }
 
 impl Tally {
-    fn observe(&mut self, Entry { at, client, event }: &Entry) {
+    fn observe(&mut self, Entry { at, client, event }: &Entry, probe_pause: Duration) {
         let mut is_grant = matches!(event, Event::Granted { .. });
         if let Event::Returned { call: Call::Acquire(Recipe::Probe), since, outcome } = event {
             is_grant = *outcome == Outcome::Ok;
             let [since, at] = [*since, *at].map(Duration::from_micros);
-            self.probes.probed(usize::try_from(*client).unwrap_or_default(), since, at, is_grant);
+            let client = usize::try_from(*client).unwrap_or_default();
+            self.probes.probed(client, since, at, is_grant);
+            self.probes.expect_probe(client, at.saturating_add(probe_pause));
         }
         self.grants = self.grants.saturating_add(is_grant.into());
         if let Event::Ended { hold, is_lost: true } | Event::LostAtRelease { hold } = event {
@@ -86,10 +88,11 @@ impl<L: Launcher> Launcher for Monitor<L> {
 
     fn launch(&self, role: Role, history: UnboundedSender<Entry>) -> Rc<dyn Process> {
         let ((sender, mut entries), tally) = (unbounded_channel(), Rc::clone(&self.tally));
+        let probe_pause = role.plan.probe_pause();
         // The run's `LocalSet` owns the task.
         drop(spawn_local(async move {
             while let Some(entry) = entries.recv().await {
-                tally.borrow_mut().observe(&entry);
+                tally.borrow_mut().observe(&entry, probe_pause);
                 history.send(entry).ok();
             }
         }));

@@ -42,7 +42,8 @@ pub(super) struct Report<'a> {
 
 impl Report<'_> {
     pub(super) fn verdict(&self) -> (End, &'static str) {
-        self.tally.probes.verdict_of(!self.violations().is_empty(), self.tally.grants, self.elapsed)
+        let has_tested = self.untested().len() < FEATURES.len();
+        self.tally.probes.verdict_of(!self.violations().is_empty(), has_tested, self.elapsed)
     }
 
     /// Returns the earliest first.
@@ -134,5 +135,22 @@ impl Report<'_> {
             }
         }
         text
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorumlock::conformance::chaos::{Plan, Profile};
+
+    use super::*;
+
+    #[test]
+    fn probes_alone_are_inconclusive() {
+        let plan = Plan::with_all_recipes(0);
+        let history =
+            &History { profile: Profile::new("test", 1, plan.ttl), plan, entries: vec![] };
+        let tally = &Tally { grants: 2, ..Tally::default() };
+        let report = Report { history, findings: &[], tally, elapsed: Duration::ZERO };
+        assert_eq!(report.verdict(), (End::NoQuorum, "inconclusive"));
     }
 }

@@ -12,8 +12,7 @@ use crate::duration;
 /// fencing tokens increase. This command injects no faults. Ctrl-C ends the test early.
 ///
 /// Exits with status 1 if a check fails, and 69 if no lock was granted or the test ends during an
-/// outage of more than 1 s. An attempt that hangs for over 2 s also counts as an outage. Lost locks
-/// and earlier outages are only reported.
+/// outage of more than 1 s. Lost locks and earlier outages are only reported.
 ///
 /// The report shows overlapping holders, tokens out of order, lost locks, the longest outage of any
 /// client, and uncontended latency. Scratch names start with "quorumlock:verify-".
@@ -40,8 +39,9 @@ pub(crate) struct Verify {
     /// per second. The history is kept in memory and checked at the end. SIGINT, SIGTERM or SIGHUP
     /// ends the test early. A further SIGINT or SIGTERM skips the cleanup and the report.
     ///
-    /// On MySQL, --clients is limited to 4, because each can open 17 connections. An etcd database
-    /// grows by about 50 MB per hour until it is compacted.
+    /// An attempt that hangs for over 2 s counts as an outage. Except on Redis, --clients is limited
+    /// to 4, which can open about 70 connections to MySQL. An etcd database grows by about 50 MB
+    /// per hour until it is compacted.
     ///
     /// Only violations fail the test: two holders, too many permits, a reader beside a writer, a
     /// token out of order, a ticket that resumed twice, or a client that misreported its state.

@@ -119,10 +119,6 @@ impl Fleet {
         is_redis(&self.nodes.join(","))
     }
 
-    pub(crate) fn is_mysql(&self) -> bool {
-        self.nodes.iter().any(|url| node_list::is_mysql(url))
-    }
-
     pub(crate) fn connect_timeout(&self) -> Option<Duration> {
         self.config.connect_timeout
     }
@@ -169,7 +165,7 @@ impl Fleet {
     }
 
     fn track(&self, locker: &Locker) {
-        if self.is_mysql() {
+        if self.nodes.iter().any(|url| node_list::is_mysql(url)) {
             TO_CLOSE.with_borrow_mut(|lockers| lockers.push(locker.clone()));
         }
     }

@@ -22,7 +22,7 @@ pub(super) struct Report {
     largest_tokens: BTreeMap<String, FencingToken>,
     /// The start of the current outage of each client that has one.
     failing_since: BTreeMap<usize, Duration>,
-    /// When each client's next probe is due to start.
+    /// When each client's next probe is due to start. Only `--all` sets this.
     next_probes: BTreeMap<usize, Duration>,
     longest_outage: Duration,
     latencies: Vec<Duration>,
@@ -103,7 +103,7 @@ impl Report {
 
     pub(super) fn progress(&self, now: Duration) -> String {
         let Self { grants, overlaps, lost_locks, .. } = self;
-        let state = if self.current_outage(now).is_none() { "available" } else { "UNAVAILABLE" };
+        let state = if self.failing_since.is_empty() { "available" } else { "UNAVAILABLE" };
         format!(
             "{}s: {state}; grants {grants}, overlaps {overlaps}, lost locks {lost_locks}",
             now.as_secs()

@@ -49,9 +49,7 @@ impl Workload {
         loop {
             let sent = self.started.elapsed();
             let result = locker.try_acquire_fenced(&name).await;
-            let now = self.started.elapsed();
-            self.report.borrow_mut().probed(client, sent, now, result.is_ok());
-            self.report.borrow_mut().expect_probe(client, now.saturating_add(PAUSE));
+            self.report.borrow_mut().probed(client, sent, self.started.elapsed(), result.is_ok());
             if let Err(error) = self.hold(result, Duration::ZERO, PAUSE).await {
                 return error;
             }

@@ -12,7 +12,7 @@ use quorumlock::{
 };
 use tokio::time::{sleep, timeout};
 
-const MIN_TIMEOUT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const CONCURRENT_DELETIONS: usize = 8;
 const JOBS: [Recipe; 2] = [Recipe::Schedule, Recipe::Triggers];
@@ -43,22 +43,24 @@ pub(super) async fn remove_leftovers(locker: &Locker, history: &History) -> bool
                 locker.remove_job(&job).await?;
             }
         }
-        // A deletion fails while one Redis node is down, but still clears the other nodes.
-        let deletions = stream::iter(&records).map(|key| locker.delete_completion(key));
-        let deleted: Vec<_> = deletions.buffer_unordered(CONCURRENT_DELETIONS).collect().await;
-        deleted.into_iter().try_for_each(|result| result.map(drop))
+        Ok::<_, AcquireError>(())
     };
     let retry = async {
         loop {
-            let result: Result<(), AcquireError> = remove().await;
-            if !result.as_ref().is_err_and(AcquireError::is_retryable) {
-                return result.is_ok();
+            match remove().await {
+                Err(error) if error.is_retryable() => sleep(RETRY_PAUSE).await,
+                result => return result.is_ok(),
             }
-            sleep(RETRY_PAUSE).await;
         }
     };
     // Removing a job takes its lock, so it may have to wait for a quarantine.
-    timeout(MIN_TIMEOUT.max(history.plan.ttl.saturating_mul(2)), retry).await.unwrap_or(false)
+    if timeout(TIMEOUT.saturating_add(history.plan.ttl), retry).await != Ok(true) {
+        return false;
+    }
+    // Not retried: a deletion fails while one Redis node is down, but still clears the other nodes.
+    let deletions = stream::iter(&records).map(|key| locker.delete_completion(key));
+    let deleted = deletions.buffer_unordered(CONCURRENT_DELETIONS).collect::<Vec<_>>();
+    timeout(TIMEOUT, deleted).await.is_ok_and(|deleted| deleted.iter().all(Result::is_ok))
 }
 
 pub(super) fn advice(plan: &Plan) -> String {

@@ -34,17 +34,17 @@ use crate::{
 
 /// Bounds the memory for the history, and the time to check it.
 const MAX_DURATION: Duration = Duration::from_secs(3600);
-/// Each client can open 17 connections, and a server accepts 151 by default.
-const MAX_MYSQL_CLIENTS: u8 = 4;
+/// A client can open 17 connections to MySQL and 4 to PostgreSQL, but only one to a Redis node.
+const MAX_CLIENTS_WITHOUT_REDIS: u8 = 4;
 
 pub(super) async fn verify(fleet: &Fleet, verify: &Verify) -> Result<End, Failure> {
     if verify.duration.is_zero() || verify.duration > MAX_DURATION {
         let why = "with --all, --duration must be greater than zero and at most 1h";
         return Err(Failure::new(End::Usage, why));
     }
-    if fleet.is_mysql() && verify.clients > MAX_MYSQL_CLIENTS {
+    if !fleet.is_redis() && verify.clients > MAX_CLIENTS_WITHOUT_REDIS {
         let why = format!(
-            "with --all, --clients must be at most {MAX_MYSQL_CLIENTS} on MySQL, or the test could use up the server's connections"
+            "with --all, --clients must be at most {MAX_CLIENTS_WITHOUT_REDIS} on this backend, to leave connections for its other users"
         );
         return Err(Failure::new(End::Usage, &why));
     }

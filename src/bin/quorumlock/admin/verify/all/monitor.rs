@@ -103,3 +103,18 @@ impl<L: Launcher> Launcher for Monitor<L> {
         self.launcher.has_processes()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn silence_after_a_probe_is_an_outage() {
+        let (mut tally, seconds) = (Tally::default(), Duration::from_secs);
+        let event =
+            Event::Returned { call: Call::Acquire(Recipe::Probe), since: 0, outcome: Outcome::Ok };
+        tally.observe(&Entry { at: 0, client: 1, event }, seconds(1));
+        assert_eq!(tally.probes.current_outage(seconds(2)), None);
+        assert_eq!(tally.probes.current_outage(seconds(5)), Some(seconds(4)));
+    }
+}

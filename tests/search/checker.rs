@@ -290,3 +290,16 @@ fn each_excuse_quotes_the_manual() {
         assert!(fs::read_to_string(path).unwrap().contains(words), "{excuse:?}: {words}");
     }
 }
+
+#[test]
+fn quarantine_does_not_elapse_without_clients() {
+    let restarts = script(3).fault((1_000, 2_000), &[0], &[Quarantine]);
+    let restarts = restarts.fault((5_000, 60_000), &[1], &[Quarantine]);
+    let started = restarts.at(60_000, 3, Event::Started { is_released: false });
+    let failing = (61..71).fold(started.probe(60_000, 3, true), |script, second| {
+        script.probe(second * 1_000, 3, false)
+    });
+    let one_left = failing.at(4_000, 1, Event::Stopping);
+    one_left.violates(&[Rule::FreeLockIsGranted]);
+    one_left.at(4_000, 2, Event::Stopping).violates(&[]);
+}

@@ -80,7 +80,9 @@ impl Faults {
             to += self.quarantine;
             // The quarantine only elapses while a client is connected, and a clock can prolong it.
             for later in self.spans.iter().filter(|later| later.to > span.to) {
+                let is_running = |life: &Life| (life.from..life.to).contains(&later.from);
                 let is_related = later.fault.client.is_some()
+                    || !self.lives.values().any(is_running)
                     || later.fault.nodes.iter().any(|node| span.fault.nodes.contains(node));
                 if is_related && later.from <= to {
                     to = to.max(later.to + self.reconnection + self.quarantine);

@@ -32,6 +32,8 @@ impl Topology for Sentinels {
         let (topology, sentinels) = (&failover.topology, failover.topology.sentinels());
         let (first, count) = (stage.dice.below(3), stage.dice.pick(&[1, 1, 2, 3]));
         let some = || (first..first + count).map(|index| index % 3);
+        // The URL needs one stable address, or a new or paused client could find no sentinel.
+        let movable = first.max(1);
         // A majority of the sentinels must confirm each grant and renewal.
         let begin = || if count > 1 { stage.begin(&[0], &[Stall]) } else { stage.begin(&[], &[]) };
         match name {
@@ -52,7 +54,7 @@ impl Topology for Sentinels {
                 let _fault = begin();
                 some().for_each(|index| sentinels[index].kill());
                 stage.wait().await;
-                if count == 1 && stage.dice.chance(50) {
+                if count == 1 && first == movable && stage.dice.chance(50) {
                     topology.relocate_sentinel(first);
                 } else {
                     some().for_each(|index| topology.restart_sentinel(index));
@@ -66,7 +68,7 @@ impl Topology for Sentinels {
             }
             "sentinel replacement" => {
                 let _fault = stage.begin(&[], &[]);
-                failover.unblocked(move |topology| topology.replace_sentinel(first)).await;
+                failover.unblocked(move |topology| topology.replace_sentinel(movable)).await;
                 failover.unblocked(Self::reset).await;
             }
             _ => panic!("no fault is named {name}"),

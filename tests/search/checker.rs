@@ -303,3 +303,14 @@ fn quarantine_does_not_elapse_without_clients() {
     one_left.violates(&[Rule::FreeLockIsGranted]);
     one_left.at(4_000, 2, Event::Stopping).violates(&[]);
 }
+
+#[test]
+fn slow_network_excuses_a_failed_reclaim_only_with_a_short_ttl() {
+    let flushed = script(1).grant(1_000, A).fault((2_000, 2_000), &[0], &[Quarantine]);
+    let mut lost = flushed.end(3_000, A, true);
+    let slow = |script: &Script| script.clone().fault((1_500, 4_000), &[0], &[Latency]);
+    slow(&lost).violates(&[Rule::HolderSurvives]);
+    lost.0.plan.ttl /= 5;
+    lost.violates(&[Rule::HolderSurvives]);
+    slow(&lost).violates(&[]);
+}

@@ -10,6 +10,9 @@ use super::{
     faults::Span,
 };
 
+/// Restoring a key takes several round trips, which can use up a shorter TTL on a slow network.
+const SLOW_RECLAIM: Micros = 3 * SECOND;
+
 pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
     let has_renewal = facts.history.plan.setting != Setting::WithoutRenewal;
     let check = |hold: &Hold<'_>| {
@@ -35,7 +38,10 @@ fn excuse(facts: &Facts<'_>, hold: &Hold<'_>, lost: Micros) -> Option<Excuse> {
     if is_long && faults.leave_no_quorum(delays()) {
         return Some(Excuse::LongStall);
     }
-    if faults.leave_no_quorum(faults.during(Effect::LostLocks, (hold.since, lost))) {
+    let is_too_slow = facts.ttl < SLOW_RECLAIM
+        && faults.during(Effect::Latency, last_ttl).any(|span| span.affects(hold.client()))
+        && faults.leave_no_quorum(faults.during(Effect::Quarantine, last_ttl));
+    if is_too_slow || faults.leave_no_quorum(faults.during(Effect::LostLocks, (hold.since, lost))) {
         return Some(Excuse::NotReclaimable);
     }
     (faults.broken_assumption(hold.lock, (hold.since, lost)))

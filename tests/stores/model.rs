@@ -86,8 +86,6 @@ pub(crate) struct State {
     /// The store's clock runs fast by this fraction.
     pub(crate) drift: f64,
     pub(crate) calls: usize,
-    /// How much longer a probe takes than other calls.
-    pub(crate) probe_time: Option<Duration>,
     /// If set, writes take this long each, one at a time.
     pub(crate) write_time: Option<Duration>,
     writer_free_at: Option<Instant>,
@@ -377,10 +375,6 @@ impl Store for Model {
     }
 
     async fn probe(&self, probe: &Probe) -> Result<Health> {
-        let probe_time = self.state().probe_time;
-        if let Some(time) = probe_time {
-            sleep(time).await;
-        }
         let is_down = self.state().is_down;
         self.state().needs_probe &= is_down;
         self.begin(None).await?;

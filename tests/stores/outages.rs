@@ -383,21 +383,3 @@ async fn rejected_completion_record_is_retried_at_a_falling_rate() {
     assert!(matches!(result, Ok(Once::Ran(()))), "{result:?}");
     assert!(calls < 100, "{calls} calls");
 }
-
-#[tokio::test(start_paused = true)]
-async fn slow_probe_is_awaited_only_on_a_distant_store() {
-    for (latency, probe_time, expected) in
-        [(MS(300), SECS(8), true), (MS(1), SECS(8), false), (MS(300), HOUR, false)]
-    {
-        let model = Model::default().slower_by(latency);
-        let locker = patient(&model, SECS(10)).await;
-        model.state().probe_time = Some(probe_time);
-        let mut stays_ready = true;
-        for name in names("new", 30) {
-            drop(locker.try_acquire(&name).await.unwrap());
-            sleep(SECOND).await;
-            stays_ready &= locker.is_ready();
-        }
-        assert_eq!(stays_ready, expected, "{latency:?}, {probe_time:?}");
-    }
-}

@@ -7,7 +7,6 @@
 //! wait for queued renewals.
 
 use std::{
-    mem,
     pin::pin,
     sync::{Arc, Weak, atomic::AtomicBool},
     time::Duration,
@@ -40,10 +39,6 @@ pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) const SCAN_TIMEOUT: Duration = Duration::from_secs(50);
 /// How often an operation repeats a write that conflicts, before it fails.
 pub(super) const TRIES: usize = 8;
-/// The round trips that a probe may need, as on a new MySQL connection.
-const PROBE_ROUND_TRIPS: u32 = 50;
-/// The longest duration of a probe, in timeouts.
-const PROBE_TIMEOUTS: u32 = 5;
 
 /// Each class has its own slots, so that a burst or a stall in one cannot crowd out the others.
 #[derive(Clone, Copy)]
@@ -82,8 +77,6 @@ pub(super) struct Calls {
     pub(super) timeout: Duration,
     /// When the latest operation succeeded.
     succeeded: Mutex<Moment>,
-    /// The duration of the latest successful call during a probe's current timeout, or zero.
-    latency: Mutex<Duration>,
     status: Weak<StatusSender>,
     in_flight: Arc<InFlight>,
     acquisitions: Semaphore,
@@ -122,7 +115,6 @@ impl Calls {
             has_granted: AtomicBool::new(false),
             timeout: node_timeout.max(CALL_TIMEOUT),
             succeeded: Mutex::default(),
-            latency: Mutex::default(),
             status: Arc::downgrade(status),
             in_flight,
             acquisitions: slots(),
@@ -235,22 +227,13 @@ impl Calls {
         NodeFailure::Overloaded { in_flight: self.in_flight.busiest() }
     }
 
-    /// Returns `None` after `limit`. A probe can make many round trips, so it gets longer while
-    /// other calls show that the store works but is distant.
+    /// Returns `None` after `limit`.
     pub(super) async fn probe(
         &self,
         probe: &Probe,
         limit: Duration,
     ) -> Option<Result<Health, StoreError>> {
-        let (mut pending, mut reply) = (pin!(self.store.probe(probe)), None);
-        *self.latency.lock() = Duration::ZERO;
-        for timeouts in 1..=PROBE_TIMEOUTS {
-            reply = timeout(limit, &mut pending).await.ok();
-            let needed = mem::take(&mut *self.latency.lock()).saturating_mul(PROBE_ROUND_TRIPS);
-            if reply.is_some() || needed <= limit.saturating_mul(timeouts) {
-                break;
-            }
-        }
+        let reply = timeout(limit, self.store.probe(probe)).await.ok();
         self.retries.record(evidence(reply.as_ref(), false));
         reply
     }
@@ -327,12 +310,7 @@ impl Timed {
         let reply = if self.calls.is_in_process() {
             Ok(call.await)
         } else {
-            let sent = self.calls.clock.now();
-            let reply = timeout(self.limit, call).await;
-            if matches!(reply, Ok(Ok(_))) {
-                *self.calls.latency.lock() = self.calls.clock.now().since(sent);
-            }
-            reply
+            timeout(self.limit, call).await
         };
         self.calls.retries.record(evidence(reply.as_ref().ok(), access == Access::Put));
         let is_write = access != Access::Read;

@@ -301,7 +301,11 @@ fn quarantine_does_not_elapse_without_clients() {
     });
     let one_left = failing.at(4_000, 1, Event::Stopping);
     one_left.violates(&[Rule::FreeLockIsGranted]);
-    one_left.at(4_000, 2, Event::Stopping).violates(&[]);
+    let none_left = one_left.at(4_000, 2, Event::Stopping);
+    none_left.violates(&[]);
+    none_left
+        .at(5_010, 4, Event::Started { is_released: false })
+        .violates(&[Rule::FreeLockIsGranted]);
 }
 
 #[test]
@@ -313,4 +317,14 @@ fn slow_network_excuses_a_failed_reclaim_only_with_a_short_ttl() {
     lost.0.plan.ttl /= 5;
     lost.violates(&[Rule::HolderSurvives]);
     slow(&lost).violates(&[]);
+    lost.fault((1_100, 1_200), &[0], &[Latency]).violates(&[Rule::HolderSurvives]);
+}
+
+#[test]
+fn only_slow_probes_excuse_an_unready_client_on_a_slow_network() {
+    let unready = (2..20).fold(script(1), |script, second| {
+        script.at(second * 1_000, 1, Event::Ready(false)).probe(second * 1_000, 1, true)
+    });
+    unready.clone().fault((1_000, 30_000), &[0], &[Latency]).violates(&[Rule::Readiness]);
+    unready.fault((1_000, 30_000), &[0], &[Latency, SlowProbes]).violates(&[]);
 }

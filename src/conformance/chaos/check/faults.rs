@@ -80,18 +80,23 @@ impl Faults {
             to += self.quarantine;
             // The quarantine only elapses while a client is connected, and a clock can prolong it.
             for later in self.spans.iter().filter(|later| later.to > span.to) {
-                let is_running = |life: &Life| (life.from..life.to).contains(&later.from);
                 let is_related = later.fault.client.is_some()
-                    || !self.lives.values().any(is_running)
                     || later.fault.nodes.iter().any(|node| span.fault.nodes.contains(node));
-                if is_related && later.from <= to {
-                    to = to.max(later.to + self.reconnection + self.quarantine);
+                let resumes = if is_related { Some(later.to) } else { self.next_start(later.from) };
+                if let Some(resumes) = resumes.filter(|_| later.from <= to) {
+                    to = to.max(resumes + self.reconnection + self.quarantine);
                 }
             }
         } else if !span.fault.has(Effect::Stall) && !span.fault.has(Effect::Latency) {
             return None;
         }
         Some(Span { to, ..span.clone() })
+    }
+
+    /// If no client is running at this time, returns when the next one starts.
+    fn next_start(&self, at: Micros) -> Option<Micros> {
+        let starts = self.lives.values().filter(|life| life.to > at).map(|life| life.from);
+        starts.min().filter(|start| *start > at)
     }
 
     pub(super) fn during(&self, effect: Effect, period: Period) -> impl Iterator<Item = &Span> {

@@ -38,9 +38,13 @@ fn excuse(facts: &Facts<'_>, hold: &Hold<'_>, lost: Micros) -> Option<Excuse> {
     if is_long && faults.leave_no_quorum(delays()) {
         return Some(Excuse::LongStall);
     }
+    let is_slow_after = |loss: &&Span| {
+        let slow = faults.during(Effect::Latency, (loss.from, lost));
+        faults.leave_no_quorum(slow.filter(|span| span.affects(hold.client())))
+    };
     let is_too_slow = facts.ttl < SLOW_RECLAIM
-        && faults.during(Effect::Latency, last_ttl).any(|span| span.affects(hold.client()))
-        && faults.leave_no_quorum(faults.during(Effect::Quarantine, last_ttl));
+        && faults
+            .leave_no_quorum(faults.during(Effect::Quarantine, last_ttl).filter(is_slow_after));
     if is_too_slow || faults.leave_no_quorum(faults.during(Effect::LostLocks, (hold.since, lost))) {
         return Some(Excuse::NotReclaimable);
     }

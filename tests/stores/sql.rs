@@ -26,6 +26,8 @@ pub(crate) async fn thousand_locks_survive_a_busy_application(locker: &Locker) {
     let acquire = async |index: u32| locker.acquire(&format!("held-{index}")).await.unwrap();
     let guards: Vec<LockGuard> = stream::iter(0..1_000).map(acquire).buffered(16).collect().await;
     tokio::spawn(async { thread::sleep(SECS(11)) }).await.unwrap();
+    // Renewals go first, so they can delay the burst for long on a busy machine.
+    let locker = locker.with_options(quorumlock::LockOptions::new().wait_timeout(SECS(300)));
     let burst = async |index: u32| drop(locker.acquire(&format!("burst-{index}")).await.unwrap());
     stream::iter(0..1_000).for_each_concurrent(200, burst).await;
     assert_eq!(guards.iter().filter(|guard| guard.is_lost()).count(), 0);

@@ -97,7 +97,12 @@ struct Side {
 impl Side {
     fn start(batch: &str) -> Self {
         let server = Server::start();
-        let load = |text| server.command(&["SCRIPT", "LOAD", text]).into_text().unwrap();
+        let load = |text: &str| {
+            // The time orders one owner's queue entries, so it must be the same on both sides.
+            let text = text.replace("redis.pcall('TIME')", "{'1000', '0'}");
+            assert!(!text.contains("('TIME')"));
+            server.command(&["SCRIPT", "LOAD", &text]).into_text().unwrap()
+        };
         let digests = [batch, Script::Acquire.text(), Script::Release.text()].map(load);
         let mut waiter = server.send(&["SUBSCRIBE", "lock:a/---"]);
         waiter.receive().unwrap();

@@ -233,7 +233,7 @@ impl MariaDb {
                 self.stall(stage, &revoke, &format!("GRANT {right} TO {ACCOUNT}")).await;
             }
             "slow network" => {
-                network::slow_down(stage, &[0], &[&self.proxy], Duration::from_millis(100)).await
+                network::slow_down(stage, &[0], &[&self.proxy], Duration::from_millis(100)).await;
             }
             _ => network::inject(name, stage, &[0], &[&self.proxy]).await,
         }

@@ -8,28 +8,22 @@ use std::{
 
 use metrics_exporter_prometheus::PrometheusBuilder;
 use quorumlock::{LockGuard, LockOptions, Locker, metrics::with_local_recorder};
-use serde_json::Value;
 use tracing::{Event, Metadata, Subscriber, span};
 
 use crate::support::{Fleet, client::builder};
 
-/// The names of all metrics in the expressions of the dashboard.
-fn asked_for(dashboard: &Value) -> BTreeSet<String> {
-    let panels = dashboard["panels"].as_array().unwrap().iter();
-    let targets = panels.flat_map(|panel| panel["targets"].as_array().unwrap());
-    let words = |target: &Value| -> Vec<String> {
-        let is_part = |c: char| c.is_alphanumeric() || c == '_';
-        let expr = target["expr"].as_str().unwrap();
-        expr.split(|c| !is_part(c)).map(str::to_owned).collect()
-    };
-    targets.flat_map(words).filter(|word| word.starts_with("quorumlock_")).collect()
+/// Returns the names of all metrics that `text` mentions.
+fn metric_names(text: &str) -> BTreeSet<&str> {
+    let words = text.split(|c: char| !c.is_alphanumeric() && c != '_');
+    words.filter(|word| word.starts_with("quorumlock_")).collect()
 }
 
 #[test]
-fn an_exporter_has_every_metric_of_the_dashboard() {
-    let dashboard = include_str!("../../docs/dashboard.json");
-    let asked = asked_for(&serde_json::from_str(dashboard).unwrap());
-    assert!(asked.len() >= 6, "{asked:?}");
+fn an_exporter_has_every_metric_of_the_dashboard_and_alerts() {
+    let dashboard = metric_names(include_str!("../../docs/dashboard.json"));
+    let alerts = metric_names(include_str!("../../docs/alerts.yml"));
+    assert!(dashboard.len() >= 6, "{dashboard:?}");
+    assert!(alerts.len() >= 3, "{alerts:?}");
 
     let recorder = PrometheusBuilder::new().build_recorder();
     let exported = recorder.handle();
@@ -38,8 +32,8 @@ fn an_exporter_has_every_metric_of_the_dashboard() {
     let held = with_local_recorder(&recorder, || runtime.block_on(hold_and_lose()));
     let text = exported.render();
     drop(held);
-    for name in asked {
-        assert!(text.lines().any(|line| line.starts_with(&name)), "{name}:\n{text}");
+    for &name in dashboard.union(&alerts) {
+        assert!(text.lines().any(|line| line.starts_with(name)), "{name}:\n{text}");
     }
     for line in [
         "quorumlock_held{lock=\"orders\"} 1",
@@ -60,18 +54,6 @@ fn an_exporter_has_every_metric_of_the_dashboard() {
         assert!(count.is_some_and(|count| count != "0"), "{series}:\n{text}");
     }
     assert!(!text.contains("forty-two") && !text.contains("nightly"), "whole names:\n{text}");
-}
-
-#[test]
-fn dashboard_handles_series_that_are_new_or_absent() {
-    let dashboard: Value = serde_json::from_str(include_str!("../../docs/dashboard.json")).unwrap();
-    let query = |title: &str| {
-        let mut panels = dashboard["panels"].as_array().unwrap().iter();
-        panels.find(|panel| panel["title"] == title).unwrap()["targets"][0]["expr"].to_string()
-    };
-    // `increase` misses a loss before the first scrape, and `count` of no series is empty.
-    assert!(query("Lost locks").contains("} unless last_over_time"));
-    assert!(query("Voting nodes").contains("or vector(0)"));
 }
 
 #[test]

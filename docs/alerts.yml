@@ -1,0 +1,40 @@
+# Prometheus alerting rules for quorumlock. See "Alerts" in operations.md for their limits.
+groups:
+  - name: quorumlock
+    rules:
+      # `increase` needs two samples in its window, so it misses a loss during a scrape gap or before
+      # the first scrape. The second clause finds those: a nonzero counter that is new, or differs
+      # from its last sample before the window. Shutdowns are normal during a deployment.
+      - alert: LockLost
+        expr: |
+          increase(quorumlock_lost_total{reason!="shutdown"}[5m]) > 0
+          or (
+            max_over_time(quorumlock_lost_total{reason!="shutdown"}[5m]) > 0
+            unless
+            max_over_time(quorumlock_lost_total{reason!="shutdown"}[5m])
+              == last_over_time(quorumlock_lost_total{reason!="shutdown"}[1d] offset 5m)
+          )
+        annotations:
+          summary: "{{ $labels.instance }} lost a lock ({{ $labels.lock }}, {{ $labels.reason }})"
+
+      # Copy the next two rules for each job. Replace "billing" with the job's name, and every 26 with
+      # its period plus the longest acceptable delay, in hours.
+
+      # The job existed 26 hours ago and has not succeeded since. The run counter proves the former,
+      # because a replica exports it as soon as it schedules the job. Unlike `for`, the offset is
+      # unaffected by a Prometheus outage.
+      - alert: BillingJobOverdue
+        expr: |
+          group by (name) (last_over_time(quorumlock_job_runs_total{name="billing", outcome="succeeded"}[7d] offset 26h))
+          unless
+          time() - max by (name) (max_over_time(quorumlock_job_last_success_timestamp_seconds{name="billing"}[26h])) <= 26 * 3600
+        annotations:
+          summary: "{{ $labels.name }} has not succeeded for 26 hours"
+
+      # Covers a job that the previous rule has no samples for: it was never scraped, or its replicas
+      # have been gone for more than a week.
+      - alert: BillingJobMissing
+        expr: absent_over_time(quorumlock_job_runs_total{name="billing"}[7d])
+        for: 26h
+        annotations:
+          summary: "No replica exports metrics for {{ $labels.name }}"

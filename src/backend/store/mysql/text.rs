@@ -2,14 +2,15 @@
 //!
 //! The first probe must fit into the connect timeout. These queries must contain no user text.
 
-use sqlx::{Error, Executor, FromRow, MySqlConnection, mysql::MySqlRow};
+use sqlx::{Error, Executor, FromRow, MySql, MySqlConnection, QueryBuilder, mysql::MySqlRow};
 
 /// Returns the last row that the statements select.
 pub(super) async fn fetch_optional<T: for<'r> FromRow<'r, MySqlRow>>(
     connection: &mut MySqlConnection,
     statements: &str,
 ) -> sqlx::Result<Option<T>> {
-    connection.fetch_all(statements).await?.last().map(T::from_row).transpose()
+    let query = QueryBuilder::<MySql>::new(statements);
+    connection.fetch_all(query.sql()).await?.last().map(T::from_row).transpose()
 }
 
 pub(super) async fn fetch_one<T: for<'r> FromRow<'r, MySqlRow>>(

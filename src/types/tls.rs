@@ -16,6 +16,9 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem:
 ///
 /// By default, servers are verified against the system's root certificates and no client certificate is sent.
 ///
+/// Connections use the default rustls `CryptoProvider` if the application has installed one, and ring otherwise. For
+/// post-quantum key exchange, which ring lacks, install another provider before you connect.
+///
 /// # Examples
 ///
 /// ```no_run
@@ -80,9 +83,7 @@ impl TlsOptions {
 
     /// Errors omit the PEM parser's messages, which can quote the private key.
     pub(crate) fn client_config(&self) -> Result<ClientConfig, String> {
-        // `ClientConfig::builder` panics if the application enables a second provider without installing one.
-        let provider = CryptoProvider::get_default()
-            .map_or_else(|| Arc::new(crypto::ring::default_provider()), Arc::clone);
+        let provider = provider();
         let algorithms = provider.signature_verification_algorithms;
         let builder = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
@@ -145,6 +146,20 @@ impl TlsOptions {
             return Err("no system root certificates found; install them or set a CA bundle".into());
         }
         Ok(roots)
+    }
+}
+
+/// Returns the provider that the application has installed, or else ring.
+///
+/// `ClientConfig::builder` would panic if the application enables a second provider without installing one.
+#[allow(
+    deprecated,
+    reason = "rustls 0.23.48 deprecates ring only because it has no post-quantum algorithms"
+)]
+pub(crate) fn provider() -> Arc<CryptoProvider> {
+    match CryptoProvider::get_default() {
+        Some(installed) => Arc::clone(installed),
+        None => Arc::new(crypto::ring::default_provider()),
     }
 }
 

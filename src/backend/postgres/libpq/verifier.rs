@@ -13,7 +13,7 @@ use fred::rustls::{
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
         verify_server_cert_signed_by_trust_anchor, verify_server_name,
     },
-    crypto::{self, CryptoProvider, WebPkiSupportedAlgorithms},
+    crypto::{self, WebPkiSupportedAlgorithms},
     sign::{CertifiedKey, SingleCertAndKey},
     version::TLS13,
 };
@@ -23,6 +23,7 @@ use super::{
     RootSource,
     certificate::{self, Chain},
 };
+use crate::types::tls::provider;
 
 const UNCHECKED_CRL: &str = "cannot check the certificate revocation list in PGSSLCRL, PGSSLCRLDIR or \
     ~/.postgresql/root.crl; to connect without that check, remove the list from this program's environment";
@@ -63,11 +64,6 @@ pub(super) fn verifier(trust: Option<Trust>) -> Result<impl ServerCertVerifier, 
         algorithms: provider().signature_verification_algorithms,
         roots: trust.map(Roots::load).transpose()?,
     })
-}
-
-fn provider() -> Arc<CryptoProvider> {
-    CryptoProvider::get_default()
-        .map_or_else(|| Arc::new(crypto::ring::default_provider()), Arc::clone)
 }
 
 /// Loads a certificate chain and its key, both in PEM format.

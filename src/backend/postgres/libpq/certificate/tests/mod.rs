@@ -8,7 +8,6 @@ mod draft;
 mod edits;
 mod openssl;
 
-use fred::rustls::crypto::ring::default_provider;
 use rcgen::{
     BasicConstraints::{Constrained, Unconstrained},
     CertificateParams, CustomExtension, DnType, ExtendedKeyUsagePurpose, GeneralSubtree, IsCa,
@@ -36,7 +35,7 @@ fn verify(host: &str, has_other_root: bool, edit: Edit) -> Result<(), Certificat
     let middle = middle.signed_by(middle_key, &Issuer::from_params(root, root_key)).unwrap();
     let certificates = [middle.into(), trusted.into()];
     let verify = |intermediates, roots| {
-        let algorithms = default_provider().signature_verification_algorithms.all;
+        let algorithms = crate::types::tls::provider().signature_verification_algorithms.all;
         Chain { intermediates, roots, now: UnixTime::now(), algorithms }
             .verify(leaf.der(), Some(&host.try_into().unwrap()))
     };

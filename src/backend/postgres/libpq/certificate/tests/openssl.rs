@@ -4,7 +4,7 @@
 
 use std::{collections::HashSet, env, fs, time::Duration};
 
-use fred::rustls::{client::danger::ServerCertVerifier, crypto::ring::default_provider};
+use fred::rustls::client::danger::ServerCertVerifier;
 use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 use rustls_pki_types::{CertificateDer, UnixTime};
 
@@ -86,7 +86,7 @@ impl Certificates {
             intermediates: sent,
             roots: bundle,
             now,
-            algorithms: default_provider().signature_verification_algorithms.all,
+            algorithms: crate::types::tls::provider().signature_verification_algorithms.all,
         };
         chain.verify(leaf, None).is_ok() || {
             let roots = Some(pem(bundle).into());

@@ -6,6 +6,7 @@
 //! | Azure Cache for Redis | `INFO` without `loading`; a TLS Cluster that announces IP addresses |
 //! | Redis Cloud | `CROSSSLOT` errors; RESP2 only |
 //! | Serverless services | A constant `run_id`; scripts that need a key |
+//! | Valkey 9.2 | `SCRIPT LOAD` is refused while memory is full |
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -34,6 +35,7 @@ mod cli;
 mod credentials;
 mod eviction;
 mod failover;
+mod full_memory;
 mod passwords;
 mod proxies;
 mod serverless;

@@ -36,6 +36,8 @@ pub(crate) enum Quirk {
     UnknownCommand(&'static str),
     /// A command always arrives while a slow script is running.
     Busy(&'static str),
+    /// A command is refused because memory is full.
+    OutOfMemory(&'static str),
 }
 
 /// Accepts connections until dropped. Each connection lasts until either peer closes it.
@@ -47,7 +49,7 @@ pub(crate) struct Provider {
 
 #[derive(Default)]
 struct State {
-    quirks: Vec<Quirk>,
+    quirks: Mutex<Vec<Quirk>>,
     backend_port: AtomicU16,
     connections: AtomicUsize,
     rejections: AtomicUsize,
@@ -60,7 +62,7 @@ impl Provider {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         let state = Arc::new(State {
-            quirks: quirks.to_vec(),
+            quirks: Mutex::new(quirks.to_vec()),
             backend_port: backend.port().into(),
             ..State::default()
         });
@@ -90,6 +92,11 @@ impl Provider {
         self.state.backend_port.store(backend.port(), SeqCst);
     }
 
+    /// Replaces the quirks, also on existing connections.
+    pub(crate) fn set_quirks(&self, quirks: &[Quirk]) {
+        *self.state.quirks.lock().unwrap() = quirks.to_vec();
+    }
+
     pub(crate) fn connections(&self) -> usize {
         self.state.connections.load(SeqCst)
     }
@@ -115,6 +122,10 @@ impl Drop for Provider {
 }
 
 impl State {
+    fn quirks(&self) -> Vec<Quirk> {
+        self.quirks.lock().unwrap().clone()
+    }
+
     fn serve(&self, client: &TcpStream) -> io::Result<()> {
         let server = TcpStream::connect(("127.0.0.1", self.backend_port.load(SeqCst)))?;
         self.connections.fetch_add(1, SeqCst);
@@ -137,7 +148,7 @@ impl State {
             let words: Vec<String> =
                 command.iter().map(|word| String::from_utf8_lossy(word).into_owned()).collect();
             self.commands.lock().unwrap().push(words.join(" ").to_uppercase());
-            if let Some(error) = self.quirks.iter().find_map(|quirk| quirk.rejection(&words)) {
+            if let Some(error) = self.quirks().iter().find_map(|quirk| quirk.rejection(&words)) {
                 self.rejections.fetch_add(1, SeqCst);
                 command = vec!["ECHO".into(), format!("{REJECTED}{error}").into()];
             }
@@ -175,7 +186,7 @@ impl State {
 
     fn info_line(&self, line: &str) -> String {
         let field = line.split(':').next().unwrap_or_default();
-        self.quirks.iter().find_map(|quirk| quirk.info_line(field)).unwrap_or(line.to_owned())
+        self.quirks().iter().find_map(|quirk| quirk.info_line(field)).unwrap_or(line.to_owned())
     }
 }
 
@@ -210,6 +221,9 @@ impl Quirk {
             }
             Self::Busy(busy) if busy == name => {
                 Some("BUSY Redis is busy running a script".to_owned())
+            }
+            Self::OutOfMemory(refused) if refused == name => {
+                Some("OOM command not allowed when used memory > 'maxmemory'.".to_owned())
             }
             Self::UnknownCommand(unknown) if unknown == name => Some(format!(
                 "ERR unknown command '{name}', with args beginning with: '{}'",

@@ -9,7 +9,7 @@ use fred::{clients::Client, types::Value};
 
 use super::{forbidden::Forbidden, reply::is_transient, socket::request};
 use crate::{
-    backend::redis::protocol::{mirror::Mirroring, script::digest},
+    backend::redis::protocol::mirror::Mirroring,
     types::{Key, NodeFailure},
 };
 
@@ -25,6 +25,7 @@ pub(super) struct Commands {
 /// Whether a connection has loaded the scripts that only some servers need.
 #[derive(Debug, Default)]
 pub(super) struct Loaded {
+    pub(super) mark: AtomicBool,
     pub(super) usage: AtomicBool,
     pub(super) mirror: AtomicBool,
 }
@@ -71,39 +72,5 @@ impl Commands {
     pub(super) async fn get(&self, key: &Key) -> Result<Option<String>, NodeFailure> {
         let value = self.send("GET", &[key.as_str()]).await?;
         Ok((!value.is_null()).then(|| value.into_string().unwrap_or_default()))
-    }
-
-    /// Runs a script, and loads it if the server has not cached it. Proxies need a key even if the
-    /// script uses none.
-    pub(super) async fn eval(
-        &self,
-        text: &str,
-        key: &Key,
-        args: &[&str],
-    ) -> Result<Value, NodeFailure> {
-        self.eval_on(text, &[key], args).await
-    }
-
-    /// As [`eval`](Self::eval), with any number of keys.
-    pub(super) async fn eval_on(
-        &self,
-        text: &str,
-        keys: &[&Key],
-        args: &[&str],
-    ) -> Result<Value, NodeFailure> {
-        let (digest, count) = (digest(text), keys.len().to_string());
-        let keys: Vec<_> = keys.iter().map(|key| key.as_str()).collect();
-        let args = [&[digest.as_str(), &count], &*keys, args].concat();
-        match self.send("EVALSHA", &args).await {
-            Err(NodeFailure::NoScript) => {
-                self.load(text).await?;
-                self.send("EVALSHA", &args).await
-            }
-            reply => reply,
-        }
-    }
-
-    pub(super) async fn load(&self, text: &str) -> Result<(), NodeFailure> {
-        self.send("SCRIPT", &["LOAD", text]).await.map(drop)
     }
 }

@@ -105,6 +105,7 @@ impl Commands {
         info.max = max.map_or(Some(0), |max| fencing_token::number(&max));
         if scope.scripts {
             // The cache may have been flushed.
+            self.loaded.mark.store(false, Ordering::Relaxed);
             self.loaded.usage.store(false, Ordering::Relaxed);
             self.loaded.mirror.store(false, Ordering::Relaxed);
         }
@@ -140,18 +141,6 @@ impl Commands {
             Err(NodeFailure::Rejected { .. }) => Ok(None),
             kept => kept,
         }
-    }
-
-    /// Caches the scripts that show that this server process has had a marker. Earlier releases look
-    /// for the marker script only.
-    async fn record_use(&self, keys: &FleetKeys) -> Result<(), NodeFailure> {
-        if !self.loaded.usage.load(Ordering::Relaxed) {
-            let prefix = keys.prefix.as_str();
-            let (usage, mark) = (script::usage(prefix), Script::Mark.text_for(prefix));
-            futures::try_join!(self.load(&usage), self.load(&mark))?;
-            self.loaded.usage.store(true, Ordering::Relaxed);
-        }
-        Ok(())
     }
 
     /// Returns whether the server has cached the usage script, or a script that writes markers. The

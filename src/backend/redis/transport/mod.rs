@@ -21,6 +21,7 @@ mod discovery;
 mod forbidden;
 mod commands;
 pub(crate) mod write_refusal;
+mod scripts;
 mod subscription;
 mod mirror;
 mod inspect;

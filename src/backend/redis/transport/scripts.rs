@@ -1,0 +1,123 @@
+//! Runs scripts, and keeps them in the server's cache.
+//!
+//! `SCRIPT LOAD` is preferred to `EVAL`, because newer servers evict the scripts that `EVAL` has
+//! cached. Valkey 9.2 refuses `SCRIPT LOAD` while its memory is full, but holders must still renew
+//! and release their locks. Only that refusal leads to `EVAL`.
+
+use std::sync::atomic::Ordering;
+
+use fred::types::Value;
+
+use super::{commands::Commands, write_refusal::is_out_of_memory};
+use crate::{
+    backend::redis::protocol::{
+        FleetKeys,
+        script::{self, Script, digest},
+    },
+    types::{Key, NodeFailure},
+};
+
+impl Commands {
+    /// Runs a script, and loads it if the server has not cached it. Proxies need a key even if the
+    /// script uses none.
+    ///
+    /// Never pass a lock script, because its absence is what reveals a restart.
+    pub(super) async fn eval(
+        &self,
+        text: &str,
+        key: &Key,
+        args: &[&str],
+    ) -> Result<Value, NodeFailure> {
+        self.eval_on(text, &[key], args).await
+    }
+
+    /// As [`eval`](Self::eval), with any number of keys.
+    pub(super) async fn eval_on(
+        &self,
+        text: &str,
+        keys: &[&Key],
+        args: &[&str],
+    ) -> Result<Value, NodeFailure> {
+        let count = keys.len().to_string();
+        let mut parameters = vec![count.as_str()];
+        parameters.extend(keys.iter().map(|key| key.as_str()));
+        parameters.extend(args);
+
+        let digest = digest(text);
+        let by_digest = [&[digest.as_str()], &*parameters].concat();
+        match self.send("EVALSHA", &by_digest).await {
+            Err(NodeFailure::NoScript) => {}
+            reply => return reply,
+        }
+
+        match self.script_load(text).await {
+            Ok(()) => self.send("EVALSHA", &by_digest).await,
+            Err(refusal) if is_out_of_memory(&refusal) => {
+                self.send("EVAL", &[&[text], &*parameters].concat()).await
+            }
+            Err(failure) => Err(failure),
+        }
+    }
+
+    /// Caches a script, which must write nothing if it runs without keys.
+    ///
+    /// Only an inspection that has checked the server's `run_id` may pass a lock script.
+    pub(super) async fn load(&self, text: &str) -> Result<(), NodeFailure> {
+        let refusal = match self.script_load(text).await {
+            Err(refusal) if is_out_of_memory(&refusal) => refusal,
+            result => return result,
+        };
+
+        // Most scripts fail without keys, so only a second call shows whether `EVAL` was accepted.
+        self.run_without_keys("EVAL", text).await?;
+        match self.run_without_keys("EVALSHA", &digest(text)).await {
+            Err(NodeFailure::NoScript) => Err(refusal),
+            result => result,
+        }
+    }
+
+    /// Caches the scripts that show that this server process has had a marker. Earlier releases look
+    /// for the marker script only.
+    pub(super) async fn record_use(&self, keys: &FleetKeys) -> Result<(), NodeFailure> {
+        let prefix = keys.prefix.as_str();
+        futures::try_join!(self.load_usage_script(prefix), self.load_mark_script(prefix)).map(drop)
+    }
+
+    /// This script must never become evictable, so a full server gets it at a later inspection.
+    async fn load_usage_script(&self, prefix: &str) -> Result<(), NodeFailure> {
+        if self.loaded.usage.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+
+        match self.script_load(&script::usage(prefix)).await {
+            Ok(()) => self.loaded.usage.store(true, Ordering::Relaxed),
+            Err(refusal) if is_out_of_memory(&refusal) => {}
+            Err(failure) => return Err(failure),
+        }
+        Ok(())
+    }
+
+    async fn load_mark_script(&self, prefix: &str) -> Result<(), NodeFailure> {
+        if !self.loaded.mark.load(Ordering::Relaxed) {
+            self.load(&Script::Mark.text_for(prefix)).await?;
+            self.loaded.mark.store(true, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
+    async fn script_load(&self, text: &str) -> Result<(), NodeFailure> {
+        self.send("SCRIPT", &["LOAD", text]).await.map(drop)
+    }
+
+    /// Ignores the script's result or error.
+    async fn run_without_keys(
+        &self,
+        command: &'static str,
+        script: &str,
+    ) -> Result<(), NodeFailure> {
+        match self.send(command, &[script, "0"]).await {
+            Ok(_) | Err(NodeFailure::Rejected { .. }) => Ok(()),
+            Err(failure) => Err(failure),
+        }
+    }
+}

@@ -10,10 +10,13 @@ use std::{
 };
 
 use futures::{FutureExt, future::select_all};
-use tokio::{sync::watch, time::Instant};
+use tokio::time::Instant;
 
 use super::capacity::{Class, InFlight};
-use crate::types::{NodeFailure, NodeName};
+use crate::{
+    runtime::watch,
+    types::{NodeFailure, NodeName},
+};
 
 /// The state of a node as seen by this client.
 ///

@@ -2,14 +2,12 @@
 
 use std::sync::{Arc, atomic::AtomicUsize};
 
-use tokio::sync::watch;
-
 use super::{
     capacity::InFlight,
     metrics,
     status::{NodeState, Snapshot, StatusReceiver, Transient},
 };
-use crate::types::NodeName;
+use crate::{runtime::watch, types::NodeName};
 
 /// Dropping it publishes [`NodeState::ShutDown`], also when its runtime ends.
 #[derive(Debug)]

@@ -10,14 +10,14 @@ use std::{
     time::Duration,
 };
 
-use tokio::{
-    sync::watch,
-    time::{sleep, timeout},
-};
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::chaos::ClientId;
-use crate::store::{Entry, Health, Locality, Probe, Profile, Result, Store, StoreError, Stored};
+use crate::{
+    runtime::watch,
+    store::{Entry, Health, Locality, Probe, Profile, Result, Store, StoreError, Stored},
+};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fault {

@@ -1,6 +1,7 @@
 //! Clocks, randomness, timers and tasks.
 
 pub(crate) mod mutex;
+pub(crate) mod watch;
 pub(crate) mod rng;
 #[cfg(feature = "sim")]
 pub(crate) mod gate;

@@ -1,6 +1,7 @@
 //! Runs many schedules, and replays one.
 
 use std::{
+    collections::BTreeMap,
     env, fs,
     hash::{DefaultHasher, Hash, Hasher},
     path::Path,
@@ -137,15 +138,23 @@ fn no_schedule_on_a_store_breaks_a_promise() {
 
 #[test]
 fn same_seed_gives_the_same_history() {
-    let mut digest = DefaultHasher::new();
-    for seed in 0..number("RUNS").map_or(4, |runs| runs.min(20)) {
+    let digests = Mutex::new(BTreeMap::new());
+    for_each_seed(0, number("RUNS").unwrap_or(20), |seed| {
         let history = run(seed).history;
-        history.to_json_lines().hash(&mut digest);
+        let text = history.to_json_lines();
         assert!(history == run(seed).history, "seed {seed}");
-        assert!(History::from_json_lines(&history.to_json_lines()) == Ok(history), "seed {seed}");
-    }
+        assert!(History::from_json_lines(&text) == Ok(history), "seed {seed}");
+        digests.lock().unwrap().insert(seed, digest(&text));
+    });
+
     // A seed that fails in a release build must replay in a debug build, so `.ci/run` compares this line.
-    println!("\ndigest of the histories: {:016x}", digest.finish());
+    println!("\ndigest of the histories: {:016x}", digest(&digests.into_inner().unwrap()));
+}
+
+fn digest(value: &impl Hash) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    value.hash(&mut hasher);
+    hasher.finish()
 }
 
 #[test]

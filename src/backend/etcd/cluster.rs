@@ -16,9 +16,11 @@ use etcd_client::{
     LeaseRevokeResponse, LeaseTimeToLiveResponse, ResponseHeader, StatusResponse, TxnResponse,
     WatchStream,
 };
-use tokio::sync::watch;
 
-use crate::{runtime::Moment, types::NodeName};
+use crate::{
+    runtime::{Moment, watch},
+    types::NodeName,
+};
 
 /// The latest IDs of each member that has replied.
 #[derive(Default)]

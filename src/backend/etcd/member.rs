@@ -8,7 +8,7 @@ use std::{error::Error as _, sync::Arc, time::Duration};
 use etcd_client::{Client, ConnectOptions, Error};
 use tokio::{
     runtime::Handle,
-    sync::{Notify, watch},
+    sync::Notify,
     time::{Instant, timeout},
 };
 use tokio_util::task::AbortOnDropHandle;
@@ -21,7 +21,7 @@ use super::{
 };
 use crate::{
     backend::capacity::InFlight,
-    runtime::{Mutex, MutexGuard, Spawner},
+    runtime::{Mutex, MutexGuard, Spawner, watch},
     types::{NodeFailure, NodeName, NodeOutcome, NodeReport},
 };
 
@@ -130,9 +130,8 @@ impl Member {
             state.login.take_if(|login| matches!(*login.result.borrow(), Some(Err(_))));
             state.login.get_or_insert_with(|| self.log_in()).result.clone()
         };
-        let finished =
-            result.wait_for(Option::is_some).await.ok().and_then(|result| result.clone());
-        finished.unwrap_or(Err(NodeFailure::ShutDown))
+        result.wait_for(Option::is_some).await.ok();
+        result.borrow().clone().unwrap_or(Err(NodeFailure::ShutDown))
     }
 
     /// Starts a login. tonic spawns its connection tasks on the runtime that runs it.

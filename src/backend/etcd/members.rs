@@ -10,7 +10,7 @@ use std::{
 
 use etcd_client::{Client, Error, KeyValue, Txn, TxnOpResponse, TxnResponse};
 use tokio::{
-    sync::{Semaphore, SemaphorePermit, oneshot, watch},
+    sync::{Semaphore, SemaphorePermit, oneshot},
     time::{timeout, timeout_at},
 };
 use tracing::Instrument;
@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     backend::capacity,
-    runtime::{Spawner, due_after},
+    runtime::{Spawner, due_after, watch},
     types::{Answer, NodeFailure, NodeName, NodeOutcome, NodeReport, NodeReports},
 };
 

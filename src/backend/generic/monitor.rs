@@ -7,10 +7,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use tokio::{
-    sync::watch,
-    time::{sleep, timeout},
-};
+use tokio::time::{sleep, timeout};
 use tokio_util::task::TaskTracker;
 
 use super::{
@@ -25,7 +22,7 @@ use crate::{
         status_sender::StatusSender,
         store::{Entry, Health, Probe, StoreError, key::Keys},
     },
-    runtime::Moment,
+    runtime::{Moment, watch},
     types::{NodeFailure, millis},
 };
 

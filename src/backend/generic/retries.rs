@@ -4,13 +4,10 @@
 
 use std::time::Duration;
 
-use tokio::{
-    sync::{Notify, watch},
-    time::timeout,
-};
+use tokio::{sync::Notify, time::timeout};
 
 use super::outage::{Evidence, Outage, RetryKind, pause};
-use crate::runtime::{Clock, Moment, RandomSource};
+use crate::runtime::{Clock, Moment, RandomSource, watch};
 
 pub(super) struct Retries {
     clock: Clock,

@@ -10,10 +10,7 @@ use std::{
     time::Duration,
 };
 
-use tokio::{
-    sync::watch,
-    time::{timeout, timeout_at},
-};
+use tokio::time::{timeout, timeout_at};
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use super::{
@@ -38,7 +35,7 @@ use crate::{
         status_sender::StatusSender,
         store::{Probe, Profile, key::Keys},
     },
-    runtime::{Environment, Moment, Mutex, due_after},
+    runtime::{Environment, Moment, Mutex, due_after, watch},
     types::{Drained, NodeFailure, NodeName, OwnerId, millis},
 };
 

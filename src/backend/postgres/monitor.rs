@@ -11,10 +11,7 @@
 
 use std::{ops::ControlFlow, sync::Arc, time::Duration};
 
-use tokio::{
-    sync::watch,
-    time::{Instant, sleep, timeout},
-};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     pool::{Call, Pool},
@@ -28,7 +25,7 @@ use crate::{
         status::{NodeState, StatusReceiver},
         status_sender::StatusSender,
     },
-    runtime::{Moment, due_after},
+    runtime::{Moment, due_after, watch},
     types::{NodeFailure, OwnerId},
 };
 

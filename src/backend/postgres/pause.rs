@@ -6,11 +6,11 @@
 use std::time::Duration;
 
 use tokio::{
-    sync::{Mutex, watch},
+    sync::Mutex,
     time::{Instant, sleep},
 };
 
-use crate::runtime::{Backoff, RandomSource};
+use crate::runtime::{Backoff, RandomSource, watch};
 
 /// The length of an outage at which the pauses stop growing.
 const RAMP: Duration = Duration::from_secs(10);

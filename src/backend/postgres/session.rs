@@ -6,10 +6,7 @@ use std::{
     time::Duration,
 };
 
-use tokio::{
-    sync::watch,
-    time::{Instant, sleep, timeout},
-};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use super::{
@@ -33,7 +30,7 @@ use crate::{
         status::StatusReceiver,
         status_sender::StatusSender,
     },
-    runtime::Environment,
+    runtime::{Environment, watch},
     types::{Drained, millis},
 };
 

@@ -2,13 +2,13 @@
 
 use std::{convert::Infallible, future::pending, sync::Arc};
 
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 use tokio_util::sync::DropGuard;
 
 use crate::{
     backend::interface::RecordKind,
     client::locker::Locker,
-    runtime::{Moment, Mutex},
+    runtime::{Moment, Mutex, watch},
     types::{
         JobRequest,
         history::History,

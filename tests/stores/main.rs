@@ -20,6 +20,7 @@ mod broken;
 mod protocol;
 mod tickets;
 mod waiting;
+mod wrapper;
 mod cleanup;
 mod outages;
 mod slow;

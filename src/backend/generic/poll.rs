@@ -75,7 +75,11 @@ impl Session {
         if !(self.calls.is_in_process() && self.calls.profile.has_notifications) {
             return None;
         }
+
         let mut changes = Vec::new();
+        if let Some(signal) = &self.calls.profile.changes {
+            changes.push(signal.upgrade()?.next().boxed());
+        }
         for kind in kinds {
             let stored = self.read_entry(*kind, name).await?;
             let left = stored.as_ref().map(Stored::remaining).filter(|left| !left.is_zero());

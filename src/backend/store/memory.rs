@@ -2,16 +2,15 @@
 
 use std::{collections::BTreeMap, fmt, ops::Bound, sync::Arc};
 
-use tokio::sync::watch;
-
 use super::{
+    change_signal::ChangeSignal,
     contract::Store,
     entry::{Entry, Stored},
     error::Result,
     profile::{Locality, Profile},
 };
 use crate::{
-    runtime::{Clock, Moment, Mutex},
+    runtime::{Clock, Moment, Mutex, watch},
     types::fencing_token::floor_at,
 };
 
@@ -54,6 +53,7 @@ struct State {
     last_version: u64,
     /// The absent keys that have waiters. Removing a sender wakes them.
     awaited: BTreeMap<String, watch::Sender<()>>,
+    changes: Arc<ChangeSignal>,
 }
 
 /// A subscription to one key. The last one removes an absent key from [`State::awaited`].
@@ -97,6 +97,10 @@ struct Slot {
 }
 
 impl Slot {
+    fn is_renewed_by(&self, entry: &Entry, now: Moment) -> bool {
+        self.entry == *entry && now.since(self.written) < self.entry.ttl
+    }
+
     fn stored(&self) -> Stored {
         Stored::new(self.entry.clone(), self.version, Clock::Tokio.now().since(self.written))
     }
@@ -122,17 +126,27 @@ impl Store for MemoryStore {
         }
         let floor = floor_at(Clock::System.unix_ms());
         let version = state.last_version.max(floor).saturating_add(1);
-        let (entry, written) = (entry.clone(), Clock::Tokio.now());
         state.last_version = version;
         state.awaited.remove(key);
-        state.slots.insert(key.to_owned(), Slot { entry, version, written, replaced: None });
+
+        let written = Clock::Tokio.now();
+        let slot = Slot { entry: entry.clone(), version, written, replaced: None };
+        let previous = state.slots.insert(key.to_owned(), slot);
+        // Renewals would wake every idle job and watcher for as long as any lock is held.
+        if !previous.is_some_and(|previous| previous.is_renewed_by(entry, written)) {
+            state.changes.notify();
+        }
         Ok(Some(version))
     }
 
     async fn delete(&self, key: &str, expected: u64) -> Result<bool> {
-        let slots = &mut self.0.lock().slots;
-        let is_current = slots.get(key).is_some_and(|slot| slot.version == expected);
-        Ok(is_current && slots.remove(key).is_some())
+        let mut state = self.0.lock();
+        let is_current = state.slots.get(key).is_some_and(|slot| slot.version == expected);
+        if is_current {
+            state.slots.remove(key);
+            state.changes.notify();
+        }
+        Ok(is_current)
     }
 
     async fn list(&self, prefix: &str) -> Result<Vec<(String, Stored)>> {
@@ -157,7 +171,12 @@ impl Store for MemoryStore {
     }
 
     fn profile(&self) -> Profile {
-        Profile { has_notifications: true, locality: Locality::InProcess, ..Profile::new("memory") }
+        Profile {
+            has_notifications: true,
+            locality: Locality::InProcess,
+            changes: Some(Arc::downgrade(&self.0.lock().changes)),
+            ..Profile::new("memory")
+        }
     }
 }
 

@@ -4,6 +4,7 @@
 
 mod entry;
 mod error;
+mod change_signal;
 mod profile;
 pub(crate) mod key;
 mod contract;

@@ -1,11 +1,13 @@
 //! The properties of a store, and the input and output of its health check.
 
 use std::{
-    sync::Arc,
+    sync::{Arc, Weak},
     time::{Duration, SystemTime},
 };
 
 use tokio::sync::Notify;
+
+use super::change_signal::ChangeSignal;
 
 /// The fixed properties of a store. Create it with [`Profile::new`], and then set its fields.
 #[derive(Clone, Debug)]
@@ -29,6 +31,8 @@ pub struct Profile {
     pub inserts_first: bool,
     /// The runtime on which the store is called. Defaults to [`Locality::Shared`].
     pub locality: Locality,
+    /// The signal of the `MemoryStore` that this profile came from.
+    pub(crate) changes: Option<Weak<ChangeSignal>>,
 }
 
 /// How a store relates to the application's runtime.
@@ -60,6 +64,7 @@ impl Profile {
             has_notifications: false,
             inserts_first: false,
             locality: Locality::Shared,
+            changes: None,
         }
     }
 }

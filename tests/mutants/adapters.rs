@@ -8,7 +8,12 @@ use std::{
     process::{Command, Stdio},
 };
 
-use crate::{catalog::Killer, schema::Mutation, source::Source, tree::copy_files};
+use crate::{
+    catalog::Killer,
+    schema::Mutation,
+    source::Source,
+    tree::{copy_dependencies, copy_files},
+};
 
 pub(crate) fn contains(source: &Source) -> bool {
     source.path.starts_with("stores")
@@ -20,6 +25,9 @@ impl Adapters {
     pub(crate) fn new(root: &Path) -> Self {
         let path = root.join("target/mutants/adapters");
         copy_files(root, &path, &[]);
+        if !path.join("target").exists() {
+            copy_dependencies(&root.join("stores/target/debug"), &path.join("target/debug"));
+        }
         Self(path)
     }
 

@@ -5,6 +5,9 @@
 //! | Variable | Effect |
 //! |---|---|
 //! | `MUTANT=a,b` | Runs only these mutants |
+//! | `GROUP=sample` | Runs a fixed sample of the mutants that need no server and no build of their own |
+//! | `GROUP=2/4` | Runs the second of four shards of the library's mutants |
+//! | `GROUP=stores/consul` | Runs the mutants of one adapter crate |
 //! | `SEARCH=1` | Replaces killers that are missing, ineffective or match several tests |
 //! | `SEEDS=n` | Sets the number of schedules that a search tries; 1000 by default |
 //! | `HUNT=1` | Measures the fault search instead, on the mutants in `hunt.toml` |
@@ -32,6 +35,7 @@ mod tree;
 mod runner;
 mod search;
 mod adapters;
+mod selection;
 mod hunt;
 
 use std::{
@@ -50,6 +54,7 @@ use adapters::Adapters;
 use catalog::Killer;
 use runner::{Runner, Trial, in_parallel};
 use schema::Mutation;
+use selection::selection;
 use tree::Tree;
 
 type Failures = Mutex<Vec<String>>;
@@ -126,12 +131,34 @@ fn run_library(
         });
     };
     in_parallel(switched.into_iter(), process);
+    let rebuilt = try_without_build(&runner, rebuilt, killers, failures);
     // Individual builds overwrite the CLI binary, which the baselines need unmodified.
     let filters = rebuilt.iter().filter_map(|mutation| killer(mutation));
     in_parallel(filters.flat_map(|filter| runner.matching(filter)), |test| {
         runner.baseline(&test);
     });
     rebuilt.into_iter().for_each(process);
+}
+
+/// Edits PostgreSQL's schema as the client sends it. Returns the mutants that still need a build,
+/// for example because their test installs the schema itself.
+fn try_without_build<'a>(
+    runner: &Runner,
+    mutations: Vec<&'a Mutation<'a>>,
+    killers: &BTreeMap<String, Killer>,
+    failures: &Failures,
+) -> Vec<&'a Mutation<'a>> {
+    let remaining = Mutex::new(Vec::new());
+    in_parallel(mutations.into_iter(), |mutation| {
+        let trial = Trial { runner, mutation, executables: &runner.shared };
+        match killers.get(&mutation.mutant.name) {
+            Some(killer) if mutation.is_postgres_sql() && trial.check(killer).is_ok() => {
+                report(mutation, failures, || Ok(killer.clone()));
+            }
+            _ => remaining.lock().unwrap().push(mutation),
+        }
+    });
+    remaining.into_inner().unwrap()
 }
 
 fn report(
@@ -155,15 +182,6 @@ fn root() -> &'static Path {
 
 fn is_search() -> bool {
     env::var("SEARCH").is_ok_and(|value| value == "1")
-}
-
-fn selection(mutations: &[Mutation<'_>]) -> Vec<usize> {
-    let Ok(names) = env::var("MUTANT") else { return (0..mutations.len()).collect() };
-    let index = |name: &str| mutations.iter().position(|mutation| mutation.mutant.name == name);
-    names
-        .split(',')
-        .map(|name| index(name).unwrap_or_else(|| panic!("unknown mutant {name}")))
-        .collect()
 }
 
 fn targets(killer: Option<&Killer>) -> BTreeSet<&str> {

@@ -36,11 +36,19 @@ impl<'a> Mutation<'a> {
         Self { mutant, site, is_switched }
     }
 
+    pub(crate) fn is_postgres_sql(&self) -> bool {
+        let path = &self.site.source.path;
+        path.starts_with("src/backend/postgres")
+            && path.extension().is_some_and(|kind| kind == "sql")
+    }
+
     /// The environment variables that select this mutant in `switch.rs`.
     pub(crate) fn environment(&self) -> Vec<(&'static str, String)> {
         let text = &self.site.source.text;
         if self.site.source.is_lua && self.is_switched {
             vec![("MUTANT_LUA_FROM", text.clone()), ("MUTANT_LUA_TO", self.mutated(0..text.len()))]
+        } else if self.is_postgres_sql() {
+            vec![("MUTANT_SQL_FROM", text.clone()), ("MUTANT_SQL_TO", self.mutated(0..text.len()))]
         } else {
             vec![("MUTANT_SELECTED", self.mutant.name.clone())]
         }
@@ -104,6 +112,9 @@ pub(crate) fn generate(
     let mut text = source.text.clone();
     for (range, replacement) in edits {
         text.replace_range(range, &replacement);
+    }
+    if source.path.ends_with("src/backend/postgres/pool/mod.rs") {
+        text = text.replace("sql: sql.into()", "sql: crate::mutant_switch::sql(sql.into())");
     }
     if source.path.ends_with("src/lib.rs") {
         text = format!(

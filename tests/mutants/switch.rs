@@ -5,7 +5,7 @@ use std::{
     env,
     fs::File,
     io::Write,
-    sync::{LazyLock, Mutex, OnceLock},
+    sync::{Arc, LazyLock, Mutex, OnceLock},
 };
 
 /// Returns whether this mutant is selected. The first call also logs that the test has reached it.
@@ -28,4 +28,14 @@ pub(crate) fn lua(script: &'static str) -> &'static str {
     let Some((from, to)) = EDIT.as_ref() else { return script };
     let mut edited = EDITED.lock().unwrap();
     edited.entry(script.as_ptr().addr()).or_insert_with(|| script.replace(from, to).leak())
+}
+
+/// Replaces the text of the mutated SQL file in a statement for PostgreSQL.
+pub(crate) fn sql(statement: Arc<str>) -> Arc<str> {
+    static EDIT: LazyLock<Option<(String, String)>> =
+        LazyLock::new(|| env::var("MUTANT_SQL_FROM").ok().zip(env::var("MUTANT_SQL_TO").ok()));
+    match EDIT.as_ref() {
+        Some((from, to)) => statement.replace(from, to).into(),
+        None => statement,
+    }
 }

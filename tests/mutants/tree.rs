@@ -148,7 +148,7 @@ fn test_executable(message: &str) -> Option<(String, PathBuf)> {
 }
 
 /// Copies compiled dependencies with their modification times, so that Cargo considers them fresh.
-fn copy_dependencies(from: &Path, to: &Path) {
+pub(crate) fn copy_dependencies(from: &Path, to: &Path) {
     for file in relative_files(from, &[".fingerprint", "build", "deps"]) {
         let is_test = file.starts_with("deps") && file.extension().is_none_or(|kind| kind == "o");
         // Templates of data directories need their permissions and their empty directories.

@@ -74,6 +74,14 @@ pub async fn missing_counter_resumes_above_the_high_water_mark(world: &impl Worl
     world.set(MAX, "70", None);
     assert_eq!(send(&link, acquire_fenced(owner)).await, counted(71));
     assert_numbers(world, [Some(71), Some(71)]);
+
+    // A waiter's second request does not take the shortcut.
+    world.delete(KEY);
+    world.delete(FENCE);
+    let key = Key::new(KEY);
+    let retry = Operation::Acquire { key, owner, ttl_ms: ms(LONG), idle_ms: ms(LONGER), number: 2 };
+    assert_eq!(send(&link, retry).await, counted(72));
+    assert_numbers(world, [Some(72), Some(72)]);
 }
 
 pub async fn resource_counter_stays_below_the_high_water_mark(world: &impl World) {

@@ -252,9 +252,11 @@ async fn script_flush_does_not_fail_an_acquire() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_was_a_replica_between_two_commands_does_not_vote() {
-    let (fleet, stranger) = (Fleet::start(3), Server::start());
-    // Replicate from another fleet member, then from a server outside the fleet.
-    for other in [&fleet[1], &stranger] {
+    let stranger = Server::start();
+    for is_from_member in [true, false] {
+        // After a quarantine, the client would copy job records, and reconnect on `READONLY`.
+        let fleet = Fleet::start(3);
+        let other = if is_from_member { &fleet[1] } else { &stranger };
         let locker = connect(new_fleet(MAX_TTL), &fleet).await;
         // Each connection has its own channel.
         let channels = || fleet[2].command(&["PUBSUB", "CHANNELS"]);

@@ -26,49 +26,40 @@ defaults:
     shell: bash
 
 jobs:
-  # Runs the same script that contributors run locally.
-  ci:
+  # Scheduled and manual runs get every stage. Others omit the slowest ones.
+  plan:
+    runs-on: ubuntu-latest
+    timeout-minutes: 5
+    outputs:
+      stages: ${{ steps.list.outputs.stages }}
+    steps:
+      - uses: actions/checkout@v4
+      - id: list
+        run: |
+          case $GITHUB_EVENT_NAME in
+            push | pull_request) omitted='^(models|mutants|simulation|chaos)' ;;
+            *) omitted='^$' ;;
+          esac
+          stages=$(.ci/run --list | grep -Ev "$omitted" | jq -cnR '[inputs]')
+          echo "stages=$stages" >>"$GITHUB_OUTPUT"
+
+  stage:
+    needs: plan
+    strategy:
+      fail-fast: false
+      matrix:
+        stage: ${{ fromJSON(needs.plan.outputs.stages) }}
     runs-on: ubuntu-latest
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
+        with:
+          # One stage builds an earlier release.
+          fetch-depth: 0
+      - uses: mamba-org/setup-micromamba@v2
       - run: rustup toolchain install stable --profile minimal --component rustfmt,clippy
       - run: rustup default stable
-      - run: bash .ci/run
-
-  # `rust-version` applies to the library, not to its tests.
-  msrv:
-    runs-on: ubuntu-latest
-    timeout-minutes: 20
-    steps:
-      - uses: actions/checkout@v4
-      - run: rustup toolchain install 1.85 --profile minimal
-      - run: bash tests/run --install
-      - run: cargo +1.85 check --all-features
-
-  # Cargo unifies features, so the TLS features of an application change how fred and rustls behave.
-  consumers:
-    runs-on: ubuntu-latest
-    timeout-minutes: 20
-    steps:
-      - uses: actions/checkout@v4
-      - run: tests/consumers/run
-
-  deny:
-    runs-on: ubuntu-latest
-    timeout-minutes: 10
-    steps:
-      - uses: actions/checkout@v4
-      - uses: EmbarkStudios/cargo-deny-action@v2
-
-  # Checks the lowest versions that Cargo.toml allows for direct dependencies.
-  minimal-versions:
-    runs-on: ubuntu-latest
-    timeout-minutes: 20
-    steps:
-      - uses: actions/checkout@v4
-      - run: bash tests/run --install
-      - run: .ci/minimal-versions
+      - run: .ci/run --full ${{ matrix.stage }}
 
   # Clocks and timers differ between platforms, so run the tests that need no server on each.
   # Once this job has passed, update "Supported platforms" in docs/upgrading.md.
@@ -97,34 +88,13 @@ jobs:
           - redis:latest
           - valkey/valkey:latest
     runs-on: ubuntu-24.04
-    timeout-minutes: 30
+    timeout-minutes: 60
     env:
       QUORUMLOCK_IMAGE: ${{ matrix.image }}
     steps:
       - uses: actions/checkout@v4
-      - run: tests/run --test redis --test hosted --test failover --test conformance
-      - run: docker pull "$QUORUMLOCK_IMAGE" && DEPLOYMENT=redis-docker cargo test --all-features --test chaos
-
-  stores:
-    strategy:
-      fail-fast: false
-      matrix:
-        store: [consul, kubernetes, zookeeper]
-    runs-on: ubuntu-latest
-    timeout-minutes: 45
-    steps:
-      - uses: actions/checkout@v4
-      - uses: mamba-org/setup-micromamba@v2
-      - run: stores/${{ matrix.store }}/tests/run
-
-  full:
-    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
-    runs-on: ubuntu-latest
-    timeout-minutes: 240
-    steps:
-      - uses: actions/checkout@v4
-      - uses: mamba-org/setup-micromamba@v2
-      - run: .ci/run --full
+      - run: docker pull "$QUORUMLOCK_IMAGE"
+      - run: .ci/run
 
   # Detects upcoming breakage from the nightly compiler and the latest dependency versions.
   nightly:
@@ -138,7 +108,7 @@ jobs:
       - run: rustup toolchain install nightly --profile minimal
       - run: cargo update
       - run: tests/run
-      - run: CHAOS_SECONDS=900 cargo test --all-features --release --test chaos
+      - run: .ci/run --full chaos
       # Build the documentation with the docs.rs configuration.
       - run: cargo doc --no-deps --all-features
         env:

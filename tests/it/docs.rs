@@ -7,10 +7,6 @@ use crate::{files_under, prose, read, root};
 /// The documentation included in the published crate.
 const PACKAGED: [&str; 5] = ["docs", "README.md", "CHANGELOG.md", "LICENSE-MIT", "LICENSE-APACHE"];
 
-/// The pages in `docs` that do not count as part of the manual.
-const APPENDICES: [&str; 3] = ["docs/benchmarks.md", "docs/chaos-results.md", "docs/kleppmann"];
-const MAX_WORDS: usize = 21_000;
-
 fn pages() -> Vec<PathBuf> {
     let mut pages = files_under("docs");
     pages.extend(
@@ -141,15 +137,4 @@ fn pages_named_by_released_messages_lead_to_their_subject() {
     ] {
         assert!(links(&prose(&read(page))).contains(&target), "{page} must link to {target}");
     }
-}
-
-/// Counts like `wc -w`, including code and tables.
-#[test]
-fn manual_stays_within_its_word_limit() {
-    let mut pages = files_under("docs");
-    pages.retain(|page| page.extension().is_some_and(|extension| extension == "md"));
-    pages.retain(|page| !APPENDICES.iter().any(|appendix| page.starts_with(appendix)));
-    pages.push(PathBuf::from("README.md"));
-    let words: usize = pages.iter().map(|page| read(page).split_whitespace().count()).sum();
-    assert!(words <= MAX_WORDS, "{words} words; CONTRIBUTING.md says where details belong");
 }

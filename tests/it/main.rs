@@ -15,6 +15,8 @@ mod kleppmann;
 mod docs;
 #[cfg(unix)]
 mod run_script;
+#[cfg(unix)]
+mod ci_script;
 #[cfg(feature = "cron")]
 mod cron_expressions;
 #[cfg(all(feature = "sim", feature = "postgres", feature = "serde"))]

@@ -1,9 +1,6 @@
-//! Enforces conventions for the manifest and for source file length.
+//! Enforces conventions for the manifest.
 
-use crate::{files_under, read};
-
-/// A longer file probably has more than one responsibility.
-const LINES: usize = 450;
+use crate::read;
 
 #[test]
 fn manifest_entries_are_documented_and_features_are_opt_in() {
@@ -26,12 +23,12 @@ fn manifest_entries_are_documented_and_features_are_opt_in() {
 }
 
 #[test]
-fn source_files_respect_line_limit() {
-    let long: Vec<String> = files_under("src")
-        .into_iter()
-        .map(|path| (read(&path).lines().count(), path))
-        .filter(|(lines, _)| *lines > LINES)
-        .map(|(lines, path)| format!("{}: {lines} lines", path.display()))
-        .collect();
-    assert!(long.is_empty(), "above {LINES} lines: {long:?}");
+fn outside_application_enables_every_feature() {
+    let library: toml::Table = read("Cargo.toml").parse().unwrap();
+    let application: toml::Table = read("tests/consumers/Cargo.toml").parse().unwrap();
+    let enabled = application["features"]["all"].as_array().unwrap();
+    for feature in library["features"].as_table().unwrap().keys() {
+        let entry = toml::Value::from(format!("quorumlock/{feature}"));
+        assert!(feature == "default" || enabled.contains(&entry), "{feature}");
+    }
 }

@@ -19,7 +19,7 @@ const DEPLOYMENTS: [(&str, &str); 3] =
 #[tokio::main(flavor = "current_thread")]
 async fn main() {
     for (suffix, query) in DEPLOYMENTS {
-        #[cfg(any(feature = "rustls-and-aws-lc", feature = "rustls-and-native-tls"))]
+        #[cfg(feature = "rustls")]
         assert_handshake(&format!("rediss{suffix} URL"), |address| {
             Locker::builder().single_node(format!("rediss{suffix}://:{PASSWORD}@{address}{query}"))
         })

@@ -80,18 +80,6 @@ async fn shutdown_does_not_hide_an_earlier_loss_of_leadership() {
     }
 }
 
-#[test]
-fn dashboard_and_recommended_alert_ignore_shutdowns() {
-    let dashboard = include_str!("../../../docs/dashboard.json").replace("\\\"", "\"");
-    let operations = include_str!("../../../docs/operations.md");
-    for queries in [&dashboard, operations.split("alert: LockLost").nth(1).unwrap()] {
-        let queries = queries.split("```").next().unwrap();
-        let selectors: Vec<_> = queries.split("quorumlock_lost_total").skip(1).collect();
-        assert!(!selectors.is_empty());
-        assert!(selectors.iter().all(|rest| rest.starts_with(r#"{reason!="shutdown"}"#)));
-    }
-}
-
 #[tokio::test(start_paused = true)]
 async fn shutdown_does_not_hide_an_expiry_during_a_pause() {
     let cluster = SimCluster::new(1);

@@ -1,0 +1,182 @@
+# shellcheck shell=bash
+# The stages of `.ci/run`. Each one can run alone, and must take less than 40 minutes on two cores.
+#
+# The stage `NAME-ARGUMENT` is the function `stage_NAME`, called with that argument.
+
+# shellcheck source=.ci/tools.sh
+source .ci/tools.sh
+
+# shellcheck disable=SC2034 # read by `.ci/run`
+stages=(
+    gate quickstart features toolchains advisories install sqlx servers
+    adapter-{consul,kubernetes,zookeeper}
+    determinism models benchmarks
+    mutants-{1..3}
+    simulation-{1..4} chaos chaos_released
+)
+
+run_stage() {
+    # Also installs protoc, which the etcd client needs to build.
+    step bash tests/run --install
+    "stage_${1%%-*}" "${1#*-}"
+}
+
+# Uses only fixed seeds and locked dependencies, so that the same code gets the same verdict.
+stage_gate() {
+    step cargo fmt --all -- --check
+    step cargo fmt --manifest-path benches/suite/Cargo.toml -- --check
+    step cargo fmt --manifest-path stores/Cargo.toml --all -- --check
+    step .ci/luacheck
+    step tests/alerts/run
+
+    # The chaos run and many tests wait for servers, so the lints use the idle time.
+    mkdir -p target
+    nice -n 19 .ci/lint >target/lint.log 2>&1 &
+    step env SEED=1 cargo test --locked --all-features --test chaos
+    step env GROUP=sample cargo test --all-features --test mutants
+    step bash tests/run
+    wait $! || fail "$(cat target/lint.log)"
+}
+
+stage_quickstart() {
+    create_scratch
+    step cargo run --example quickstart | tee "$scratch/output"
+    grep -q '^Servers: .* local .* processes' "$scratch/output" || fail "the quickstart used no real servers"
+}
+
+# Without dev-dependencies, whose features can hide one that the library fails to enable.
+stage_features() {
+    local feature
+    for feature in $(features); do
+        step cargo clippy --target-dir target/lint --no-default-features --features "$feature" -- -D warnings
+    done
+    step cargo clippy --target-dir target/lint --all-targets -- -D warnings
+    step tests/consumers/run
+}
+
+# MSRV_BIN can name the directory of the minimum supported cargo and rustc.
+stage_toolchains() {
+    local msrv
+    msrv=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
+    if [[ -n ${MSRV_BIN:-} ]]; then
+        bin=$MSRV_BIN
+    elif rustup toolchain install "$msrv" --profile minimal --no-self-update; then
+        bin=$(dirname "$(rustup which --toolchain "$msrv" rustc)")
+    else
+        install_from_conda "rust=$msrv"
+    fi
+    [[ $("$bin/rustc" --version) == "rustc $msrv"* ]] || fail "$bin does not contain Rust $msrv"
+
+    step env PATH="$bin:$PATH" cargo check --locked --all-features --target-dir target/msrv
+    step .ci/minimal-versions
+    step .ci/platforms
+}
+
+# With CARGO_NET_OFFLINE=true, uses the advisories that cargo-deny has already downloaded.
+stage_advisories() {
+    local options=(--hide-inclusion-graph --allow duplicate)
+    if ! has cargo-deny; then
+        install_from_conda cargo-deny
+        PATH=$PATH:$bin
+    fi
+    if [[ ${CARGO_NET_OFFLINE:-} == true ]]; then options+=(--disable-fetch); fi
+    step cargo deny check "${options[@]}"
+}
+
+stage_install() {
+    step .ci/install
+}
+
+# The library's lock file has sqlx 0.8, for the minimum Rust version. New applications get the newest.
+stage_sqlx() {
+    local version
+    install_nextest
+    version=$(cargo pkgid --manifest-path tests/consumers/Cargo.toml sqlx)
+    export CARGO_TARGET_DIR=$PWD/target/sqlx
+    rm -rf target/sqlx/tree
+    copy_checkout target/sqlx/tree
+    cd target/sqlx/tree || exit
+
+    step cargo update sqlx --precise "${version##*@}" --ignore-rust-version
+    step bash tests/run --no-fail-fast --test stores --test conformance --test postgres \
+        -E 'binary(stores) | test(mysql) | test(sqlx_checks::)'
+}
+
+# The other stages use the system's servers, which can be years older than those of users.
+stage_servers() {
+    local status=0
+    install_nextest
+    install_from_conda postgresql
+    export QUORUMLOCK_POSTGRES=$bin/postgres
+    install_from_conda mysql-server mysql-client
+    export QUORUMLOCK_MYSQL=$bin/mysqld
+    install_from_conda redis-server
+    export QUORUMLOCK_SERVER=$bin/redis-server
+    "$QUORUMLOCK_MYSQL" --version
+
+    local redis='binary(redis) | binary(hosted) | binary(failover) | (binary(conformance) - test(/etcd|mysql|postgres|pgbouncer/))'
+    bash tests/run --no-fail-fast -E "$redis | binary(postgres) | test(/mysql|postgres|pgbouncer/)" || status=1
+
+    install_from_conda valkey-server
+    export QUORUMLOCK_SERVER=$bin/valkey-server
+    bash tests/run --no-fail-fast -E "$redis" || status=1
+    return "$status"
+}
+
+stage_adapter() {
+    step "stores/$1/tests/run"
+    step env GROUP="stores/$1" cargo test --all-features --test mutants
+}
+
+history_digest() {
+    RUNS=20 cargo test "$@" --all-features --test search same_seed -- --nocapture | grep '^digest'
+}
+
+stage_determinism() {
+    local debug release
+    step env RUNS=500 cargo test --release --all-features --test search same_seed
+
+    # A seed that fails in a release build must be reproducible in a debug build.
+    debug=$(history_digest)
+    release=$(history_digest --release)
+    [[ $debug == "$release" ]] || fail "debug build: $debug; release build: $release"
+}
+
+# In a release build, these tests use larger inputs and search deeper.
+stage_models() {
+    step cargo test --release --all-features --test sim
+    step env NAMES=1000000 cargo test --release --all-features --test stores memory
+    step cargo test --release --all-features --lib fencing::model -- --nocapture
+}
+
+# Checks that the benchmarks run; their results are ignored.
+stage_benchmarks() {
+    local suite=(--manifest-path benches/suite/Cargo.toml --target-dir target --features etcd)
+    step cargo run "${suite[@]}" -- --smoke
+    step cargo test "${suite[@]}" --bench operations
+}
+
+stage_mutants() {
+    local shards
+    shards=$(printf '%s\n' "${stages[@]}" | grep -c '^mutants-')
+    step env GROUP="$1/$shards" cargo test --all-features --test mutants
+}
+
+# Every shard draws new seeds, and prints the commands that repeat them.
+stage_simulation() {
+    local from=$(((RANDOM * 32768 + RANDOM) * 5000))
+    local searches=(--all-features --test sim --test search -- script_search no_schedule)
+    # Only a debug build checks for overflows.
+    step env FROM="$from" RUNS=126 cargo test "${searches[@]}"
+    step env FROM="$from" RUNS=5000 cargo test --release "${searches[@]}"
+}
+
+stage_chaos() {
+    step env CHAOS_SECONDS=600 cargo test --all-features --release --test chaos
+}
+
+stage_chaos_released() {
+    local released
+    released=$(tests/chaos/released/build)
+    step env CHAOS_RELEASED="$released" CHAOS_SECONDS=300 cargo test --all-features --release --test chaos
+}

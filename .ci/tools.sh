@@ -1,0 +1,65 @@
+# shellcheck shell=bash
+# Functions that the stages share.
+
+has() { command -v "$1" >/dev/null; }
+
+step() {
+    local started=$SECONDS
+    printf '\n==> %s\n' "$*"
+    "$@"
+    printf '<== %d s (%d s in total)\n' $((SECONDS - started)) "$SECONDS"
+}
+
+fail() {
+    echo "$1" >&2
+    exit 1
+}
+
+# Ends the stage with the status that `.ci/run` reports as skipped.
+skip() {
+    echo "skipped: $1" >&2
+    exit 77
+}
+
+# Installs the newest matching packages from conda-forge, and sets `bin` to their directory.
+install_from_conda() {
+    local prefix=$PWD/target/conda/${1%%=*}
+    has micromamba || skip "installing $* requires micromamba"
+    rm -rf "$prefix"
+    step micromamba create --yes --quiet --prefix "$prefix" --override-channels --channel conda-forge "$@"
+    bin=$prefix/bin
+}
+
+# Only cargo-nextest can select tests with a filterset.
+install_nextest() {
+    if ! has cargo-nextest; then
+        install_from_conda cargo-nextest
+        PATH=$PATH:$bin
+    fi
+}
+
+# Sets `scratch` to a directory outside the checkout, which is removed when the stage ends.
+create_scratch() {
+    scratch=$(mktemp -d)
+    trap 'rm -rf "$scratch"' EXIT
+}
+
+# Copies the working tree, without its ignored files, into the new directory $1.
+copy_checkout() {
+    mkdir -p "$1"
+    git ls-files -z --cached --others --exclude-standard |
+        tar -c --null --ignore-failed-read --files-from - | tar -x -C "$1"
+}
+
+# Prints each Cargo feature except `default` on its own line. Continuation lines of a list never
+# match, because they do not start with a bare key.
+features() {
+    awk '
+        /^\[/ { inside = ($0 ~ /^\[features\]/) }
+        inside && match($0, /^[A-Za-z0-9_-]+[ \t]*=/) {
+            name = $0
+            sub(/[ \t]*=.*/, "", name)
+            if (name != "default") print name
+        }
+    ' Cargo.toml
+}

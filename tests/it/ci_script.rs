@@ -1,0 +1,58 @@
+//! Runs `.ci/run` on stand-ins for its stages.
+
+use std::{fs, process::Command};
+
+use crate::read;
+
+const STAGES: &str = r#"
+stages=(gate broken lacking last)
+run_stage() {
+    case $1 in
+        broken) false; true ;;
+        lacking) exit 77 ;;
+        last) [[ -z ${MUTANT:-} ]] ;;
+    esac
+}
+"#;
+
+/// Returns the exit status, and the name and result in each line of the summary.
+fn run(args: &[&str]) -> (i32, String) {
+    let directory = tempfile::tempdir().unwrap();
+    let scripts = directory.path().join(".ci");
+    fs::create_dir(&scripts).unwrap();
+    fs::write(scripts.join("run"), read(".ci/run")).unwrap();
+    fs::write(scripts.join("stages.sh"), STAGES).unwrap();
+
+    let mut command = Command::new("bash");
+    let output = command.arg(scripts.join("run")).args(args).env("MUTANT", "one").output().unwrap();
+    let stdout = String::from_utf8(output.stdout).unwrap();
+    let summary = stdout.rsplit("\n\n").next().unwrap();
+    let words: Vec<_> = summary.lines().flat_map(|line| line.split_whitespace().take(2)).collect();
+    (output.status.code().unwrap(), words.join(" "))
+}
+
+#[test]
+fn full_run_continues_after_a_failure_and_reports_each_stage() {
+    let summary = "gate passed broken FAILED lacking SKIPPED last passed";
+    assert_eq!(run(&["--full"]), (1, summary.into()));
+}
+
+#[test]
+fn only_the_selected_stages_run() {
+    assert_eq!(run(&[]), (0, "gate passed".into()));
+    assert_eq!(run(&["--full", "last"]), (0, "last passed".into()));
+}
+
+#[test]
+fn skipped_stage_is_not_a_pass() {
+    assert_eq!(run(&["--full", "lacking", "last"]), (77, "lacking SKIPPED last passed".into()));
+}
+
+#[test]
+fn unknown_stage_is_refused_before_any_runs() {
+    for args in
+        [&["--full", "gate", "typo"][..], &["--full", "gate broken"], &["--full", ""], &["gate"]]
+    {
+        assert_eq!(run(args), (64, String::new()), "{args:?}");
+    }
+}

@@ -12,6 +12,7 @@ use crate::{
 
 const REFUSES_LOADS: [Quirk; 1] = [Quirk::OutOfMemory("SCRIPT")];
 const USAGE_DIGEST: &str = "53f373391244c6cf7306ff48da955b73aefa08b5";
+const MARK_DIGEST: &str = "158b22afe3ae53b39a1a431a66f848db1e8a5749";
 const POLICIES: [&str; 2] = ["noeviction", "volatile-lru"];
 const TTL: Duration = Duration::from_secs(60);
 
@@ -29,8 +30,8 @@ fn is_full(client: &Locker) -> bool {
     matches!(&client.nodes()[0].state, NodeState::Unwritable { why } if why.contains("OOM"))
 }
 
-fn has_usage_script(server: &Server) -> bool {
-    server.command(&["SCRIPT", "EXISTS", USAGE_DIGEST]).into_array().remove(0).into_int() == 1
+fn has_script(server: &Server, digest: &str) -> bool {
+    server.command(&["SCRIPT", "EXISTS", digest]).into_array().remove(0).into_int() == 1
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -86,10 +87,14 @@ async fn usage_script_is_only_loaded_once_memory_is_free() {
     provider.set_quirks(&REFUSES_LOADS);
     let client = connect(&provider).await;
     lock_and_release(&client).await;
-    assert!(!has_usage_script(&server));
+    assert!(!has_script(&server, USAGE_DIGEST));
+
+    // Meanwhile, only the marker script reveals a flush, and the server can evict it.
+    server.ok(&["SCRIPT", "FLUSH"]);
+    eventually("the marker script", LIMIT * 2, || has_script(&server, MARK_DIGEST));
 
     provider.set_quirks(&[]);
-    eventually("the usage script", LIMIT * 2, || has_usage_script(&server));
+    eventually("the usage script", LIMIT * 2, || has_script(&server, USAGE_DIGEST));
 }
 
 #[tokio::test(flavor = "multi_thread")]

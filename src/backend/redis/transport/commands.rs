@@ -25,7 +25,6 @@ pub(super) struct Commands {
 /// Whether a connection has loaded the scripts that only some servers need.
 #[derive(Debug, Default)]
 pub(super) struct Loaded {
-    pub(super) mark: AtomicBool,
     pub(super) usage: AtomicBool,
     pub(super) mirror: AtomicBool,
 }

@@ -105,7 +105,6 @@ impl Commands {
         info.max = max.map_or(Some(0), |max| fencing_token::number(&max));
         if scope.scripts {
             // The cache may have been flushed.
-            self.loaded.mark.store(false, Ordering::Relaxed);
             self.loaded.usage.store(false, Ordering::Relaxed);
             self.loaded.mirror.store(false, Ordering::Relaxed);
         }

@@ -79,28 +79,22 @@ impl Commands {
     /// Caches the scripts that show that this server process has had a marker. Earlier releases look
     /// for the marker script only.
     pub(super) async fn record_use(&self, keys: &FleetKeys) -> Result<(), NodeFailure> {
-        let prefix = keys.prefix.as_str();
-        futures::try_join!(self.load_usage_script(prefix), self.load_mark_script(prefix)).map(drop)
-    }
-
-    /// This script must never become evictable, so a full server gets it at a later inspection.
-    async fn load_usage_script(&self, prefix: &str) -> Result<(), NodeFailure> {
         if self.loaded.usage.load(Ordering::Relaxed) {
             return Ok(());
         }
 
-        match self.script_load(&script::usage(prefix)).await {
+        let usage = script::usage(keys.prefix.as_str());
+        let mark = Script::Mark.text_for(keys.prefix.as_str());
+        let (usage_loaded, mark_loaded) =
+            futures::join!(self.script_load(&usage), self.script_load(&mark));
+        match usage_loaded.and(mark_loaded) {
             Ok(()) => self.loaded.usage.store(true, Ordering::Relaxed),
-            Err(refusal) if is_out_of_memory(&refusal) => {}
+            // The usage script must never become evictable, so a later inspection loads it. Until
+            // then, each one keeps the marker script cached. No marker is "-", so nothing is written.
+            Err(refusal) if is_out_of_memory(&refusal) => {
+                self.eval_on(&mark, &[&keys.marker, &keys.max], &["-", "", "0"]).await?;
+            }
             Err(failure) => return Err(failure),
-        }
-        Ok(())
-    }
-
-    async fn load_mark_script(&self, prefix: &str) -> Result<(), NodeFailure> {
-        if !self.loaded.mark.load(Ordering::Relaxed) {
-            self.load(&Script::Mark.text_for(prefix)).await?;
-            self.loaded.mark.store(true, Ordering::Relaxed);
         }
         Ok(())
     }

@@ -149,3 +149,31 @@ async fn idle_watcher_in_memory_sees_a_grant_and_an_expiry() {
     assert!(timeout(SECOND, holders.next()).await.unwrap().flatten().is_some());
     assert_eq!(timeout(MINUTE + SECOND, holders.next()).await, Ok(Some(None)));
 }
+
+#[test]
+fn unrelated_writes_in_memory_wake_no_idle_watcher() {
+    let parks = Arc::new(AtomicUsize::new(0));
+    let counter = Arc::clone(&parks);
+    let mut builder = Builder::new_current_thread();
+    builder.enable_time().start_paused(true).on_thread_park(move || {
+        counter.fetch_add(1, Ordering::Relaxed);
+    });
+    builder.build().unwrap().block_on(async {
+        let store = MemoryStore::new();
+        let locker = Locker::builder().store(store.clone()).connect().await.unwrap();
+        let mut holders = locker.watch_holder("x").skip(1);
+        let mut wake_ups = async |writes: bool| {
+            let before = parks.load(Ordering::Relaxed);
+            for index in 0..100 {
+                if writes {
+                    store.put(&index.to_string(), None, &Entry::new(None, HOUR, "")).await.unwrap();
+                }
+                assert!(timeout(SECOND, holders.next()).await.is_err());
+            }
+            parks.load(Ordering::Relaxed) - before
+        };
+        let idle = wake_ups(false).await;
+        let busy = wake_ups(true).await;
+        assert!(busy < idle + 50, "{busy} wake-ups instead of {idle}");
+    });
+}

@@ -22,6 +22,8 @@ use crate::support::timing::{HOUR, SECOND, SECS};
 struct Wrapper {
     inner: MemoryStore,
     reads: AtomicUsize,
+    /// Whether it copies the public fields of the profile instead.
+    has_own_profile: bool,
 }
 
 impl Store for Wrapper {
@@ -43,7 +45,14 @@ impl Store for Wrapper {
     }
 
     fn profile(&self) -> Profile {
-        self.inner.profile()
+        let inner = self.inner.profile();
+        if !self.has_own_profile {
+            return inner;
+        }
+        let mut own = Profile::new("wrapper");
+        own.locality = inner.locality;
+        own.has_notifications = inner.has_notifications;
+        own
     }
 }
 
@@ -86,14 +95,17 @@ async fn requested_run_starts_although_the_idle_job_does_not_poll() {
 
 #[tokio::test(start_paused = true)]
 async fn watcher_sees_a_grant_and_a_release_promptly() {
-    let (wrapped, direct) = connect(&Arc::default()).await;
-    let mut holders = wrapped.watch_holder("x").skip(1);
-    assert!(timeout(SECS(100), holders.next()).await.is_err());
+    for has_own_profile in [false, true] {
+        let wrapper = Arc::new(Wrapper { has_own_profile, ..Wrapper::default() });
+        let (wrapped, direct) = connect(&wrapper).await;
+        let mut holders = wrapped.watch_holder("x").skip(1);
+        assert!(timeout(SECS(100), holders.next()).await.is_err());
 
-    let guard = direct.acquire("x").await.unwrap();
-    assert!(timeout(SECOND, holders.next()).await.unwrap().flatten().is_some());
-    assert!(timeout(SECS(2), holders.next()).await.is_err());
+        let guard = direct.acquire("x").await.unwrap();
+        assert!(timeout(SECOND, holders.next()).await.unwrap().flatten().is_some());
+        assert!(timeout(SECS(2), holders.next()).await.is_err());
 
-    guard.release().await.unwrap();
-    assert_eq!(timeout(SECOND, holders.next()).await, Ok(Some(None)));
+        guard.release().await.unwrap();
+        assert_eq!(timeout(SECOND, holders.next()).await, Ok(Some(None)));
+    }
 }

@@ -77,7 +77,8 @@ impl Session {
         }
 
         let mut changes = Vec::new();
-        if let Some(signal) = &self.calls.profile.changes {
+        if !self.reports_changes(name) {
+            let signal = self.calls.profile.changes.as_ref()?;
             changes.push(signal.upgrade()?.next().boxed());
         }
         for kind in kinds {
@@ -93,6 +94,12 @@ impl Session {
             }));
         }
         Some(select_all(changes).map(drop).boxed())
+    }
+
+    /// Whether `changed` resolves at once for a version that no key has. The default method does not.
+    fn reports_changes(&self, name: &str) -> bool {
+        let key = self.keys.of(RecordKind::Lock, name);
+        self.calls.changed(&key, Some(u64::MAX)).now_or_never().is_some()
     }
 }
 

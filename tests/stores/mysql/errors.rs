@@ -14,6 +14,11 @@ async fn single_connection(server: &MySql) -> MySqlPool {
     MySqlPoolOptions::new().max_connections(1).connect(&server.url()).await.unwrap()
 }
 
+/// With GTIDs, the default of newer MySQL, a logged statement cannot write to a `MEMORY` table too.
+fn without_binary_log() -> MySql {
+    MySql::with_args(&["--skip-log-bin"])
+}
+
 /// Makes the next `times` insertions into a table fail with this code.
 fn fail_insertions(server: &MySql, table: &str, code: u16, times: u8) {
     server.sql(&format!(
@@ -51,7 +56,7 @@ async fn sweeps_work_in_safe_update_mode() {
 
 #[tokio::test]
 async fn error_codes_decide_between_retry_reconnection_and_refusal() {
-    let server = MySql::start();
+    let server = without_binary_log();
     let pool = single_connection(&server).await;
     let (store, entry) = (MySqlStore::from_pool(pool.clone()), Entry::new(None, HOUR, ""));
     store.probe(&Probe::default()).await.unwrap();
@@ -82,7 +87,7 @@ async fn error_codes_decide_between_retry_reconnection_and_refusal() {
 
 #[tokio::test]
 async fn conflicts_of_a_fencing_check_are_retryable() {
-    let server = MySql::start();
+    let server = without_binary_log();
     server.sql(MIGRATION);
     let pool = single_connection(&server).await;
     for (code, is_retryable) in [(1020, true), (1205, true), (3101, true), (1114, false)] {

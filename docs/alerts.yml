@@ -22,10 +22,13 @@ groups:
 
       # The job existed 26 hours ago and has not succeeded since. The run counter proves the former,
       # because a replica exports it as soon as it schedules the job. Unlike `for`, the offset is
-      # unaffected by a Prometheus outage.
+      # unaffected by a Prometheus outage. An earlier success proves it even beyond the retention.
       - alert: BillingJobOverdue
         expr: |
-          group by (name) (last_over_time(quorumlock_job_runs_total{name="billing", outcome="succeeded"}[7d] offset 26h))
+          group by (name) (
+            last_over_time(quorumlock_job_runs_total{name="billing", outcome="succeeded"}[7d] offset 26h)
+            or quorumlock_job_last_success_timestamp_seconds{name="billing"}
+          )
           unless
           time() - max by (name) (max_over_time(quorumlock_job_last_success_timestamp_seconds{name="billing"}[26h])) <= 26 * 3600
         annotations:

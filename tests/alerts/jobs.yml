@@ -142,3 +142,13 @@ tests:
       - {eval_time: 27h, alertname: BillingJobOverdue, exp_alerts: []}
       - {eval_time: 25h, alertname: BillingJobMissing, exp_alerts: []}
       - {eval_time: 26h, alertname: BillingJobMissing, exp_alerts: *missing}
+
+  - name: old success fires without earlier samples
+    interval: 1h
+    input_series:
+      - series: quorumlock_job_runs_total{instance="a", name="billing", outcome="succeeded"}
+        values: _x100 1x5
+      - series: quorumlock_job_last_success_timestamp_seconds{instance="a", name="billing"}
+        values: _x100 7200x5
+    alert_rule_test:
+      - {eval_time: 101h, alertname: BillingJobOverdue, exp_alerts: *overdue}

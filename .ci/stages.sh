@@ -124,6 +124,7 @@ stage_servers() {
 }
 
 stage_adapter() {
+    "stores/$1/tests/run" --install || skip "the servers for $1 cannot be installed"
     step "stores/$1/tests/run"
     step env GROUP="stores/$1" cargo test --all-features --test mutants
 }
@@ -172,11 +173,13 @@ stage_simulation() {
 }
 
 stage_chaos() {
+    provide_redis_image
     step env CHAOS_SECONDS=600 cargo test --all-features --release --test chaos
 }
 
 stage_chaos_released() {
     local released
+    provide_redis_image
     released=$(tests/chaos/released/build)
     step env CHAOS_RELEASED="$released" CHAOS_SECONDS=300 cargo test --all-features --release --test chaos
 }

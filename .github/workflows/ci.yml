@@ -100,7 +100,7 @@ jobs:
   nightly:
     if: github.event_name != 'push' && github.event_name != 'pull_request'
     runs-on: ubuntu-latest
-    timeout-minutes: 60
+    timeout-minutes: 240
     env:
       RUSTUP_TOOLCHAIN: nightly
     steps:
@@ -108,7 +108,8 @@ jobs:
       - run: rustup toolchain install nightly --profile minimal
       - run: cargo update
       - run: tests/run
-      - run: .ci/run --full chaos
+      # Only a search of this length must reach every fault and outcome. It is too long for a stage.
+      - run: CHAOS_SECONDS=1800 cargo test --all-features --release --test chaos
       # Build the documentation with the docs.rs configuration.
       - run: cargo doc --no-deps --all-features
         env:

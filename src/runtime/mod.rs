@@ -12,6 +12,8 @@ pub(crate) mod io_thread;
 pub(crate) mod spawn;
 pub(crate) mod backoff;
 pub(crate) mod race;
+pub(crate) mod resolver;
+pub(crate) mod dial;
 
 // The items that many modules use.
 pub(crate) use self::{

@@ -10,16 +10,16 @@ use std::{
 };
 
 use futures::{StreamExt, stream::FuturesUnordered};
-use tokio::{net::lookup_host, sync::oneshot, time::timeout};
+use tokio::{sync::oneshot, time::timeout};
 use tokio_postgres::{Config, config::SslMode};
 
 use super::{
     connection::Connection,
     libpq::{endpoint::Host, tls::Tls},
-    negotiation::{self, Opened},
+    negotiation::{self, Opened, Refusal},
 };
 use crate::{
-    runtime::{Spawner, race::first_success},
+    runtime::{Spawner, dial::dial, race::first_success, resolver::Resolver},
     types::{Credentials, CredentialsCallback, NodeFailure, NodeName},
 };
 
@@ -36,6 +36,7 @@ pub(crate) struct Connector {
     /// The configured `node_timeout`, or zero. It is the least that probes and inspections may take.
     pub(crate) node_timeout: Duration,
     pub(crate) spawner: Spawner,
+    pub(crate) resolver: Arc<Resolver>,
     /// Whether a primary whose sessions are read-only by default will do, if no host accepts writes.
     pub(crate) accepts_read_only: bool,
     /// The index of the host that accepted the latest connection.
@@ -49,8 +50,16 @@ impl Connector {
     }
 
     pub(super) async fn open(&self) -> Result<Connection, NodeFailure> {
-        let timed_out = |_| NodeFailure::Timeout { after: self.timeout };
-        timeout(self.timeout, self.find_primary()).await.map_err(timed_out)?
+        timeout(self.timeout, self.find_primary()).await.map_err(|_| self.timed_out())?
+    }
+
+    fn timed_out(&self) -> NodeFailure {
+        let mut names = self.hosts.iter().filter_map(name_to_resolve);
+        match names.find_map(|(name, port)| self.resolver.explain_timeout(name, port, self.timeout))
+        {
+            Some(cause) => NodeFailure::Unreachable { cause },
+            None => NodeFailure::Timeout { after: self.timeout },
+        }
     }
 
     async fn find_primary(&self) -> Result<Connection, NodeFailure> {
@@ -109,11 +118,15 @@ impl Connector {
                 config.user(username);
             }
         }
-        let configs = resolve(host, config.clone()).await?;
-        let open = |config| negotiation::open(config, &self.tls, self.accepts_read_only);
-        let attempts: Vec<_> = configs.into_iter().map(open).collect();
-        // No error is final, because `pg_hba.conf` can treat each address differently.
-        let opened = first_success(attempts, self.timeout, |_| false).await;
+
+        let opened = match name_to_resolve(host) {
+            Some((name, port)) => {
+                let connect = |addresses| self.open_any(at_each(&config, addresses));
+                let opened = dial(&self.resolver, name, port, connect).await;
+                opened.map_err(|cause| connect_failure(cause, false))?
+            }
+            None => self.open_any(vec![config.clone()]).await,
+        };
         opened.map_err(|mut refusals| match refusals.pop() {
             Some(refusal) => connect_failure(
                 negotiation::hide_password(refusal.cause, &config),
@@ -121,6 +134,13 @@ impl Connector {
             ),
             None => connect_failure("the host name has no address".to_owned(), false),
         })
+    }
+
+    async fn open_any(&self, configs: Vec<Config>) -> Result<Opened, Vec<Refusal>> {
+        let open = |config| negotiation::open(config, &self.tls, self.accepts_read_only);
+        let attempts: Vec<_> = configs.into_iter().map(open).collect();
+        // No error is final, because `pg_hba.conf` can treat each address differently.
+        first_success(attempts, self.timeout, |_| false).await
     }
 
     /// Runs the callback in its own task, which contains a panic.
@@ -145,19 +165,22 @@ impl Connector {
 
 /// Returns a configuration for each IP address of the host. tokio-postgres would try them in order,
 /// and spend the whole timeout on the first.
-async fn resolve(host: &Host, config: Config) -> Result<Vec<Config>, NodeFailure> {
-    if host.is_socket() || !config.get_hostaddrs().is_empty() {
-        return Ok(vec![config]);
-    }
-    let addresses = lookup_host(&host.address)
-        .await
-        .map_err(|error| connect_failure(error.to_string(), false))?;
+fn at_each(config: &Config, addresses: Vec<SocketAddr>) -> Vec<Config> {
     let at = |address: SocketAddr| {
         let mut config = config.clone();
         config.hostaddr(address.ip());
         config
     };
-    Ok(addresses.map(at).collect())
+    addresses.into_iter().map(at).collect()
+}
+
+/// Returns the host's name and port, unless it is a socket or the URL gives its IP address.
+fn name_to_resolve(host: &Host) -> Option<(&str, u16)> {
+    if host.is_socket() || !host.config.get_hostaddrs().is_empty() {
+        return None;
+    }
+    let (name, port) = host.address.rsplit_once(':')?;
+    Some((name.trim_matches(['[', ']']), port.parse().ok()?))
 }
 
 fn connect_failure(cause: String, is_unfit: bool) -> NodeFailure {

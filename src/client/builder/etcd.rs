@@ -53,6 +53,6 @@ impl LockerBuilder {
             self.inspect_only,
             &environment,
         );
-        Locker::new(Arc::new(backend), self.defaults, self.connection.timeout, environment)
+        Locker::new(Arc::new(backend), self.defaults, self.startup(&environment), environment)
     }
 }

@@ -344,7 +344,9 @@ impl LockerBuilder {
     /// Sets how long [`connect`](Self::connect) waits for a quorum. Defaults to 5 s.
     ///
     /// The same timeout applies to each later attempt to reconnect to a node. It does not limit the
-    /// wait for a single Redis server that has just started.
+    /// wait for empty Redis servers that have just started. On Redis and PostgreSQL, `connect` waits up
+    /// to 10 s longer if a DNS lookup takes more than 1 s. A holder that must reconnect during such
+    /// lookups can lose its lock.
     pub fn connect_timeout(mut self, connect_timeout: Duration) -> Self {
         self.connection.timeout = connect_timeout;
         self

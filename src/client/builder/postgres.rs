@@ -57,7 +57,7 @@ impl LockerBuilder {
             expectation,
             &environment,
         );
-        Ok(Locker::new(Arc::new(backend), self.defaults, self.connection.timeout, environment))
+        Ok(Locker::new(Arc::new(backend), self.defaults, self.startup(&environment), environment))
     }
 
     /// Checks the options that concern PostgreSQL, and returns the only URL.
@@ -97,6 +97,7 @@ impl LockerBuilder {
             timeout: self.connection.timeout,
             node_timeout: self.defaults.node_timeout.unwrap_or_default(),
             spawner: environment.spawner.clone(),
+            resolver: Arc::clone(&self.connection.resolver),
             accepts_read_only: self.inspect_only,
             primary: 0.into(),
         })

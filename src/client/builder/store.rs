@@ -89,7 +89,7 @@ impl LockerBuilder {
             node_timeout: self.defaults.node_timeout.unwrap_or_default(),
         };
         let backend = Arc::new(GenericBackend::start(store, settings, &environment));
-        Ok(Locker::new(backend, self.defaults, self.connection.timeout, environment))
+        Ok(Locker::new(backend, self.defaults, self.startup(&environment), environment))
     }
 
     /// Lets tests reuse production settings. A store in this process loses its data only together

@@ -12,7 +12,6 @@ use std::{
     fmt,
     panic::{RefUnwindSafe, UnwindSafe},
     sync::{Arc, Once},
-    time::Duration,
 };
 
 use tokio::sync::Semaphore;
@@ -124,7 +123,7 @@ impl Locker {
     pub(in crate::client) fn new(
         backend: Arc<dyn Backend>,
         defaults: Defaults,
-        connect_timeout: Duration,
+        startup: Startup,
         environment: Environment,
     ) -> Self {
         metrics::describe();
@@ -144,7 +143,7 @@ impl Locker {
             background,
             context: Arc::new(GuardContext::new(defaults, Arc::default(), None)),
             semaphores: Arc::default(),
-            startup: Arc::new(Startup::new(clock, connect_timeout)),
+            startup: Arc::new(startup),
             max_hold_warning: Arc::new(Once::new()),
             clock,
             random,

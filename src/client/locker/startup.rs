@@ -1,6 +1,6 @@
 //! Makes the first calls of a lazily connected client wait as `connect` does.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use tokio::sync::OnceCell;
 
@@ -9,24 +9,36 @@ use crate::{
         interface::{Backend, Pending},
         status::{NodeEvents, NodeState},
     },
-    runtime::{Clock, Moment},
+    runtime::{Clock, Moment, resolver::Resolver},
     types::ConnectError,
 };
 
 /// How long after the connect timeout a server that has just started can still be in its bootstrap.
 const MAX_BOOTSTRAP: Duration = Duration::from_secs(12);
+/// The extra time that `connect` allows for slow lookups of host names.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The wait for a client's first connections. It happens at most once, so later outages cause no delay.
 pub(in crate::client) struct Startup {
     clock: Clock,
     /// The connect timeout counts from the creation of the client.
     deadline: Moment,
+    resolver: Arc<Resolver>,
     finished: OnceCell<()>,
 }
 
 impl Startup {
-    pub(in crate::client) fn new(clock: Clock, connect_timeout: Duration) -> Self {
-        Self { clock, deadline: clock.now().plus(connect_timeout), finished: OnceCell::new() }
+    pub(in crate::client) fn new(
+        clock: Clock,
+        connect_timeout: Duration,
+        resolver: Arc<Resolver>,
+    ) -> Self {
+        Self {
+            clock,
+            deadline: clock.now().plus(connect_timeout),
+            resolver,
+            finished: OnceCell::new(),
+        }
     }
 
     /// Waits on behalf of `connect`, after which no call waits.
@@ -35,7 +47,10 @@ impl Startup {
         backend: &dyn Backend,
         limit: Duration,
     ) -> Result<(), ConnectError> {
-        let connected = backend.connected(limit).await;
+        let mut connected = backend.connected(limit).await;
+        if self.resolver.is_slow() && !is_ready(backend) {
+            connected = backend.connected(LOOKUP_TIMEOUT).await;
+        }
         self.finished.set(()).ok();
         connected
     }
@@ -65,8 +80,7 @@ impl Startup {
 
     async fn wait_for_nodes(&self, backend: &dyn Backend) {
         let (now, nodes, quorum) = (self.clock.now(), backend.nodes(), backend.quorum_size());
-        let is_ready = nodes.iter().filter(|node| node.is_voting()).count() >= quorum;
-        if is_ready || now >= self.deadline.plus(MAX_BOOTSTRAP) {
+        if is_ready(backend) || now >= self.deadline.plus(MAX_BOOTSTRAP) {
             return;
         }
         let mut events = NodeEvents::new(nodes.iter().copied());
@@ -77,6 +91,10 @@ impl Startup {
             _ = backend.connected(self.deadline.since(now)) => {}
         }
     }
+}
+
+fn is_ready(backend: &dyn Backend) -> bool {
+    backend.nodes().iter().filter(|node| node.is_voting()).count() >= backend.quorum_size()
 }
 
 fn has_failed(state: &NodeState) -> bool {

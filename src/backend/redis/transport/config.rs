@@ -1,13 +1,16 @@
 //! Parses and validates the description of one node.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use fred::types::config::{ClusterDiscoveryPolicy, Config, Server, ServerConfig};
 use percent_encoding::percent_decode_str;
 use url::Url;
 
-use crate::types::{
-    ConfigError, Credentials, CredentialsCallback, NodeName, redacted, urls::split_scheme,
+use crate::{
+    runtime::resolver::Resolver,
+    types::{
+        ConfigError, Credentials, CredentialsCallback, NodeName, redacted, urls::split_scheme,
+    },
 };
 
 /// The query parameters of every scheme. redis-rs uses the last three.
@@ -24,6 +27,7 @@ pub(crate) struct ConnectOptions {
     #[cfg(feature = "rustls")]
     pub(crate) tls: Option<crate::types::tls::TlsOptions>,
     pub(crate) is_serverless: bool,
+    pub(crate) resolver: Arc<Resolver>,
 }
 
 /// A standalone server, or the seed addresses of a Sentinel or Cluster deployment.

@@ -245,8 +245,11 @@ impl Node for RedisNode {
     }
 
     async fn connect(&self, stale: &[LinkId]) -> Result<RedisLink, NodeFailure> {
-        tokio::time::timeout(self.connector.timeout, Box::pin(self.connect_and_set_up(stale)))
-            .await
-            .unwrap_or_else(|_| Err(timed_out(self.connector.uses_tls())))
+        let limit = self.connector.timeout;
+        let attempt = Box::pin(self.connect_and_set_up(stale));
+        tokio::time::timeout(limit, attempt).await.unwrap_or_else(|_| {
+            let slow_lookup = self.connector.slow_lookup(&self.connector.servers().hosts(), limit);
+            Err(slow_lookup.unwrap_or_else(|| timed_out(self.connector.uses_tls())))
+        })
     }
 }

@@ -65,9 +65,11 @@ impl Querier {
             let socket = Box::pin(self.connector.open(&addresses(), Purpose::Discovery)).await?;
             self.query_over(PeerConnection { socket, roster: None }, address).await
         };
-        timeout(self.timeout, query)
-            .await
-            .unwrap_or(Err(NodeFailure::Timeout { after: self.timeout }))
+        timeout(self.timeout, query).await.unwrap_or_else(|_| {
+            let slow_lookup =
+                self.connector.slow_lookup(std::slice::from_ref(address), self.timeout);
+            Err(slow_lookup.unwrap_or(NodeFailure::Timeout { after: self.timeout }))
+        })
     }
 
     async fn query_over(

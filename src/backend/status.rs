@@ -179,7 +179,7 @@ pub(crate) enum Transient {
     /// The node is refused as a replica. During a failover, an address can lead to the demoted
     /// master for a moment.
     Replica,
-    /// The node is quarantined as a single server that has just started.
+    /// The node is quarantined because the fleet is empty and a server has just started.
     YoungServer,
 }
 

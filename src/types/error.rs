@@ -42,10 +42,10 @@ impl FailedAttempt {
             })
         };
         if any(Obstacle::DataLoss) {
-            "; call wait_until_ready() to stay connected until the quarantine ends, or, only in tests \
+            "; call wait_until_ready() to wait until the quarantine ends, or, only in tests \
              that flush their servers, set new_fleet() to skip it"
         } else if any(Obstacle::Quarantine) {
-            "; call wait_until_ready() to stay connected until the quarantine ends"
+            "; call wait_until_ready() to wait until the quarantine ends"
         } else if any(Obstacle::Slowness) && !self.nodes.context.ignores_node_timeout {
             "; if a node is slow rather than down, raise node_timeout"
         } else {

@@ -30,6 +30,10 @@ mod secrets;
 
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 mod addresses;
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+mod lookups;
+#[cfg(target_os = "linux")]
+mod replacement;
 #[cfg(feature = "cli")]
 mod cli;
 mod credentials;

@@ -47,6 +47,7 @@ mod late_renewals;
 mod confirmation;
 mod quarantine;
 mod young_server;
+mod short_programs;
 mod long_ttl;
 mod jobs;
 mod job_faults;

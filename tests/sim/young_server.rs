@@ -1,7 +1,8 @@
-//! The bootstrap of a single remote server that has just started.
+//! The bootstrap of remote servers that have just started.
 
+use futures::future::join_all;
 use quorumlock::{
-    Locker, LockerBuilder,
+    LockGuard, Locker, LockerBuilder,
     sim::{LinkFaults, SimCluster},
 };
 use tokio::time::{Instant, sleep};
@@ -14,18 +15,25 @@ fn remote(nodes: usize, seed: u64) -> SimCluster {
     cluster
 }
 
+/// Returns a default client's lock, which the servers have lost while the client is cut off.
+async fn lost_lock(cluster: &SimCluster) -> LockGuard {
+    let process = cluster.client();
+    let holder = Locker::builder().sim_client(&process).connect().await.unwrap();
+    let guard = holder.acquire("r").await.unwrap();
+    for node in 0..cluster.len() {
+        process.set_link(node, LinkFaults::partitioned());
+        cluster.crash(node);
+        cluster.restart(node);
+    }
+    guard
+}
+
 #[tokio::test(start_paused = true)]
 async fn young_server_outwaits_a_holder_that_is_cut_off() {
-    for seed in 0..40 {
-        let cluster = remote(1, seed);
-        let process = cluster.client();
-        let holder = Locker::builder().sim_client(&process).connect().await.unwrap();
-        sleep(MS(seed * 37 % 1_000)).await;
-        let guard = holder.acquire("r").await.unwrap();
-        process.set_link(0, LinkFaults::partitioned());
-        cluster.crash(0);
-        cluster.restart(0);
-        sleep(MS(seed * 250)).await;
+    for (seed, nodes) in (0..20).zip([1, 3].into_iter().cycle()) {
+        let cluster = remote(nodes, seed);
+        let guard = lost_lock(&cluster).await;
+        sleep(MS(seed * 500)).await;
         let other = Locker::builder().sim(&cluster).connect().await.unwrap();
         let _next = other.try_acquire("r").await.unwrap();
         assert!(guard.is_lost(), "two holders with seed {seed}");
@@ -33,17 +41,81 @@ async fn young_server_outwaits_a_holder_that_is_cut_off() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn connect_waits_only_for_a_young_single_server() {
+async fn short_ttl_does_not_bypass_the_wait_for_young_servers() {
+    // An unreachable node and `existing_fleet` both replace the bootstrap with a quarantine.
+    for (nodes, is_existing, has_marker) in
+        [(1, true, false), (1, true, true), (3, true, false), (3, false, false)]
+    {
+        let cluster = remote(nodes, 0);
+        let guard = lost_lock(&cluster).await;
+        if has_marker {
+            let _first = Locker::builder().sim(&cluster).connect_lazy().unwrap();
+            sleep(MS(100)).await;
+        }
+
+        let mut builder = Locker::builder().sim(&cluster).ttl(MS(2_000));
+        if is_existing {
+            builder = builder.existing_fleet();
+        } else {
+            cluster.crash(2);
+        }
+        let _next = builder.connect().await.unwrap().try_acquire("r").await.unwrap();
+        assert!(guard.is_lost(), "{nodes} {is_existing} {has_marker}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn clients_that_start_together_can_lock_once_connected() {
+    for (seed, late_by) in (0..12).zip([0, 500, 2_000, 9_000].into_iter().cycle()) {
+        let cluster = remote(3, seed);
+        cluster.crash(2);
+        let last_node = async {
+            sleep(MS(late_by)).await;
+            cluster.restart(2);
+        };
+        let start = async |after: u64| {
+            sleep(MS(after)).await;
+            let process = cluster.client();
+            (0..3).for_each(|node| process.set_link(node, LinkFaults::latency(1, 1 + seed)));
+            let locker = Locker::builder().sim_client(&process).connect().await.unwrap();
+            let guard = locker.try_acquire(&after.to_string()).await;
+            assert!(guard.is_ok(), "seed {seed}, after {after} ms: {guard:?}");
+        };
+        tokio::join!(last_node, join_all([0, 1, 30, 1_500, 6_000, 10_100].map(start)));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn connect_awaits_neither_a_longer_quarantine_nor_a_young_minority() {
+    let cluster = remote(1, 0);
+    let builder = Locker::builder().sim(&cluster).existing_fleet().max_ttl(MS(12_000));
+    assert!(!builder.connect().await.unwrap().is_ready());
+    assert!(cluster.now() < MS(300));
+
+    let cluster = remote(3, 0);
+    Locker::builder().sim(&cluster).connect().await.unwrap().shutdown().await;
+    cluster.crash(0);
+    cluster.restart(0);
+    let started = Instant::now();
+    assert!(Locker::builder().sim(&cluster).connect().await.unwrap().is_ready());
+    assert!(started.elapsed() < MS(500));
+}
+
+#[tokio::test(start_paused = true)]
+async fn connect_waits_only_for_young_servers() {
     type Options = fn(LockerBuilder) -> LockerBuilder;
-    let cases: [(usize, u64, Options, u64); 8] = [
+    let cases: [(usize, u64, Options, u64); 11] = [
         (1, 0, |builder| builder, 10_100),
         (1, 0, |builder| builder.connect_timeout(MS(500)), 10_100),
-        (1, 5_000, |builder| builder, 6_100),
-        (1, 12_000, |builder| builder, 1_000),
+        (1, 15_000, |builder| builder, 10_100),
+        (1, 298_000, |builder| builder, 10_100),
+        (1, 301_000, |builder| builder, 1_000),
         (1, 0, |builder| builder.max_ttl(MS(3_600_000)), 10_100),
         (1, 0, |builder| builder.ttl(MS(2_000)).max_ttl(MS(2_000)), 2_000),
         (1, 0, LockerBuilder::new_fleet, 0),
-        (3, 0, |builder| builder, 1_000),
+        (3, 0, |builder| builder, 10_100),
+        (3, 301_000, |builder| builder, 1_000),
+        (3, 0, LockerBuilder::new_fleet, 0),
     ];
     for (case, (nodes, age, options, expected)) in cases.into_iter().enumerate() {
         let warnings = Warnings::default();
@@ -94,7 +166,7 @@ async fn clock_step_does_not_age_an_inspected_server() {
     let cluster = remote(1, 0);
     let locker = Locker::builder().sim(&cluster).connect_lazy().unwrap();
     sleep(MS(500)).await;
-    cluster.jump_clock(0, 60_000);
+    cluster.jump_clock(0, 600_000);
     locker.wait_until_ready().await.unwrap();
     assert!(cluster.now() > MS(10_100));
 }

@@ -84,7 +84,7 @@ impl SimWorld {
         connections
     }
 
-    /// Applies a trace line like `[     0.001] n0 → c0 1#3 Hello(LinkId { run_id: "n0/1", … })`.
+    /// Applies a trace line like `[     0.001] n0 → c0 1#3 Hello(LinkId { run_id: "n0/1/…", … })`.
     fn note(&self, line: &str, connections: &mut BTreeMap<i64, Connection>) {
         let Some(Message { at, from, to, id, text }) = Message::read(line) else { return };
         if text.starts_with("Hello {") {

@@ -1,8 +1,4 @@
 //! Methods to check and wait for a quorum of voting nodes.
-//!
-//! Clients measure a quarantine with their own monotonic clocks, so the quarantine only elapses
-//! while a client is connected. If every client disconnected without waiting, a restarted server
-//! would never vote again.
 
 use std::time::Duration;
 
@@ -64,9 +60,9 @@ impl Locker {
 
     /// Waits until a quorum of nodes can grant locks.
     ///
-    /// A restarted Redis server is quarantined for the longest [TTL](crate::LockerBuilder::ttl), and that time
-    /// only elapses while a client is connected. A short-lived program should therefore call this
-    /// before [`try_acquire`](Self::try_acquire). [`acquire`](Self::acquire), [`once`](Self::once)
+    /// A restarted Redis server is quarantined for the longest [TTL](crate::LockerBuilder::ttl). Call this
+    /// first if [`try_acquire`](Self::try_acquire) should not fail in that time.
+    /// [`acquire`](Self::acquire), [`once`](Self::once)
     /// and [`once_per`](Self::once_per) wait automatically.
     ///
     /// The wait is bounded by the length of the quarantine, not by the builder's `wait_timeout`.

@@ -114,7 +114,7 @@ impl Locker {
     /// Makes one attempt to acquire the lock, without waiting for its holder.
     ///
     /// On Redis, this takes at most one [node timeout](crate::LockerBuilder::node_timeout). It fails
-    /// while the quarantine of restarted servers prevents a quorum, so a short-lived program should
+    /// while the quarantine of restarted servers prevents a quorum, unless you
     /// call [`wait_until_ready`](Self::wait_until_ready) first. Right after
     /// [`connect_lazy`](crate::LockerBuilder::connect_lazy), it also waits for the client to connect.
     ///

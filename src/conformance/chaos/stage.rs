@@ -87,6 +87,11 @@ impl<'a> Stage<'a> {
         (first..first + count).map(|node| node % self.nodes).collect()
     }
 
+    /// Shuts down the victim, and starts a client that has never seen the servers.
+    pub async fn replace_victim(&self) {
+        self.clients.stop_and_replace(self.victim).await;
+    }
+
     /// Shuts down all clients, runs `fault`, and starts new clients, as between two runs of a cron job.
     pub async fn without_clients(&self, fault: impl Future<Output = ()>) {
         self.clients.without_any(fault).await;

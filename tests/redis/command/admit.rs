@@ -32,7 +32,9 @@ async fn admit_ends_the_quarantine_that_doctor_reports() {
 
     fleet[0].kill();
     fleet[0].restart();
-    eventually("the quarantine", LIMIT, || fleet[0].exists("quorumlock:waited"));
+    eventually("the quarantine", LIMIT, || {
+        fleet[0].get("quorumlock:marker").is_some_and(|marker| marker.contains("since_ms"))
+    });
     assert!(is_reported());
     assert_admit(&fleet, &[], 64, "--yes");
     fleet[0].ok(&["ACL", "SETUSER", "default", "-scan"]);

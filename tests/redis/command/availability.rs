@@ -47,9 +47,10 @@ fn wait_option_bounds_the_quarantine() {
 fn signal_interrupts_the_wait_for_a_quarantine() {
     let fleet = restarted("60s");
     for mode in MODES {
-        let before = fleet[0].get("quorumlock:waited");
+        let before = fleet[0].calls("get");
         let mut child = echo(&fleet, &["-n"], mode).spawn().unwrap();
-        eventually("the wait to begin", LIMIT, || fleet[0].get("quorumlock:waited") != before);
+        // Each inspection reads three keys.
+        eventually("the wait to begin", LIMIT, || fleet[0].calls("get") > before + 12);
         signal(child.id(), Signal::TERM);
         eventually("the run to end", LIMIT, || child.try_wait().unwrap().is_some());
         assert_eq!(child.wait().unwrap().code(), Some(143), "{mode:?}");

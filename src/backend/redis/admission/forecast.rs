@@ -2,45 +2,53 @@
 
 use std::time::Duration;
 
-use super::{At, Fleet, FleetView, Node, QuarantineReason, Verdict};
-use crate::backend::{redis::protocol::MarkState, status::NodeState};
+use super::{
+    At, Fleet, FleetView, Node, Observation, QuarantineReason, Verdict, view::stored_progress,
+};
+use crate::backend::{
+    redis::protocol::{MarkState, Marker},
+    status::NodeState,
+};
 
 /// The forecast for one node, regardless of whether the fleet can bootstrap.
-enum Outlook {
+enum Outlook<'a> {
     Decided(NodeState),
-    Unused,
+    Unused(&'a Observation),
 }
 
 impl Fleet {
     /// Returns the state that an ordinary client would report for the node after connecting.
     pub(super) fn forecast(&self, index: usize, view: &FleetView, at: &At) -> NodeState {
-        if let Outlook::Decided(state) = self.outlook(index, view, at) {
-            return state;
-        }
-        let young_until = view.reachable(index).and_then(|observed| self.young_until(observed));
-        if let Some(until) = young_until.filter(|until| at.now < *until && !self.is_new) {
-            let seconds = until.since(at.now).as_secs_f64().ceil();
-            let why = format!("{}; this ends in about {seconds} s", QuarantineReason::YoungServer);
-            return NodeState::Quarantined { until: None, why };
-        }
-        let mut state = NodeState::Voting;
+        let observed = match self.outlook(index, view, at) {
+            Outlook::Decided(state) => return state,
+            Outlook::Unused(observed) => observed,
+        };
+
+        let mut state = self.bootstrap_forecast(index, view, observed);
         for (other, is_unreachable) in view.unreachable.iter().enumerate() {
             match self.outlook(other, view, at) {
-                Outlook::Unused => {}
+                Outlook::Unused(_) => {}
                 Outlook::Decided(NodeState::Joining) if !is_unreachable => {
                     state = NodeState::Joining;
                 }
                 Outlook::Decided(_) => {
                     let why =
                         "it is empty, and the other nodes do not confirm that the fleet is new";
-                    return quarantined(why, Duration::from_millis(self.longest(view)));
+                    let longest = Duration::from_millis(self.longest(view));
+                    let ttl = longest.max(self.predecessor_ttl(view).unwrap_or_default());
+                    return self.quarantine_forecast(
+                        why,
+                        ttl,
+                        observed,
+                        self.own_marker(index, observed),
+                    );
                 }
             }
         }
         state
     }
 
-    fn outlook(&self, index: usize, view: &FleetView, at: &At) -> Outlook {
+    fn outlook<'a>(&self, index: usize, view: &'a FleetView, at: &At) -> Outlook<'a> {
         let Some(observed) = view.reachable(index) else {
             return Outlook::Decided(NodeState::Joining);
         };
@@ -59,24 +67,65 @@ impl Fleet {
         Outlook::Decided(match next {
             None => NodeState::Joining,
             Some(marker) if marker.state == MarkState::Admitted => NodeState::Voting,
-            Some(marker) if marker.max_ttl_ms == 0 && !self.is_existing => return Outlook::Unused,
+            Some(marker) if marker.max_ttl_ms == 0 && !self.is_existing => {
+                return Outlook::Unused(observed);
+            }
             Some(marker) => {
                 let why = Node { fleet: self, view, at, index, observed }.why(&marker).to_string();
-                let waited =
-                    if marker.id == at.new_id { Duration::ZERO } else { observed.info.waited };
-                quarantined(
-                    &why,
-                    Duration::from_millis(marker.max_ttl_ms)
-                        .saturating_add(marker.unmirrored_for())
-                        .saturating_sub(waited),
-                )
+                let ttl_ms = marker.max_ttl_ms.max(view.ttls.longest_recorded());
+                let ttl = Duration::from_millis(ttl_ms).saturating_add(marker.unmirrored_for());
+                let begun = if marker.id == at.new_id { None } else { Some(&marker) };
+                self.quarantine_forecast(&why, ttl, observed, begun)
             }
         })
     }
-}
 
-fn quarantined(why: &str, left: Duration) -> NodeState {
-    let seconds = left.as_secs_f64().ceil().max(1.0);
-    let why = format!("{why}; a locking client must stay connected for about {seconds} s");
-    NodeState::Quarantined { until: None, why }
+    fn own_marker<'a>(&self, index: usize, observed: &'a Observation) -> Option<&'a Marker> {
+        if self.is_of_process(index, observed) { observed.marker.as_ref() } else { None }
+    }
+
+    /// Returns the state of a node if the whole fleet is unused.
+    fn bootstrap_forecast(
+        &self,
+        index: usize,
+        view: &FleetView,
+        observed: &Observation,
+    ) -> NodeState {
+        let Some(ttl) = self.predecessor_ttl(view) else { return NodeState::Voting };
+        let begun = self.own_marker(index, observed);
+
+        // Scripts wait for `status` before they start the first client, so they must not wait for as
+        // long as the server is young. That client's `connect` waits for the bootstrap.
+        if begun.is_none() && observed.info.uptime.is_none_or(|uptime| uptime > ttl) {
+            return NodeState::Voting;
+        }
+        self.quarantine_forecast(&QuarantineReason::YoungServer.to_string(), ttl, observed, begun)
+    }
+
+    /// `begun` is the waiting marker, if the node already has it.
+    fn quarantine_forecast(
+        &self,
+        why: &str,
+        ttl: Duration,
+        observed: &Observation,
+        begun: Option<&Marker>,
+    ) -> NodeState {
+        let elapsed = match begun {
+            Some(_) => stored_progress(&observed.info, begun),
+            None => Duration::ZERO,
+        };
+        if elapsed >= self.with_drift(ttl) {
+            return NodeState::Voting;
+        }
+
+        let seconds = ttl.saturating_sub(elapsed).as_secs_f64().ceil().max(1.0);
+        let why = if observed.info.process_time_ms().is_none() {
+            format!("{why}; a locking client must stay connected for about {seconds} s")
+        } else if begun.and_then(Marker::since_ms).is_some() {
+            format!("{why}; this ends in about {seconds} s")
+        } else {
+            format!("{why}; this ends about {seconds} s after a locking client connects")
+        };
+        NodeState::Quarantined { until: None, why }
+    }
 }

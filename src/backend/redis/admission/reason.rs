@@ -5,7 +5,7 @@ use std::fmt;
 use super::{Node, long_ttl::LONG_QUARANTINE};
 use crate::{
     backend::redis::protocol::{Marker, marker::Cause},
-    types::{NodeFailure, millis},
+    types::{DEFAULT_TTL, NodeFailure, millis},
 };
 
 /// Why a node is quarantined.
@@ -17,7 +17,7 @@ pub(crate) enum QuarantineReason {
     LongTtl,
     /// The fleet seems to be new.
     NewFleet,
-    /// The only server seems to be new, but its predecessor's locks may still be held.
+    /// The fleet seems to be new, but the locks of a server's predecessor may still be held.
     YoungServer,
     /// It can evict keys, and a client that does not mirror its locks began the quarantine.
     Evicts,
@@ -67,7 +67,13 @@ impl Node<'_> {
         let is_unmirrored = self.observed.has_evicted() || marker.mirror_id().is_some();
         let cause = marker.cause().or(is_unmirrored.then_some(Cause::KeysEvicted));
         let is_bootstrap = marker.max_ttl_ms == 0 && self.view.known.is_none();
-        if is_bootstrap && self.fleet.young_until(self.observed).is_some() {
+        let awaits_predecessor = if is_bootstrap {
+            self.fleet.predecessor_ttl(self.view).is_some()
+        } else {
+            marker.is_young() && marker.max_ttl_ms <= millis(DEFAULT_TTL)
+        };
+
+        if awaits_predecessor {
             QuarantineReason::YoungServer
         } else if is_bootstrap {
             QuarantineReason::NewFleet

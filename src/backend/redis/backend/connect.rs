@@ -43,7 +43,7 @@ const GRACE: Duration = Duration::from_millis(200);
 /// `connect` waits for quarantines that end within this time, such as a new fleet's.
 const SOON: Duration = Duration::from_millis(1_200);
 
-/// How long `connect` may exceed its timeout for a single server that has just started.
+/// How long `connect` may exceed its timeout for servers that have just started.
 const MAX_YOUNG_SERVER_WAIT: Duration = Duration::from_secs(12);
 
 /// Extra time for a connection attempt that timed out to report its error.
@@ -55,10 +55,10 @@ pub(crate) async fn wait_for_quorum(
     limit: Duration,
 ) -> Result<(), ConnectError> {
     let started = Instant::now();
-    let (end, mut soon) = (due_after(limit.saturating_add(ERROR_GRACE)), due_after(SOON));
+    let end = due_after(limit.saturating_add(ERROR_GRACE));
+    let latest = end.checked_add(MAX_YOUNG_SERVER_WAIT).unwrap_or(end);
     let mut grace = None;
-    let mut has_logged = false;
-    let mut max_settled: usize = 0;
+    let mut awaits_young = false;
     let mut events = NodeEvents::new(nodes.iter().copied());
     loop {
         let (observed, causes): (Vec<_>, Vec<_>) =
@@ -77,28 +77,23 @@ pub(crate) async fn wait_for_quorum(
             }
         }
         let settled = observed.iter().filter(|status| is_settled(&status.state)).count();
-        // A new fleet's bootstrap begins when its last node is reached, which may be long after the
-        // call.
-        if settled > max_settled {
-            (max_settled, soon) = (settled, due_after(SOON));
-        }
+        let voting = observed.iter().filter(|status| status.state == NodeState::Voting).count();
         let quorum = majority::quorum(observed.len());
+        if settled >= quorum && !awaits_young {
+            if let Some((node, until)) = blocking_young_server(&observed, &causes) {
+                awaits_young = true;
+                warn_of_young_server(node, until);
+            }
+        }
+
         let deadline = if settled < quorum || replica.is_some() {
             end
-        } else if let Some((node, until)) = observed.iter().zip(causes).find_map(young_server) {
-            if !std::mem::replace(&mut has_logged, true) {
-                tracing::warn!(
-                    %node,
-                    wait = ?until.saturating_duration_since(Instant::now()),
-                    "connect is waiting for the server: {}; in tests only, new_fleet() skips this wait",
-                    QuarantineReason::YoungServer
-                );
-            }
-            // Programs call `try_acquire` as soon as they have connected to a new server.
-            let latest = end.checked_add(MAX_YOUNG_SERVER_WAIT).unwrap_or(end);
-            until.checked_add(SOON).unwrap_or(until).clamp(end, latest)
-        } else if observed.iter().any(|status| votes_by(&status.state, soon)) {
-            end.min(soon)
+        } else if awaits_young && voting < quorum && any_votes_by(&observed, latest) {
+            // Programs call `try_acquire` as soon as they have connected to new servers. The reason
+            // for the quarantine changes if another client ends the bootstrap.
+            latest
+        } else if any_votes_by(&observed, due_after(SOON)) {
+            end
         } else if settled == observed.len() {
             return Ok(());
         } else {
@@ -119,15 +114,39 @@ pub(crate) async fn wait_for_quorum(
     }
 }
 
-/// Returns the node and the end of its quarantine, if it is a single server that has just started.
-fn young_server((status, cause): (&NodeStatus, Option<Transient>)) -> Option<(&NodeName, Instant)> {
-    let NodeState::Quarantined { until, .. } = &status.state else { return None };
-    (cause == Some(Transient::YoungServer)).then_some((&status.node, (*until)?))
+/// Returns a server that has just started and the end of its wait, if no quorum exists without such servers.
+fn blocking_young_server<'a>(
+    observed: &'a [NodeStatus],
+    causes: &[Option<Transient>],
+) -> Option<(&'a NodeName, Instant)> {
+    let mut young = None;
+    let mut usable = 0_usize;
+    for (status, cause) in observed.iter().zip(causes) {
+        match (&status.state, cause) {
+            (NodeState::Quarantined { until: Some(until), .. }, Some(Transient::YoungServer)) => {
+                young = Some((&status.node, *until));
+            }
+            (NodeState::Unreachable { .. } | NodeState::Quarantined { .. }, _) => {}
+            _ => usable = usable.saturating_add(1),
+        }
+    }
+    if usable < majority::quorum(observed.len()) { young } else { None }
 }
 
-/// Whether the node's quarantine ends by `soon`.
-fn votes_by(state: &NodeState, soon: Instant) -> bool {
-    matches!(state, NodeState::Quarantined { until: Some(until), .. } if *until <= soon)
+fn warn_of_young_server(node: &NodeName, until: Instant) {
+    tracing::warn!(
+        %node,
+        wait = ?until.saturating_duration_since(Instant::now()),
+        "connect is waiting for the server: {}; in tests only, new_fleet() skips this wait",
+        QuarantineReason::YoungServer
+    );
+}
+
+/// Whether the quarantine of any node ends by `time`.
+fn any_votes_by(observed: &[NodeStatus], time: Instant) -> bool {
+    observed.iter().any(|status| {
+        matches!(status.state, NodeState::Quarantined { until: Some(until), .. } if until <= time)
+    })
 }
 
 /// Whether the node is connected and past joining, without being refused.

@@ -7,8 +7,7 @@
 
 use std::time::Duration;
 
-/// How often a non-voting node is inspected. Each inspection can store the elapsed quarantine time,
-/// so even short-lived clients contribute to it.
+/// How often a non-voting node is inspected.
 pub(super) const INSPECT_INTERVAL: Duration = Duration::from_millis(200);
 /// The inspection interval at the start of a quarantine, when another client may be about to admit
 /// the node. The interval then grows.

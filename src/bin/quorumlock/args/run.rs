@@ -26,11 +26,10 @@ pub(crate) struct Run {
     /// Do not wait if another process holds the lock
     ///
     /// This still waits for a quarantine: with the default TTL, 10 s after a Redis or MySQL restart
-    /// or a PostgreSQL crash. Use -w 0 to fail instead; on Redis, such runs keep failing until a
-    /// client stays connected for the whole quarantine.
+    /// or a PostgreSQL crash. Use -w 0 to fail instead.
     ///
     /// On SQLite, a run also waits for up to 30 s while other processes keep committing to the
-    /// file, and as long again to release its lock. The first run on a single Redis server that has
+    /// file, and as long again to release its lock. The first run on empty Redis servers that have
     /// just started waits for up to 11 s, and fails if -w is shorter.
     #[arg(short = 'n', long, conflicts_with = "wait")]
     pub(crate) no_wait: bool,
@@ -39,8 +38,8 @@ pub(crate) struct Run {
     /// Time spent connecting or waiting for a quarantine counts towards this limit. Unreachable
     /// servers are retried for TIME, but at least 2 s; without this option, for 5 s.
     ///
-    /// A connection attempt always gets 2 s, or connect_timeout if that is shorter. On a single
-    /// Redis server that has just started, a limit below 6 s is exceeded by 1 s more. A handshake
+    /// A connection attempt always gets 2 s, or connect_timeout if that is shorter. With slow DNS or
+    /// servers that have just started, a limit below 6 s is exceeded by 1 s more. A handshake
     /// or attempt in progress may finish up to a few seconds after the limit.
     #[arg(short = 'w', long, value_name = "TIME", value_parser = duration::parse)]
     pub(crate) wait: Option<Duration>,

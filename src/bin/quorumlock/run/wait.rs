@@ -21,14 +21,14 @@ const ETCD_DENIAL: &str = "etcdserver: permission denied";
 /// Covers the one-second bootstrap of servers that were never used.
 const MIN_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// How far a connection attempt can overrun its timeout, unless it waits for a young server.
+/// How far a connection attempt can overrun its timeout, unless it waits for a young server or a slow lookup.
 const CONNECT_OVERRUN: Duration = Duration::from_secs(1);
 /// How long a run waits for its turn on an SQLite file that other processes keep writing.
 const MAX_BUSY_WAIT: Duration = Duration::from_secs(30);
 /// A file without a commit for this long is stuck or full. This outlasts the client's pauses between retries.
 const IDLE_AFTER: Duration = Duration::from_secs(4);
 const YOUNG_SERVER: &str =
-    "the server has just started without data, and grants no locks until it has run for about 11 s";
+    "a server has just started without data, so the first lock takes about 11 s";
 
 /// Deadlines on the machine's clock.
 #[derive(Clone, Copy, Debug)]
@@ -42,7 +42,7 @@ pub(crate) struct Wait {
 }
 
 impl Wait {
-    /// `-n` waits only for a busy file, and for a quarantine, which would never elapse if every run exited immediately.
+    /// `-n` waits only for a busy file, and for a quarantine, because no other process holds the lock then.
     pub(crate) fn none() -> Self {
         let busy = clock::now().saturating_add(MAX_BUSY_WAIT);
         Self { lock: Duration::ZERO, quarantine: Duration::MAX, reconnect: Duration::ZERO, busy }
@@ -88,7 +88,7 @@ impl Wait {
             let connected = tokio::select! {
                 biased;
                 connected = locker.wait_until_connected(self.for_connect(fleet)) => connected,
-                failure = self.expired_on_young_server(fleet) => return Err(failure),
+                failure = self.expired_while_connecting(fleet, locker) => return Err(failure),
             };
             match connected {
                 Ok(()) => {
@@ -133,20 +133,17 @@ impl Wait {
         finish_releases(locker, self.busy).await
     }
 
-    /// Resolves if the deadline passes while `connect` waits for a single Redis server that has just
-    /// started, which is the only wait that its timeout does not limit.
-    async fn expired_on_young_server(self, fleet: &Fleet) -> Failure {
-        if fleet.nodes.len() > 1 || !fleet.is_redis() {
-            return std::future::pending().await;
-        }
+    /// Resolves if the deadline passes while `connect` waits for servers that have just started, or
+    /// for a slow lookup. Its timeout limits neither.
+    async fn expired_while_connecting(self, fleet: &Fleet, locker: &Locker) -> Failure {
         sleep(self.for_connect(fleet).saturating_add(CONNECT_OVERRUN)).await;
         if !self.for_quarantine().is_zero() {
             if !prints_warnings() {
-                note_if_interactive(&format!("waiting, because {YOUNG_SERVER}"));
+                note_if_interactive(&format!("waiting, because {}", cause_of_overrun(locker)));
             }
             sleep(self.for_quarantine()).await;
         }
-        Failure::new(End::NoQuorum, &format!("{YOUNG_SERVER}; raise or omit -w"))
+        Failure::new(End::NoQuorum, &format!("{}; raise or omit -w", cause_of_overrun(locker)))
     }
 
     fn for_connect(self, fleet: &Fleet) -> Duration {
@@ -166,6 +163,17 @@ impl Wait {
         // Voting nodes can still fail every attempt, for example when their disks are full.
         timeout(MAX_CONNECT_TIMEOUT, lost_quorum).await.ok();
     }
+}
+
+fn cause_of_overrun(locker: &Locker) -> String {
+    let nodes = locker.nodes();
+    if nodes.iter().any(|node| matches!(node.state, NodeState::Quarantined { .. })) {
+        return YOUNG_SERVER.to_owned();
+    }
+
+    let states: Vec<_> =
+        nodes.iter().map(|node| format!("{}: {}", node.node, node.state)).collect();
+    format!("the client is still connecting [{}]", states.join(", "))
 }
 
 /// Gives a failed release its turn on a busy SQLite file, until a signal arrives. Returns whether it has then succeeded.
@@ -234,11 +242,8 @@ pub(crate) fn no_quorum(locker: &Locker, name: &str, nodes: &str) -> Failure {
         .nodes()
         .iter()
         .any(|node| matches!(node.state, NodeState::Quarantined { until: Some(_), .. }));
-    let advice = if is_quarantined {
-        "; raise or omit -w to stay connected until the quarantine ends"
-    } else {
-        ""
-    };
+    let advice =
+        if is_quarantined { "; raise or omit -w to wait until the quarantine ends" } else { "" };
     Failure::new(
         End::NoQuorum,
         &format!("cannot acquire {name:?}: too few nodes can vote [{nodes}]{advice}"),

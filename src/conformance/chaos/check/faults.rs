@@ -78,7 +78,7 @@ impl Faults {
         let mut to = span.to + self.reconnection;
         if span.fault.has(Effect::Quarantine) {
             to += self.quarantine;
-            // The quarantine only elapses while a client is connected, and a clock can prolong it.
+            // The quarantine needs a client to begin and end it, and a clock can prolong it.
             for later in self.spans.iter().filter(|later| later.to > span.to) {
                 let is_related = later.fault.client.is_some()
                     || later.fault.nodes.iter().any(|node| span.fault.nodes.contains(node));

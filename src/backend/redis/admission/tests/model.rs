@@ -22,6 +22,14 @@ struct Text {
     wait: u8,
     /// The elapsed quarantine time that clients have stored.
     waited: u8,
+    /// The age of the date by the node's clock, if there is one.
+    age: Option<u8>,
+}
+
+impl Text {
+    fn admitted(id: u8, line: u8) -> Self {
+        Self { id, is_admitted: true, line, wait: 0, waited: 0, age: None }
+    }
 }
 
 /// The lock's owner and remaining TTL.
@@ -66,6 +74,8 @@ enum Fault {
     Old,
     /// A failover to a replica and back, in one process.
     FailoverAndBack,
+    /// The node's clock steps forward while it has no lock.
+    ClockStep,
 }
 
 /// When a node without a marker skips the quarantine.
@@ -85,6 +95,10 @@ struct Rules {
     /// The minimum quarantine duration, configured in all clients.
     max_ttl: u8,
     bootstrap: Bootstrap,
+    /// Whether clients date the marker, instead of storing the time that they have waited.
+    has_dates: bool,
+    date_counts_for_one_marker: bool,
+    date_follows_the_marker: bool,
     inspects_each_connection: bool,
     vote_compares_the_id: bool,
     marker_counts_for_its_process: bool,
@@ -106,6 +120,9 @@ const PROTOCOL: Rules = Rules {
     faults: &[Fault::Flush, Fault::Old],
     max_ttl: 0,
     bootstrap: Bootstrap::Never,
+    has_dates: true,
+    date_counts_for_one_marker: true,
+    date_follows_the_marker: true,
     inspects_each_connection: true,
     vote_compares_the_id: true,
     marker_counts_for_its_process: true,
@@ -145,7 +162,18 @@ fn normalize((mut server, mut clients): World, bootstrap: Bootstrap) -> World {
 }
 
 impl Rules {
-    fn after_time(self, (mut server, mut clients): World) -> World {
+    /// Advances the node's clock, which ages every copy of a date.
+    fn with_older_dates(self, (mut server, mut clients): World) -> World {
+        let observed = clients.iter_mut().filter_map(|client| client.observed.as_mut());
+        let saved = server.disk.as_mut().map(|(text, _)| text);
+        for text in observed.chain(saved).chain([&mut server.text]).flatten() {
+            text.age = text.age.map(|age| (age + 1).min(self.ttls[0].max(self.ttls[1])));
+        }
+        (server, clients)
+    }
+
+    fn after_time(self, world: World) -> World {
+        let (mut server, mut clients) = self.with_older_dates(world);
         let older = |lock: Lock| lock.filter(|(_, left)| *left > 1).map(|(c, left)| (c, left - 1));
         server.lock = older(server.lock);
         server.disk = server.disk.map(|(text, lock)| (text, older(lock)));
@@ -170,6 +198,9 @@ impl Rules {
             Fault::FailoverAndBack => {
                 let (text, lock) = server.disk?;
                 return Some((Server { text, lock, ..server }, clients));
+            }
+            Fault::ClockStep => {
+                return server.lock.is_none().then(|| self.with_older_dates((server, clients)));
             }
             Fault::Empty => restarted(None, None, None),
             Fault::All => restarted(server.text, server.lock, None),
@@ -199,7 +230,7 @@ impl Rules {
             (self.released, server.text.filter(|t| t.is_admitted && server.is_own))
         {
             let line = if keeps { text.line } else { *self.ttls.iter().min().unwrap() };
-            let text = Text { id: NEW, is_admitted: true, line, wait: 0, waited: 0 };
+            let text = Text::admitted(NEW, line);
             all.push((Server { text: Some(text), ..server }, world.1));
         }
         for number in 0..2 {
@@ -212,6 +243,22 @@ impl Rules {
         all
     }
 
+    /// Returns the marker that replaces `old` when a quarantine begins.
+    fn waiting(self, old: Option<Text>, line: u8, wait: u8) -> Text {
+        let age = if self.date_counts_for_one_marker { None } else { old.and_then(|old| old.age) };
+        Text { id: NEW, is_admitted: false, line, wait, waited: 0, age }
+    }
+
+    /// Returns the waiting marker with the progress that a client can add to it.
+    fn with_progress(self, text: Text, me: Client) -> Option<Text> {
+        if !self.has_dates {
+            return (me.known > text.waited).then_some(Text { waited: me.known, ..text });
+        }
+        // An unadjusted clock reading can predate the marker.
+        let age = Some(u8::from(!self.date_follows_the_marker));
+        text.age.is_none().then_some(Text { age, ..text })
+    }
+
     /// Returns the states that one client can reach in one step.
     fn steps(self, number: usize, server: Server, me: Client) -> Vec<(Server, Client)> {
         let mut all = Vec::new();
@@ -220,7 +267,7 @@ impl Rules {
         if me.observed != Some(server.text) || me.is_own != server.is_own {
             let is_own =
                 server.is_own || !self.marker_counts_for_its_process && server.text.is_some();
-            let mut known = server.text.map_or(0, |text| text.waited);
+            let mut known = server.text.map_or(0, |text| text.age.unwrap_or(text.waited));
             let is_same = matches!((me.observed, server.text), (Some(Some(observed)), Some(text)) if observed.id == text.id);
             if is_same && me.is_own && is_own || !self.wait_counts_for_one_marker {
                 known = known.max(me.known);
@@ -261,19 +308,17 @@ impl Rules {
             if observed.is_none() && me.vote == 0 && bootstrap {
                 wait = 0;
             }
-            all.push(write(Text { id: NEW, is_admitted: false, line: ttl, wait, waited: 0 }));
+            all.push(write(self.waiting(observed, ttl, wait)));
             if !self.admission_replaces_a_waiting_marker && observed.is_none() && me.known >= wait {
-                all.push(write(Text { id: NEW, is_admitted: true, line: ttl, wait: 0, waited: 0 }));
+                all.push(write(Text::admitted(NEW, ttl)));
             }
             return all;
         };
         if !text.is_admitted {
-            if me.known > text.waited {
-                all.push(write(Text { waited: me.known, ..text }));
-            }
+            all.extend(self.with_progress(text, me).map(write));
             if me.known >= text.wait {
                 let line = if self.admission_keeps_the_line { text.line } else { ttl };
-                all.push(write(Text { is_admitted: true, line, wait: 0, waited: 0, ..text }));
+                all.push(write(Text::admitted(text.id, line)));
             }
         }
         if text.line < ttl && self.line_is_raised_first {
@@ -313,6 +358,7 @@ impl Rules {
 #[test]
 fn vote_is_exclusive_despite_data_loss() {
     assert!(PROTOCOL.is_safe());
+    assert!(Rules { has_dates: false, ..PROTOCOL }.is_safe());
     assert!(TWO_TTLS.is_safe());
     assert!(Rules { released: Some(true), ..TWO_TTLS }.is_safe());
     assert!(Rules { ttls: [1, 2], max_ttl: 2, ..PROTOCOL }.is_safe());
@@ -323,6 +369,8 @@ fn vote_is_exclusive_despite_data_loss() {
 #[test]
 fn every_admission_rule_is_necessary() {
     let without = [
+        Rules { date_counts_for_one_marker: false, ..PROTOCOL },
+        Rules { date_follows_the_marker: false, ..PROTOCOL },
         Rules { vote_compares_the_id: false, ..PROTOCOL },
         Rules { inspects_each_connection: false, ..PROTOCOL },
         Rules { marker_counts_for_its_process: false, ..PROTOCOL },
@@ -345,6 +393,7 @@ fn every_admission_rule_is_necessary() {
 #[test]
 fn documented_limits_allow_violations() {
     let price = [
+        Rules { faults: &[Fault::Flush, Fault::ClockStep], ..PROTOCOL },
         Rules { faults: &[Fault::FailoverAndBack], ..PROTOCOL },
         Rules { ttls: [1, 2], ..PROTOCOL },
         Rules { bootstrap: Bootstrap::Always, faults: &[Fault::Flush], ..PROTOCOL },

@@ -60,9 +60,30 @@ impl Marker {
         self.with_bound(Line::Cause, Some(cause.words()))
     }
 
+    /// Reads [`Line::Since`].
+    pub(crate) fn since_ms(&self) -> Option<u64> {
+        self.bound_values(Line::Since).find_map(|value| value?.parse().ok())
+    }
+
+    pub(crate) fn with_since_ms(self, unix_ms: u64) -> Self {
+        self.with_bound(Line::Since, Some(&unix_ms.to_string()))
+    }
+
+    /// Reads [`Line::Young`].
+    pub(crate) fn is_young(&self) -> bool {
+        self.bound_values(Line::Young).next().is_some()
+    }
+
+    pub(crate) fn into_young(self) -> Self {
+        self.with_bound(Line::Young, None)
+    }
+
     /// Removes the lines that only apply to a quarantine.
     pub(crate) fn without_quarantine_lines(self) -> Self {
-        self.without(Line::UnmirroredFor).without(Line::Cause)
+        self.without(Line::UnmirroredFor)
+            .without(Line::Cause)
+            .without(Line::Since)
+            .without(Line::Young)
     }
 
     /// Reads [`Line::Initial`].

@@ -133,6 +133,20 @@ lines! {
     ///   loss from an eviction. The script does not compare the ID.
     /// - Earlier clients: their quarantines have no recorded cause.
     Cause = "cause: ",
+    /// `<marker ID> <Unix ms>`: by the node's clock, the quarantine had begun at this time. Bound to
+    /// the ID. Since 0.1.5.
+    ///
+    /// - Writers: clients that have observed the waiting marker. Admission removes it.
+    /// - Readers: clients, when they first observe the marker.
+    /// - Earlier clients: they add up their own waiting time in the `waited` key instead.
+    Since = "since_ms: ",
+    /// `<marker ID>`: the quarantine stands in for the bootstrap of servers that have just started.
+    /// Bound to the ID. Since 0.1.5.
+    ///
+    /// - Writers: clients that cannot bootstrap a fleet that looks new. Admission removes it.
+    /// - Readers: clients, to report the reason, and to decide whether `connect` waits.
+    /// - Earlier clients: they report a loss of data, and `connect` does not wait.
+    Young = "young: ",
     /// `<marker ID>`: a bootstrap or reset admitted the node. Bound to the ID. Since 0.1.3.
     ///
     /// - Writers: clients that bootstrap the fleet, and `fleet reset`.

@@ -71,3 +71,15 @@ fn quarantine_record_is_bound_to_marker_and_process() {
         assert_eq!(waited::read(text, ID, "7f3"), Duration::ZERO, "{text}");
     }
 }
+
+#[test]
+fn date_and_youth_are_bound_to_the_id_and_end_with_the_quarantine() {
+    let plain = Marker { id: ID.to_owned(), ..Marker::blank() };
+    let marker = plain.clone().with_since_ms(7).into_young();
+    assert_eq!(marker.to_string(), format!("{plain}\nsince_ms: {ID} 7\nyoung: {ID}"));
+    assert_eq!((marker.since_ms(), marker.is_young()), (Some(7), true));
+
+    let copy = Marker { id: "e".repeat(32), ..marker.clone() };
+    assert_eq!((copy.since_ms(), copy.is_young()), (None, false));
+    assert_eq!(marker.without_quarantine_lines(), plain);
+}

@@ -29,12 +29,14 @@ pub(crate) const SETTINGS: &[Setting] = &[
     Setting::ExistingFleet,
 ];
 
-const SERVER_FAULTS: [&str; 14] = [
+const SERVER_FAULTS: [&str; 16] = [
     "failover",
     "freeze",
     "crash",
     "rolling restart",
     "restart without clients",
+    "restart with short-lived clients",
+    "replaced servers",
     "flush",
     "script flush",
     "eviction",
@@ -63,6 +65,8 @@ pub(crate) struct Redis {
     link: LinkFaults,
     may_evict: bool,
     may_kill: bool,
+    /// Whether clients wait for the locks of an empty server's predecessor.
+    is_remote: bool,
     is_rejecting: Cell<bool>,
     /// The current master, if the servers are one Sentinel or Cluster deployment.
     master: Cell<Option<usize>>,
@@ -90,6 +94,11 @@ impl Redis {
                 cluster.set_eviction_policy(node, "volatile-lru");
             }
         }
+        // That wait lasts for the default TTL, whatever the plan's TTL is.
+        let is_remote = plan.ttl == SECOND * 10 && dice.chance(60);
+        if is_remote {
+            cluster.set_remote();
+        }
         let (link, nodes) = (LinkFaults::latency(1, dice.pick(&[1, 3, 12])), cluster.len());
         let configure = move |_, client: &SimClient| {
             (0..nodes).for_each(|node| client.set_link(node, link));
@@ -104,6 +113,7 @@ impl Redis {
             link,
             may_evict,
             may_kill,
+            is_remote,
             is_rejecting: Cell::default(),
             master: master.into(),
         }
@@ -122,9 +132,17 @@ impl Redis {
         self.master.set(Some(1 - master));
     }
 
+    fn effects_of_an_empty_start(&self) -> &'static [Effect] {
+        if self.is_remote {
+            &[Stall, Quarantine, LostRecords]
+        } else {
+            &[Stall, Quarantine, LostRecords, Emptied]
+        }
+    }
+
     fn effects_of_a_crash(&self) -> &'static [Effect] {
         match self.persistence {
-            Persistence::None => &[Stall, Quarantine, LostRecords, Emptied],
+            Persistence::None => self.effects_of_an_empty_start(),
             Persistence::EverySec => &[Stall, Quarantine, LostRecords, LostLocks],
             _ if self.plan.setting == Setting::TrustDurability && self.master.get().is_none() => {
                 &[Stall]
@@ -142,6 +160,40 @@ impl Redis {
         stage.wait().await;
         for node in &nodes {
             self.cluster.restart(*node);
+        }
+    }
+
+    /// Restarts servers, and then lets no client run for more than a second at a time.
+    async fn crash_between_short_runs(&self, stage: &Stage<'_>, nodes: &[usize]) {
+        self.crash(stage, nodes).await;
+        let _fault = stage.begin(&stage.all_nodes(), &[]);
+        for _ in 0..3 {
+            stage.without_clients(sleep(stage.dice.up_to(self.plan.ttl))).await;
+            sleep(stage.dice.any_scale_up_to(SECOND)).await;
+        }
+    }
+
+    /// Replaces all servers with empty ones, which at first only a new client reaches.
+    async fn replace_servers(&self, stage: &Stage<'_>) {
+        let _fault = stage.begin(&stage.all_nodes(), self.effects_of_an_empty_start());
+        let servers = self.servers(&stage.all_nodes());
+        let clients = self.processes.started.borrow().clone();
+        for node in servers.iter().copied() {
+            for client in clients.values() {
+                client.set_link(node, LinkFaults::partitioned());
+            }
+            self.cluster.set_persistence(node, Persistence::None);
+            self.cluster.crash(node);
+            self.cluster.set_persistence(node, self.persistence);
+            self.cluster.restart(node);
+        }
+
+        stage.replace_victim().await;
+        stage.wait().await;
+        for node in servers {
+            for client in clients.values() {
+                client.set_link(node, self.link);
+            }
         }
     }
 
@@ -168,6 +220,10 @@ impl Redis {
                 }
             }
             "restart without clients" => stage.without_clients(self.crash(stage, &nodes)).await,
+            "restart with short-lived clients" => {
+                self.crash_between_short_runs(stage, &nodes).await
+            }
+            "replaced servers" => self.replace_servers(stage).await,
             "flush" => once(&[Quarantine, LostRecords, Emptied], &|node| cluster.flush_all(node)),
             "script flush" | "eviction" => {
                 let _fault = stage.begin(&nodes, &[]);

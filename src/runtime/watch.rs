@@ -129,7 +129,7 @@ mod tests {
         assert!(waiters.next().now_or_never().is_none());
 
         sender.send_replace(true);
-        assert_eq!(waiters.collect().now_or_never(), Some(Vec::from_iter(0..32)));
+        assert_eq!(waiters.collect().now_or_never(), Some((0..32).collect::<Vec<_>>()));
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::{fs, process::Command};
 
 use crate::read;
 
-const STAGES: &str = r#"
+const STAGES: &str = "
 stages=(gate broken lacking last)
 run_stage() {
     case $1 in
@@ -13,7 +13,7 @@ run_stage() {
         last) [[ -z ${MUTANT:-} ]] ;;
     esac
 }
-"#;
+";
 
 /// Returns the exit status, and the name and result in each line of the summary.
 fn run(args: &[&str]) -> (i32, String) {

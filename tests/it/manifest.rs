@@ -23,6 +23,7 @@ fn manifest_entries_are_documented_and_features_are_opt_in() {
 }
 
 #[test]
+#[expect(clippy::indexing_slicing, reason = "a missing key fails the test")]
 fn outside_application_enables_every_feature() {
     let library: toml::Table = read("Cargo.toml").parse().unwrap();
     let application: toml::Table = read("tests/consumers/Cargo.toml").parse().unwrap();

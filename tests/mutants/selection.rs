@@ -14,7 +14,7 @@ pub(crate) fn selection(mutations: &[Mutation<'_>]) -> Vec<usize> {
     } else if let Ok(name) = env::var("GROUP") {
         group(mutations, &name)
     } else {
-        Vec::from_iter(0..mutations.len())
+        (0..mutations.len()).collect()
     };
     assert!(!selected.is_empty(), "no mutant is selected");
     selected

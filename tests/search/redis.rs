@@ -221,7 +221,7 @@ impl Redis {
             }
             "restart without clients" => stage.without_clients(self.crash(stage, &nodes)).await,
             "restart with short-lived clients" => {
-                self.crash_between_short_runs(stage, &nodes).await
+                self.crash_between_short_runs(stage, &nodes).await;
             }
             "replaced servers" => self.replace_servers(stage).await,
             "flush" => once(&[Quarantine, LostRecords, Emptied], &|node| cluster.flush_all(node)),

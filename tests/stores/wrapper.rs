@@ -58,15 +58,15 @@ impl Store for Wrapper {
 
 /// Connects one client through the wrapper, and another to the wrapped store.
 async fn connect(wrapper: &Arc<Wrapper>) -> (Locker, Locker) {
-    let wrapped = Locker::builder().store(Arc::clone(wrapper)).connect().await.unwrap();
+    let indirect = Locker::builder().store(Arc::clone(wrapper)).connect().await.unwrap();
     let direct = Locker::builder().store(wrapper.inner.clone()).connect().await.unwrap();
-    (wrapped, direct)
+    (indirect, direct)
 }
 
 #[tokio::test(start_paused = true)]
 async fn requested_run_starts_although_the_idle_job_does_not_poll() {
     let wrapper = Arc::default();
-    let (wrapped, direct) = connect(&wrapper).await;
+    let (indirect, direct) = connect(&wrapper).await;
     let runs = Cell::new(0);
     let job = async |_: &_, _| {
         runs.set(runs.get() + 1);
@@ -80,7 +80,7 @@ async fn requested_run_starts_although_the_idle_job_does_not_poll() {
         let reads = wrapper.reads.load(Ordering::Relaxed);
         assert!(reads < 1_000, "{reads} reads");
 
-        for (expected, client) in [(1, &wrapped), (2, &direct)] {
+        for (expected, client) in [(1, &indirect), (2, &direct)] {
             client.trigger_job("job").await.unwrap();
             sleep(SECS(3)).await;
             assert_eq!(runs.get(), expected);
@@ -88,7 +88,7 @@ async fn requested_run_starts_although_the_idle_job_does_not_poll() {
         }
     };
     tokio::select! {
-        Err(error) = wrapped.schedule("job", Schedule::every(HOUR * 24 * 365 * 50), job) => panic!("{error}"),
+        Err(error) = indirect.schedule("job", Schedule::every(HOUR * 24 * 365 * 50), job) => panic!("{error}"),
         () = test => {}
     }
 }
@@ -97,8 +97,8 @@ async fn requested_run_starts_although_the_idle_job_does_not_poll() {
 async fn watcher_sees_a_grant_and_a_release_promptly() {
     for has_own_profile in [false, true] {
         let wrapper = Arc::new(Wrapper { has_own_profile, ..Wrapper::default() });
-        let (wrapped, direct) = connect(&wrapper).await;
-        let mut holders = wrapped.watch_holder("x").skip(1);
+        let (indirect, direct) = connect(&wrapper).await;
+        let mut holders = indirect.watch_holder("x").skip(1);
         assert!(timeout(SECS(100), holders.next()).await.is_err());
 
         let guard = direct.acquire("x").await.unwrap();

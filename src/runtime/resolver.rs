@@ -24,7 +24,7 @@ use super::{
 /// A lookup that takes this long is slow, and another one may start beside it.
 const SLOW: Duration = Duration::from_secs(1);
 /// The limit for concurrent lookups of one name, each of which blocks a thread.
-const MAX_RUNNING: usize = 2;
+const MAX_RUNNING: usize = 5;
 /// How long the answer to a slow lookup remains available. This covers the pause between two attempts.
 const HAND_OVER: Duration = Duration::from_secs(2);
 
@@ -63,13 +63,16 @@ impl Lookups {
     /// Returns the answer for a call that began at `called`, if it has arrived.
     fn answer_for(&self, called: Moment) -> Option<&Addresses> {
         let answer = self.latest.as_ref()?;
-        let lifetime = if answer.was_slow() { HAND_OVER } else { Duration::ZERO };
+        let is_handed_over = answer.was_slow() && answer.addresses.is_ok();
+        let lifetime = if is_handed_over { HAND_OVER } else { Duration::ZERO };
         (called <= answer.received.plus(lifetime)).then_some(&answer.addresses)
     }
 
+    /// The intervals grow, so that a brief outage of the name servers does not use up the limit.
     fn may_start(&self, now: Moment) -> bool {
-        self.running.len() < MAX_RUNNING
-            && self.running.iter().all(|started| now.since(*started) >= SLOW)
+        let Some(newest) = self.running.last() else { return true };
+        let interval = SLOW.saturating_mul(self.running.len().try_into().unwrap_or(u32::MAX));
+        self.running.len() < MAX_RUNNING && now.since(*newest) >= interval
     }
 
     fn finish(&mut self, answer: Answer) {
@@ -170,6 +173,9 @@ mod tests {
         lookups.finish(answer(1_000, 6_000));
         assert!(lookups.answer_for(at(8_000)).is_some());
         assert!(lookups.answer_for(at(8_001)).is_none());
+
+        lookups.finish(Answer { addresses: Err(String::new()), ..answer(9_000, 19_000) });
+        assert!(lookups.answer_for(at(19_001)).is_none());
     }
 
     #[test]
@@ -187,6 +193,10 @@ mod tests {
         assert!(lookups.may_start(at(1_000)));
 
         lookups.running.push(at(1_000));
+        assert!(!lookups.may_start(at(2_999)));
+        assert!(lookups.may_start(at(3_000)));
+
+        lookups.running.extend([3_000, 6_000, 10_000].map(at));
         assert!(!lookups.may_start(at(60_000)));
         lookups.finish(answer(0, 60_000));
         assert!(lookups.may_start(at(60_000)));

@@ -50,6 +50,9 @@ impl Startup {
         let mut connected = backend.connected(limit).await;
         if self.resolver.is_slow() && !is_ready(backend) {
             connected = backend.connected(LOOKUP_TIMEOUT).await;
+            if let Err(ConnectError::NoQuorum { waited, .. }) = &mut connected {
+                *waited = waited.saturating_add(limit);
+            }
         }
         self.finished.set(()).ok();
         connected

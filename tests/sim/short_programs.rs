@@ -111,3 +111,18 @@ async fn paused_client_does_not_backdate_a_quarantine() {
         assert!(guard.is_lost(), "two holders after a pause at {paused_after} ms");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn connect_awaits_a_slower_node_if_the_quorum_needs_it() {
+    let cluster = SimCluster::new(3);
+    cluster.set_persistence(0, Persistence::Always);
+    assert!(run_program(&cluster).await);
+    restart(&cluster, 0);
+
+    cluster.freeze(2);
+    let thaw = async {
+        sleep(MS(800)).await;
+        cluster.thaw(2);
+    };
+    assert!(tokio::join!(run_program(&cluster), thaw).0);
+}

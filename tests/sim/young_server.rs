@@ -170,3 +170,15 @@ async fn clock_step_does_not_age_an_inspected_server() {
     locker.wait_until_ready().await.unwrap();
     assert!(cluster.now() > MS(10_100));
 }
+
+#[tokio::test(start_paused = true)]
+async fn empty_master_of_a_later_epoch_is_awaited_too() {
+    let cluster = SimCluster::deployment(2, 0);
+    cluster.set_remote();
+    cluster.fail_over(1);
+    let guard = lost_lock(&cluster).await;
+
+    let other = Locker::builder().sim(&cluster).ttl(MS(2_000)).connect().await.unwrap();
+    let _next = other.try_acquire("r").await.unwrap();
+    assert!(guard.is_lost());
+}

@@ -57,7 +57,7 @@ pub(crate) async fn wait_for_quorum(
     let started = Instant::now();
     let end = due_after(limit.saturating_add(ERROR_GRACE));
     let latest = end.checked_add(MAX_YOUNG_SERVER_WAIT).unwrap_or(end);
-    let mut grace = None;
+    let mut settled_at = None;
     let mut awaits_young = false;
     let mut events = NodeEvents::new(nodes.iter().copied());
     loop {
@@ -97,7 +97,8 @@ pub(crate) async fn wait_for_quorum(
         } else if settled == observed.len() {
             return Ok(());
         } else {
-            *grace.get_or_insert_with(|| due_after(GRACE))
+            let since = *settled_at.get_or_insert_with(Instant::now);
+            since.checked_add(grace(&observed, voting)).unwrap_or(since)
         };
         let Ok(Some(_)) = timeout_at(deadline, events.next()).await else {
             if let Some(unfit) = replica {
@@ -112,6 +113,16 @@ pub(crate) async fn wait_for_quorum(
             return Err(ConnectError::NoQuorum { connected, quorum, waited, nodes });
         };
     }
+}
+
+/// Returns how long to wait for the remaining nodes. They get longer if a quorum needs their votes.
+fn grace(observed: &[NodeStatus], voting: usize) -> Duration {
+    let missing = majority::quorum(observed.len()).saturating_sub(voting);
+    let arriving = observed
+        .iter()
+        .filter(|status| matches!(status.state, NodeState::Connecting | NodeState::Joining))
+        .count();
+    if (1..=arriving).contains(&missing) { SOON } else { GRACE }
 }
 
 /// Returns a server that has just started and the end of its wait, if no quorum exists without such servers.

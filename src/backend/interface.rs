@@ -159,6 +159,11 @@ pub(crate) trait Backend: Send + Sync {
     /// Waits until enough nodes are connected, or until one turns out to be unusable.
     fn connected(&self, limit: Duration) -> Pending<'_, (), ConnectError>;
 
+    /// Whether a driver that resolves host names itself is delayed by slow lookups.
+    fn has_slow_lookups(&self) -> bool {
+        false
+    }
+
     fn acquire<'a>(
         &'a self,
         name: &'a str,

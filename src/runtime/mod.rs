@@ -14,6 +14,7 @@ pub(crate) mod backoff;
 pub(crate) mod race;
 pub(crate) mod resolver;
 pub(crate) mod dial;
+pub(crate) mod lookup_timer;
 
 // The items that many modules use.
 pub(crate) use self::{

@@ -117,8 +117,7 @@ impl Resolver {
         let running_for = lookups.running.first().map(|at| Clock::System.now().since(*at));
         let took = lookups.latest.as_ref().map(|answer| answer.received.since(answer.started));
 
-        (running_for.max(took)? > limit.div_f64(2.0))
-            .then(|| format!("the DNS lookup of {host} is too slow; check the name servers"))
+        (running_for.max(took)? > limit.div_f64(2.0)).then(|| too_slow(host))
     }
 
     fn answer_or_start(self: &Arc<Self>, name: &Name, called: Moment) -> Option<Addresses> {
@@ -149,6 +148,10 @@ impl Resolver {
         })?;
         Ok(())
     }
+}
+
+pub(super) fn too_slow(host: &str) -> String {
+    format!("the DNS lookup of {host} is too slow; check the name servers")
 }
 
 #[cfg(test)]

@@ -111,3 +111,24 @@ async fn etcd_is_reached_after_a_move() {
     let _dead = drop_packets(DEAD, etcd.port(0));
     assert_eq!(outcome(&format!("etcd://127.0.0.1:{}", etcd.port(0)), Name::Moves), "locked");
 }
+
+#[cfg(any(feature = "etcd", feature = "mysql"))]
+fn check_slow_lookups(url: &str) {
+    assert_eq!(outcome(url, Name::Slow), "locked");
+    let error = outcome(url, Name::Unanswered);
+    assert!(error.contains("DNS lookup of locks.test"), "{error}");
+}
+
+#[cfg(feature = "etcd")]
+#[test]
+fn etcd_connects_despite_slow_lookups() {
+    let etcd = crate::support::etcd::Etcds::start(1);
+    check_slow_lookups(&format!("etcd://127.0.0.1:{}", etcd.port(0)));
+}
+
+#[cfg(feature = "mysql")]
+#[test]
+fn mysql_connects_despite_slow_lookups() {
+    let server = crate::support::mysql::MySql::start();
+    check_slow_lookups(&server.url());
+}

@@ -19,8 +19,8 @@ tests_that_need() {
             echo conformance/pgbouncer:: \
                 postgres/{switchover_behind_poolers,missing_standby_does_not_accumulate_backends}
             ;;
-        mariadb) echo stores/mysql conformance/mysql ;;
-        etcd | protoc) echo etcd conformance/etcd:: hosted/etcd_is_reached ;;
+        mariadb) echo stores/mysql conformance/mysql hosted/lookups::mysql ;;
+        etcd | protoc) echo etcd conformance/etcd:: hosted/lookups::etcd ;;
         openssl) echo /certificate::tests ;;
         redis-py) echo redis/redis_py ;;
     esac

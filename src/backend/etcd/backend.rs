@@ -80,6 +80,10 @@ impl Backend for EtcdBackend {
         Box::pin(self.0.connected(limit))
     }
 
+    fn has_slow_lookups(&self) -> bool {
+        self.0.members.all.iter().any(|member| member.lookups.is_slow())
+    }
+
     fn acquire<'a>(
         &'a self,
         name: &'a str,

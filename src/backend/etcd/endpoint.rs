@@ -6,7 +6,10 @@ use etcd_client::ConnectOptions;
 use percent_encoding::percent_decode_str;
 use url::Url;
 
-use crate::types::{ConfigError, NodeName, redacted};
+use crate::{
+    runtime::lookup_timer::LookupTimer,
+    types::{ConfigError, NodeName, redacted},
+};
 
 const DEFAULT_PORT: u16 = 2379;
 /// Shorter than the interval at which a member replaces an unresponsive connection.
@@ -17,6 +20,7 @@ pub(crate) struct Endpoint {
     /// An HTTP or HTTPS URL. The credentials are in `options`.
     pub(super) url: String,
     pub(super) options: ConnectOptions,
+    pub(super) lookups: LookupTimer,
 }
 
 impl Endpoint {
@@ -53,7 +57,12 @@ impl Endpoint {
         let name = format!("{host}:{}", url.port_or_known_default().unwrap_or(DEFAULT_PORT));
         // The built-in refresh runs inside a request, so it would start over whenever that request is cancelled.
         let options = options.with_auto_token_refresh(false);
-        Ok(Self { name: NodeName::new(&name), url: format!("{scheme}://{name}"), options })
+        Ok(Self {
+            name: NodeName::new(&name),
+            url: format!("{scheme}://{name}"),
+            options,
+            lookups: LookupTimer::new(host),
+        })
     }
 
     /// Applies the builder's TLS settings. Without any, a TLS endpoint trusts the system's root certificates.

@@ -6,11 +6,7 @@
 use std::{error::Error as _, sync::Arc, time::Duration};
 
 use etcd_client::{Client, ConnectOptions, Error};
-use tokio::{
-    runtime::Handle,
-    sync::Notify,
-    time::{Instant, timeout},
-};
+use tokio::{runtime::Handle, sync::Notify, time::Instant};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
@@ -21,7 +17,7 @@ use super::{
 };
 use crate::{
     backend::capacity::InFlight,
-    runtime::{Mutex, MutexGuard, Spawner, watch},
+    runtime::{Mutex, MutexGuard, Spawner, lookup_timer::LookupTimer, watch},
     types::{NodeFailure, NodeName, NodeOutcome, NodeReport},
 };
 
@@ -34,6 +30,7 @@ pub(super) struct Member {
     url: String,
     options: ConnectOptions,
     pub(super) connect_timeout: Duration,
+    pub(super) lookups: LookupTimer,
     pub(super) in_flight: Arc<InFlight>,
     /// Notified when a request fails, so that the monitor probes the member early.
     pub(super) suspected: Notify,
@@ -68,7 +65,7 @@ impl State {
 
 impl Member {
     pub(super) fn new(
-        Endpoint { name, url, options }: Endpoint,
+        Endpoint { name, url, options, lookups }: Endpoint,
         connect_timeout: Duration,
         cluster_ids: Arc<ClusterIds>,
     ) -> Self {
@@ -77,6 +74,7 @@ impl Member {
             url,
             options,
             connect_timeout,
+            lookups,
             in_flight: Arc::default(),
             suspected: Notify::new(),
             cluster_ids,
@@ -141,10 +139,11 @@ impl Member {
         let connect =
             Box::pin(Client::connect_with_balanced_channel(urls, options, ChannelBuilder));
         let limit = self.connect_timeout;
+        let lookups = self.lookups.clone();
         let task = Spawner::new(Handle::current()).spawn(async move {
-            sender.send_replace(Some(match timeout(limit, connect).await {
-                Ok(client) => client.map(Arc::new).map_err(|error| failure(&error)),
-                Err(_) => Err(NodeFailure::Timeout { after: limit }),
+            sender.send_replace(Some(match lookups.timeout(limit, connect).await {
+                Some(client) => client.map(Arc::new).map_err(|error| failure(&error)),
+                None => Err(NodeFailure::Timeout { after: limit }),
             }));
         });
         Login { result, _task: AbortOnDropHandle::new(task) }
@@ -162,7 +161,8 @@ impl Member {
     /// kept, and requests in flight can still complete on the old connection.
     pub(super) fn reconnect_if_unresponsive(&self, since: Instant) {
         let mut state = self.state();
-        let is_new = state.last_reconnect.is_some_and(|at| at.elapsed() < RECONNECT_INTERVAL);
+        let interval = RECONNECT_INTERVAL.saturating_add(self.lookups.extra_time());
+        let is_new = state.last_reconnect.is_some_and(|at| at.elapsed() < interval);
         if is_new || state.last_reply.is_some_and(|at| at > since) {
             return;
         }

@@ -31,6 +31,7 @@ use super::{
 };
 use crate::{
     backend::{
+        leased::health::state_without_reply,
         status::{NodeState, StatusReceiver},
         status_sender::StatusSender,
     },
@@ -144,19 +145,20 @@ impl Monitor {
         published: &mut NodeState,
     ) -> NodeState {
         let limit = self.member.connect_timeout.max(RETRY_TIMEOUT);
-        let mut request = pin!(timeout(limit, self.member.call(&call)));
+        let lookups = &self.member.lookups;
+        let mut request = pin!(lookups.timeout(limit, Box::pin(self.member.call(&call))));
         let reply = if let Ok(reply) = timeout(self.member.reply_delay(), &mut request).await {
             reply
         } else {
-            *published = NodeState::Unresponsive;
+            *published = state_without_reply(lookups);
             self.status.publish(published);
             request.await
         };
         match reply {
-            Ok(Ok(_)) => NodeState::Voting,
-            Ok(Err(NodeFailure::Unfit { reason })) => NodeState::Refused { why: reason },
-            Ok(Err(NodeFailure::Timeout { .. })) | Err(_) => NodeState::Unresponsive,
-            Ok(Err(cause)) => NodeState::Unreachable { cause },
+            Some(Ok(_)) => NodeState::Voting,
+            Some(Err(NodeFailure::Unfit { reason })) => NodeState::Refused { why: reason },
+            Some(Err(NodeFailure::Timeout { .. })) | None => state_without_reply(lookups),
+            Some(Err(cause)) => NodeState::Unreachable { cause },
         }
     }
 }

@@ -50,6 +50,10 @@ impl Backend for GenericBackend {
         Box::pin(wait_for_member(slice::from_ref(&self.0.node), limit).map_ok(drop))
     }
 
+    fn has_slow_lookups(&self) -> bool {
+        self.0.calls.profile.lookups.is_slow()
+    }
+
     fn acquire<'a>(&'a self, name: &'a str, params: &'a LockParams, _: bool) -> Pending<'a, Grant> {
         Box::pin(self.0.renewals.while_open(self.0.acquire(name, params)))
     }

@@ -235,7 +235,9 @@ impl Calls {
     ) -> Option<Result<Health, StoreError>> {
         // Concurrent probes must not extend each other.
         let probe = Probe { progress: Arc::default(), ..probe.clone() };
-        let stalled = async { while timeout(limit, probe.progress.notified()).await.is_ok() {} };
+        let lookups = &self.profile.lookups;
+        let stalled =
+            async { while lookups.timeout(limit, probe.progress.notified()).await.is_some() {} };
         let reply = tokio::select! {
             biased;
             reply = self.store.probe(&probe) => Some(reply),

@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     backend::{
-        leased::health::probe_intervals,
+        leased::health::{probe_intervals, state_without_reply},
         status::{NodeState, StatusReceiver},
         status_sender::StatusSender,
         store::{Entry, Health, Probe, StoreError, key::Keys},
@@ -120,7 +120,7 @@ impl Monitor {
         let limit = if is_prepared { regular } else { self.connect_timeout.max(regular) };
         let sent = self.calls.clock.now();
         let Some(reply) = self.calls.probe(&self.probe, limit).await else {
-            return NodeState::Unresponsive;
+            return state_without_reply(&self.calls.profile.lookups);
         };
         let received = self.calls.clock.now();
         if sample.is_none() || received.since(sent) < TOLERANCE {

@@ -6,7 +6,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::{
     backend::status::{NodeEvents, NodeState, NodeStatus, StatusReceiver},
-    runtime::due_after,
+    runtime::{due_after, lookup_timer::LookupTimer},
     types::{
         AcquireError, ConnectError, FailedAttempt, NodeFailure, NodeOutcome, NodeReport,
         NodeReports,
@@ -32,6 +32,14 @@ pub(crate) fn probe_intervals(state: &NodeState) -> (Duration, Duration) {
             MIN_PROBE_INTERVAL,
             if *state == NodeState::Voting { IDLE_PROBE_INTERVAL } else { Duration::ZERO },
         )
+    }
+}
+
+/// The state of a server whose reply to a probe is overdue.
+pub(crate) fn state_without_reply(lookups: &LookupTimer) -> NodeState {
+    match lookups.explain_timeout() {
+        Some(cause) => NodeState::Unreachable { cause: NodeFailure::Unreachable { cause } },
+        None => NodeState::Unresponsive,
     }
 }
 

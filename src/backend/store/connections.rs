@@ -16,7 +16,7 @@ use super::{
     pool::{Borrowed, SharedPool},
     profile::Locality,
 };
-use crate::runtime::{Clock, Moment, Mutex};
+use crate::runtime::{Clock, Moment, Mutex, lookup_timer::LookupTimer};
 
 /// A connection that has been idle for this long is checked before it is used.
 const PING_AFTER: Duration = Duration::from_secs(1);
@@ -34,6 +34,7 @@ pub(super) enum Connections<DB: Database> {
 /// The client limits how many connections are in use.
 pub(super) struct Private<DB: Database> {
     options: Options<DB>,
+    lookups: LookupTimer,
     /// The most recently used connection is last.
     idle: Mutex<Vec<Idle<DB>>>,
     in_use: AtomicUsize,
@@ -59,9 +60,14 @@ pub(super) struct Loan<'a, DB: Database> {
 }
 
 impl<DB: Database> Connections<DB> {
-    pub(super) fn private(options: Options<DB>) -> Self {
+    pub(super) fn private(options: Options<DB>, lookups: LookupTimer) -> Self {
         let options = options.disable_statement_logging();
-        Self::Private(Box::new(Private { options, idle: Mutex::default(), in_use: 0.into() }))
+        Self::Private(Box::new(Private {
+            options,
+            lookups,
+            idle: Mutex::default(),
+            in_use: 0.into(),
+        }))
     }
 
     pub(super) fn locality(&self) -> Locality {
@@ -79,6 +85,16 @@ impl<DB: Database> Connections<DB> {
         if let Some(checkout) = private.reuse(generation).await {
             return Ok(checkout);
         }
+
+        // The call would time out before another connection is open.
+        while private.lookups.is_slow() && private.in_use.load(Ordering::SeqCst) > 0 {
+            private.lookups.measure();
+            sleep(IDLE_POLL).await;
+            if let Some(checkout) = private.reuse(generation).await {
+                return Ok(checkout);
+            }
+        }
+
         let mut loan = private.lend(generation, true);
         let error = match private.options.connect().await {
             Ok(connection) => return Ok(Checkout::Private(connection, loan)),

@@ -8,6 +8,7 @@ use std::{
 use tokio::sync::Notify;
 
 use super::change_signal::ChangeSignal;
+use crate::runtime::lookup_timer::LookupTimer;
 
 /// The fixed properties of a store. Create it with [`Profile::new`], and then set its fields.
 #[derive(Clone, Debug)]
@@ -33,6 +34,7 @@ pub struct Profile {
     pub locality: Locality,
     /// The signal of the `MemoryStore` that this profile came from.
     pub(crate) changes: Option<Weak<ChangeSignal>>,
+    pub(crate) lookups: LookupTimer,
 }
 
 /// How a store relates to the application's runtime.
@@ -65,6 +67,7 @@ impl Profile {
             inserts_first: false,
             locality: Locality::Shared,
             changes: None,
+            lookups: LookupTimer::default(),
         }
     }
 }

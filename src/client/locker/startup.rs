@@ -48,7 +48,8 @@ impl Startup {
         limit: Duration,
     ) -> Result<(), ConnectError> {
         let mut connected = backend.connected(limit).await;
-        if self.resolver.is_slow() && !is_ready(backend) {
+        let has_slow_lookups = self.resolver.is_slow() || backend.has_slow_lookups();
+        if has_slow_lookups && !is_ready(backend) {
             connected = backend.connected(LOOKUP_TIMEOUT).await;
             if let Err(ConnectError::NoQuorum { waited, .. }) = &mut connected {
                 *waited = waited.saturating_add(limit);

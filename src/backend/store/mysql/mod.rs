@@ -28,6 +28,7 @@ use super::{
     profile::{Health, Probe, Profile},
     row::SWEEP_PAUSE,
 };
+use crate::runtime::lookup_timer::LookupTimer;
 
 const CONCURRENCY: usize = 3;
 
@@ -89,6 +90,7 @@ const CONCURRENCY: usize = 3;
 pub struct MySqlStore {
     connections: Connections<MySql>,
     name: String,
+    lookups: LookupTimer,
     role: Role,
     route: Route,
     monitor: Monitor,
@@ -106,7 +108,9 @@ impl MySqlStore {
     /// limit, or the client is dropped without `shutdown`.
     #[must_use]
     pub fn open(options: &MySqlConnectOptions) -> Self {
-        Self::new(Connections::private(options.clone()), Route::Fixed(Arc::new(options.clone())))
+        let lookups = lookup_timer(options);
+        let connections = Connections::private(options.clone(), lookups.clone());
+        Self::new(connections, Route::Fixed(Arc::new(options.clone())), lookups)
     }
 
     /// Uses up to half of the application's pool, on the application's runtime.
@@ -126,7 +130,8 @@ impl MySqlStore {
     /// restores these settings, which takes two more round trips.
     #[must_use]
     pub fn from_pool(pool: MySqlPool) -> Self {
-        Self::new(Connections::Shared(SharedPool::new(pool.clone())), Route::Pool(pool))
+        let lookups = lookup_timer(&pool.connect_options());
+        Self::new(Connections::Shared(SharedPool::new(pool.clone())), Route::Pool(pool), lookups)
     }
 
     /// Accepts a writable server that replicates from another one, as a primary does in circular
@@ -140,11 +145,18 @@ impl MySqlStore {
         self
     }
 
-    fn new(connections: Connections<MySql>, route: Route) -> Self {
+    fn new(connections: Connections<MySql>, route: Route, lookups: LookupTimer) -> Self {
         let options = route.options();
         let address = || format!("{}:{}", options.get_host(), options.get_port());
         let name = options.get_socket().map_or_else(address, |path| path.display().to_string());
-        Self { connections, name, role: Role::default(), route, monitor: Monitor::default() }
+        Self {
+            connections,
+            name,
+            lookups,
+            role: Role::default(),
+            route,
+            monitor: Monitor::default(),
+        }
     }
 
     /// Runs statements on one connection. `context` carries the data that they borrow.
@@ -193,6 +205,13 @@ impl MySqlStore {
             Err(_) => {}
         }
         result.map_err(error::of_statement)?
+    }
+}
+
+fn lookup_timer(options: &MySqlConnectOptions) -> LookupTimer {
+    match options.get_socket() {
+        Some(_) => LookupTimer::default(),
+        None => LookupTimer::new(options.get_host()),
     }
 }
 
@@ -282,6 +301,7 @@ impl Store for MySqlStore {
             concurrency,
             inserts_first: true,
             locality: self.connections.locality(),
+            lookups: self.lookups.clone(),
             ..Profile::new(&self.name)
         }
     }

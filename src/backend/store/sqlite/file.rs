@@ -21,7 +21,7 @@ use crate::{
         connections::{Checkout, Connections},
         pool::{Borrowed, SharedPool},
     },
-    runtime::{Clock, Moment, Mutex},
+    runtime::{Clock, Moment, Mutex, lookup_timer::LookupTimer},
     types::OwnerId,
 };
 
@@ -61,7 +61,8 @@ impl Database {
     pub(super) fn private(path: PathBuf) -> Self {
         let options = SqliteConnectOptions::new().filename(&path).busy_timeout(BUSY_TIMEOUT);
         // With a rollback journal, only `EXTRA` makes the latest commit durable.
-        Self::new(Connections::private(options.synchronous(SqliteSynchronous::Extra)), path)
+        let options = options.synchronous(SqliteSynchronous::Extra);
+        Self::new(Connections::private(options, LookupTimer::default()), path)
     }
 
     pub(super) fn shared(pool: SqlitePool) -> Self {

@@ -1,0 +1,71 @@
+//! Detects slow DNS lookups for a driver that resolves its host itself, as hyper and sqlx do.
+//!
+//! To the caller of such a driver, a slow lookup looks like an unresponsive server. When a reply is
+//! overdue, a lookup of the same name tells them apart. Its addresses are not used.
+
+use std::{pin::pin, sync::Arc, time::Duration};
+
+use futures::FutureExt;
+use tokio::time::timeout;
+
+use super::resolver::{Resolver, too_slow};
+
+/// Outlasts an unresponsive name server, but ends before `connect` gives up, so that its error has the cause.
+const EXTRA_TIME: Duration = Duration::from_secs(7);
+
+/// The default timer has no host name, and never finds a lookup slow. Clones share their measurements.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct LookupTimer {
+    host: Option<String>,
+    resolver: Arc<Resolver>,
+}
+
+impl LookupTimer {
+    #[cfg(any(feature = "etcd", feature = "mysql"))]
+    pub(crate) fn new(host: &str) -> Self {
+        if host.trim_matches(['[', ']']).parse::<std::net::IpAddr>().is_ok() {
+            return Self::default();
+        }
+        Self { host: Some(host.to_owned()), resolver: Arc::default() }
+    }
+
+    /// Starts a lookup in the background, unless a slow one has just started or ended.
+    pub(crate) fn measure(&self) {
+        if let Some(host) = &self.host {
+            self.resolver.lookup(host, 0).now_or_never();
+        }
+    }
+
+    pub(crate) fn is_slow(&self) -> bool {
+        self.resolver.is_slow()
+    }
+
+    /// The time that a new connection needs in addition to its usual timeout.
+    pub(crate) fn extra_time(&self) -> Duration {
+        if self.is_slow() { EXTRA_TIME } else { Duration::ZERO }
+    }
+
+    /// Names the lookup as the cause of a timeout, if it is slow.
+    pub(crate) fn explain_timeout(&self) -> Option<String> {
+        if self.is_slow() { self.host.as_deref().map(too_slow) } else { None }
+    }
+
+    /// Returns `None` after `limit`, plus the [extra time](Self::extra_time).
+    pub(crate) async fn timeout<F: Future>(&self, limit: Duration, call: F) -> Option<F::Output> {
+        let mut call = pin!(call);
+        if self.host.is_none() {
+            return timeout(limit, call).await.ok();
+        }
+
+        let half = limit.div_f64(2.0);
+        if let Ok(output) = timeout(half, &mut call).await {
+            return Some(output);
+        }
+
+        self.measure();
+        if let Ok(output) = timeout(half, &mut call).await {
+            return Some(output);
+        }
+        timeout(self.extra_time(), call).await.ok()
+    }
+}

@@ -229,6 +229,9 @@ pub(crate) trait Backend: Send + Sync {
         true
     }
 
+    /// The owner IDs of this client's [failed attempts](super::abandoned) that may still hold the lock.
+    fn abandoned_owners(&self, name: &str) -> Vec<OwnerId>;
+
     fn holder<'a>(&'a self, name: &'a str) -> Pending<'a, Option<Holder>>;
 
     /// Reads many locks and their waiter counts, in the order of `names`. Includes keys without a TTL.

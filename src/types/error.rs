@@ -4,7 +4,7 @@ use std::{fmt, time::Duration};
 
 use super::{
     config_error::ConfigError,
-    node::{NodeName, Obstacle},
+    node::{NodeFailure, NodeName, Obstacle},
     options::OptionsError,
     report::{NodeOutcome, NodeReports, extended, released},
 };
@@ -173,6 +173,14 @@ impl AcquireError {
             | Self::ValidityUsedUp { attempt, .. } => Some(attempt),
             Self::Options(_) | Self::ShutDown | Self::RuntimeEnded | Self::NoRuntime => None,
         }
+    }
+
+    /// Counts the nodes whose request failed in a way that `matches`.
+    pub(crate) fn count_failures(&self, matches: impl Fn(&NodeFailure) -> bool) -> usize {
+        let nodes = self.nodes().into_iter().flat_map(NodeReports::iter);
+        nodes
+            .filter(|node| matches!(&node.outcome, NodeOutcome::Failed(why) if matches(why)))
+            .count()
     }
 
     /// Names the failed action and its lock in the message.

@@ -8,7 +8,7 @@ use std::{
 };
 
 use quorumlock::{
-    Schedule,
+    Once, RunError, Schedule,
     conformance::internal::{
         Case, HOUR, LIMIT, POLL, SECOND, TTL, all_voting, assert_acquirable, assert_contended,
         assert_waits, connect, eventually, renewed,
@@ -35,6 +35,7 @@ pub(crate) const CASES: &[Case<Faulty>] = cases![
     lock_survives_a_blocked_worker,
     cancelled_calls_keep_the_ticket_or_release_the_lock,
     clients_recover_after_an_outage,
+    work_on_unshared_names_is_never_skipped,
     holder_and_waiters_survive_maintenance,
     // Last, because its longer TTL would prolong later quarantines.
     lock_survives_a_burst_on_other_names,
@@ -108,6 +109,32 @@ async fn clients_recover_after_an_outage(cx: &Faulty) {
     assert!(new.token() > old.token());
     all_voting(&locker).await;
     assert_acquirable(&cx.client().await, "free").await;
+}
+
+/// The stall outlasts the timeout of a request, which the servers then apply.
+async fn work_on_unshared_names_is_never_skipped(cx: &Faulty) {
+    let locker = cx.client().await;
+    assert_acquirable(&locker, "unshared").await;
+
+    cx.apply_to_all(Action::Freeze);
+    let mut tasks = JoinSet::new();
+    for task in 0..8 {
+        let locker = locker.clone();
+        tasks.spawn(async move {
+            let name = format!("unshared-{task}");
+            if task % 2 == 0 {
+                locker.try_run(&name, async |_| Ok::<_, RunError>(())).await == Ok(None)
+            } else {
+                let once = locker.once(&name, HOUR, async |_| Ok::<_, RunError>(())).await;
+                matches!(once, Ok(Once::Running | Once::AlreadyRan))
+            }
+        });
+    }
+    sleep(SECOND * 11 / 2).await;
+    cx.apply_to_all(Action::Thaw);
+
+    assert_eq!(tasks.join_all().await, [false; 8], "true marks a call that skipped its work");
+    all_voting(&locker).await;
 }
 
 async fn holder_and_waiters_survive_maintenance(cx: &Faulty) {

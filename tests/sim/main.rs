@@ -72,6 +72,7 @@ mod restarts;
 mod eviction;
 mod eviction_count;
 mod ties;
+mod own_attempts;
 mod token_order;
 mod optional_commands;
 mod nodes;

@@ -383,3 +383,20 @@ async fn rejected_completion_record_is_retried_at_a_falling_rate() {
     assert!(matches!(result, Ok(Once::Ran(()))), "{result:?}");
     assert!(calls < 100, "{calls} calls");
 }
+
+#[tokio::test(start_paused = true)]
+async fn try_run_does_not_skip_work_behind_its_own_unanswered_write() {
+    let model = Model::default();
+    let locker = patient(&model, SECS(10)).await;
+    model.state().failing = Some(("lock/x", Fault::LoseReply));
+    locker.try_acquire("x").await.unwrap_err();
+
+    // The release fails, so the attempt keeps the lock.
+    model.state().failing = Some(("lock/x", Fault::LoseRequest));
+    let recover = async {
+        sleep(SECS(5)).await;
+        model.state().failing = None;
+    };
+    let work = locker.try_run("x", async |_| Ok::<_, quorumlock::RunError>(()));
+    assert_eq!(join(work, recover).await.0, Ok(Some(())));
+}

@@ -139,6 +139,10 @@ impl Backend for EtcdBackend {
         false
     }
 
+    fn abandoned_owners(&self, name: &str) -> Vec<OwnerId> {
+        self.0.abandoned.owners(name)
+    }
+
     fn holder<'a>(&'a self, name: &'a str) -> Pending<'a, Option<Holder>> {
         Box::pin(self.0.renewals.while_open(self.0.holder(name).map_err(unavailable)))
     }

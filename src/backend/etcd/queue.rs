@@ -87,13 +87,13 @@ impl Session {
         self.wait_for_first_probes().await;
         let key = Key::new(name);
         let waiter = self.local_queues.enter(&key);
-        let _turn = if params.wait.is_zero() {
-            None
-        } else {
+        let _turn = if params.queues() {
             let contended = |_| {
                 AcquireError::Contended(failed_attempt(self.members.report(&NodeFailure::NotAsked)))
             };
             timeout_at(due_after(params.wait), waiter.turn()).await.map_err(contended)?
+        } else {
+            None
         };
         loop {
             let queued = brief.map_or(params, |(brief, _)| brief);
@@ -182,7 +182,23 @@ impl Session {
         is_retry: bool,
     ) -> Result<Option<Claim>> {
         let limit = until.since(self.clock.now());
-        let mut claim = self.new_claim(name, OwnerId::random(), params, limit).await?;
+        let claim = self.new_claim(name, OwnerId::random(), params, limit).await?;
+        let owner = claim.owner;
+
+        let attempted = self.wait_for_turn(claim, until, is_retry).await;
+        if matches!(attempted, Ok(None) | Err(AcquireError::NoQuorum(_))) {
+            self.abandoned.record(name, owner, params.ttl);
+        }
+        attempted
+    }
+
+    async fn wait_for_turn(
+        &self,
+        mut claim: Claim,
+        until: Moment,
+        is_retry: bool,
+    ) -> Result<Option<Claim>> {
+        let params = claim.lease.params;
         let mut earlier = claim.enter(until).await?;
         if is_retry {
             self.members.backoff.recover();
@@ -213,16 +229,16 @@ impl Claim {
         let Session { members, clock, identity, .. } = &*self.session;
         let put = PutOptions::new().with_lease(self.lease.id);
         let put = TxnOp::put(&*self.key, &**identity, Some(put));
-        let (is_free, enter, other) = if self.lease.params.wait.is_zero() {
-            let is_empty = Compare::create_revision(&*self.queue, CompareOp::Equal, 0);
-            let first =
-                sorted_range(&self.queue, GetOptions::new().with_limit(1), SortOrder::Ascend);
-            (is_empty.with_prefix(), vec![put], first)
-        } else {
+        let (is_free, enter, other) = if self.lease.params.queues() {
             let last_two = GetOptions::new().with_limit(2);
             let last_two = sorted_range(&self.queue, last_two, SortOrder::Descend);
             let is_new = Compare::create_revision(&*self.key, CompareOp::Equal, 0);
             (is_new, vec![put, last_two], TxnOp::get(&*self.key, None))
+        } else {
+            let is_empty = Compare::create_revision(&*self.queue, CompareOp::Equal, 0);
+            let first =
+                sorted_range(&self.queue, GetOptions::new().with_limit(1), SortOrder::Ascend);
+            (is_empty.with_prefix(), vec![put], first)
         };
         let enter = Txn::new().when([is_free]).and_then(enter).or_else([other]);
         let response = members.call(Class::Acquire, until.since(clock.now()), move |client| {

@@ -22,6 +22,7 @@ use super::{
 };
 use crate::{
     backend::{
+        abandoned::Abandoned,
         interface::RecordKind,
         leased::{
             health::{DRAIN_TIMEOUT, wait_for_member, wait_for_shutdown},
@@ -41,6 +42,7 @@ pub(super) struct Session {
     pub(super) members: Arc<Members>,
     pub(super) leases: Arc<LeasePool>,
     pub(super) renewals: Renewals<Lease>,
+    pub(super) abandoned: Abandoned,
     pub(super) local_queues: LocalQueues,
     pub(super) nodes: Vec<StatusReceiver>,
     pub(super) keys: Keys,
@@ -90,6 +92,7 @@ impl Session {
             members,
             leases,
             refused_reads: AtomicUsize::new(usize::MAX),
+            abandoned: Abandoned::default(),
             local_queues: LocalQueues::of_waiters(),
             nodes,
             keys,

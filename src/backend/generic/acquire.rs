@@ -59,11 +59,12 @@ impl Session {
         let failed = |outcome: Outcome| failed_attempt(self.calls.report(outcome));
         let (deadline, key) = (now().plus(params.wait), Key::new(name));
         let waiter = self.local_queues.enter(&key);
-        let _turn = match params.wait {
-            Duration::ZERO => None,
-            wait => timeout_at(due_after(wait), waiter.turn())
+        let _turn = if params.queues() {
+            timeout_at(due_after(params.wait), waiter.turn())
                 .await
-                .map_err(|_| AcquireError::Contended(failed(Err(NodeFailure::NotAsked))))?,
+                .map_err(|_| AcquireError::Contended(failed(Err(NodeFailure::NotAsked))))?
+        } else {
+            None
         };
         let _polling = self.polling.token();
         let begin = || {
@@ -90,8 +91,11 @@ impl Session {
                     let (elapsed, attempt) = (now().since(sent), failed(Ok(Answer::Done)));
                     (AcquireError::ValidityUsedUp { ttl, elapsed, drift, attempt }, None)
                 }
+                Ok(Attempt::Refused(refusal)) if !params.may_queue => {
+                    return Err(self.contended(refusal));
+                }
                 Ok(Attempt::Refused(refusal)) => {
-                    // The waiter's own entry is no contention: `once` would skip its job.
+                    // The waiter's own entry is no contention.
                     let own = (given_up.as_ref())
                         .filter(|(owner, _)| refusal.owner.is_none_or(|other| other == *owner));
                     let error = own.map(|(_, error)| error.clone());
@@ -99,6 +103,10 @@ impl Session {
                 }
                 Err(failure) => (self.calls.unavailable(failure), None),
             };
+            if refusal.is_none() {
+                self.abandoned.record(name, claim.0.owner, params.ttl);
+            }
+
             let left = deadline.since(now());
             if left.is_zero() || !error.is_retryable() {
                 return Err(error);
@@ -135,7 +143,7 @@ impl Session {
         let (store, identity) = (self.calls.timed(limit), self.identity.clone());
         let (seen, is_starved) = (pacing.seen(), pacing.is_starved(self.calls.clock.now()));
         let (ttl, waits, was_new_name) =
-            (params.ttl, !left.is_zero(), Arc::clone(&self.was_new_name));
+            (params.ttl, params.may_queue && !left.is_zero(), Arc::clone(&self.was_new_name));
         let scratch_key =
             (self.calls.retries.has_failed_put()).then(|| self.keys.scratch(claim.0.owner.bits()));
         let request = Request {

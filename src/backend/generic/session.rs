@@ -24,6 +24,7 @@ use super::{
 };
 use crate::{
     backend::{
+        abandoned::Abandoned,
         capacity::InFlight,
         interface::RecordKind,
         leased::{
@@ -64,6 +65,7 @@ pub(super) struct Session {
     pub(super) is_backlogged: Arc<AtomicBool>,
     /// Whether the latest write that tried to take a lock created its key.
     pub(super) was_new_name: Arc<AtomicBool>,
+    pub(super) abandoned: Abandoned,
     pub(super) local_queues: LocalQueues,
     /// Counts the acquisitions that poll the store.
     pub(super) polling: TaskTracker,
@@ -139,6 +141,7 @@ impl Session {
             claims,
             is_backlogged,
             was_new_name: Arc::default(),
+            abandoned: Abandoned::default(),
             local_queues: LocalQueues::new(local_waiters),
             polling: TaskTracker::new(),
             listings: Mutex::default(),

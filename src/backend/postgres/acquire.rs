@@ -81,11 +81,12 @@ impl Session {
         let failed = |outcome: Outcome| failed_attempt(self.pool.report(outcome));
         let (deadline, key) = (now().plus(params.wait), Key::new(name));
         let waiter = self.local_queues.enter(&key);
-        let _turn = match params.wait {
-            Duration::ZERO => None,
-            wait => timeout_at(due_after(wait), waiter.turn())
+        let _turn = if params.queues() {
+            timeout_at(due_after(params.wait), waiter.turn())
                 .await
-                .map_err(|_| AcquireError::Contended(failed(Err(NodeFailure::NotAsked))))?,
+                .map_err(|_| AcquireError::Contended(failed(Err(NodeFailure::NotAsked))))?
+        } else {
+            None
         };
         let _polling = self.polling.token();
         let begin_claim = || self.claims.begin_claim(self.key(RecordKind::Lock, name));
@@ -108,7 +109,7 @@ impl Session {
                     self.validity_used_up(params, sent)
                 }
                 Ok(Attempt::Busy { remaining, ahead, is_repeated }) => {
-                    if params.wait.is_zero() && !is_repeated {
+                    if !params.queues() && !is_repeated && *attempts == 1 {
                         claim.settle();
                     }
                     if ahead != position {
@@ -126,6 +127,12 @@ impl Session {
                 }
                 Err(failure) => self.pool.unavailable(failure),
             };
+            if !error.is_contended() {
+                self.abandoned.record(name, claim.owner, params.ttl);
+            } else if !params.may_queue {
+                return Err(error);
+            }
+
             let left = deadline.since(now());
             if !left.is_zero() && error.is_retryable() {
                 if wasted >= MAX_WASTED && self.has_accepted_schema() {
@@ -212,7 +219,7 @@ impl Session {
             "SELECT quorumlock.acquire({lock}, '{owner}', {}, {}, {}, {channel})",
             self.identity,
             ttl_ms(params.ttl),
-            !params.wait.is_zero()
+            params.queues()
         );
         let reply =
             self.pool.call(Call::for_lock(lock, sql).timeout(request_timeout(params))).await?;

@@ -90,6 +90,10 @@ impl Backend for PostgresBackend {
         })
     }
 
+    fn abandoned_owners(&self, name: &str) -> Vec<OwnerId> {
+        self.0.abandoned.owners(name)
+    }
+
     fn holder<'a>(&'a self, name: &'a str) -> Pending<'a, Option<Holder>> {
         self.request(self.0.holder(name))
     }

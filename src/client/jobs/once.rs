@@ -12,10 +12,7 @@ use crate::{
         locker::{Locker, run::while_held},
     },
     runtime::Moment,
-    types::{
-        AcquireError, LockOptions, NodeFailure, NodeOutcome, NodeReports, Record, ReleaseError,
-        Retention, report::remembered,
-    },
+    types::{AcquireError, NodeReports, Record, ReleaseError, Retention, report::remembered},
 };
 
 /// How long waiting callers can detect a success whose cooldown is short or already over.
@@ -288,9 +285,9 @@ impl Locker {
         waited: impl Fn() -> Duration,
     ) -> Result<Once<G>, AcquireError> {
         let max_age = retention.ttl(Duration::ZERO).unwrap_or_default();
+        let mut released = Vec::new();
         loop {
-            let acquire = |wait| self.acquire_for_job::<G>(name, wait);
-            let Some(guard) = self.acquire_unless_held(name, deadline, true, acquire).await? else {
+            let Some(guard) = self.acquire_for_job::<G>(name, deadline, &released).await? else {
                 // The holder may only be reading the record of a finished job.
                 let is_done = matches!(self.backend.completion_ttl(name).await, Ok(Some(ttl)) if ttl != Duration::MAX);
                 return Ok(if is_done { Once::AlreadyRan } else { Once::Running });
@@ -308,7 +305,9 @@ impl Locker {
             if record == Ok(None) {
                 return Ok(Once::Ran(guard));
             }
-            guard.into().release().await.ok();
+            if guard.into().release().await.is_err() {
+                released.push(lease.owner());
+            }
             let Err(error) = record else { return Ok(Once::AlreadyRan) };
             let is_outage = error.nodes().is_some_and(|nodes| nodes.failed() > 0);
             if !is_outage || self.clock.now() >= deadline {
@@ -318,31 +317,6 @@ impl Locker {
             self.before_retry(deadline.since(self.clock.now())).await;
         }
     }
-
-    /// Acquires the lock with a fencing token, or without one if the servers cannot issue it.
-    async fn acquire_for_job<G: Guard + From<FencedGuard>>(
-        &self,
-        name: &str,
-        wait: Duration,
-    ) -> Result<G, AcquireError> {
-        let options = LockOptions::new().wait_timeout(wait);
-        match self.acquire_as::<FencedGuard>(name, &options).await {
-            Err(error) if is_counter_unusable(&error) => self.acquire_as(name, &options).await,
-            acquired => acquired.map(G::from),
-        }
-    }
-}
-
-/// Whether a Redis node rejected a fenced attempt because its token counter holds other data.
-/// Permissions are no such cause, because an unfenced attempt declares the same keys.
-fn is_counter_unusable(error: &AcquireError) -> bool {
-    let causes = ["ERR quorumlock:", "WRONGTYPE"];
-    let mut nodes = error.nodes().into_iter().flat_map(NodeReports::iter);
-    error.is_no_quorum()
-        && nodes.any(|node| {
-            matches!(&node.outcome, NodeOutcome::Failed(NodeFailure::Rejected { message })
-                if causes.iter().any(|cause| message.contains(cause)))
-        })
 }
 
 /// Records the first attempt of a period. Returns the retention to use, and the time since that attempt.

@@ -174,8 +174,23 @@ impl Locker {
         options: &LockOptions,
     ) -> Result<G, AcquireError> {
         let params = self.context.params(options)?;
+        let confirmation = match self.acquire_with_params(name, &params).await {
+            Err(error) if error.is_contended() && params.queues() => {
+                // Boxed to keep the futures of acquisitions small.
+                Box::pin(self.confirm_contention(name, error))
+            }
+            result => return result,
+        };
+        Err(confirmation.await)
+    }
+
+    pub(super) async fn acquire_with_params<G: Guard>(
+        &self,
+        name: &str,
+        params: &LockParams,
+    ) -> Result<G, AcquireError> {
         check_name(name)?;
-        self.guarded(name, self.backend.acquire(name, &params, G::IS_FENCED)).await
+        self.guarded(name, self.backend.acquire(name, params, G::IS_FENCED)).await
     }
 
     /// Runs one of the caller's acquisitions, with its metrics, span and error message.

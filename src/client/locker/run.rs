@@ -7,11 +7,14 @@ use std::{
     task::Poll,
 };
 
-use super::Locker;
+use super::{
+    Locker,
+    contention::{TIE_BREAKS, Tried},
+};
 use crate::{
     backend::loss::{Expiring, lost},
     client::guard::{LockGuard, fenced_guard::FencedGuard},
-    types::{AcquireError, LockOptions, error_debug::debug_as_display},
+    types::{AcquireError, error_debug::debug_as_display},
 };
 
 /// The error returned by [`Locker::run`] and [`LockGuard::run`].
@@ -37,6 +40,14 @@ impl RunError {
     #[must_use]
     pub fn is_contended(&self) -> bool {
         matches!(self, Self::Acquire(error) if error.is_contended())
+    }
+
+    /// Returns `true` if the work did not start, and a retry with the same arguments could succeed.
+    ///
+    /// A lost lock is never retryable, because the work may already have had its effects.
+    #[must_use]
+    pub fn is_retryable(&self) -> bool {
+        matches!(self, Self::Acquire(error) if error.is_retryable())
     }
 
     /// Returns `true` if the lock was acquired and then lost.
@@ -135,7 +146,7 @@ impl Locker {
     /// because the lock was valid throughout. The client retries the release in the background.
     /// To inspect the release or to [`extend`](LockGuard::extend) the lock manually, hold a guard from
     /// [`acquire`](Self::acquire) instead. To return without waiting for the release, set
-    /// [`release_in_background`](LockOptions::release_in_background).
+    /// [`release_in_background`](crate::LockOptions::release_in_background).
     ///
     /// # Errors
     ///
@@ -211,13 +222,17 @@ impl Locker {
         body: impl AsyncFnOnce(&FencedGuard) -> Result<T, E>,
     ) -> Result<Option<T>, E> {
         let params = self.default_params().map_err(|error| RunError::Acquire(error.into()))?;
-        let acquire = |wait| async move {
-            self.acquire_as(name, &LockOptions::new().wait_timeout(wait)).await
-        };
         let deadline = self.clock.now().plus(params.wait);
-        let acquired = self.acquire_unless_held(name, deadline, false, acquire).await;
-        let Some(guard) = acquired.map_err(RunError::Acquire)? else { return Ok(None) };
-        self.run_and_release(guard, body).await.map(Some)
+        for _ in 0..=TIE_BREAKS {
+            let tried =
+                self.acquire_unless_held(name, deadline, &[]).await.map_err(RunError::Acquire)?;
+            match tried {
+                Tried::Acquired(guard) => return self.run_and_release(guard, body).await.map(Some),
+                Tried::Held => break,
+                Tried::Tied => {}
+            }
+        }
+        Ok(None)
     }
 
     async fn run_and_release<T, E: From<RunError>>(

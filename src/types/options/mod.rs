@@ -130,6 +130,8 @@ impl LockOptions {
     ///   since the last renewal.
     /// - The lock stays held briefly, so an immediate [`try_acquire`](crate::Locker::try_acquire) can fail,
     ///   and `try_run` or [`once`](crate::Locker::once) can skip its work.
+    /// - A loop that reacquires the lock at once can starve waiters that cannot queue, such as those
+    ///   with raw keys or without the ACL permissions for queues.
     /// - A process that exits without [`shutdown`](crate::Locker::shutdown) can leave the lock for one TTL.
     ///   So can a current-thread runtime that stays idle after `block_on`, unless the client has a
     ///   [`dedicated_thread`](crate::LockerBuilder::dedicated_thread).
@@ -204,6 +206,8 @@ impl Default for Defaults {
 pub(crate) struct LockParams {
     pub(crate) ttl: Duration,
     pub(crate) wait: Duration,
+    /// Whether `wait` applies to a held lock. Otherwise, only outages are retried.
+    pub(crate) may_queue: bool,
     pub(crate) node_timeout: Duration,
     pub(crate) drift: ClockDrift,
     /// `None` disables renewal.
@@ -214,6 +218,11 @@ pub(crate) struct LockParams {
 }
 
 impl LockParams {
+    /// Whether the acquisition joins the lock's queue.
+    pub(crate) fn queues(&self) -> bool {
+        self.may_queue && !self.wait.is_zero()
+    }
+
     /// Returns the parameters of a renewed lock with this TTL, if it is shorter than the current one.
     pub(crate) fn shortened_to(self, ttl: Duration) -> Option<Self> {
         let is_usable = validity(ttl, ttl.checked_div(2)?, self.drift).is_some();
@@ -278,7 +287,16 @@ impl Defaults {
         if idle_ms == 0 {
             return Err(OptionsError::Zero { name: "fence_idle_ttl" });
         }
-        Ok(LockParams { ttl, wait, node_timeout, drift, renew_every, max_hold, idle_ms })
+        Ok(LockParams {
+            ttl,
+            wait,
+            may_queue: true,
+            node_timeout,
+            drift,
+            renew_every,
+            max_hold,
+            idle_ms,
+        })
     }
 
     /// Returns a tenth of the TTL, clamped to 1–200 ms. That is ample for a healthy node in the same

@@ -10,6 +10,7 @@ mod durability;
 mod quarantine;
 mod upgrade;
 mod leases;
+mod own_attempts;
 mod jobs;
 mod tickets;
 #[cfg(feature = "rustls")]

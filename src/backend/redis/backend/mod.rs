@@ -144,7 +144,7 @@ impl RedisBackend {
     }
 
     fn shared(&self, params: &LockParams) -> Arc<LockParams> {
-        let params = LockParams { wait: Duration::ZERO, ..*params };
+        let params = LockParams { wait: Duration::ZERO, may_queue: true, ..*params };
         let mut last = self.last_params.lock();
         if **last != params {
             *last = Arc::new(params);
@@ -268,6 +268,10 @@ impl Backend for RedisBackend {
 
     fn max_fan_out(&self) -> usize {
         self.quorum.share()
+    }
+
+    fn abandoned_owners(&self, name: &str) -> Vec<OwnerId> {
+        self.quorum.abandoned.owners(self.key(RecordKind::Lock, name).as_str())
     }
 
     fn holder<'a>(&'a self, name: &'a str) -> Pending<'a, Option<Holder>> {

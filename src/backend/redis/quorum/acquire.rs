@@ -26,7 +26,7 @@ use crate::{
         status::{NodeState, NodeStatus},
     },
     runtime::{Backoff, Moment, due_after},
-    types::{AcquireError, FailedAttempt, Key, LockParams, NodeFailure, NodeOutcome},
+    types::{AcquireError, FailedAttempt, Key, LockParams, NodeFailure, NodeOutcome, blocking},
 };
 
 /// The backoff between failed attempts. Waiting for a held lock happens within one attempt.
@@ -55,11 +55,16 @@ pub(crate) async fn acquire(
     if params.wait.is_zero() {
         return Box::pin(try_acquire(quorum, key, is_fenced, params, since)).await;
     }
-    quorum.legacy_yield.wait(key).await;
+
     let queue_entry = quorum.throttle.waiters.enter(key);
-    let Some(_turn) = queue_entry.turn_within(params.wait).await else {
-        return Err(locally_contended(quorum, called));
+    let _turn = if params.may_queue {
+        quorum.legacy_yield.wait(key).await;
+        let turn = queue_entry.turn_within(params.wait).await;
+        Some(turn.ok_or_else(|| locally_contended(quorum, called))?)
+    } else {
+        None
     };
+
     let mut attempts: u32 = 0;
     let mut node_timeout = params.node_timeout;
     let mut request = Request::First;
@@ -67,7 +72,7 @@ pub(crate) async fn acquire(
         attempts = attempts.saturating_add(1);
         let left = params.wait.saturating_sub(quorum.clock.now().since(called));
         let end = due_after(left);
-        if quorum.has_raw_keys() {
+        if params.may_queue && quorum.has_raw_keys() {
             quorum.cooldowns.wait(key, attempts == 1, end).await;
         }
         // A failed attempt keeps its permit through the backoff, which limits the rate of retries
@@ -78,6 +83,10 @@ pub(crate) async fn acquire(
         }
         let result = if permit.is_none() || quorum.is_futile() {
             Err(quorum.closed().unwrap_or_else(|| overloaded(quorum, called)))
+        } else if !params.may_queue {
+            let node_timeout = node_timeout.min(left).max(params.node_timeout);
+            let once = LockParams { wait: Duration::ZERO, node_timeout, ..*params };
+            Box::pin(try_acquire(quorum, key, is_fenced, &once, since)).await
         } else if quorum.has_raw_keys() {
             let limit = node_timeout.min(end.saturating_duration_since(Instant::now()));
             Box::pin(poll(quorum, key, is_fenced, params, since, limit)).await
@@ -111,6 +120,9 @@ pub(crate) async fn acquire(
         if left.is_zero() || !error.is_retryable() {
             return Err(error);
         }
+        if !params.may_queue && !is_outage(&error, quorum.drivers.len()) {
+            return Err(error);
+        }
         warn_of_outage(quorum, &error, waited);
         let is_polling = quorum.has_raw_keys() && error.is_contended();
         // A waiter for a held lock must not delay the acquisition of other locks while it sleeps.
@@ -121,6 +133,11 @@ pub(crate) async fn acquire(
         drop(permit);
         wait_until_writable(quorum, &error, called, end).await;
     }
+}
+
+/// Whether the attempt failed because of the nodes, rather than the contents of the lock's keys.
+fn is_outage(error: &AcquireError, nodes: usize) -> bool {
+    !error.is_contended() && error.count_failures(NodeFailure::is_foreign_data) < blocking(nodes)
 }
 
 /// Sends nothing, because the drivers' inspections detect the recovery once for all waiters.

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use super::{
     messages::{refusal, report_waiting, terminated, warn_of_long_ttl},
     mode::{Mode, acquire},
-    wait::{Wait, denied, no_quorum, released_late},
+    wait::{Wait, denied, is_undone, no_quorum, released_late},
 };
 use crate::{
     args::Task,
@@ -84,6 +84,9 @@ impl<'a> Session<'a> {
             match wait.outlast_busy_file(locker, &attempt).await {
                 Err(error) if error.is_no_quorum() && !wait.for_quarantine().is_zero() => {
                     locker.wait_until_ready().await?;
+                    if !is_undone(locker).await {
+                        return Err(error);
+                    }
                     wait.outlast_busy_file(locker, &attempt).await
                 }
                 result => result,

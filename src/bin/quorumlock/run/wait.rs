@@ -2,7 +2,7 @@
 
 use std::{path::Path, time::Duration};
 
-use quorumlock::{AcquireError, ConnectError, Locker, LockerBuilder, NodeState};
+use quorumlock::{AcquireError, ConnectError, Locker, LockerBuilder, NodeState, NodeStatus};
 use tokio::time::{sleep, timeout};
 
 use crate::{
@@ -27,6 +27,8 @@ const CONNECT_OVERRUN: Duration = Duration::from_secs(1);
 const MAX_BUSY_WAIT: Duration = Duration::from_secs(30);
 /// A file without a commit for this long is stuck or full. This outlasts the client's pauses between retries.
 const IDLE_AFTER: Duration = Duration::from_secs(4);
+/// Outlasts the pause between two tries of a release.
+const UNDO_TIMEOUT: Duration = Duration::from_secs(5);
 const YOUNG_SERVER: &str =
     "a server has just started without data, so the first lock takes about 11 s";
 
@@ -174,6 +176,17 @@ fn cause_of_overrun(locker: &Locker) -> String {
     let states: Vec<_> =
         nodes.iter().map(|node| format!("{}: {}", node.node, node.state)).collect();
     format!("the client is still connecting [{}]", states.join(", "))
+}
+
+/// Waits for the release of a failed attempt, which the next attempt would mistake for another holder.
+pub(crate) async fn is_undone(locker: &Locker) -> bool {
+    let is_pending = |node: &NodeStatus| node.state == NodeState::Voting && node.owed_releases > 0;
+    let undone = async {
+        while locker.nodes().iter().any(is_pending) {
+            sleep(clock::POLL_INTERVAL).await;
+        }
+    };
+    timeout(UNDO_TIMEOUT, undone).await.is_ok()
 }
 
 /// Gives a failed release its turn on a busy SQLite file, until a signal arrives. Returns whether it has then succeeded.

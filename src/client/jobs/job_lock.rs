@@ -1,0 +1,73 @@
+//! Acquires the lock of a job that several replicas may call at the same time.
+//!
+//! Unlike `try_run`, a job outlasts a quarantine, and queues briefly to break a tie. That may wait for
+//! a holder, whose completion record then prevents a second run.
+
+use crate::{
+    client::{
+        guard::{Guard, fenced_guard::FencedGuard},
+        locker::{
+            Locker,
+            contention::{TIE_BREAKS, Tried},
+        },
+    },
+    runtime::Moment,
+    types::{AcquireError, LockOptions, NodeFailure, OwnerId},
+};
+
+impl Locker {
+    /// Returns `None` if another caller has the lock. The guard has no fencing token if the lock's
+    /// token counter holds other data.
+    pub(super) async fn acquire_for_job<G: Guard + From<FencedGuard>>(
+        &self,
+        name: &str,
+        deadline: Moment,
+        released: &[OwnerId],
+    ) -> Result<Option<G>, AcquireError> {
+        match self.outlast_quarantine::<FencedGuard>(name, deadline, released).await {
+            // Permissions are no such cause, because an unfenced attempt declares the same keys.
+            Err(error) if error.count_failures(NodeFailure::is_foreign_data) > 0 => {
+                self.outlast_quarantine(name, deadline, released).await
+            }
+            acquired => Ok(acquired?.map(G::from)),
+        }
+    }
+
+    async fn outlast_quarantine<G: Guard>(
+        &self,
+        name: &str,
+        deadline: Moment,
+        released: &[OwnerId],
+    ) -> Result<Option<G>, AcquireError> {
+        // The attempt comes first, because it may be the request that detects a node's data loss.
+        let error = match self.break_ties(name, deadline, released).await {
+            Err(error) if error.is_retryable() => error,
+            result => return result,
+        };
+        match self.wait_for_admission().await {
+            Ok(true) => self.break_ties(name, deadline, released).await,
+            Ok(false) | Err(_) => Err(self.backend.closed().unwrap_or(error)),
+        }
+    }
+
+    async fn break_ties<G: Guard>(
+        &self,
+        name: &str,
+        deadline: Moment,
+        released: &[OwnerId],
+    ) -> Result<Option<G>, AcquireError> {
+        let queue_briefly = LockOptions::new().wait_timeout(self.default_params()?.node_timeout);
+        let mut tie_breaks = TIE_BREAKS;
+        loop {
+            match self.acquire_unless_held(name, deadline, released).await? {
+                Tried::Acquired(guard) => return Ok(Some(guard)),
+                Tried::Tied if tie_breaks > 0 => tie_breaks = tie_breaks.saturating_sub(1),
+                Tried::Tied | Tried::Held => return Ok(None),
+            }
+            match self.acquire_as(name, &queue_briefly).await {
+                Err(error) if error.is_retryable() => {}
+                result => return result.map(Some),
+            }
+        }
+    }
+}

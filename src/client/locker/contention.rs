@@ -1,0 +1,126 @@
+//! Confirms that a refusal came from another owner, before a caller skips its work.
+//!
+//! The backend retries outages. A refusal can have two other causes: the client's own failed attempt
+//! holds the lock until its release arrives, or several callers have split the votes of Redis nodes.
+
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::Locker;
+use crate::{
+    client::guard::Guard,
+    runtime::{Backoff, Moment},
+    types::{AcquireError, Answer, Holder, LockParams, NodeFailure, NodeOutcome, OwnerId},
+};
+
+/// The number of retries for a lock that is contended but has no visible holder.
+pub(in crate::client) const TIE_BREAKS: u32 = 3;
+/// The backoff while an own attempt holds the lock.
+const RECHECK: Backoff = Backoff { first: Duration::from_millis(50), cap: Duration::from_secs(2) };
+const OWN_ATTEMPT: &str = "an earlier attempt of this client failed, and may still hold the lock";
+
+/// The result of an acquisition that does not wait for a holder.
+pub(in crate::client) enum Tried<G> {
+    Acquired(G),
+    Held,
+    /// Other callers compete for the lock, but none is known to hold it.
+    Tied,
+}
+
+/// What a read of the holder shows after a refusal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Blocker {
+    OtherOwner,
+    OwnAttempt,
+    /// The lock is free by now, its votes are split, or the read has failed.
+    Unknown,
+}
+
+impl Blocker {
+    fn of(holder: Option<&Holder>, own: &[OwnerId]) -> Self {
+        let Some(holder) = holder else { return Self::Unknown };
+        // Every backend stores the owner ID as part of this text.
+        if own.iter().any(|owner| holder.owner.contains(owner.text().as_str())) {
+            Self::OwnAttempt
+        } else {
+            Self::OtherOwner
+        }
+    }
+}
+
+impl Locker {
+    /// Acquires the lock unless another caller has it, and retries an outage until `deadline`.
+    ///
+    /// `released` lists the caller's earlier guards whose release is unconfirmed.
+    pub(in crate::client) async fn acquire_unless_held<G: Guard>(
+        &self,
+        name: &str,
+        deadline: Moment,
+        released: &[OwnerId],
+    ) -> Result<Tried<G>, AcquireError> {
+        let called = self.clock.now();
+        let mut params = LockParams { may_queue: false, ..self.default_params()? };
+        let mut refusals = 0_u32;
+        loop {
+            params.wait = deadline.since(self.clock.now());
+            let refusal = match self.acquire_with_params(name, &params).await {
+                Ok(guard) => return Ok(Tried::Acquired(guard)),
+                Err(error) if error.is_contended() => error,
+                Err(error) => return Err(error.waited(self.clock.now().since(called))),
+            };
+
+            let mut own = self.backend.abandoned_owners(name);
+            own.extend(released);
+            if own.is_empty() && !self.backend.can_split_votes() {
+                return Ok(Tried::Held);
+            }
+            match self.blocker(name, &own).await {
+                Blocker::OtherOwner => return Ok(Tried::Held),
+                Blocker::Unknown if own.is_empty() => return Ok(Tried::Tied),
+                Blocker::Unknown | Blocker::OwnAttempt => {}
+            }
+
+            let left = deadline.since(self.clock.now());
+            if left.is_zero() {
+                return Err(as_outage(refusal).waited(self.clock.now().since(called)));
+            }
+            refusals = refusals.saturating_add(1);
+            let pause = sleep(RECHECK.random_delay(refusals, &self.random).min(left));
+            self.background.until_closing(pause).await;
+        }
+    }
+
+    /// Corrects the error of a waiter that has timed out behind the client's own failed attempt.
+    pub(super) async fn confirm_contention(
+        &self,
+        name: &str,
+        refusal: AcquireError,
+    ) -> AcquireError {
+        let own = self.backend.abandoned_owners(name);
+        if !own.is_empty() && self.blocker(name, &own).await == Blocker::OwnAttempt {
+            return as_outage(refusal);
+        }
+        refusal
+    }
+
+    async fn blocker(&self, name: &str, own: &[OwnerId]) -> Blocker {
+        let holder = self.backend.holder(name).await.unwrap_or(None);
+        match Blocker::of(holder.as_ref(), own) {
+            // Another task's attempt failed at first, and then succeeded with the same owner ID.
+            Blocker::OwnAttempt if self.context.held.contains(name) => Blocker::OtherOwner,
+            blocker @ (Blocker::OtherOwner | Blocker::OwnAttempt | Blocker::Unknown) => blocker,
+        }
+    }
+}
+
+fn as_outage(refusal: AcquireError) -> AcquireError {
+    let AcquireError::Contended(mut attempt) = refusal else { return refusal };
+    for node in &mut attempt.nodes.reports {
+        if matches!(node.outcome, NodeOutcome::Answered(Answer::Taken { .. })) {
+            let cause = OWN_ATTEMPT.to_owned();
+            node.outcome = NodeOutcome::Failed(NodeFailure::Unreachable { cause });
+        }
+    }
+    AcquireError::NoQuorum(attempt)
+}

@@ -315,3 +315,47 @@ async fn evicted_record_is_restored_when_the_server_stops_evicting() {
     assert!(!keys[MARKER].contains("mirror") && !keys[MIRROR].contains("done:"), "{keys:?}");
     assert_eq!(run().await, Once::AlreadyRan);
 }
+
+#[tokio::test(start_paused = true)]
+async fn abandoned_mirror_does_not_restore_a_detached_lock() {
+    for is_trusted in [false, true] {
+        let cluster = cache();
+        cluster.set_persistence(0, Persistence::Always);
+        let builder = Locker::builder().sim(&cluster);
+        let builder = if is_trusted { builder.trust_durability() } else { builder };
+        let locker = builder.connect().await.unwrap();
+        let job = async || locker.once("job", HOUR, async |_| Ok::<(), ()>(())).await.unwrap();
+        job().await;
+        let ticket = locker.acquire("x").await.unwrap().detach(24 * HOUR).await.unwrap();
+
+        cluster.crash(0);
+        cluster.set_eviction_policy(0, "noeviction");
+        cluster.restart(0);
+        sleep(SECS(20)).await;
+        assert_eq!(locker.resume(&ticket).await.is_ok(), is_trusted);
+        let token = locker.acquire_fenced("x").await.unwrap().token();
+
+        cluster.set_eviction_policy(0, "volatile-lru");
+        sleep(SECS(20)).await;
+        assert!(locker.try_acquire_fenced("x").await.unwrap().token() > token);
+        assert_eq!(job().await, Once::AlreadyRan);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_inspection_keeps_the_locks_of_a_mirror_that_is_in_use_again() {
+    for delay in (0..3_000).step_by(100) {
+        let cluster = SimCluster::new(1);
+        connect(&cluster).await.1.shutdown().await;
+        cluster.set_eviction_policy(0, "volatile-lru");
+        let distant = cluster.client();
+        distant.set_link(0, LinkFaults::latency(200, 200));
+        let _inspecting = Locker::builder().sim_client(&distant).connect_lazy().unwrap();
+
+        sleep(MS(delay)).await;
+        let (_, locker) = connect(&cluster).await;
+        let _ticket = locker.acquire("x").await.unwrap().detach(HOUR).await.unwrap();
+        sleep(SECS(5)).await;
+        assert_eq!(entries(&cluster), 1, "after {delay} ms");
+    }
+}

@@ -167,7 +167,13 @@ impl Inspection {
     pub(crate) fn mirror_inspection<'a>(&self, new_id: Option<&'a str>) -> [&'a str; 3] {
         // Only the quarantine after a restart abandons the mirror. Until then the policy may change back.
         let has_restarted = self.parsed_marker().is_some_and(|marker| marker.run_id != self.run_id);
-        let mode = if has_restarted && !self.may_evict { "drain" } else { "" };
+        let mode = if has_restarted && !self.may_evict {
+            "drain"
+        } else if self.names_mirror() {
+            ""
+        } else {
+            "reuse"
+        };
         ["inspect", new_id.unwrap_or_default(), mode]
     }
 

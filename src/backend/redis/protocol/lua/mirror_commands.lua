@@ -21,8 +21,29 @@ local function drain(mirror)
   return false
 end
 
+-- Removes the locks of an abandoned mirror, whose releases it has missed. Job records and the max stay.
+local function drop_abandoned_locks(mirror)
+  local prefix = string.sub(mirror, 1, -#'mirror' - 1)
+  -- Another client may have put the mirror back into use since this one read the marker.
+  local marker = redis.call('GET', prefix .. 'marker')
+  if not marker or string.find(marker, '\nmirror: ', 1, true) then
+    return
+  end
+
+  local cursor = '0'
+  repeat
+    local keys
+    cursor, keys = scan_entries(mirror, cursor, 500)
+    for _, key in ipairs(keys) do
+      if string.sub(key, #prefix + 1, #prefix + 5) == 'lock:' then
+        redis.call('HDEL', mirror, '=' .. key)
+      end
+    end
+  until cursor == '0'
+end
+
 -- Gives a new mirror `new_id`, and sweeps. With an empty `new_id`, writes nothing.
--- `mode` is 'drain' if the client is about to abandon the mirror.
+-- `mode` is 'drain' if the client is about to abandon the mirror, and 'reuse' if the marker names none.
 -- Returns 'mirror <ID or -> <copy of the max> [drained]', 'mirror' if this client cannot use it, or 'mirror unusable'
 -- if no client can.
 function commands.inspect(mirror, _, new_id, mode)
@@ -52,6 +73,9 @@ function commands.inspect(mirror, _, new_id, mode)
     end
     -- pcall: a server that refuses writes can still be inspected.
     pcall(sweep, mirror, 500)
+    if mode == 'reuse' then
+      pcall(drop_abandoned_locks, mirror)
+    end
     is_drained = mode == 'drain' and select(2, pcall(drain, mirror)) == true
   end
   return table.concat({'mirror', stored[1] or '-', stored[2] or '0', is_drained and 'drained' or ''}, ' ')

@@ -294,3 +294,33 @@ async fn deposed_master_does_not_end_a_later_ticket() {
     let (resumed, ()) = tokio::join!(worker.resume(&ticket), async { client.resume() });
     drop(resumed.unwrap());
 }
+
+#[tokio::test(start_paused = true)]
+async fn tickets_leave_no_pending_release_for_a_dead_node() {
+    for fault in [SimCluster::crash, SimCluster::freeze] {
+        let cluster = SimCluster::new(3);
+        let locker = Locker::builder().sim(&cluster).connect().await.unwrap();
+        fault(&cluster, 2);
+        sleep(SECS(15)).await;
+        for _ in 0..100 {
+            let ticket = locker.acquire("x").await.unwrap().detach(HOUR).await.unwrap();
+            locker.resume(&ticket).await.unwrap().release().await.unwrap();
+            assert_eq!(locker.resume(&ticket).await.unwrap_err(), ResumeError::Gone);
+        }
+        assert_eq!(locker.nodes()[2].owed_releases, 0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn listed_node_gets_the_release_when_it_returns() {
+    let cluster = SimCluster::new(3);
+    cluster.set_persistence(2, Persistence::Always);
+    let (locker, ticket) = detached(&cluster).await;
+    cluster.crash(2);
+    sleep(SECS(1)).await;
+    locker.resume(&ticket).await.unwrap().release().await.unwrap();
+
+    cluster.restart(2);
+    sleep(SECS(5)).await;
+    assert_eq!(value(&cluster, 2), None);
+}

@@ -32,11 +32,11 @@ impl RedisBackend {
         match attempt(&self.quorum, key, true, params, 0, mode).await {
             Ok(mut granted) => {
                 granted.claim.keep();
-                self.quorum.end_ticket(key, ticket.id);
+                self.quorum.end_ticket(key, ticket.id, lineages);
                 Ok(self.hold(granted, params, resource))
             }
             Err(error) if error.nodes().is_some_and(is_gone) => {
-                self.quorum.end_ticket(key, ticket.id);
+                self.quorum.end_ticket(key, ticket.id, lineages);
                 Err(ResumeError::Gone)
             }
             Err(error) => Err(error.into()),

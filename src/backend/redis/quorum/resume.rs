@@ -4,7 +4,7 @@ use tokio::time::timeout;
 
 use super::{Quorum, claim::Claim, decision::decide, tally::Decision};
 use crate::{
-    backend::redis::driver::Release,
+    backend::redis::driver::{NodeDriver, Release},
     runtime::Moment,
     types::{
         Answer, Key, LockParams, NodeFailure, NodeOutcome, NodeReports, Origin, OwnerId, TicketId,
@@ -84,10 +84,30 @@ impl Quorum {
             .collect()
     }
 
-    /// Releases a detached lock on every node that still has it.
-    pub(crate) fn end_ticket(&self, key: &Key, id: TicketId) {
-        for driver in &self.drivers {
-            driver.release(Release { key: key.clone(), owner: id.owner(), undo_until: None }, None);
+    /// Releases a detached lock on the nodes whose index is selected.
+    pub(super) fn release_detached(
+        &self,
+        key: &Key,
+        id: TicketId,
+        is_selected: impl Fn(usize) -> bool,
+    ) {
+        for (index, driver) in self.drivers.iter().enumerate() {
+            if is_selected(index) {
+                driver.release(
+                    Release { key: key.clone(), owner: id.owner(), undo_until: None },
+                    None,
+                );
+            }
         }
+    }
+
+    /// Releases a detached lock on the nodes that its ticket lists, and on the others that reply.
+    ///
+    /// A node that stays down therefore gets no release for the tickets that were issued without it.
+    pub(crate) fn end_ticket(&self, key: &Key, id: TicketId, lineages: &[Option<u64>]) {
+        self.release_detached(key, id, |index| {
+            let is_listed = matches!(lineages.get(index), Some(Some(_)));
+            is_listed || self.drivers.get(index).is_some_and(NodeDriver::is_responsive)
+        });
     }
 }

@@ -19,12 +19,13 @@ use crate::{
     },
 };
 
-/// Releases the lease, and the detached lock unless its ticket was issued.
+/// Releases the lease, and the detached lock wherever no ticket lists it.
 struct Cleanup<'a> {
     lease: &'a Lease,
     key: &'a Key,
     id: TicketId,
-    is_issued: bool,
+    /// For each node, whether it may have the detached lock without being listed.
+    is_unlisted: Vec<bool>,
 }
 
 impl Drop for Cleanup<'_> {
@@ -32,9 +33,9 @@ impl Drop for Cleanup<'_> {
         // This comes first, because it cancels the swaps that have not been sent.
         self.lease.release_in_background();
         let quorum = self.lease.quorum();
-        if !self.is_issued {
-            quorum.end_ticket(self.key, self.id);
-        }
+        quorum.release_detached(self.key, self.id, |index| {
+            self.is_unlisted.get(index) == Some(&true)
+        });
         quorum.acquiring.remove(self.id.owner());
     }
 }
@@ -65,12 +66,13 @@ impl Lease {
                 (0..votes.len()).map(|index| votes.until(index)).collect::<Vec<_>>(),
             )
         };
-        let mut cleanup = Cleanup { lease: self, key, id, is_issued: false };
         quorum.acquiring.insert(id.owner(), key, u64::MAX, None);
 
         // A key that is not a counted vote may have arrived after another client held the lock.
         let is_counted =
             |index: usize| votes.get(index).is_some_and(|until| quorum.clock.now() < *until);
+        let is_unlisted = (0..votes.len()).map(is_counted).collect();
+        let mut cleanup = Cleanup { lease: self, key, id, is_unlisted };
         let initial = |(index, driver): (usize, &NodeDriver)| {
             let failure = || driver.view().status().state.grant_failure();
             if is_counted(index) {
@@ -96,9 +98,12 @@ impl Lease {
             quorum.registry.lineage(index).filter(|_| outcome.is_done() && is_counted(index))
         };
         let lineages: Vec<_> = outcomes.iter().enumerate().map(lineage).collect();
-        cleanup.is_issued =
+        let is_issued =
             lineages.iter().flatten().count() >= quorum.size() && quorum.closed().is_none();
-        if cleanup.is_issued {
+        if is_issued {
+            for (is_unlisted, lineage) in cleanup.is_unlisted.iter_mut().zip(&lineages) {
+                *is_unlisted &= lineage.is_none();
+            }
             return Ok(Ticket {
                 name: name.to_owned(),
                 id,

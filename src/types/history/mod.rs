@@ -166,6 +166,19 @@ impl History {
         schedule.count_between(self.latest.unwrap_or(0).max(earliest), at)
     }
 
+    /// The latest occurrence that was started or skipped.
+    pub(crate) fn latest(&self) -> Option<u64> {
+        self.latest
+    }
+
+    /// Restores an earlier value of [`latest`](Self::latest) that the servers have lost, so that no
+    /// handled occurrence counts as missed. A time after `current` comes from a wrong clock.
+    pub(crate) fn restore_latest(&mut self, known: u64, current: u64) {
+        if self.latest < Some(known) && known <= current {
+            self.skip(known);
+        }
+    }
+
     pub(crate) fn skip(&mut self, at: u64) {
         (self.latest, self.starts, self.was_removed) = (Some(at), 0, false);
     }

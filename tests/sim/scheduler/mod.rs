@@ -204,3 +204,22 @@ async fn history_survives_a_rolling_restart_during_a_long_run() {
     job.replica(0).await;
     assert_eq!(job.starts_by(300).await, [(200, 200), (200, 294)]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn runs_before_a_flush_do_not_count_as_skipped() {
+    let warnings = crate::warnings::Warnings::default();
+    let _subscriber = tracing::subscriber::set_default(warnings.clone());
+    let job = Job::new(Schedule::every(SECS(100))).await;
+    let replica = job.replica(0).await;
+    assert_eq!(job.starts_by(1_010).await.len(), 10);
+
+    replica.client.pause();
+    (0..3).for_each(|node| job.cluster.flush_all(node));
+    job.until(1_501).await;
+    replica.client.resume();
+    assert_eq!(job.starts_by(1_550).await.len(), 11);
+
+    let mut skips = warnings.messages();
+    skips.retain(|message| message.contains("skipped="));
+    assert!(skips.len() == 1 && skips[0].contains("skipped=4 "), "{skips:?}");
+}

@@ -96,6 +96,9 @@ impl Scheduler<'_> {
         let (now, stored) = (self.now(), history.clone());
         let since = self.register(&mut history, occurrence, now);
         history.reconcile(is_completed.then_some(at), now);
+        if let Some(handled) = self.handled {
+            history.restore_latest(handled, at);
+        }
 
         let earliest = since.max(self.resumed_at(pause, now).await);
         self.completed = is_completed.then_some(at).or(self.completed);
@@ -136,6 +139,7 @@ impl Scheduler<'_> {
             self.locker.write_history(&*lease, &mut history).await?;
         }
         self.since = Some(since);
+        self.handled = history.latest();
         self.report_skipped(skipped);
         let run = Run { guard, history, at, occurrence: Some(occurrence) };
         Ok((decision == Decision::Start).then_some(run))

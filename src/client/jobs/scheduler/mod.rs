@@ -204,6 +204,8 @@ struct Scheduler<'a> {
     taken: Option<(u64, JobRequest)>,
     /// The latest occurrence that this replica has seen succeed. The servers may lose its record.
     completed: Option<u64>,
+    /// The latest occurrence that any replica had started or skipped at the last claim.
+    handled: Option<u64>,
     monitor: Arc<Monitor>,
     /// Cancelled by a drain or a shutdown. Every wait then fails with `ShutDown`.
     stopping: CancellationToken,
@@ -240,6 +242,7 @@ impl<'a> Scheduler<'a> {
             is_paused: false,
             taken: None,
             completed: None,
+            handled: None,
             monitor: Arc::new(Monitor::new(locker, name)),
             stopping,
         })

@@ -117,3 +117,29 @@ async fn request_is_either_withdrawn_or_run() {
     }
     assert!(results.contains(&true) && results.contains(&false), "{results:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn withdrawal_on_a_minority_is_not_reported_as_a_success() {
+    for (to_replica, to_operator) in [([2, 1, 1], [1, 8, 8]), ([8, 1, 1], [1, 8, 8])] {
+        for delay_ms in 0..70 {
+            let job = Job::new(Schedule::every(SECS(10))).await;
+            let job = Job { behaviour: |_| (Duration::ZERO, Ok(())), ..job };
+            let replica = job.replica(0).await;
+            let process = job.cluster.client();
+            let operator = Locker::builder().sim_client(&process).connect().await.unwrap();
+            for (node, (near, far)) in to_replica.into_iter().zip(to_operator).enumerate() {
+                replica.client.set_link(node, LinkFaults::latency(near, near));
+                process.set_link(node, LinkFaults::latency(far, far));
+            }
+            job.until(5).await;
+            operator.pause_job("job").await.unwrap();
+
+            // The replica takes the request when its occurrence is due.
+            sleep(Duration::from_millis(9_800) - job.cluster.now()).await;
+            operator.trigger_job("job").await.unwrap();
+            sleep(Duration::from_millis(9_950 + delay_ms) - job.cluster.now()).await;
+            let is_withdrawn = operator.cancel_job_trigger("job").await.unwrap();
+            assert_eq!(job.starts_by(13).await.len(), usize::from(!is_withdrawn), "{delay_ms} ms");
+        }
+    }
+}

@@ -206,6 +206,9 @@ impl Locker {
     /// still waiting, in which case both share one run. During a quarantine, this request replaces
     /// the earlier one, and gets a run of its own if a replica starts that one meanwhile.
     ///
+    /// Concurrent requests that precede a run may share it even if both return true. A replica that
+    /// stops just after it has taken a request can drop that request.
+    ///
     /// A replica starts the run within 5 s, or after the run in progress. If the current occurrence
     /// can still start then, because it is due, was missed or has failed, the run is that occurrence:
     /// it receives the occurrence's time, counts as an attempt, and completes it by succeeding.
@@ -263,8 +266,8 @@ impl Locker {
         if !stored.is_open && !stored.is_withdrawn {
             return Ok(false);
         }
-        let later = self.update_trigger(name, stored.withdraw(now)).await?;
-        Ok(stored.is_pending(now) && later.is_none())
+        let is_withdrawn = self.withdraw_trigger(name, stored.withdraw(now)).await?;
+        Ok(stored.is_pending(now) && is_withdrawn)
     }
 
     /// Removes a retired job: its history, its pause and any requested run. Returns false if there

@@ -12,7 +12,7 @@ use crate::{
     client::locker::Locker,
     types::{
         AcquireError, FailedAttempt, JobRequest, NodeOutcome, NodeReport, NodeReports, Record,
-        history::History, job_request::POLL_INTERVAL,
+        history::History, job_request::POLL_INTERVAL, record::superseded,
     },
 };
 
@@ -99,9 +99,25 @@ impl Locker {
             };
             match self.read_request(RecordKind::Trigger, name).await {
                 Ok(stored) if update.is_overtaken_by(stored) => return Ok(Some(stored)),
+                // A replica may have taken the request. Its next read spreads the withdrawal from a
+                // minority, after which a retry would succeed although the job runs.
+                _ if update.is_withdrawn && stale_refusals(&error) > 0 => return Err(error),
                 _ if writes < MAX_WRITES => writes = writes.saturating_add(1),
                 _ => return Err(error),
             }
+        }
+    }
+
+    /// Returns false if a replica or another operator has updated the trigger first.
+    pub(super) async fn withdraw_trigger(
+        &self,
+        name: &str,
+        withdrawal: JobRequest,
+    ) -> Result<bool, AcquireError> {
+        match self.update_trigger(name, withdrawal).await {
+            Ok(later) => Ok(later.is_none()),
+            Err(error) if stale_refusals(&error) >= self.backend.quorum_size() => Ok(false),
+            Err(error) => Err(error),
         }
     }
 
@@ -163,4 +179,9 @@ impl Locker {
         let written = self.backend.update_request(kind, name, &request.record()).await;
         written.map_err(|error| error.context("update the job", name))
     }
+}
+
+/// Counts the nodes that refused a write because they store another update of the same or a later revision.
+fn stale_refusals(error: &AcquireError) -> usize {
+    error.count_failures(|failure| *failure == superseded())
 }

@@ -14,7 +14,7 @@ use crate::{
 };
 
 impl LockerBuilder {
-    /// Checks that the Redis nodes or the PostgreSQL server can be admitted without the long TTL that they have recorded.
+    /// Checks that the Redis nodes or the SQL server can be admitted without the long TTL that they have recorded.
     ///
     /// This is the first step of `quorumlock fleet admit`, and writes nothing. A TTL is *long* if it
     /// exceeds both 10 s and this builder's [`ttl`](Self::ttl). Clients may stay connected and hold
@@ -59,8 +59,12 @@ impl LockerBuilder {
                 let fleet = self.fleet(&nodes, &identity);
                 prepare(nodes, fleet, ttl, Clock::System).await
             }
+            #[cfg(feature = "mysql")]
+            BackendKind::Store(super::scheme::Builtin::MySql) => {
+                crate::backend::store::mysql::admit::prepare(self.open_mysql()?, ttl).await
+            }
             BackendKind::Store(_) => Err(AdmitError::Unsupported {
-                reason: "only Redis and PostgreSQL can be admitted; docs/backends/mysql.md explains how to end a quarantine on MySQL",
+                reason: "only Redis, PostgreSQL and MySQL can be admitted",
             }),
             #[cfg(feature = "etcd")]
             BackendKind::Etcd => Err(AdmitError::Unsupported {

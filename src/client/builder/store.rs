@@ -44,14 +44,8 @@ impl LockerBuilder {
         if matches!(builtin, Builtin::Memory) {
             self.ignore_data_loss_options();
         }
-        self.reject_redis_options("a store")?;
-        let servers = mem::take(&mut self.servers);
-        let url = urls(&servers).next().unwrap_or_default();
-        let invalid =
-            |reason: &str| ConfigError::Url { url: redacted(url), reason: reason.to_owned() };
-        if servers.len() > 1 {
-            return Err(invalid("this backend takes one URL").into());
-        }
+        let url = &self.take_store_url()?;
+        let invalid = |reason: &str| invalid_url(url, reason);
         Ok(match builtin {
             Builtin::Memory if split_scheme(url).is_some_and(|(_, rest)| !rest.is_empty()) => {
                 let reason = "nothing may follow memory://; to share locks between clients, pass clones of one MemoryStore to store()";
@@ -67,6 +61,22 @@ impl LockerBuilder {
                 Box::new(store::mysql::url::parse(url).map_err(|reason| invalid(&reason))?)
             }
         })
+    }
+
+    #[cfg(all(feature = "cli", feature = "mysql"))]
+    pub(super) fn open_mysql(&mut self) -> Result<store::MySqlStore, ConnectError> {
+        let url = self.take_store_url()?;
+        Ok(store::mysql::url::parse(&url).map_err(|reason| invalid_url(&url, &reason))?)
+    }
+
+    fn take_store_url(&mut self) -> Result<String, ConnectError> {
+        self.reject_redis_options("a store")?;
+        let servers = mem::take(&mut self.servers);
+        let url = urls(&servers).next().unwrap_or_default();
+        if servers.len() > 1 {
+            return Err(invalid_url(url, "this backend takes one URL").into());
+        }
+        Ok(url.to_owned())
     }
 
     pub(super) fn start_store(
@@ -133,4 +143,8 @@ impl LockerBuilder {
         let clock = if locality == Locality::InProcess { Clock::Tokio } else { Clock::Latest };
         Ok(Environment { clock, ..self.environment(runtime)? })
     }
+}
+
+fn invalid_url(url: &str, reason: &str) -> ConfigError {
+    ConfigError::Url { url: redacted(url), reason: reason.to_owned() }
 }

@@ -135,9 +135,8 @@ async fn each_version_and_each_quarantine_is_timed_separately() {
 
 #[tokio::test]
 async fn documented_statement_ends_one_quarantine() {
-    let manual = include_str!("../../../docs/backends/mysql.md");
-    let mut blocks = manual.split("```sql").skip(1).map(|rest| rest.split("```").next().unwrap());
-    let remedy = blocks.find(|block| block.contains("open_at_ms")).unwrap();
+    // Runbooks contain this statement from the manual of 0.1.4.
+    let remedy = include_str!("end_quarantine.sql");
     let remedy = format!("SET sql_safe_updates = 1; {remedy}");
     let (server, mut probe) = (MySql::start(), Probe::default());
     probe.longest_ttl = HOUR;

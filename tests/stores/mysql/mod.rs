@@ -7,6 +7,8 @@ mod cluster;
 mod clock;
 mod errors;
 mod distance;
+#[cfg(feature = "cli")]
+mod admit;
 
 use std::sync::Arc;
 

@@ -11,6 +11,8 @@ mod state;
 mod entries;
 mod monitor;
 pub(crate) mod url;
+#[cfg(feature = "cli")]
+pub(crate) mod admit;
 
 use std::{fmt, sync::Arc};
 

@@ -233,6 +233,18 @@ pub(super) const ADOPT: &str = concat!(
 pub(super) const SETTLE: &str = concat!(
     "UPDATE quorumlock_state SET open_at_ms = 0 WHERE epoch = ? AND ", is_confirmed!(), " AND ", is_writable!()
 );
+/// Takes a TTL and the pattern of a detached lock's holder. Returns the lock that exceeds that TTL the most.
+#[cfg(feature = "cli")]
+pub(super) const LONG_LOCK: &str = concat!(
+    "SELECT name, ttl_ms FROM quorumlock_entries WHERE ttl_ms > ? AND holder NOT LIKE ? AND expires_ms > ", now!(),
+    " ORDER BY ttl_ms DESC LIMIT 1"
+);
+/// Takes a TTL three times. Makes it the longest one, and the longest rest of a quarantine.
+#[cfg(feature = "cli")]
+pub(super) const SHORTEN: &str = concat!(
+    "UPDATE quorumlock_state SET open_at_ms = LEAST(open_at_ms, 1 + ? + ", now!(), "), longest_ttl_ms = ?, ",
+    "longest_until_ms = ", now!(), " + ? + 86400000 WHERE ", is_confirmed!(), " AND ", is_writable!()
+);
 pub(super) const ADVANCE: &str = concat!(
     "UPDATE quorumlock_state SET serial = UUID_SHORT() WHERE id = 1 AND ", is_current!(), " AND ", is_writable!()
 );

@@ -38,7 +38,8 @@ impl State {
     pub(super) fn warning(&self) -> Option<String> {
         (self.longest_ttl > LONG_TTL).then(|| {
             format!(
-                "a client has used a TTL of {:?} in the last day, so a restart or failover pauses new locks for that long",
+                "a client has recorded a TTL of {:?}, so a restart or failover pauses new locks for that long; \
+                 if no client uses it any more, `quorumlock fleet admit` clears it",
                 self.longest_ttl
             )
         })

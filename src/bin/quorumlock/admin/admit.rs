@@ -34,9 +34,11 @@ pub(crate) async fn admit(fleet: &Fleet, admit: Admit) -> Result<End, Failure> {
     note(&format!("waiting {:.1?} for lost locks to expire", plan.wait()));
     plan.apply().await.map_err(|error| failure(&error))?;
     write(format!("the nodes were admitted, and their recorded TTL is now {shown}\n"));
-    note(
-        "on Redis servers that persist only snapshots, run BGSAVE now, or a crash restores the long TTL",
-    );
+    if fleet.is_redis() {
+        note(
+            "on Redis servers that persist only snapshots, run BGSAVE now, or a crash restores the long TTL",
+        );
+    }
     if fleet.max_ttl.is_some_and(|max_ttl| max_ttl > ttl) {
         note("max_ttl still lengthens the next quarantine; lower it here and in every program");
     }

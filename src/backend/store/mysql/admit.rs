@@ -1,0 +1,140 @@
+//! Shortens a quarantine on an operator's word that no long TTL is in use.
+//!
+//! 1. Refuse if the server stores a lock with a long TTL.
+//! 2. Probe, which starts the quarantine if no client has noticed the restart or failover yet.
+//! 3. Shorten the quarantine and the recorded TTL, and wait for the locks with short TTLs to expire.
+
+use std::time::Duration;
+
+use sqlx::MySqlConnection;
+use tokio::time::{sleep, timeout};
+
+use super::{MySqlStore, sql, state};
+use crate::{
+    backend::{
+        admit::{AdmitError, FleetAdmission},
+        store::{
+            contract::Store,
+            error::StoreError,
+            key::lock_name,
+            profile::Probe,
+            row::{ttl_ms, unsigned},
+        },
+    },
+    types::{DEFAULT_TTL, NodeName, ticket::DETACHED},
+};
+
+const CALL_TIMEOUT: Duration = Duration::from_secs(15);
+
+pub(crate) async fn prepare(
+    store: MySqlStore,
+    ttl: Duration,
+) -> Result<FleetAdmission, AdmitError> {
+    let request = Request { store, ttl: ttl.max(DEFAULT_TTL) };
+    let wait = request.inspect().await?.min(request.ttl);
+    request.check_locks().await?;
+    Ok(FleetAdmission { unreachable: Vec::new(), wait, apply: Box::pin(request.apply()) })
+}
+
+struct Request {
+    store: MySqlStore,
+    ttl: Duration,
+}
+
+impl Request {
+    async fn apply(self) -> Result<(), AdmitError> {
+        let result = self.admit().await;
+        timeout(CALL_TIMEOUT, self.store.close()).await.ok();
+        result
+    }
+
+    async fn admit(&self) -> Result<(), AdmitError> {
+        self.check_locks().await?;
+        self.record(self.ttl).await?;
+
+        let ms = ttl_ms(self.ttl);
+        let shorten = self.store.run((), move |connection, _, _, ()| {
+            let query = sqlx::query(sql::SHORTEN).bind(ms).bind(ms).bind(ms);
+            Box::pin(async { query.execute(connection).await.map(Ok) })
+        });
+        if self.call(shorten).await?.rows_affected() == 0 {
+            return Err(self.changed());
+        }
+
+        // A lock that was granted since the first check relies on the record of its TTL.
+        let rechecked = self.check_locks().await;
+        if let Err(AdmitError::Held { ttl, .. }) = rechecked {
+            self.record(ttl).await?;
+        }
+        rechecked?;
+
+        sleep(self.inspect().await?.min(self.ttl)).await;
+        // A client with a longer TTL may have lengthened the quarantine again.
+        let left = self.inspect().await?;
+        if left > Duration::from_secs(1) {
+            return Err(self.changed());
+        }
+        sleep(left).await;
+        Ok(())
+    }
+
+    async fn check_locks(&self) -> Result<(), AdmitError> {
+        let ttl = self.ttl;
+        let find = self.store.run((), move |connection, _, _, ()| {
+            Box::pin(async move { find_obstacle(connection, ttl).await.map(Ok) })
+        });
+        self.call(find).await?.map_or(Ok(()), Err)
+    }
+
+    /// Returns the rest of the quarantine, and writes nothing.
+    async fn inspect(&self) -> Result<Duration, AdmitError> {
+        self.probe(Probe { is_read_only: true, ..Probe::default() }).await
+    }
+
+    async fn record(&self, longest_ttl: Duration) -> Result<(), AdmitError> {
+        self.probe(Probe { longest_ttl, ..Probe::default() }).await.map(drop)
+    }
+
+    async fn probe(&self, probe: Probe) -> Result<Duration, AdmitError> {
+        let remaining = async {
+            match self.store.probe(&probe).await {
+                Err(StoreError::Quarantined(left)) => Ok(left),
+                result => result.map(|_| Duration::ZERO),
+            }
+        };
+        self.call(remaining).await
+    }
+
+    async fn call<T>(
+        &self,
+        call: impl Future<Output = Result<T, StoreError>>,
+    ) -> Result<T, AdmitError> {
+        let cause = match timeout(CALL_TIMEOUT, call).await {
+            Ok(Ok(value)) => return Ok(value),
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => format!("no reply within {CALL_TIMEOUT:?}"),
+        };
+        Err(AdmitError::Node { node: NodeName::new(&self.store.name), cause })
+    }
+
+    fn changed(&self) -> AdmitError {
+        AdmitError::Changed { node: NodeName::new(&self.store.name) }
+    }
+}
+
+/// Finds missing tables, or a lock under any key prefix whose TTL exceeds `ttl`.
+async fn find_obstacle(
+    connection: &mut MySqlConnection,
+    ttl: Duration,
+) -> sqlx::Result<Option<AdmitError>> {
+    if state::check_tables(connection).await?.is_none() {
+        return Ok(Some(AdmitError::NoFleet));
+    }
+
+    let query = sqlx::query_as::<_, (Vec<u8>, i64)>(sql::LONG_LOCK);
+    let query = query.bind(ttl_ms(ttl)).bind(format!("{DETACHED}%"));
+    let Some((key, ms)) = query.fetch_optional(connection).await? else { return Ok(None) };
+    let key = String::from_utf8_lossy(&key);
+    let lock = Some(lock_name(&key).unwrap_or(&key).to_owned());
+    Ok(Some(AdmitError::Held { lock, ttl: Duration::from_millis(unsigned(ms)) }))
+}

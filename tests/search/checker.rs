@@ -340,3 +340,27 @@ fn readiness_gets_bounded_time_if_quick_failures_turn_into_timeouts() {
     slow.clone().violates(&[]);
     time_out(slow, 19_000).violates(&[Rule::Readiness]);
 }
+
+#[test]
+fn no_outage_excuses_skipped_work() {
+    let outage = script(1).fault((1_000, 3_000), &[0], &[Stall, Quarantine, Reordering]);
+    let ended = |outcome| outage.clone().returned(2_000, 1, Call::TryRunAlone, outcome);
+    ended(Outcome::Contended).violates(&[Rule::WorkIsNotSkipped]);
+    ended(Outcome::Unavailable(String::new())).violates(&[]);
+}
+
+#[test]
+fn only_the_latest_holder_can_have_detached_a_lock() {
+    let found = Event::FoundDetached { lock: "x".to_owned(), since: 3_000_000 };
+    let history = script(1).grant(1_000, A).end(2_000, A, false).at(3_001, 2, found);
+    history.clone().fault((500, 600), &[0], &[Quarantine]).violates(&[Rule::TicketStaysEnded]);
+    history.at(2_000, 1, Event::Detaching { hold: A }).violates(&[]);
+}
+
+#[test]
+fn releases_do_not_accumulate_for_a_dead_node() {
+    let backlog = |releases| Event::Backlog { node: 0, releases };
+    let history = script(3).at(100_000, 1, backlog(20));
+    history.clone().at(140_000, 1, backlog(24)).violates(&[]);
+    history.at(140_000, 1, backlog(25)).violates(&[Rule::Cleanup]);
+}

@@ -29,7 +29,7 @@ pub(crate) const SETTINGS: &[Setting] = &[
     Setting::ExistingFleet,
 ];
 
-const SERVER_FAULTS: [&str; 16] = [
+const SERVER_FAULTS: [&str; 18] = [
     "failover",
     "freeze",
     "crash",
@@ -37,6 +37,8 @@ const SERVER_FAULTS: [&str; 16] = [
     "restart without clients",
     "restart with short-lived clients",
     "replaced servers",
+    "dead node",
+    "restart without eviction",
     "flush",
     "script flush",
     "eviction",
@@ -197,6 +199,39 @@ impl Redis {
         }
     }
 
+    /// Keeps a node down for long enough to show what accumulates for it.
+    async fn lose_node(&self, stage: &Stage<'_>, node: usize) {
+        let _fault = stage.begin(&[node], self.effects_of_a_crash());
+        self.cluster.crash(node);
+        sleep(self.plan.ttl * 15).await;
+        self.cluster.restart(node);
+    }
+
+    /// Restarts the servers under `noeviction`, and restores their policy after the quarantine.
+    async fn suspend_eviction(&self, stage: &Stage<'_>) {
+        let servers = self.servers(&stage.all_nodes());
+        let fault = stage.begin(&stage.all_nodes(), self.effects_of_a_crash());
+        for node in servers.iter().copied() {
+            self.cluster.crash(node);
+            self.cluster.set_eviction_policy(node, "noeviction");
+            self.cluster.restart(node);
+        }
+        drop(fault);
+
+        sleep(self.plan.ttl + stage.dice.up_to(self.plan.ttl / 2)).await;
+        for node in servers.iter().copied() {
+            self.cluster.set_eviction_policy(node, "volatile-lru");
+        }
+        sleep(self.plan.ttl + SECOND * 6).await;
+
+        // The first eviction after the change starts a quarantine, which protects the locks again.
+        let _fault = stage.begin(&stage.all_nodes(), &[Quarantine, LostLocks, LostRecords]);
+        for node in servers {
+            self.cluster.evict(node, |_| false);
+        }
+        sleep(SECOND * 10).await;
+    }
+
     async fn inject_into_servers(&self, name: &str, stage: &Stage<'_>) {
         let (cluster, dice, nodes) = (&self.cluster, stage.dice, stage.some_nodes());
         let each = |action: &dyn Fn(usize)| self.servers(&nodes).into_iter().for_each(action);
@@ -224,6 +259,8 @@ impl Redis {
                 self.crash_between_short_runs(stage, &nodes).await;
             }
             "replaced servers" => self.replace_servers(stage).await,
+            "dead node" => self.lose_node(stage, nodes[0]).await,
+            "restart without eviction" => self.suspend_eviction(stage).await,
             "flush" => once(&[Quarantine, LostRecords, Emptied], &|node| cluster.flush_all(node)),
             "script flush" | "eviction" => {
                 let _fault = stage.begin(&nodes, &[]);
@@ -342,6 +379,8 @@ impl Deployment for Redis {
     fn faults(&self) -> Vec<(&'static str, Layer)> {
         let servers = SERVER_FAULTS.into_iter().filter(|name| match *name {
             "failover" => self.master.get().is_some(),
+            // The other recipes would only make this long fault expensive.
+            "dead node" => self.cluster.len() > 2 && self.plan.recipes.len() <= 3,
             name => self.may_evict || !name.contains("eviction"),
         });
         let network = NETWORK_FAULTS.map(|name| (name, Layer::Network));

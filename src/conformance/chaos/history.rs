@@ -146,6 +146,20 @@ pub enum Event {
         ticket: String,
         until: Micros,
     },
+    /// The client calls `detach` on the guard.
+    Detaching {
+        hold: Id,
+    },
+    /// A read that began at `since` found the lock detached.
+    FoundDetached {
+        lock: String,
+        since: Micros,
+    },
+    /// The pending releases for a node that has been unreachable for longer than any lock is held.
+    Backlog {
+        node: usize,
+        releases: usize,
+    },
     /// The client calls `resume` with the ticket of this hold.
     Resuming {
         ticket: Id,
@@ -194,6 +208,7 @@ impl Event {
         | Self::LostAtRelease { hold }
         | Self::Confirmed { hold }
         | Self::Outlived { hold }
+        | Self::Detaching { hold }
         | Self::Detached { hold, .. }
         | Self::Resuming { ticket: hold }
         | Self::Resumed { ticket: hold, .. }
@@ -229,6 +244,8 @@ pub enum Mode {
 pub enum Call {
     /// The recipe's acquisition.
     Acquire(Recipe),
+    /// `try_run` on a name that no other call uses. `Contended` means that it skipped the work.
+    TryRunAlone,
     Extend,
     Release,
     Detach,

@@ -20,6 +20,15 @@ impl LockGuard {
 }
 
 impl Locker {
+    /// The workload calls this only on names that are free.
+    pub async fn try_run<T, E: From<crate::RunError>>(
+        &self,
+        name: &str,
+        body: impl AsyncFnOnce(&crate::FencedGuard) -> Result<T, E>,
+    ) -> Result<Option<T>, E> {
+        self.run(name, body).await.map(Some)
+    }
+
     pub async fn cancel_job_trigger(&self, _name: &str) -> Result<bool, JobError> {
         unreachable!("a released client is never the operator")
     }

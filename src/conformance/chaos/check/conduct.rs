@@ -32,11 +32,13 @@ const SWEEP: usize = 64 * 4;
 /// The additional requests of a client that starts during an outage, until it has slowed down.
 const STARTUP: usize = 200;
 const REQUESTS_PER_CALL: usize = 3;
+/// A waiter or a leader can outlast the other calls that a dead node has answered.
+const MAX_LATE_RELEASES: usize = 4;
 const MAX_GROWTH_KIB: u64 = 32 * 1024;
 
 pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
     let single = facts.entries().filter_map(|entry| check_entry(facts, entry));
-    single.chain(readiness(facts)).chain(floods(facts)).chain(growth(facts)).collect()
+    [single.collect(), readiness(facts), floods(facts), growth(facts), backlogs(facts)].concat()
 }
 
 fn check_entry(facts: &Facts<'_>, entry: &Entry) -> Option<Finding> {
@@ -51,6 +53,11 @@ fn check_entry(facts: &Facts<'_>, entry: &Entry) -> Option<Finding> {
             (is_resume && facts.history.plan.setting == Setting::OldAcl).then_some(Excuse::OldAcl);
         let text = format!("client {client} failed: {error}");
         Some(finding(Rule::NoPermanentError, text).unless(excuse.or(faults.released(&[client]))))
+    } else if let Event::Returned { call: Call::TryRunAlone, outcome: Outcome::Contended, .. } =
+        entry.event
+    {
+        let text = format!("client {client} skipped its work on a name that no other call used");
+        Some(finding(Rule::WorkIsNotSkipped, text).unless(faults.released(&[client])))
     } else if entry.event == Event::Ceased {
         let mut kills = faults.during(Effect::Killed, (0, entry.at));
         let has_crashed = !kills.any(|span| span.affects(client))
@@ -203,4 +210,28 @@ fn growth(facts: &Facts<'_>) -> Vec<Finding> {
         (last > first + MAX_GROWTH_KIB).then_some(finding)
     };
     samples.into_iter().filter_map(check).collect()
+}
+
+/// Finds pending releases that keep accumulating for a dead node.
+fn backlogs(facts: &Facts<'_>) -> Vec<Finding> {
+    // On etcd, all members report one count, which includes the releases in progress.
+    if !facts.history.profile.is_virtual {
+        return Vec::new();
+    }
+
+    let mut first_samples = BTreeMap::new();
+    for entry in facts.entries() {
+        let Event::Backlog { node, releases } = entry.event else { continue };
+        let (from, first) =
+            *first_samples.entry((entry.client, node)).or_insert((entry.at, releases));
+        if releases > first + MAX_LATE_RELEASES {
+            let text = format!(
+                "the pending releases for dead node {node} grew from {first} to {releases}"
+            );
+            return vec![
+                Finding::new(Rule::Cleanup, (from, entry.at), text).of_client(entry.client),
+            ];
+        }
+    }
+    Vec::new()
 }

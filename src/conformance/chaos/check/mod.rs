@@ -49,6 +49,10 @@ pub enum Rule {
     TicketSurvives,
     /// A client that can reach a quorum can acquire a free lock.
     FreeLockIsGranted,
+    /// Work on a name that no other call has requested is never skipped.
+    WorkIsNotSkipped,
+    /// A detached lock does not return after another hold of its lock.
+    TicketStaysEnded,
     ElectionHasLeader,
     /// Every recipe works again soon after the faults end.
     Recovery,

@@ -3,7 +3,7 @@
 use super::{
     super::{
         fault::Effect,
-        history::{ClientId, Event, Id, Micros, Outcome},
+        history::{ClientId, Entry, Event, Id, Micros, Outcome},
         plan::Setting,
     },
     Excuse, Facts, Finding, Hold, Rule,
@@ -29,7 +29,29 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
         let findings = ticket.reuse(facts).into_iter().chain(ticket.early_end(facts));
         findings.map(|finding| finding.of_lock(ticket.hold.lock)).collect::<Vec<_>>()
     };
-    tickets(facts).iter().flat_map(check).collect()
+    let revivals = facts.entries().filter_map(|entry| revival(facts, entry));
+    tickets(facts).iter().flat_map(check).chain(revivals).collect()
+}
+
+/// Finds a lock that is detached although its latest holder did not detach it.
+fn revival(facts: &Facts<'_>, entry: &Entry) -> Option<Finding> {
+    let Event::FoundDetached { lock, since } = &entry.event else { return None };
+    let mut earlier = facts.holds.iter().filter(|hold| hold.lock == lock && hold.from <= entry.at);
+    let latest = earlier.rfind(|hold| hold.until > hold.from)?;
+    let detaching = Event::Detaching { hold: latest.id };
+    if latest.from >= *since || facts.entries().any(|other| other.event == detaching) {
+        return None;
+    }
+
+    // A ticket lasts for two TTLs.
+    let period = (latest.since.saturating_sub(facts.ttl * 2), entry.at);
+    let faults = &facts.faults;
+    let may_return =
+        faults.any(Effect::RevivedTickets, period) || faults.any(Effect::LostLocks, period);
+    let excuse =
+        faults.broken_assumption(lock, period).or(may_return.then_some(Excuse::RevivedTicket));
+    let text = format!("a detached lock returned after {:?} had held the lock", latest.id);
+    Some(Finding::new(Rule::TicketStaysEnded, period, text).of_lock(lock).unless(excuse))
 }
 
 fn tickets<'a>(facts: &'a Facts<'a>) -> Vec<Ticket<'a>> {

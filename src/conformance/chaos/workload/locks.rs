@@ -38,7 +38,13 @@ pub(super) async fn run(client: &Client) {
         Hold::fenced(client, guard, since).keep_with_work(client.hold_time()).await;
         Ok::<(), RunError>(())
     };
-    client.call(Call::Acquire(Recipe::Run), client.waiter().run(&name, work)).await.ok();
+    let locker = client.waiter();
+    if is_hot || client.dice.chance(30) {
+        client.call(Call::Acquire(Recipe::Run), locker.run(&name, work)).await.ok();
+    } else {
+        let try_run = async { locker.try_run(&name, work).await?.ok_or(Outcome::Contended) };
+        client.call(Call::TryRunAlone, try_run).await.ok();
+    }
 }
 
 /// The other clients poll, so they find a missing key before the holder's next renewal does.

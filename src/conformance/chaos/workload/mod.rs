@@ -24,7 +24,7 @@ use super::{
     history::{ClientId, Entry, Event, Id, Micros, SECOND},
     plan::{Plan, Recipe, Setting},
 };
-use crate::LockerBuilder;
+use crate::{LockerBuilder, NodeState};
 
 /// The identity of a client.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -114,6 +114,7 @@ async fn work(
     let recipes = client.plan().recipes.iter().flat_map(|recipe| tasks(client, *recipe));
     let mut tasks: FuturesUnordered<_> = recipes.collect();
     tasks.push(report_stalls(client).boxed_local());
+    tasks.push(report_backlogs(client).boxed_local());
     let last = loop {
         tokio::select! {
             biased;
@@ -165,6 +166,20 @@ async fn report_stalls(client: &Client) {
         sleep(Duration::from_millis(500)).await;
         if client.now() > since + SECOND / 4 {
             client.append(Event::Stalled { since });
+        }
+    }
+}
+
+/// No hold lasts for nine TTLs, so the locks that a dead node has granted have ended by then.
+async fn report_backlogs(client: &Client) {
+    let ttl = client.plan().ttl;
+    loop {
+        sleep(ttl).await;
+        for (node, status) in client.locker.nodes().into_iter().enumerate() {
+            let is_dead = matches!(status.state, NodeState::Unreachable { .. });
+            if is_dead && status.since.elapsed() > ttl * 9 && client.locker.is_ready() {
+                client.append(Event::Backlog { node, releases: status.owed_releases });
+            }
         }
     }
 }

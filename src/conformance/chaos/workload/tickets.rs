@@ -18,8 +18,13 @@ pub(super) async fn issue(client: &Client) {
     let acquire = client.locker.try_acquire_fenced(&name);
     if let Ok(guard) = client.call(Call::Acquire(Recipe::Tickets), acquire).await {
         let hold = keep(client, Hold::fenced(client, &guard, since)).await;
-        if !client.is_recovering() {
+        if client.dice.chance(75) && !client.is_recovering() {
             detach(client, guard, hold).await;
+        }
+    } else if client.locker.is_ready() {
+        let holder = client.locker.holder(&name).await.unwrap_or(None);
+        if holder.is_some_and(|holder| holder.is_detached()) {
+            client.append(Event::FoundDetached { lock: name, since });
         }
     }
 }
@@ -63,6 +68,7 @@ async fn detach(client: &Client, guard: FencedGuard, hold: Id) {
     let keep_for = client.plan().ttl * 2;
     // Servers' clocks may run fast by the drift allowance.
     let until = client.now() + micros(keep_for.mul_f64(0.98));
+    client.append(Event::Detaching { hold });
     if let Ok(ticket) = client.call(Call::Detach, guard.detach(keep_for)).await {
         client.append(Event::Detached { hold, ticket: ticket.to_string(), until });
     }

@@ -133,6 +133,9 @@ impl fmt::Display for NodeState {
             Self::Refused { why } => write!(f, "refused: {why}"),
             Self::Unwritable { why } => write!(f, "{}: {why}", NodeFailure::UNWRITABLE),
             Self::Unresponsive => f.write_str("not responding"),
+            Self::Unreachable {
+                cause: NodeFailure::Unreachable { cause } | NodeFailure::Disconnected { cause },
+            } => write!(f, "not connected: {cause}"),
             Self::Unreachable { cause } => cause.fmt(f),
             Self::ShutDown => f.write_str("shut down"),
         }

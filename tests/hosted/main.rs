@@ -40,6 +40,8 @@ mod credentials;
 mod eviction;
 mod failover;
 mod full_memory;
+#[cfg(all(feature = "cli", target_os = "linux", target_env = "gnu"))]
+mod messages;
 mod passwords;
 mod proxies;
 mod serverless;

@@ -328,7 +328,7 @@ async fn errors_name_what_happened() {
     model.on_next_write("/lock/", Fault::LoseReply);
     assert!(message("a").await.contains("[store: outcome unknown: lost reply]"));
     model.state().outage = Some(Fault::Throttle(SECOND));
-    assert!(message("b").await.contains("[store: unusable: HTTP 429]"));
+    assert!(message("b").await.contains("[store: unavailable: HTTP 429]"));
     assert!(locker.diagnose().await[0].problems[0].contains("limits the requests"));
 
     model.state().outage = Some(Fault::SlowRequest(HOUR));

@@ -15,6 +15,8 @@ pub(crate) enum QuarantineReason {
     PossibleDataLoss,
     /// Its marker is missing or stale, and the fleet has used a long TTL.
     LongTtl,
+    /// No node has a trace of earlier locks, but the fleet cannot be proved to be new.
+    FirstUseOrDataLoss,
     /// The fleet seems to be new.
     NewFleet,
     /// The fleet seems to be new, but the locks of a server's predecessor may still be held.
@@ -33,6 +35,10 @@ impl fmt::Display for QuarantineReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::PossibleDataLoss => NodeFailure::DATA_LOSS,
+            Self::FirstUseOrDataLoss => {
+                let first_use = "the first use of a second database, or of a fleet with a missing node";
+                return write!(f, "it is empty, as at {first_use}; or {}", NodeFailure::DATA_LOSS);
+            }
             Self::LongTtl => {
                 "it may have lost locks with a long TTL; if none is held, `quorumlock fleet admit` \
                  ends the quarantine early"
@@ -62,6 +68,13 @@ impl fmt::Display for QuarantineReason {
 }
 
 impl Node<'_> {
+    /// All databases of a server share its script cache, so a second one looks like a flushed first one.
+    fn may_be_first_use(self) -> bool {
+        !self.fleet.is_existing
+            && self.view.largest() == 0
+            && self.view.ttls.longest_recorded() == 0
+    }
+
     pub(super) fn why(self, marker: &Marker) -> QuarantineReason {
         // Earlier releases record no cause, and replace a marker that relies on the mirror.
         let is_unmirrored = self.observed.has_evicted() || marker.mirror_id().is_some();
@@ -87,6 +100,8 @@ impl Node<'_> {
             QuarantineReason::Evicts
         } else if marker.max_ttl_ms > millis(LONG_QUARANTINE) {
             QuarantineReason::LongTtl
+        } else if self.may_be_first_use() {
+            QuarantineReason::FirstUseOrDataLoss
         } else {
             QuarantineReason::PossibleDataLoss
         }

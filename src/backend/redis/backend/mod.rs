@@ -55,7 +55,8 @@ use crate::{
 
 /// The TTL that a waiter for a semaphore's slot requests.
 const HAND_OFF_TTL: Duration = Duration::from_secs(2);
-const NOT_PERSISTENT: &str = "can allow two holders after a crash, because it restarts without its locks: CONFIG SET appendonly yes, or set existing_fleet in all programs";
+const NOT_PERSISTENT: &str = "restarts without its locks and job records, so a crash can repeat jobs, and can allow two holders on localhost or with a TTL above 10 s: CONFIG SET appendonly yes, or set existing_fleet in all programs";
+const MAKE_PERMANENT: &str = "; a restart reverts that command unless you also change the server's config file (redis.conf) or your provider's settings";
 
 pub(crate) struct RedisBackend {
     quorum: Arc<Quorum>,
@@ -420,6 +421,11 @@ impl Backend for RedisBackend {
             let mut diagnosis = node.diagnose(self.quorum.registry.keys()).await;
             if self.needs_persistence && diagnosis.append_only == Some(false) {
                 diagnosis.problems.push(NOT_PERSISTENT.to_owned());
+            }
+            for problem in &mut diagnosis.problems {
+                if problem.contains("CONFIG SET") || problem.contains("ACL SETUSER") {
+                    problem.push_str(MAKE_PERMANENT);
+                }
             }
             let max_ttl = self.quorum.registry.max_ttl();
             diagnosis.warnings.extend(long_ttl::warning(diagnosis.recorded_ttl, max_ttl));

@@ -88,7 +88,8 @@ impl Copies {
         max_age: Duration,
     ) -> Result<(Vec<Option<Stored>>, Option<(Record, String)>), AcquireError> {
         let started = self.quorum.clock.now();
-        let replies = self.collect(started, max_age).await;
+        let reads = self.collect(started, max_age).await;
+        let replies: Vec<_> = reads.iter().map(|read| read.clone().ok()).collect();
         let copies = replies
             .iter()
             .flatten()
@@ -106,34 +107,37 @@ impl Copies {
         if replies.iter().flatten().count() >= self.quorum.size() {
             return Ok((replies, newest));
         }
-        let timed_out = NodeOutcome::Failed(NodeFailure::Timeout { after: MAX_WAIT });
-        let missing = NodeOutcome::Answered(Answer::Missing);
-        let outcomes =
-            replies.iter().map(|reply| if reply.is_some() { &missing } else { &timed_out });
-        Err(AcquireError::NoQuorum(self.quorum.failed_attempt(outcomes, started)))
+        let outcomes: Vec<NodeOutcome> =
+            reads.into_iter().map(|read| read.map(|_| Answer::Missing).into()).collect();
+        Err(AcquireError::NoQuorum(self.quorum.failed_attempt(&outcomes, started)))
     }
 
     /// Reads every node, and retries those that fail until the replies are conclusive.
-    async fn collect(&self, started: Moment, max_age: Duration) -> Vec<Option<Stored>> {
+    async fn collect(
+        &self,
+        started: Moment,
+        max_age: Duration,
+    ) -> Vec<Result<Stored, NodeFailure>> {
         let Quorum { drivers, registry, clock, .. } = &*self.quorum;
         let since_ms = registry.server_unix_ms().saturating_sub(millis(max_age));
-        let mut replies = vec![None; drivers.len()];
+        let mut replies = vec![Err(NodeFailure::Timeout { after: MAX_WAIT }); drivers.len()];
         let mut limit = self.timeout;
         loop {
             let mut reads = Vec::new();
             for (reply, driver) in
-                replies.iter_mut().zip(drivers).filter(|(reply, _)| reply.is_none())
+                replies.iter_mut().zip(drivers).filter(|(reply, _)| reply.is_err())
             {
                 let read = timeout(limit, driver.holder(self.key.clone()));
                 reads.push(async move {
-                    if let Ok(Ok(Ok(stored))) = read.await {
+                    if let Ok(Ok(result)) = read.await {
                         // Every record has a TTL.
-                        *reply = Some(stored.filter(|(_, left)| *left != Duration::MAX));
+                        *reply =
+                            result.map(|stored| stored.filter(|(_, left)| *left != Duration::MAX));
                     }
                 });
             }
             join_all(reads).await;
-            let has_replied: Vec<bool> = replies.iter().map(Option::is_some).collect();
+            let has_replied: Vec<bool> = replies.iter().map(Result::is_ok).collect();
             let left = MAX_WAIT.saturating_sub(clock.now().since(started));
             let is_found = !self.kind.is_state() && replies.iter().flatten().any(Option::is_some);
             if is_found

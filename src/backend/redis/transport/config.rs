@@ -14,7 +14,21 @@ use crate::{
 };
 
 /// The query parameters of every scheme. redis-rs uses the last three.
-const COMMON_PARAMETERS: [&str; 5] = ["username", "password", "user", "pass", "protocol"];
+const COMMON_PARAMETERS: [&str; 6] = ["db", "username", "password", "user", "pass", "protocol"];
+/// Parameters of other clients that are accepted if they agree with the scheme.
+const TLS_PARAMETERS: [&str; 3] = ["ssl", "tls", "ssl_cert_reqs"];
+/// Parameters that tune other clients, and affect neither the choice of a server nor security.
+const IGNORED_PARAMETERS: [&str; 9] = [
+    "family",
+    "client_name",
+    "clientName",
+    "decode_responses",
+    "health_check_interval",
+    "max_connections",
+    "pool_size",
+    "retry_on_timeout",
+    "socket_keepalive",
+];
 const INSECURE: &str = "`#insecure` is not supported; to accept any certificate, remove it and use \
     TlsOptions::danger_skip_verification()";
 
@@ -110,21 +124,25 @@ impl Kind {
     /// The query parameters that are accepted in addition to [`COMMON_PARAMETERS`].
     fn parameters(self) -> &'static [&'static str] {
         match self {
-            Self::Standalone => &[],
+            Self::Standalone | Self::Unix => &[],
             Self::Sentinel => {
                 &["node", "sentinelServiceName", "sentinelUsername", "sentinelPassword"]
             }
             Self::Cluster => &["node"],
-            Self::Unix => &["db"],
         }
     }
 }
 
 /// Errors never quote the input: in a malformed URL, any part may belong to the password.
 fn parse(text: &str) -> Result<Endpoint, String> {
-    let (scheme, rest) = split_scheme(text).ok_or("no scheme, such as redis://")?;
-    let (kind, requires_tls) = Kind::of_scheme(scheme)?;
+    let (scheme, rest) = split_scheme(text).ok_or(if text.contains("://") {
+        "the URL must start with its scheme; remove any quotes, variable name or command before it"
+    } else {
+        "no scheme, such as redis://"
+    })?;
+    let (kind, requires_tls) = Kind::of_scheme(&scheme.to_ascii_lowercase())?;
     let url = parse_syntax(kind, rest)?;
+    check_tls_parameters(&url, requires_tls)?;
     let credential = |encoded: &str, name: &str, alias: &str| match (
         encoded,
         parameter(&url, name),
@@ -178,7 +196,8 @@ fn parse_syntax(kind: Kind, rest: &str) -> Result<Url, String> {
     let url = Url::parse(&format!("redis://{authority}{placeholder}{tail}"))
         .map_err(|error| error.to_string())?;
     let known = [&COMMON_PARAMETERS, kind.parameters()].concat();
-    if url.query_pairs().any(|(name, _)| !known.contains(&&*name)) {
+    let accepted = [&*known, &TLS_PARAMETERS, &IGNORED_PARAMETERS].concat();
+    if url.query_pairs().any(|(name, _)| !accepted.contains(&&*name)) {
         return Err(format!("unknown query parameter; expected one of {}", known.join(", ")));
     }
     // These parts are displayed as the node's name or address.
@@ -191,6 +210,28 @@ fn parse_syntax(kind: Kind, rest: &str) -> Result<Url, String> {
         );
     }
     Ok(url)
+}
+
+fn check_tls_parameters(url: &Url, requires_tls: bool) -> Result<(), &'static str> {
+    for (name, value) in url.query_pairs() {
+        let wants_tls = match (&*name, &*value.to_ascii_lowercase()) {
+            ("ssl" | "tls", "true" | "1") | ("ssl_cert_reqs", "required" | "cert_required") => true,
+            ("ssl" | "tls", "false" | "0") => false,
+            ("ssl" | "tls", _) => return Err("`ssl` and `tls` must be true or false"),
+            ("ssl_cert_reqs", _) => {
+                return Err(
+                    "to accept any certificate, remove `ssl_cert_reqs` and use TlsOptions::danger_skip_verification()",
+                );
+            }
+            _ => continue,
+        };
+        if wants_tls != requires_tls {
+            return Err(
+                "a parameter contradicts the scheme; use rediss:// with TLS, and redis:// without",
+            );
+        }
+    }
+    Ok(())
 }
 
 fn parameter(url: &Url, name: &str) -> Option<String> {
@@ -230,8 +271,13 @@ fn servers(kind: Kind, url: &Url) -> Result<ServerConfig, String> {
 }
 
 fn database(kind: Kind, url: &Url) -> Result<Option<u8>, &'static str> {
-    let db = parameter(url, "db").unwrap_or_default();
-    match (kind, if kind == Kind::Unix { &*db } else { url.path().trim_matches('/') }) {
+    let in_path = if kind == Kind::Unix { "" } else { url.path().trim_matches('/') };
+    let db = parameter(url, "db").unwrap_or_else(|| in_path.to_owned());
+    if !in_path.is_empty() && in_path != db {
+        return Err("the path and the `db` parameter name different databases");
+    }
+
+    match (kind, &*db) {
         // The default database needs no `SELECT`, which proxies and ACLs may refuse.
         (_, "" | "0") => Ok(None),
         (Kind::Cluster, _) => Err("a Cluster only supports database 0"),
@@ -289,6 +335,32 @@ mod tests {
     }
 
     #[test]
+    fn pasted_urls_are_accepted_or_explained() {
+        for (url, expected) in [
+            ("redis://h?family=0", Ok(None)),
+            ("redis://h:6379/?family=6&db=0", Ok(None)),
+            ("redis://h?db=2", Ok(Some(2))),
+            ("redis://h/2?db=2", Ok(Some(2))),
+            ("REDIS://h/1?decode_responses=True&ssl=False", Ok(Some(1))),
+            #[cfg(feature = "rustls")]
+            ("rediss://h?ssl=true&ssl_cert_reqs=CERT_REQUIRED", Ok(None)),
+            ("redis://h/0?db=2", Err("different databases")),
+            ("redis-cluster://h?db=2", Err("only supports database 0")),
+            ("redis://h?ssl=true", Err("use rediss://")),
+            ("redis://h?ssl_cert_reqs=none", Err("danger_skip_verification")),
+            ("redis://h?keyPrefix=app", Err("unknown query parameter")),
+            ("\"redis://h\"", Err("remove any quotes")),
+            ("REDIS_URL=redis://h", Err("variable name")),
+            ("redis-cli --tls -u redis://h", Err("command before it")),
+        ] {
+            match (parse(url).map(|endpoint| endpoint.config.database), expected) {
+                (Err(error), Err(advice)) => assert!(error.contains(advice), "{url}: {error}"),
+                (parsed, _) => assert_eq!(parsed.ok(), expected.ok(), "{url}"),
+            }
+        }
+    }
+
+    #[test]
     fn an_ipv6_address_is_a_host() {
         let config = parse_url("redis://[::1]:6380").unwrap();
         assert_eq!(node_name(&config).unwrap().as_str(), "[::1]:6380");
@@ -308,7 +380,7 @@ mod tests {
             "redis://u:hunter2@h/notadb",
             "redis://u:hunter2@h/256",
             "redis://u:hunter2@h/-1",
-            "redis://u:hunter2@h?db=2",
+            "redis://u:hunter2@h/1?db=2",
             "http://u:hunter2@h",
             "redis-cluster://u:hunter2@h:1",
             "redis-sentinel://u:hunter2@h:1",

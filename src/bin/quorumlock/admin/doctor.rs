@@ -106,13 +106,22 @@ pub(crate) async fn doctor(fleet: &Fleet, format: Format) -> Result<End, Failure
     if !format.json {
         advice.extend(refusal.map(|why| format!("cannot acquire locks: {why}")));
         advice.extend((is_healthy && !fleet.is_redis()).then(|| UNCHECKED.to_owned()));
-        advice.extend(is_healthy.then(|| "no problems found".to_owned()));
+        let warnings = diagnoses.iter().flatten().map(|node| node.warnings.len()).sum();
+        advice.extend(is_healthy.then(|| conclusion(warnings)));
         write("\n");
         for line in advice {
             write(printable(&line) + "\n");
         }
     }
     Ok(End::Exited(u8::from(!is_healthy)))
+}
+
+fn conclusion(warnings: usize) -> String {
+    match warnings {
+        0 => "no problems found".to_owned(),
+        1 => "1 warning; otherwise no problems found".to_owned(),
+        _ => format!("{warnings} warnings; otherwise no problems found"),
+    }
 }
 
 fn row(node: &Diagnosis, state: &NodeState, as_json: bool) -> Value {

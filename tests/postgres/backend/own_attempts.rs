@@ -1,8 +1,8 @@
 //! Calls that meet the lease of the client's own failed attempt.
 
-use quorumlock::{Locker, RunError};
+use quorumlock::RunError;
 
-use crate::support::Postgres;
+use super::*;
 
 /// Makes the first grant outlast its timeout, and ignores every release.
 const SLOW_GRANT: &str = "

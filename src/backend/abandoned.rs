@@ -1,6 +1,6 @@
-//! The owner IDs of a client's failed attempts, which a server may have applied or may still apply.
+//! The owner IDs of a client's failed attempts and failed releases.
 //!
-//! Until its release arrives, such an attempt holds the lock like any other owner. This record
+//! Until its release arrives, such an owner may hold the lock like any other. This record
 //! lets the client tell the two apart. It only affects retries and errors, never a grant.
 
 use std::{collections::VecDeque, hash::BuildHasher, time::Duration};

@@ -232,6 +232,11 @@ pub(crate) trait Backend: Send + Sync {
     /// The owner IDs of this client's [failed attempts](super::abandoned) that may still hold the lock.
     fn abandoned_owners(&self, name: &str) -> Vec<OwnerId>;
 
+    /// Reads the owner of the lock's key on each node that has one and replies, if votes can be split.
+    fn stored_owners<'a>(&'a self, _name: &'a str) -> BoxFuture<'a, Vec<String>> {
+        Box::pin(async { Vec::new() })
+    }
+
     fn holder<'a>(&'a self, name: &'a str) -> Pending<'a, Option<Holder>>;
 
     /// Reads many locks and their waiter counts, in the order of `names`. Includes keys without a TTL.

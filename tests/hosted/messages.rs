@@ -30,7 +30,7 @@ const FROZEN: Cause = Cause {
 };
 const QUARANTINED: Cause = Cause { names: &["quarantined"], misleading: NOT_SLOW };
 const READ_ONLY: Cause =
-    Cause { names: &["replica", "read-only", "read_only"], misleading: NOT_SLOW };
+    Cause { names: &["replica", "standby", "read-only", "read_only"], misleading: NOT_SLOW };
 const FULL: Cause = Cause { names: &["memory"], misleading: NOT_SLOW };
 const DENIED: Cause = Cause { names: &["WRONGPASS"], misleading: NOT_SLOW };
 
@@ -43,7 +43,7 @@ const SUBCOMMANDS: [(&str, bool); 9] = [
     ("status", true),
     ("doctor", true),
     ("who", false),
-    ("who x", false),
+    ("who ticket", false),
     ("jobs", false),
 ];
 
@@ -169,7 +169,7 @@ states! {
     postgres_stopped: STOPPED, |server| server.shut_down();
     postgres_frozen: FROZEN, |server| server.freeze();
     postgres_crashed: QUARANTINED, |server| (server.crash(), server.restart());
-    postgres_read_only: READ_ONLY, |server| ["ALTER SYSTEM SET default_transaction_read_only = on", "SELECT pg_reload_conf()"].map(|sql| server.sql(sql)).len();
+    postgres_demoted: READ_ONLY, |server| server.demote();
 }
 
 #[cfg(feature = "mysql")]

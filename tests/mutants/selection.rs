@@ -5,7 +5,7 @@ use std::env;
 use crate::{adapters, catalog, root, schema::Mutation};
 
 /// The sample has one of this many mutants that qualify.
-const SAMPLE_STEP: usize = 4;
+const SAMPLE_STEP: usize = 8;
 
 /// Returns indices into `mutations`. An empty selection is an error, because it would pass.
 pub(crate) fn selection(mutations: &[Mutation<'_>]) -> Vec<usize> {

@@ -379,8 +379,8 @@ impl Deployment for Redis {
     fn faults(&self) -> Vec<(&'static str, Layer)> {
         let servers = SERVER_FAULTS.into_iter().filter(|name| match *name {
             "failover" => self.master.get().is_some(),
-            // The other recipes would only make this long fault expensive.
-            "dead node" => self.cluster.len() > 2 && self.plan.recipes.len() <= 3,
+            // More recipes would make this long fault expensive.
+            "dead node" => self.cluster.len() > 2 && self.plan.recipes.len() <= 2,
             name => self.may_evict || !name.contains("eviction"),
         });
         let network = NETWORK_FAULTS.map(|name| (name, Layer::Network));

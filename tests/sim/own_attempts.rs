@@ -121,3 +121,26 @@ async fn error_is_retryable_only_before_the_work_starts() {
     assert!(!lost.await.unwrap_err().is_retryable());
     assert!(try_run(&locker, "x").await.unwrap_err().is_retryable());
 }
+
+#[tokio::test(start_paused = true)]
+async fn partly_visible_holder_ends_the_call() {
+    let cluster = SimCluster::new(3);
+    let locker = behind_own_attempt(&cluster).await;
+    cluster.freeze(0);
+    cluster.set_key(1, KEY, Some("another owner"), Some(SECS(8)));
+    cluster.delete_key(2, KEY);
+    assert_eq!(try_run(&locker, "x").await, Ok(None));
+}
+
+#[tokio::test(start_paused = true)]
+async fn job_without_a_wait_outlasts_one_timeout() {
+    let cluster = SimCluster::new(3);
+    let locker = Locker::builder().sim(&cluster).wait_timeout(MS(0)).connect().await.unwrap();
+    (0..3).for_each(|node| cluster.freeze(node));
+    let thaw = async {
+        sleep(MS(250)).await;
+        (0..3).for_each(|node| cluster.thaw(node));
+    };
+    let (once, ()) = tokio::join!(locker.once("x", HOUR, async |_| Ok::<_, RunError>(())), thaw);
+    assert_eq!(once.unwrap(), Once::Ran(()));
+}

@@ -400,3 +400,19 @@ async fn try_run_does_not_skip_work_behind_its_own_unanswered_write() {
     let work = locker.try_run("x", async |_| Ok::<_, quorumlock::RunError>(()));
     assert_eq!(join(work, recover).await.0, Ok(Some(())));
 }
+
+#[tokio::test(start_paused = true)]
+async fn try_run_does_not_skip_work_behind_its_own_failed_release() {
+    let model = Model::default();
+    let locker = patient(&model, SECS(10)).await;
+    let guard = locker.acquire("x").await.unwrap();
+    model.state().failing = Some(("lock/x", Fault::LoseRequest));
+    guard.release().await.unwrap_err();
+
+    let recover = async {
+        sleep(SECS(5)).await;
+        model.state().failing = None;
+    };
+    let work = locker.try_run("x", async |_| Ok::<_, quorumlock::RunError>(()));
+    assert_eq!(join(work, recover).await.0, Ok(Some(())));
+}

@@ -12,15 +12,15 @@ tests_that_need() {
                 etcd/{tokens_fence_memory_postgres_and_redis,non_etcd_servers_are_named}
             ;;
         postgresql)
-            echo postgres conformance/{postgres,pgbouncer::} hosted/{lookups,messages}::postgres \
+            echo postgres conformance/{postgres,pgbouncer::} hosted/postgres_ \
                 etcd/tokens_fence_memory_postgres_and_redis
             ;;
         pgbouncer)
             echo conformance/pgbouncer:: \
                 postgres/{switchover_behind_poolers,missing_standby_does_not_accumulate_backends}
             ;;
-        mariadb) echo stores/mysql conformance/mysql hosted/{lookups,messages}::mysql ;;
-        etcd | protoc) echo etcd conformance/etcd:: hosted/{lookups,messages}::etcd ;;
+        mariadb) echo stores/mysql conformance/mysql hosted/mysql_ ;;
+        etcd | protoc) echo etcd conformance/etcd:: hosted/etcd_ ;;
         openssl) echo /certificate::tests ;;
         redis-py) echo redis/redis_py ;;
     esac

@@ -140,7 +140,7 @@ impl Backend for EtcdBackend {
     }
 
     fn abandoned_owners(&self, name: &str) -> Vec<OwnerId> {
-        self.0.abandoned.owners(name)
+        self.0.abandoned.owners(&self.0.keys.queue(name))
     }
 
     fn holder<'a>(&'a self, name: &'a str) -> Pending<'a, Option<Holder>> {

@@ -187,7 +187,7 @@ impl Session {
 
         let attempted = self.wait_for_turn(claim, until, is_retry).await;
         if matches!(attempted, Ok(None) | Err(AcquireError::NoQuorum(_))) {
-            self.abandoned.record(name, owner, params.ttl);
+            self.abandoned.record(&self.keys.queue(name), owner, params.ttl);
         }
         attempted
     }
@@ -333,8 +333,11 @@ impl Claim {
             let options = DeleteOptions::new().with_prev_key();
             async move { client.kv_client().delete(key, Some(options)).await }
         };
-        let response = match self.session.members.call(Class::Release, RETRY_TIMEOUT, delete).await
-        {
+        let deleted = self.session.members.call(Class::Release, RETRY_TIMEOUT, delete).await;
+        if deleted.is_err() {
+            self.session.abandoned.record(&self.queue, self.owner, self.lease.params.ttl);
+        }
+        let response = match deleted {
             Ok(response) => response,
             Err(nodes) if was_valid => return Err(ReleaseError::Unconfirmed { nodes }),
             Err(nodes) => return Err(ReleaseError::Lost { nodes }),

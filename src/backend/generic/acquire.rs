@@ -58,11 +58,15 @@ impl Session {
         let now = || self.calls.clock.now();
         let failed = |outcome: Outcome| failed_attempt(self.calls.report(outcome));
         let (deadline, key) = (now().plus(params.wait), Key::new(name));
-        let waiter = self.local_queues.enter(&key);
+        let local_queues = if params.may_queue { &self.local_queues } else { &self.local_tries };
+        let waiter = local_queues.enter(&key);
         let _turn = if params.queues() {
             timeout_at(due_after(params.wait), waiter.turn())
                 .await
                 .map_err(|_| AcquireError::Contended(failed(Err(NodeFailure::NotAsked))))?
+        } else if !params.wait.is_zero() {
+            // A call whose time is up makes one attempt, to report the cause.
+            waiter.turn_within(params.wait).await
         } else {
             None
         };
@@ -104,7 +108,7 @@ impl Session {
                 Err(failure) => (self.calls.unavailable(failure), None),
             };
             if refusal.is_none() {
-                self.abandoned.record(name, claim.0.owner, params.ttl);
+                claim.0.record_failure();
             }
 
             let left = deadline.since(now());

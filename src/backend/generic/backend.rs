@@ -91,7 +91,7 @@ impl Backend for GenericBackend {
     }
 
     fn abandoned_owners(&self, name: &str) -> Vec<OwnerId> {
-        self.0.abandoned.owners(name)
+        self.0.claims.abandoned.owners(&self.0.keys.of(RecordKind::Lock, name))
     }
 
     fn holder<'a>(&'a self, name: &'a str) -> Pending<'a, Option<Holder>> {

@@ -27,7 +27,7 @@ use super::{
     retries::Streak,
 };
 use crate::{
-    backend::store::Entry,
+    backend::{abandoned::Abandoned, store::Entry},
     runtime::{Moment, Mutex, RandomSource},
     types::{NodeFailure, OwnerId, millis},
 };
@@ -43,6 +43,7 @@ pub(super) struct Claims {
     pub(super) random: RandomSource,
     /// The background releases. A shutdown waits for them.
     pub(super) releases: TaskTracker,
+    pub(super) abandoned: Abandoned,
     pub(super) pending_releases: Arc<AtomicUsize>,
     /// Cancelled at the start of a shutdown, which has no time for pauses.
     pub(super) closing: CancellationToken,
@@ -89,6 +90,7 @@ impl Claims {
             calls,
             random,
             releases: TaskTracker::new(),
+            abandoned: Abandoned::default(),
             pending_releases: pending,
             closing: CancellationToken::new(),
             stopped: CancellationToken::new(),
@@ -145,6 +147,12 @@ impl Tracked {
         edit(&mut self.release.lock());
     }
 
+    /// Records that the claim may hold its lock after a failed attempt or release.
+    pub(super) fn record_failure(&self) {
+        let ttl = self.release.lock().ttl;
+        self.claims.abandoned.record(&self.key, self.owner, ttl);
+    }
+
     /// Ends the claim without a release. Returns `false` if it had already ended.
     pub(super) fn settle(&self) -> bool {
         !self.has_ended.swap(true, Ordering::SeqCst)
@@ -196,6 +204,9 @@ impl Tracked {
         let release = || Arc::clone(&self).release(Class::Cleanup, calls.timeout);
         let retries = async {
             let mut result = release().await;
+            if result.is_err() {
+                self.record_failure();
+            }
             drop(first);
             let mut streak = Streak::default();
             while result.is_err() {

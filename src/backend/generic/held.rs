@@ -88,6 +88,9 @@ impl interface::Lease for HeldLock {
             let after = call_timeout(&self.lease.params);
             let release = timeout(after, Arc::clone(tracked).release(Class::Holder, after));
             let reply = release.await.unwrap_or(Err(NodeFailure::Timeout { after }));
+            if reply.is_err() {
+                tracked.record_failure();
+            }
             // Retries in the background after a failure, and otherwise only ends the claim.
             tracked.abandon();
             let reply = reply.map(|was_held| if was_held { Answer::Done } else { Answer::Missing });

@@ -24,7 +24,6 @@ use super::{
 };
 use crate::{
     backend::{
-        abandoned::Abandoned,
         capacity::InFlight,
         interface::RecordKind,
         leased::{
@@ -65,8 +64,9 @@ pub(super) struct Session {
     pub(super) is_backlogged: Arc<AtomicBool>,
     /// Whether the latest write that tried to take a lock created its key.
     pub(super) was_new_name: Arc<AtomicBool>,
-    pub(super) abandoned: Abandoned,
     pub(super) local_queues: LocalQueues,
+    /// The same limit for calls that only retry outages. They must not queue behind waiters.
+    pub(super) local_tries: LocalQueues,
     /// Counts the acquisitions that poll the store.
     pub(super) polling: TaskTracker,
     /// The number of entries in the latest periodic listing of each namespace, and its time.
@@ -141,8 +141,8 @@ impl Session {
             claims,
             is_backlogged,
             was_new_name: Arc::default(),
-            abandoned: Abandoned::default(),
             local_queues: LocalQueues::new(local_waiters),
+            local_tries: LocalQueues::new(local_waiters),
             polling: TaskTracker::new(),
             listings: Mutex::default(),
             node,

@@ -128,7 +128,7 @@ impl Session {
                 Err(failure) => self.pool.unavailable(failure),
             };
             if !error.is_contended() {
-                self.abandoned.record(name, claim.owner, params.ttl);
+                self.claims.abandoned.record(&claim.lock.to_string(), claim.owner, params.ttl);
             } else if !params.may_queue {
                 return Err(error);
             }

@@ -91,7 +91,7 @@ impl Backend for PostgresBackend {
     }
 
     fn abandoned_owners(&self, name: &str) -> Vec<OwnerId> {
-        self.0.abandoned.owners(name)
+        self.0.claims.abandoned.owners(&self.0.key(RecordKind::Lock, name).to_string())
     }
 
     fn holder<'a>(&'a self, name: &'a str) -> Pending<'a, Option<Holder>> {

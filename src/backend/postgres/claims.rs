@@ -21,6 +21,7 @@ use super::{
     sql::Bytea,
 };
 use crate::{
+    backend::abandoned::Abandoned,
     runtime::{Backoff, Mutex, MutexGuard, RandomSource},
     types::{NodeFailure, OwnerId, TicketId},
 };
@@ -34,6 +35,7 @@ type ByOwner = BTreeMap<OwnerId, (Bytea, Arc<Notify>, Option<u64>)>;
 
 pub(super) struct Claims {
     pub(super) pool: Arc<Pool>,
+    pub(super) abandoned: Abandoned,
     pub(super) pending_releases: Arc<AtomicUsize>,
     by_owner: Mutex<ByOwner>,
 }
@@ -53,7 +55,12 @@ pub(super) struct Claim {
 
 impl Claims {
     pub(super) fn new(pool: Arc<Pool>) -> Self {
-        Self { pool, pending_releases: Arc::default(), by_owner: Mutex::default() }
+        Self {
+            pool,
+            abandoned: Abandoned::default(),
+            pending_releases: Arc::default(),
+            by_owner: Mutex::default(),
+        }
     }
 
     fn by_owner(&self) -> MutexGuard<'_, ByOwner> {
@@ -100,10 +107,14 @@ impl Claims {
         let call = undo_until
             .map_or_else(|| release_call(lock, owner), |until| undo_call(lock, owner, until));
         let this = Arc::clone(self);
+        let lock = lock.clone();
         let first = self.pool.submit(call.clone());
         async move {
             let mut result = first.await.unwrap_or(Err(NodeFailure::ShutDown));
             for failures in 0..u32::MAX {
+                if result.is_err() {
+                    this.abandoned.record(&lock.to_string(), owner, RELEASE_TIMEOUT);
+                }
                 match result {
                     Ok(reply) => {
                         // The release of an expired lease writes nothing, so it proves no recovery of writes.

@@ -21,7 +21,6 @@ use super::{
 };
 use crate::{
     backend::{
-        abandoned::Abandoned,
         interface::RecordKind,
         leased::{
             health::{DRAIN_TIMEOUT, wait_for_shutdown},
@@ -43,7 +42,6 @@ pub(super) struct Session {
     pub(super) claims: Arc<Claims>,
     pub(super) renewals: Renewals<Lease>,
     pub(super) listener: Option<Arc<Listener>>,
-    pub(super) abandoned: Abandoned,
     pub(super) local_queues: LocalQueues,
     /// Counts the acquisitions that poll the server.
     pub(super) polling: TaskTracker,
@@ -98,7 +96,6 @@ impl Session {
             // One batch queues while another is in flight. Grants use other connections, so they need no pause.
             renewals: Renewals::start(spawner, MAX_RENEWAL_BATCH.saturating_mul(2), |_| ()),
             listener,
-            abandoned: Abandoned::default(),
             local_queues: LocalQueues::of_waiters(),
             polling: TaskTracker::new(),
             node,

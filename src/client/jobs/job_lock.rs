@@ -12,7 +12,7 @@ use crate::{
         },
     },
     runtime::Moment,
-    types::{AcquireError, LockOptions, NodeFailure, OwnerId},
+    types::{AcquireError, LockOptions, NodeFailure},
 };
 
 impl Locker {
@@ -22,12 +22,17 @@ impl Locker {
         &self,
         name: &str,
         deadline: Moment,
-        released: &[OwnerId],
     ) -> Result<Option<G>, AcquireError> {
-        match self.outlast_quarantine::<FencedGuard>(name, deadline, released).await {
+        // Redis has short timeouts, so even a call that may not wait gets a second attempt.
+        let after_retry =
+            self.clock.now().plus(self.default_params()?.node_timeout.saturating_mul(2));
+        let deadline =
+            if self.backend.can_split_votes() { deadline.max(after_retry) } else { deadline };
+
+        match self.outlast_quarantine::<FencedGuard>(name, deadline).await {
             // Permissions are no such cause, because an unfenced attempt declares the same keys.
             Err(error) if error.count_failures(NodeFailure::is_foreign_data) > 0 => {
-                self.outlast_quarantine(name, deadline, released).await
+                self.outlast_quarantine(name, deadline).await
             }
             acquired => Ok(acquired?.map(G::from)),
         }
@@ -37,15 +42,14 @@ impl Locker {
         &self,
         name: &str,
         deadline: Moment,
-        released: &[OwnerId],
     ) -> Result<Option<G>, AcquireError> {
         // The attempt comes first, because it may be the request that detects a node's data loss.
-        let error = match self.break_ties(name, deadline, released).await {
+        let error = match self.break_ties(name, deadline).await {
             Err(error) if error.is_retryable() => error,
             result => return result,
         };
         match self.wait_for_admission().await {
-            Ok(true) => self.break_ties(name, deadline, released).await,
+            Ok(true) => self.break_ties(name, deadline).await,
             Ok(false) | Err(_) => Err(self.backend.closed().unwrap_or(error)),
         }
     }
@@ -54,12 +58,11 @@ impl Locker {
         &self,
         name: &str,
         deadline: Moment,
-        released: &[OwnerId],
     ) -> Result<Option<G>, AcquireError> {
         let queue_briefly = LockOptions::new().wait_timeout(self.default_params()?.node_timeout);
         let mut tie_breaks = TIE_BREAKS;
         loop {
-            match self.acquire_unless_held(name, deadline, released).await? {
+            match self.acquire_unless_held(name, deadline).await? {
                 Tried::Acquired(guard) => return Ok(Some(guard)),
                 Tried::Tied if tie_breaks > 0 => tie_breaks = tie_breaks.saturating_sub(1),
                 Tried::Tied | Tried::Held => return Ok(None),

@@ -285,9 +285,8 @@ impl Locker {
         waited: impl Fn() -> Duration,
     ) -> Result<Once<G>, AcquireError> {
         let max_age = retention.ttl(Duration::ZERO).unwrap_or_default();
-        let mut released = Vec::new();
         loop {
-            let Some(guard) = self.acquire_for_job::<G>(name, deadline, &released).await? else {
+            let Some(guard) = self.acquire_for_job::<G>(name, deadline).await? else {
                 // The holder may only be reading the record of a finished job.
                 let is_done = matches!(self.backend.completion_ttl(name).await, Ok(Some(ttl)) if ttl != Duration::MAX);
                 return Ok(if is_done { Once::AlreadyRan } else { Once::Running });
@@ -305,9 +304,7 @@ impl Locker {
             if record == Ok(None) {
                 return Ok(Once::Ran(guard));
             }
-            if guard.into().release().await.is_err() {
-                released.push(lease.owner());
-            }
+            guard.into().release().await.ok();
             let Err(error) = record else { return Ok(Once::AlreadyRan) };
             let is_outage = error.nodes().is_some_and(|nodes| nodes.failed() > 0);
             if !is_outage || self.clock.now() >= deadline {

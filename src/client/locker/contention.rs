@@ -11,14 +11,15 @@ use super::Locker;
 use crate::{
     client::guard::Guard,
     runtime::{Backoff, Moment},
-    types::{AcquireError, Answer, Holder, LockParams, NodeFailure, NodeOutcome, OwnerId},
+    types::{AcquireError, Answer, LockParams, NodeFailure, NodeOutcome, OwnerId},
 };
 
 /// The number of retries for a lock that is contended but has no visible holder.
 pub(in crate::client) const TIE_BREAKS: u32 = 3;
 /// The backoff while an own attempt holds the lock.
 const RECHECK: Backoff = Backoff { first: Duration::from_millis(50), cap: Duration::from_secs(2) };
-const OWN_ATTEMPT: &str = "an earlier attempt of this client failed, and may still hold the lock";
+const OWN_ATTEMPT: &str =
+    "an earlier attempt of this client may still hold the lock, because a request failed";
 
 /// The result of an acquisition that does not wait for a holder.
 pub(in crate::client) enum Tried<G> {
@@ -33,31 +34,23 @@ pub(in crate::client) enum Tried<G> {
 enum Blocker {
     OtherOwner,
     OwnAttempt,
-    /// The lock is free by now, its votes are split, or the read has failed.
+    /// Other owners have some of the votes.
+    Rivals,
+    /// The lock is free by now, or the read has failed.
     Unknown,
 }
 
-impl Blocker {
-    fn of(holder: Option<&Holder>, own: &[OwnerId]) -> Self {
-        let Some(holder) = holder else { return Self::Unknown };
-        // Every backend stores the owner ID as part of this text.
-        if own.iter().any(|owner| holder.owner.contains(owner.text().as_str())) {
-            Self::OwnAttempt
-        } else {
-            Self::OtherOwner
-        }
-    }
+/// Every backend stores the owner ID as part of a longer text.
+fn is_own(stored: &str, own: &[OwnerId]) -> bool {
+    own.iter().any(|owner| stored.contains(owner.text().as_str()))
 }
 
 impl Locker {
     /// Acquires the lock unless another caller has it, and retries an outage until `deadline`.
-    ///
-    /// `released` lists the caller's earlier guards whose release is unconfirmed.
     pub(in crate::client) async fn acquire_unless_held<G: Guard>(
         &self,
         name: &str,
         deadline: Moment,
-        released: &[OwnerId],
     ) -> Result<Tried<G>, AcquireError> {
         let called = self.clock.now();
         let mut params = LockParams { may_queue: false, ..self.default_params()? };
@@ -70,14 +63,13 @@ impl Locker {
                 Err(error) => return Err(error.waited(self.clock.now().since(called))),
             };
 
-            let mut own = self.backend.abandoned_owners(name);
-            own.extend(released);
+            let own = self.backend.abandoned_owners(name);
             if own.is_empty() && !self.backend.can_split_votes() {
                 return Ok(Tried::Held);
             }
             match self.blocker(name, &own).await {
                 Blocker::OtherOwner => return Ok(Tried::Held),
-                Blocker::Unknown if own.is_empty() => return Ok(Tried::Tied),
+                Blocker::Rivals => return Ok(Tried::Tied),
                 Blocker::Unknown | Blocker::OwnAttempt => {}
             }
 
@@ -105,11 +97,22 @@ impl Locker {
     }
 
     async fn blocker(&self, name: &str, own: &[OwnerId]) -> Blocker {
-        let holder = self.backend.holder(name).await.unwrap_or(None);
-        match Blocker::of(holder.as_ref(), own) {
-            // Another task's attempt failed at first, and then succeeded with the same owner ID.
-            Blocker::OwnAttempt if self.context.held.contains(name) => Blocker::OtherOwner,
-            blocker @ (Blocker::OtherOwner | Blocker::OwnAttempt | Blocker::Unknown) => blocker,
+        if let Ok(Some(holder)) = self.backend.holder(name).await {
+            // Another task's attempt may have failed at first, and then succeeded with the same owner ID.
+            let is_abandoned = is_own(&holder.owner, own) && !self.context.held.contains(name);
+            return if is_abandoned { Blocker::OwnAttempt } else { Blocker::OtherOwner };
+        }
+        if own.is_empty() {
+            return Blocker::Rivals;
+        }
+
+        let owners = self.backend.stored_owners(name).await;
+        if owners.is_empty() {
+            Blocker::Unknown
+        } else if owners.iter().any(|owner| is_own(owner, own)) {
+            Blocker::OwnAttempt
+        } else {
+            Blocker::Rivals
         }
     }
 }

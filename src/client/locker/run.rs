@@ -225,7 +225,7 @@ impl Locker {
         let deadline = self.clock.now().plus(params.wait);
         for _ in 0..=TIE_BREAKS {
             let tried =
-                self.acquire_unless_held(name, deadline, &[]).await.map_err(RunError::Acquire)?;
+                self.acquire_unless_held(name, deadline).await.map_err(RunError::Acquire)?;
             match tried {
                 Tried::Acquired(guard) => return self.run_and_release(guard, body).await.map(Some),
                 Tried::Held => break,

@@ -33,7 +33,8 @@ async fn unused_database_and_long_lock_are_refused() {
     assert_eq!(admit(&server).await, Err(AdmitError::NoFleet));
     assert_eq!(server.sql("SHOW TABLES"), "");
 
-    let locker = builder(&server).key_prefix("other:").ttl(HOUR).connect().await.unwrap();
+    let locker =
+        builder(&server).key_prefix("other:").max_ttl(HOUR).ttl(HOUR).connect().await.unwrap();
     let guard = locker.acquire("x").await.unwrap();
     assert_eq!(admit(&server).await, Err(AdmitError::Held { lock: Some("x".into()), ttl: HOUR }));
 

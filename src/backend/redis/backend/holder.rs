@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
+use futures::{FutureExt, StreamExt, future::join_all, stream::FuturesUnordered};
 use tokio::time::{timeout, timeout_at};
 
 use crate::{
@@ -130,6 +130,17 @@ pub(crate) async fn holder(
         return Ok(holder);
     }
     Err(AcquireError::NoQuorum(quorum.failed_attempt(&outcomes, started)))
+}
+
+pub(super) async fn stored_owners(quorum: &Quorum, key: Key, limit: Duration) -> Vec<String> {
+    let reads = quorum.drivers.iter().map(|driver| timeout(limit, driver.holder(key.clone())));
+    let mut owners = Vec::new();
+    for reply in join_all(reads).await {
+        if let Ok(Ok(Ok(Some((value, _))))) = reply {
+            owners.push(value);
+        }
+    }
+    owners
 }
 
 /// Interprets the replies of a periodic read. Returns `None` if they are inconclusive.

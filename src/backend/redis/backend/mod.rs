@@ -24,7 +24,7 @@ use tokio::{
 use self::{
     connect::wait_for_quorum,
     held::HeldLock,
-    holder::{holder, holders},
+    holder::{holder, holders, stored_owners},
     occupancy::MAX_KEYS,
 };
 use super::{
@@ -273,6 +273,10 @@ impl Backend for RedisBackend {
 
     fn abandoned_owners(&self, name: &str) -> Vec<OwnerId> {
         self.quorum.abandoned.owners(self.key(RecordKind::Lock, name).as_str())
+    }
+
+    fn stored_owners<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Vec<String>> {
+        Box::pin(stored_owners(&self.quorum, self.key(RecordKind::Lock, name), self.node_timeout))
     }
 
     fn holder<'a>(&'a self, name: &'a str) -> Pending<'a, Option<Holder>> {

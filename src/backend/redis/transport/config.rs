@@ -273,8 +273,10 @@ fn servers(kind: Kind, url: &Url) -> Result<ServerConfig, String> {
 fn database(kind: Kind, url: &Url) -> Result<Option<u8>, &'static str> {
     let in_path = if kind == Kind::Unix { "" } else { url.path().trim_matches('/') };
     let db = parameter(url, "db").unwrap_or_else(|| in_path.to_owned());
-    if !in_path.is_empty() && in_path != db {
-        return Err("the path and the `db` parameter name different databases");
+    let has_other =
+        url.query_pairs().any(|(name, value)| name == "db" && !value.is_empty() && value != db);
+    if has_other || !in_path.is_empty() && in_path != db {
+        return Err("the URL names different databases");
     }
 
     match (kind, &*db) {
@@ -345,6 +347,7 @@ mod tests {
             #[cfg(feature = "rustls")]
             ("rediss://h?ssl=true&ssl_cert_reqs=CERT_REQUIRED", Ok(None)),
             ("redis://h/0?db=2", Err("different databases")),
+            ("redis://h?db=1&db=2", Err("different databases")),
             ("redis-cluster://h?db=2", Err("only supports database 0")),
             ("redis://h?ssl=true", Err("use rediss://")),
             ("redis://h?ssl_cert_reqs=none", Err("danger_skip_verification")),

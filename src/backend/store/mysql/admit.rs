@@ -31,7 +31,8 @@ pub(crate) async fn prepare(
     ttl: Duration,
 ) -> Result<FleetAdmission, AdmitError> {
     let request = Request { store, ttl: ttl.max(DEFAULT_TTL) };
-    let wait = request.inspect().await?.min(request.ttl);
+    // A quarantine grows if the operator's TTL exceeds the recorded one.
+    let wait = if request.inspect().await?.is_zero() { Duration::ZERO } else { request.ttl };
     request.check_locks().await?;
     Ok(FleetAdmission { unreachable: Vec::new(), wait, apply: Box::pin(request.apply()) })
 }

@@ -112,7 +112,7 @@ pub(crate) struct Reset {
     pub(crate) yes: bool,
 }
 
-/// End a long quarantine on Redis or PostgreSQL, and clear the long TTL that the servers have recorded
+/// End a long quarantine on Redis, PostgreSQL or MySQL, and clear the long TTL that the servers have recorded
 ///
 /// Make sure that no client holds a lock with a long TTL, or that lock can get a second holder.
 /// This command waits for --ttl, then admits the nodes. Clients may stay connected and hold other

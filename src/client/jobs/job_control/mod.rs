@@ -251,6 +251,9 @@ impl Locker {
     /// Withdraws a [requested run](Self::trigger_job) that has not started. Returns false if there
     /// is none. A run in progress continues.
     ///
+    /// If the call races with a replica while a Redis node is down, it can fail because it cannot
+    /// determine which of them was first.
+    ///
     /// # Errors
     ///
     /// See [`pause_job`](Self::pause_job).

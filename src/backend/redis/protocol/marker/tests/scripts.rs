@@ -50,6 +50,7 @@ fn scripts_search_for_the_prefixes_of_the_table() {
         ("fast_paths.lua", Line::Floor, "(%d+)"),
         ("mirror_batch.lua", Line::Mirror, ""),
         ("mirror_batch.lua", Line::Mirror, "(%x+)"),
+        ("mirror_commands.lua", Line::Mirror, ""),
     ];
     let expected =
         expected.map(|(name, line, value)| (name, format!("\\n{}{value}", line.prefix())));

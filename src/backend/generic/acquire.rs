@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use tokio::time::timeout_at;
+use tokio::{sync::SemaphorePermit, time::timeout_at};
 
 use super::{
     attempt::{Attempt, Refusal, Request},
@@ -24,6 +24,7 @@ use crate::{
     backend::{
         interface::{Grant, INSPECT_ONLY},
         leased::{health::failed_attempt, timer::LeaseTimer},
+        local_queue::Waiter,
         loss::Expiring,
     },
     runtime::due_after,
@@ -60,16 +61,7 @@ impl Session {
         let (deadline, key) = (now().plus(params.wait), Key::new(name));
         let local_queues = if params.may_queue { &self.local_queues } else { &self.local_tries };
         let waiter = local_queues.enter(&key);
-        let _turn = if params.queues() {
-            timeout_at(due_after(params.wait), waiter.turn())
-                .await
-                .map_err(|_| AcquireError::Contended(failed(Err(NodeFailure::NotAsked))))?
-        } else if !params.wait.is_zero() {
-            // A call whose time is up makes one attempt, to report the cause.
-            waiter.turn_within(params.wait).await
-        } else {
-            None
-        };
+        let _turn = self.local_turn(&waiter, params).await?;
         let _polling = self.polling.token();
         let begin = || {
             let owner = OwnerId::of_bits(self.claims.random.bits());
@@ -128,6 +120,26 @@ impl Session {
             if !self.calls.retries.wait(RetryKind::Attempt, &mut streak, left).await {
                 return Err(error);
             }
+        }
+    }
+
+    async fn local_turn<'a>(
+        &self,
+        waiter: &'a Waiter<'_>,
+        params: &LockParams,
+    ) -> Result<Option<SemaphorePermit<'a>>, AcquireError> {
+        if params.wait.is_zero() {
+            return Ok(None);
+        }
+
+        match timeout_at(due_after(params.wait), waiter.turn()).await {
+            Ok(turn) => Ok(turn),
+            Err(_) if params.may_queue => {
+                let not_asked = self.calls.report(Err(NodeFailure::NotAsked));
+                Err(AcquireError::Contended(failed_attempt(not_asked)))
+            }
+            // The earlier calls wait for no holder, so one attempt must find the cause.
+            Err(_) => Ok(None),
         }
     }
 

@@ -10,7 +10,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use tokio::time::{timeout, timeout_at};
+use tokio::{
+    sync::SemaphorePermit,
+    time::{timeout, timeout_at},
+};
 
 use super::{
     claims::Claim,
@@ -24,6 +27,7 @@ use crate::{
     backend::{
         interface::{Grant, INSPECT_ONLY, RecordKind},
         leased::{health::failed_attempt, timer::LeaseTimer},
+        local_queue::Waiter,
         loss::Expiring,
         status::NodeState,
     },
@@ -81,13 +85,7 @@ impl Session {
         let failed = |outcome: Outcome| failed_attempt(self.pool.report(outcome));
         let (deadline, key) = (now().plus(params.wait), Key::new(name));
         let waiter = self.local_queues.enter(&key);
-        let _turn = if params.queues() {
-            timeout_at(due_after(params.wait), waiter.turn())
-                .await
-                .map_err(|_| AcquireError::Contended(failed(Err(NodeFailure::NotAsked))))?
-        } else {
-            None
-        };
+        let _turn = self.local_turn(&waiter, params).await?;
         let _polling = self.polling.token();
         let begin_claim = || self.claims.begin_claim(self.key(RecordKind::Lock, name));
         let (mut claim, mut wasted) = (begin_claim(), 0_u32);
@@ -151,6 +149,20 @@ impl Session {
             let cause = if has_timed_out { self.explain_timeout().await } else { None };
             return Err(cause.map_or(error, |failure| self.pool.unavailable(failure)));
         }
+    }
+
+    async fn local_turn<'a>(
+        &self,
+        waiter: &'a Waiter<'_>,
+        params: &LockParams,
+    ) -> Result<Option<SemaphorePermit<'a>>, AcquireError> {
+        if !params.queues() {
+            return Ok(None);
+        }
+
+        timeout_at(due_after(params.wait), waiter.turn()).await.map_err(|_| {
+            AcquireError::Contended(failed_attempt(self.pool.report(Err(NodeFailure::NotAsked))))
+        })
     }
 
     /// Returns why the server is unwritable, if it is. The monitor may not have noticed a stalled commit yet.

@@ -140,6 +140,7 @@ async fn withdrawal_on_a_minority_is_not_reported_as_a_success() {
             sleep(Duration::from_millis(9_950 + delay_ms) - job.cluster.now()).await;
             let is_withdrawn = operator.cancel_job_trigger("job").await.unwrap();
             assert_eq!(job.starts_by(13).await.len(), usize::from(!is_withdrawn), "{delay_ms} ms");
+            replica.locker.shutdown().await;
         }
     }
 }

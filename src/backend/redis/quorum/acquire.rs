@@ -65,6 +65,18 @@ pub(crate) async fn acquire(
         None
     };
 
+    repeat(quorum, key, is_fenced, params, called, since).await
+}
+
+/// Repeats attempts until `params.wait` after `called`. `since` is that time on the nodes' clocks.
+async fn repeat(
+    quorum: &Arc<Quorum>,
+    key: &Key,
+    is_fenced: bool,
+    params: &LockParams,
+    called: Moment,
+    since: u64,
+) -> Result<Granted, AcquireError> {
     let mut attempts: u32 = 0;
     let mut node_timeout = params.node_timeout;
     let mut request = Request::First;

@@ -114,3 +114,14 @@ fn new_fleet_is_quarantined_if_a_node_is_used_or_unreachable() {
     assert!(matches!(case.verdict(0, MS(0)), Verdict::Wait { .. }));
     assert_eq!(case.written(0, BOOTSTRAP_WAIT).max_ttl_ms, TTL_MS);
 }
+
+#[test]
+fn bootstrap_of_a_protocol_v1_client_is_left_alone_for_a_second() {
+    let mut case = Case::fresh(3);
+    case.fleet.is_new = true;
+    let waiting =
+        Marker { state: MarkState::Waiting, longest_ttl_ms: None, evicted: None, ..case.marker(0) };
+    case.mark(0, MS(0), &waiting);
+    assert!(matches!(case.verdict(0, MS(999)), Verdict::InspectOthers { .. }));
+    assert_eq!(case.written(0, MS(1_000)).evicted, Some(0));
+}

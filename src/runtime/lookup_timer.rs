@@ -6,10 +6,11 @@
 use std::{pin::pin, sync::Arc, time::Duration};
 
 use futures::FutureExt;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::resolver::{Resolver, too_slow};
 
+const OVERDUE: Duration = Duration::from_millis(500);
 /// Outlasts an unresponsive name server, but ends before `connect` gives up, so that its error has the cause.
 const EXTRA_TIME: Duration = Duration::from_secs(7);
 
@@ -40,6 +41,10 @@ impl LookupTimer {
         self.resolver.is_slow()
     }
 
+    pub(crate) fn has_caused_delay(&self) -> bool {
+        self.resolver.has_caused_delay()
+    }
+
     /// The time that a new connection needs in addition to its usual timeout.
     pub(crate) fn extra_time(&self) -> Duration {
         if self.is_slow() { EXTRA_TIME } else { Duration::ZERO }
@@ -57,15 +62,24 @@ impl LookupTimer {
             return timeout(limit, call).await.ok();
         }
 
-        let half = limit.div_f64(2.0);
-        if let Ok(output) = timeout(half, &mut call).await {
+        let started = Instant::now();
+        if let Ok(output) = timeout(limit.min(OVERDUE), &mut call).await {
             return Some(output);
         }
 
         self.measure();
-        if let Ok(output) = timeout(half, &mut call).await {
-            return Some(output);
+        loop {
+            let left = limit.saturating_add(self.extra_time()).saturating_sub(started.elapsed());
+            if left.is_zero() {
+                return None;
+            }
+            if let Ok(output) = timeout(left.min(OVERDUE), &mut call).await {
+                return Some(output);
+            }
+            // Once the name servers have recovered, a new attempt is quicker than a stuck one.
+            if self.is_slow() {
+                self.measure();
+            }
         }
-        timeout(self.extra_time(), call).await.ok()
     }
 }

@@ -84,8 +84,10 @@ impl Lookups {
     }
 
     fn is_slow(&self, now: Moment) -> bool {
+        let answered = self.latest.as_ref().map(|answer| answer.started);
+        let mut not_overtaken = self.running.iter().filter(|started| Some(**started) > answered);
         self.latest.as_ref().is_some_and(Answer::was_slow)
-            || self.running.iter().any(|started| now.since(*started) >= SLOW)
+            || not_overtaken.any(|started| now.since(*started) >= SLOW)
     }
 }
 
@@ -107,6 +109,12 @@ impl Resolver {
     /// Whether the latest lookup of any name was slow, or a running one is.
     pub(crate) fn is_slow(&self) -> bool {
         self.names.lock().values().any(|lookups| lookups.is_slow(Clock::System.now()))
+    }
+
+    /// Like [`is_slow`](Self::is_slow), but also counts a stuck lookup that a quick one has overtaken.
+    pub(crate) fn has_caused_delay(&self) -> bool {
+        let is_stuck = |started: &Moment| Clock::System.now().since(*started) >= SLOW;
+        self.is_slow() || self.names.lock().values().any(|name| name.running.iter().any(is_stuck))
     }
 
     /// Explains the timeout of a connection attempt that took `limit`, if a lookup of `host` used
@@ -187,6 +195,14 @@ mod tests {
         lookups.finish(answer(1_000, 1_010));
         lookups.finish(answer(0, 5_000));
         assert!(lookups.answer_for(at(5_000)).is_none());
+    }
+
+    #[test]
+    fn quick_answer_outweighs_a_stuck_lookup() {
+        let mut lookups = Lookups { running: vec![at(0)], latest: None };
+        assert!(lookups.is_slow(at(3_000)));
+        lookups.finish(answer(3_000, 3_010));
+        assert!(!lookups.is_slow(at(4_000)));
     }
 
     #[test]

@@ -40,6 +40,13 @@ async fn client_process() {
     match builder.connect().await {
         Ok(client) => {
             lock_and_release(&client).await;
+            if url.starts_with("redis:") && env::var(MOVE_MS).unwrap() == "0" {
+                // A listing opens another connection, after the first answer has expired.
+                tokio::time::sleep(Duration::from_secs(3)).await;
+                client.holders().await.unwrap();
+                let lazy = Locker::builder().urls(&url).connect_lazy().unwrap();
+                drop(lazy.try_acquire("lazy").await.unwrap());
+            }
             say("locked");
         }
         Err(error) => say(&error.to_string()),

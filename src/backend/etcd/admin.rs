@@ -242,14 +242,16 @@ impl Session {
         let (address, after) = (member.name.to_string(), member.connect_timeout);
         let (txn, prefix) = (self.keys.empty_write(), self.keys.prefix.clone());
         let (sender, receiver) = oneshot::channel();
+        let lookups = member.lookups.clone();
         self.members.dispatcher.submit(async move {
-            sender.send(timeout(after, Box::pin(inspect(&member, &txn, &prefix))).await).ok();
+            let inspection = Box::pin(inspect(&member, &txn, &prefix));
+            sender.send(member.lookups.timeout(after, inspection).await).ok();
         });
-        let failure = match timeout(after, receiver).await {
-            Ok(Ok(Ok(Ok(diagnosis)))) => return diagnosis,
-            Ok(Ok(Ok(Err(failure)))) => failure,
-            Ok(Err(_)) => NodeFailure::ShutDown,
-            Ok(Ok(Err(_))) | Err(_) => NodeFailure::Timeout { after },
+        let failure = match lookups.timeout(after, receiver).await {
+            Some(Ok(Some(Ok(diagnosis)))) => return diagnosis,
+            Some(Ok(Some(Err(failure)))) => failure,
+            Some(Err(_)) => NodeFailure::ShutDown,
+            Some(Ok(None)) | None => NodeFailure::Timeout { after },
         };
         if is_learner(&failure) {
             return Diagnosis {

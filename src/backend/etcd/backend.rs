@@ -81,7 +81,7 @@ impl Backend for EtcdBackend {
     }
 
     fn has_slow_lookups(&self) -> bool {
-        self.0.members.all.iter().any(|member| member.lookups.is_slow())
+        self.0.members.all.iter().any(|member| member.lookups.has_caused_delay())
     }
 
     fn acquire<'a>(

@@ -51,7 +51,7 @@ impl Backend for GenericBackend {
     }
 
     fn has_slow_lookups(&self) -> bool {
-        self.0.calls.profile.lookups.is_slow()
+        self.0.calls.profile.lookups.has_caused_delay()
     }
 
     fn acquire<'a>(&'a self, name: &'a str, params: &'a LockParams, _: bool) -> Pending<'a, Grant> {

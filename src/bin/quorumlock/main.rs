@@ -76,10 +76,17 @@ fn escape_arguments(mut error: clap::Error) -> clap::Error {
     error
 }
 
-#[tokio::main(flavor = "current_thread")]
-async fn act(arguments: Arguments) -> Result<End, Failure> {
-    let end = dispatch(arguments).await;
-    close_connections().await;
+fn act(arguments: Arguments) -> Result<End, Failure> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.map_err(|error| Failure::new(End::Usage, &error))?;
+    let end = runtime.block_on(async {
+        let end = dispatch(arguments).await;
+        close_connections().await;
+        end
+    });
+
+    // Dropping the runtime would wait for a driver's DNS lookup, which cannot be cancelled.
+    runtime.shutdown_background();
     end
 }
 

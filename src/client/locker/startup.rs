@@ -48,8 +48,7 @@ impl Startup {
         limit: Duration,
     ) -> Result<(), ConnectError> {
         let mut connected = backend.connected(limit).await;
-        let has_slow_lookups = self.resolver.is_slow() || backend.has_slow_lookups();
-        if has_slow_lookups && !is_ready(backend) {
+        if self.awaits_lookup(backend) {
             connected = backend.connected(LOOKUP_TIMEOUT).await;
             if let Err(ConnectError::NoQuorum { waited, .. }) = &mut connected {
                 *waited = waited.saturating_add(limit);
@@ -94,6 +93,15 @@ impl Startup {
             () = async { while usable() >= quorum && events.next().await.is_some() {} } => {}
             _ = backend.connected(self.deadline.since(now)) => {}
         }
+        if self.awaits_lookup(backend) {
+            let left = self.deadline.plus(LOOKUP_TIMEOUT).since(self.clock.now());
+            backend.connected(left).await.ok();
+        }
+    }
+
+    fn awaits_lookup(&self, backend: &dyn Backend) -> bool {
+        let has_slow_lookups = self.resolver.has_caused_delay() || backend.has_slow_lookups();
+        has_slow_lookups && !is_ready(backend)
     }
 }
 

@@ -92,7 +92,8 @@ pub(crate) async fn wait_for_quorum(
             // Programs call `try_acquire` as soon as they have connected to new servers. The reason
             // for the quarantine changes if another client ends the bootstrap.
             latest
-        } else if any_votes_by(&observed, due_after(SOON)) {
+        } else if any_votes_by(&observed, due_after(SOON)) || needs_joining_nodes(&observed, voting)
+        {
             end
         } else if settled == observed.len() {
             return Ok(());
@@ -113,6 +114,13 @@ pub(crate) async fn wait_for_quorum(
             return Err(ConnectError::NoQuorum { connected, quorum, waited, nodes });
         };
     }
+}
+
+/// Whether a quorum only lacks nodes that have replied, and are being inspected.
+fn needs_joining_nodes(observed: &[NodeStatus], voting: usize) -> bool {
+    let missing = majority::quorum(observed.len()).saturating_sub(voting);
+    let joining = observed.iter().filter(|status| status.state == NodeState::Joining).count();
+    (1..=joining).contains(&missing)
 }
 
 /// Returns how long to wait for the remaining nodes. They get longer if a quorum needs their votes.

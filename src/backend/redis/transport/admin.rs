@@ -50,7 +50,11 @@ pub(crate) const WAKE: &str = include_str!("lua/wake.lua");
 impl RedisNode {
     /// The connection closes when the link is dropped.
     async fn admin_connection(&self) -> Result<(Commands, RedisLink), NodeFailure> {
-        let connected = timeout(TIMEOUT, self.connect(&[])).await;
+        let mut connected = timeout(TIMEOUT, self.connect(&[])).await;
+        if connected.is_err() && self.connector.resolver.is_slow() {
+            // This attempt takes over the lookup, and has the longer connect timeout.
+            connected = Ok(self.connect(&[]).await);
+        }
         let link = connected.map_err(|_| timed_out(self.connector.uses_tls()))??;
         Ok((link.commands(TIMEOUT), link))
     }

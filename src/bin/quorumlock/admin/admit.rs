@@ -31,7 +31,9 @@ pub(crate) async fn admit(fleet: &Fleet, admit: Admit) -> Result<End, Failure> {
     if !admit.yes && !confirm(&format!("no client holds a lock with a TTL above {shown}"))? {
         return Ok(End::Exited(1));
     }
-    note(&format!("waiting {:.1?} for lost locks to expire", plan.wait()));
+    if !plan.wait().is_zero() {
+        note(&format!("waiting {:.1?} for lost locks to expire", plan.wait()));
+    }
     plan.apply().await.map_err(|error| failure(&error))?;
     write(format!("the nodes were admitted, and their recorded TTL is now {shown}\n"));
     if fleet.is_redis() {

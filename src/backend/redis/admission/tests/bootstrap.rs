@@ -122,6 +122,10 @@ fn bootstrap_of_a_protocol_v1_client_is_left_alone_for_a_second() {
     let waiting =
         Marker { state: MarkState::Waiting, longest_ttl_ms: None, evicted: None, ..case.marker(0) };
     case.mark(0, MS(0), &waiting);
-    assert!(matches!(case.verdict(0, MS(999)), Verdict::InspectOthers { .. }));
+    case.write(1, MS(0));
+    case.write(2, MS(0));
+    for node in 0..3 {
+        assert!(matches!(case.verdict(node, MS(999)), Verdict::InspectOthers { .. }));
+    }
     assert_eq!(case.written(0, MS(1_000)).evicted, Some(0));
 }

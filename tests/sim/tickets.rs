@@ -324,3 +324,20 @@ async fn listed_node_gets_the_release_when_it_returns() {
     sleep(SECS(5)).await;
     assert_eq!(value(&cluster, 2), None);
 }
+
+#[tokio::test(start_paused = true)]
+async fn failed_attempt_keeps_a_ticket_after_the_clocks_were_set_back() {
+    let cluster = SimCluster::new(3);
+    let process = cluster.client();
+    let cut_off = Locker::builder().sim_client(&process).wait(SECS(1)).connect().await.unwrap();
+    (0..2).for_each(|node| process.set_link(node, LinkFaults::partitioned()));
+    (0..2).for_each(|node| cluster.jump_clock(node, -600_000));
+    sleep(SECS(10)).await;
+
+    let locker = Locker::builder().sim(&cluster).connect().await.unwrap();
+    let ticket = locker.acquire("x").await.unwrap().detach(SECS(60)).await.unwrap();
+    cut_off.resume(&ticket).await.unwrap_err();
+    sleep(SECS(1)).await;
+    assert_eq!(detached_on(&cluster), [0, 1, 2]);
+    assert!((55_000..60_000).contains(&cluster.pttl(2, KEY)));
+}

@@ -28,7 +28,7 @@ impl RedisBackend {
         }
         let resource = self.resource(&ticket.name).map_err(AcquireError::from)?;
         let (key, until) = (resource.lock_key(), self.quorum.clock.now().plus(left));
-        let mode = Mode::Resume(Resumption { owner, lineages, until });
+        let mode = Mode::Resume(Resumption { key, owner, lineages, until });
         match attempt(&self.quorum, key, true, params, 0, mode).await {
             Ok(mut granted) => {
                 granted.claim.keep();

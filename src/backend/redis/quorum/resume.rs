@@ -1,5 +1,6 @@
 //! Collects the votes of an [attempt](mod@super::attempt) that takes over a detached lock.
 
+use futures::FutureExt;
 use tokio::time::timeout;
 
 use super::{Quorum, claim::Claim, decision::decide, tally::Decision};
@@ -8,13 +9,15 @@ use crate::{
     runtime::Moment,
     types::{
         Answer, Key, LockParams, NodeFailure, NodeOutcome, NodeReports, Origin, OwnerId, TicketId,
-        blocking, ticket::fingerprint,
+        blocking,
+        ticket::{MAX_KEEP_FOR, fingerprint},
     },
 };
 
 /// What an attempt needs from a ticket.
 #[derive(Clone, Copy)]
 pub(crate) struct Resumption<'a> {
+    pub(crate) key: &'a Key,
     pub(crate) owner: OwnerId,
     pub(crate) lineages: &'a [Option<u64>],
     /// When the detached lock expires.
@@ -27,6 +30,10 @@ pub(super) async fn swap(
     params: &LockParams,
     resumption: Resumption<'_>,
 ) -> Decision {
+    let requested = claim.now();
+    let drivers = claim.quorum().drivers.iter();
+    let reads: Vec<_> = drivers.map(|driver| driver.holder(resumption.key.clone())).collect();
+
     claim.resume(resumption.owner, resumption.until, resumption.lineages, params);
     let decision = decide(claim, params.node_timeout).await;
     // The remaining replies may show that the ticket has ended. A vote would block its rivals.
@@ -40,6 +47,15 @@ pub(super) async fn swap(
         }
     };
     timeout(params.node_timeout, remaining).await.ok();
+
+    // The ticket's date is too early if clients disagree on the nodes' time, as after a clock step.
+    // An undo must not shorten the TTL that the nodes reported before the swap.
+    let detached = TicketId::of(resumption.owner).owner().text();
+    let keys = reads.into_iter().filter_map(|read| read.now_or_never()?.ok()?.ok()?);
+    let ttls = keys.filter(|(value, _)| value.starts_with(detached.as_str())).map(|(_, ttl)| ttl);
+    if let Some(ttl) = ttls.min() {
+        claim.postpone_undo_expiry(requested.plus(ttl.min(MAX_KEEP_FOR)));
+    }
     decision
 }
 

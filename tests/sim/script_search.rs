@@ -191,3 +191,19 @@ fn only_its_owner_takes_away_a_counted_vote() {
         panic!("seed {seed} without {denied:?} takes away a vote: {steps:?}");
     });
 }
+
+#[tokio::test(start_paused = true)]
+async fn release_without_a_hand_off_keeps_the_queue() {
+    let cluster = SimCluster::new(1);
+    let link = connect(&cluster).await;
+    let holder = Owner::new(OwnerId::random());
+    link.call(&holder.request(0), LIMIT).await.unwrap();
+    link.call(&Owner::new(OwnerId::random()).request(1), LIMIT).await.unwrap();
+    let mut expected = cluster.keys(0);
+    expected.remove(KEY).unwrap();
+
+    let no_marker_id = AdmissionEpoch::none(&FleetKeys::with_prefix("test:").called("me"));
+    let release = Operation::Release { key: Key::new(KEY), owner: holder.id };
+    link.link.call(&release, &no_marker_id).await.unwrap();
+    assert_eq!(cluster.keys(0), expected);
+}

@@ -184,13 +184,16 @@ async fn stale_request_does_not_replace_a_later_one() {
     let schedule =
         a.schedule("job", Schedule::every(1_000 * HOUR), async |_, _| Ok::<(), &str>(()));
     assert!(timeout(SECS(5), schedule).await.is_err());
-    model.delay_next_read("/pause/", SECS(2));
+    model.delay_next_read("/trigger/", SECS(2));
     let later = async {
         sleep(SECOND).await;
-        assert_eq!((b.pause_job("job").await, b.resume_job("job").await), (Ok(true), Ok(true)));
+        assert_eq!(
+            (b.trigger_job("job").await, b.cancel_job_trigger("job").await),
+            (Ok(true), Ok(true))
+        );
     };
-    let (stale, ()) = join(a.pause_job("job"), later).await;
-    let (entry, ..) = model.state().slots["quorumlock:/pause/job"].clone();
+    let (stale, ()) = join(a.trigger_job("job"), later).await;
+    let (entry, ..) = model.state().slots["quorumlock:/trigger/job"].clone();
     let revision: u64 = entry.data.split(' ').nth(3).unwrap().parse().unwrap();
     assert!(revision >= 2, "{stale:?} wrote {entry:?}");
 }

@@ -80,6 +80,7 @@ async fn slow_client_frees_its_unconfirmed_lock_and_reports_no_contention() {
     model.state().failing = Some(("/wait/", Fault::SlowReply(MS(1))));
     let error = slow.acquire("x").await.unwrap_err();
     assert!(error.is_no_quorum() && model.holder("x").is_some(), "{error}");
+    assert!(error.to_string().contains("no reply"), "{error}");
     sleep(SECS(5)).await;
     assert_eq!(model.holder("x"), None);
 }

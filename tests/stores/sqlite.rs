@@ -447,3 +447,16 @@ async fn long_reader_shows_in_the_status() {
     sqlx::query("SELECT * FROM quorumlock_entries").fetch_all(&mut *reader).await.unwrap();
     assert!(locker.diagnose().await[0].problems.concat().contains("keeps the database locked"));
 }
+
+#[tokio::test]
+async fn read_follows_the_path_to_a_new_file() {
+    let files = [File::new(), File::new()];
+    let [old, new] = files.each_ref().map(|file| SqliteStore::open(file.path()));
+    old.probe(&Probe::default()).await.unwrap();
+    new.probe(&Probe::default()).await.unwrap();
+    old.put("x", None, &Entry::new(None, HOUR, "old")).await.unwrap().unwrap();
+    new.close().await;
+
+    fs::rename(files[1].path(), files[0].path()).unwrap();
+    assert_eq!(old.get("x").await.unwrap(), None);
+}

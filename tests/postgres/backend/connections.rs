@@ -187,3 +187,11 @@ async fn failing_calls_do_not_cause_a_reconnection_storm() {
     let allowed = POOL_SIZE * (started.elapsed().as_millis() / RETRY_DELAY_MS + 2);
     assert!((1..=allowed).contains(&opened), "{opened} connections, but the limit is {allowed}");
 }
+
+#[tokio::test]
+async fn connection_is_replaced_after_a_timeout() {
+    let (_server, proxy, locker) = start_with_proxy().await;
+    proxy.stall_existing();
+    locker.holder("a").await.unwrap_err();
+    drop(locker.acquire("a").await.unwrap());
+}

@@ -29,8 +29,10 @@ const FROZEN: Cause = Cause {
     misleading: &["unusable", "quarantined"],
 };
 const QUARANTINED: Cause = Cause { names: &["quarantined"], misleading: NOT_SLOW };
-const READ_ONLY: Cause =
-    Cause { names: &["replica", "standby", "read-only", "read_only"], misleading: NOT_SLOW };
+const READ_ONLY: Cause = Cause {
+    names: &["replica", "standby", "does not allow writes", "read-only", "read_only"],
+    misleading: NOT_SLOW,
+};
 const FULL: Cause = Cause { names: &["memory"], misleading: NOT_SLOW };
 const DENIED: Cause = Cause { names: &["WRONGPASS"], misleading: NOT_SLOW };
 

@@ -28,17 +28,21 @@ async fn long_quarantine_ends_once_short_locks_have_expired() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn unused_database_and_long_lock_are_refused() {
+async fn healthy_server_and_long_lock_are_refused() {
     let server = MySql::start();
-    assert_eq!(admit(&server).await, Err(AdmitError::NoFleet));
+    assert!(matches!(admit(&server).await, Err(AdmitError::Unsupported { .. })));
     assert_eq!(server.sql("SHOW TABLES"), "");
 
     let locker =
         builder(&server).key_prefix("other:").max_ttl(HOUR).ttl(HOUR).connect().await.unwrap();
+    let _ticket = locker.acquire("detached").await.unwrap().detach(HOUR).await.unwrap();
     let guard = locker.acquire("x").await.unwrap();
+    assert!(matches!(admit(&server).await, Err(AdmitError::Unsupported { .. })));
+
+    server.sql("UPDATE quorumlock_state SET server = ''");
     assert_eq!(admit(&server).await, Err(AdmitError::Held { lock: Some("x".into()), ttl: HOUR }));
 
-    let _ticket = guard.detach(HOUR).await.unwrap();
+    drop(guard);
     locker.shutdown().await;
     admit(&server).await.unwrap();
 }

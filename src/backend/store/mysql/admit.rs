@@ -1,6 +1,6 @@
 //! Shortens a quarantine on an operator's word that no long TTL is in use.
 //!
-//! 1. Refuse if the server stores a lock with a long TTL.
+//! 1. Refuse if the server is not quarantined, or stores a lock with a long TTL.
 //! 2. Probe, which starts the quarantine if no client has noticed the restart or failover yet.
 //! 3. Shorten the quarantine and the recorded TTL, and wait for the locks with short TTLs to expire.
 
@@ -31,9 +31,15 @@ pub(crate) async fn prepare(
     ttl: Duration,
 ) -> Result<FleetAdmission, AdmitError> {
     let request = Request { store, ttl: ttl.max(DEFAULT_TTL) };
-    // A quarantine grows if the operator's TTL exceeds the recorded one.
-    let wait = if request.inspect().await?.is_zero() { Duration::ZERO } else { request.ttl };
+    let is_quarantined = !request.inspect().await?.is_zero();
+    // Scripts for earlier versions expect a refusal from a healthy MySQL server, as from etcd.
+    if !is_quarantined {
+        let reason = "the server is not quarantined, so there is nothing to admit";
+        return Err(AdmitError::Unsupported { reason });
+    }
+
     request.check_locks().await?;
+    let wait = request.ttl;
     Ok(FleetAdmission { unreachable: Vec::new(), wait, apply: Box::pin(request.apply()) })
 }
 

@@ -48,6 +48,8 @@ mod serverless;
 mod sockets;
 #[cfg(feature = "rustls")]
 mod tls;
+#[cfg(all(feature = "cli", target_os = "linux", target_env = "gnu"))]
+mod verify;
 
 #[cfg(all(feature = "postgres", target_os = "linux", target_env = "gnu"))]
 use support::process;

@@ -90,21 +90,15 @@ pub async fn run(
 
 /// Runs the workload until `stop` resolves, under faults that another party causes.
 ///
-/// Those faults are unknown, so they excuse everything but a second holder, a wrong token, a ticket
-/// that resumes twice and the misconduct of a client. The caller cleans up, because a listing would
-/// scan the whole database.
+/// The caller adds the faults that it has observed to the history. It also cleans up, because a
+/// listing would scan the whole database.
 pub async fn run_until(
     profile: Profile,
     launcher: &dyn Launcher,
     plan: &Plan,
     stop: impl Future<Output = ()>,
 ) -> History {
-    let nodes = profile.nodes;
     drive(launcher, plan, profile, async |clients| {
-        let (dice, duration) = (&Dice::new(plan.seed), plan.length);
-        let stage = Stage { name: "unknown", clients, nodes, dice, duration, victim: 0 };
-        let effects = [Effect::Stall, Effect::Quarantine, Effect::LostLocks, Effect::LostRecords];
-        stage.begin(&stage.all_nodes(), &effects).never_end();
         stop.await;
         clients.finish(false).await;
     })

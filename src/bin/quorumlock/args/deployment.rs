@@ -9,16 +9,22 @@ use crate::duration;
 /// Test the servers while you restart them or trigger a failover
 ///
 /// Independent clients contend for scratch locks and check that holders never overlap and that
-/// fencing tokens increase. This command injects no faults. Ctrl-C ends the test early.
+/// fencing tokens increase. One client is replaced every 2 s while the others stay connected, which
+/// reveals a failover that leaves two writable masters. This command injects no faults. Let it run
+/// for three TTLs after your last one. Ctrl-C ends the test early.
 ///
-/// Exits with status 1 if a check fails, and 69 if no lock was granted or the test ends during an
-/// outage of more than 1 s. Lost locks and earlier outages are only reported.
+/// Exits with status 1 if a check fails. The result is inconclusive, with status 69, if no lock was
+/// granted, a lock was lost without an observed fault, or the test ends during an outage of more
+/// than 1 s. Other losses and outages are only reported.
 ///
-/// The report shows overlapping holders, tokens out of order, lost locks, the longest outage of any
-/// client, and uncontended latency. Scratch names start with "quorumlock:verify-".
+/// Each change of a node's state is printed as it happens. The report lists these changes,
+/// overlapping holders, tokens out of order, lost locks, the longest outage of a connected client,
+/// and uncontended latency. Scratch names start with "quorumlock:verify-".
 ///
-/// JSON fields without --all: result, duration_ms, grants, overlaps, token_order_violations,
-/// lost_locks, longest_outage_ms, unavailable_at_end_ms, and latency_ms with p50, p90, p99 and max.
+/// JSON fields: result, inconclusive_because, duration_ms, grants, lost_locks, longest_outage_ms,
+/// unavailable_at_end_ms, events with at_ms, node, state and description, and violations with rule,
+/// at_ms, lock and description. Without --all, there are also overlaps, token_order_violations, and
+/// latency_ms with p50, p90, p99 and max.
 #[derive(Args, Debug)]
 pub(crate) struct Verify {
     /// Length of the test, at most 1d, or 1h with --all
@@ -35,38 +41,35 @@ pub(crate) struct Verify {
     pub(crate) json: bool,
     /// Also test semaphores, read/write locks, elections, tickets and jobs
     ///
-    /// By default, four clients hold about 35 locks, including sets of locks, and acquire 10 to 20
+    /// By default, the clients hold about 30 locks, including sets of locks, and acquire 10 to 20
     /// per second. The history is kept in memory and checked at the end. SIGINT, SIGTERM or SIGHUP
     /// ends the test early. A further SIGINT or SIGTERM skips the cleanup and the report.
     ///
-    /// An attempt that hangs for over 2 s counts as an outage. Except on Redis, --clients is limited
-    /// to 4, which can open about 70 connections to MySQL. An etcd database grows by about 50 MB
-    /// per hour until it is compacted.
+    /// Except on Redis, --clients is limited to 4, which can open about 70 connections to MySQL. An
+    /// etcd database grows by about 50 MB per hour until it is compacted.
     ///
     /// Only violations fail the test: two holders, too many permits, a reader beside a writer, a
     /// token out of order, a ticket that resumed twice, or a client that misreported its state.
-    /// Each is listed, and the first 20 have an excerpt of the history. The exit status is 64 if a
-    /// call failed with a permanent error, and 69 if no feature was tested.
+    /// The exit status is 64 if a call failed with a permanent error, and 69 if no feature was
+    /// tested. "untested" lists the features that never succeeded, for example in a short test.
     ///
-    /// The other lines of the report are tolerated, because an outage or data loss can cause them.
-    /// "lost locks" ended before their holders released them. "longest outage" is the longest time
-    /// in which a client could not acquire a free lock. "repeated jobs", "repeated triggers" and
-    /// "runs while paused" are runs that a stored record would have prevented; make your jobs
-    /// idempotent if your faults cause these. "tickets ended early" ended before they were resumed
-    /// or had expired. "leaderless periods" lasted for more than four TTLs. "untested" lists the
-    /// features that never succeeded, for example because the test was short.
+    /// The following incidents are tolerated if an observed fault explains them, and otherwise make
+    /// the test inconclusive. "repeated jobs", "repeated triggers" and "runs while paused" are runs
+    /// that a stored record would have prevented; make your jobs idempotent if your faults cause
+    /// these. "tickets ended early" ended before they were resumed or had expired, and "revived
+    /// tickets" blocked their lock again after they had ended. "leaderless periods" lasted for more
+    /// than four TTLs.
     ///
     /// Afterwards, the command removes its locks, tickets, jobs and completion records, and prints
     /// a notice if a server did not confirm that. The documented ACL permissions suffice. Token
     /// counters expire after 5 s, and a store's released entries after a minute. Three small
     /// records of each of its two jobs remain, which no command lists.
     ///
-    /// JSON fields: result, duration_ms, grants, lost_locks, longest_outage_ms,
-    /// unavailable_at_end_ms, tolerated, untested, and violations with rule, at_ms, lock,
-    /// description and excerpt.
+    /// Additional JSON fields: tolerated, which counts the incidents, untested, and an excerpt of
+    /// the history for the first 20 violations.
     #[arg(long)]
     pub(crate) all: bool,
-    /// Write an SVG timeline of the holders and outages; requires --all
+    /// Write an SVG timeline of the holders, outages and node states; requires --all
     #[arg(long, value_name = "FILE", requires = "all")]
     pub(crate) plot: Option<PathBuf>,
 }

@@ -67,12 +67,6 @@ fn faults(history: &History, scale: Scale) -> (Section, Lane) {
     for span in Faults::new(history).spans {
         let caption = target(history, &span.fault);
         match &*span.fault.name {
-            // This fault covers the whole run, so only the probes show when the servers failed.
-            "unknown" => {
-                for (_, from, to) in outages(history) {
-                    add("failed probes", String::new(), from, to);
-                }
-            }
             "" => add("client stall", caption, span.from, span.to),
             name => add(name, caption, span.from, span.to),
         }

@@ -42,14 +42,6 @@ fn text_is_escaped() {
 }
 
 #[test]
-fn failed_probes_replace_the_unknown_fault() {
-    let (call, outcome) = (Call::Acquire(Recipe::Probe), Outcome::Unavailable(String::new()));
-    let probe = (SECOND, 1, Event::Returned { call, since: SECOND / 2, outcome });
-    let svg = draw(&history([fault("unknown"), probe]));
-    assert!(!svg.contains("unknown") && svg.contains(r#"class="band" d="M590 "#), "{svg}");
-}
-
-#[test]
 fn ticket_ends_with_the_next_grant_or_its_expiry() {
     let detach = |at, hold| (at, 1, Event::Detached { hold, ticket: String::new(), until: at + 9 });
     let grants = [grant("ticket", (1, 0), 0, 1), grant("ticket", (1, 1), 5, 6)];

@@ -1,70 +1,38 @@
 //! `quorumlock verify`: checks a deployment under the faults that its operator causes.
+//!
+//! 1. The [`workload`] contends for locks, while the [`observer`] watches the nodes. Both record
+//!    [`observations`]. With `--all`, the workload of the fault search runs beside them.
+//! 2. The [`verdict`] is a pure function of those observations, and [`report`] formats it.
 
+mod probes;
+mod nodes;
+mod losses;
+mod observations;
+mod verdict;
+mod diagnosis;
 mod report;
+mod observer;
 mod workload;
+mod plain;
 mod all;
 
-use std::{
-    convert::Infallible,
-    io::{self, IsTerminal},
-    time::Duration,
-};
+use std::time::Duration;
 
-use futures::future::{join_all, select_all, try_join_all};
-use quorumlock::{AcquireError, Locker, LockerBuilder, OptionsError, OwnerId, RawKeyError};
-use tokio::{
-    signal::unix::{Signal, SignalKind, signal},
-    time::{MissedTickBehavior, interval, sleep},
-};
+use futures::future::select_all;
+use quorumlock::{AcquireError, Locker, OptionsError, OwnerId, RawKeyError};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use self::workload::Workload;
+use self::{observations::Observations, verdict::Verdict};
 use crate::{
     args::Verify,
     exit::End,
-    output::{
-        failure::{Failure, note},
-        show::write,
-    },
+    output::failure::{Failure, note},
     process::not_ignored,
     settings::servers::Fleet,
 };
 
-/// Bounds the memory for latency samples.
-const MAX_DURATION: Duration = Duration::from_secs(24 * 3600);
-
 pub(crate) async fn verify(fleet: &Fleet, verify: Verify) -> Result<End, Failure> {
-    if verify.all {
-        return all::verify(fleet, &verify).await;
-    }
-    if verify.duration.is_zero() || verify.duration > MAX_DURATION {
-        return Err(Failure::new(
-            End::Usage,
-            "--duration must be greater than zero and at most 1d",
-        ));
-    }
-    let options = |builder: LockerBuilder| builder.ttl(verify.ttl);
-    let clients = try_join_all((0..verify.clients).map(|_| fleet.connect_with(options))).await?;
-    let mut signals = Signals::listen()?;
-
-    let workload = Workload::new(scratch_prefix(&clients).await);
-    let runs =
-        clients.iter().enumerate().map(|(index, client)| Box::pin(workload.run(index, client)));
-    announce(verify.duration);
-    let progress = || workload.report.borrow().progress(workload.started.elapsed());
-    let error = tokio::select! {
-        (error, ..) = select_all(runs) => Some(error),
-        never = show_progress(progress) => match never {},
-        () = sleep(verify.duration) => None,
-        () = signals.recv() => None,
-    };
-    let elapsed = workload.started.elapsed();
-    join_all(clients.iter().map(Locker::shutdown)).await;
-    if let Some(error) = error {
-        return Err(Failure::new(End::Usage, &error));
-    }
-    let mut report = workload.report.into_inner();
-    write(report.render(elapsed, verify.json));
-    Ok(report.verdict(elapsed).0)
+    if verify.all { all::verify(fleet, &verify).await } else { plain::verify(fleet, &verify).await }
 }
 
 /// SIGINT and SIGTERM, which end the test early.
@@ -96,9 +64,8 @@ fn announce(duration: Duration) {
 }
 
 /// Returns a unique prefix for lock names. Raw keys in a Cluster also need the key prefix's hash tag.
-async fn scratch_prefix(clients: &[Locker]) -> String {
+async fn scratch_prefix(client: &Locker) -> String {
     let name = format!("quorumlock:verify-{}", OwnerId::random());
-    let Some(client) = clients.first() else { return name };
     match client.holder(&name).await {
         Err(AcquireError::Options(OptionsError::RawKey(RawKeyError::OtherSlot {
             prefix, ..
@@ -107,13 +74,12 @@ async fn scratch_prefix(clients: &[Locker]) -> String {
     }
 }
 
-async fn show_progress(line: impl Fn() -> String) -> Infallible {
-    let seconds: u64 = if io::stderr().is_terminal() { 1 } else { 5 };
-    let mut ticks = interval(Duration::from_secs(seconds));
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
-    ticks.reset();
-    loop {
-        ticks.tick().await;
-        note(&line());
+/// A permanent error means that the settings do not suit the servers. A violation takes precedence.
+fn check_permanent_error(seen: &Observations, verdict: &Verdict) -> Result<(), Failure> {
+    let Some(error) = &seen.permanent_error else { return Ok(()) };
+    if verdict.violations.is_empty() {
+        return Err(Failure::new(End::Usage, error));
     }
+    note(error);
+    Ok(())
 }

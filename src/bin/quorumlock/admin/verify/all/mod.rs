@@ -2,7 +2,8 @@
 
 mod monitor;
 mod cleanup;
-mod report;
+mod faults;
+mod findings;
 
 use std::{
     cell::{Cell, RefCell},
@@ -10,18 +11,27 @@ use std::{
     hash::{BuildHasher, RandomState},
     io::{self, Write},
     path::Path,
+    rc::Rc,
     slice,
     time::Duration,
 };
 
 use quorumlock::{
     Locker,
-    conformance::chaos::{self, History, InProcess, Plan, Profile, Rule},
+    conformance::chaos::{self, History, InProcess, Plan, Profile},
 };
 use tokio::{sync::Notify, time::sleep};
 
-use self::{monitor::Monitor, report::Report};
-use super::{Signals, announce, scratch_prefix, show_progress};
+use self::{findings::Findings, monitor::Monitor};
+use super::{
+    Signals, announce, check_permanent_error,
+    observations::Observations,
+    observer::Observer,
+    report::Report,
+    scratch_prefix,
+    verdict::Verdict,
+    workload::{Pace, Workload},
+};
 use crate::{
     args::Verify,
     exit::End,
@@ -36,6 +46,9 @@ use crate::{
 const MAX_DURATION: Duration = Duration::from_secs(3600);
 /// A client can open 17 connections to MySQL and 4 to PostgreSQL, but only one to a Redis node.
 const MAX_CLIENTS_WITHOUT_REDIS: u8 = 4;
+
+/// The plain workload only has to compare connected clients with new ones.
+const PACE: Pace = Pace { poll: Duration::from_secs(1), turn: Duration::from_secs(2) };
 
 pub(super) async fn verify(fleet: &Fleet, verify: &Verify) -> Result<End, Failure> {
     if verify.duration.is_zero() || verify.duration > MAX_DURATION {
@@ -63,27 +76,35 @@ async fn test(fleet: &Fleet, verify: &Verify, operator: &Locker) -> Result<End, 
     let plot = verify.plot.as_deref().map(create).transpose()?;
     let builders: Result<Vec<_>, _> = (0..verify.clients).map(|_| fleet.builder()).collect();
     let builders = RefCell::new(builders?);
-    let plan = plan(verify, scratch_prefix(slice::from_ref(operator)).await);
+    let prefix = scratch_prefix(operator).await;
+    let plan = plan(verify, &prefix);
     let profile = Profile::new("quorumlock verify", operator.nodes().len(), verify.ttl);
     // A closed terminal must not leave the jobs behind.
     let mut signals = Signals::listen()?.with_hangup()?;
-    let next_builder = || builders.borrow_mut().pop().unwrap_or_else(Locker::builder);
-    let monitor = Monitor::new(InProcess::new(next_builder));
+
+    let observer = Rc::new(Observer::new(operator));
+    let launcher = InProcess::new(|| builders.borrow_mut().pop().unwrap_or_else(Locker::builder));
+    let monitor = Monitor { launcher, observer: Rc::clone(&observer) };
+    let workload = Workload::new(&observer, &prefix, PACE);
 
     announce(verify.duration);
-    let (elapsed, stopped) = (Cell::default(), Notify::new());
+    let elapsed = Cell::default();
+    let stopped = Notify::new();
     let stop = async {
         tokio::select! {
-            never = show_progress(|| monitor.progress()) => match never {},
-            () = monitor.permanent_error() => {}
+            // The observer must record a stall that lasts until the end.
+            biased;
+            () = observer.run(operator) => {}
             () = sleep(verify.duration) => {}
             () = signals.recv() => {}
+            () = Box::pin(workload.run(slice::from_ref(operator), fleet, verify.ttl)) => {}
         }
-        elapsed.set(monitor.elapsed());
+        elapsed.set(observer.now());
         stopped.notify_one();
     };
     let run = async {
         let history = chaos::run_until(profile, &monitor, &plan, stop).await;
+        workload.shut_down().await;
         let is_clean = cleanup::remove_leftovers(operator, &history).await;
         (history, is_clean)
     };
@@ -104,48 +125,54 @@ async fn test(fleet: &Fleet, verify: &Verify, operator: &Locker) -> Result<End, 
     if !is_clean {
         note(&cleanup::advice(&plan));
     }
-    conclude(verify, &history, &monitor.tally(), elapsed.get(), plot)
+    conclude(verify, history, &observer.seen.take(), elapsed.get(), plot)
 }
 
 /// Checks the history, and writes the report and the plot.
 fn conclude(
     verify: &Verify,
-    history: &History,
-    tally: &monitor::Tally,
+    mut history: History,
+    seen: &Observations,
     elapsed: Duration,
     plot: Option<(&Path, File)>,
 ) -> Result<End, Failure> {
-    let mut findings = chaos::check(history);
-    // As without `--all`, a permanent error means that the settings do not suit the servers.
-    findings.retain(|finding| finding.rule != Rule::NoPermanentError);
-    let report = Report { history, findings: &findings, tally, elapsed };
-    let mut end = report.verdict().0;
+    faults::add_observed(&mut history, seen, elapsed);
+    let findings = Findings { history: &history, all: chaos::check(&history) };
+    let mut verdict = Verdict::new(seen, verify.ttl, elapsed);
+    findings.add_to(&mut verdict);
+
+    let mut end = verdict.result().0;
     if let Some((path, mut file)) = plot {
-        if let Err(error) = file.write_all(chaos::timeline(history, &findings).as_bytes()) {
+        if let Err(error) =
+            file.write_all(chaos::timeline(&history, &verdict.violations).as_bytes())
+        {
             note(&unwritable(path, &error));
             end = if end == End::Exited(0) { End::Unwritten } else { end };
         }
     }
-    match &tally.permanent_error {
-        Some(error) if end != End::Exited(1) => return Err(Failure::new(End::Usage, error)),
-        Some(error) => note(error),
-        None => {}
+
+    check_permanent_error(seen, &verdict)?;
+    let report = Report { seen, verdict: &verdict, elapsed };
+    if verify.json {
+        write(report.json(findings.fields(&verdict)));
+    } else {
+        write(report.text(findings.rows(&verdict)));
     }
-    write(if verify.json { report.json() } else { report.text() });
     Ok(end)
 }
 
-fn plan(verify: &Verify, prefix: String) -> Plan {
-    let seed = RandomState::new().hash_one(&prefix) >> 32;
+fn plan(verify: &Verify, prefix: &str) -> Plan {
+    let seed = RandomState::new().hash_one(prefix) >> 32;
     let pause =
         (verify.ttl.div_f64(10.0)).clamp(Duration::from_millis(500), Duration::from_secs(1));
     Plan {
         ttl: verify.ttl,
-        clients: verify.clients.into(),
+        // One client is the one that keeps being replaced, but contention needs two others.
+        clients: verify.clients.saturating_sub(1).max(2).into(),
         length: verify.duration,
         // More clients pause for longer, which limits the load and the size of the history.
         pause: pause.saturating_mul(verify.clients.div_ceil(8).into()),
-        prefix: prefix + ":",
+        prefix: format!("{prefix}:"),
         ..Plan::with_all_recipes(seed)
     }
 }

@@ -1,11 +1,6 @@
 //! Follows the history while the clients write it.
 
-use std::{
-    cell::{Ref, RefCell},
-    collections::BTreeSet,
-    rc::Rc,
-    time::Duration,
-};
+use std::{collections::BTreeSet, rc::Rc, time::Duration};
 
 use quorumlock::conformance::chaos::{
     Call, Entry, Event, Id, Launcher, Micros, Outcome, Process, Recipe, workload::Role,
@@ -13,72 +8,14 @@ use quorumlock::conformance::chaos::{
 use tokio::{
     sync::mpsc::{UnboundedSender, unbounded_channel},
     task::spawn_local,
-    time::sleep,
 };
 
-use super::super::report::Report;
+use super::super::{observations::Observations, observer::Observer};
 
-#[derive(Default)]
-pub(super) struct Tally {
-    pub(super) grants: u64,
-    pub(super) lost: BTreeSet<Id>,
-    /// Measures outages in the same way as without `--all`.
-    pub(super) probes: Report,
-    pub(super) permanent_error: Option<String>,
-}
-
-impl Tally {
-    fn observe(&mut self, Entry { at, client, event }: &Entry, probe_pause: Duration) {
-        let mut is_grant = matches!(event, Event::Granted { .. });
-        if let Event::Returned { call: Call::Acquire(Recipe::Probe), since, outcome } = event {
-            is_grant = *outcome == Outcome::Ok;
-            let [since, at] = [*since, *at].map(Duration::from_micros);
-            let client = usize::try_from(*client).unwrap_or_default();
-            self.probes.probed(client, since, at, is_grant);
-            self.probes.expect_probe(client, at.saturating_add(probe_pause));
-        }
-        self.grants = self.grants.saturating_add(is_grant.into());
-        if let Event::Ended { hold, is_lost: true } | Event::LostAtRelease { hold } = event {
-            self.lost.insert(*hold);
-        } else if let Event::Returned { outcome: Outcome::Rejected(error), .. }
-        | Event::Exited { error: Some(error) } = event
-        {
-            self.permanent_error.get_or_insert_with(|| error.clone());
-        }
-    }
-}
-
-/// A launcher that tallies the entries of its clients.
+/// A launcher that reports the entries of its clients to the observer.
 pub(super) struct Monitor<L> {
-    launcher: L,
-    tally: Rc<RefCell<Tally>>,
-}
-
-impl<L: Launcher> Monitor<L> {
-    pub(super) fn new(launcher: L) -> Self {
-        Self { launcher, tally: Rc::default() }
-    }
-
-    pub(super) fn tally(&self) -> Ref<'_, Tally> {
-        self.tally.borrow()
-    }
-
-    pub(super) fn elapsed(&self) -> Duration {
-        Duration::from_micros(self.now())
-    }
-
-    pub(super) fn progress(&self) -> String {
-        let (Tally { grants, lost, probes, .. }, now) = (&*self.tally(), self.elapsed());
-        let state = if probes.current_outage(now).is_none() { "available" } else { "UNAVAILABLE" };
-        format!("{}s: {state}; grants {grants}, lost locks {}", now.as_secs(), lost.len())
-    }
-
-    /// Waits until a call has failed with an error that retries cannot fix.
-    pub(super) async fn permanent_error(&self) {
-        while self.tally().permanent_error.is_none() {
-            sleep(Duration::from_millis(200)).await;
-        }
-    }
+    pub(super) launcher: L,
+    pub(super) observer: Rc<Observer>,
 }
 
 impl<L: Launcher> Launcher for Monitor<L> {
@@ -87,12 +24,14 @@ impl<L: Launcher> Launcher for Monitor<L> {
     }
 
     fn launch(&self, role: Role, history: UnboundedSender<Entry>) -> Rc<dyn Process> {
-        let ((sender, mut entries), tally) = (unbounded_channel(), Rc::clone(&self.tally));
-        let probe_pause = role.plan.probe_pause();
+        let (sender, mut entries) = unbounded_channel();
+        let observer = Rc::clone(&self.observer);
+        let mut tally = Tally { probe_pause: role.plan.probe_pause(), lost: BTreeSet::new() };
+
         // The run's `LocalSet` owns the task.
         drop(spawn_local(async move {
             while let Some(entry) = entries.recv().await {
-                tally.borrow_mut().observe(&entry, probe_pause);
+                tally.record(&entry, &mut observer.seen.borrow_mut());
                 history.send(entry).ok();
             }
         }));
@@ -104,17 +43,58 @@ impl<L: Launcher> Launcher for Monitor<L> {
     }
 }
 
+/// Turns the entries of one client into observations.
+struct Tally {
+    probe_pause: Duration,
+    /// Both a guard and its release can report the same loss.
+    lost: BTreeSet<Id>,
+}
+
+impl Tally {
+    fn record(&mut self, Entry { at, client, event }: &Entry, seen: &mut Observations) {
+        let at = Duration::from_micros(*at);
+        let mut is_grant = matches!(event, Event::Granted { .. });
+        if let Event::Returned { call: Call::Acquire(Recipe::Probe), since, outcome } = event {
+            is_grant = *outcome == Outcome::Ok;
+            let client = usize::try_from(*client).unwrap_or_default();
+            let call = Duration::from_micros(*since)..at;
+            seen.probes.record(client, call, error_of(outcome), self.probe_pause);
+        }
+        seen.grants = seen.grants.saturating_add(is_grant.into());
+
+        if let Event::Ended { hold, is_lost: true } | Event::LostAtRelease { hold } = event {
+            if self.lost.insert(*hold) {
+                seen.losses.push(at);
+            }
+        } else if let Event::Returned { outcome: Outcome::Rejected(error), .. }
+        | Event::Exited { error: Some(error) } = event
+        {
+            seen.permanent_error.get_or_insert_with(|| error.clone());
+        }
+    }
+}
+
+fn error_of(outcome: &Outcome) -> Option<String> {
+    if let Outcome::Unavailable(error) | Outcome::Rejected(error) = outcome {
+        return Some(error.clone());
+    }
+    (*outcome != Outcome::Ok).then(|| outcome.name().to_owned())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn silence_after_a_probe_is_an_outage() {
-        let (mut tally, seconds) = (Tally::default(), Duration::from_secs);
+        let seconds = Duration::from_secs;
+        let mut seen = Observations::default();
+        let mut tally = Tally { probe_pause: seconds(1), lost: BTreeSet::new() };
         let event =
             Event::Returned { call: Call::Acquire(Recipe::Probe), since: 0, outcome: Outcome::Ok };
-        tally.observe(&Entry { at: 0, client: 1, event }, seconds(1));
-        assert_eq!(tally.probes.current_outage(seconds(2)), None);
-        assert_eq!(tally.probes.current_outage(seconds(5)), Some(seconds(4)));
+
+        tally.record(&Entry { at: 0, client: 1, event }, &mut seen);
+        assert_eq!(seen.probes.longest_outage(seconds(2)), seconds(0));
+        assert_eq!(seen.probes.longest_outage(seconds(5)), seconds(4));
     }
 }

@@ -1,0 +1,42 @@
+//! Adds the observed faults to a history, for the checker and the plot.
+
+use std::{ops::Range, time::Duration};
+
+use quorumlock::conformance::chaos::{Effect, Entry, Event, Fault, History, micros};
+
+use super::super::{losses::merge, nodes::State, observations::Observations};
+
+pub(super) fn add_observed(history: &mut History, seen: &Observations, end: Duration) {
+    for (number, (fault, period)) in (0..).zip(observed(seen, end)) {
+        let id = (0, number);
+        history.entries.extend([
+            Entry { at: micros(period.start), client: 0, event: Event::FaultBegan { id, fault } },
+            Entry { at: micros(period.end), client: 0, event: Event::FaultEnded { id } },
+        ]);
+    }
+    history.entries.sort_by_key(|entry| entry.at);
+}
+
+fn observed(seen: &Observations, end: Duration) -> Vec<(Fault, Range<Duration>)> {
+    let mut faults = Vec::new();
+    for fault in seen.nodes.faults(end) {
+        let effects = if fault.state == State::Quarantined {
+            vec![Effect::Quarantine, Effect::LostLocks, Effect::LostRecords]
+        } else {
+            vec![Effect::Stall]
+        };
+        // The plot has a row for each name.
+        let name = format!("node {} {}", fault.node, fault.state.name());
+        faults.push((of_all_clients(name, effects, vec![fault.node]), fault.period));
+    }
+
+    for outage in merge(seen.probes.outages(end).collect()) {
+        let nodes = (0..seen.node_count).collect();
+        faults.push((of_all_clients("outage".to_owned(), vec![Effect::Stall], nodes), outage));
+    }
+    faults
+}
+
+fn of_all_clients(name: String, effects: Vec<Effect>, nodes: Vec<usize>) -> Fault {
+    Fault { name, effects, nodes, client: None, lock: None }
+}

@@ -1,0 +1,113 @@
+//! A replica is promoted behind one address. The old master either stops, or keeps its connections.
+
+use super::{AVAILABLE, FAILED, PASSED, Verify};
+use crate::support::{Proxy, Server, eventually, timing::LIMIT};
+
+#[derive(Clone, Copy, PartialEq)]
+enum OldMaster {
+    Stops,
+    StaysWritable,
+}
+
+fn assert_verdicts(tests: [Verify; 2], old_master: OldMaster) {
+    for mut test in tests {
+        if old_master == OldMaster::Stops {
+            test.wait_for(&["quarantined", ": voting", AVAILABLE]);
+            test.finish(PASSED);
+            continue;
+        }
+
+        test.wait_for(&["FAILED"]);
+        let report = test.finish(FAILED);
+        assert!(report.contains("left the old master writable"));
+        assert!(report.lines().count() <= 24 && report.ends_with(" failed\n"));
+    }
+}
+
+fn redis(old_master: OldMaster) {
+    let master = Server::with_args(&["--repl-diskless-sync-delay", "0"]);
+    let replica = Server::start();
+    replica.ok(&["REPLICAOF", "127.0.0.1", &master.port().to_string()]);
+    let address = Proxy::start(master.port());
+    let tests = Verify::both_modes(&address.url(), &[]);
+    eventually("replication", LIMIT, || replica.info("replication")["master_link_status"] == "up");
+
+    if old_master == OldMaster::Stops {
+        master.kill();
+    }
+    replica.ok(&["REPLICAOF", "NO", "ONE"]);
+    address.retarget(replica.port());
+    assert_verdicts(tests, old_master);
+}
+
+#[test]
+fn redis_split_brain_fails() {
+    redis(OldMaster::StaysWritable);
+}
+
+#[test]
+fn redis_failover_passes() {
+    redis(OldMaster::Stops);
+}
+
+#[cfg(feature = "postgres")]
+fn postgres(old_master: OldMaster) {
+    use crate::postgres_server::{Postgres, url_of};
+
+    let primary = Postgres::start();
+    let address = Proxy::start(primary.port());
+    let tests = Verify::both_modes(&url_of(address.port()), &[]);
+    let standby = Postgres::standby_of(primary.port());
+
+    if old_master == OldMaster::Stops {
+        primary.crash();
+    }
+    standby.sql("SELECT pg_promote()");
+    address.retarget(standby.port());
+    assert_verdicts(tests, old_master);
+}
+
+#[cfg(feature = "postgres")]
+#[test]
+fn postgres_split_brain_fails() {
+    postgres(OldMaster::StaysWritable);
+}
+
+#[cfg(feature = "postgres")]
+#[test]
+fn postgres_failover_passes() {
+    postgres(OldMaster::Stops);
+}
+
+#[cfg(feature = "mysql")]
+fn mysql(old_master: OldMaster) {
+    use crate::support::mysql::MySql;
+
+    let primary = MySql::with_args(&["--log-bin=binlog", "--server-id=1"]);
+    let replica = MySql::with_args(&["--log-bin=binlog", "--server-id=2"]);
+    replica.replicate_from(&primary);
+    let address = Proxy::start(primary.port());
+    let tests = Verify::both_modes(&format!("mysql://root@{}/app", address.addr()), &[]);
+    eventually("replication", LIMIT, || {
+        replica.run("app", "SELECT 1 FROM quorumlock_entries").is_ok_and(|rows| !rows.is_empty())
+    });
+
+    if old_master == OldMaster::Stops {
+        primary.kill();
+    }
+    replica.sql("STOP REPLICA; RESET REPLICA ALL");
+    address.retarget(replica.port());
+    assert_verdicts(tests, old_master);
+}
+
+#[cfg(feature = "mysql")]
+#[test]
+fn mysql_split_brain_fails() {
+    mysql(OldMaster::StaysWritable);
+}
+
+#[cfg(feature = "mysql")]
+#[test]
+fn mysql_failover_passes() {
+    mysql(OldMaster::Stops);
+}

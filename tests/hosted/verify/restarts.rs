@@ -1,0 +1,69 @@
+//! Redis nodes stop and restart.
+
+use super::{AVAILABLE, FAILED, INCONCLUSIVE, PASSED, Verify};
+use crate::support::{Fleet, Proxy, Server};
+
+#[test]
+fn each_change_of_a_node_is_reported_once() {
+    let fleet = Fleet::start(3);
+    let mut tests = Verify::both_modes(&fleet.urls().join(","), &["--json"]);
+
+    fleet[1].kill();
+    for test in &tests {
+        test.wait_for(&["not connected"]);
+    }
+    fleet[1].restart();
+
+    for test in &mut tests {
+        test.wait_for(&["2 of 3 nodes vote", "safe to restart the next"]);
+        let report = test.finish_json(PASSED);
+        let events = report["events"].as_array().unwrap();
+        let states: Vec<_> = events.iter().map(|event| &event["state"]).collect();
+        assert_eq!(states, ["unreachable", "quarantined", "voting"]);
+        assert!(events.iter().all(|event| event["node"] == fleet[1].addr()));
+        assert_eq!(test.read("log").matches(&format!("s: {}: ", fleet[1].addr())).count(), 3);
+    }
+    assert!(tests[1].read("plot.svg").contains(">node 1 quarantined<"));
+}
+
+#[test]
+fn outage_at_the_end_names_its_cause() {
+    let server = Server::start();
+    let mut test = Verify::start(&server.url(), &["--json"]);
+    test.wait_for(&["testing for"]);
+
+    server.kill();
+    test.wait_for(&["UNAVAILABLE", "UNAVAILABLE", "Connection refused"]);
+
+    let report = test.finish_json(INCONCLUSIVE);
+    assert!(report["inconclusive_because"].to_string().contains("Connection refused"));
+}
+
+#[test]
+fn outage_of_new_clients_at_the_end_is_inconclusive() {
+    let server = Server::start();
+    let mut test = Verify::start(&server.url(), &["--json"]);
+    test.wait_for(&["testing for"]);
+
+    server.ok(&["CONFIG", "SET", "maxclients", "1"]);
+    test.wait_for(&["only new clients cannot acquire locks"]);
+
+    let report = test.finish_json(INCONCLUSIVE);
+    assert!(report["inconclusive_because"].to_string().contains("unavailable to new clients"));
+    assert!(report["unavailable_at_end_ms"].is_null());
+}
+
+#[test]
+fn overlap_on_an_empty_local_server_fails_and_names_the_option() {
+    let old = Server::start();
+    let empty = Server::start();
+    let address = Proxy::start(old.port());
+    let mut test = Verify::start(&address.url(), &[]);
+    test.wait_for(&[AVAILABLE]);
+
+    // After a plain restart, it would be a race whether a new client or the holder connects first.
+    address.retarget(empty.port());
+    test.wait_for(&["two clients hold"]);
+
+    assert!(test.finish(FAILED).contains("existing_fleet"));
+}

@@ -12,7 +12,7 @@ stages=(
     adapter-{consul,kubernetes,zookeeper}
     determinism models benchmarks
     mutants-{1..3}
-    simulation-{1..4} chaos chaos_released
+    simulation-{1..4} chaos chaos_docker chaos_released
 )
 
 run_stage() {
@@ -175,6 +175,11 @@ stage_simulation() {
 stage_chaos() {
     provide_redis_image
     step env CHAOS_SECONDS=600 cargo test --all-features --release --test chaos
+}
+
+stage_chaos_docker() {
+    provide_redis_image
+    step docker/chaos
 }
 
 stage_chaos_released() {

@@ -41,11 +41,7 @@ install_nextest() {
 # Without an image, the fault search would omit its Docker deployment.
 provide_redis_image() {
     docker version >/dev/null || skip "Docker is not available"
-    if [[ -n ${QUORUMLOCK_IMAGE:-} ]]; then
-        docker image inspect "$QUORUMLOCK_IMAGE" >/dev/null
-    elif ! docker image inspect quorumlock/redis:8.0 &>/dev/null; then
-        docker pull redis:8 || docker/build-images redis:8.0
-    fi
+    step docker/provide-image
 }
 
 # Sets `scratch` to a directory outside the checkout, which is removed when the stage ends.

@@ -18,21 +18,20 @@ use serde::Serialize;
 use tokio::sync::mpsc::UnboundedSender;
 
 use crate::{
-    deployments::Servers,
     support::process::{freeze_if_alive, mortal_command, spawn},
-    worker::{self, Start, clock},
+    worker::{self, Nodes, Start, clock},
 };
 
 pub(crate) struct Processes<'a> {
-    servers: &'a dyn Servers,
+    nodes_for: Box<dyn Fn(&Role) -> Nodes + 'a>,
     /// The worker of an earlier version, which runs in the last slot.
     released: Option<&'a Path>,
     origin: Micros,
 }
 
 impl<'a> Processes<'a> {
-    pub(crate) fn new(servers: &'a dyn Servers, released: Option<&'a Path>) -> Self {
-        Self { servers, released, origin: clock() }
+    pub(crate) fn new(nodes_for: impl Fn(&Role) -> Nodes + 'a, released: Option<&'a Path>) -> Self {
+        Self { nodes_for: Box::new(nodes_for), released, origin: clock() }
     }
 }
 
@@ -62,7 +61,7 @@ impl Launcher for Processes<'_> {
             history.send(entry(Event::Ceased)).ok();
         });
         let worker = Worker(RefCell::new(child));
-        worker.write(&Start { urls: self.servers.urls(&role), role, origin });
+        worker.write(&Start { nodes: (self.nodes_for)(&role), role, origin });
         Rc::new(worker)
     }
 }

@@ -16,6 +16,7 @@ use crate::{
     processes::Processes,
     report::{Report, Source},
     settings::Settings,
+    worker::Nodes,
 };
 
 /// Spreads the load of starting the servers.
@@ -57,7 +58,8 @@ fn check_fault_names(kind: Kind, settings: &Settings) -> Result<(), String> {
             return Err(format!("FAULT: {} has no {name:?}; choose from {known}", kind.name));
         };
         let servers = (kind.start)(&Plan { setting, ..Plan::draw(settings.seed, &[]) });
-        let faults = chaos::faults(&*servers, &Processes::new(&*servers, None));
+        let faults =
+            chaos::faults(&*servers, &Processes::new(|role| Nodes::Urls(servers.urls(role)), None));
         known.extend(faults.into_iter().map(|(name, _)| name));
     }
     Ok(())
@@ -122,7 +124,8 @@ fn with_default_ttl(settings: &[Setting]) -> Vec<Setting> {
 /// The servers and the clients stop when they are dropped, and therefore also after a panic.
 fn run_schedule(kind: Kind, plan: &Plan, settings: &Settings) -> (History, Vec<&'static str>) {
     let servers = (kind.start)(plan);
-    let processes = Processes::new(&*servers, settings.released.as_deref());
+    let processes =
+        Processes::new(|role| Nodes::Urls(servers.urls(role)), settings.released.as_deref());
     let runtime = runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let limit = plan.length * 4 + Duration::from_secs(600);
     let schedule = async { timeout(limit, chaos::run(&*servers, &processes, plan)).await };

@@ -25,9 +25,16 @@ pub(crate) const ARGUMENT: &str = "worker";
 #[derive(Deserialize, Serialize)]
 pub(crate) struct Start {
     pub(crate) role: Role,
-    pub(crate) urls: String,
+    pub(crate) nodes: Nodes,
     /// The [`clock`] at the start of the schedule.
     pub(crate) origin: Micros,
+}
+
+#[derive(Deserialize, Serialize)]
+pub(crate) enum Nodes {
+    Urls(String),
+    /// The name and the URL of each Redis master.
+    Named(Vec<(String, String)>),
 }
 
 /// Reads a clock that all processes share.
@@ -37,9 +44,10 @@ pub(crate) fn clock() -> Micros {
 
 pub(crate) fn main() -> ExitCode {
     let read_line = || io::stdin().lines().next()?.ok();
-    let Start { mut role, urls, origin } = serde_json::from_str(&read_line().unwrap()).unwrap();
+    let Start { mut role, nodes, origin } = serde_json::from_str(&read_line().unwrap()).unwrap();
     // On PostgreSQL, this is a setting of the database, and the builder rejects it.
-    if urls.starts_with("postgres:") && role.plan.setting == Setting::TrustDurability {
+    let is_postgres = matches!(&nodes, Nodes::Urls(urls) if urls.starts_with("postgres:"));
+    if is_postgres && role.plan.setting == Setting::TrustDurability {
         role.plan.setting = Setting::Default;
     }
     let (sender, commands) = unbounded_channel();
@@ -69,20 +77,23 @@ pub(crate) fn main() -> ExitCode {
     let runtime = runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
     runtime.unwrap().block_on(async {
         tokio::select! {
-            () = workload::run(builder(&urls, role.plan.setting), role.clone(), host, commands) => {}
+            () = workload::run(builder(nodes, role.plan.setting), role.clone(), host, commands) => {}
             () = monitor => {}
         }
     });
     ExitCode::SUCCESS
 }
 
-fn builder(urls: &str, setting: Setting) -> LockerBuilder {
-    if setting == Setting::FromPool {
-        return from_pool(urls);
+fn builder(nodes: Nodes, setting: Setting) -> LockerBuilder {
+    match (nodes, setting) {
+        #[cfg(all(feature = "mysql", feature = "sqlite"))]
+        (Nodes::Urls(url), Setting::FromPool) => from_pool(&url),
+        (Nodes::Urls(urls), _) => Locker::builder().urls(&urls),
+        (Nodes::Named(nodes), _) => Locker::builder().named_nodes(nodes),
     }
-    Locker::builder().urls(urls)
 }
 
+#[cfg(all(feature = "mysql", feature = "sqlite"))]
 fn from_pool(url: &str) -> LockerBuilder {
     use quorumlock::store::{MySqlStore, SqliteStore};
     use sqlx::{MySqlPool, SqlitePool};

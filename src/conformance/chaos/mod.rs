@@ -41,7 +41,7 @@ pub use self::{
     launcher::{InProcess, Launcher, Process},
     plan::{Plan, Recipe, Setting},
     plot::timeline,
-    schedule::{Deployment, Layer, faults, run, run_until},
+    schedule::{Deployment, Layer, faults, run, run_script, run_until},
     stage::{Injected, Stage},
     summary::Summary,
 };

@@ -88,6 +88,28 @@ pub async fn run(
     (history.await, faults.iter().map(|(name, _)| *name).collect())
 }
 
+/// Runs a schedule whose faults `script` chooses. The duration of its stage is the plan's length.
+pub async fn run_script(
+    profile: Profile,
+    launcher: &dyn Launcher,
+    plan: &Plan,
+    script: impl AsyncFnOnce(&Stage<'_>),
+) -> History {
+    let nodes = profile.nodes;
+    let limit = recovery_limit(&profile, plan);
+    drive(launcher, plan, profile, async |clients| {
+        clients.wait_for_first_locks().await;
+
+        let dice = &Dice::new(!plan.seed);
+        script(&Stage { name: "script", clients, nodes, dice, duration: plan.length, victim: 0 })
+            .await;
+
+        clients.heal(limit).await;
+        clients.finish(true).await;
+    })
+    .await
+}
+
 /// Runs the workload until `stop` resolves, under faults that another party causes.
 ///
 /// The caller adds the faults that it has observed to the history. It also cleans up, because a

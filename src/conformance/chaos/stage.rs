@@ -46,6 +46,12 @@ impl Drop for Injected<'_> {
 }
 
 impl<'a> Stage<'a> {
+    /// Returns a stage that records its faults under another name.
+    #[must_use]
+    pub fn named(&self, name: &'a str) -> Self {
+        Self { name, ..*self }
+    }
+
     /// Records the start of a fault that affects all clients. Call it before causing the fault.
     ///
     /// A fault with several steps, such as a rolling restart, records each step.

@@ -147,7 +147,9 @@ fn insist(args: &[&str]) {
 
 /// Runs a Docker command, and returns its stdout, or its stderr if it fails.
 fn docker(args: &[&str]) -> Result<String, String> {
-    let output = Command::new("docker").args(args).output().map_err(|error| error.to_string())?;
+    // Ctrl-C must not interrupt the command, or a container could be created after its removal.
+    let output = Command::new("docker").args(args).process_group(0).output();
+    let output = output.map_err(|error| error.to_string())?;
     let text = |bytes| String::from_utf8_lossy(bytes).trim().to_owned();
     if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
 }

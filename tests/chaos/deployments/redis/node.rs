@@ -149,7 +149,7 @@ impl Node {
         self.dir.join("data/dump.rdb")
     }
 
-    fn try_run(&self, command: &str) -> Option<Reply> {
+    pub(super) fn try_run(&self, command: &str) -> Option<Reply> {
         let mut connection = Conn::open(&format!("127.0.0.1:{}", self.port()), TIMEOUT).ok()?;
         connection.command(&command.split(' ').collect::<Vec<_>>()).ok()
     }

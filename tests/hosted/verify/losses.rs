@@ -1,13 +1,14 @@
 //! Locks and records disappear, with and without a fault that explains it.
 
+use std::collections::BTreeSet;
+
 use super::{AVAILABLE, INCONCLUSIVE, PASSED, Verify};
 use crate::support::{Server, eventually, timing::MINUTE};
 
-/// Waits for the completion record of the job that the clients request most at first.
-fn first_record(server: &Server) -> String {
-    let is_first = |key: &String| key.contains(":done:") && key.ends_with(":once-0");
-    eventually("a completion record", MINUTE, || server.keys().iter().any(is_first));
-    server.keys().into_iter().find(is_first).unwrap()
+/// Returns the completion records of one-off jobs. The clients request each job for three TTLs.
+fn records(server: &Server) -> BTreeSet<String> {
+    let keys = server.keys().into_iter();
+    keys.filter(|key| key.contains(":done:") && key.contains(":once-")).collect()
 }
 
 #[test]
@@ -34,13 +35,18 @@ fn lost_lock_without_a_fault_is_inconclusive() {
 #[test]
 fn repeated_job_without_a_fault_is_inconclusive() {
     let server = Server::start();
-    let mut test = Verify::start(&server.url(), &["--all", "--ttl", "1m"]);
+    let mut test = Verify::start(&server.url(), &["--all"]);
 
     // The workload cancels some calls, and then does not know that their job was recorded.
-    for _ in 0..5 {
-        server.del(&first_record(&server));
-    }
-    first_record(&server);
+    let mut deleted = BTreeSet::new();
+    let mut repeats = 0;
+    eventually("several repeated jobs", MINUTE, || {
+        for key in records(&server) {
+            server.del(&key);
+            repeats += u32::from(!deleted.insert(key));
+        }
+        repeats >= 8
+    });
 
     assert!(test.finish(INCONCLUSIVE).contains("repeated jobs that no observed fault explains"));
 }
@@ -48,11 +54,12 @@ fn repeated_job_without_a_fault_is_inconclusive() {
 #[test]
 fn observed_data_loss_explains_a_repeated_job() {
     let server = Server::start();
-    let mut test = Verify::start(&server.url(), &["--all", "--json", "--ttl", "15s"]);
-    first_record(&server);
+    let mut test = Verify::start(&server.url(), &["--all", "--json"]);
+    eventually("completion records", MINUTE, || records(&server).len() >= 4);
 
+    let flushed = records(&server);
     server.ok(&["FLUSHALL"]);
-    first_record(&server);
+    eventually("a repeated job", MINUTE, || !records(&server).is_disjoint(&flushed));
     test.wait_for(&["quarantined", ": voting", AVAILABLE]);
 
     assert!(test.finish_json(PASSED)["tolerated"]["repeated_jobs"].as_u64() > Some(0));

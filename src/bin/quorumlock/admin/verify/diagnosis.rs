@@ -25,15 +25,11 @@ pub(super) fn describe(violation: &Finding) -> String {
     }
 }
 
-/// Returns the causes and their remedies, starting with the likeliest.
-///
-/// `follows_restart` is whether the connected clients observed a restart or a loss of data.
-pub(super) fn likely_causes(rule: Rule, follows_restart: bool) -> &'static [&'static str] {
+/// Returns the usual causes of a violation, each with its remedy.
+pub(super) fn likely_causes(rule: Rule) -> &'static [&'static str] {
     if matches!(rule, Rule::WorkEndsWithGuard | Rule::WorkIsNotSkipped | Rule::Readiness) {
         &[CLIENT_BUG]
-    } else if follows_restart {
-        &[EMPTY_RESTART, SPLIT_BRAIN, DELETION, CLOCK_JUMP]
     } else {
-        &[SPLIT_BRAIN, DELETION, EMPTY_RESTART, CLOCK_JUMP]
+        &[SPLIT_BRAIN, EMPTY_RESTART, DELETION, CLOCK_JUMP]
     }
 }

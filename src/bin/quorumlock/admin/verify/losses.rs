@@ -68,7 +68,7 @@ pub(super) fn time_within(periods: &[Range<Duration>], window: &Range<Duration>)
         .sum()
 }
 
-fn length(period: &Range<Duration>) -> Duration {
+pub(super) fn length(period: &Range<Duration>) -> Duration {
     period.end.saturating_sub(period.start)
 }
 

@@ -16,6 +16,8 @@ use super::{
 /// A shorter failure can be a single timeout.
 pub(super) const MIN_OUTAGE: Duration = Duration::from_secs(1);
 
+const BRIEF_STALL: Duration = Duration::from_millis(250);
+
 /// One fault can cause violations for the rest of the test. Further ones are only counted.
 const MAX_VIOLATIONS: usize = 100;
 
@@ -128,10 +130,11 @@ impl Observations {
 
     /// Records an error of a new client. Returns one event for each outage that only affects new
     /// clients, which is the first sign that they reach another server.
-    pub(super) fn new_client_failed(&mut self, cause: String, now: Duration) -> Option<&Event> {
+    pub(super) fn new_client_failed(&mut self, error: &str, now: Duration) -> Option<&Event> {
         let since = self.new_client_outage.as_ref().map_or(now, |outage| outage.since);
-        let description = format!("only new clients cannot acquire locks: {cause}");
-        self.new_client_outage = Some(Outage { since, cause });
+        let outage = Outage::new(since, error);
+        let description = format!("only new clients cannot acquire locks: {}", outage.cause);
+        self.new_client_outage = Some(outage);
 
         let is_reported = self.events.last().is_some_and(|event| event.at >= since);
         let is_brief = now.saturating_sub(since) <= MIN_OUTAGE;
@@ -144,7 +147,9 @@ impl Observations {
 
     /// Returns the outages of the connected clients, and the stalls of this process.
     pub(super) fn interruptions(&self, now: Duration) -> Vec<Range<Duration>> {
-        self.probes.outages(now).chain(self.stalls.iter().cloned()).collect()
+        // Renewals get through between brief stalls, however many there are.
+        let stalls = self.stalls.iter().filter(|stall| losses::length(stall) > BRIEF_STALL);
+        self.probes.outages(now).chain(stalls.cloned()).collect()
     }
 
     /// Describes why an outage lasts until now. A starved process misses timeouts on healthy servers.
@@ -196,7 +201,7 @@ mod tests {
     #[test]
     fn failure_of_new_clients_is_one_event_and_no_outage() {
         let mut seen = Observations::default();
-        let events = [5, 6, 7, 8].map(|at| seen.new_client_failed("full".into(), S(at)).is_some());
+        let events = [5, 6, 7, 8].map(|at| seen.new_client_failed("full", S(at)).is_some());
         assert_eq!(events, [false, false, true, false]);
         assert_eq!(seen.probes.longest_outage(S(8)), S(0));
     }

@@ -13,6 +13,14 @@ pub(super) struct Outage {
     pub(super) cause: String,
 }
 
+impl Outage {
+    /// Omits the start of the error, which only names a scratch lock.
+    pub(super) fn new(since: Duration, error: &str) -> Self {
+        let parts = error.strip_prefix("cannot acquire ").and_then(|rest| rest.split_once("\": "));
+        Self { since, cause: parts.map_or(error, |(_, cause)| cause).to_owned() }
+    }
+}
+
 #[derive(Default)]
 pub(super) struct Probes {
     /// The current outage of each client that has one.
@@ -36,8 +44,8 @@ impl Probes {
         let since = self.outage_of(client, call.end).map(|outage| outage.since);
         self.due.insert(client, call.end.saturating_add(pause));
 
-        if let Some(cause) = error {
-            self.failing.insert(client, Outage { since: since.unwrap_or(call.start), cause });
+        if let Some(error) = error {
+            self.failing.insert(client, Outage::new(since.unwrap_or(call.start), &error));
         } else {
             self.failing.remove(&client);
             self.ended.extend(since.map(|since| since..call.end));
@@ -52,7 +60,7 @@ impl Probes {
 
         let since = *self.due.get(&client)?;
         let is_overdue = now.saturating_sub(since) > MAX_PROBE_TIME;
-        is_overdue.then(|| Outage { since, cause: "an acquisition has not returned".to_owned() })
+        is_overdue.then(|| Outage::new(since, "an acquisition has not returned"))
     }
 
     /// Returns the oldest outage that has not ended.
@@ -106,7 +114,7 @@ mod tests {
         let mut probes = Probes::default();
         probes.record(0, MS(10)..MS(11), Some("first".into()), MS(10));
         probes.record(1, MS(20)..MS(22), None, MS(10));
-        probes.record(0, MS(30)..MS(31), Some("latest".into()), MS(10));
+        probes.record(0, MS(30)..MS(31), Some(r#"cannot acquire "a:b": latest"#.into()), MS(10));
         let outage = Outage { since: MS(10), cause: "latest".into() };
         assert_eq!(probes.current_outage(MS(35)), Some(outage));
         assert_eq!(probes.longest_outage(MS(35)), MS(25));

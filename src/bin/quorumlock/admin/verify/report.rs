@@ -7,8 +7,7 @@ use serde_json::{Value, json};
 
 use super::{
     diagnosis,
-    losses::MAX_OBSERVATION_DELAY,
-    nodes::State,
+    losses::length,
     observations::{Event, MIN_OUTAGE, Observations},
     verdict::Verdict,
 };
@@ -16,6 +15,8 @@ use crate::output::failure::one_line;
 
 /// Covers a rolling restart of three nodes.
 const MAX_EVENTS: usize = 9;
+/// Leaves room for the explanation.
+const MAX_EVENTS_WITH_VIOLATION: usize = 3;
 
 /// A label and its text. A row without a label continues the previous one.
 pub(super) type Row = (&'static str, String);
@@ -74,14 +75,15 @@ impl Report<'_> {
 
     fn faults(&self) -> Vec<String> {
         let events = &self.seen.events;
-        let mut lines: Vec<_> = events.iter().take(MAX_EVENTS).map(Event::to_string).collect();
-        if events.len() > MAX_EVENTS {
-            let omitted = events.len().saturating_sub(MAX_EVENTS);
+        let has_failed = !self.verdict.violations.is_empty();
+        let limit = if has_failed { MAX_EVENTS_WITH_VIOLATION } else { MAX_EVENTS };
+        let mut lines: Vec<_> = events.iter().take(limit).map(Event::to_string).collect();
+        if events.len() > limit {
+            let omitted = events.len().saturating_sub(limit);
             lines.push(format!("and {omitted} more, which --json lists"));
         }
 
-        let stalls = self.seen.stalls.iter().map(|stall| stall.end.saturating_sub(stall.start));
-        let stalled = stalls.sum();
+        let stalled = self.seen.stalls.iter().map(length).sum();
         if stalled > MIN_OUTAGE {
             lines.push(format!(
                 "this process was paused or starved of CPU for {}",
@@ -98,20 +100,12 @@ impl Report<'_> {
     fn explain(&self, violation: &Finding) -> Vec<Row> {
         let at = Duration::from_micros(violation.to);
         let previous = self.seen.events.iter().rfind(|event| event.at <= at);
-        let faults = self.seen.nodes.faults(self.elapsed);
-        let follows_restart = faults.iter().any(|fault| {
-            matches!(fault.state, State::Unreachable | State::Quarantined)
-                && fault.period.start <= at.saturating_add(MAX_OBSERVATION_DELAY)
-        });
 
         let mut rows = vec![
             ("first violation", format!("{}: {}", seconds(at), diagnosis::describe(violation))),
             ("preceding event", previous.map_or("none".to_owned(), Event::to_string)),
         ];
-        rows.extend(list(
-            "likely causes",
-            diagnosis::likely_causes(violation.rule, follows_restart),
-        ));
+        rows.extend(list("likely causes", diagnosis::likely_causes(violation.rule)));
         rows.push(("next step", "fix the cause, and repeat the test with the same fault".into()));
         rows
     }

@@ -107,7 +107,7 @@ mod tests {
     #[test]
     fn unfinished_outage_of_new_clients_is_inconclusive() {
         let mut seen = one_grant();
-        seen.new_client_failed("quarantined".into(), MS(0));
+        seen.new_client_failed("quarantined", MS(0));
         assert_eq!(result(&seen, 1000), "passed");
         assert_eq!(result(&seen, 1001), "inconclusive");
     }

@@ -81,7 +81,7 @@ impl<'a> Workload<'a> {
         loop {
             // The same settings worked for the connected clients, so the next client may succeed.
             if let Err(cause) = self.connect_and_run(fleet, ttl).await {
-                self.new_client_failed(cause);
+                self.new_client_failed(&cause);
                 sleep(LIFETIME).await;
             }
             self.shut_down().await;
@@ -102,7 +102,7 @@ impl<'a> Workload<'a> {
             if !error.is_retryable() {
                 return Err(error);
             }
-            self.new_client_failed(error.to_string());
+            self.new_client_failed(&error.to_string());
             sleep(self.pace.poll).await;
         }
         self.observer.seen.borrow_mut().new_client_outage = None;
@@ -114,7 +114,7 @@ impl<'a> Workload<'a> {
         }
     }
 
-    fn new_client_failed(&self, cause: String) {
+    fn new_client_failed(&self, cause: &str) {
         let mut seen = self.observer.seen.borrow_mut();
         if let Some(event) = seen.new_client_failed(cause, self.observer.now()) {
             note(&event.to_string());

@@ -6,15 +6,24 @@ use quorumlock::conformance::chaos::{Effect, Entry, Event, Fault, History, micro
 
 use super::super::{losses::merge, nodes::State, observations::Observations};
 
-pub(super) fn add_observed(history: &mut History, seen: &Observations, end: Duration) {
+/// Returns the history with the faults, each of which starts `delay` before it was observed.
+pub(super) fn with_observed(
+    history: &History,
+    seen: &Observations,
+    end: Duration,
+    delay: Duration,
+) -> History {
+    let mut history = history.clone();
     for (number, (fault, period)) in (0..).zip(observed(seen, end)) {
         let id = (0, number);
+        let start = period.start.saturating_sub(delay);
         history.entries.extend([
-            Entry { at: micros(period.start), client: 0, event: Event::FaultBegan { id, fault } },
+            Entry { at: micros(start), client: 0, event: Event::FaultBegan { id, fault } },
             Entry { at: micros(period.end), client: 0, event: Event::FaultEnded { id } },
         ]);
     }
     history.entries.sort_by_key(|entry| entry.at);
+    history
 }
 
 fn observed(seen: &Observations, end: Duration) -> Vec<(Fault, Range<Duration>)> {

@@ -22,9 +22,10 @@ use quorumlock::{
 };
 use tokio::{sync::Notify, time::sleep};
 
-use self::{findings::Findings, monitor::Monitor};
+use self::{faults::with_observed, findings::Findings, monitor::Monitor};
 use super::{
     Signals, announce, check_permanent_error,
+    losses::MAX_OBSERVATION_DELAY,
     observations::Observations,
     observer::Observer,
     report::Report,
@@ -125,19 +126,20 @@ async fn test(fleet: &Fleet, verify: &Verify, operator: &Locker) -> Result<End, 
     if !is_clean {
         note(&cleanup::advice(&plan));
     }
-    conclude(verify, history, &observer.seen.take(), elapsed.get(), plot)
+    conclude(verify, &history, &observer.seen.take(), elapsed.get(), plot)
 }
 
 /// Checks the history, and writes the report and the plot.
 fn conclude(
     verify: &Verify,
-    mut history: History,
+    history: &History,
     seen: &Observations,
     elapsed: Duration,
     plot: Option<(&Path, File)>,
 ) -> Result<End, Failure> {
-    faults::add_observed(&mut history, seen, elapsed);
-    let findings = Findings { history: &history, all: chaos::check(&history) };
+    let all = chaos::check(&with_observed(history, seen, elapsed, MAX_OBSERVATION_DELAY));
+    let history = with_observed(history, seen, elapsed, Duration::ZERO);
+    let findings = Findings { history: &history, all };
     let mut verdict = Verdict::new(seen, verify.ttl, elapsed);
     findings.add_to(&mut verdict);
 

@@ -3,6 +3,7 @@
 //! `RUNS` sets the number of schedules, and `FROM` the first seed. `SEED` replays one schedule, and
 //! `TRACE=1` adds the simulator's messages. `FAULT=a,b` draws only these faults. With
 //! `CHAOS_OUT=dir`, a search continues after violations, and saves its summary for the results page.
+//! `HISTORIES=dir` saves every history, so that `tests/chaos` can apply a changed checker to them.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,

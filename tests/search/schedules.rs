@@ -104,6 +104,10 @@ fn search(name: &str, parity: u64) {
     let (total, out) = (Mutex::new(Summary::default()), env::var_os("CHAOS_OUT"));
     for_each_seed(from, runs, |index| {
         let report = run(index * 2 + parity);
+        if let Some(directory) = env::var_os("HISTORIES") {
+            let file = Path::new(&directory).join(format!("{}.jsonl", report.history.plan.seed));
+            fs::write(file, report.history.to_json_lines()).unwrap();
+        }
         if out.is_none() {
             report.assert_no_violation();
         } else if let Some(violation) = report.violations().next() {

@@ -1,7 +1,10 @@
 //! A replica is promoted behind one address. The old master either stops, or keeps its connections.
 
 use super::{AVAILABLE, FAILED, PASSED, Verify};
-use crate::support::{Proxy, Server, eventually, timing::LIMIT};
+use crate::support::{
+    Proxy, Server, eventually,
+    timing::{HOUR, LIMIT},
+};
 
 #[derive(Clone, Copy, PartialEq)]
 enum OldMaster {
@@ -24,13 +27,18 @@ fn assert_verdicts(tests: [Verify; 2], old_master: OldMaster) {
     }
 }
 
-fn redis(old_master: OldMaster) {
-    let master = Server::with_args(&["--repl-diskless-sync-delay", "0"]);
+fn replica_of(master: &Server) -> Server {
     let replica = Server::start();
     replica.ok(&["REPLICAOF", "127.0.0.1", &master.port().to_string()]);
+    eventually("replication", LIMIT, || replica.info("replication")["master_link_status"] == "up");
+    replica
+}
+
+fn redis(old_master: OldMaster) {
+    let master = Server::with_args(&["--repl-diskless-sync-delay", "0"]);
+    let replica = replica_of(&master);
     let address = Proxy::start(master.port());
     let tests = Verify::both_modes(&address.url(), &[]);
-    eventually("replication", LIMIT, || replica.info("replication")["master_link_status"] == "up");
 
     if old_master == OldMaster::Stops {
         master.kill();
@@ -43,6 +51,29 @@ fn redis(old_master: OldMaster) {
 #[test]
 fn redis_split_brain_fails() {
     redis(OldMaster::StaysWritable);
+}
+
+#[test]
+fn redis_split_brain_fails_if_it_only_affects_recent_locks() {
+    let master = Server::with_args(&["--repl-diskless-sync-delay", "0"]);
+    let replica = replica_of(&master);
+    let address = Proxy::start(master.port());
+    let mut test = Verify::start(&address.url(), &["--json"]);
+    test.wait_for(&[AVAILABLE]);
+
+    // A brief split brain ends before the copies of the older locks expire.
+    replica.ok(&["REPLICAOF", "NO", "ONE"]);
+    let key = replica
+        .keys()
+        .into_iter()
+        .find(|key| key.contains(":lock:") && key.ends_with(":long-lived"))
+        .unwrap();
+    replica.set_raw(&key, "a copy", Some(HOUR));
+    replica.set_raw(&key.replace("long-lived", "turns"), "a copy", Some(HOUR));
+    address.retarget(replica.port());
+
+    test.wait_for(&["two clients hold", ":recent"]);
+    test.finish(FAILED);
 }
 
 #[test]

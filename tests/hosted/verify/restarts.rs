@@ -21,7 +21,10 @@ fn each_change_of_a_node_is_reported_once() {
         let states: Vec<_> = events.iter().map(|event| &event["state"]).collect();
         assert_eq!(states, ["unreachable", "quarantined", "voting"]);
         assert!(events.iter().all(|event| event["node"] == fleet[1].addr()));
-        assert_eq!(test.read("log").matches(&format!("s: {}: ", fleet[1].addr())).count(), 3);
+        assert_eq!(
+            test.read("log").matches(&format!("s: node 1 ({}): ", fleet[1].addr())).count(),
+            3
+        );
     }
     assert!(tests[1].read("plot.svg").contains(">node 1 quarantined<"));
 }

@@ -2,6 +2,8 @@
 
 use quorumlock::conformance::chaos::{Finding, Rule};
 
+use super::observations::Observations;
+
 const SPLIT_BRAIN: &str = "a failover left the old master writable; stop it before the promotion";
 const EMPTY_RESTART: &str =
     "all servers lost their data and looked new; set existing_fleet in every program";
@@ -16,6 +18,7 @@ pub(super) fn describe(violation: &Finding) -> String {
     let lock = violation.lock.as_deref().and_then(|lock| lock.rsplit(':').next());
     let lock = lock.unwrap_or_default();
     match violation.rule {
+        Rule::Exclusion if lock == "permits" => "a semaphore granted too many permits".to_owned(),
         Rule::Exclusion => format!("lock {lock:?} was granted while another client held it"),
         Rule::IncreasingTokens => format!("a fencing token of lock {lock:?} did not increase"),
         Rule::ReleaseResult => format!("a release of lock {lock:?} did not report a second holder"),
@@ -25,10 +28,14 @@ pub(super) fn describe(violation: &Finding) -> String {
     }
 }
 
-/// Returns the usual causes of a violation, each with its remedy.
-pub(super) fn likely_causes(rule: Rule) -> &'static [&'static str] {
+/// Returns the causes that fit the observations, each with its remedy, and the likeliest first.
+pub(super) fn likely_causes(rule: Rule, seen: &Observations) -> &'static [&'static str] {
     if matches!(rule, Rule::WorkEndsWithGuard | Rule::WorkIsNotSkipped | Rule::Readiness) {
         &[CLIENT_BUG]
+    } else if seen.suspects_two_masters {
+        &[SPLIT_BRAIN]
+    } else if seen.events.is_empty() && !seen.losses.is_empty() {
+        &[DELETION, CLOCK_JUMP, SPLIT_BRAIN]
     } else {
         &[SPLIT_BRAIN, EMPTY_RESTART, DELETION, CLOCK_JUMP]
     }

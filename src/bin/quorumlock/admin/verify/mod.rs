@@ -61,6 +61,7 @@ impl Signals {
 
 fn announce(duration: Duration) {
     note(&format!("testing for {duration:?}; restart the servers or trigger a failover now"));
+    note("let the test run for three TTLs after your last fault");
 }
 
 /// Returns a unique prefix for lock names. Raw keys in a Cluster also need the key prefix's hash tag.

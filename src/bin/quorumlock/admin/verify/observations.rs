@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, fmt, ops::Range, time::Duration};
 
 use quorumlock::{
-    FencingToken, NodeStatus,
+    FencingToken, NodeState, NodeStatus,
     conformance::chaos::{Finding, Rule, micros},
 };
 
@@ -51,6 +51,8 @@ pub(super) struct Observations {
     pub(super) probes: Probes,
     /// Lasts from the first error of a new client until a new client acquires a lock.
     pub(super) new_client_outage: Option<Outage>,
+    /// Whether new clients have been quarantined while the connected ones acquired locks.
+    pub(super) suspects_two_masters: bool,
     /// The periods in which this process did not run, in ascending order.
     pub(super) stalls: Vec<Range<Duration>>,
     /// The first error that retries cannot fix.
@@ -117,9 +119,19 @@ impl Observations {
         status: &NodeStatus,
         now: Duration,
     ) -> Option<&Event> {
+        // Requests time out while this process is paused, whatever the node does.
+        let has_just_resumed = self.stalls.last().is_some_and(|stall| {
+            losses::length(stall) > MIN_OUTAGE && now.saturating_sub(stall.end) < BRIEF_STALL
+        });
+        if has_just_resumed && status.state == NodeState::Unresponsive {
+            return None;
+        }
         let state = self.nodes.record(index, &status.state, now)?;
 
-        let mut description = format!("{}: {}", status.node, status.state);
+        // The advice after the semicolon is for applications.
+        let text = status.state.to_string();
+        let summary = text.split("; ").next().unwrap_or_default();
+        let mut description = format!("node {index} ({}): {summary}", status.node);
         if self.node_count > 1 && self.nodes.failing() == 0 {
             description += "; all nodes vote, so it is safe to restart the next one";
         }
@@ -130,18 +142,26 @@ impl Observations {
 
     /// Records an error of a new client. Returns one event for each outage that only affects new
     /// clients, which is the first sign that they reach another server.
-    pub(super) fn new_client_failed(&mut self, error: &str, now: Duration) -> Option<&Event> {
+    pub(super) fn new_client_failed(
+        &mut self,
+        error: &str,
+        is_quarantined: bool,
+        now: Duration,
+    ) -> Option<&Event> {
         let since = self.new_client_outage.as_ref().map_or(now, |outage| outage.since);
-        let outage = Outage::new(since, error);
+        let cause = if is_quarantined { "their server is quarantined" } else { error };
+        let outage = Outage::new(since, cause);
         let description = format!("only new clients cannot acquire locks: {}", outage.cause);
         self.new_client_outage = Some(outage);
 
         let is_reported = self.events.last().is_some_and(|event| event.at >= since);
-        let is_brief = now.saturating_sub(since) <= MIN_OUTAGE;
-        if is_reported || is_brief || self.probes.current_outage(now).is_some() {
+        let others_work = self.probes.last_success.saturating_sub(since) > MIN_OUTAGE;
+        if is_reported || !others_work || self.nodes.failing() == self.node_count {
             return None;
         }
-        self.events.push(Event { at: since, node: None, description });
+
+        self.suspects_two_masters |= is_quarantined;
+        self.events.push(Event { at: now, node: None, description });
         self.events.last()
     }
 
@@ -170,7 +190,7 @@ impl Observations {
             self.losses.len()
         );
         let seconds = now.as_secs();
-        let prefix = if self.violations.is_empty() { "" } else { "FAILED, " };
+        let prefix = if self.violations.is_empty() { "" } else { "FAILED; locks are " };
         if let Some(outage) = self.probes.current_outage(now) {
             format!("{seconds}s: {prefix}UNAVAILABLE; {counts}; {}", self.cause_of(&outage, now))
         } else if let Some(Outage { cause, .. }) = &self.new_client_outage {
@@ -200,8 +220,11 @@ mod tests {
 
     #[test]
     fn failure_of_new_clients_is_one_event_and_no_outage() {
-        let mut seen = Observations::default();
-        let events = [5, 6, 7, 8].map(|at| seen.new_client_failed("full", S(at)).is_some());
+        let mut seen = Observations { node_count: 1, ..Observations::default() };
+        let events = [5, 6, 7, 8].map(|at| {
+            seen.probes.record(0, S(at)..S(at), None, S(1));
+            seen.new_client_failed("full", false, S(at)).is_some()
+        });
         assert_eq!(events, [false, false, true, false]);
         assert_eq!(seen.probes.longest_outage(S(8)), S(0));
     }

@@ -30,6 +30,8 @@ pub(super) struct Probes {
     /// The outages that have ended. Those of different clients overlap.
     ended: Vec<Range<Duration>>,
     latencies: Vec<Duration>,
+    /// When the latest successful probe began.
+    pub(super) last_success: Duration,
 }
 
 impl Probes {
@@ -48,6 +50,7 @@ impl Probes {
             self.failing.insert(client, Outage::new(since.unwrap_or(call.start), &error));
         } else {
             self.failing.remove(&client);
+            self.last_success = self.last_success.max(call.start);
             self.ended.extend(since.map(|since| since..call.end));
             self.latencies.push(call.end.saturating_sub(call.start));
         }

@@ -77,11 +77,12 @@ impl Report<'_> {
         let events = &self.seen.events;
         let has_failed = !self.verdict.violations.is_empty();
         let limit = if has_failed { MAX_EVENTS_WITH_VIOLATION } else { MAX_EVENTS };
-        let mut lines: Vec<_> = events.iter().take(limit).map(Event::to_string).collect();
-        if events.len() > limit {
-            let omitted = events.len().saturating_sub(limit);
-            lines.push(format!("and {omitted} more, which --json lists"));
+        let omitted = events.len().saturating_sub(limit);
+        let mut lines = Vec::new();
+        if omitted > 0 {
+            lines.push(format!("{omitted} earlier events were printed during the test"));
         }
+        lines.extend(events.iter().skip(omitted).map(Event::to_string));
 
         let stalled = self.seen.stalls.iter().map(length).sum();
         if stalled > MIN_OUTAGE {
@@ -91,8 +92,10 @@ impl Report<'_> {
             ));
         }
 
-        if events.is_empty() {
-            lines.push("no node changed its state, so no restart or failover was observed".into());
+        if events.is_empty() && self.seen.probes.longest_outage(self.elapsed) > MIN_OUTAGE {
+            lines.push("an outage, but no change of a node's state".into());
+        } else if events.is_empty() {
+            lines.push("no restart or failover was observed".into());
         }
         lines
     }
@@ -105,7 +108,7 @@ impl Report<'_> {
             ("first violation", format!("{}: {}", seconds(at), diagnosis::describe(violation))),
             ("preceding event", previous.map_or("none".to_owned(), Event::to_string)),
         ];
-        rows.extend(list("likely causes", diagnosis::likely_causes(violation.rule)));
+        rows.extend(list("likely causes", diagnosis::likely_causes(violation.rule, self.seen)));
         rows.push(("next step", "fix the cause, and repeat the test with the same fault".into()));
         rows
     }

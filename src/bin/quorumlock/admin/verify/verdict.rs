@@ -23,6 +23,11 @@ impl Verdict {
         if seen.grants == 0 {
             doubts.push("no lock was granted".to_owned());
         }
+        if seen.suspects_two_masters {
+            let why =
+                "new clients reached a promoted server while the old master still granted locks";
+            doubts.push(format!("{why}; stop the old master before the promotion"));
+        }
         doubts.extend(final_outage(seen, end));
 
         let faults = seen.nodes.faults(end);
@@ -85,7 +90,7 @@ mod tests {
     }
 
     fn one_grant() -> Observations {
-        Observations { grants: 1, ..Observations::default() }
+        Observations { grants: 1, node_count: 1, ..Observations::default() }
     }
 
     #[test]
@@ -107,9 +112,19 @@ mod tests {
     #[test]
     fn unfinished_outage_of_new_clients_is_inconclusive() {
         let mut seen = one_grant();
-        seen.new_client_failed("quarantined", MS(0));
+        seen.new_client_failed("full", false, MS(0));
         assert_eq!(result(&seen, 1000), "passed");
         assert_eq!(result(&seen, 1001), "inconclusive");
+    }
+
+    #[test]
+    fn quarantine_of_only_the_new_clients_is_inconclusive_even_after_its_end() {
+        let mut seen = one_grant();
+        seen.new_client_failed("", true, MS(0));
+        seen.probes.record(0, MS(1500)..MS(1501), None, MS(200));
+        seen.new_client_failed("", true, MS(1600));
+        seen.new_client_outage = None;
+        assert_eq!(result(&seen, 2000), "inconclusive");
     }
 
     #[test]

@@ -1,8 +1,8 @@
 //! Clients that contend for plain locks. They share one thread, so their observations are ordered.
 //!
-//! Some clients stay connected, and one of them holds a lock throughout the test. Another client is
-//! replaced every few seconds. If new connections lead to a different master than the old ones, a
-//! replacement acquires that lock too.
+//! Some clients stay connected, and hold both old and recently acquired locks. Another client is
+//! replaced every few seconds, and requests those locks. If new connections lead to a different
+//! master than the old ones, a replacement becomes a second holder.
 
 use std::{
     cell::RefCell,
@@ -12,7 +12,7 @@ use std::{
 };
 
 use futures::future::select_all;
-use quorumlock::{AcquireError, FencedGuard, Locker, OwnerId};
+use quorumlock::{AcquireError, FencedGuard, Locker, NodeState, OwnerId};
 use tokio::time::{sleep, timeout};
 
 use super::observer::Observer;
@@ -22,6 +22,9 @@ const SHORT_HOLD: Duration = Duration::from_millis(50);
 
 /// How long a new client runs after its first grant.
 const LIFETIME: Duration = Duration::from_secs(2);
+
+/// The number of recently acquired locks that are held at a time.
+const RECENT_LOCKS: u32 = 7;
 
 /// The pauses between a task's attempts.
 #[derive(Clone, Copy)]
@@ -54,7 +57,11 @@ impl<'a> Workload<'a> {
     pub(super) async fn run(&self, connected: &[Locker], fleet: &Fleet, ttl: Duration) {
         let clients = connected.iter().enumerate();
         let runs = clients.map(|(index, locker)| Box::pin(self.run_connected(index, locker)));
+        let holders = connected.iter().cycle().zip(0..RECENT_LOCKS);
+        let holds = holders.map(|(locker, slot)| Box::pin(self.hold_recent(locker, slot, ttl)));
+
         let error = tokio::select! {
+            (error, ..) = select_all(holds) => error.to_string(),
             (error, ..) = select_all(runs) => error.to_string(),
             never = self.keep_replacing(fleet, ttl) => match never {},
         };
@@ -81,7 +88,7 @@ impl<'a> Workload<'a> {
         loop {
             // The same settings worked for the connected clients, so the next client may succeed.
             if let Err(cause) = self.connect_and_run(fleet, ttl).await {
-                self.new_client_failed(&cause);
+                self.new_client_failed(&cause, false);
                 sleep(LIFETIME).await;
             }
             self.shut_down().await;
@@ -102,10 +109,19 @@ impl<'a> Workload<'a> {
             if !error.is_retryable() {
                 return Err(error);
             }
-            self.new_client_failed(&error.to_string());
+            let is_quarantined = locker
+                .nodes()
+                .iter()
+                .all(|node| matches!(node.state, NodeState::Quarantined { .. }));
+            self.new_client_failed(&error.to_string(), is_quarantined);
             sleep(self.pace.poll).await;
         }
         self.observer.seen.borrow_mut().new_client_outage = None;
+
+        for name in self.held_locks() {
+            let result = locker.try_acquire_fenced(&name).await;
+            self.hold(result, Duration::ZERO, Duration::ZERO).await?;
+        }
 
         tokio::select! {
             error = self.take_turns(locker) => Err(error),
@@ -114,9 +130,17 @@ impl<'a> Workload<'a> {
         }
     }
 
-    fn new_client_failed(&self, cause: &str) {
+    fn held_locks(&self) -> Vec<String> {
+        let guards = self.guards.borrow();
+        let names =
+            guards.iter().filter_map(Weak::upgrade).map(|guard| guard.resource().to_owned());
+        // A probe must never find its lock taken.
+        names.filter(|name| !name.contains(":probe-")).collect()
+    }
+
+    fn new_client_failed(&self, cause: &str, is_quarantined: bool) {
         let mut seen = self.observer.seen.borrow_mut();
-        if let Some(event) = seen.new_client_failed(cause, self.observer.now()) {
+        if let Some(event) = seen.new_client_failed(cause, is_quarantined, self.observer.now()) {
             note(&event.to_string());
         }
     }
@@ -132,6 +156,25 @@ impl<'a> Workload<'a> {
             let error = result.as_ref().err().map(ToString::to_string);
             self.observer.seen.borrow_mut().probes.record(client, call, error, self.pace.poll);
             if let Err(error) = self.hold(result, Duration::ZERO, self.pace.poll).await {
+                return error;
+            }
+        }
+    }
+
+    /// Holds one new lock after another, each for longer than a quarantine. A promoted replica has a
+    /// copy of the older locks, so only these can reveal that the old master stayed writable briefly.
+    async fn hold_recent(&self, locker: &Locker, slot: u32, ttl: Duration) -> AcquireError {
+        let stagger = ttl.div_f64(5.0).max(LIFETIME);
+        sleep(stagger.saturating_mul(slot)).await;
+
+        let term = stagger.saturating_mul(RECENT_LOCKS);
+        loop {
+            let name = format!("{}:{}:recent", self.prefix, OwnerId::random());
+            let result = locker.try_acquire_fenced(&name).await;
+
+            // Waiting out a term keeps the slots staggered after an outage.
+            let pause = if result.is_ok() { self.pace.poll } else { term };
+            if let Err(error) = self.hold(result, term, pause).await {
                 return error;
             }
         }

@@ -39,7 +39,7 @@ impl State {
         (self.longest_ttl > LONG_TTL).then(|| {
             format!(
                 "a client has recorded a TTL of {:?}, so a restart or failover pauses new locks for that long; \
-                 if no client uses it any more, `quorumlock fleet admit` ends that pause",
+                 if no client uses it any more, run `quorumlock fleet admit` during that pause",
                 self.longest_ttl
             )
         })

@@ -14,8 +14,8 @@ use crate::duration;
 /// for three TTLs after your last one. Ctrl-C ends the test early.
 ///
 /// Exits with status 1 if a check fails. The result is inconclusive, with status 69, if no lock was
-/// granted, a lock was lost without an observed fault, or the test ends during an outage of more
-/// than 1 s. Other losses and outages are only reported.
+/// granted, a lock was lost without an observed fault, two masters were briefly writable, or the
+/// test ends during an outage of more than 1 s. Other losses and outages are only reported.
 ///
 /// Each change of a node's state is printed as it happens. The report lists these changes,
 /// overlapping holders, tokens out of order, lost locks, the longest outage of a connected client,
@@ -41,7 +41,7 @@ pub(crate) struct Verify {
     pub(crate) json: bool,
     /// Also test semaphores, read/write locks, elections, tickets and jobs
     ///
-    /// By default, the clients hold about 30 locks, including sets of locks, and acquire 10 to 20
+    /// By default, the clients hold about 35 locks, including sets of locks, and acquire 10 to 20
     /// per second. The history is kept in memory and checked at the end. SIGINT, SIGTERM or SIGHUP
     /// ends the test early. A further SIGINT or SIGTERM skips the cleanup and the report.
     ///
@@ -121,7 +121,8 @@ pub(crate) struct Reset {
 /// This command waits for --ttl, then admits the nodes. Clients may stay connected and hold other
 /// locks. Fencing tokens keep increasing. If the command fails or is interrupted, run it again.
 ///
-/// Exits with status 75 if it detects a lock with a longer TTL.
+/// Exits with status 75 if it detects a lock with a longer TTL. A MySQL server must be quarantined;
+/// otherwise, the status is 64.
 ///
 /// It detects such a lock if a node stores it or a connected client reports it. A lost lock counts
 /// until its last validity ends or its guard is dropped. The check of Redis nodes needs the +scan

@@ -279,6 +279,18 @@ async fn application_never_gets_the_settings_of_a_call() {
         sql::cancel_after(polls, store.get("x")).await;
         assert_eq!(settings().await, expected);
     }
+
+    // On a busy machine, none of those calls gets as far as its statement.
+    let mut blocker = MySqlConnection::connect(&server.url()).await.unwrap();
+    blocker.execute("LOCK TABLES quorumlock_entries WRITE").await.unwrap();
+    let blocked = "SELECT 1 FROM information_schema.processlist WHERE state LIKE '%metadata lock'";
+    tokio::select! {
+        () = async { while store.get("x").await.is_err() {} } => panic!("the table is not locked"),
+        () = eventually_async("a blocked call", LIMIT, || !server.sql(blocked).is_empty()) => {}
+    }
+    blocker.execute("UNLOCK TABLES").await.unwrap();
+    assert_eq!(settings().await, expected);
+
     pool.execute("SET autocommit = 0").await.unwrap();
     store.get("x").await.unwrap();
     pool.execute("SET TRANSACTION READ WRITE").await.expect("a transaction is open");

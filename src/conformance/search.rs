@@ -27,6 +27,9 @@ use crate::{
     store::{Entry, Store},
 };
 
+/// The number of consecutive schedules without enough CPU time after which a search gives up.
+const MAX_STARVED: u32 = 3;
+
 const DISRUPTION: &str = "disruption";
 const NETWORK_FAULTS: [&str; 6] = [
     "partition",
@@ -48,12 +51,23 @@ pub(super) async fn run<S: Store>(
         number("CHAOS_SEED")?.or(suite.chaos_seed).map_or(random * 2, |seed| seed % (1 << 62));
     outrun_system_clock().await;
     let (started, mut total) = (Instant::now(), Summary::default());
+    let mut starved = 0;
     loop {
         let (history, faults) = Schedule::new(suite, seed).run().await;
         let findings = chaos::check(&history);
-        total.add(&Summary::new(&history, &faults, &findings));
         let mut failures = violations(&history, &findings);
         failures.extend(save(&history).err());
+        if failures.is_empty() && chaos::is_starved(&history) {
+            starved += 1;
+            if starved < MAX_STARVED {
+                continue;
+            }
+            let message = format!("seed {seed} is inconclusive: the clients were starved of CPU");
+            return Err(vec![Failure { case: "chaos", message }]);
+        }
+        starved = 0;
+
+        total.add(&Summary::new(&history, &faults, &findings));
         if !failures.is_empty() || started.elapsed() >= duration {
             println!("chaos up to seed {seed}: {total}\n  not reached: {:?}", total.unreached());
             return if failures.is_empty() { Ok(()) } else { Err(failures) };

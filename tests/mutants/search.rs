@@ -12,7 +12,14 @@ pub(crate) const IN_PROCESS: [&str; 3] = ["lib", "sim", "search"];
 /// Searched only for mutants without a recorded target.
 pub(crate) const WITH_SERVERS: [&str; 4] = ["redis", "hosted", "failover", "etcd"];
 /// Tests that are slow, or that depend on a seed.
-const EXCLUDED: [&str; 5] = ["fencing::model", "soak::", "::no_schedule_", "::same_seed", REPLAY];
+const EXCLUDED: [&str; 6] = [
+    "fencing::model",
+    "::checker_reports_planted",
+    "soak::",
+    "::no_schedule_",
+    "::same_seed",
+    REPLAY,
+];
 /// The test in `search` that replays the schedule `SEED`.
 const REPLAY: &str = "schedules::replay";
 /// A failure is preferred to a hang, until this many tests have hung.

@@ -30,5 +30,6 @@ mod model;
 mod processes;
 mod redis;
 mod store;
+mod planting;
 mod schedules;
 mod checker;

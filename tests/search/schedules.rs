@@ -13,6 +13,7 @@ use quorumlock::conformance::chaos::{
 };
 
 use crate::{
+    planting::Rates,
     redis::{self, Redis},
     store::{self, Store},
     support::seeds::{for_each_seed, number, short_or_long},
@@ -138,6 +139,28 @@ fn no_schedule_on_redis_breaks_a_promise() {
 #[test]
 fn no_schedule_on_a_store_breaks_a_promise() {
     search("simulated store", 1);
+}
+
+#[test]
+fn checker_reports_planted_violations() {
+    let total = Mutex::new(Rates::default());
+    for_each_seed(0, 40, |seed| {
+        let rates = Rates::measure(&run(seed).history, 12);
+        total.lock().unwrap().add(&rates);
+    });
+
+    let Rates(rates) = total.into_inner().unwrap();
+    for (kind, floor) in [
+        ("second holder", 97),
+        ("repeated token", 97),
+        ("lock lost while valid", 85),
+        ("lock not renewed", 75),
+        ("repeated job", 75),
+        ("ticket ended early", 60),
+        ("free lock refused", 50),
+    ] {
+        assert!(rates[kind].planted >= 10 && rates[kind].percent() >= floor, "{kind}: {rates:?}");
+    }
 }
 
 #[test]

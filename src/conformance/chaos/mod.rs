@@ -29,6 +29,8 @@ mod clients;
 mod stage;
 mod schedule;
 mod check;
+mod starvation;
+mod exposure;
 mod summary;
 mod plot;
 
@@ -43,5 +45,6 @@ pub use self::{
     plot::timeline,
     schedule::{Deployment, Layer, faults, run, run_script, run_until},
     stage::{Injected, Stage},
+    starvation::is_starved,
     summary::Summary,
 };

@@ -50,7 +50,7 @@ pub trait Deployment {
     }
 }
 
-const PAUSE: &str = "client pause";
+pub(super) const PAUSE: &str = "client pause";
 const KILL: &str = "client kill";
 const RESTART: &str = "client restart";
 const FREE: &str = "free";

@@ -6,8 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     check::{Finding, failed_probes},
+    exposure,
     history::{Call, Event, History, Micros, Outcome, SECOND},
-    plan::Recipe,
+    plan::{Recipe, Setting},
 };
 
 /// The outcomes that a long search must reach, as named in [`Summary::outcomes`].
@@ -51,6 +52,12 @@ pub struct Summary {
     pub schedules: u64,
     pub time: Micros,
     pub grants: u64,
+    /// The grants of a lock that another client requested while it was held.
+    pub contended_grants: u64,
+    /// The servers and clients that were killed.
+    pub kills: u64,
+    /// The longest time from the end of the faults until every client had a lock, with default settings.
+    pub longest_recovery: Micros,
     /// The violations without an excuse.
     pub violations: u64,
     /// The longest time in which a client's probes kept failing, after its first lock.
@@ -107,13 +114,23 @@ impl Summary {
         let outages = failed_probes(history).into_iter().filter_map(|(_, probes)| {
             probes.last()?.1.checked_sub(probes.first()?.0.max(first_lock))
         });
-        Self { longest_outage: outages.max().unwrap_or_default(), ..summary }
+        summary.longest_outage = outages.max().unwrap_or_default();
+
+        summary.contended_grants = exposure::contended_grants(history);
+        summary.kills = exposure::kills(history);
+        if history.plan.setting == Setting::Default {
+            summary.longest_recovery = exposure::recovery_time(history);
+        }
+        summary
     }
 
     pub fn add(&mut self, other: &Self) {
         self.schedules += other.schedules;
         self.time += other.time;
         self.grants += other.grants;
+        self.contended_grants += other.contended_grants;
+        self.kills += other.kills;
+        self.longest_recovery = self.longest_recovery.max(other.longest_recovery);
         self.violations += other.violations;
         self.longest_outage = self.longest_outage.max(other.longest_outage);
         let tables = [&mut self.faults, &mut self.outcomes, &mut self.excuses];

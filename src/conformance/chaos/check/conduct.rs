@@ -10,7 +10,7 @@ use super::{
     },
     Excuse, Facts, Finding, Rule,
     faults::Span,
-    progress::probe,
+    progress::{probe, set_back},
     seconds,
 };
 
@@ -52,12 +52,15 @@ fn check_entry(facts: &Facts<'_>, entry: &Entry) -> Option<Finding> {
         let excuse =
             (is_resume && facts.history.plan.setting == Setting::OldAcl).then_some(Excuse::OldAcl);
         let text = format!("client {client} failed: {error}");
-        Some(finding(Rule::NoPermanentError, text).unless(excuse.or(faults.released(&[client]))))
+        Some(finding(Rule::NoPermanentError, text).unless(excuse))
     } else if let Event::Returned { call: Call::TryRunAlone, outcome: Outcome::Contended, .. } =
         entry.event
     {
         let text = format!("client {client} skipped its work on a name that no other call used");
-        Some(finding(Rule::WorkIsNotSkipped, text).unless(faults.released(&[client])))
+        Some(
+            finding(Rule::WorkIsNotSkipped, text)
+                .unless(faults.released_retries(Some(client), period)),
+        )
     } else if entry.event == Event::Ceased {
         let mut kills = faults.during(Effect::Killed, (0, entry.at));
         let has_crashed = !kills.any(|span| span.affects(client))
@@ -87,16 +90,15 @@ fn leftovers(facts: &Facts<'_>, at: Micros, locks: &[String]) -> Option<Finding>
             && (recent.0..at).contains(&entry.at)
             && faults.outages(shutdown).any(|span| span.affects(entry.client))
     };
-    let effects = [Effect::Killed, Effect::Reordering, Effect::Quarantine];
+    let effects = [Effect::Killed, Effect::Reordering, Effect::LostLocks];
     // Real servers can execute an abandoned request late, or give a dead holder's lease another TTL.
     let is_delayed = !facts.history.profile.is_virtual && faults.any(Effect::Stall, recent);
     let may_remain = is_delayed
         || effects.into_iter().any(|effect| faults.any(effect, recent))
-        || faults.any(Effect::ClockSetBack, (0, at))
         || facts.entries().any(has_given_up);
     let text = format!("{locks:?} were still held after all calls had ended");
     let finding = Finding::new(Rule::Cleanup, recent, text).of_lock(locks.first()?);
-    Some(finding.unless(may_remain.then_some(Excuse::ExpiringKey).or(faults.any_released())))
+    Some(finding.unless(may_remain.then_some(Excuse::ExpiringKey).or(set_back(facts, at))))
 }
 
 /// `once` also holds its lock to find that the job has already run.
@@ -151,7 +153,7 @@ fn readiness(facts: &Facts<'_>) -> Vec<Finding> {
             // A server that cannot renew or release is not ready, even if it still grants new names.
             let is_impaired = (!is_ready && facts.faults.any(Effect::Stall, (since, since)))
                 || facts.faults.any(Effect::Intermittent, (since, entry.at));
-            let excuse = is_impaired.then_some(Excuse::Outage).or(facts.faults.released(&[client]));
+            let excuse = is_impaired.then_some(Excuse::Outage);
             findings.push(finding.unless(excuse));
         }
     }
@@ -188,7 +190,7 @@ fn floods(facts: &Facts<'_>) -> Vec<Finding> {
         let text = format!("the failing servers got {requests} requests, and the limit is {limit}");
         let finding = Finding::new(Rule::BoundedRequests, (from, to), text);
         (is_total && is_alone && requests > limit)
-            .then(|| finding.unless(facts.faults.any_released()))
+            .then(|| finding.unless(facts.faults.released_retries(None, (from, to))))
     };
     let stalls = facts.faults.during(Effect::Stall, (0, Micros::MAX));
     let is_global =

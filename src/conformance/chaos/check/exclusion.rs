@@ -8,6 +8,7 @@ use super::{
         history::{Event, Micros, Mode},
     },
     Excuse, Facts, Finding, Hold, Rule,
+    assumptions::{broken_during, taken_from},
 };
 
 pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
@@ -30,7 +31,7 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
     }
     for entry in facts.entries() {
         if let Event::Outlived { hold } = entry.event {
-            findings.extend(facts.hold(hold).map(|hold| stray_work(facts, hold, entry.at)));
+            findings.extend(facts.hold(hold).map(|hold| stray_work(hold, entry.at)));
         } else if let Event::Confirmed { hold } = entry.event {
             findings.extend(facts.hold(hold).and_then(|hold| hidden_holder(facts, hold)));
         }
@@ -38,10 +39,9 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
     findings
 }
 
-fn stray_work(facts: &Facts<'_>, hold: &Hold<'_>, at: Micros) -> Finding {
+fn stray_work(hold: &Hold<'_>, at: Micros) -> Finding {
     let text = format!("the token of hold {:?} was not cancelled when it ended", hold.id);
-    let finding = Finding::new(Rule::WorkEndsWithGuard, (hold.from, at), text);
-    finding.of_lock(hold.lock).unless(facts.faults.released(&[hold.client()]))
+    Finding::new(Rule::WorkEndsWithGuard, (hold.from, at), text).of_lock(hold.lock)
 }
 
 /// Finds a holder that a confirmed release should have revealed.
@@ -50,8 +50,7 @@ fn hidden_holder(facts: &Facts<'_>, hold: &Hold<'_>) -> Option<Finding> {
     let mut during = later.iter().take_while(|other| other.from < hold.ended);
     let other = during.find(|other| other.lock == hold.lock && other.until > other.from)?;
     let period = (hold.since.min(other.since), hold.ended);
-    let excuse = (facts.faults.broken_assumption(hold.lock, period))
-        .or(facts.faults.released(&[hold.client(), other.client()]));
+    let excuse = taken_from(facts, hold, other.from).or(taken_from(facts, other, other.from));
     let text =
         format!("{:?} released {} with Ok after {:?} had held it", hold.id, hold.lock, other.id);
     let finding = Finding::new(Rule::ReleaseResult, period, text).of_lock(hold.lock);
@@ -74,16 +73,17 @@ fn overlap(facts: &Facts<'_>, others: &[&Hold<'_>], hold: &Hold<'_>) -> Option<F
     if is_allowed {
         return None;
     }
-    // A fault can also expire an early vote of the later holder.
     let period = (others.iter().map(|other| other.since).fold(hold.since, Ord::min), hold.from);
     let ids: Vec<_> = others.iter().map(|other| other.id).collect();
     let text = format!("{} was granted to {:?} while {ids:?} held it", hold.lock, hold.id);
-    let clients: Vec<_> = ids.iter().map(|id| id.0).chain([hold.client()]).collect();
+
     let must_quarantine = facts.history.profile.has_local_quarantine
         && facts.faults.witnessed_losses(hold.client(), period);
-    let excuse = (facts.faults.broken_assumption(hold.lock, period))
-        .filter(|excuse| *excuse != Excuse::TotalLoss || !must_quarantine)
-        .or(facts.faults.released(&clients));
+    // A fault can also expire an early vote of the later holder.
+    let holders = others.iter().copied().chain([hold]);
+    let excuse = holders
+        .filter_map(|holder| taken_from(facts, holder, hold.from))
+        .find(|excuse| *excuse != Excuse::TotalLoss || !must_quarantine);
     Some(Finding::new(Rule::Exclusion, period, text).of_lock(hold.lock).unless(excuse))
 }
 
@@ -91,17 +91,18 @@ fn stale_token(facts: &Facts<'_>, previous: &Hold<'_>, hold: &Hold<'_>) -> Optio
     let (earlier, later) =
         previous.token.zip(hold.token).filter(|(earlier, later)| earlier >= later)?;
     let (faults, period) = (&facts.faults, (previous.since.min(hold.since), hold.from));
-    let ever = |effect| faults.any(effect, (0, hold.from));
-    let excuse = if ever(Effect::UndetectedLoss) {
-        Some(Excuse::UndetectedLoss)
-    } else if ever(Effect::Quarantine) && ever(Effect::ClockSetBack) {
-        Some(Excuse::ClockSetBack)
-    } else if ever(Effect::Quarantine) && ever(Effect::ClockJump) {
-        Some(Excuse::ClockJump)
+
+    // The earlier token was stored, so only a loss of data since then can lead to a smaller one.
+    let steps = [Effect::ClockSetBack, Effect::ClockJump];
+    let may_be_behind = steps.into_iter().any(|step| faults.any(step, (0, hold.from)));
+    let excuse = if faults.any(Effect::UndetectedLoss, period) {
+        Some(Excuse::RevertedTokens)
+    } else if may_be_behind && faults.any(Effect::LostRecords, period) {
+        Some(Excuse::ClockBehind)
     } else {
         // If the two calls overlap, the guard that was granted first can have been returned last.
         let may_be_swapped = hold.since <= previous.from && earlier != later;
-        faults.broken_assumption(hold.lock, period).filter(|_| may_be_swapped)
+        if may_be_swapped { broken_during(facts, hold.lock, period) } else { None }
     };
     let text = format!("token {later} of {} followed token {earlier}", hold.lock);
     Some(Finding::new(Rule::IncreasingTokens, period, text).of_lock(hold.lock).unless(excuse))

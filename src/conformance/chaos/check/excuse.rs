@@ -5,11 +5,14 @@
 pub enum Excuse {
     ClockJump,
     ClockSetBack,
+    ClockBehind,
+    RevertedTokens,
     UndetectedLoss,
     TotalLoss,
     PausedLeader,
     ForcedRelease,
     LongStall,
+    SlowReclaim,
     NotReclaimable,
     KeyMissingElsewhere,
     Outage,
@@ -17,6 +20,7 @@ pub enum Excuse {
     RevivedTicket,
     UndoneTooLate,
     LostRecords,
+    UnreadRecords,
     NotRecorded,
     PauseNotRead,
     ExpiringKey,
@@ -25,14 +29,17 @@ pub enum Excuse {
 }
 
 impl Excuse {
-    pub const ALL: [Self; 19] = [
+    pub const ALL: [Self; 23] = [
         Self::ClockJump,
         Self::ClockSetBack,
+        Self::ClockBehind,
+        Self::RevertedTokens,
         Self::UndetectedLoss,
         Self::TotalLoss,
         Self::PausedLeader,
         Self::ForcedRelease,
         Self::LongStall,
+        Self::SlowReclaim,
         Self::NotReclaimable,
         Self::KeyMissingElsewhere,
         Self::Outage,
@@ -40,6 +47,7 @@ impl Excuse {
         Self::RevivedTicket,
         Self::UndoneTooLate,
         Self::LostRecords,
+        Self::UnreadRecords,
         Self::NotRecorded,
         Self::PauseNotRead,
         Self::ExpiringKey,
@@ -56,6 +64,10 @@ impl Excuse {
                 guarantees("No node's wall clock jumps forward by more than the drift allowance.")
             }
             Self::ClockSetBack => guarantees("A clock that is set back delays expiry"),
+            Self::ClockBehind => {
+                guarantees("If the clock is behind, even slightly, new tokens can be")
+            }
+            Self::RevertedTokens => ("operations.md", "The servers reverted to older data"),
             Self::UndetectedLoss => guarantees("Each of these cases can allow two holders."),
             Self::TotalLoss => guarantees("A new client mistakes them for a new deployment"),
             Self::PausedLeader => {
@@ -63,6 +75,9 @@ impl Excuse {
             }
             Self::ForcedRelease => guarantees("An operator deletes a lock's key."),
             Self::LongStall => guarantees("that is shorter than half the TTL"),
+            Self::SlowReclaim => {
+                guarantees("That renewal takes several round trips, and must succeed")
+            }
             Self::NotReclaimable => {
                 guarantees("This requires that the holder [can restore its key]")
             }
@@ -76,12 +91,15 @@ impl Excuse {
                 guarantees("cannot roll back the unfinished call within one TTL")
             }
             Self::LostRecords => jobs("All nodes lose the record, or a failover promotes a server"),
+            Self::UnreadRecords => {
+                jobs("A majority of nodes lacks the record, and the other nodes")
+            }
             Self::NotRecorded => {
                 jobs("The process crashes, or loses the lock, between finishing the job")
             }
-            Self::PauseNotRead => jobs("Each running replica caches whether a job is paused."),
+            Self::PauseNotRead => jobs("a running replica restores it from its cache"),
             Self::ExpiringKey => guarantees("In these cases, a key instead expires one TTL after"),
-            Self::ReleasedClient => ("upgrading.md", "Clients of 0.1.3 keep their known faults"),
+            Self::ReleasedClient => ("upgrading.md", "can skip its work after an outage"),
             Self::OldAcl => ("backends/redis.md", "`force_release` and `resume` fail"),
         }
     }

@@ -6,7 +6,7 @@ use super::{
     super::{
         fault::{Effect, Fault},
         history::{Call, ClientId, Event, History, Micros, Outcome, SECOND, micros},
-        plan::{Recipe, Setting},
+        plan::Recipe,
     },
     Excuse,
 };
@@ -22,12 +22,12 @@ pub(in super::super) struct Span {
 }
 
 impl Span {
-    fn overlaps(&self, (from, to): Period) -> bool {
+    pub(in super::super) fn overlaps(&self, (from, to): Period) -> bool {
         self.from <= to && from <= self.to
     }
 
     /// Whether a client reported this stall, as opposed to the runner injecting it.
-    pub(super) fn is_observed(&self) -> bool {
+    pub(in super::super) fn is_observed(&self) -> bool {
         self.fault.name.is_empty()
     }
 
@@ -40,7 +40,7 @@ impl Span {
 pub(super) struct Life {
     pub(super) from: Micros,
     /// When the client first acquired a lock.
-    ready: Micros,
+    pub(super) ready: Micros,
     /// When it was killed or began to stop.
     pub(super) to: Micros,
     is_released: bool,
@@ -55,7 +55,6 @@ pub(in super::super) struct Faults {
     nodes: usize,
     quarantine: Micros,
     reconnection: Micros,
-    detects_total_loss: bool,
 }
 
 impl Faults {
@@ -68,7 +67,6 @@ impl Faults {
             nodes: profile.nodes,
             quarantine: micros(profile.quarantine),
             reconnection: micros(profile.reconnection),
-            detects_total_loss: history.plan.setting == Setting::ExistingFleet,
         };
         faults.outages = faults.spans.iter().filter_map(|span| faults.outage(span)).collect();
         faults
@@ -80,9 +78,10 @@ impl Faults {
             to += self.quarantine;
             // The quarantine needs a client to begin and end it, and a clock can prolong it.
             for later in self.spans.iter().filter(|later| later.to > span.to) {
-                let is_related = later.fault.client.is_some()
-                    || later.fault.nodes.iter().any(|node| span.fault.nodes.contains(node));
-                let resumes = if is_related { Some(later.to) } else { self.next_start(later.from) };
+                let shares_a_node =
+                    later.fault.nodes.iter().any(|node| span.fault.nodes.contains(node));
+                let resumes =
+                    if shares_a_node { Some(later.to) } else { self.next_start(later.from) };
                 if let Some(resumes) = resumes.filter(|_| later.from <= to) {
                     to = to.max(resumes + self.reconnection + self.quarantine);
                 }
@@ -117,6 +116,15 @@ impl Faults {
         self.outages.iter().filter(move |span| span.overlaps(period))
     }
 
+    /// Returns the outages in the period that affect the client.
+    pub(super) fn outages_of(
+        &self,
+        client: ClientId,
+        period: Period,
+    ) -> impl Iterator<Item = &Span> {
+        self.outages(period).filter(move |span| span.affects(client))
+    }
+
     /// Whether the client must have been able to acquire locks throughout the period.
     pub(super) fn is_calm(&self, client: ClientId, period: Period) -> bool {
         let Some(life) = self.lives.get(&client) else { return false };
@@ -124,7 +132,7 @@ impl Faults {
         let max_start = if self.is_first(life) { 70 * SECOND } else { 0 } + self.reconnection;
         life.ready.min(life.from + max_start) <= period.0
             && period.1 <= life.to
-            && !self.leave_no_quorum(self.outages(period).filter(|span| span.affects(client)))
+            && !self.leave_no_quorum(self.outages_of(client, period))
     }
 
     fn is_first(&self, life: &Life) -> bool {
@@ -137,43 +145,45 @@ impl Faults {
             || self.outages(period).any(|span| span.affects(client))
     }
 
-    pub(super) fn released(&self, clients: &[ClientId]) -> Option<Excuse> {
-        let is_released = |client| self.lives.get(client).is_some_and(|life| life.is_released);
-        clients.iter().any(is_released).then_some(Excuse::ReleasedClient)
+    /// Whether a client of 0.1.4 retried `try_run` in the period. It does that too often, and can
+    /// mistake its own attempt for another holder. `client` selects one client, or all.
+    pub(super) fn released_retries(
+        &self,
+        client: Option<ClientId>,
+        period: Period,
+    ) -> Option<Excuse> {
+        let has_retried = self.lives.iter().any(|(id, life)| {
+            life.is_released
+                && client.is_none_or(|client| client == *id)
+                && self.outages(period).any(|span| span.affects(*id))
+        });
+        has_retried.then_some(Excuse::ReleasedClient)
     }
 
-    pub(super) fn any_released(&self) -> Option<Excuse> {
-        self.lives.values().any(|life| life.is_released).then_some(Excuse::ReleasedClient)
-    }
+    /// Returns for how much of the period these faults left no quorum, if each lasted `margin` longer.
+    pub(super) fn time_without_quorum(
+        &self,
+        spans: &[&Span],
+        margin: Micros,
+        period: Period,
+    ) -> Micros {
+        let edges = spans.iter().flat_map(|span| [span.from, span.to + margin]);
+        let edges: BTreeSet<_> = edges.map(|edge| edge.clamp(period.0, period.1)).collect();
 
-    /// Returns why a lock may have been taken from its holder in the period.
-    pub(super) fn broken_assumption(&self, lock: &str, period: Period) -> Option<Excuse> {
-        // However late the command runs, it only frees the holder that it read at its start.
-        let mut freed =
-            self.during(Effect::ForcedRelease, period).filter(|span| span.from >= period.0);
-        let excuses = [
-            (freed.any(|span| span.fault.lock.as_deref() == Some(lock)), Excuse::ForcedRelease),
-            (self.any(Effect::ClockJump, period), Excuse::ClockJump),
-            (self.any(Effect::PausedLeader, period), Excuse::PausedLeader),
-            (self.any(Effect::UndetectedLoss, period), Excuse::UndetectedLoss),
-            (self.is_total_loss(period), Excuse::TotalLoss),
-        ];
-        excuses.into_iter().find_map(|(applies, excuse)| applies.then_some(excuse))
+        let mut total = 0;
+        for (from, to) in edges.iter().zip(edges.iter().skip(1)) {
+            let active = spans.iter().filter(|span| (span.from..span.to + margin).contains(from));
+            if self.leave_no_quorum(active.copied()) {
+                total += to - from;
+            }
+        }
+        total
     }
 
     /// Whether the client had acquired a lock before each loss of all data in the period.
     pub(super) fn witnessed_losses(&self, client: ClientId, period: Period) -> bool {
         let ready = self.lives.get(&client).map_or(Micros::MAX, |life| life.ready);
         self.during(Effect::Emptied, period).all(|span| ready < span.from)
-    }
-
-    /// Whether every node was emptied, and a client that had seen none of them before connected.
-    fn is_total_loss(&self, period: Period) -> bool {
-        let emptied: Vec<_> = self.during(Effect::Emptied, period).collect();
-        let nodes: BTreeSet<_> = emptied.iter().flat_map(|span| &span.fault.nodes).collect();
-        let first = emptied.iter().map(|span| span.from).min().unwrap_or_default();
-        let is_new = |life: &Life| life.ready >= first && life.from <= period.1;
-        !self.detects_total_loss && nodes.len() == self.nodes && self.lives.values().any(is_new)
     }
 }
 

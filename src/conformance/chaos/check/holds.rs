@@ -19,6 +19,8 @@ pub(in super::super) struct Hold<'a> {
     pub(super) ended: Micros,
     /// The latest promised end of the validity.
     pub(super) until: Micros,
+    /// When the guard made each promise, and the promised end.
+    promises: Vec<(Micros, Micros)>,
     /// When the holder noticed that the lock was lost.
     pub(in super::super) lost: Option<Micros>,
 }
@@ -26,6 +28,13 @@ pub(in super::super) struct Hold<'a> {
 impl Hold<'_> {
     pub(in super::super) fn client(&self) -> ClientId {
         self.id.0
+    }
+
+    /// Returns a time just before the last grant or renewal that the holder had recorded by `at`.
+    pub(super) fn confirmed_before(&self, at: Micros, ttl: Micros) -> Micros {
+        let promise = self.promises.iter().rfind(|(made, _)| *made <= at);
+        let until = promise.map_or(0, |(_, until)| *until);
+        until.saturating_sub(ttl * 11 / 10).max(self.since)
     }
 }
 
@@ -48,12 +57,14 @@ pub(in super::super) fn holds(history: &History) -> Vec<Hold<'_>> {
                 to: until,
                 ended: until,
                 until,
+                promises: vec![(at, until)],
                 lost: None,
             });
         }
         let Some(hold) = indices.get(&id).map(|index| &mut holds[*index]) else { continue };
         if let Event::Renewed { until, .. } = entry.event {
             (hold.to, hold.until) = (until, until);
+            hold.promises.push((at, until));
         } else if let Event::Ended { is_lost, .. } = entry.event {
             (hold.to, hold.ended, hold.lost) = (hold.to.min(at), at, is_lost.then_some(at));
         } else if let Event::LostAtRelease { .. } = entry.event {

@@ -9,6 +9,7 @@ use super::{
         plan::Recipe,
     },
     Excuse, Facts, Finding, Hold, Rule,
+    assumptions::broken_during,
     faults::{Period, Span},
 };
 
@@ -22,39 +23,32 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
 /// Whether the nodes that lost a record, or missed its write or its read, can have been a quorum.
 fn lost_records<'a>(
     facts: &'a Facts<'_>,
-    lock: &str,
     period: Period,
     missed: impl Iterator<Item = &'a Span>,
 ) -> Option<Excuse> {
     let faults = &facts.faults;
     let losses = || faults.during(Effect::LostRecords, period);
-    let is_lost = losses().next().is_some() && faults.leave_no_quorum(losses().chain(missed));
-    is_lost.then_some(Excuse::LostRecords).or(faults.broken_assumption(lock, period))
+    if faults.any(Effect::UndetectedLoss, period) || faults.leave_no_quorum(losses()) {
+        return Some(Excuse::LostRecords);
+    }
+    let is_unread = losses().next().is_some() && faults.leave_no_quorum(losses().chain(missed));
+    is_unread.then_some(Excuse::UnreadRecords)
 }
 
 fn repeats(facts: &Facts<'_>) -> Vec<Finding> {
     let (mut findings, mut occurrences) = (Vec::new(), BTreeMap::new());
-    // The latest success of each occurrence, and whether it is known to be recorded.
-    let mut successes: BTreeMap<(&str, u64), (&Hold<'_>, Micros, bool)> = BTreeMap::new();
+    // The latest success of each occurrence.
+    let mut successes: BTreeMap<(&str, u64), Success<'_>> = BTreeMap::new();
     for entry in facts.entries() {
         if let Event::JobStarted { hold, occurrence } = entry.event {
             let Some(hold) = facts.hold(hold) else { continue };
             occurrences.insert(hold.id, (hold, occurrence));
-            let Some((first, at, is_recorded)) = successes.remove(&(hold.lock, occurrence)) else {
+            let Some(success) = successes.remove(&(hold.lock, occurrence)) else {
                 continue;
             };
+            let first = success.hold;
             let period = (first.since, entry.at);
-            let recording = (at.saturating_sub(facts.ttl), at + SECOND);
-            let is_interrupted =
-                first.lost.is_some() || !facts.faults.is_calm(first.client(), recording);
-            let outages = |hold: &Hold<'_>, period| {
-                let client = hold.client();
-                facts.faults.outages(period).filter(move |span| span.affects(client))
-            };
-            let missed = outages(first, recording).chain(outages(hold, (hold.since, hold.from)));
-            let excuse = lost_records(facts, hold.lock, period, missed)
-                .or((!is_recorded && is_interrupted).then_some(Excuse::NotRecorded))
-                .or(facts.faults.released(&[first.client(), hold.client()]));
+            let excuse = excuse_repeat(facts, &success, hold);
             let text = format!("{:?} ran {} again after {:?} had", hold.id, hold.lock, first.id);
             findings.push(
                 Finding::new(Rule::JobRunsOnce, period, text).of_lock(hold.lock).unless(excuse),
@@ -62,10 +56,41 @@ fn repeats(facts: &Facts<'_>) -> Vec<Finding> {
         } else if let Event::JobSucceeded { hold } | Event::JobRecorded { hold } = entry.event {
             let Some((hold, occurrence)) = occurrences.get(&hold) else { continue };
             let is_recorded = matches!(entry.event, Event::JobRecorded { .. });
-            successes.insert((hold.lock, *occurrence), (hold, entry.at, is_recorded));
+            successes.insert((hold.lock, *occurrence), Success { hold, at: entry.at, is_recorded });
         }
     }
     findings
+}
+
+/// The successful end of a run.
+struct Success<'a> {
+    hold: &'a Hold<'a>,
+    at: Micros,
+    /// Whether the client reported that it had stored the record.
+    is_recorded: bool,
+}
+
+fn excuse_repeat(facts: &Facts<'_>, first: &Success<'_>, second: &Hold<'_>) -> Option<Excuse> {
+    let faults = &facts.faults;
+    let recording = (first.hold.ended.min(first.at), first.at + SECOND);
+
+    let missed_write = faults.outages_of(first.hold.client(), recording);
+    let missed_read = faults.outages_of(second.client(), (second.since, second.from));
+    let lost = lost_records(facts, (recording.0, second.from), missed_write.chain(missed_read));
+    if lost.is_some() || first.is_recorded && first.at < second.since {
+        return lost;
+    }
+
+    let is_interrupted =
+        first.hold.lost.is_some() || !faults.is_calm(first.hold.client(), recording);
+    if is_interrupted && !first.is_recorded {
+        return Some(Excuse::NotRecorded);
+    }
+    broken_during(
+        facts,
+        second.lock,
+        (first.hold.since.min(second.since), recording.1.min(second.from)),
+    )
 }
 
 /// A command of the operator.
@@ -121,9 +146,8 @@ fn extra_runs(facts: &Facts<'_>) -> Vec<Finding> {
             triggers.remove(0);
             continue;
         }
-        let excuse =
-            lost_records(facts, run.lock, (0, run.from), facts.faults.outages((0, run.from)))
-                .or(facts.faults.any_released());
+        let excuse = lost_records(facts, period, facts.faults.outages(period))
+            .or(broken_during(facts, run.lock, period));
         let text = format!("{:?} ran {} without a new trigger", run.id, run.lock);
         findings.push(
             Finding::new(Rule::TriggerRunsOnce, period, text).of_lock(run.lock).unless(excuse),
@@ -145,10 +169,8 @@ fn paused_runs(facts: &Facts<'_>) -> Vec<Finding> {
         // A replica restores a lost pause if it had time to read it first.
         let has_read = faults.is_calm(run.client(), (pause.from, paused + START_DELAY))
             && !faults.any(Effect::LostRecords, (pause.from, paused + START_DELAY));
-        let excuse = (lost_records(facts, run.lock, period, faults.outages(period))
-            .filter(|_| !has_read))
-        .map(|_| Excuse::PauseNotRead)
-        .or(faults.any_released());
+        let is_lost = lost_records(facts, period, faults.outages(period)).is_some();
+        let excuse = (is_lost && !has_read).then_some(Excuse::PauseNotRead);
         let text = format!("{:?} ran {} although it was paused", run.id, run.lock);
         let finding = Finding::new(Rule::PausedJobDoesNotRun, period, text);
         (run.from > paused + delay).then(|| finding.of_lock(run.lock).unless(excuse))

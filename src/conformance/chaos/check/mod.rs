@@ -6,6 +6,7 @@
 mod excuse;
 mod faults;
 mod holds;
+mod assumptions;
 mod exclusion;
 mod tickets;
 mod jobs;

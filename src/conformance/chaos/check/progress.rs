@@ -111,7 +111,7 @@ fn refusals(facts: &Facts<'_>) -> Vec<Finding> {
 }
 
 /// Each step delays an expiry or a scheduled time by its size, which is at most the schedule's length.
-fn set_back(facts: &Facts<'_>, until: Micros) -> Option<Excuse> {
+pub(super) fn set_back(facts: &Facts<'_>, until: Micros) -> Option<Excuse> {
     let History { plan, profile, .. } = facts.history;
     let steps = facts.faults.during(Effect::ClockSetBack, (0, until));
     let end = steps.fold(0, |end: Micros, step| end.max(step.to) + micros(plan.length));
@@ -140,9 +140,7 @@ fn vacancies(facts: &Facts<'_>) -> Vec<Finding> {
                 windows.filter(is_calm).min_by_key(|window| set_back(facts, window.1).is_some());
             let period = (vacant_since, calm.unwrap_or(first).1);
             let text = format!("{lock} had no leader since {}", seconds(vacant_since));
-            let excuse = (calm.is_none().then_some(Excuse::Outage))
-                .or(set_back(facts, period.1))
-                .or(facts.faults.any_released());
+            let excuse = (calm.is_none().then_some(Excuse::Outage)).or(set_back(facts, period.1));
             findings.push(
                 Finding::new(Rule::ElectionHasLeader, period, text).of_lock(&lock).unless(excuse),
             );

@@ -7,7 +7,8 @@ use super::{
         plan::Setting,
     },
     Excuse, Facts, Finding, Hold, Rule,
-    faults::Span,
+    assumptions::taken_from,
+    faults::{Period, Span},
 };
 
 /// Restoring a key takes several round trips, which can use up a shorter TTL on a slow network.
@@ -25,53 +26,75 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
 }
 
 fn excuse(facts: &Facts<'_>, hold: &Hold<'_>, lost: Micros) -> Option<Excuse> {
-    let (faults, profile) = (&facts.faults, &facts.history.profile);
     // Only faults since the start of the last successful renewal can have prevented the next one.
-    let last_ttl = (hold.until.min(lost).saturating_sub(facts.ttl * 11 / 10).max(hold.since), lost);
-    let stalls =
-        || faults.during(Effect::Stall, last_ttl).filter(|span| span.affects(hold.client()));
-    let delays = || stalls().chain(faults.during(Effect::Latency, last_ttl));
-    // Reconnecting counts towards a stall, and so does the time between two of them.
-    let margin = if profile.is_virtual { SECOND * 7 / 10 } else { SECOND * 3 / 2 };
-    let is_long =
-        stalls().next().is_some() && extent(delays()) + margin >= micros(profile.survivable_stall);
-    if is_long && faults.leave_no_quorum(delays()) {
-        return Some(Excuse::LongStall);
+    let recent = (hold.confirmed_before(lost, facts.ttl), lost);
+
+    if is_long_stall(facts, hold, recent) {
+        Some(Excuse::LongStall)
+    } else if is_reclaim_too_slow(facts, hold, recent) {
+        Some(Excuse::SlowReclaim)
+    } else if facts.faults.leave_no_quorum(facts.faults.during(Effect::LostLocks, recent)) {
+        Some(Excuse::NotReclaimable)
+    } else if let Some(excuse) = taken_from(facts, hold, lost) {
+        Some(excuse)
+    } else {
+        has_too_few_keys(facts, hold, recent).then_some(Excuse::KeyMissingElsewhere)
     }
-    let is_slow_after = |loss: &&Span| {
-        let slow = faults.during(Effect::Latency, (loss.from, lost));
-        faults.leave_no_quorum(slow.filter(|span| span.affects(hold.client())))
-    };
-    let is_too_slow = facts.ttl < SLOW_RECLAIM
-        && faults
-            .leave_no_quorum(faults.during(Effect::Quarantine, last_ttl).filter(is_slow_after));
-    if is_too_slow || faults.leave_no_quorum(faults.during(Effect::LostLocks, (hold.since, lost))) {
-        return Some(Excuse::NotReclaimable);
-    }
-    (faults.broken_assumption(hold.lock, (hold.since, lost)))
-        .or(may_lack_keys(facts, hold, last_ttl.0, lost).then_some(Excuse::KeyMissingElsewhere))
-        .or(faults.released(&[hold.client()]))
 }
 
-/// Returns the time from the first start to the last end.
-fn extent<'a>(spans: impl Iterator<Item = &'a Span>) -> Micros {
-    let (from, to) =
-        spans.fold((Micros::MAX, 0), |(from, to), span| (from.min(span.from), to.max(span.to)));
-    to.saturating_sub(from)
-}
-
-/// Whether a node failed while the lock may have been on a bare quorum: in the three renewal
-/// intervals after its grant, or after another fault and the expiry of the keys that it left.
-fn may_lack_keys(facts: &Facts<'_>, hold: &Hold<'_>, from: Micros, to: Micros) -> bool {
+/// Whether the validity ended after the holder had been without a quorum for half the TTL.
+fn is_long_stall(facts: &Facts<'_>, hold: &Hold<'_>, recent: Period) -> bool {
     let faults = &facts.faults;
-    let failures = faults.outages((from, to));
-    let mut failures = failures.filter(|span| !span.is_observed() && span.affects(hold.client()));
-    facts.history.profile.nodes > 1
-        && failures.any(|failure| {
-            let before = (failure.from.saturating_sub(facts.ttl * 2), to);
-            let is_other = |span: &Span| (span.from, &span.fault) != (failure.from, &failure.fault);
-            hold.from + facts.ttl > failure.from
-                || faults.outages(before).any(is_other)
-                || faults.any(Effect::Killed, before)
-        })
+    let profile = &facts.history.profile;
+
+    let stalls = faults.during(Effect::Stall, recent).filter(|span| span.affects(hold.client()));
+    let mut delays: Vec<_> = stalls.collect();
+    if delays.is_empty() || !has_expired(facts, hold, recent.1) {
+        return false;
+    }
+
+    // Reconnecting counts towards a stall, and takes longer on a slow network.
+    let margin = if profile.is_virtual { SECOND * 7 / 10 } else { SECOND * 3 / 2 };
+    delays
+        .extend(faults.during(Effect::Latency, recent).filter(|span| span.affects(hold.client())));
+    faults.time_without_quorum(&delays, margin, recent) >= micros(profile.survivable_stall)
+}
+
+/// Missing replies only end a lock together with its validity.
+fn has_expired(facts: &Facts<'_>, hold: &Hold<'_>, at: Micros) -> bool {
+    at + facts.ttl / 10 >= hold.until
+}
+
+fn is_reclaim_too_slow(facts: &Facts<'_>, hold: &Hold<'_>, recent: Period) -> bool {
+    let faults = &facts.faults;
+    let slow_losses = faults.during(Effect::Quarantine, recent).filter(|loss| {
+        let slow = faults.during(Effect::Latency, (loss.from, recent.1));
+        faults.leave_no_quorum(slow.filter(|span| span.affects(hold.client())))
+    });
+    facts.ttl < SLOW_RECLAIM && faults.leave_no_quorum(slow_losses)
+}
+
+/// Whether the nodes that failed, and those that did not have the key, leave no quorum.
+fn has_too_few_keys(facts: &Facts<'_>, hold: &Hold<'_>, recent: Period) -> bool {
+    let faults = &facts.faults;
+    let client = hold.client();
+
+    let mut failures: Vec<_> = faults.during(Effect::LostLocks, recent).collect();
+    if has_expired(facts, hold, recent.1) {
+        let stalls = faults.during(Effect::Stall, recent);
+        failures.extend(stalls.filter(|span| !span.is_observed() && span.affects(client)));
+    }
+    if facts.history.profile.nodes == 1 || failures.is_empty() {
+        return false;
+    }
+
+    // A node gets the key within three renewals after its outage.
+    let outages = faults.outages_of(client, (recent.0.saturating_sub(facts.ttl), recent.1));
+    let lacking: Vec<_> = outages.filter(|outage| may_lack_the_key(hold, outage)).collect();
+    !lacking.is_empty() && faults.leave_no_quorum(lacking.into_iter().chain(failures))
+}
+
+/// Whether the outage's nodes missed the grant, or lost the key and cannot restore it.
+fn may_lack_the_key(hold: &Hold<'_>, outage: &Span) -> bool {
+    !outage.is_observed() && (outage.from <= hold.from || outage.fault.has(Effect::LostLocks))
 }

@@ -7,6 +7,7 @@ use super::{
         plan::Setting,
     },
     Excuse, Facts, Finding, Hold, Rule,
+    assumptions::broken_during,
 };
 
 struct Ticket<'a> {
@@ -48,8 +49,7 @@ fn revival(facts: &Facts<'_>, entry: &Entry) -> Option<Finding> {
     let faults = &facts.faults;
     let may_return =
         faults.any(Effect::RevivedTickets, period) || faults.any(Effect::LostLocks, period);
-    let excuse =
-        faults.broken_assumption(lock, period).or(may_return.then_some(Excuse::RevivedTicket));
+    let excuse = broken_during(facts, lock, period).or(may_return.then_some(Excuse::RevivedTicket));
     let text = format!("a detached lock returned after {:?} had held the lock", latest.id);
     Some(Finding::new(Rule::TicketStaysEnded, period, text).of_lock(lock).unless(excuse))
 }
@@ -78,10 +78,6 @@ fn tickets<'a>(facts: &'a Facts<'a>) -> Vec<Ticket<'a>> {
 }
 
 impl Ticket<'_> {
-    fn clients(&self) -> Vec<ClientId> {
-        self.attempts.iter().map(|attempt| attempt.client).chain([self.hold.client()]).collect()
-    }
-
     /// Returns the first valid hold of the lock after the detached one.
     fn successor<'a>(&self, facts: &'a Facts<'a>) -> Option<&'a Hold<'a>> {
         let later = facts.holds.iter().skip_while(|hold| hold.id != self.hold.id).skip(1);
@@ -95,14 +91,22 @@ impl Ticket<'_> {
         let mut valid = resumed.filter(|hold| hold.until > hold.from);
         let late = valid.find(|hold| hold.id != successor.id)?;
         let (faults, period) = (&facts.faults, (self.hold.since, late.from));
-        let excuse = (faults.broken_assumption(late.lock, period))
-            .or(faults.any(Effect::RevivedTickets, period).then_some(Excuse::RevivedTicket))
-            .or(faults.released(&self.clients()));
+        let excuse = broken_during(facts, late.lock, period)
+            .or(faults.any(Effect::RevivedTickets, period).then_some(Excuse::RevivedTicket));
         let text = format!(
             "the ticket of {:?} resumed as {:?} after {:?} had held the lock",
             self.hold.id, late.id, successor.id
         );
         Some(Finding::new(Rule::TicketResumesOnce, period, text).unless(excuse))
+    }
+
+    /// Whether the quarantined nodes, and those that missed the ticket, leave no quorum.
+    fn has_lost_its_quorum(&self, facts: &Facts<'_>, at: Micros) -> bool {
+        let faults = &facts.faults;
+        let period = (self.hold.since, at);
+        let missed = faults.outages_of(self.hold.client(), (self.hold.since, self.issued));
+        faults.any(Effect::Quarantine, period)
+            && faults.leave_no_quorum(faults.during(Effect::Quarantine, period).chain(missed))
     }
 
     /// Finds a `Gone`, or another client's grant, while the ticket was unused and had not expired.
@@ -128,16 +132,17 @@ impl Ticket<'_> {
             attempt
                 .end
                 .is_some_and(|end| *end.1 != Outcome::Gone || end.0 > attempt.from + facts.ttl / 2)
-                && faults.is_disturbed(attempt.client, (attempt.from, end))
+                && !faults.is_calm(attempt.client, (attempt.from, end))
         };
+        let is_rejected =
+            attempts().any(|one| matches!(one.end, Some((_, Outcome::Rejected(_), _))));
         let excuses = [
-            (faults.any(Effect::Quarantine, period), Excuse::Quarantine),
+            (self.has_lost_its_quorum(facts, end), Excuse::Quarantine),
             (attempts().any(has_failed), Excuse::UndoneTooLate),
-            (facts.history.plan.setting == Setting::OldAcl, Excuse::OldAcl),
+            (facts.history.plan.setting == Setting::OldAcl && is_rejected, Excuse::OldAcl),
         ];
-        let excuse = (faults.broken_assumption(self.hold.lock, period))
-            .or(excuses.into_iter().find_map(|(applies, excuse)| applies.then_some(excuse)))
-            .or(faults.released(&self.clients()));
+        let excuse = broken_during(facts, self.hold.lock, period)
+            .or(excuses.into_iter().find_map(|(applies, excuse)| applies.then_some(excuse)));
         let text = format!("the unused ticket of {:?} ended before its time", self.hold.id);
         Some(Finding::new(Rule::TicketSurvives, period, text).unless(excuse))
     }

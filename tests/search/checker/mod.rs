@@ -1,5 +1,7 @@
 //! Each rule must reject a small history, and each excuse must be no wider than its sentence.
 
+mod excuses;
+
 use std::{collections::BTreeSet, fs, path::Path};
 
 use quorumlock::conformance::chaos::{
@@ -140,7 +142,7 @@ fn readers_and_permits_overlap_only_as_allowed() {
 #[test]
 fn token_must_increase_even_after_a_quarantine() {
     let first = script(1).grant_as(1_000, A, "x", Mode::Exclusive, Some(5));
-    let first = first.fault((12_000, 13_000), &[0], &[Quarantine, Emptied]);
+    let first = first.fault((12_000, 13_000), &[0], &[Quarantine, LostRecords, Emptied]);
     let next = |token| first.clone().grant_as(30_000, B, "x", Mode::Exclusive, Some(token));
     next(6).violates(&[]);
     next(5).violates(&[Rule::IncreasingTokens]);
@@ -315,6 +317,7 @@ fn slow_network_excuses_a_failed_reclaim_only_with_a_short_ttl() {
     let slow = |script: &Script| script.clone().fault((1_500, 4_000), &[0], &[Latency]);
     slow(&lost).violates(&[Rule::HolderSurvives]);
     lost.0.plan.ttl /= 5;
+    lost = lost.at(1_000, 1, Event::Renewed { hold: A, until: 3_000_000 });
     lost.violates(&[Rule::HolderSurvives]);
     slow(&lost).violates(&[]);
     lost.fault((1_100, 1_200), &[0], &[Latency]).violates(&[Rule::HolderSurvives]);

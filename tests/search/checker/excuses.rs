@@ -1,0 +1,114 @@
+//! Pairs of histories on both sides of an excuse's limit.
+
+use quorumlock::conformance::chaos::{
+    Call, Effect::*, Event, Fault, Mode, Outcome, Rule, Summary, is_starved,
+};
+
+use super::{A, B, C, Script, script};
+
+/// Grants a lock at 1 s, and renews it every 3 s until `last_ms`.
+fn renewed_until(nodes: usize, last_ms: u64) -> Script {
+    let mut held = script(nodes).grant(1_000, A);
+    for ms in (4_000..=last_ms).step_by(3_000) {
+        held = held.at(ms, 1, Event::Renewed { hold: A, until: (ms + 9_900) * 1_000 });
+    }
+    held
+}
+
+#[test]
+fn released_client_is_excused_only_for_its_known_faults() {
+    let mixed = script(1).at(0, 3, Event::Started { is_released: true });
+    mixed.clone().grant(1_000, A).grant(2_000, (3, 0)).violates(&[Rule::Exclusion]);
+    mixed.clone().grant(1_000, (3, 0)).end(2_000, (3, 0), true).violates(&[Rule::HolderSurvives]);
+
+    let skipped = mixed.returned(2_000, 3, Call::TryRunAlone, Outcome::Contended);
+    skipped.violates(&[Rule::WorkIsNotSkipped]);
+    skipped.fault((1_000, 1_500), &[0], &[Stall]).violates(&[]);
+}
+
+#[test]
+fn restart_of_one_node_excuses_a_loss_only_on_a_bare_quorum() {
+    let restart = [Stall, Quarantine, LostLocks];
+    let lost = renewed_until(5, 7_000).fault((7_500, 7_900), &[0], &restart).end(8_000, A, true);
+    lost.violates(&[Rule::HolderSurvives]);
+    lost.fault((500, 600), &[1, 2], &[Quarantine]).violates(&[]);
+}
+
+#[test]
+fn separate_resets_are_no_long_stall() {
+    let expired = script(1).grant(1_000, A).end(10_900, A, true);
+    let resets = expired.clone().fault((2_000, 2_001), &[0], &[Stall]);
+    resets.fault((9_500, 9_501), &[0], &[Stall]).violates(&[Rule::HolderSurvives]);
+    expired.fault((2_000, 9_501), &[0], &[Stall]).violates(&[]);
+}
+
+#[test]
+fn stall_excuses_no_loss_before_the_validity_ends() {
+    let stalled = script(1).grant(1_000, A).fault((1_500, 7_500), &[0], &[Stall]);
+    stalled.end(8_000, A, true).violates(&[Rule::HolderSurvives]);
+}
+
+#[test]
+fn renewal_ends_the_excuse_of_a_broken_assumption() {
+    let held = renewed_until(1, 34_000);
+    let cases = [
+        (held.clone().grant(36_000, B), Rule::Exclusion),
+        (held.end(36_000, A, true), Rule::HolderSurvives),
+    ];
+    for (history, rule) in cases {
+        for effect in [ClockJump, UndetectedLoss, PausedLeader, ForcedRelease] {
+            history.clone().fault((30_000, 30_001), &[0], &[effect]).violates(&[rule]);
+            history.clone().fault((35_000, 35_001), &[0], &[effect]).violates(&[]);
+        }
+    }
+}
+
+#[test]
+fn stale_token_needs_a_loss_since_the_previous_token() {
+    let first = script(3).grant_as(50_000, A, "x", Mode::Exclusive, Some(5));
+    let stale = first.grant_as(62_000, B, "x", Mode::Exclusive, Some(5));
+    for effect in [ClockJump, ClockSetBack, UndetectedLoss] {
+        let effects = [Quarantine, LostRecords, effect];
+        stale.clone().fault((1_000, 2_000), &[0], &effects).violates(&[Rule::IncreasingTokens]);
+        stale.clone().fault((51_000, 51_001), &[0], &effects).violates(&[]);
+    }
+}
+
+#[test]
+fn freed_lock_does_not_excuse_the_repeat_of_a_recorded_job() {
+    let recorded = script(1).job(1_000, A, "x").at(1_002, 1, Event::JobRecorded { hold: A });
+    let freed = recorded.fault((5_000, 5_001), &[], &[ForcedRelease]);
+    freed.job(9_000, B, "x").violates(&[Rule::JobRunsOnce]);
+}
+
+#[test]
+fn stalls_without_a_fault_make_a_schedule_inconclusive() {
+    let stall = || Event::Stalled { since: 1_000_000 };
+    let one = script(1).at(6_000, 1, stall()).at(6_000, 1, stall()).at(10_000, 0, Event::Healed);
+    assert!(!is_starved(&one.0));
+
+    let two = one.at(6_000, 2, stall());
+    assert!(is_starved(&two.0));
+
+    let name = "client pause".to_owned();
+    let fault = Fault { name, effects: vec![Stall], nodes: vec![0], client: Some(2), lock: None };
+    assert!(!is_starved(&two.at(1_000, 0, Event::FaultBegan { id: (0, 0), fault }).0));
+}
+
+#[test]
+fn summary_counts_rivals_kills_and_the_recovery() {
+    let lock = "x".to_owned();
+    let mode = Mode::Exclusive;
+    let waited = Event::Granted { hold: B, lock, mode, token: None, since: 0, until: 3_000_000 };
+    let history = (script(1).grant(1_000, A).end(2_000, A, false).at(2_000, 2, waited))
+        .grant(4_000, C)
+        .fault((5_000, 5_000), &[], &[Killed])
+        .at(6_000, 0, Event::Healed)
+        .probe(7_000, 1, true)
+        .probe(8_000, 2, true)
+        .probe(9_000, 1, true);
+
+    let summary = Summary::new(&history.0, &[], &[]);
+    assert_eq!((summary.contended_grants, summary.kills), (1, 1));
+    assert_eq!(summary.longest_recovery, 2_000_000);
+}

@@ -22,6 +22,8 @@
 mod linux {
     #[path = "../support/mod.rs"]
     pub(crate) mod support;
+    #[path = "../search/planting.rs"]
+    pub(crate) mod planting;
 
     pub(crate) mod worker;
     pub(crate) mod processes;

@@ -12,6 +12,7 @@ use std::{
 use quorumlock::conformance::chaos::{self, Call, Event, Finding, History, Outcome, Summary};
 
 use crate::{
+    planting::Rates,
     results::Results,
     settings::{self, Settings},
 };
@@ -42,8 +43,14 @@ impl<'a> Report<'a> {
         Ok(Self { settings, directory, results: Mutex::default(), failures: Mutex::default() })
     }
 
-    /// Checks the history of a schedule that could have drawn `faults`.
-    pub(crate) fn check(&self, history: &History, faults: &[&str], source: Source<'_>) -> Summary {
+    /// Checks the history of a schedule that could have drawn `faults`. Returns `None` if the
+    /// schedule is inconclusive.
+    pub(crate) fn check(
+        &self,
+        history: &History,
+        faults: &[&str],
+        source: Source<'_>,
+    ) -> Option<Summary> {
         let findings = chaos::check(history);
         let mut summary = Summary::new(history, faults, &findings);
         let mut details = describe(history, &findings);
@@ -60,9 +67,22 @@ impl<'a> Report<'a> {
             let title =
                 format!("{name}, seed {seed}, setting {setting:?}: {violations} violations");
             self.fail(title, &details);
+        } else if chaos::is_starved(history) {
+            let History { profile, plan, .. } = history;
+            println!(
+                "{}, seed {}: inconclusive; the clients were starved of CPU",
+                profile.name, plan.seed
+            );
+            return None;
         }
-        self.results.lock().unwrap().add_schedule(history, &summary);
-        summary
+
+        let mut planted = Rates::default();
+        if self.settings.writes_results {
+            // Simulated schedules are plentiful.
+            planted = Rates::measure(history, if history.profile.is_virtual { 1 } else { 30 });
+        }
+        self.results.lock().unwrap().add_schedule(history, &summary, &planted);
+        Some(summary)
     }
 
     /// Includes the summary of a search that kept no histories.
@@ -71,7 +91,7 @@ impl<'a> Report<'a> {
             let title = format!("{name}: {} violations", summary.violations);
             self.fail(title, "  Only the summary of that search was saved.");
         }
-        self.results.lock().unwrap().add(name, summary);
+        self.results.lock().unwrap().add(name, summary, &Rates::default());
     }
 
     pub(crate) fn fail(&self, title: String, details: &str) {
@@ -104,19 +124,22 @@ impl<'a> Report<'a> {
         let results = self.results.into_inner().unwrap();
         let failures = self.failures.into_inner().unwrap();
         for (name, total) in &results.totals {
-            println!("{name}: {total}");
+            println!("{name}: {}", total.summary);
         }
         for title in &failures {
             println!("FAILED {title}");
         }
+        if results.totals.is_empty() && failures.is_empty() {
+            return Err("no schedule was conclusive".to_owned());
+        }
         if self.settings.writes_results {
-            results.publish()?;
+            results.publish(&failures)?;
         }
         Ok(if failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
     }
 }
 
-/// Returns why a schedule has tested nothing. The checker would excuse a released client that never works.
+/// Returns why a schedule has tested nothing.
 fn emptiness(history: &History, summary: &Summary) -> Option<&'static str> {
     let clients_with = |matches: fn(&Event) -> bool| -> BTreeSet<_> {
         history.entries.iter().filter(|one| matches(&one.event)).map(|one| one.client).collect()

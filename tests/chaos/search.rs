@@ -28,6 +28,8 @@ const SLICE_LENGTH: Duration = Duration::from_secs(25);
 const LONG_SEARCH: Duration = Duration::from_secs(30 * 60);
 /// Ends even a search that continues after failures, because its servers may never start.
 const MAX_PANICS: u32 = 3;
+/// How often a schedule runs while its clients are starved of CPU.
+const MAX_ATTEMPTS: u32 = 3;
 
 pub(crate) fn run(settings: &Settings, report: &Report<'_>) -> Result<(), String> {
     settings.deployments.iter().try_for_each(|kind| check_fault_names(*kind, settings))?;
@@ -74,11 +76,17 @@ fn search(kind: Kind, mut seed: u64, settings: &Settings, report: &Report<'_>) {
         let (plan, repeat) = (plan(kind, seed, settings), settings.repeat(name, seed));
         println!("{name}: starting seed {seed} with setting {:?}", plan.setting);
         let schedule = || {
-            let (history, faults) = run_schedule(kind, &plan, settings);
-            report.check(&history, &faults, Source::Run { repeat: &repeat })
+            (0..MAX_ATTEMPTS).find_map(|_| {
+                let (history, faults) = run_schedule(kind, &plan, settings);
+                report.check(&history, &faults, Source::Run { repeat: &repeat })
+            })
         };
         match catch_unwind(AssertUnwindSafe(schedule)) {
-            Ok(summary) => total.add(&summary),
+            Ok(Some(summary)) => total.add(&summary),
+            Ok(None) => {
+                let title = format!("{name}, seed {seed}: inconclusive {MAX_ATTEMPTS} times");
+                return report.fail(title, "  Use an idle machine, or fewer deployments.");
+            }
             Err(panic) => {
                 panics += 1;
                 let message = panic.downcast_ref::<String>().map(String::as_str);

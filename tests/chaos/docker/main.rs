@@ -38,7 +38,10 @@ use std::{
 };
 
 use quorumlock::conformance::chaos::{self, History, Plan, Profile, Recipe};
-use tokio::{runtime, signal::ctrl_c};
+use tokio::{
+    runtime,
+    signal::unix::{SignalKind, signal},
+};
 
 use self::{
     processes::Processes,
@@ -73,7 +76,7 @@ fn main() -> ExitCode {
     verdict::print(&history, &findings, &path)
 }
 
-/// Returns `None` after Ctrl-C. The clients and the containers end when they are dropped.
+/// Returns `None` after SIGINT or SIGTERM. The clients and the containers end when they are dropped.
 fn run(plan: &Plan) -> Option<History> {
     let schedule = async {
         println!(
@@ -91,10 +94,12 @@ fn run(plan: &Plan) -> Option<History> {
 
     let runtime = runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
+        let mut interrupt = signal(SignalKind::interrupt()).unwrap();
+        let mut terminate = signal(SignalKind::terminate()).unwrap();
         tokio::select! {
-            // Installs the handler before the first container starts.
             biased;
-            _ = ctrl_c() => None,
+            _ = interrupt.recv() => None,
+            _ = terminate.recv() => None,
             history = Box::pin(schedule) => Some(history),
         }
     })

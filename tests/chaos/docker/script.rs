@@ -107,7 +107,7 @@ impl<'a> Script<'a> {
 
     fn kill(&self, nodes: &[usize]) {
         self.print(&format!("  kill {}, and restart without data", list(nodes)));
-        let _fault = self.stage.named("kill").begin(nodes, &[Stall, Quarantine, LostRecords]);
+        let _fault = self.stage.named("crash").begin(nodes, &[Stall, Quarantine, LostRecords]);
 
         // One after the other, the restarts could outlast the lock.
         std::thread::scope(|scope| {

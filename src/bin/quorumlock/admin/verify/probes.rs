@@ -14,10 +14,12 @@ pub(super) struct Outage {
 }
 
 impl Outage {
-    /// Omits the start of the error, which only names a scratch lock.
+    /// Omits the start of the error, which only names a scratch lock, and its advice to call a method.
     pub(super) fn new(since: Duration, error: &str) -> Self {
         let parts = error.strip_prefix("cannot acquire ").and_then(|rest| rest.split_once("\": "));
-        Self { since, cause: parts.map_or(error, |(_, cause)| cause).to_owned() }
+        let cause = parts.map_or(error, |(_, cause)| cause);
+        let cause = cause.split_once("; call ").map_or(cause, |(cause, _)| cause);
+        Self { since, cause: cause.to_owned() }
     }
 }
 
@@ -117,7 +119,12 @@ mod tests {
         let mut probes = Probes::default();
         probes.record(0, MS(10)..MS(11), Some("first".into()), MS(10));
         probes.record(1, MS(20)..MS(22), None, MS(10));
-        probes.record(0, MS(30)..MS(31), Some(r#"cannot acquire "a:b": latest"#.into()), MS(10));
+        probes.record(
+            0,
+            MS(30)..MS(31),
+            Some(r#"cannot acquire "a:b": latest; call x()"#.into()),
+            MS(10),
+        );
         let outage = Outage { since: MS(10), cause: "latest".into() };
         assert_eq!(probes.current_outage(MS(35)), Some(outage));
         assert_eq!(probes.longest_outage(MS(35)), MS(25));

@@ -80,7 +80,7 @@ impl Report<'_> {
         let omitted = events.len().saturating_sub(limit);
         let mut lines = Vec::new();
         if omitted > 0 {
-            lines.push(format!("{omitted} earlier events were printed during the test"));
+            lines.push(format!("earlier events, printed during the test: {omitted}"));
         }
         lines.extend(events.iter().skip(omitted).map(Event::to_string));
 
@@ -102,7 +102,10 @@ impl Report<'_> {
 
     fn explain(&self, violation: &Finding) -> Vec<Row> {
         let at = Duration::from_micros(violation.to);
-        let previous = self.seen.events.iter().rfind(|event| event.at <= at);
+        let earlier = self.seen.events.iter().filter(|event| event.at <= at);
+        // The latest event, unless one has shown that new clients reach another master.
+        let previous =
+            earlier.max_by_key(|event| self.seen.suspects_two_masters && event.node.is_none());
 
         let mut rows = vec![
             ("first violation", format!("{}: {}", seconds(at), diagnosis::describe(violation))),

@@ -83,6 +83,7 @@ fn search(kind: Kind, mut seed: u64, settings: &Settings, report: &Report<'_>) {
         };
         match catch_unwind(AssertUnwindSafe(schedule)) {
             Ok(Some(summary)) => total.add(&summary),
+            Ok(None) if total.schedules > 0 || started.elapsed() < duration => {}
             Ok(None) => {
                 let title = format!("{name}, seed {seed}: inconclusive {MAX_ATTEMPTS} times");
                 return report.fail(title, "  Use an idle machine, or fewer deployments.");

@@ -1,9 +1,9 @@
 //! Measures how hard a schedule has tested the locks, and how quickly they recovered.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    check::holds,
+    check::{Faults, holds},
     fault::Effect,
     history::{Call, Event, History, Micros, Outcome},
     plan::Recipe,
@@ -37,13 +37,17 @@ pub(super) fn contended_grants(history: &History) -> u64 {
     count
 }
 
-/// Counts the servers and clients that were killed. The faults that kill servers are named "crash".
+/// Counts the clients that were killed, and the nodes of the faults that are named "crash".
 pub(super) fn kills(history: &History) -> u64 {
     let mut count = 0;
-    for entry in &history.entries {
-        let Event::FaultBegan { fault, .. } = &entry.event else { continue };
-        if fault.has(Effect::Killed) || fault.name.ends_with("crash") {
-            count += fault.nodes.len().max(1);
+    let mut crashed_until = 0;
+    for span in Faults::new(history).spans {
+        if span.fault.has(Effect::Killed) {
+            count += 1;
+        } else if span.fault.name.ends_with("crash") && span.from >= crashed_until {
+            // A span within a crash is one of its consequences, such as an election.
+            crashed_until = span.to;
+            count += span.fault.nodes.len().max(1);
         }
     }
     count.try_into().unwrap_or_default()
@@ -54,14 +58,19 @@ pub(super) fn recovery_time(history: &History) -> Micros {
     let mut entries = history.entries.iter().skip_while(|entry| entry.event != Event::Healed);
     let Some(healed) = entries.next() else { return 0 };
 
-    let mut first_grants = BTreeMap::new();
+    let mut recovered = BTreeSet::new();
+    let mut longest = 0;
     for entry in entries {
-        if let Event::Returned {
-            call: Call::Acquire(Recipe::Probe), outcome: Outcome::Ok, ..
-        } = entry.event
-        {
-            first_grants.entry(entry.client).or_insert(entry.at - healed.at);
+        let Event::Returned { call: Call::Acquire(Recipe::Probe), outcome, .. } = &entry.event
+        else {
+            continue;
+        };
+        if !recovered.contains(&entry.client) {
+            longest = entry.at - healed.at;
+        }
+        if *outcome == Outcome::Ok {
+            recovered.insert(entry.client);
         }
     }
-    first_grants.into_values().max().unwrap_or_default()
+    longest
 }

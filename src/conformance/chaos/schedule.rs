@@ -50,7 +50,7 @@ pub trait Deployment {
     }
 }
 
-pub(super) const PAUSE: &str = "client pause";
+const PAUSE: &str = "client pause";
 const KILL: &str = "client kill";
 const RESTART: &str = "client restart";
 const FREE: &str = "free";

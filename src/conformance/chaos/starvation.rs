@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use super::{
     check::Faults,
+    fault::Effect,
     history::{History, Micros, SECOND},
-    schedule::PAUSE,
 };
 
 const SAMPLE_INTERVAL: Micros = SECOND / 10;
@@ -17,10 +17,13 @@ pub fn is_starved(history: &History) -> bool {
     // Two detectors can report the same stall.
     let mut samples = BTreeSet::new();
     for stall in spans.iter().filter(|span| span.is_observed()) {
-        let is_injected = spans.iter().any(|pause| {
-            pause.fault.name == PAUSE
-                && pause.fault.client == stall.fault.client
-                && pause.overlaps((stall.from, stall.to))
+        // A fault can pause the client or block its thread, and then excuses as much as the stall.
+        let is_injected = spans.iter().any(|span| {
+            !span.is_observed()
+                && span.fault.has(Effect::Stall)
+                && span.fault.nodes.len() == history.profile.nodes
+                && [None, stall.fault.client].contains(&span.fault.client)
+                && span.overlaps((stall.from, stall.to))
         });
         if !is_injected {
             let times = stall.from / SAMPLE_INTERVAL..stall.to / SAMPLE_INTERVAL;

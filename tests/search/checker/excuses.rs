@@ -35,6 +35,26 @@ fn restart_of_one_node_excuses_a_loss_only_on_a_bare_quorum() {
 }
 
 #[test]
+fn vote_of_a_killed_rival_can_leave_a_bare_quorum() {
+    let lost =
+        script(3).grant(1_000, A).fault((2_000, 20_000), &[0], &[Stall]).end(10_900, A, true);
+    lost.violates(&[Rule::HolderSurvives]);
+
+    let name = "client kill".to_owned();
+    let fault = Fault { name, effects: vec![Killed], nodes: vec![], client: Some(2), lock: None };
+    lost.at(500, 0, Event::FaultBegan { id: (0, 99), fault }).violates(&[]);
+}
+
+#[test]
+fn rolling_restart_excuses_no_repeated_job() {
+    let mut twice = script(3).job(1_000, A, "x").job(90_000, B, "x");
+    for (node, ms) in [(0, 10_000), (1, 40_000), (2, 70_000)] {
+        twice = twice.fault((ms, ms + 500), &[node], &[Stall, Quarantine, LostRecords]);
+    }
+    twice.violates(&[Rule::JobRunsOnce]);
+}
+
+#[test]
 fn separate_resets_are_no_long_stall() {
     let expired = script(1).grant(1_000, A).end(10_900, A, true);
     let resets = expired.clone().fault((2_000, 2_001), &[0], &[Stall]);
@@ -65,7 +85,7 @@ fn renewal_ends_the_excuse_of_a_broken_assumption() {
 
 #[test]
 fn stale_token_needs_a_loss_since_the_previous_token() {
-    let first = script(3).grant_as(50_000, A, "x", Mode::Exclusive, Some(5));
+    let first = script(1).grant_as(50_000, A, "x", Mode::Exclusive, Some(5));
     let stale = first.grant_as(62_000, B, "x", Mode::Exclusive, Some(5));
     for effect in [ClockJump, ClockSetBack, UndetectedLoss] {
         let effects = [Quarantine, LostRecords, effect];

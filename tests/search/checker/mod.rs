@@ -175,11 +175,11 @@ fn ticket_resumes_once_and_lasts_until_a_quarantine() {
 }
 
 #[test]
-fn job_repeats_only_if_a_quorum_may_have_lost_its_record() {
+fn job_repeats_only_if_all_nodes_may_have_lost_its_record() {
     let twice = script(3).job(1_000, A, "x").job(50_000, B, "x");
     twice.violates(&[Rule::JobRunsOnce]);
-    twice.clone().fault((20_000, 20_001), &[0], &[LostRecords]).violates(&[Rule::JobRunsOnce]);
-    twice.clone().fault((20_000, 20_001), &[0, 1], &[LostRecords]).violates(&[]);
+    twice.clone().fault((20_000, 20_001), &[0, 1], &[LostRecords]).violates(&[Rule::JobRunsOnce]);
+    twice.clone().fault((20_000, 20_001), &[0, 1, 2], &[LostRecords]).violates(&[]);
     let interrupted = twice.fault((1_001, 15_000), &[0, 1], &[Stall]);
     interrupted.violates(&[]);
     interrupted.at(1_002, 1, Event::JobRecorded { hold: A }).violates(&[Rule::JobRunsOnce]);

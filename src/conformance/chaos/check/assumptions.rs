@@ -1,7 +1,5 @@
 //! Finds the faults that break an assumption of mutual exclusion.
 
-use std::collections::BTreeSet;
-
 use super::{
     super::{fault::Effect, history::Micros, plan::Setting},
     Excuse, Facts, Hold,
@@ -42,7 +40,9 @@ fn is_freed(facts: &Facts<'_>, lock: &str, since: Micros, recent: Period) -> boo
     let faults = &facts.faults;
     faults.during(Effect::ForcedRelease, (since, recent.1)).any(|command| {
         // A stall can delay the request beyond the end of the command.
-        let delays = faults.outages((command.from, command.to));
+        let period = (command.from, command.to);
+        let delays =
+            faults.during(Effect::Stall, period).chain(faults.during(Effect::Latency, period));
         let end = delays.map(|delay| delay.to).fold(command.to, Ord::max);
 
         // However late the request runs, it only frees the holder that the command read at its start.
@@ -53,11 +53,10 @@ fn is_freed(facts: &Facts<'_>, lock: &str, since: Micros, recent: Period) -> boo
 /// Whether every node was emptied, and a client that had seen none of them before connected.
 fn is_total_loss(facts: &Facts<'_>, period: Period) -> bool {
     let emptied: Vec<_> = facts.faults.during(Effect::Emptied, period).collect();
-    let nodes: BTreeSet<_> = emptied.iter().flat_map(|span| &span.fault.nodes).collect();
     let first = emptied.iter().map(|span| span.from).min().unwrap_or_default();
     let is_new = |life: &Life| life.ready >= first && life.from <= period.1;
 
     facts.history.plan.setting != Setting::ExistingFleet
-        && nodes.len() == facts.history.profile.nodes
+        && facts.faults.cover_all_nodes(emptied.into_iter())
         && facts.faults.lives.values().any(is_new)
 }

@@ -92,7 +92,8 @@ fn leftovers(facts: &Facts<'_>, at: Micros, locks: &[String]) -> Option<Finding>
     };
     let effects = [Effect::Killed, Effect::Reordering, Effect::LostLocks];
     // Real servers can execute an abandoned request late, or give a dead holder's lease another TTL.
-    let is_delayed = !facts.history.profile.is_virtual && faults.any(Effect::Stall, recent);
+    let is_delayed = !facts.history.profile.is_virtual
+        && faults.leave_no_quorum(faults.during(Effect::Stall, recent));
     let may_remain = is_delayed
         || effects.into_iter().any(|effect| faults.any(effect, recent))
         || facts.entries().any(has_given_up);

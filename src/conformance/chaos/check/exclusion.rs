@@ -9,6 +9,7 @@ use super::{
     },
     Excuse, Facts, Finding, Hold, Rule,
     assumptions::{broken_during, taken_from},
+    faults::Period,
 };
 
 pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
@@ -97,7 +98,7 @@ fn stale_token(facts: &Facts<'_>, previous: &Hold<'_>, hold: &Hold<'_>) -> Optio
     let may_be_behind = steps.into_iter().any(|step| faults.any(step, (0, hold.from)));
     let excuse = if faults.any(Effect::UndetectedLoss, period) {
         Some(Excuse::RevertedTokens)
-    } else if may_be_behind && faults.any(Effect::LostRecords, period) {
+    } else if may_be_behind && is_token_lost(facts, previous, period) {
         Some(Excuse::ClockBehind)
     } else {
         // If the two calls overlap, the guard that was granted first can have been returned last.
@@ -106,4 +107,12 @@ fn stale_token(facts: &Facts<'_>, previous: &Hold<'_>, hold: &Hold<'_>) -> Optio
     };
     let text = format!("token {later} of {} followed token {earlier}", hold.lock);
     Some(Finding::new(Rule::IncreasingTokens, period, text).of_lock(hold.lock).unless(excuse))
+}
+
+/// Whether the nodes that lost the token, and those that missed it, leave no quorum.
+fn is_token_lost(facts: &Facts<'_>, hold: &Hold<'_>, period: Period) -> bool {
+    let faults = &facts.faults;
+    let missed = faults.absences(hold.client(), (hold.since, hold.from));
+    faults.any(Effect::LostRecords, period)
+        && faults.leave_no_quorum(faults.during(Effect::LostRecords, period).chain(missed))
 }

@@ -97,7 +97,7 @@ impl Excuse {
             Self::NotRecorded => {
                 jobs("The process crashes, or loses the lock, between finishing the job")
             }
-            Self::PauseNotRead => jobs("a running replica restores it from its cache"),
+            Self::PauseNotRead => jobs("A pause that no running replica has read yet is lost."),
             Self::ExpiringKey => guarantees("In these cases, a key instead expires one TTL after"),
             Self::ReleasedClient => ("upgrading.md", "can skip its work after an outage"),
             Self::OldAcl => ("backends/redis.md", "`force_release` and `resume` fail"),

@@ -11,6 +11,8 @@ use super::{
     Excuse,
 };
 
+const MIN_RECONNECTION: Micros = SECOND / 2;
+
 /// The start and the end of a period, both inclusive.
 pub(super) type Period = (Micros, Micros);
 
@@ -24,6 +26,14 @@ pub(in super::super) struct Span {
 impl Span {
     pub(in super::super) fn overlaps(&self, (from, to): Period) -> bool {
         self.from <= to && from <= self.to
+    }
+
+    /// Returns the end of the fault and of the reconnection, whose backoff grows up to `limit`.
+    pub(super) fn reconnected(&self, limit: Micros) -> Micros {
+        if self.is_observed() {
+            return self.to;
+        }
+        self.to + (self.to - self.from + MIN_RECONNECTION).min(limit)
     }
 
     /// Whether a client reported this stall, as opposed to the runner injecting it.
@@ -112,17 +122,34 @@ impl Faults {
         nodes.len() >= self.nodes - self.nodes / 2
     }
 
+    pub(super) fn cover_all_nodes<'a>(&self, spans: impl Iterator<Item = &'a Span>) -> bool {
+        spans.flat_map(|span| &span.fault.nodes).collect::<BTreeSet<_>>().len() == self.nodes
+    }
+
     pub(super) fn outages(&self, period: Period) -> impl Iterator<Item = &Span> {
         self.outages.iter().filter(move |span| span.overlaps(period))
     }
 
-    /// Returns the outages in the period that affect the client.
-    pub(super) fn outages_of(
-        &self,
-        client: ClientId,
-        period: Period,
-    ) -> impl Iterator<Item = &Span> {
-        self.outages(period).filter(move |span| span.affects(client))
+    /// Returns the faults that can have delayed or failed a request of the client in the period.
+    pub(super) fn delays(&self, client: ClientId, period: Period) -> impl Iterator<Item = &Span> {
+        self.spans.iter().filter(move |span| {
+            (span.fault.has(Effect::Stall) || span.fault.has(Effect::Latency))
+                && span.affects(client)
+                && span.from <= period.1
+                && period.0 <= span.reconnected(self.reconnection)
+        })
+    }
+
+    /// Returns those faults, and the quarantines. Their nodes can have missed a write of the client.
+    pub(super) fn absences(&self, client: ClientId, period: Period) -> impl Iterator<Item = &Span> {
+        let quarantines = self.outages(period).filter(|span| span.fault.has(Effect::Quarantine));
+        self.delays(client, period).chain(quarantines)
+    }
+
+    /// Whether another client can have left its votes on a minority of the nodes in the period.
+    pub(super) fn has_stray_votes(&self, client: ClientId, period: Period) -> bool {
+        let faults = self.during(Effect::Killed, period).chain(self.during(Effect::Stall, period));
+        faults.filter(|span| !span.is_observed()).any(|span| !span.affects(client))
     }
 
     /// Whether the client must have been able to acquire locks throughout the period.
@@ -132,7 +159,7 @@ impl Faults {
         let max_start = if self.is_first(life) { 70 * SECOND } else { 0 } + self.reconnection;
         life.ready.min(life.from + max_start) <= period.0
             && period.1 <= life.to
-            && !self.leave_no_quorum(self.outages_of(client, period))
+            && !self.leave_no_quorum(self.outages(period).filter(|span| span.affects(client)))
     }
 
     fn is_first(&self, life: &Life) -> bool {
@@ -154,25 +181,28 @@ impl Faults {
     ) -> Option<Excuse> {
         let has_retried = self.lives.iter().any(|(id, life)| {
             life.is_released
+                && life.from <= period.1
+                && period.0 <= life.to
                 && client.is_none_or(|client| client == *id)
                 && self.outages(period).any(|span| span.affects(*id))
         });
         has_retried.then_some(Excuse::ReleasedClient)
     }
 
-    /// Returns for how much of the period these faults left no quorum, if each lasted `margin` longer.
+    /// Returns for how much of the period these faults left no quorum, with reconnections of up to `margin`.
     pub(super) fn time_without_quorum(
         &self,
         spans: &[&Span],
         margin: Micros,
         period: Period,
     ) -> Micros {
-        let edges = spans.iter().flat_map(|span| [span.from, span.to + margin]);
+        let edges = spans.iter().flat_map(|span| [span.from, span.reconnected(margin)]);
         let edges: BTreeSet<_> = edges.map(|edge| edge.clamp(period.0, period.1)).collect();
 
         let mut total = 0;
         for (from, to) in edges.iter().zip(edges.iter().skip(1)) {
-            let active = spans.iter().filter(|span| (span.from..span.to + margin).contains(from));
+            let active =
+                spans.iter().filter(|span| (span.from..span.reconnected(margin)).contains(from));
             if self.leave_no_quorum(active.copied()) {
                 total += to - from;
             }

@@ -20,19 +20,32 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
     [repeats(facts), extra_runs(facts), paused_runs(facts)].concat()
 }
 
-/// Whether the nodes that lost a record, or missed its write or its read, can have been a quorum.
+/// Returns why no node that replied had a record. The `missed` nodes missed its write or its read.
 fn lost_records<'a>(
     facts: &'a Facts<'_>,
     period: Period,
     missed: impl Iterator<Item = &'a Span>,
 ) -> Option<Excuse> {
     let faults = &facts.faults;
-    let losses = || faults.during(Effect::LostRecords, period);
-    if faults.any(Effect::UndetectedLoss, period) || faults.leave_no_quorum(losses()) {
+    if faults.any(Effect::UndetectedLoss, period) {
         return Some(Excuse::LostRecords);
     }
-    let is_unread = losses().next().is_some() && faults.leave_no_quorum(losses().chain(missed));
-    is_unread.then_some(Excuse::UnreadRecords)
+
+    let missed: Vec<_> = missed.collect();
+    for loss in faults.during(Effect::LostRecords, period) {
+        // The clients copy the records to a node soon after its quarantine.
+        let recent = (loss.from.saturating_sub(facts.ttl).max(period.0), loss.to.min(period.1));
+        let lost = || {
+            faults.outages(recent).filter(|span| span.fault.has(Effect::LostRecords)).chain([loss])
+        };
+        if faults.cover_all_nodes(lost()) {
+            return Some(Excuse::LostRecords);
+        }
+        if faults.cover_all_nodes(lost().chain(missed.iter().copied())) {
+            return Some(Excuse::UnreadRecords);
+        }
+    }
+    None
 }
 
 fn repeats(facts: &Facts<'_>) -> Vec<Finding> {
@@ -74,15 +87,17 @@ fn excuse_repeat(facts: &Facts<'_>, first: &Success<'_>, second: &Hold<'_>) -> O
     let faults = &facts.faults;
     let recording = (first.hold.ended.min(first.at), first.at + SECOND);
 
-    let missed_write = faults.outages_of(first.hold.client(), recording);
-    let missed_read = faults.outages_of(second.client(), (second.since, second.from));
+    let missed_write = faults.absences(first.hold.client(), recording);
+    let missed_read = faults.delays(second.client(), (second.since, second.from));
     let lost = lost_records(facts, (recording.0, second.from), missed_write.chain(missed_read));
     if lost.is_some() || first.is_recorded && first.at < second.since {
         return lost;
     }
 
-    let is_interrupted =
-        first.hold.lost.is_some() || !faults.is_calm(first.hold.client(), recording);
+    let client = first.hold.client();
+    let is_interrupted = first.hold.lost.is_some()
+        || faults.lives.get(&client).is_none_or(|life| life.to < recording.1)
+        || faults.leave_no_quorum(faults.absences(client, recording));
     if is_interrupted && !first.is_recorded {
         return Some(Excuse::NotRecorded);
     }

@@ -104,7 +104,15 @@ fn refusals(facts: &Facts<'_>) -> Vec<Finding> {
         let period = *calm.or(windows.first())?;
         let text =
             format!("client {client} could not acquire a new name since {}", seconds(period.0));
-        let excuse = (calm.is_none().then_some(Excuse::Outage)).or(set_back(facts, period.1));
+        // A new name has no lock to expire, so a clock can only prolong a quarantine.
+        let quarantines = facts.faults.during(Effect::Quarantine, (0, period.1));
+        let excuse = if calm.is_none() {
+            Some(Excuse::Outage)
+        } else if facts.faults.leave_no_quorum(quarantines) {
+            set_back(facts, period.1)
+        } else {
+            None
+        };
         Some(Finding::new(Rule::FreeLockIsGranted, period, text).of_client(client).unless(excuse))
     };
     failed_probes(facts.history).into_iter().filter_map(check).collect()

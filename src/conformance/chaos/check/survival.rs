@@ -8,7 +8,7 @@ use super::{
     },
     Excuse, Facts, Finding, Hold, Rule,
     assumptions::taken_from,
-    faults::{Period, Span},
+    faults::Period,
 };
 
 /// Restoring a key takes several round trips, which can use up a shorter TTL on a slow network.
@@ -48,16 +48,15 @@ fn is_long_stall(facts: &Facts<'_>, hold: &Hold<'_>, recent: Period) -> bool {
     let profile = &facts.history.profile;
 
     let stalls = faults.during(Effect::Stall, recent).filter(|span| span.affects(hold.client()));
-    let mut delays: Vec<_> = stalls.collect();
-    if delays.is_empty() || !has_expired(facts, hold, recent.1) {
-        return false;
-    }
+    let stalls: Vec<_> = stalls.collect();
 
-    // Reconnecting counts towards a stall, and takes longer on a slow network.
+    // Reconnecting counts towards a stall, and so does one retry on a slow network.
     let margin = if profile.is_virtual { SECOND * 7 / 10 } else { SECOND * 3 / 2 };
-    delays
-        .extend(faults.during(Effect::Latency, recent).filter(|span| span.affects(hold.client())));
-    faults.time_without_quorum(&delays, margin, recent) >= micros(profile.survivable_stall)
+    let stalled = faults.time_without_quorum(&stalls, margin, recent);
+    let is_slow = stalled > 0 && faults.any(Effect::Latency, recent);
+    let retry = if is_slow { facts.ttl / 5 } else { 0 };
+
+    has_expired(facts, hold, recent.1) && stalled + retry >= micros(profile.survivable_stall)
 }
 
 /// Missing replies only end a lock together with its validity.
@@ -82,19 +81,23 @@ fn has_too_few_keys(facts: &Facts<'_>, hold: &Hold<'_>, recent: Period) -> bool 
     let mut failures: Vec<_> = faults.during(Effect::LostLocks, recent).collect();
     if has_expired(facts, hold, recent.1) {
         let stalls = faults.during(Effect::Stall, recent);
-        failures.extend(stalls.filter(|span| !span.is_observed() && span.affects(client)));
+        let stalls = stalls.filter(|span| !span.is_observed() && span.affects(client));
+        failures.extend(stalls.filter(|span| span.to - span.from > facts.ttl / 4));
     }
     if facts.history.profile.nodes == 1 || failures.is_empty() {
         return false;
     }
 
-    // A node gets the key within three renewals after its outage.
-    let outages = faults.outages_of(client, (recent.0.saturating_sub(facts.ttl), recent.1));
-    let lacking: Vec<_> = outages.filter(|outage| may_lack_the_key(hold, outage)).collect();
-    !lacking.is_empty() && faults.leave_no_quorum(lacking.into_iter().chain(failures))
-}
+    // A node gets the key within three renewals once it votes, and any stray vote has expired.
+    let repair = (recent.0.saturating_sub(facts.ttl), recent.1);
+    let stray = (recent.1.saturating_sub(facts.ttl * 2), hold.from);
+    if stray.0 < stray.1 && faults.has_stray_votes(client, stray) {
+        return true;
+    }
 
-/// Whether the outage's nodes missed the grant, or lost the key and cannot restore it.
-fn may_lack_the_key(hold: &Hold<'_>, outage: &Span) -> bool {
-    !outage.is_observed() && (outage.from <= hold.from || outage.fault.has(Effect::LostLocks))
+    let missed_the_grant = faults.absences(client, (hold.since, hold.from));
+    let lost_the_key = faults.outages(repair).filter(|span| span.fault.has(Effect::LostLocks));
+    let lacking = missed_the_grant.filter(|span| !span.is_observed() && span.to >= repair.0);
+    let lacking: Vec<_> = lacking.chain(lost_the_key).collect();
+    !lacking.is_empty() && faults.leave_no_quorum(lacking.into_iter().chain(failures))
 }

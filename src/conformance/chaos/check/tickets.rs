@@ -3,7 +3,7 @@
 use super::{
     super::{
         fault::Effect,
-        history::{ClientId, Entry, Event, Id, Micros, Outcome},
+        history::{ClientId, Entry, Event, Id, Micros, Outcome, micros},
         plan::Setting,
     },
     Excuse, Facts, Finding, Hold, Rule,
@@ -47,8 +47,8 @@ fn revival(facts: &Facts<'_>, entry: &Entry) -> Option<Finding> {
     // A ticket lasts for two TTLs.
     let period = (latest.since.saturating_sub(facts.ttl * 2), entry.at);
     let faults = &facts.faults;
-    let may_return =
-        faults.any(Effect::RevivedTickets, period) || faults.any(Effect::LostLocks, period);
+    let may_return = faults.any(Effect::RevivedTickets, period)
+        || faults.leave_no_quorum(faults.during(Effect::LostLocks, period));
     let excuse = broken_during(facts, lock, period).or(may_return.then_some(Excuse::RevivedTicket));
     let text = format!("a detached lock returned after {:?} had held the lock", latest.id);
     Some(Finding::new(Rule::TicketStaysEnded, period, text).of_lock(lock).unless(excuse))
@@ -104,9 +104,14 @@ impl Ticket<'_> {
     fn has_lost_its_quorum(&self, facts: &Facts<'_>, at: Micros) -> bool {
         let faults = &facts.faults;
         let period = (self.hold.since, at);
-        let missed = faults.outages_of(self.hold.client(), (self.hold.since, self.issued));
+        let client = self.hold.client();
+        let missed = faults.absences(client, (self.hold.since, self.issued));
+        let is_bare =
+            faults.has_stray_votes(client, (self.issued.saturating_sub(facts.ttl), self.issued));
+
+        let quarantines = faults.during(Effect::Quarantine, period);
         faults.any(Effect::Quarantine, period)
-            && faults.leave_no_quorum(faults.during(Effect::Quarantine, period).chain(missed))
+            && (is_bare || faults.leave_no_quorum(quarantines.chain(missed)))
     }
 
     /// Finds a `Gone`, or another client's grant, while the ticket was unused and had not expired.
@@ -132,7 +137,7 @@ impl Ticket<'_> {
             attempt
                 .end
                 .is_some_and(|end| *end.1 != Outcome::Gone || end.0 > attempt.from + facts.ttl / 2)
-                && !faults.is_calm(attempt.client, (attempt.from, end))
+                && is_undo_delayed(facts, attempt, end)
         };
         let is_rejected =
             attempts().any(|one| matches!(one.end, Some((_, Outcome::Rejected(_), _))));
@@ -146,4 +151,12 @@ impl Ticket<'_> {
         let text = format!("the unused ticket of {:?} ended before its time", self.hold.id);
         Some(Finding::new(Rule::TicketSurvives, period, text).unless(excuse))
     }
+}
+
+/// Whether the attempt's client had no quorum for most of the TTL in which it must undo the call.
+fn is_undo_delayed(facts: &Facts<'_>, attempt: &Attempt<'_>, at: Micros) -> bool {
+    let period = (attempt.from, at);
+    let absences: Vec<_> = facts.faults.absences(attempt.client, period).collect();
+    let reconnection = micros(facts.history.profile.reconnection);
+    facts.faults.time_without_quorum(&absences, reconnection, period) > facts.ttl / 2
 }

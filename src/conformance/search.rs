@@ -51,21 +51,21 @@ pub(super) async fn run<S: Store>(
         number("CHAOS_SEED")?.or(suite.chaos_seed).map_or(random * 2, |seed| seed % (1 << 62));
     outrun_system_clock().await;
     let (started, mut total) = (Instant::now(), Summary::default());
-    let mut starved = 0;
+    let mut repeats = 0;
     loop {
         let (history, faults) = Schedule::new(suite, seed).run().await;
         let findings = chaos::check(&history);
         let mut failures = violations(&history, &findings);
         failures.extend(save(&history).err());
         if failures.is_empty() && chaos::is_starved(&history) {
-            starved += 1;
-            if starved < MAX_STARVED {
+            repeats += 1;
+            if repeats < MAX_STARVED {
                 continue;
             }
             let message = format!("seed {seed} is inconclusive: the clients were starved of CPU");
             return Err(vec![Failure { case: "chaos", message }]);
         }
-        starved = 0;
+        repeats = 0;
 
         total.add(&Summary::new(&history, &faults, &findings));
         if !failures.is_empty() || started.elapsed() >= duration {

@@ -84,7 +84,7 @@ impl<'a> Script<'a> {
     /// Returns the holder of the contended lock, and all nodes, starting with those that store it.
     /// If the lock stays free, the choice is random, and the checker decides whether that is a fault.
     async fn aim(&self) -> (ClientId, Vec<usize>) {
-        let mut nodes = Vec::from_iter(0..NODES);
+        let mut nodes: Vec<_> = (0..NODES).collect();
         nodes.rotate_left(self.stage.dice.below(NODES));
 
         let deadline = Instant::now() + STEP;

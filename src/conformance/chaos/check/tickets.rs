@@ -131,7 +131,7 @@ impl Ticket<'_> {
         if attempts().any(may_have_used) {
             return None;
         }
-        let (faults, period) = (&facts.faults, (self.hold.since, end));
+        let period = (self.hold.since, end);
         let has_failed = |attempt: &Attempt<'_>| {
             // A call that returns `Gone` can have retried for a long time first.
             attempt

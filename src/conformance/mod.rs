@@ -222,7 +222,8 @@ impl<S: Store> Suite<S> {
     /// # Errors
     ///
     /// Stops after the first schedule with a violation, and returns its seed and the relevant part of
-    /// its history. Also fails if a variable is invalid, or a history cannot be saved.
+    /// its history. Also fails if a variable is invalid, a history cannot be saved, or the clients
+    /// are starved of CPU in three runs of a schedule.
     ///
     /// # Cancel safety
     ///

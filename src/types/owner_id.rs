@@ -25,7 +25,12 @@ impl OwnerId {
     /// Generates an ID without a timestamp, using the operating system's secure random source.
     #[must_use]
     pub fn random() -> Self {
-        Self(RandomSource::System.bits())
+        Self::drawn_from(&RandomSource::System)
+    }
+
+    /// Generates an ID that repeats with the seed of a simulation.
+    pub(crate) fn drawn_from(random: &RandomSource) -> Self {
+        Self(random.bits())
     }
 
     /// Generates an ID for a caller that started waiting at `time`, in [`PARTS`] of a millisecond.

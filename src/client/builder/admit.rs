@@ -9,7 +9,7 @@ use crate::{
         admit::{AdmitError, FleetAdmission},
         redis::fleet::admit::prepare,
     },
-    runtime::{Clock, is_in_runtime},
+    runtime::{Clock, RandomSource, is_in_runtime},
     types::{ConnectError, identity},
 };
 
@@ -49,15 +49,15 @@ impl LockerBuilder {
         #[cfg(feature = "sim")]
         if let Some(client) = self.sim.take() {
             let nodes = client.nodes(self.connection.timeout);
-            let clock = client.environment(tokio::runtime::Handle::current()).clock;
+            let environment = client.environment(tokio::runtime::Handle::current());
             let fleet = self.fleet(&nodes, &identity);
-            return prepare(nodes, fleet, ttl, clock).await;
+            return prepare(nodes, fleet, ttl, environment.clock, environment.random).await;
         }
         match select_backend(&self.servers).map_err(ConnectError::from)? {
             BackendKind::Redis => {
                 let nodes = self.redis_nodes()?;
                 let fleet = self.fleet(&nodes, &identity);
-                prepare(nodes, fleet, ttl, Clock::System).await
+                prepare(nodes, fleet, ttl, Clock::System, RandomSource::System).await
             }
             #[cfg(feature = "mysql")]
             BackendKind::Store(super::scheme::Builtin::MySql) => {

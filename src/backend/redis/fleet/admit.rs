@@ -24,7 +24,7 @@ use crate::{
             transport::reply::is_transient,
         },
     },
-    runtime::Clock,
+    runtime::{Clock, RandomSource},
     types::{DEFAULT_TTL, DETACHED, NodeFailure, NodeName, OwnerId, millis, quorum},
 };
 
@@ -43,6 +43,7 @@ struct Nodes<N> {
     /// The longest TTL that a held lock may have.
     ttl: Duration,
     clock: Clock,
+    random: RandomSource,
     /// Identifies this command in its announcements.
     command: OwnerId,
 }
@@ -56,6 +57,7 @@ pub(crate) async fn prepare<N: Node + Admin>(
     fleet: Fleet,
     ttl: Duration,
     clock: Clock,
+    random: RandomSource,
 ) -> Result<FleetAdmission, AdmitError> {
     // Holders only report TTLs above the default.
     let ttl = Duration::from_millis(millis(ttl)).max(DEFAULT_TTL);
@@ -64,7 +66,8 @@ pub(crate) async fn prepare<N: Node + Admin>(
         ttl.saturating_add(extra).saturating_add(drift.over(ttl.saturating_add(extra)))
     };
     let fleet = Fleet { is_new: false, is_existing: true, makes_wait: true, ..fleet };
-    let nodes = Nodes { all, fleet, ttl, clock, command: OwnerId::random() };
+    let command = OwnerId::drawn_from(&random);
+    let nodes = Nodes { all, fleet, ttl, clock, random, command };
     let (unreachable, extra) = nodes.check().await?;
     let apply = Box::pin(async move {
         let (announced, extra) = nodes.announce().await?;
@@ -189,7 +192,7 @@ impl<N: Node + Admin> Nodes<N> {
                 *node = Some(Observation::new(info?, None, now, now));
             }
         }
-        Ok((view, At { now, unix_ms, new_id: OwnerId::random().to_string() }))
+        Ok((view, At { now, unix_ms, new_id: OwnerId::drawn_from(&self.random).to_string() }))
     }
 
     /// Fails if a node stores a lock that outlasts the wait. Without `+scan`, nothing is checked.

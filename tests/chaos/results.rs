@@ -68,7 +68,8 @@ impl Results {
 
         let mut unresolved = read(UNRESOLVED)?;
         for title in failures {
-            if !unresolved.contains(title) {
+            let schedule = title.split_inclusive(':').next().unwrap_or_default();
+            if !unresolved.contains(schedule) {
                 writeln!(unresolved, "- {title}, at commit `{commit}`.").unwrap();
             }
         }

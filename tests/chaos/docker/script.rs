@@ -73,11 +73,16 @@ impl<'a> Script<'a> {
     /// The rivals find the lock free on a quorum while it is valid. Only the quarantine stops them.
     async fn kill_a_majority_behind_a_partition(&self, ttl: Duration) {
         let (holder, nodes) = self.aim().await;
-        let fault = self.partition(holder, &nodes[..QUORUM]);
-        self.kill(&nodes[..QUORUM]);
+
+        // The holder renews on a bare quorum until the last kill, so slow restarts do not end its lock.
+        let mut faults = Vec::new();
+        for victims in [&nodes[..QUORUM - 1], &nodes[QUORUM - 1..QUORUM]] {
+            faults.push(self.partition(holder, victims));
+            self.kill(victims);
+        }
 
         sleep(STEP).await;
-        self.heal(vec![fault]);
+        self.heal(faults);
         sleep(ttl).await;
     }
 
@@ -109,7 +114,6 @@ impl<'a> Script<'a> {
         self.print(&format!("  kill {}, and restart without data", list(nodes)));
         let _fault = self.stage.named("crash").begin(nodes, &[Stall, Quarantine, LostRecords]);
 
-        // One after the other, the restarts could outlast the lock.
         std::thread::scope(|scope| {
             for node in nodes.iter().map(|node| &self.quorum.nodes[*node]) {
                 scope.spawn(|| {

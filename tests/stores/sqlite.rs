@@ -433,8 +433,16 @@ async fn concurrent_writes_of_one_key_conflict() {
     let file = File::new();
     let (store, entry) = (SqliteStore::open(file.path()), Entry::new(None, LIMIT, ""));
     store.probe(&Probe::default()).await.unwrap();
-    let writes =
-        join_all(["first", "a", "a", "b", "a"].map(|key| store.put(key, None, &entry))).await;
+
+    // The transaction delays the first write, so that the others are queued together.
+    let mut application = file.pool().await.acquire().await.unwrap();
+    sqlx::query("BEGIN IMMEDIATE").execute(&mut *application).await.unwrap();
+    let mut writes =
+        join_all(["first", "a", "a", "b", "a"].map(|key| store.put(key, None, &entry)));
+    assert!(poll!(&mut writes).is_pending());
+    sqlx::query("ROLLBACK").execute(&mut *application).await.unwrap();
+
+    let writes = writes.await;
     let applied: Vec<bool> = writes.into_iter().map(|version| version.unwrap().is_some()).collect();
     assert_eq!(applied, [true, true, false, true, false]);
 }

@@ -283,10 +283,10 @@ async fn application_never_gets_the_settings_of_a_call() {
     // On a busy machine, none of those calls gets as far as its statement.
     let mut blocker = MySqlConnection::connect(&server.url()).await.unwrap();
     blocker.execute("LOCK TABLES quorumlock_entries WRITE").await.unwrap();
-    let blocked = "SELECT 1 FROM information_schema.processlist WHERE state LIKE '%metadata lock'";
+    let waits = "SELECT 1 FROM information_schema.processlist WHERE state LIKE '%metadata lock'";
     tokio::select! {
         () = async { while store.get("x").await.is_err() {} } => panic!("the table is not locked"),
-        () = eventually_async("a blocked call", LIMIT, || !server.sql(blocked).is_empty()) => {}
+        () = eventually_async("a blocked call", LIMIT, || !server.sql(waits).is_empty()) => {}
     }
     blocker.execute("UNLOCK TABLES").await.unwrap();
     assert_eq!(settings().await, expected);

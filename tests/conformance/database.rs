@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorumlock::{Locker, LockerBuilder, POSTGRES_SCHEMA};
 
 use crate::{
-    postgres_server::{PgBouncer, Postgres},
+    postgres_server::{Postgres, pgbouncer::PgBouncer},
     stores::{Action, Store},
 };
 

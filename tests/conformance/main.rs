@@ -16,7 +16,7 @@
 #[path = "../support/mod.rs"]
 mod support;
 #[cfg(feature = "postgres")]
-#[path = "../support/postgres.rs"]
+#[path = "../support/postgres/mod.rs"]
 #[allow(dead_code, unreachable_pub, reason = "as in `support/mod.rs`")]
 mod postgres_server;
 
@@ -32,8 +32,6 @@ use quorumlock::conformance::{
     Failure,
     internal::{LOAD_CASES, basic_cases, concurrently, sequentially},
 };
-#[cfg(feature = "postgres")]
-use support::process;
 
 fn assert_passed(failures: Vec<Failure>) {
     let failures: Vec<String> = failures.into_iter().map(|failure| failure.to_string()).collect();

@@ -11,7 +11,7 @@
 
 #[path = "../support/mod.rs"]
 mod support;
-#[path = "../support/postgres.rs"]
+#[path = "../support/postgres/mod.rs"]
 #[allow(dead_code, unreachable_pub, reason = "as in `support/mod.rs`")]
 mod postgres;
 

@@ -20,7 +20,7 @@
 #[path = "../support/mod.rs"]
 mod support;
 #[cfg(all(feature = "postgres", target_os = "linux", target_env = "gnu"))]
-#[path = "../support/postgres.rs"]
+#[path = "../support/postgres/mod.rs"]
 #[allow(dead_code, unreachable_pub, reason = "as in `support/mod.rs`")]
 mod postgres_server;
 
@@ -50,6 +50,3 @@ mod sockets;
 mod tls;
 #[cfg(all(feature = "cli", target_os = "linux", target_env = "gnu"))]
 mod verify;
-
-#[cfg(all(feature = "postgres", target_os = "linux", target_env = "gnu"))]
-use support::process;

@@ -3,7 +3,7 @@
 use tokio::{runtime::Handle, time};
 
 use super::*;
-use crate::support::postgres::PgBouncer;
+use crate::support::postgres::pgbouncer::PgBouncer;
 
 const WAITING: &str = "pg_stat_activity WHERE wait_event = 'SyncRep'";
 const LISTENING: &str = "pg_stat_activity WHERE query LIKE 'SET%LISTEN%' AND state = 'idle'";

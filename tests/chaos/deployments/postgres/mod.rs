@@ -3,7 +3,7 @@
 //! The seed decides whether the standby is synchronous, whether each server has a `PgBouncer`, and
 //! whether a migration or the first client installs the schema.
 
-#[path = "../../../support/postgres.rs"]
+#[path = "../../../support/postgres/mod.rs"]
 #[allow(dead_code, unreachable_pub, reason = "other tests use the rest")]
 mod server;
 mod pair;

@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 use super::{
     schema::USER,
-    server::{Environment, PgBouncer, Postgres, url_of},
+    server::{Environment, Postgres, pgbouncer::PgBouncer, url_of},
 };
 use crate::support::{
     Proxy,

@@ -23,9 +23,11 @@ mod support;
 #[path = "../support/postgres/mod.rs"]
 #[allow(dead_code, unreachable_pub, reason = "as in `support/mod.rs`")]
 mod postgres_server;
+#[path = "../support/provider.rs"]
+#[allow(dead_code, reason = "the fault search uses the rest")]
+mod provider;
 
 mod common;
-mod provider;
 mod secrets;
 
 #[cfg(all(target_os = "linux", target_env = "gnu"))]

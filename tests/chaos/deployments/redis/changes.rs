@@ -11,7 +11,7 @@ use quorumlock::conformance::chaos::{
 };
 use tokio::time::sleep;
 
-use super::{EVICTING, Masters, acl, cache, node::Persistence};
+use super::{EVICTING, Masters, acl, cache, node::Persistence, provider::Quirk};
 
 /// A full server refuses acquisitions but renews locks, so unlike a stall, it excuses no lost lock.
 const FULL: Effect = Latency;
@@ -115,15 +115,17 @@ impl Masters {
     }
 
     pub(super) async fn hide_fields(&self, stage: &Stage<'_>, nodes: &[usize]) {
-        let relay = self.relay.as_ref().unwrap();
+        let provider = self.provider.as_ref().unwrap();
         let fields: Vec<_> =
             OPTIONAL_FIELDS.into_iter().filter(|_| stage.dice.chance(50)).collect();
         // A count that disappears or returns has changed, so unprotected locks may have been evicted.
         let is_in_doubt = fields.contains(&"evicted_keys") && !self.is_protected();
         let _fault = stage.begin(nodes, if is_in_doubt { &[Quarantine] } else { &[] });
-        relay.hide(&fields);
+        let mut quirks = self.quirks.clone();
+        quirks.extend(fields.into_iter().map(Quirk::MissingInfoField));
+        provider.set_quirks(&quirks);
         stage.wait().await;
-        relay.hide(&[]);
+        provider.set_quirks(&self.quirks);
         // The count's return starts another quarantine, at the next inspection.
         sleep(if is_in_doubt { DETECTION } else { Duration::ZERO }).await;
     }

@@ -6,7 +6,9 @@
 mod docker;
 mod acl;
 mod node;
-mod relay;
+#[path = "../../../support/provider.rs"]
+#[allow(dead_code, reason = "`tests/hosted` uses the rest")]
+mod provider;
 mod cache;
 mod crashes;
 mod changes;
@@ -24,7 +26,7 @@ use tempfile::TempDir;
 use self::{
     cache::Cache,
     node::{Node, Persistence, Runtime},
-    relay::Relay,
+    provider::{Provider, Quirk},
 };
 use super::{Kind, Servers};
 use crate::{
@@ -74,7 +76,9 @@ struct Masters {
     proxies: Vec<Proxy>,
     /// Only a single server has one, because several have too short a node timeout for a second hop
     /// on a busy machine.
-    relay: Option<Relay>,
+    provider: Option<Provider>,
+    /// The provider's quirks between faults.
+    quirks: Vec<Quirk>,
     nodes: Vec<Node>,
     _dir: TempDir,
 }
@@ -108,9 +112,12 @@ fn start(name: &'static str, count: usize, plan: &Plan) -> Box<dyn Servers> {
     let node = |index: usize| Node::start(&runtime, dir.path().join(index.to_string()), &config);
     let nodes: Vec<_> = (0..count).map(node).collect();
     // Some hosted services never report their policy.
-    let hidden = (name == EVICTING && dice.chance(30)).then_some("maxmemory_policy");
-    let relay = (count == 1).then(|| Relay::start(nodes[0].port(), hidden));
-    let proxy = |node: &Node| Proxy::start(relay.as_ref().map_or(node.port(), Relay::port));
+    let mut quirks = Vec::new();
+    if name == EVICTING && dice.chance(30) {
+        quirks.push(Quirk::MissingInfoField("maxmemory_policy"));
+    }
+    let provider = (count == 1).then(|| Provider::without_recording(nodes[0].port(), &quirks));
+    let proxy = |node: &Node| Proxy::start(provider.as_ref().map_or(node.port(), Provider::port));
     // Beside a client with the old ACL, constant evictions would be one endless quarantine.
     let has_cache = name == EVICTING && setting != Setting::OldAcl;
     Box::new(Masters {
@@ -123,7 +130,8 @@ fn start(name: &'static str, count: usize, plan: &Plan) -> Box<dyn Servers> {
         has_clocks: !matches!(runtime, Runtime::Docker(docker::Image { shim: None, .. })),
         _cache: has_cache.then(|| Cache::start(nodes[0].port())),
         proxies: nodes.iter().map(proxy).collect(),
-        relay,
+        provider,
+        quirks,
         nodes,
         _dir: dir,
     })
@@ -219,7 +227,9 @@ impl Deployment for Masters {
     }
 
     fn requests(&self) -> Option<u64> {
-        self.relay.as_ref().map(Relay::requests)
+        // The server's own counters include the cache, restart with it, and are unavailable while
+        // it is frozen.
+        self.provider.as_ref().map(Provider::requests)
     }
 }
 

@@ -4,11 +4,11 @@
 
 use std::{
     collections::BTreeSet,
-    io::{self, BufRead, BufReader, Write},
+    io::{self, BufRead, BufReader, BufWriter, Write},
     net::{Shutdown, SocketAddr, TcpListener, TcpStream},
     sync::{
         Arc, Mutex,
-        atomic::{AtomicBool, AtomicU16, AtomicUsize, Ordering::SeqCst},
+        atomic::{AtomicBool, AtomicU16, AtomicU64, AtomicUsize, Ordering::SeqCst},
     },
     thread::{self, JoinHandle},
 };
@@ -53,17 +53,29 @@ struct State {
     backend_port: AtomicU16,
     connections: AtomicUsize,
     rejections: AtomicUsize,
-    commands: Mutex<Vec<String>>,
+    requests: AtomicU64,
+    /// `None` if commands are only counted.
+    commands: Option<Mutex<Vec<String>>>,
     is_stopped: AtomicBool,
 }
 
 impl Provider {
     pub(crate) fn start(backend: &Server, quirks: &[Quirk]) -> Self {
+        Self::listen(backend.port(), quirks, Some(Mutex::default()))
+    }
+
+    /// Starts a proxy that keeps no commands, so that its memory use is bounded in a long run.
+    pub(crate) fn without_recording(backend_port: u16, quirks: &[Quirk]) -> Self {
+        Self::listen(backend_port, quirks, None)
+    }
+
+    fn listen(backend_port: u16, quirks: &[Quirk], commands: Option<Mutex<Vec<String>>>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         let state = Arc::new(State {
             quirks: Mutex::new(quirks.to_vec()),
-            backend_port: backend.port().into(),
+            backend_port: backend_port.into(),
+            commands,
             ..State::default()
         });
         let shared = Arc::clone(&state);
@@ -81,6 +93,10 @@ impl Provider {
 
     pub(crate) fn address(&self) -> SocketAddr {
         self.address
+    }
+
+    pub(crate) fn port(&self) -> u16 {
+        self.address.port()
     }
 
     pub(crate) fn url(&self) -> String {
@@ -101,13 +117,18 @@ impl Provider {
         self.state.connections.load(SeqCst)
     }
 
+    pub(crate) fn requests(&self) -> u64 {
+        self.state.requests.load(SeqCst)
+    }
+
     pub(crate) fn rejections(&self) -> usize {
         self.state.rejections.load(SeqCst)
     }
 
     /// Whether a client has sent a command that starts with this upper-case text.
     pub(crate) fn has_received(&self, prefix: &str) -> bool {
-        self.state.commands.lock().unwrap().iter().any(|command| command.starts_with(prefix))
+        let commands = self.state.commands.as_ref().expect("a recording provider");
+        commands.lock().unwrap().iter().any(|command| command.starts_with(prefix))
     }
 }
 
@@ -137,7 +158,8 @@ impl State {
                 client.shutdown(Shutdown::Both).ok();
             });
             self.forward_commands(client, &server).ok();
-            server.shutdown(Shutdown::Both)
+            // A full close could reset the connection before a frozen server reads its requests.
+            server.shutdown(Shutdown::Write)
         })
     }
 
@@ -147,20 +169,27 @@ impl State {
             let mut command = read_command(&mut reader)?;
             let words: Vec<String> =
                 command.iter().map(|word| String::from_utf8_lossy(word).into_owned()).collect();
-            self.commands.lock().unwrap().push(words.join(" ").to_uppercase());
+            self.requests.fetch_add(1, SeqCst);
+            if let Some(commands) = &self.commands {
+                commands.lock().unwrap().push(words.join(" ").to_uppercase());
+            }
+
             if let Some(error) = self.quirks().iter().find_map(|quirk| quirk.rejection(&words)) {
                 self.rejections.fetch_add(1, SeqCst);
                 command = vec!["ECHO".into(), format!("{REJECTED}{error}").into()];
             }
             let mut wire = format!("*{}\r\n", command.len()).into_bytes();
-            wire.extend(command.iter().flat_map(|word| encode_string("$", word)));
+            for word in &command {
+                wire.extend(encode_string("$", word));
+            }
             server.write_all(&wire)?;
         }
     }
 
     /// Only strings are rewritten, so RESP2 and RESP3 aggregates pass through line by line.
-    fn forward_replies(&self, server: &TcpStream, mut client: &TcpStream) -> io::Result<()> {
+    fn forward_replies(&self, server: &TcpStream, client: &TcpStream) -> io::Result<()> {
         let mut reader = BufReader::new(server);
+        let mut client = BufWriter::new(client);
         loop {
             let line = read_line(&mut reader)?;
             if line.starts_with(['$', '=']) && !line.starts_with("$-1") {
@@ -168,6 +197,9 @@ impl State {
                 client.write_all(&self.rewrite(&line[..1], &payload))?;
             } else {
                 client.write_all(line.as_bytes())?;
+            }
+            if reader.buffer().is_empty() {
+                client.flush()?;
             }
         }
     }

@@ -19,6 +19,8 @@
 
 #[path = "../support/mod.rs"]
 mod support;
+#[path = "../support/logs.rs"]
+mod logs;
 #[cfg(all(feature = "postgres", target_os = "linux", target_env = "gnu"))]
 #[path = "../support/postgres/mod.rs"]
 #[allow(dead_code, unreachable_pub, reason = "as in `support/mod.rs`")]

@@ -10,6 +10,7 @@ use tokio::{
 };
 
 use crate::{
+    logs::Logs,
     support::{
         Fleet, Server,
         checks::key,
@@ -17,7 +18,6 @@ use crate::{
         futures::eventually_async,
         timing::{HALF_TTL, LIMIT, SECOND},
     },
-    warnings::Warnings,
 };
 
 fn runtime() -> Runtime {
@@ -150,8 +150,8 @@ async fn releasing_a_lost_lock_reports_node_replies() {
 #[tokio::test]
 async fn unavailable_quorum_logs_one_warning() {
     let fleet = Fleet::start(3);
-    let warnings = Warnings::default();
-    let _log = tracing::subscriber::set_default(warnings.clone());
+    let warnings = Logs::default();
+    let _log = warnings.capture_warnings();
     let locker = builder().node_timeout(SECOND).nodes(fleet.urls()).connect().await.unwrap();
     locker.acquire("r").await.unwrap().release().await.unwrap();
     for times in 1..=2 {

@@ -9,8 +9,8 @@ use tokio::{
 };
 
 use crate::{
+    logs::Logs,
     support::{Server, checks::key, eventually, timing::LIMIT},
-    warnings::Warnings,
 };
 
 const TTL: Duration = Duration::from_secs(2);
@@ -86,8 +86,8 @@ fn thread_stops_after_releasing_the_last_guard() {
 #[tokio::test(flavor = "multi_thread")]
 async fn thread_logs_to_the_callers_subscriber() {
     let server = Server::with_args(&["--maxmemory-policy", "allkeys-lru"]);
-    let warnings = Warnings::default();
-    let _default = tracing::subscriber::set_default(warnings.clone());
+    let warnings = Logs::default();
+    let _default = warnings.capture_warnings();
     builder(&server).connect().await.unwrap();
     assert!(warnings.messages().iter().any(|warning| warning.contains("noeviction")));
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use quorumlock::{Locker, Once, OnceError};
 
 use crate::{
+    logs::Logs,
     support::{
         Fleet, Proxy,
         checks::{all_vote, is_idle},
@@ -12,7 +13,6 @@ use crate::{
         eventually,
         timing::{HOUR, LIMIT, SECOND},
     },
-    warnings::Warnings,
 };
 
 const DONE: &str = "quorumlock:done:r";
@@ -62,8 +62,8 @@ async fn job_runs_over_a_110_ms_round_trip() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn record_is_copied_to_restarted_nodes_or_one_warning_names_the_permission() {
-    let warnings = Warnings::default();
-    let _subscriber = tracing::subscriber::set_default(warnings.clone());
+    let warnings = Logs::default();
+    let _subscriber = warnings.capture_warnings();
     let fleet = Fleet::start(3);
     let builder =
         Locker::builder().new_fleet().nodes(fleet.urls()).ttl(2 * SECOND).node_timeout(SECOND);

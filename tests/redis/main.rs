@@ -11,6 +11,8 @@
 
 #[path = "../support/mod.rs"]
 mod support;
+#[path = "../support/logs.rs"]
+mod logs;
 
 mod failures;
 mod cleanup;
@@ -42,7 +44,6 @@ mod eviction;
 mod wall_clock;
 mod fencing;
 mod first_lock;
-mod warnings;
 mod diagnostics;
 mod unwritable;
 mod protocol_v1;

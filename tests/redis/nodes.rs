@@ -4,6 +4,7 @@ use quorumlock::{Locker, NodeState};
 use tokio::time::{Instant, timeout};
 
 use crate::{
+    logs::Logs,
     support::{
         Fleet, Reply, Server,
         checks::{all_vote, node},
@@ -12,7 +13,6 @@ use crate::{
         futures::eventually_async,
         timing::LIMIT,
     },
-    warnings::Warnings,
 };
 
 #[track_caller]
@@ -44,8 +44,8 @@ async fn shows_replicas(locker: &Locker, fleet: &Fleet, expected: [u32; 3]) {
 // Use one thread so that the thread-local subscriber captures everything.
 #[tokio::test]
 async fn attached_replicas_are_reported_with_one_warning() {
-    let warnings = Warnings::default();
-    let _log = tracing::subscriber::set_default(warnings.clone());
+    let warnings = Logs::default();
+    let _log = warnings.capture_warnings();
     let (fleet, replica) = (Fleet::start(3), Server::start());
     let locker = builder().nodes(fleet.urls()).connect().await.unwrap();
     eventually_async("all nodes to vote", LIMIT, || all_vote(&locker)).await;

@@ -8,7 +8,12 @@ use std::{
 
 use metrics_exporter_prometheus::PrometheusBuilder;
 use quorumlock::{LockGuard, LockOptions, Locker, metrics::with_local_recorder};
-use tracing::{Event, Metadata, Subscriber, span};
+use tracing::{Level, span};
+use tracing_subscriber::{
+    Layer, Registry,
+    filter::Targets,
+    layer::{Context, SubscriberExt},
+};
 
 use crate::support::{Fleet, client::builder};
 
@@ -91,32 +96,28 @@ async fn hold_and_lose() -> LockGuard {
 #[derive(Clone, Default)]
 struct Spans(Arc<Mutex<Vec<String>>>);
 
-impl Subscriber for Spans {
-    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        metadata.is_span() && metadata.target().starts_with("quorumlock")
+impl Layer<Registry> for Spans {
+    fn on_new_span(
+        &self,
+        span: &span::Attributes<'_>,
+        _: &span::Id,
+        context: Context<'_, Registry>,
+    ) {
+        let name = span.metadata().name();
+        let path = match span.parent() {
+            Some(parent) => format!("{}/{name}", context.span(parent).unwrap().name()),
+            None => name.to_owned(),
+        };
+        self.0.lock().unwrap().push(path);
     }
-
-    fn new_span(&self, attributes: &span::Attributes<'_>) -> span::Id {
-        let mut spans = self.0.lock().unwrap();
-        let parent = attributes.parent().map(|id| {
-            let index = usize::try_from(id.into_u64()).unwrap().saturating_sub(1);
-            format!("{}/", spans[index])
-        });
-        spans.push(parent.unwrap_or_default() + attributes.metadata().name());
-        span::Id::from_u64(spans.len().try_into().unwrap())
-    }
-
-    fn event(&self, _: &Event<'_>) {}
-    fn record(&self, _: &span::Id, _: &span::Record<'_>) {}
-    fn record_follows_from(&self, _: &span::Id, _: &span::Id) {}
-    fn enter(&self, _: &span::Id) {}
-    fn exit(&self, _: &span::Id) {}
 }
 
 #[tokio::test]
 async fn acquire_hold_and_release_have_spans() {
     let spans = Spans::default();
-    let _listens = tracing::subscriber::set_default(spans.clone());
+    let library = Targets::new().with_target("quorumlock", Level::TRACE);
+    let subscriber = Registry::default().with(spans.clone()).with(library);
+    let _listens = tracing::subscriber::set_default(subscriber);
     let fleet = Fleet::start(1);
     let builder = Locker::builder().single_node(fleet[0].url()).new_fleet();
     let locker = builder.connect().await.unwrap();

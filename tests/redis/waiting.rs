@@ -18,6 +18,7 @@ use tokio::{
 
 use crate::{
     acl::user_url,
+    logs::Logs,
     support::{
         Fleet, Server,
         checks::{all_vote, is_idle, key, no_keys, wait_until_clean},
@@ -25,7 +26,6 @@ use crate::{
         futures::eventually_async,
         timing::HALF_TTL,
     },
-    warnings::Warnings,
 };
 
 /// The 2 s retry interval, plus slack for a busy machine.
@@ -223,8 +223,8 @@ const NEW: [&str; 4] = ["-time", "-zadd", "-zpopmin", "-zremrangebylex"];
 #[tokio::test]
 async fn waiter_polls_and_warns_without_queue_permissions() {
     let fleet = Fleet::start(3);
-    let warnings = Warnings::default();
-    let _log = tracing::subscriber::set_default(warnings.clone());
+    let warnings = Logs::default();
+    let _log = warnings.capture_warnings();
     acquires_within(PROMPTLY, &fleet, &NEW).await;
     let messages = warnings.messages();
     let named = "TIME, ZADD, ZPOPMIN, ZREMRANGEBYLEX";

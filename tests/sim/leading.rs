@@ -13,7 +13,7 @@ use quorumlock::{
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::{support::timing::MS, warnings::Warnings};
+use crate::{logs::Logs, support::timing::MS};
 
 const TTL: Duration = Duration::from_secs(10);
 
@@ -93,8 +93,8 @@ async fn successor_leads_immediately_after_a_clean_exit() {
 
 #[tokio::test(start_paused = true)]
 async fn election_waits_for_a_quorum_and_warns_once() {
-    let warnings = Warnings::default();
-    let _subscriber = tracing::subscriber::set_default(warnings.clone());
+    let warnings = Logs::default();
+    let _subscriber = warnings.capture_warnings();
     let (cluster, steps) = (SimCluster::new(3), Steps::default());
     let client = replica(&cluster, 0, u32::MAX, &steps).await;
     sleep(MS(1_000)).await;
@@ -134,8 +134,8 @@ async fn only_permanent_errors_end_a_campaign() {
 
 #[tokio::test(start_paused = true)]
 async fn losses_are_logged_with_their_cause_and_max_hold_warns_once() {
-    let warnings = Warnings::default();
-    let _subscriber = tracing::subscriber::set_default(warnings.clone());
+    let warnings = Logs::default();
+    let _subscriber = warnings.capture_warnings();
     let count = |text: &str| warnings.messages().iter().filter(|line| line.contains(text)).count();
     let cluster = SimCluster::new(3);
     let builder = Locker::builder().new_fleet().sim(&cluster).max_hold(2 * TTL);

@@ -27,9 +27,8 @@ mod support {
     pub mod timing;
 }
 
-/// Warning capture, shared with the Redis tests.
-#[path = "../redis/warnings.rs"]
-mod warnings;
+#[path = "../support/logs.rs"]
+mod logs;
 
 mod conformance;
 mod behaviours;

@@ -6,7 +6,7 @@ use quorumlock::{
 };
 use tokio::time::sleep;
 
-use crate::{behaviours::timed, support::timing::MS, warnings::Warnings};
+use crate::{behaviours::timed, logs::Logs, support::timing::MS};
 
 async fn client(cluster: &SimCluster) -> Locker {
     Locker::builder().sim(cluster).connect().await.unwrap()
@@ -145,8 +145,8 @@ async fn long_ttl_without_max_ttl_is_reported_once() {
         (Locker::builder().ttl(MS(10_001)), 1),
         (Locker::builder().ttl(MS(10_001)).max_ttl(MS(60_000)), 0),
     ] {
-        let warnings = Warnings::default();
-        let _default = tracing::subscriber::set_default(warnings.clone());
+        let warnings = Logs::default();
+        let _default = warnings.capture_warnings();
         let locker = builder.sim(&SimCluster::new(1)).connect().await.unwrap();
         drop(locker.acquire_all(["a", "b"]).await.unwrap());
         assert_eq!(

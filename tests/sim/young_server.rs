@@ -7,7 +7,7 @@ use quorumlock::{
 };
 use tokio::time::{Instant, sleep};
 
-use crate::{support::timing::MS, warnings::Warnings};
+use crate::{logs::Logs, support::timing::MS};
 
 fn remote(nodes: usize, seed: u64) -> SimCluster {
     let cluster = SimCluster::with_seed(nodes, seed);
@@ -118,8 +118,8 @@ async fn connect_waits_only_for_young_servers() {
         (3, 0, LockerBuilder::new_fleet, 0),
     ];
     for (case, (nodes, age, options, expected)) in cases.into_iter().enumerate() {
-        let warnings = Warnings::default();
-        let _default = tracing::subscriber::set_default(warnings.clone());
+        let warnings = Logs::default();
+        let _default = warnings.capture_warnings();
         let cluster = remote(nodes, 0);
         sleep(MS(age)).await;
         let started = Instant::now();

@@ -10,15 +10,15 @@ use tokio::time::{sleep, timeout};
 
 use super::backends;
 use crate::{
+    logs::Logs,
     support::timing::{MINUTE, SECOND},
-    warnings::Warnings,
 };
 
 /// Returns the nonzero series of held and lost locks, and the warnings.
 async fn observe(scenario: impl Future<Output = ()>) -> (Vec<String>, Vec<String>) {
-    let (recorder, warnings) = (PrometheusBuilder::new().build_recorder(), Warnings::default());
+    let (recorder, warnings) = (PrometheusBuilder::new().build_recorder(), Logs::default());
     let _recording = metrics::set_default_local_recorder(&recorder);
-    let _logging = tracing::subscriber::set_default(warnings.clone());
+    let _logging = warnings.capture_warnings();
     scenario.await;
     let text = recorder.handle().render();
     let series = text.lines().filter(|line| {

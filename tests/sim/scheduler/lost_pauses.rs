@@ -4,7 +4,7 @@ use quorumlock::{JobError, LockOptions};
 use tokio::time::timeout;
 
 use super::*;
-use crate::warnings::Warnings;
+use crate::logs::Logs;
 
 const PAUSE: &str = "quorumlock:pause:job";
 const TRIGGER: &str = "quorumlock:trigger:job";
@@ -40,8 +40,8 @@ impl Job {
 
 #[tokio::test(start_paused = true)]
 async fn lost_pause_is_restored_and_logged() {
-    let warnings = Warnings::default();
-    let _logging = tracing::subscriber::set_default(warnings.clone());
+    let warnings = Logs::default();
+    let _logging = warnings.capture_warnings();
     let (job, _) = paused().await;
     job.crash();
     assert_eq!(job.starts_by(150).await, []);

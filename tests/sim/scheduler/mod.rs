@@ -207,8 +207,8 @@ async fn history_survives_a_rolling_restart_during_a_long_run() {
 
 #[tokio::test(start_paused = true)]
 async fn runs_before_a_flush_do_not_count_as_skipped() {
-    let warnings = crate::warnings::Warnings::default();
-    let _subscriber = tracing::subscriber::set_default(warnings.clone());
+    let warnings = crate::logs::Logs::default();
+    let _subscriber = warnings.capture_warnings();
     let job = Job::new(Schedule::every(SECS(100))).await;
     let replica = job.replica(0).await;
     assert_eq!(job.starts_by(1_010).await.len(), 10);

@@ -45,7 +45,6 @@ use tokio::time::{Instant, sleep};
 use support::{
     Proxy,
     etcd::Etcds,
-    process,
     timing::{HALF_TTL, LIMIT, MS},
 };
 

@@ -19,7 +19,7 @@ use quorumlock::conformance::chaos::{
 
 use self::pair::Pair;
 use super::{Kind, Servers};
-use crate::{network, support::process};
+use crate::network;
 
 pub(super) const KINDS: &[Kind] = &[Kind {
     name: "postgres",

@@ -115,4 +115,4 @@ jobs:
         env:
           RUSTDOCFLAGS: --cfg docsrs -D warnings
       # Repeat the tests to detect intermittent failures.
-      - run: for run in {1..20}; do echo "run $run"; tests/run --test redis --test hosted; done
+      - run: for run in {1..20}; do echo "run $run"; tests/run --test redis --test cli --test hosted; done

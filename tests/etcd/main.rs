@@ -40,13 +40,13 @@ use quorumlock::{
     ConnectError, LockGuard, LockOptions, Locker,
     etcd::etcd_client::{Client, GetOptions},
 };
-use tokio::time::{Instant, sleep};
-
 use support::{
     Proxy,
     etcd::Etcds,
+    process,
     timing::{HALF_TTL, LIMIT, MS},
 };
+use tokio::time::{Instant, sleep};
 
 /// Connects to members that are given as `http://` URLs or as bare addresses.
 async fn open(members: impl IntoIterator<Item = String>) -> Result<Locker, ConnectError> {

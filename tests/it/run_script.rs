@@ -17,10 +17,12 @@ impl Machine {
     fn without(missing: &[&str]) -> Self {
         let machine = Self(TempDir::new().unwrap());
         let dir = machine.0.path();
-        for folder in ["bin", "tests/support", "tests/redis", "tests/stores", "tests/chaos"] {
+        for folder in
+            ["bin", "tests/support", "tests/redis", "tests/cli", "tests/stores", "tests/chaos"]
+        {
             fs::create_dir_all(dir.join(folder)).unwrap();
         }
-        for suite in ["redis", "stores", "chaos"] {
+        for suite in ["redis", "cli", "stores", "chaos"] {
             fs::write(dir.join(format!("tests/{suite}/main.rs")), "").unwrap();
         }
         let scripts = ["tests/run", "tests/support/dependencies.sh", "tests/support/selection.sh"];
@@ -171,7 +173,9 @@ fn plain_cargo_skips_tests_in_each_suite() {
         &text,
         &["--lib --bins", "--test stores -- --skip support::twin:: --skip mysql\n"],
     );
-    assert!(!text.contains("--test redis") && !text.contains("--test chaos"), "{text}");
+    for suite in ["redis", "cli", "chaos"] {
+        assert!(!text.contains(&format!("--test {suite}")), "{text}");
+    }
 }
 
 /// Detects a renamed test or suite, which would otherwise fail only on a machine without its server.

@@ -3,6 +3,7 @@
 use quorumlock::{Locker, LockerBuilder};
 
 use super::{
+    Fleet,
     checks::all_vote,
     futures::eventually_async,
     timing::{GENEROUS_TIMEOUT, LIMIT},
@@ -18,4 +19,14 @@ pub async fn connect_all(builder: LockerBuilder) -> Locker {
     let locker = builder.connect().await.expect("a quorum");
     eventually_async("all nodes to vote", LIMIT, || all_vote(&locker)).await;
     locker
+}
+
+/// Connects to all servers of the fleet, with the settings of [`builder`].
+pub async fn connect(fleet: &Fleet) -> Locker {
+    connect_all(builder().nodes(fleet.urls())).await
+}
+
+/// Connects to all servers of the fleet.
+pub async fn connect_with(fleet: &Fleet, settings: LockerBuilder) -> Locker {
+    connect_all(settings.nodes(fleet.urls())).await
 }

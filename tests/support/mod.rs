@@ -30,6 +30,7 @@ pub mod futures;
 pub mod timing;
 pub mod checks;
 pub mod client;
+pub mod acl;
 pub mod twin;
 pub mod admit;
 pub mod conformance;

@@ -41,7 +41,7 @@
 //!   loses all, some or none of a node's acknowledged writes.
 //!
 //! Not modelled: time, the admission protocol, counter overflow, more than 3 attempts or 2 faults,
-//! and the clock-derived floor. `tests/redis/differential.rs` covers the Lua scripts.
+//! and the clock-derived floor. `tests/redis/backend/protocol/differential.rs` covers the Lua scripts.
 
 mod counters;
 mod state;

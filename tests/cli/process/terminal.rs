@@ -1,0 +1,96 @@
+//! Job control in an interactive shell. `script` provides the pseudo-terminal.
+
+use std::{io::Write, process::Stdio};
+
+use crate::*;
+
+struct Terminal {
+    script: Child,
+    folder: TempDir,
+}
+
+impl Terminal {
+    fn open(fleet: &Fleet) -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        let screen = fs::File::create(folder.path().join("screen")).unwrap();
+        let shell =
+            "exec env --default-signal PS1='status=$?>' HISTFILE= bash --norc --noediting -i";
+        let mut script = bounded(fleet, &folder, &["script", "-qc", shell, "/dev/null"]);
+        script.env("SHELL", "/bin/sh").stdin(Stdio::piped()).stdout(screen);
+        let mut terminal = Self { script: script.spawn().unwrap(), folder };
+        terminal.press("", "status=0>");
+        terminal
+    }
+
+    fn screen(&self) -> String {
+        fs::read_to_string(self.folder.path().join("screen")).unwrap()
+    }
+
+    /// Types `keys`, and waits until `expected` appears in the new output.
+    fn press(&mut self, keys: &str, expected: &str) {
+        let seen: usize = if keys.is_empty() { 0 } else { self.screen().len() };
+        self.script.stdin.as_mut().unwrap().write_all(keys.as_bytes()).unwrap();
+        eventually(expected, LIMIT, || self.screen()[seen..].contains(expected));
+    }
+}
+
+impl Drop for Terminal {
+    fn drop(&mut self) {
+        self.script.stdin.take().unwrap().write_all(b"exit\n").ok();
+        self.script.wait().ok();
+    }
+}
+
+#[test]
+fn ctrl_c_stops_a_shell_loop() {
+    let fleet = Fleet::start(1);
+    let mut terminal = Terminal::open(&fleet);
+    for (shell, wrapper) in [(".", ""), ("bash", ""), ("sh", ""), ("bash", "timeout 60")] {
+        let script = format!(
+            r#"for i in 1 2; do "$Q" run x {wrapper} sh -c "sleep 0.1; echo round $i; exec sleep 60"; done"#
+        );
+        fs::write(terminal.folder.path().join("loop"), script).unwrap();
+        terminal.press(&format!("{shell} ./loop\n"), "round 1");
+        terminal.press("\x03", "status=130>");
+        assert_eq!(fleet[0].get("quorumlock:lock:x"), None);
+    }
+}
+
+#[test]
+fn ctrl_c_is_delivered_once() {
+    let fleet = Fleet::start(1);
+    let mut terminal = Terminal::open(&fleet);
+    // Signals are forwarded in order, so a duplicate SIGINT would arrive before SIGUSR1.
+    let script = r"parent=$(cut -d' ' -f4 /proc/$PPID/stat)
+        trap 'n=$((n+1)); kill -USR1 $parent' INT; trap 'exit $((40+n))' USR1
+        echo ready; while :; do :; done";
+    fs::write(terminal.folder.path().join("count"), format!("sleep 0.3; {script}")).unwrap();
+    terminal.press("\"$Q\" run x sh count\n", "ready");
+    terminal.press("\x03", "status=41>");
+}
+
+#[test]
+fn pager_reads_the_terminal_while_the_command_runs() {
+    let fleet = Fleet::start(1);
+    let mut terminal = Terminal::open(&fleet);
+    let pager = "sh -c 'read a; echo page $a; read key </dev/tty; echo got $key'";
+    terminal.press(&format!("\"$Q\" run x yes | {pager}; echo first=$PIPESTATUS\n"), "page y");
+    terminal.press("q\n", "first=141");
+    assert!(terminal.screen().contains("got q"));
+}
+
+#[test]
+fn suspended_command_resumes_or_ends_before_its_lock() {
+    let fleet = Fleet::start(1);
+    let mut terminal = Terminal::open(&fleet);
+    let job = "sh -c 'echo $$ >pids; echo in $0; read a; exit $a'";
+    terminal.press(&format!("\"$Q\" run x {job}\n"), "in sh");
+    terminal.press("\x1a", "status=148>");
+    terminal.press("fg\n7\n", "status=7>");
+
+    terminal.press(&format!("\"$Q\" run --ttl 4s x {job}\n"), "in sh");
+    terminal.press("\x1a", "not renewed");
+    assert!(run(&fleet, &["run", "x", "true"]).status.success());
+    assert!(!is_running(read_pids(terminal.folder.path())[0]));
+    terminal.press("fg\n", "status=70>");
+}

@@ -1,0 +1,186 @@
+//! `lead` and `cron` during outages, password rotations and deployments.
+
+use std::{os::unix::fs::PermissionsExt, time::SystemTime};
+
+use crate::*;
+
+const LEAD: &[&str] = &["lead", "job"];
+const CRON: &[&str] = &["cron", "job", "* * * * * *"];
+/// Runs until the file `done` exists. Logs SIGHUP, and exits with status 0 on SIGTERM.
+const WORKER: &str = "trap 'echo hangup >&2' HUP; trap 'echo stopped >&2; exit 0' TERM
+    echo $$ >>pids; until [ -e done ]; do sleep 0.1; done";
+
+/// Starts a script with its stderr in the file `log`. The file `secret` contains a password.
+fn start(fleet: &Fleet, args: &[&str], config: &str, script: &str) -> Held {
+    let folder = tempfile::tempdir().unwrap();
+    fs::write(folder.path().join("config"), config).unwrap();
+    fs::write(folder.path().join("secret"), "old-secret").unwrap();
+    let log = fs::File::create(folder.path().join("log")).unwrap();
+    let mut command = quorumlock(fleet, &[args, &["--config=config", "sh", "-c", script]].concat());
+    let quorumlock = command.current_dir(folder.path()).stderr(log).spawn().unwrap();
+    Held { quorumlock, folder, pids: Vec::new() }
+}
+
+impl Held {
+    fn log(&self) -> String {
+        fs::read_to_string(self.folder.path().join("log")).unwrap()
+    }
+
+    #[track_caller]
+    fn wait_for_log(&self, part: &str) {
+        eventually(part, LIMIT, || self.log().contains(part));
+    }
+
+    fn starts(&self) -> usize {
+        read_pids(self.folder.path()).len()
+    }
+
+    #[track_caller]
+    fn wait_for_starts(&self, count: usize) {
+        eventually("the command to start", LIMIT, || self.starts() >= count);
+    }
+
+    #[track_caller]
+    fn exit_code(&mut self) -> i32 {
+        eventually("the exit", LIMIT, || self.quorumlock.try_wait().unwrap().is_some());
+        self.status()
+    }
+}
+
+fn has_completion_record(fleet: &Fleet) -> bool {
+    text(&run(fleet, &["jobs", "--json"]).stdout).contains("job@occurrence")
+}
+
+#[test]
+fn outage_and_rejected_password_are_reported_and_the_file_is_reread() {
+    let fleet = Fleet::with_args(1, &["--user", "app", "on", ">old-secret", "~*", "&*", "+@all"]);
+    let config = "username = 'app'\npassword_file = 'secret'";
+    let all = [&["lead", "other"], CRON].map(|args| start(&fleet, args, config, WORKER));
+    for held in &all {
+        held.wait_for_starts(1);
+    }
+    fs::write(all[1].folder.path().join("done"), "").unwrap();
+    fleet[0].ok(&["ACL", "SETUSER", "app", "resetpass", ">new-secret"]);
+    fleet[0].command(&["CLIENT", "KILL", "USER", "app"]);
+    for held in &all {
+        held.wait_for_log("WRONGPASS");
+        held.wait_for_log("is unavailable");
+        fs::write(held.folder.path().join("secret"), "new-secret").unwrap();
+    }
+    for held in &all {
+        held.wait_for_log("is available again");
+    }
+    fleet[0].kill();
+    for held in &all {
+        held.wait_for_log("refused");
+        assert!(!held.log().contains("-secret"), "{}", held.log());
+    }
+}
+
+#[test]
+fn failed_run_is_reported_once() {
+    let fleet = Fleet::start(1);
+    let script = "[ -e pids ] || { echo $$ >pids; exit 3; }; echo $$ >>pids";
+    let held = start(&fleet, CRON, "", script);
+    held.wait_for_starts(2);
+    assert_eq!(held.log().matches("status 3").count(), 1, "{}", held.log());
+}
+
+#[test]
+fn command_that_cannot_start_is_refused_without_a_server() {
+    let (fleet, folder) = (Fleet::start(1), tempfile::tempdir().unwrap());
+    fleet[0].kill();
+    for (name, content, mode) in [
+        ("plain", "true\n", 0o644),
+        ("crlf", "#!/bin/sh\r\n", 0o755),
+        ("indirect", "#!/usr/bin/env no-such-shell\n", 0o755),
+    ] {
+        fs::write(folder.path().join(name), content).unwrap();
+        fs::set_permissions(folder.path().join(name), fs::Permissions::from_mode(mode)).unwrap();
+    }
+    for (program, status, cause) in [
+        ("./missing", 127, "not found"),
+        ("", 127, "not found"),
+        ("plain", 126, "not executable"),
+        ("./", 126, "directory"),
+        ("./crlf", 127, r"interpreter /bin/sh\r"),
+        ("indirect", 127, "interpreter no-such-shell"),
+    ] {
+        for args in [LEAD, CRON] {
+            let mut command = quorumlock(&fleet, args);
+            command.arg(program).current_dir(folder.path()).env("PATH", folder.path());
+            let output = command.output().unwrap();
+            assert_eq!(output.status.code(), Some(status), "{program}: {output:?}");
+            assert!(text(&output.stderr).contains(cause), "{program}: {output:?}");
+        }
+    }
+}
+
+#[test]
+fn signal_that_the_command_survived_does_not_end_the_candidacy() {
+    for args in [LEAD, CRON] {
+        let fleet = Fleet::start(1);
+        let held = start(&fleet, args, "", WORKER);
+        held.wait_for_starts(1);
+        signal(held.quorumlock.id(), Signal::HUP);
+        held.wait_for_log("hangup");
+        fleet[0].command(&["DEL", "quorumlock:lock:job"]);
+        held.wait_for_starts(2);
+    }
+}
+
+#[test]
+fn sigterm_ends_the_candidacy_even_if_the_lock_is_lost_first() {
+    let fleet = Fleet::start(1);
+    let script =
+        "trap 'echo slow >&2; trap - TERM' TERM; echo $$ >>pids; while :; do sleep 0.1; done";
+    let mut held = start(&fleet, LEAD, "", script);
+    held.wait_for_starts(1);
+    signal(held.quorumlock.id(), Signal::TERM);
+    held.wait_for_log("slow");
+    fleet[0].command(&["DEL", "quorumlock:lock:job"]);
+    assert_eq!((held.exit_code(), held.starts()), (70, 1));
+}
+
+#[test]
+fn drain_lets_the_run_finish_and_starts_no_other() {
+    let fleet = Fleet::start(1);
+    let mut held = start(&fleet, &[CRON, &["--drain=1h"]].concat(), "", WORKER);
+    held.wait_for_starts(1);
+    signal(held.quorumlock.id(), Signal::TERM);
+    held.wait_for_log("draining");
+    fs::write(held.folder.path().join("done"), "").unwrap();
+    assert_eq!((held.exit_code(), held.starts()), (143, 1));
+    assert!(!held.log().contains("stopped") && has_completion_record(&fleet), "{}", held.log());
+}
+
+#[test]
+fn run_that_outlasts_the_drain_is_not_complete() {
+    for (drain, is_signalled_twice) in [("--drain=200ms", false), ("--drain=1h", true)] {
+        let fleet = Fleet::start(1);
+        let mut held = start(&fleet, &[CRON, &[drain]].concat(), "", WORKER);
+        held.wait_for_starts(1);
+        signal(held.quorumlock.id(), Signal::TERM);
+        held.wait_for_log("draining");
+        if is_signalled_twice {
+            signal(held.quorumlock.id(), Signal::TERM);
+        }
+        assert_eq!((held.exit_code(), held.starts()), (143, 1));
+        assert!(held.log().contains("stopped") && !has_completion_record(&fleet), "{}", held.log());
+    }
+}
+
+#[test]
+fn first_run_is_caught_up_when_the_server_is_late() {
+    let fleet = Fleet::start(1);
+    fleet[0].kill();
+    let due = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs() + 5;
+    let schedule = format!("{} {} * * * *", due % 60, due / 60 % 60);
+    let held =
+        start(&fleet, &["cron", "job", &schedule], "", "echo $QUORUMLOCK_SCHEDULED_AT >pids");
+    // The message follows the connect timeout of 5 s.
+    held.wait_for_log("waiting for the servers");
+    fleet[0].restart();
+    held.wait_for_starts(1);
+    assert_eq!(u64::from(read_pids(held.folder.path())[0]), due);
+}

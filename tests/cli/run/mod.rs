@@ -1,0 +1,6 @@
+//! The commands that acquire a lock: `run`, `lead` and `cron`.
+
+mod cron;
+mod long_lived;
+mod outages;
+mod young_server;

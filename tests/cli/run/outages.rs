@@ -1,0 +1,103 @@
+//! `quorumlock run` after a server restart and during a stall.
+
+use std::{io::Read, process::Stdio, thread};
+
+use crate::{support::Proxy, *};
+
+const MODES: [&[&str]; 3] = [&[], &["--once-per", "1h"], &["--permits", "2"]];
+
+/// One server that has restarted with its data, and will be quarantined for `ttl`.
+fn restarted(ttl: &str) -> Fleet {
+    let fleet = Fleet::start(1);
+    assert!(run(&fleet, &["run", "--ttl", ttl, "setup", "true"]).status.success());
+    fleet[0].command(&["SAVE"]);
+    fleet[0].kill();
+    fleet[0].restart();
+    fleet
+}
+
+fn echo(fleet: &Fleet, options: &[&str], mode: &[&str]) -> Command {
+    quorumlock(fleet, &[&["run"], options, mode, &["job", "echo", "ran"]].concat())
+}
+
+#[test]
+fn run_without_waiting_outlasts_the_quarantine() {
+    thread::scope(|scope| {
+        for mode in MODES {
+            scope.spawn(move || {
+                let fleet = restarted("5s");
+                let output = echo(&fleet, &["-n", "--ttl", "5s"], mode).output().unwrap();
+                assert_eq!(text(&output.stdout), "ran\n", "{mode:?}: {output:?}");
+            });
+        }
+    });
+}
+
+#[test]
+fn wait_option_bounds_the_quarantine() {
+    let fleet = restarted("60s");
+    for (wait, mode) in ["0", "300ms"].into_iter().flat_map(|wait| MODES.map(|mode| (wait, mode))) {
+        let output = echo(&fleet, &["-w", wait], mode).output().unwrap();
+        assert_eq!(output.status.code(), Some(69), "{mode:?}: {output:?}");
+        assert!(text(&output.stderr).contains("quarantine"), "{mode:?}: {output:?}");
+    }
+}
+
+#[test]
+fn signal_interrupts_the_wait_for_a_quarantine() {
+    let fleet = restarted("60s");
+    for mode in MODES {
+        let before = fleet[0].calls("get");
+        let mut child = echo(&fleet, &["-n"], mode).spawn().unwrap();
+        // Each inspection reads three keys.
+        eventually("the wait to begin", LIMIT, || fleet[0].calls("get") > before + 12);
+        signal(child.id(), Signal::TERM);
+        eventually("the run to end", LIMIT, || child.try_wait().unwrap().is_some());
+        assert_eq!(child.wait().unwrap().code(), Some(143), "{mode:?}");
+    }
+}
+
+#[test]
+fn command_survives_a_stall_of_a_third_of_the_ttl() {
+    let fleet = Fleet::start(1);
+    let script = "echo $$ >pids; until [ -e done ]; do sleep 0.1; done";
+    let mut held = Held::start(&fleet, &[], script, 1);
+    let left = || fleet[0].pttl("quorumlock:lock:job");
+    eventually("a renewal to be almost due", LIMIT, || left() < 7_700);
+    fleet[0].freeze();
+    thread::sleep(Duration::from_millis(3_300));
+    fleet[0].thaw();
+    eventually("a renewal", LIMIT, || left() > 9_000);
+    eventually("the first deadline to pass", LIMIT, || left() < 8_000);
+    fs::write(held.folder.path().join("done"), "").unwrap();
+    assert_eq!(held.status(), 0);
+}
+
+#[test]
+fn zero_wait_still_allows_the_handshake_with_a_distant_server() {
+    let fleet = Fleet::start(1);
+    assert!(run(&fleet, &["run", "setup", "true"]).status.success());
+    let proxy = Proxy::start(fleet[0].port());
+    proxy.delay(Duration::from_millis(130));
+    let output = echo(&fleet, &["-w", "0", "--nodes", &proxy.url()], &[]).output().unwrap();
+    assert_eq!(text(&output.stdout), "ran\n", "{output:?}");
+}
+
+#[test]
+fn lead_and_wait_outlast_an_outage_but_not_a_wrong_password() {
+    let fleet = Fleet::start(1);
+    fleet[0].kill();
+    let mut children = [&["lead", "a", "true"][..], &["run", "-w", "60", "b", "true"]]
+        .map(|args| quorumlock(&fleet, args).stderr(Stdio::piped()).spawn().unwrap());
+    for child in &mut children {
+        // The first message follows the first connect timeout.
+        child.stderr.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+    }
+    fleet[0].restart();
+    for child in children {
+        let output = child.wait_with_output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    }
+    let url = format!("redis://no:wrong@127.0.0.1:{}", fleet[0].port());
+    assert_eq!(run(&fleet, &["lead", "--nodes", &url, "a", "true"]).status.code(), Some(69));
+}

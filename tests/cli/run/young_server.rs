@@ -1,0 +1,34 @@
+//! `quorumlock run` on a single server that has just started.
+
+use std::process::{Command, Output};
+
+use crate::{BINARY, support::Server, text};
+
+fn run(host: &str, server: &Server, options: &[&str]) -> Output {
+    let mut command = Command::new(BINARY);
+    command.env("QUORUMLOCK_NODES", format!("redis://{host}:{}", server.port()));
+    command.args(["-v", "run"]).args(options).args(["job", "true"]).output().unwrap()
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn run_waits_for_a_young_server_within_its_limit() {
+    // This resolves to 127.0.0.1, but the client takes it for a host name.
+    const REMOTE: &str = "127.1";
+    let server = Server::start();
+    let limited = run(REMOTE, &server, &["-w", "1"]);
+    assert_eq!(limited.status.code(), Some(69), "{limited:?}");
+    assert!(text(&limited.stderr).contains("about 11 s; raise or omit -w"), "{limited:?}");
+    let patient = run(REMOTE, &server, &["-n"]);
+    assert!(patient.status.success(), "{patient:?}");
+    assert!(server.info("server")["uptime_in_seconds"].parse::<u64>().unwrap() >= 10);
+}
+
+#[test]
+fn young_server_on_loopback_is_not_awaited() {
+    for host in ["127.0.0.1", "localhost"] {
+        let output = run(host, &Server::start(), &[]);
+        assert!(output.status.success(), "{output:?}");
+        assert!(!text(&output.stderr).contains("just started"), "{output:?}");
+    }
+}

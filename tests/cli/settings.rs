@@ -1,0 +1,67 @@
+//! The config file and the environment.
+
+use crate::{support::Server, *};
+
+/// Returns stdout and stderr. The file `secret` next to the config file contains a password.
+#[track_caller]
+fn configured(config: &str, nodes: &str, args: &[&str], status: i32) -> String {
+    let folder = tempfile::tempdir().unwrap();
+    fs::write(folder.path().join("config"), config).unwrap();
+    fs::write(folder.path().join("secret"), "hunter2,/@\r\n").unwrap();
+    let mut command = Command::new(env!("CARGO_BIN_EXE_quorumlock"));
+    command.env("QUORUMLOCK_NODES", nodes).env("QUORUMLOCK_CONFIG", folder.path().join("config"));
+    let output = command.args(args).output().unwrap();
+    assert_eq!(output.status.code(), Some(status), "{output:?}");
+    [text(&output.stdout), text(&output.stderr)].concat()
+}
+
+#[test]
+fn config_file_sets_names_password_and_identity() {
+    let fleet = Fleet::with_args(3, &["--requirepass", "hunter2,/@"]);
+    let [a, b, c] = [0, 1, 2].map(|index| fleet[index].addr());
+    let config = format!(
+        "password_file = 'secret'\nidentity = 'pod-7'\n[named_nodes]\na = '{a}'\nb = 'REDIS://{b}'\nc = '{c}'"
+    );
+    let args = ["--verbose", "run", "job", "--", env!("CARGO_BIN_EXE_quorumlock"), "who"];
+    let output = configured(&config, "", &args, 0);
+    assert!(output.contains("pod-7") && output.contains("node changed state"), "{output}");
+    assert!(!output.contains("hunter2"), "{output}");
+    assert!(fleet[0].get("quorumlock:marker").unwrap().contains("members: a,b,c"));
+}
+
+#[test]
+fn config_file_combines_with_the_environment() {
+    let (server, other) = (Server::start(), Server::start());
+    let status = |config: &str, code: i32| {
+        configured(config, &format!("{},\n", server.addr()), &["status"], code)
+    };
+    assert!(!status("max_ttl = 2", 0).contains("overrides"));
+    assert!(
+        status(&format!("nodes = ['{}']", other.url()), 0).contains("QUORUMLOCK_NODES overrides")
+    );
+    assert!(status("existing_fleet = true", 69).contains("quarantined"));
+    assert!(status("node_timeout = '1h'", 64).contains("node_timeout"));
+}
+
+#[test]
+fn raw_keys_need_a_filter_and_foreign_keys_are_not_freed() {
+    let server = Server::start();
+    server.set_raw("app:1", "user@example", None);
+    let raw =
+        |args: &[&str], code: i32| configured("raw_lock_keys = true", &server.url(), args, code);
+    assert!(raw(&["who"], 64).contains("--prefix"));
+    assert!(raw(&["who", "--prefix", "app"], 0).contains("app:1  (unknown)  forever"));
+    assert!(raw(&["free", "-y", "app:1"], 64).contains("not written by quorumlock"));
+    assert!(server.exists("app:1"));
+}
+
+#[test]
+fn connection_errors_name_the_setting() {
+    let fleet = Fleet::with_args(1, &["--requirepass", "hunter2"]);
+    for args in [&["run", "job", "true"][..], &["who"], &["status"], &["fleet", "reset"]] {
+        for (config, status, setting) in [("", 69, "password_file"), ("[tls]", 64, "[tls]")] {
+            let output = configured(config, &fleet[0].addr(), args, status);
+            assert!(output.contains(setting), "{args:?}: {output}");
+        }
+    }
+}

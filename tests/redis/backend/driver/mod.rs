@@ -1,0 +1,8 @@
+//! The node driver: requests, timeouts and reconnection.
+
+mod batching;
+mod neighbours;
+mod pending_releases;
+mod reclaim;
+mod reconnect;
+mod unwritable;

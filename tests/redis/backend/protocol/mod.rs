@@ -1,0 +1,10 @@
+//! The scripts and the data that they store.
+
+mod conformance;
+#[cfg(feature = "sim")]
+pub(super) mod differential;
+mod migration;
+mod mirror;
+mod protocol_v1;
+mod raw_keys;
+mod shortcuts;

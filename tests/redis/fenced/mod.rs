@@ -1,0 +1,4 @@
+//! Writes that check a fencing token.
+
+mod redis_crate;
+mod writes;

@@ -1,0 +1,3 @@
+//! The scenarios that the manual describes.
+
+mod kleppmann;

@@ -1,0 +1,5 @@
+//! Threads, runtimes and processes.
+
+#[cfg(target_os = "linux")]
+mod forking;
+mod io_thread;

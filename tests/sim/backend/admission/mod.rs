@@ -1,0 +1,7 @@
+//! When a node may vote: bootstrap, quarantine and the detection of data loss.
+
+mod bootstrap;
+mod eviction_count;
+mod quarantine;
+mod short_programs;
+mod young_server;

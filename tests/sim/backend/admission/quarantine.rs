@@ -1,0 +1,190 @@
+//! How new and short-lived clients get a lock from servers that have just started.
+
+use quorumlock::{
+    AcquireError, LockOptions, Locker, NodeState, Once,
+    sim::{LinkFaults, Persistence, SimCluster},
+};
+use tokio::time::sleep;
+
+use crate::{
+    fixture::{connect_with, timed},
+    logs::Logs,
+    support::timing::MS,
+};
+
+/// Servers that have restarted with their data while no client was connected.
+async fn restarted(nodes: usize) -> SimCluster {
+    let cluster = SimCluster::new(nodes);
+    connect_with(&cluster, Locker::builder()).await.shutdown().await;
+    for node in 0..nodes {
+        cluster.set_persistence(node, Persistence::Always);
+        cluster.crash(node);
+        cluster.restart(node);
+    }
+    cluster
+}
+
+async fn run_job(locker: &Locker) -> Once<()> {
+    locker.once("job", MS(60_000), async |_| Ok::<(), ()>(())).await.unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn first_job_after_a_restart_waits_out_the_quarantine() {
+    for nodes in [1, 3] {
+        let cluster = restarted(nodes).await;
+        let (locker, took) = timed(connect_with(&cluster, Locker::builder())).await;
+        assert!(took < MS(100), "connect waited {took:?}");
+        let (result, took) = timed(run_job(&locker)).await;
+        assert_eq!(result, Once::Ran(()));
+        assert!((MS(10_100)..MS(10_400)).contains(&took), "{took:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn job_waits_out_a_quarantine_that_its_own_request_reveals() {
+    let cluster = SimCluster::new(1);
+    // The wait is shorter than the quarantine, so ordinary retries would give up first.
+    let locker = Locker::builder().sim(&cluster).wait(MS(1_000)).connect().await.unwrap();
+    cluster.flush_all(0);
+    assert_eq!(run_job(&locker).await, Once::Ran(()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn try_acquire_succeeds_after_the_call_that_its_error_names() {
+    let cluster = restarted(1).await;
+    let locker = connect_with(&cluster, Locker::builder()).await;
+    let error = locker.try_acquire("r").await.unwrap_err().to_string();
+    assert!(error.contains("wait_until_ready()") && !locker.is_ready(), "{error}");
+    // Neither a stall nor the server's wall clock ends the wait.
+    let ((ready, took), ()) = tokio::join!(timed(locker.wait_until_ready()), async {
+        sleep(MS(4_000)).await;
+        cluster.jump_clock(0, 60_000);
+        cluster.freeze(0);
+        sleep(MS(1_000)).await;
+        cluster.thaw(0);
+    });
+    assert!(ready.is_ok() && took > MS(10_000) && locker.is_ready(), "{ready:?} after {took:?}");
+    drop(locker.try_acquire("r").await.unwrap());
+}
+
+#[tokio::test(start_paused = true)]
+async fn wait_is_bounded_when_the_quarantine_keeps_restarting() {
+    let cluster = restarted(1).await;
+    let locker = connect_with(&cluster, Locker::builder()).await;
+    let ((ready, took), ()) = tokio::join!(timed(locker.wait_until_ready()), async {
+        for _ in 0..60 {
+            sleep(MS(500)).await;
+            cluster.flush_all(0);
+        }
+    });
+    assert!(ready.unwrap_err().is_no_quorum() && took < MS(14_000), "{took:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn wait_fails_with_a_dead_majority_and_after_shutdown() {
+    let cluster = restarted(3).await;
+    let locker = connect_with(&cluster, Locker::builder()).await;
+    (0..2).for_each(|node| cluster.crash(node));
+    sleep(MS(10)).await;
+    let (ready, took) = timed(locker.wait_until_ready()).await;
+    assert!(ready.unwrap_err().is_no_quorum() && took == MS(1_500), "{took:?}");
+    let (ready, _) = tokio::join!(locker.wait_until_ready(), locker.shutdown());
+    assert_eq!(ready, Err(AcquireError::ShutDown));
+}
+
+#[tokio::test(start_paused = true)]
+async fn fresh_servers_that_start_during_connect_are_ready_when_it_returns() {
+    for (nodes, seed) in [1, 3].into_iter().cycle().zip(0..20) {
+        let cluster = SimCluster::with_seed(nodes, seed);
+        (0..nodes).for_each(|node| cluster.crash(node));
+        let (locker, ()) = tokio::join!(connect_with(&cluster, Locker::builder()), async {
+            sleep(MS(1_000)).await;
+            (0..nodes).for_each(|node| cluster.restart(node));
+        });
+        assert!(locker.is_ready(), "seed {seed}: {locker:?}");
+        assert_eq!(run_job(&locker).await, Once::Ran(()));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn job_waits_for_a_fresh_fleet_that_cannot_bootstrap() {
+    let cluster = SimCluster::new(3);
+    cluster.crash(0);
+    let locker = Locker::builder().sim(&cluster).connect_timeout(MS(50)).connect().await.unwrap();
+    let error = locker.try_acquire("r").await.unwrap_err().to_string();
+    assert!(!error.contains("new_fleet"), "{error}");
+    assert_eq!(run_job(&locker).await, Once::Ran(()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn shared_max_ttl_protects_a_long_lock_that_no_reachable_node_remembers() {
+    for is_shared in [false, true] {
+        let cluster = SimCluster::new(3);
+        let holder = connect_with(&cluster, Locker::builder()).await;
+        cluster.set_persistence(2, Persistence::Always);
+        cluster.crash(2);
+        let options = LockOptions::new().ttl(MS(60_000)).without_renewal();
+        let process = cluster.client();
+        let long = Locker::builder().sim_client(&process).connect().await.unwrap();
+        holder.shutdown().await;
+        let guard = long.with_options(options).acquire("r").await.unwrap();
+        process.pause();
+        (0..2).for_each(|node| cluster.crash(node));
+        (1..3).for_each(|node| cluster.restart(node));
+        let builder = Locker::builder().sim(&cluster).wait(MS(90_000));
+        let builder = if is_shared { builder.max_ttl(MS(60_000)) } else { builder };
+        let _second = builder.connect().await.unwrap().acquire("r").await.unwrap();
+        assert_eq!(guard.is_lost(), is_shared);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn long_ttl_without_max_ttl_is_reported_once() {
+    for (builder, expected) in [
+        (Locker::builder(), 0),
+        (Locker::builder().ttl(MS(10_001)), 1),
+        (Locker::builder().ttl(MS(10_001)).max_ttl(MS(60_000)), 0),
+    ] {
+        let warnings = Logs::default();
+        let _default = warnings.capture_warnings();
+        let locker = builder.sim(&SimCluster::new(1)).connect().await.unwrap();
+        drop(locker.acquire_all(["a", "b"]).await.unwrap());
+        assert_eq!(
+            warnings.messages().iter().filter(|text| text.contains("max_ttl")).count(),
+            expected
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn error_after_a_flush_names_new_fleet_for_tests() {
+    let cluster = SimCluster::new(1);
+    let builder = || Locker::builder().sim(&cluster);
+    builder().connect().await.unwrap().shutdown().await;
+    cluster.flush_all(0);
+    let locker = builder().connect().await.unwrap();
+    let error = locker.try_acquire("r").await.unwrap_err().to_string();
+    assert!(error.contains("only in tests") && error.contains("new_fleet()"), "{error}");
+    locker.shutdown().await;
+    cluster.flush_all(0);
+    drop(builder().new_fleet().connect().await.unwrap().try_acquire("r").await.unwrap());
+}
+
+#[tokio::test(start_paused = true)]
+async fn client_that_joins_at_the_end_of_a_bootstrap_causes_no_quarantine() {
+    for delay in (1_000..1_030).step_by(2) {
+        let cluster = SimCluster::with_seed(3, 1);
+        let start = |latencies: [u64; 3]| {
+            let client = cluster.client();
+            for (node, ms) in latencies.into_iter().enumerate() {
+                client.set_link(node, LinkFaults::latency(ms, ms));
+            }
+            Locker::builder().sim_client(&client).connect_lazy().unwrap()
+        };
+        let first = start([1, 3, 3]);
+        sleep(MS(delay)).await;
+        let _second = start([1, 1, 1]);
+        sleep(MS(4_000)).await;
+        assert!(first.nodes().iter().all(|node| node.state == NodeState::Voting), "{delay} ms");
+    }
+}

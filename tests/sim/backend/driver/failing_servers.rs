@@ -1,0 +1,171 @@
+//! A client spares a server that keeps failing, and notices its recovery promptly.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use quorumlock::{
+    Locker, LockerBuilder,
+    sim::{LinkFaults, SimCluster},
+};
+use tokio::time::{sleep, timeout};
+
+use crate::{
+    fixture::{connect_in, connect_with, new_fleet},
+    support::timing::{MS, SECS},
+};
+
+const OOM: &str = "OOM command not allowed when used memory > 'maxmemory'.";
+const LOADING: &str = "LOADING Redis is loading the dataset in memory";
+const NOPERM: &str = "NOPERM this user has no permissions to run this command";
+const BUSY: &str = "BUSY Redis is busy running a script";
+
+fn cluster(nodes: usize, seed: u64) -> SimCluster {
+    let cluster = SimCluster::with_seed(nodes, seed);
+    cluster.send_together(128);
+    cluster
+}
+
+fn with_ttl(ttl: Duration) -> LockerBuilder {
+    new_fleet().ttl(ttl).wait(SECS(600))
+}
+
+fn set_error(cluster: &SimCluster, error: Option<&str>) {
+    (0..cluster.len()).for_each(|node| cluster.set_error(node, error));
+}
+
+/// Counts the commands, inspections and connection attempts that the first node receives.
+async fn calls_in(cluster: &SimCluster, duration: Duration) -> usize {
+    cluster.start_trace();
+    sleep(duration).await;
+    let trace = cluster.take_trace();
+    trace.lines().filter(|line| line.contains("→ n0 ") && !line.ends_with("Close")).count()
+}
+
+#[tokio::test(start_paused = true)]
+async fn failing_server_receives_few_calls_and_its_recovery_is_noticed() {
+    for (nodes, error) in
+        [1, 3].into_iter().flat_map(|n| [OOM, LOADING, NOPERM, BUSY].map(|e| (n, e)))
+    {
+        let cluster = cluster(nodes, 0);
+        let locker = connect_with(&cluster, with_ttl(SECS(10))).await;
+        let held = join_all((0..20).map(async |n| locker.acquire(&format!("held{n}")).await)).await;
+        set_error(&cluster, Some(error));
+        drop(held);
+        let election = locker.campaign("leader").unwrap();
+        let waiters = join_all((0..20).map(|n| {
+            let locker = locker.clone();
+            tokio::spawn(async move { locker.acquire(&format!("wanted{n}")).await.unwrap() })
+        }));
+        sleep(SECS(10)).await;
+        let calls = calls_in(&cluster, SECS(30)).await;
+        assert!((10..=60).contains(&calls), "{nodes} nodes, {error}: {calls}");
+        set_error(&cluster, None);
+        let guards = timeout(SECS(3), waiters).await.expect(error);
+        assert!(guards.iter().all(Result::is_ok), "{error}");
+        drop(election);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn read_only_server_does_not_receive_every_pending_release_on_each_connection() {
+    let cluster = cluster(1, 0);
+    let locker = connect_with(&cluster, with_ttl(SECS(60))).await;
+    let held = join_all((0..100).map(async |n| locker.acquire(&format!("held{n}")).await)).await;
+    set_error(&cluster, Some("READONLY You can't write against a read only replica."));
+    drop(held);
+    sleep(SECS(10)).await;
+    let calls = calls_in(&cluster, SECS(10)).await;
+    assert!((10..=100).contains(&calls), "{calls}");
+    set_error(&cluster, None);
+    sleep(SECS(3)).await;
+    assert_eq!(locker.holders().await.unwrap(), []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn server_that_is_down_receives_few_connection_attempts() {
+    let cluster = cluster(1, 0);
+    let locker = connect_with(&cluster, with_ttl(SECS(10))).await;
+    let guard = locker.acquire("held").await.unwrap();
+    cluster.crash(0);
+    drop(guard);
+    let _election = locker.campaign("leader").unwrap();
+    sleep(SECS(10)).await;
+    let calls = calls_in(&cluster, SECS(30)).await;
+    assert!((10..=90).contains(&calls), "{calls}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn rejected_first_attempts_cause_no_inspections() {
+    let cluster = cluster(1, 0);
+    let locker = connect_with(&cluster, with_ttl(SECS(10))).await;
+    set_error(&cluster, Some(OOM));
+    locker.try_acquire("r").await.unwrap_err();
+    sleep(SECS(10)).await;
+    cluster.start_trace();
+    for _ in 0..50 {
+        assert!(locker.try_acquire("r").await.unwrap_err().to_string().contains(OOM));
+        sleep(MS(10)).await;
+    }
+    assert!(cluster.take_trace().matches("Inspect {").count() <= 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiter_on_a_full_server_ends_on_time_with_the_cause() {
+    let cluster = cluster(1, 0);
+    let locker = connect_with(&cluster, with_ttl(SECS(10))).await;
+    set_error(&cluster, Some(OOM));
+    let error = timeout(SECS(601), locker.acquire("r")).await.unwrap().unwrap_err();
+    assert!(error.to_string().contains(OOM), "{error}");
+}
+
+// After a reconnection, a renewal needs an inspection.
+#[tokio::test(start_paused = true)]
+async fn lock_survives_a_recovery_just_before_its_validity_ends() {
+    for (seed, error) in (0..5).flat_map(|seed| [(seed, LOADING), (seed, BUSY)]) {
+        let cluster = cluster(1, seed);
+        let client = cluster.client();
+        let locker = connect_in(&client, with_ttl(SECS(30))).await;
+        let guard = locker.acquire("r").await.unwrap();
+        set_error(&cluster, Some(error));
+        client.reset_link(0);
+        sleep(SECS(29)).await;
+        set_error(&cluster, None);
+        sleep(SECS(5)).await;
+        guard.release().await.expect(error);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn shutdown_retries_releases_without_a_pause() {
+    for seed in 0..10 {
+        let cluster = cluster(1, seed);
+        let locker = connect_with(&cluster, with_ttl(SECS(60))).await;
+        let guard = locker.acquire("r").await.unwrap();
+        set_error(&cluster, Some(BUSY));
+        drop(guard);
+        sleep(SECS(20)).await;
+        set_error(&cluster, None);
+        assert!(timeout(MS(600), locker.shutdown()).await.unwrap().unanswered.is_empty());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn standby_leads_beside_a_candidate_whose_replies_are_slow() {
+    for (nodes, one_way) in [1, 3].into_iter().flat_map(|n| [600, 900, 1_750].map(|ms| (n, ms))) {
+        let cluster = cluster(nodes, 0);
+        let client = cluster.client();
+        let slow = connect_in(&client, with_ttl(SECS(10))).await;
+        let standby = connect_with(&cluster, with_ttl(SECS(10))).await;
+        (0..nodes).for_each(|node| client.set_link(node, LinkFaults::latency(one_way, one_way)));
+        let lead = async |locker: &Locker| {
+            locker.lead_with("r", async |_| sleep(SECS(1)).await).await.is_ok()
+        };
+        // Either may lead, because a distant candidate is not a broken one.
+        let has_led = tokio::select! {
+            has_led = lead(&slow) => has_led,
+            has_led = async { sleep(SECS(3)).await; lead(&standby).await } => has_led,
+            () = sleep(SECS(40)) => false,
+        };
+        assert!(has_led, "{nodes} nodes, {one_way} ms");
+    }
+}

@@ -1,0 +1,10 @@
+//! The node driver: requests, timeouts and reconnection.
+
+mod confirmation;
+mod failing_servers;
+mod in_flight;
+mod latency;
+mod pending_releases;
+mod reclaim;
+mod reconnection;
+mod slow_nodes;

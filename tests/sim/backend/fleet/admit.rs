@@ -1,0 +1,277 @@
+//! Ending the quarantine that a long TTL causes, as `quorumlock fleet admit` does.
+#![cfg(feature = "cli")]
+
+use std::time::Duration;
+
+use quorumlock::{
+    AdmitError, LockOptions, Locker, NodeState,
+    sim::{LinkFaults, Persistence, SimCluster},
+};
+use tokio::time::{Instant, sleep};
+
+use crate::{fixture::connect_with, support::timing::SECS};
+
+const LONG: Duration = Duration::from_secs(59);
+const MARKER: &str = "quorumlock:marker";
+
+fn long() -> LockOptions {
+    LockOptions::new().ttl(LONG)
+}
+
+/// Returns a client that has acquired and released a lock with a long TTL.
+async fn former_holder(cluster: &SimCluster) -> Locker {
+    let locker = connect_with(cluster, Locker::builder()).await;
+    locker.with_options(long()).acquire("long").await.unwrap().release().await.unwrap();
+    locker
+}
+
+async fn restart(cluster: &SimCluster, nodes: impl IntoIterator<Item = usize>) {
+    for node in nodes {
+        cluster.crash(node);
+        cluster.restart(node);
+    }
+    sleep(SECS(1)).await;
+}
+
+async fn admit(cluster: &SimCluster) -> Result<(), AdmitError> {
+    Locker::builder().sim(cluster).prepare_admit().await?.apply().await
+}
+
+/// Returns the remaining quarantine of a node in whole seconds.
+fn quarantine(locker: &Locker, node: usize) -> u64 {
+    let state = locker.nodes().remove(node).state;
+    let NodeState::Quarantined { until: Some(until), .. } = state else { panic!("{state}") };
+    (until - Instant::now()).as_secs()
+}
+
+fn marker(cluster: &SimCluster, node: usize) -> String {
+    cluster.keys(node)[MARKER].clone()
+}
+
+#[tokio::test(start_paused = true)]
+async fn admit_ends_a_long_quarantine_and_clients_discard_the_ttl() {
+    for (nodes, persistence) in
+        [(1, Persistence::None), (1, Persistence::Always), (3, Persistence::None)]
+    {
+        let cluster = SimCluster::new(nodes);
+        (0..nodes).for_each(|node| cluster.set_persistence(node, persistence));
+        let locker = former_holder(&cluster).await;
+        let observer = connect_with(&cluster, Locker::builder()).await;
+        if persistence == Persistence::Always {
+            cluster.set_key(0, "quorumlock:max", Some(&(1_u64 << 52).to_string()), None);
+        }
+        let token = locker.acquire_fenced("r").await.unwrap().token();
+        sleep(SECS(6)).await;
+        restart(&cluster, 0..nodes).await;
+        assert!(quarantine(&locker, 0) > 50);
+        let (waiting, started) = (marker(&cluster, 0), Instant::now());
+        cluster.set_key(0, MARKER, Some(&format!("{waiting}\nfuture: line")), None);
+        admit(&cluster).await.unwrap();
+        assert!((Duration::from_millis(10_102)..SECS(11)).contains(&started.elapsed()));
+        sleep(SECS(1)).await;
+        let next = locker.try_acquire_fenced("r").await.unwrap().token();
+        assert!(next > token, "{next} after {token}");
+        sleep(SECS(20)).await;
+        let admitted = marker(&cluster, 0);
+        assert!(admitted.contains("longest_ttl_ms: 10000\n"), "{admitted}");
+        assert!(admitted.contains("future: line") && admitted[..32] != waiting[..32]);
+        restart(&cluster, 0..nodes).await;
+        assert_eq!([&locker, &observer].map(|client| quarantine(client, 0)), [9, 9]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn admit_ends_an_outage_while_a_node_is_down() {
+    let cluster = SimCluster::new(3);
+    let locker = former_holder(&cluster).await;
+    cluster.crash(2);
+    restart(&cluster, [0]).await;
+    admit(&cluster).await.unwrap();
+    sleep(SECS(6)).await;
+    assert!(locker.is_ready());
+    restart(&cluster, [0]).await;
+    assert_eq!(quarantine(&locker, 0), 9);
+    cluster.crash(1);
+    assert!(matches!(admit(&cluster).await, Err(AdmitError::Node { .. })));
+}
+
+#[tokio::test(start_paused = true)]
+async fn admit_ends_the_quarantine_of_a_first_eviction_for_good() {
+    let cluster = SimCluster::new(1);
+    let locker = former_holder(&cluster).await;
+    cluster.set_eviction_policy(0, "volatile-lru");
+    sleep(SECS(6)).await;
+    cluster.evict(0, |_| false);
+    sleep(SECS(6)).await;
+    let started = Instant::now();
+    admit(&cluster).await.unwrap();
+    assert!(started.elapsed() > SECS(15), "unmirrored locks may be renewed for 5 s");
+    cluster.evict(0, |_| false);
+    sleep(SECS(6)).await;
+    assert!(locker.is_ready());
+}
+
+#[tokio::test(start_paused = true)]
+async fn admit_keeps_ordinary_locks() {
+    let cluster = SimCluster::new(3);
+    let locker = former_holder(&cluster).await;
+    let guard = locker.acquire("r").await.unwrap();
+    restart(&cluster, [0]).await;
+    admit(&cluster).await.unwrap();
+    sleep(SECS(20)).await;
+    assert!(locker.nodes().iter().all(|node| node.state == NodeState::Voting));
+    guard.release().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn admit_refuses_a_stored_lock_with_a_long_ttl() {
+    let cluster = SimCluster::new(1);
+    assert_eq!(admit(&cluster).await, Err(AdmitError::NoFleet));
+    let process = cluster.client();
+    let locker = Locker::builder().sim_client(&process).connect().await.unwrap();
+    let plan = Locker::builder().sim(&cluster).prepare_admit().await.unwrap();
+    let _guard = locker.with_options(long()).acquire("long").await.unwrap();
+    process.set_link(0, LinkFaults::partitioned());
+    for result in
+        [Locker::builder().sim(&cluster).prepare_admit().await.map(drop), plan.apply().await]
+    {
+        assert!(matches!(result, Err(AdmitError::Held { lock: Some(_), .. })), "{result:?}");
+    }
+    Locker::builder().sim(&cluster).ttl(LONG).prepare_admit().await.unwrap().apply().await.unwrap();
+    assert!(marker(&cluster, 0).contains("longest_ttl_ms: 59000\n"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn connected_holder_of_a_lost_long_lock_stops_admit() {
+    for is_extended in [false, true] {
+        let cluster = SimCluster::new(1);
+        let locker = Locker::builder().sim(&cluster).without_renewal().connect().await.unwrap();
+        let options = if is_extended { LockOptions::new() } else { long() };
+        let mut guard = locker.with_options(options).acquire("long").await.unwrap();
+        if is_extended {
+            guard.extend(LONG).await.unwrap();
+        }
+        locker.with_options(long()).acquire("other").await.unwrap().release().await.unwrap();
+        restart(&cluster, [0]).await;
+        assert_eq!(admit(&cluster).await, Err(AdmitError::Held { lock: None, ttl: LONG }));
+        assert!(!guard.is_lost() && quarantine(&locker, 0) > 40);
+        drop(guard);
+        admit(&cluster).await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn lost_guard_stops_admit_only_until_its_validity_ends() {
+    let cluster = SimCluster::new(1);
+    let locker = connect_with(&cluster, Locker::builder()).await;
+    let guard = locker.with_options(long()).acquire("long").await.unwrap();
+    let valid_until = Instant::now() + guard.remaining();
+    cluster.delete_key(0, "quorumlock:lock:long");
+    guard.lost().await;
+    assert_eq!(admit(&cluster).await, Err(AdmitError::Held { lock: None, ttl: LONG }));
+    sleep(valid_until - Instant::now()).await;
+    admit(&cluster).await.unwrap();
+    drop(guard);
+}
+
+#[tokio::test(start_paused = true)]
+async fn long_ttl_is_recorded_again_before_it_is_used() {
+    let cluster = SimCluster::new(1);
+    let locker = former_holder(&cluster).await;
+    admit(&cluster).await.unwrap();
+    let guard = locker.with_options(long()).acquire("long").await.unwrap();
+    assert!(marker(&cluster, 0).contains("longest_ttl_ms: 59000\n"));
+    guard.release().await.unwrap();
+    sleep(SECS(10)).await;
+    restart(&cluster, [0]).await;
+    assert!(quarantine(&locker, 0) > 50);
+}
+
+#[tokio::test(start_paused = true)]
+async fn holder_that_missed_admit_writes_its_ttl_back() {
+    let cluster = SimCluster::new(1);
+    let process = cluster.client();
+    let locker = Locker::builder().sim_client(&process).without_renewal().connect().await.unwrap();
+    let _guard = locker.with_options(long()).acquire("long").await.unwrap();
+    process.set_link(0, LinkFaults::partitioned());
+    cluster.delete_key(0, "quorumlock:lock:long");
+    admit(&cluster).await.unwrap();
+    process.set_link(0, LinkFaults::default());
+    sleep(SECS(10)).await;
+    assert!(marker(&cluster, 0).contains("longest_ttl_ms: 59000\n"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn data_loss_during_the_wait_stops_admit() {
+    let cluster = SimCluster::new(1);
+    cluster.set_persistence(0, Persistence::Always);
+    former_holder(&cluster).await.shutdown().await;
+    let lose_data = async {
+        sleep(SECS(5)).await;
+        restart(&cluster, [0]).await;
+    };
+    let (result, ()) = tokio::join!(admit(&cluster), lose_data);
+    assert!(matches!(result, Err(AdmitError::Changed { .. })), "{result:?}");
+    admit(&cluster).await.unwrap();
+    assert!(connect_with(&cluster, Locker::builder()).await.is_ready());
+}
+
+#[tokio::test(start_paused = true)]
+async fn errors_state_the_cost_of_a_long_ttl_and_the_remedy() {
+    let cluster = SimCluster::new(1);
+    let error =
+        Locker::builder().sim(&cluster).ttl(SECS(840)).connect().await.unwrap_err().to_string();
+    assert!(error.contains("grants no locks for 840s"), "{error}");
+    let locker = Locker::builder().sim(&cluster).max_ttl(SECS(840)).connect().await.unwrap();
+    restart(&cluster, [0]).await;
+    let error = locker.try_acquire("r").await.unwrap_err().to_string();
+    assert!(error.contains("quorumlock fleet admit"), "{error}");
+    let warnings = locker.diagnose().await.remove(0).warnings;
+    assert!(warnings[0].starts_with("max_ttl is 840 s"), "{warnings:?}");
+    admit(&cluster).await.unwrap();
+    sleep(SECS(1)).await;
+    assert!(locker.is_ready());
+}
+
+#[tokio::test(start_paused = true)]
+async fn admit_fails_if_a_second_command_erases_an_objection() {
+    let cluster = SimCluster::new(1);
+    let process = cluster.client();
+    let locker = Locker::builder().sim_client(&process).without_renewal().connect().await.unwrap();
+    let guard = locker.with_options(long()).acquire("long").await.unwrap();
+    restart(&cluster, [0]).await;
+    let second = async {
+        sleep(SECS(9)).await;
+        assert!(marker(&cluster, 0).contains("held_ttl_ms: 59000"));
+        // The holder does not repeat its objection before the first command has finished.
+        process.pause();
+        let resume = async {
+            sleep(SECS(2)).await;
+            process.resume();
+        };
+        tokio::join!(admit(&cluster), resume).0
+    };
+    let (first, second) = tokio::join!(admit(&cluster), second);
+    assert!(matches!(first, Err(AdmitError::Changed { .. })), "{first:?}");
+    assert_eq!(second, Err(AdmitError::Held { lock: None, ttl: LONG }));
+    assert!(!guard.is_lost() && quarantine(&locker, 0) > 30);
+}
+
+#[tokio::test(start_paused = true)]
+async fn admit_changes_no_node_if_one_announcement_was_replaced() {
+    let cluster = SimCluster::new(3);
+    former_holder(&cluster).await.shutdown().await;
+    restart(&cluster, 0..3).await;
+    drop(Locker::builder().sim(&cluster).max_ttl(LONG).existing_fleet().connect().await.unwrap());
+    // The command of version 0.1.3 replaces every line that begins like its number.
+    let announce = async {
+        sleep(SECS(5)).await;
+        let announced = marker(&cluster, 2);
+        let lines = announced.lines().filter(|line| !line.starts_with("held_ttl_ms: "));
+        let replaced = lines.chain(["held_ttl_ms: 10000"]).collect::<Vec<_>>().join("\n");
+        cluster.set_key(2, MARKER, Some(&replaced), None);
+    };
+    let (result, ()) = tokio::join!(admit(&cluster), announce);
+    assert!(matches!(result, Err(AdmitError::Changed { .. })), "{result:?}");
+    assert!((0..3).all(|node| marker(&cluster, node).contains("state: waiting")));
+}

@@ -1,0 +1,3 @@
+//! Operations on a whole fleet.
+
+mod admit;

@@ -1,0 +1,8 @@
+//! The Redis backend, grouped like `src/backend/redis`.
+
+mod protocol;
+mod admission;
+mod driver;
+mod quorum;
+mod records;
+mod fleet;

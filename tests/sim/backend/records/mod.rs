@@ -1,0 +1,3 @@
+//! Job records on the nodes.
+
+mod copying;

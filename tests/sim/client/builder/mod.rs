@@ -1,0 +1,4 @@
+//! Options and connecting.
+
+mod lazy;
+mod options;

@@ -1,0 +1,7 @@
+//! The tokens of guards, and the ways in which a guard ends.
+
+mod background_release;
+mod cancellation;
+mod dropping;
+#[cfg(feature = "metrics")]
+mod losses;

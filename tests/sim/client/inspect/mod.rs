@@ -1,0 +1,5 @@
+//! Inspection and administration of locks and nodes.
+
+mod force_release;
+mod holders;
+mod nodes;

@@ -1,0 +1,6 @@
+//! Jobs that run once, or on a schedule.
+
+mod faults;
+mod once;
+mod scheduler;
+mod tokens;

@@ -1,0 +1,4 @@
+//! Leader election.
+
+mod campaign;
+mod leading;

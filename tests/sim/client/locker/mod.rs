@@ -1,0 +1,8 @@
+//! The methods of `Locker` for a single lock.
+
+mod own_attempts;
+mod paused_calls;
+mod run;
+mod shutdown;
+mod tickets;
+mod unique_job;

@@ -1,0 +1,95 @@
+//! No call hands out an expired guard, at whichever await its process is paused.
+
+use std::{cell::Cell, future::ready, time::Duration};
+
+use quorumlock::{
+    AcquireError, LockGuard, LockOptions, Locker, OnceError, RunError, sim::SimCluster,
+};
+use tokio::time::sleep;
+
+use crate::{
+    fixture::{left_behind, process},
+    support::timing::{HOUR, MS},
+};
+
+/// Outlasts the TTL, but not the wait timeout.
+const PAUSE: Duration = Duration::from_secs(12);
+
+/// Runs `call` once for each millisecond of its duration, and pauses its process at that time.
+async fn with_each_pause<T>(call: impl AsyncFn(&Locker) -> T) -> Vec<T> {
+    let mut results = Vec::new();
+    loop {
+        let cluster = SimCluster::new(3);
+        let (client, locker) = process(&cluster).await;
+        let is_finished = Cell::new(false);
+        let pause = async {
+            sleep(MS(u64::try_from(results.len()).unwrap())).await;
+            let was_running = !is_finished.get();
+            client.pause();
+            sleep(PAUSE).await;
+            client.resume();
+            was_running
+        };
+        let run = async {
+            let result = client.run(Box::pin(call(&locker))).await.unwrap();
+            is_finished.set(true);
+            result
+        };
+        let (was_running, result) = tokio::join!(pause, run);
+        sleep(PAUSE).await;
+        assert_eq!(left_behind(&cluster), [""; 0]);
+        if !was_running {
+            assert!(results.len() > 1, "the call was never paused in flight");
+            return results;
+        }
+        results.push(result);
+    }
+}
+
+fn assert_valid(guard: &LockGuard) {
+    assert!(!guard.is_lost(), "{guard:?} has expired");
+}
+
+#[tokio::test(start_paused = true)]
+async fn paused_reader_starts_over() {
+    with_each_pause(async |locker| assert_valid(&locker.read("r").await.unwrap())).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn paused_reader_fails_after_its_timeout() {
+    let results = with_each_pause(async |locker| {
+        let hasty = locker.with_options(LockOptions::new().wait_timeout(MS(1_000)));
+        hasty.read("r").await.map(|guard| assert_valid(&guard))
+    })
+    .await;
+    let last = results.last().unwrap();
+    assert!(matches!(last, Err(AcquireError::ValidityUsedUp { .. })), "{last:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn other_paused_acquisitions_return_valid_guards() {
+    with_each_pause(async |locker| assert_valid(&locker.acquire_fenced("r").await.unwrap())).await;
+    with_each_pause(async |locker| assert_valid(&locker.write("r").await.unwrap())).await;
+    with_each_pause(async |locker| assert_valid(&locker.permit("r", 2).await.unwrap())).await;
+    with_each_pause(async |locker| {
+        locker.acquire_all(["a", "b"]).await.unwrap().guards().iter().for_each(assert_valid);
+    })
+    .await;
+    with_each_pause(async |locker| {
+        let Ok(ticket) = locker.acquire("r").await.unwrap().detach(HOUR).await else { return };
+        locker.resume(&ticket).await.iter().for_each(|guard| assert_valid(guard));
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn paused_call_never_starts_a_closure_under_an_expired_lock() {
+    // Unlike an async closure, this one runs when it is called, not when it is polled.
+    let job = |guard: &mut LockGuard| {
+        assert_valid(guard);
+        ready(Ok::<_, RunError>(()))
+    };
+    let once = with_each_pause(async |locker| locker.once("job", HOUR, job).await).await;
+    let per = with_each_pause(async |locker| locker.once_per("job", HOUR, job).await).await;
+    assert!(once.contains(&Err(OnceError::Lost)) && per.contains(&Err(OnceError::Lost)));
+}

@@ -1,0 +1,9 @@
+//! The public API of `src/client`.
+
+mod builder;
+mod guard;
+mod locker;
+mod inspect;
+mod shared;
+mod leader;
+mod jobs;

@@ -1,0 +1,7 @@
+//! Semaphores, read/write locks and sets of locks.
+
+mod mixed_load;
+mod multi;
+mod read_write;
+mod semaphore;
+mod semaphore_load;

@@ -1,0 +1,4 @@
+//! The scenarios that the manual describes.
+
+mod assumptions;
+mod matrix;

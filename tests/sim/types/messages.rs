@@ -1,0 +1,148 @@
+//! Error messages name what the caller requested, and group nodes with the same outcome.
+
+use std::fmt::{Debug, Display};
+
+use quorumlock::{LockOptions, Locker, OnceError, OptionsError, sim::SimCluster};
+use tokio::time::sleep;
+
+use crate::{
+    fixture::{connect, one_client, report_token, succeed},
+    support::timing::{HOUR, SECOND},
+};
+
+#[tokio::test(start_paused = true)]
+async fn errors_name_the_lock_and_group_nodes() {
+    let cluster = SimCluster::new(3);
+    let locker = Locker::builder().sim(&cluster).new_fleet().connect().await.unwrap();
+    let guard = locker.acquire("a\n").await.unwrap();
+    (0..3).for_each(|node| cluster.freeze(node));
+    let (acquire, release) = tokio::join!(locker.try_acquire("b"), guard.release());
+    let (acquire, release) = (acquire.unwrap_err().to_string(), release.unwrap_err().to_string());
+    assert!(
+        acquire.starts_with(r#"cannot acquire "b": too few nodes are available [n0, n1"#),
+        "{acquire}"
+    );
+    assert!(release.starts_with(r#"cannot confirm the release of "a\n": "#), "{release}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_quarantine_comes_with_advice_to_wait() {
+    let cluster = SimCluster::new(1);
+    let locker = Locker::builder().sim(&cluster).new_fleet().connect().await.unwrap();
+    cluster.set_error(0, Some("NOPERM this user has no permissions to run this command"));
+    sleep(10 * SECOND).await;
+    let error = locker.try_acquire("r").await.unwrap_err().to_string();
+    assert!(error.contains("NOPERM") && !error.contains("quarantine ends"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn errors_name_the_requested_permit_or_read_write_lock() {
+    let cluster = SimCluster::new(1);
+    let locker = Locker::builder().sim(&cluster).wait_timeout(SECOND).connect().await.unwrap();
+    let guards = [
+        ("a permit of \"p\"", locker.permit("p", 1).await.unwrap()),
+        ("the read lock \"r\"", locker.read("r").await.unwrap()),
+        ("the write lock \"w\"", locker.write("w").await.unwrap().into()),
+    ];
+    let mut errors = vec![
+        (
+            "acquire a permit of \"p\"".to_owned(),
+            locker.try_permit("p", 1).await.unwrap_err().to_string(),
+        ),
+        (
+            "acquire the write lock \"r\"".to_owned(),
+            locker.write("r").await.unwrap_err().to_string(),
+        ),
+        ("acquire the read lock \"w\"".to_owned(), locker.read("w").await.unwrap_err().to_string()),
+    ];
+    cluster.freeze(0);
+    for (subject, mut guard) in guards {
+        let extended = guard.extend(10 * SECOND).await.unwrap_err().to_string();
+        errors.push((format!("extend {subject}"), extended));
+        let released = guard.release().await.unwrap_err().to_string();
+        errors.push((format!("confirm the release of {subject}"), released));
+    }
+    for (action, error) in errors {
+        assert!(
+            error.starts_with(&format!("cannot {action}: ")) && !error.contains('#'),
+            "{error}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn invalid_names_are_reported_without_their_suffixes() {
+    let cluster = SimCluster::new(1);
+    let locker = Locker::builder().sim(&cluster).raw_lock_keys().connect().await.unwrap();
+    for len in [1_021, 2_000] {
+        let name = "x".repeat(len);
+        let too_long = |max| Some(OptionsError::ResourceTooLong { len, max }.into());
+        assert_eq!(locker.permit(&name, 100).await.err(), too_long(1_020));
+        assert_eq!(locker.read(&name).await.err(), too_long(1_016));
+        assert_eq!(locker.write(&name).await.err(), too_long(1_016));
+    }
+    let name = "quorumlock:fence:x";
+    for error in [locker.permit(name, 2).await.unwrap_err(), locker.read(name).await.unwrap_err()] {
+        assert!(error.to_string().contains(&format!("{name:?}")), "{error}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn holder_shows_when_it_first_requested_the_lock() {
+    let cluster = SimCluster::new(1);
+    let locker = Locker::builder().sim(&cluster).connect().await.unwrap();
+    let first = locker.acquire("a").await.unwrap();
+    let (second, ()) = tokio::join!(locker.acquire("a"), async {
+        sleep(SECOND * 5 / 2).await;
+        drop(first);
+    });
+    sleep(30 * SECOND).await;
+    let age = async || {
+        let listed = locker.holders().await.unwrap().remove(0).1;
+        let ages = [listed, locker.holder("a").await.unwrap().unwrap()];
+        ages.map(|holder| holder.requested_ago().map(|age| age.as_secs()))
+    };
+    assert_eq!(age().await, [Some(32); 2]);
+    let _ticket = second.unwrap().detach(60 * SECOND).await.unwrap();
+    assert_eq!(age().await, [None; 2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn error_names_this_client_only_while_it_holds_the_lock() {
+    let (cluster, a) = one_client(3).await;
+    let b = connect(&cluster).await;
+    let brief = a.with_options(LockOptions::new().without_renewal());
+    let expired = brief.acquire("x").await.unwrap();
+    let message = async |locker: &Locker| locker.try_acquire("x").await.unwrap_err().to_string();
+    assert!(message(&a).await.starts_with("cannot acquire \"x\": held by this client"));
+    assert!(message(&b).await.contains("another owner"));
+
+    let other = b.acquire("x").await.unwrap();
+    assert!(message(&a).await.contains("another owner"));
+    drop(other);
+    let _current = a.acquire("x").await.unwrap();
+    drop(expired);
+    assert!(a.acquire("x").await.unwrap_err().to_string().contains("this client"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn debug_output_of_errors_is_their_message() {
+    #[track_caller]
+    fn check(error: impl Debug + Display) {
+        assert_eq!(format!("{error:?}"), error.to_string());
+    }
+    let locker = Locker::open("memory://").await.unwrap();
+    let mut guard = locker.acquire("r").await.unwrap();
+    check(locker.try_acquire("r").await.unwrap_err());
+    check(locker.run("r", succeed).await.unwrap_err());
+    check(locker.once("", HOUR, report_token).await.unwrap_err());
+    check(locker.campaign("").unwrap_err());
+    check(locker.pause_job("unknown").await.unwrap_err());
+    check(Locker::open("memory://name").await.unwrap_err());
+    check("text".parse::<quorumlock::Ticket>().unwrap_err());
+    locker.shutdown().await;
+    check(guard.extend(SECOND).await.unwrap_err());
+    check(guard.release().await.unwrap_err());
+    // The job's error need not implement `Display`.
+    assert_eq!(format!("{:?}", OnceError::<(), _>::Body([7])), "the job failed: [7]");
+}

@@ -1,0 +1,3 @@
+//! Public data types.
+
+mod messages;

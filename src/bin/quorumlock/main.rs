@@ -91,8 +91,8 @@ fn act(arguments: Arguments) -> Result<End, Failure> {
 }
 
 async fn dispatch(Arguments { servers, action }: Arguments) -> Result<End, Failure> {
-    if servers.verbose {
-        verbose::enable();
+    if servers.verbose > 0 {
+        verbose::enable(servers.verbose);
     } else if matches!(action, Action::Lead(_) | Action::Cron(_)) {
         verbose::enable_warnings();
     }

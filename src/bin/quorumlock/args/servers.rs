@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 
-use clap::Args;
+use clap::{ArgAction, Args};
 
 /// Options that select the lock servers.
 #[derive(Args, Debug)]
@@ -37,7 +37,9 @@ pub(crate) struct Servers {
     #[arg(long, value_name = "FILE", global = true, env = "QUORUMLOCK_CONFIG")]
     #[arg(value_hint = clap::ValueHint::FilePath)]
     pub(crate) config: Option<OsString>,
-    /// Log connections, node states, warnings and --once-per skips to stderr
-    #[arg(short, long, global = true)]
-    pub(crate) verbose: bool,
+    /// Log connections, node states, warnings and --once-per skips to stderr; repeat for more detail
+    ///
+    /// -vv adds debug events, such as failed attempts and renewals. -vvv adds trace events.
+    #[arg(short, long, global = true, action = ArgAction::Count)]
+    pub(crate) verbose: u8,
 }

@@ -1,4 +1,4 @@
-//! Prints the library's log events: all of them with `--verbose`, and warnings for `lead` and `cron`.
+//! Prints the library's log events: those that `--verbose` selects, or warnings for `lead` and `cron`.
 
 use std::io::{self, Write};
 
@@ -7,10 +7,17 @@ use tracing_subscriber::{filter::Targets, fmt, layer::SubscriberExt};
 
 use crate::output::{failure::note, show::printable};
 
-pub(crate) fn enable() {
+/// `verbosity` is the number of `-v` flags.
+pub(crate) fn enable(verbosity: u8) {
+    let level = match verbosity {
+        ..=1 => Level::INFO,
+        2 => Level::DEBUG,
+        _ => Level::TRACE,
+    };
+
     // Dependencies may log requests, which contain credentials.
-    let own = Targets::new().with_target("quorumlock", Level::DEBUG);
-    let subscriber = fmt().with_max_level(Level::DEBUG).with_target(false).with_writer(|| Escaped);
+    let own = Targets::new().with_target("quorumlock", level);
+    let subscriber = fmt().with_max_level(level).with_target(false).with_writer(|| Escaped);
     tracing::subscriber::set_global_default(subscriber.finish().with(own)).ok();
 }
 

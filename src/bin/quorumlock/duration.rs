@@ -5,9 +5,11 @@ use std::time::Duration;
 /// Parses a duration such as `30s`, `1.5h` or `1h30m`. Case is ignored, and the default unit is seconds.
 pub(crate) fn parse(text: &str) -> Result<Duration, String> {
     let text = text.trim().to_ascii_lowercase();
-    let zero = if text.starts_with('.') { "0" } else { "" };
-    let unit = if text.chars().all(|c| c.is_ascii_digit() || c == '.') { "s" } else { "" };
-    humantime::parse_duration(&format!("{zero}{text}{unit}"))
+    let leading_zero = if text.starts_with('.') { "0" } else { "" };
+    let is_bare_number = text.chars().all(|c| c.is_ascii_digit() || c == '.');
+    let default_unit = if is_bare_number { "s" } else { "" };
+
+    humantime::parse_duration(&format!("{leading_zero}{text}{default_unit}"))
         .ok()
         .filter(|duration| *duration <= Duration::from_millis(u64::MAX))
         .ok_or_else(|| "expected a duration such as 500ms, 1.5s, 5m, 1h30m or 1d".into())

@@ -33,9 +33,12 @@ pub(crate) enum End {
 impl End {
     /// Converts the command's exit status.
     pub(crate) fn of(status: ExitStatus) -> Self {
-        let number = |number: Option<i32>| number.and_then(|number| u8::try_from(number).ok());
-        let by_signal = || Self::Signalled(number(status.signal()).unwrap_or(0));
-        number(status.code()).map_or_else(by_signal, Self::Exited)
+        if let Some(code) = status.code().and_then(|code| u8::try_from(code).ok()) {
+            return Self::Exited(code);
+        }
+
+        let signal = status.signal().and_then(|signal| u8::try_from(signal).ok());
+        Self::Signalled(signal.unwrap_or(0))
     }
 
     /// Returns the outcome for a signal received before the command started.

@@ -33,24 +33,11 @@ use crate::{
 };
 
 fn main() -> ExitCode {
-    let end = Arguments::try_parse().map_err(|error| {
-        let error = escape_arguments(error);
-        let printed = error.print();
-        if error.use_stderr() {
-            return End::Usage;
-        }
-        show::finish_write(printed);
-        End::Exited(0)
-    });
-    let end = end.and_then(|arguments| {
-        act(arguments).map_err(|failure| {
-            if !failure.why.is_empty() {
-                note(&failure.why);
-            }
-            failure.end
-        })
-    });
-    let mut end = end.unwrap_or_else(|end| end);
+    let mut end = match Arguments::try_parse() {
+        Ok(arguments) => act(arguments).unwrap_or_else(|failure| print_failure(&failure)),
+        Err(error) => print_usage(error),
+    };
+
     if let Some(error) = show::write_error() {
         note(&format!("cannot write to stdout: {error}"));
         end = End::Unwritten;
@@ -59,6 +46,25 @@ fn main() -> ExitCode {
         process::exit_by_interrupt();
     }
     ExitCode::from(end.status())
+}
+
+fn print_failure(failure: &Failure) -> End {
+    if !failure.why.is_empty() {
+        note(&failure.why);
+    }
+    failure.end
+}
+
+/// Prints a usage error, or the help or version, which clap also returns as errors.
+fn print_usage(error: clap::Error) -> End {
+    let error = escape_arguments(error);
+    let printed = error.print();
+    if error.use_stderr() {
+        return End::Usage;
+    }
+
+    show::finish_write(printed);
+    End::Exited(0)
 }
 
 /// Escapes and shortens the arguments that a usage error quotes, and omits their passwords.
@@ -96,6 +102,7 @@ async fn dispatch(Arguments { servers, action }: Arguments) -> Result<End, Failu
     } else if matches!(action, Action::Lead(_) | Action::Cron(_)) {
         verbose::enable_warnings();
     }
+
     match action {
         Action::Run(run) => run::run(&Fleet::find(servers)?, &run).await,
         Action::Lead(task) => run::lead(&Fleet::find(servers)?, &task).await,

@@ -27,15 +27,18 @@ pub(crate) async fn admit(fleet: &Fleet, admit: Admit) -> Result<End, Failure> {
             "{node} is unreachable ({cause}); if it returns with its data, run this command again"
         ));
     }
+
     let shown = format_duration(ttl);
     if !admit.yes && !confirm(&format!("no client holds a lock with a TTL above {shown}"))? {
         return Ok(End::Exited(1));
     }
+
     if !plan.wait().is_zero() {
         note(&format!("waiting {:.1?} for lost locks to expire", plan.wait()));
     }
     plan.apply().await.map_err(|error| failure(&error))?;
     write(format!("the nodes were admitted, and their recorded TTL is now {shown}\n"));
+
     if fleet.is_redis() {
         note(
             "on Redis servers that persist only snapshots, run BGSAVE now, or a crash restores the long TTL",

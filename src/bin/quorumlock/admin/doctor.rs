@@ -23,11 +23,19 @@ const OBSERVER_TIMEOUT: Duration = Duration::from_millis(500);
 /// A server can pass every check and still fail writes, for example when its disk is full.
 const UNCHECKED: &str = "not checked: whether writes succeed, because doctor stores nothing; run `quorumlock verify` to test them";
 
+/// The nodes, as a new client finds them.
+struct Survey {
+    nodes: Vec<NodeStatus>,
+    /// Whether the client could lock, or why it failed to connect.
+    ready: Result<bool, Failure>,
+}
+
 /// Fails if too few servers vote.
 pub(crate) async fn status(fleet: &Fleet, format: Format) -> Result<End, Failure> {
     let observer = fleet.observe();
-    let (nodes, ready) = survey(fleet, observer.as_ref()).await;
+    let Survey { nodes, ready } = survey(fleet, observer.as_ref()).await;
     let can_lock = matches!(ready, Ok(true));
+
     if !nodes.is_empty() {
         let nodes = nodes.iter().map(|node| {
             let votes = node.state == NodeState::Voting;
@@ -35,12 +43,21 @@ pub(crate) async fn status(fleet: &Fleet, format: Format) -> Result<End, Failure
         });
         let refusal = ready.as_ref().err().map(|failure| &failure.why);
         let (records, explanation) = job_records(observer.as_ref()).await.unzip();
-        let all = json!({ "can_lock": can_lock, "refusal": refusal, "job_records": records, "nodes": nodes.collect::<Value>() });
+        let all = json!({
+            "can_lock": can_lock,
+            "refusal": refusal,
+            "job_records": records,
+            "nodes": nodes.collect::<Value>(),
+        });
+
         show(format.json, &all, "/nodes", &["node", "state"]);
-        if let Some(explanation) = explanation.filter(|_| !format.json) {
-            write(format!("\njob records: {explanation}\n"));
+        if !format.json {
+            if let Some(explanation) = explanation {
+                write(format!("\njob records: {explanation}\n"));
+            }
         }
     }
+
     Ok(if ready? { End::Exited(0) } else { End::NoQuorum })
 }
 
@@ -59,61 +76,83 @@ async fn job_records(observer: Option<&Locker>) -> Option<(&'static str, &'stati
     })
 }
 
-/// Returns the state of each node, and whether a client could lock. If connecting fails, the states are the observer's.
-async fn survey(
-    fleet: &Fleet,
-    observer: Option<&Locker>,
-) -> (Vec<NodeStatus>, Result<bool, Failure>) {
+/// Connects a client. If that fails, the states of the nodes are the observer's.
+async fn survey(fleet: &Fleet, observer: Option<&Locker>) -> Survey {
     match (fleet.connect().await, observer) {
-        (Ok(locker), _) => (settled(&locker).await, Ok(locker.is_ready())),
-        (Err(failure), Some(observer)) => (settled(observer).await, Err(failure)),
-        (Err(failure), None) => (Vec::new(), Err(failure)),
+        (Ok(locker), _) => Survey { nodes: settled(&locker).await, ready: Ok(locker.is_ready()) },
+        (Err(failure), Some(observer)) => {
+            Survey { nodes: settled(observer).await, ready: Err(failure) }
+        }
+        (Err(failure), None) => Survey { nodes: Vec::new(), ready: Err(failure) },
     }
 }
 
+/// Returns the nodes once none is in a transient state, or after a timeout.
 async fn settled(locker: &Locker) -> Vec<NodeStatus> {
     let mut events = locker.node_events();
-    let is_pending = |node: &NodeStatus| {
-        matches!(node.state, NodeState::Connecting | NodeState::Joining | NodeState::CatchingUp)
+    let wait = async {
+        while locker.nodes().iter().any(is_transient) {
+            if events.next().await.is_none() {
+                break;
+            }
+        }
     };
-    let wait =
-        async { while locker.nodes().iter().any(is_pending) && events.next().await.is_some() {} };
     timeout(SETTLE_TIMEOUT, wait).await.ok();
     locker.nodes()
+}
+
+fn is_transient(node: &NodeStatus) -> bool {
+    matches!(node.state, NodeState::Connecting | NodeState::Joining | NodeState::CatchingUp)
 }
 
 pub(crate) async fn doctor(fleet: &Fleet, format: Format) -> Result<End, Failure> {
     let observer = fleet.observe();
     let diagnose = async { Some(observer.as_ref()?.diagnose().await) };
-    let (diagnoses, (states, ready)) = tokio::join!(diagnose, survey(fleet, observer.as_ref()));
-    let can_lock = matches!(ready, Ok(true));
-    let (mut rows, mut advice, mut is_healthy) = (Vec::new(), Vec::new(), can_lock);
-    for (node, NodeStatus { state, .. }) in diagnoses.iter().flatten().zip(&states) {
+    let (diagnoses, survey) = tokio::join!(diagnose, survey(fleet, observer.as_ref()));
+    let diagnoses = diagnoses.unwrap_or_default();
+    let can_lock = matches!(survey.ready, Ok(true));
+    let refusal = survey.ready.err().map(|failure| failure.why);
+
+    let mut rows = Vec::new();
+    let mut advice = Vec::new();
+    let mut is_healthy = can_lock;
+    for (node, NodeStatus { state, .. }) in diagnoses.iter().zip(&survey.nodes) {
         let server = node.master.as_ref().unwrap_or(&node.address);
         advice.extend(node.problems.iter().map(|problem| format!("{server}: {problem}")));
         advice.extend(node.warnings.iter().map(|warning| format!("{server}: warning: {warning}")));
         is_healthy &= *state == NodeState::Voting && node.problems.is_empty();
         rows.push(row(node, state, format.json));
     }
-    let refusal = ready.err().map(|failure| failure.why);
-    let mut columns = vec!["node", "master", "version", "policy", "appendonly", "state"];
-    columns.retain(|column| {
-        rows.iter().filter_map(|row| row.get(column)).any(|cell| !cell.is_null() && cell != "")
-    });
+
+    if let Some(why) = &refusal {
+        advice.push(format!("cannot acquire locks: {why}"));
+    }
+    if is_healthy {
+        if !fleet.is_redis() {
+            advice.push(UNCHECKED.to_owned());
+        }
+        let warnings = diagnoses.iter().map(|node| node.warnings.len()).sum();
+        advice.push(conclusion(warnings));
+    }
+
     let all =
         json!({ "is_well": is_healthy, "can_lock": can_lock, "refusal": refusal, "nodes": rows });
-    show(format.json, &all, "/nodes", &columns);
+    show(format.json, &all, "/nodes", &non_empty_columns(&rows));
     if !format.json {
-        advice.extend(refusal.map(|why| format!("cannot acquire locks: {why}")));
-        advice.extend((is_healthy && !fleet.is_redis()).then(|| UNCHECKED.to_owned()));
-        let warnings = diagnoses.iter().flatten().map(|node| node.warnings.len()).sum();
-        advice.extend(is_healthy.then(|| conclusion(warnings)));
         write("\n");
         for line in advice {
             write(printable(&line) + "\n");
         }
     }
     Ok(End::Exited(u8::from(!is_healthy)))
+}
+
+fn non_empty_columns(rows: &[Value]) -> Vec<&'static str> {
+    let mut columns = vec!["node", "master", "version", "policy", "appendonly", "state"];
+    columns.retain(|column| {
+        rows.iter().filter_map(|row| row.get(column)).any(|cell| !cell.is_null() && cell != "")
+    });
+    columns
 }
 
 fn conclusion(warnings: usize) -> String {
@@ -126,13 +165,18 @@ fn conclusion(warnings: usize) -> String {
 
 fn row(node: &Diagnosis, state: &NodeState, as_json: bool) -> Value {
     let offset_ms = node.clock_offset.unwrap_or_default().as_millis();
+    let append_only = match node.append_only {
+        // Consumers of the JSON expect a boolean for an unreachable node.
+        None if as_json && node.version.is_none() => Some(false),
+        reported => reported,
+    };
+
     json!({
         "node": node.address,
         "master": node.master,
         "version": node.version,
         "policy": node.eviction_policy.as_deref().unwrap_or_default(),
-        // Consumers of the JSON expect a boolean for an unreachable node.
-        "appendonly": node.append_only.or((as_json && node.version.is_none()).then_some(false)),
+        "appendonly": append_only,
         "lacks_rights": node.missing_permissions.join(" "),
         "clock_off_ms": u64::try_from(offset_ms).unwrap_or(u64::MAX),
         "to_do": node.problems,

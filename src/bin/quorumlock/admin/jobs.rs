@@ -27,6 +27,50 @@ enum Control {
     Cancel,
 }
 
+impl Control {
+    /// Returns whether the job's state has changed.
+    async fn apply(self, locker: &Locker, name: &str) -> Result<bool, JobError> {
+        match self {
+            Self::Pause => locker.pause_job(name).await,
+            Self::Resume => locker.resume_job(name).await,
+            Self::Run => locker.trigger_job(name).await,
+            Self::Cancel => locker.cancel_job_trigger(name).await,
+        }
+    }
+
+    /// Completes a sentence that starts with the job's name.
+    fn outcome(self, has_changed: bool) -> &'static str {
+        match self {
+            Self::Pause if has_changed => "is paused",
+            Self::Pause => "was already paused",
+            Self::Resume if has_changed => "is resumed",
+            Self::Resume => "was not paused",
+            Self::Run if has_changed => "will run when a replica is free",
+            Self::Run => "already has a requested run that has not started",
+            Self::Cancel if has_changed => "no longer has a requested run",
+            Self::Cancel => "has no requested run that has not started",
+        }
+    }
+
+    fn failure(self, name: &str, error: &JobError) -> Failure {
+        let JobError::Acquire(error) = error else {
+            return Failure::new(End::Exited(1), &unknown(name));
+        };
+
+        let verb = match self {
+            Self::Pause => "pause",
+            Self::Resume => "resume",
+            Self::Run => "run",
+            Self::Cancel => "cancel the requested run of",
+        };
+        let mut failed = failure(&format!("{verb} {}", printable(name)), error);
+        if matches!(self, Self::Resume) && error.is_retryable() {
+            failed.why.push_str("; the job may still be paused, so repeat the command");
+        }
+        failed
+    }
+}
+
 pub(crate) async fn jobs(fleet: &Fleet, Jobs { action, json }: Jobs) -> Result<End, Failure> {
     match action {
         None if !json => overview(&fleet.connect().await?).await,
@@ -46,14 +90,19 @@ pub(crate) async fn jobs(fleet: &Fleet, Jobs { action, json }: Jobs) -> Result<E
 /// Prints the scheduled jobs, and then the completion records of all other jobs.
 async fn overview(locker: &Locker) -> Result<End, Failure> {
     let jobs = locker.jobs().await.map_err(|error| unreadable(locker, "list the jobs", &error));
-    let (jobs, others) = match (jobs, other_records(locker).await) {
+    let others = other_records(locker).await;
+    let has_others = others.as_ref().is_ok_and(|others| !others.is_empty());
+    let jobs = match jobs {
+        Ok(jobs) => jobs,
         // A quarantine does not hide the records that the servers have kept.
-        (Err(failure), Ok(others)) if !others.is_empty() && quarantine(locker).is_some() => {
+        Err(failure) if has_others && quarantine(locker).is_some() => {
             note(&failure.why);
-            (Vec::new(), others)
+            Vec::new()
         }
-        (jobs, others) => (jobs?, others?),
+        Err(failure) => return Err(failure),
     };
+    let others = others?;
+
     if !jobs.is_empty() {
         show_jobs(&jobs, false);
         write(if others.is_empty() { "" } else { "\n" });
@@ -72,20 +121,24 @@ async fn other_records(locker: &Locker) -> Result<Vec<Value>, Failure> {
 
 /// Describes the quarantine that keeps replicas from registering their jobs, if there is one.
 fn quarantine(locker: &Locker) -> Option<String> {
-    let mut nodes = locker.nodes().into_iter().filter(|_| !locker.is_ready());
+    if locker.is_ready() {
+        return None;
+    }
+
+    let mut nodes = locker.nodes().into_iter();
     let node = nodes.find(|node| matches!(node.state, NodeState::Quarantined { .. }))?;
     Some(format!("{} is {}", node.node, node.state))
 }
 
 fn unreadable(locker: &Locker, action: &str, error: &AcquireError) -> Failure {
-    match quarantine(locker).filter(|_| error.is_no_quorum()) {
-        Some(cause) => Failure::new(
+    match quarantine(locker) {
+        Some(cause) if error.is_no_quorum() => Failure::new(
             End::NoQuorum,
             &format!(
                 "cannot {action}: {cause}; running jobs are listed again after the quarantine"
             ),
         ),
-        None => failure(action, error),
+        _ => failure(action, error),
     }
 }
 
@@ -95,6 +148,7 @@ async fn status(locker: &Locker, name: Option<&str>, as_json: bool) -> Result<En
         None => locker.jobs().await,
     };
     let jobs = jobs.map_err(|error| unreadable(locker, "read the jobs", &error))?;
+
     if as_json || !jobs.is_empty() {
         show_jobs(&jobs, as_json);
     } else {
@@ -108,25 +162,11 @@ fn show_jobs(jobs: &[JobStatus], as_json: bool) {
 }
 
 fn row(job: &JobStatus, as_json: bool) -> Value {
-    let time = |time: SystemTime| {
-        // The formatter fails beyond the year 9999.
-        let time =
-            time.min(SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(253_402_300_799))?);
-        let format = if as_json {
-            humantime::format_rfc3339_millis
-        } else {
-            humantime::format_rfc3339_seconds
-        };
-        Some(format(time).to_string())
+    let next_run = match next_run_label(job) {
+        Some(label) if !as_json => Some(label.to_owned()),
+        _ => job.next_run.and_then(|time| timestamp(time, as_json)),
     };
-    let next_run = match job {
-        JobStatus { is_triggered: true, is_paused: true, .. } if !as_json => {
-            Some("requested, then paused".to_owned())
-        }
-        JobStatus { is_triggered: true, .. } if !as_json => Some("requested".to_owned()),
-        JobStatus { is_paused: true, .. } if !as_json => Some("paused".to_owned()),
-        _ => job.next_run.and_then(time),
-    };
+
     let run = job.last_run.as_ref();
     json!({
         "job": job.name,
@@ -134,12 +174,35 @@ fn row(job: &JobStatus, as_json: bool) -> Value {
         "next_run": next_run,
         "paused": job.is_paused,
         "run_requested": job.is_triggered,
-        "last_start": run.and_then(|run| time(run.started)),
+        "last_start": run.and_then(|run| timestamp(run.started, as_json)),
         "duration_ms": run.and_then(|run| u64::try_from(run.duration?.as_millis()).ok()),
         "outcome": run.map(|run| run.outcome.to_string()),
         "host": run.and_then(|run| run.host.as_ref()),
         "last_error": job.last_error,
     })
+}
+
+/// Returns the text that a table shows instead of the next scheduled time.
+fn next_run_label(job: &JobStatus) -> Option<&'static str> {
+    match job {
+        JobStatus { is_triggered: true, is_paused: true, .. } => Some("requested, then paused"),
+        JobStatus { is_triggered: true, .. } => Some("requested"),
+        JobStatus { is_paused: true, .. } => Some("paused"),
+        _ => None,
+    }
+}
+
+fn timestamp(time: SystemTime, as_json: bool) -> Option<String> {
+    // The formatter fails beyond the year 9999.
+    let latest = SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(253_402_300_799))?;
+    let time = time.min(latest);
+
+    let formatted = if as_json {
+        humantime::format_rfc3339_millis(time)
+    } else {
+        humantime::format_rfc3339_seconds(time)
+    };
+    Some(formatted.to_string())
 }
 
 async fn control(
@@ -149,24 +212,8 @@ async fn control(
     as_json: bool,
 ) -> Result<End, Failure> {
     let locker = fleet.connect_with(|builder| fleet.for_admin(builder)).await?;
-    let (verb, result, [changed, unchanged]) = match control {
-        Control::Pause => {
-            ("pause", locker.pause_job(name).await, ["is paused", "was already paused"])
-        }
-        Control::Resume => {
-            ("resume", locker.resume_job(name).await, ["is resumed", "was not paused"])
-        }
-        Control::Run => (
-            "run",
-            locker.trigger_job(name).await,
-            ["will run when a replica is free", "already has a requested run that has not started"],
-        ),
-        Control::Cancel => (
-            "cancel the requested run of",
-            locker.cancel_job_trigger(name).await,
-            ["no longer has a requested run", "has no requested run that has not started"],
-        ),
-    };
+    let result = control.apply(&locker, name).await;
+
     let shown = printable(name);
     if let (Ok(_), Some(cause)) = (&result, quarantine(&locker)) {
         if !matches!(locker.job(name).await, Ok(Some(_))) {
@@ -174,20 +221,12 @@ async fn control(
         }
     }
     locker.shutdown().await;
-    let has_changed = result.map_err(|error| {
-        if let JobError::Acquire(error) = error {
-            let mut failed = failure(&format!("{verb} {shown}"), &error);
-            if matches!(control, Control::Resume) && error.is_retryable() {
-                failed.why.push_str("; the job may still be paused, so repeat the command");
-            }
-            return failed;
-        }
-        Failure::new(End::Exited(1), &unknown(name))
-    })?;
+
+    let has_changed = result.map_err(|error| control.failure(name, &error))?;
     if as_json {
         show(true, &json!({ "job": name, "changed": has_changed }), "", &[]);
     } else {
-        write(format!("{shown} {}\n", if has_changed { changed } else { unchanged }));
+        write(format!("{shown} {}\n", control.outcome(has_changed)));
     }
     Ok(End::Exited(0))
 }
@@ -198,6 +237,7 @@ async fn remove(fleet: &Fleet, name: &str, wait: Duration, as_json: bool) -> Res
     locker.wait_until_ready().await.ok();
     let removed = locker.remove_job(name).await;
     locker.shutdown().await;
+
     let shown = printable(name);
     let existed = removed.map_err(|error| {
         if error.is_contended() {
@@ -208,6 +248,7 @@ async fn remove(fleet: &Fleet, name: &str, wait: Duration, as_json: bool) -> Res
         }
         failure(&format!("remove {shown}"), &error)
     })?;
+
     if as_json {
         show(true, &json!({ "job": name, "changed": existed }), "", &[]);
     } else if existed {

@@ -38,15 +38,18 @@ pub(super) async fn rows(
     is_wanted: fn(&str) -> bool,
 ) -> Result<Vec<Value>, Failure> {
     let failed = |error: AcquireError| failure("list the completion records", &error);
-    let (mut keys, mut rows) = (locker.completions().await.map_err(failed)?, Vec::new());
+    let mut keys = locker.completions().await.map_err(failed)?;
     keys.retain(|key| is_wanted(key));
-    for keys in keys.chunks(CONCURRENT_READS) {
-        let ttls = try_join_all(keys.iter().map(|key| locker.completion_ttl(key)))
-            .await
-            .map_err(failed)?;
-        rows.extend(keys.iter().zip(ttls).filter_map(|(key, ttl)| {
-            ttl.map(|ttl| json!({ "job": key, "remaining_ms": lifetime(ttl, as_json) }))
-        }));
+
+    let mut rows = Vec::new();
+    for chunk in keys.chunks(CONCURRENT_READS) {
+        let reads = chunk.iter().map(|key| locker.completion_ttl(key));
+        let ttls = try_join_all(reads).await.map_err(failed)?;
+        for (key, ttl) in chunk.iter().zip(ttls) {
+            // The record may have expired since it was listed.
+            let Some(ttl) = ttl else { continue };
+            rows.push(json!({ "job": key, "remaining_ms": lifetime(ttl, as_json) }));
+        }
     }
     Ok(rows)
 }
@@ -62,6 +65,7 @@ pub(super) async fn reset(
     locker.wait_until_ready().await.ok();
     let deleted = locker.reset_completion(key).await;
     locker.shutdown().await;
+
     let name = printable(key);
     let existed = deleted.map_err(|error| {
         if error.is_contended() {
@@ -71,6 +75,7 @@ pub(super) async fn reset(
         }
         failure(&format!("reset {name}, which every node must confirm"), &error)
     })?;
+
     if as_json {
         show(true, &json!({ "job": key, "deleted": existed }), "", &[]);
     } else if existed {

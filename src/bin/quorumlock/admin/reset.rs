@@ -22,6 +22,7 @@ pub(crate) async fn reset(new: &Fleet, reset: Reset) -> Result<End, Failure> {
     };
     let prepared = new.builder()?.prepare_reset(old.builder()?).await;
     let plan = prepared.map_err(|error| failure(&error))?;
+
     for (node, cause) in plan.unreachable() {
         note(&format!(
             "old node {node} is unreachable ({cause}); its job records cannot be copied"
@@ -30,6 +31,7 @@ pub(crate) async fn reset(new: &Fleet, reset: Reset) -> Result<End, Failure> {
     if !reset.yes && !confirm("all clients and all unreachable old nodes are stopped")? {
         return Ok(End::Exited(1));
     }
+
     note(&format!("waiting {:.1?} for old locks to expire", plan.wait()));
     let records = plan.apply().await.map_err(|error| failure(&error))?;
     write(format!(
@@ -43,6 +45,7 @@ pub(super) fn confirm(claim: &str) -> Result<bool, Failure> {
     if !io::stdin().is_terminal() {
         return Err(Failure::new(End::Usage, &format!("pass --yes to confirm that {claim}")));
     }
+
     note(&format!("do you confirm that {claim}? [y/N]"));
     let mut answer = String::new();
     io::stdin().read_line(&mut answer).ok();

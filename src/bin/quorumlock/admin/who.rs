@@ -3,7 +3,7 @@
 use std::io::{self, IsTerminal, Write};
 
 use quorumlock::{AcquireError, Holder, Locker, NodeOutcome, NodeState, OptionsError, RawKeyError};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::{
     args::{Free, Who},
@@ -29,30 +29,29 @@ pub(crate) async fn who(fleet: &Fleet, who: Who) -> Result<End, Failure> {
         let listed = locker.holders_with_prefix(&who.prefix.unwrap_or_default()).await;
         listed.map_err(|error| failure("list the locks", &error))?
     };
-    let row = |(name, holder): (String, Holder)| {
-        json!({
-            "lock": name,
-            "holder": if who.json { holder.identity() } else { identity(&holder) },
-            "remaining_ms": lifetime(holder.remaining(), who.json),
-            "waiters": holder.waiters(),
-            "age_ms": holder.requested_ago().map(|age| lifetime(age, who.json)),
-        })
-    };
+
     let is_empty = held.is_empty();
     if is_empty && !who.json {
         note("no matching lock is held");
     } else {
-        show(
-            who.json,
-            &held.into_iter().map(row).collect(),
-            "",
-            &["lock", "holder", "remaining_ms", "waiters", "age_ms"],
-        );
+        let rows = held.iter().map(|(name, holder)| row(name, holder, who.json)).collect();
+        show(who.json, &rows, "", &["lock", "holder", "remaining_ms", "waiters", "age_ms"]);
     }
+
     if is_empty {
         warn_of_reclaims(&locker);
     }
     Ok(End::Exited(u8::from(is_empty)))
+}
+
+fn row(name: &str, holder: &Holder, as_json: bool) -> Value {
+    json!({
+        "lock": name,
+        "holder": if as_json { holder.identity() } else { identity(holder) },
+        "remaining_ms": lifetime(holder.remaining(), as_json),
+        "waiters": holder.waiters(),
+        "age_ms": holder.requested_ago().map(|age| lifetime(age, as_json)),
+    })
 }
 
 /// A quarantined node may have lost the key of a holder that is still running.
@@ -100,6 +99,8 @@ pub(crate) fn failure(action: &str, error: &AcquireError) -> Failure {
 pub(crate) async fn free(fleet: &Fleet, free: Free) -> Result<End, Failure> {
     let locker = fleet.connect().await?;
     let name = printable(&free.name);
+
+    // The lock itself comes first if it is held, and otherwise one of its permits, writer or readers.
     let Some((held, holder)) = holders(&locker, &free.name).await?.into_iter().next() else {
         note(&format!("{name} is not held"));
         warn_of_reclaims(&locker);
@@ -112,15 +113,18 @@ pub(crate) async fn free(fleet: &Fleet, free: Free) -> Result<End, Failure> {
         ));
         return Ok(End::Exited(1));
     }
+
     let identity = printable(holder_name(&holder));
     if !free.yes && !confirm(&name, &identity)? {
         return Ok(End::Exited(1));
     }
+
     let released = locker.force_release(&free.name, &holder).await;
     let nodes = released.map_err(|error| failure(&format!("release {name}"), &error))?;
     for failed in nodes.iter().filter(|node| matches!(node.outcome, NodeOutcome::Failed(_))) {
         note(&printable(&failed.to_string()));
     }
+
     let freed = nodes.done();
     if freed == 0 {
         return Err(Failure::new(
@@ -142,10 +146,12 @@ fn confirm(name: &str, identity: &str) -> Result<bool, Failure> {
             format!("{name} is held by {identity}; pass --yes to release it without a prompt");
         return Err(Failure::new(End::Usage, &why));
     }
+
     let prompt = format!(
         "{name} is held by {identity}. A running holder will only notice at its next renewal.\nRelease the lock anyway? [y/N] "
     );
     io::stderr().write_all(prompt.as_bytes()).ok();
+
     let mut answer = String::new();
     io::stdin().read_line(&mut answer).ok();
     Ok(matches!(answer.trim(), "y" | "Y" | "yes"))

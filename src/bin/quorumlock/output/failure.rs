@@ -50,6 +50,7 @@ pub(crate) fn one_line(text: &str) -> String {
             shown.push(c);
         }
     }
+
     if shown.len() > MAX_CHARS {
         shown.splice(MAX_CHARS / 2..shown.len().saturating_sub(MAX_CHARS / 2), ['…']);
     }

@@ -26,8 +26,8 @@ pub(crate) fn schema(is_upgrade: bool) -> End {
 
 /// Writes the main man page and one page per subcommand, including nested ones.
 pub(crate) fn man(folder: &Path) -> Result<End, Failure> {
-    let written = fs::create_dir_all(folder)
-        .and_then(|()| clap_mangen::generate_to(Arguments::command(), folder));
-    let fails = |error| Failure::new(End::Usage, &format!("{}: {error}", folder.display()));
-    written.map(|()| End::Exited(0)).map_err(fails)
+    fs::create_dir_all(folder)
+        .and_then(|()| clap_mangen::generate_to(Arguments::command(), folder))
+        .map_err(|error| Failure::new(End::Usage, &format!("{}: {error}", folder.display())))?;
+    Ok(End::Exited(0))
 }

@@ -36,8 +36,8 @@ pub(crate) fn write(text: impl AsRef<[u8]>) {
 
 /// Flushes stdout and records any error, except that the reader has closed the pipe.
 pub(crate) fn finish_write(written: io::Result<()>) {
-    let error = written.and_then(|()| io::stdout().flush()).err();
-    if let Some(error) = error.filter(|error| error.kind() != io::ErrorKind::BrokenPipe) {
+    let Err(error) = written.and_then(|()| io::stdout().flush()) else { return };
+    if error.kind() != io::ErrorKind::BrokenPipe {
         WRITE_ERROR.set(error).ok();
     }
 }
@@ -49,26 +49,40 @@ pub(crate) fn write_error() -> Option<&'static io::Error> {
 /// Formats a table. With colours, servers that cannot vote are red.
 fn table(rows: &[Value], columns: &[&str], has_colours: bool) -> String {
     let head = columns.iter().map(|column| column.trim_end_matches("_ms").to_uppercase());
-    let mut lines: Vec<(bool, Vec<String>)> = vec![(false, head.collect())];
-    lines.extend(rows.iter().map(|row| {
+    let mut lines = vec![Line { cells: head.collect(), is_red: false }];
+    for row in rows {
         let cells = columns.iter().map(|column| cell(row.get(column), column.ends_with("_ms")));
-        (row.get("votes") == Some(&Value::Bool(false)), cells.collect())
-    }));
-    let width = |column: usize| {
-        let cells = lines.iter().filter_map(|(_, cells)| cells.get(column));
-        cells
-            .map(|cell| cell.chars().count())
-            .filter(|width| *width <= MAX_COLUMN_WIDTH)
-            .max()
-            .unwrap_or(0)
-    };
-    let widths: Vec<usize> = (0..columns.len()).map(width).collect();
-    let line = |(is_bad, cells): &(bool, Vec<String>)| {
-        let cells = cells.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}  "));
-        let (red, end) = if *is_bad && has_colours { ("\x1b[31m", "\x1b[0m") } else { ("", "") };
-        format!("{red}{}{end}\n", cells.collect::<String>().trim_end())
-    };
-    lines.iter().map(line).collect()
+        let cannot_vote = row.get("votes") == Some(&Value::Bool(false));
+        lines.push(Line { cells: cells.collect(), is_red: has_colours && cannot_vote });
+    }
+
+    let widths: Vec<_> = (0..columns.len()).map(|column| column_width(&lines, column)).collect();
+    lines.iter().map(|line| line.format(&widths)).collect()
+}
+
+/// The heading or one row of a table.
+struct Line {
+    cells: Vec<String>,
+    is_red: bool,
+}
+
+impl Line {
+    fn format(&self, widths: &[usize]) -> String {
+        let padded = self.cells.iter().zip(widths).map(|(cell, width)| format!("{cell:width$}  "));
+        let text: String = padded.collect();
+        let text = text.trim_end();
+        if self.is_red { format!("\x1b[31m{text}\x1b[0m\n") } else { format!("{text}\n") }
+    }
+}
+
+fn column_width(lines: &[Line], column: usize) -> usize {
+    lines
+        .iter()
+        .filter_map(|line| line.cells.get(column))
+        .map(|cell| cell.chars().count())
+        .filter(|width| *width <= MAX_COLUMN_WIDTH)
+        .max()
+        .unwrap_or(0)
 }
 
 fn cell(value: Option<&Value>, is_milliseconds: bool) -> String {

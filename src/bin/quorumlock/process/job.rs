@@ -37,21 +37,28 @@ impl Job {
         token: Option<FencingToken>,
         scheduled_at: Option<u64>,
     ) -> Result<Self, End> {
-        let (ttl, until) = (task.hold.ttl, end_of(lock));
-        let times = [ttl, until, task.hold.max_hold.unwrap_or(Duration::MAX)]
-            .map(|time| time.as_nanos().min(u64::MAX.into()).to_string());
+        let ttl = task.hold.ttl;
+        let until = end_of(lock);
+        let max_hold = task.hold.max_hold.unwrap_or(Duration::MAX);
+
+        // The arguments of `quorumlock watch`, in nanoseconds.
+        let times =
+            [ttl, until, max_hold].map(|time| time.as_nanos().min(u64::MAX.into()).to_string());
         let configure = |watcher: &mut Command| {
             watcher.args(times).arg("--").args(&task.command).env("QUORUMLOCK_NAME", &task.name);
             match token {
                 Some(token) => watcher.env("QUORUMLOCK_TOKEN", token.to_string()),
                 None => watcher.env_remove("QUORUMLOCK_TOKEN"),
             };
-            watcher.envs(scheduled_at.map(|at| ("QUORUMLOCK_SCHEDULED_AT", at.to_string())));
+            if let Some(at) = scheduled_at {
+                watcher.env("QUORUMLOCK_SCHEDULED_AT", at.to_string());
+            }
         };
         let watched = Watched::start(configure).map_err(|error| {
             note(&format!("cannot start the watcher process: {error}"));
             End::NotStarted { is_missing: false }
         })?;
+
         Ok(Self {
             watched,
             ttl,
@@ -85,9 +92,10 @@ impl Job {
                     Some(Report::Started) => self.has_started = true,
                     Some(Report::Note(text)) => note(&text),
                     Some(Report::Ended(end)) => self.end = Some(end),
+                    // The watcher has exited.
                     None => break,
                 },
-                () = async { if let Some(lock) = lock { lock.lost().await } }, if !self.is_lost => {
+                () = lost(lock), if !self.is_lost => {
                     self.is_lost = true;
                     self.watched.send(Request::Lost);
                 }
@@ -97,33 +105,44 @@ impl Job {
             self.poll_lock(lock);
             self.poll_drain();
         }
-        if let Some(end) = self.end {
-            self.watched.reap();
-            if end == End::MaxHold {
-                note("terminated the command because it ran for longer than --max-hold");
-            }
-            if end == End::Lost && !self.is_stopping {
-                signals.dismiss_received();
-            }
-            return end;
+
+        let Some(end) = self.end else { return self.watcher_killed(signals).await };
+        self.watched.reap();
+        if end == End::MaxHold {
+            note("terminated the command because it ran for longer than --max-hold");
         }
-        timeout(self.ttl, self.watched.kill_orphans()).await.ok();
-        // Ctrl-C can reach the watcher before it has installed its handlers.
-        let interrupted = signals.ending().filter(|_| !self.has_started).map(End::by);
-        if interrupted.is_none() {
-            note("the command's watcher process was killed");
+        // The command survived any earlier signals, so they do not stop `lead` or `cron`.
+        if end == End::Lost && !self.is_stopping {
+            signals.dismiss_received();
         }
-        *self.end.insert(interrupted.unwrap_or(End::Lost))
+        end
     }
 
+    /// Cleans up after a watcher that exited without reporting an outcome.
+    async fn watcher_killed(&mut self, signals: &mut Signals) -> End {
+        timeout(self.ttl, self.watched.kill_orphans()).await.ok();
+
+        let end = match signals.ending() {
+            // Ctrl-C can reach the watcher before it has installed its handlers.
+            Some(signal) if !self.has_started => End::by(signal),
+            _ => {
+                note("the command's watcher process was killed");
+                End::Lost
+            }
+        };
+        self.end = Some(end);
+        end
+    }
+
+    /// Forwards a signal to the command, unless it starts or ends a drain.
     fn handle(&mut self, Received { signal, is_from_terminal }: Received) {
         if ENDING.contains(&signal) {
             let now = clock::now();
-            // Commands also use the other signals to reload or to dump their state.
-            self.is_stopping |= signal == Signal::TERM
-                || self.drain.is_some()
-                || self.is_lost
-                || now >= Limits::new(self.ttl, self.until).term_at();
+            let is_terminating = self.is_lost || now >= Limits::new(self.ttl, self.until).term_at();
+            // Only SIGTERM always stops this process, because commands also use the other signals to
+            // reload or to dump their state.
+            self.is_stopping |= signal == Signal::TERM || self.drain.is_some() || is_terminating;
+
             if let Some(drain) = &mut self.drain {
                 if let Drain::Armed { limit } = *drain {
                     let limit = humantime::format_duration(limit);
@@ -135,6 +154,7 @@ impl Job {
                 return;
             }
         }
+
         self.watched.send(Request::Forward {
             signal: signal.as_raw(),
             is_from_terminal: is_from_terminal && self.has_started,
@@ -151,11 +171,19 @@ impl Job {
 
     /// Forwards renewals to the watcher.
     fn poll_lock(&mut self, lock: Option<&LockGuard>) {
-        let until = lock.filter(|lock| !lock.is_lost()).map_or(Duration::ZERO, end_of);
+        let Some(lock) = lock.filter(|lock| !lock.is_lost()) else { return };
+        let until = end_of(lock);
         if until > self.until.saturating_add(part(self.ttl, 20)) {
             self.until = until;
             self.watched.send(Request::Renewed { until });
         }
+    }
+}
+
+/// Resolves when the lock is lost, or immediately if there is none.
+async fn lost(lock: Option<&LockGuard>) {
+    if let Some(lock) = lock {
+        lock.lost().await;
     }
 }
 

@@ -32,6 +32,7 @@ fn search(program: &OsStr, depth: u8) -> io::Result<()> {
     if program.as_bytes().contains(&b'/') {
         return check_file(Path::new(program), depth);
     }
+
     // The default search path depends on the C library.
     let Some(path) = env::var_os("PATH") else { return Ok(()) };
     let files = env::split_paths(&path).map(|folder| folder.join(program));
@@ -53,22 +54,35 @@ fn check_file(file: &Path, depth: u8) -> io::Result<()> {
     }
     access(file, Access::EXEC_OK)
         .map_err(|error| io::Error::other(format!("not executable: {error}")))?;
+
     let mut head = Vec::new();
     // A binary need not be readable.
     File::open(file).and_then(|file| file.take(MAX_SHEBANG).read_to_end(&mut head)).ok();
-    let Some(((interpreter, program), depth)) = shebang(&head).zip(depth.checked_sub(1)) else {
-        return Ok(());
-    };
-    let explain = |name: &OsStr, error: io::Error| {
-        io::Error::new(error.kind(), format!("interpreter {}: {error}", name.to_string_lossy()))
-    };
-    check_file(interpreter, depth).map_err(|error| explain(interpreter.as_os_str(), error))?;
-    program.map_or(Ok(()), |name| search(name, depth).map_err(|error| explain(name, error)))
+    check_interpreter(&head, depth)
+}
+
+/// Checks the interpreter of a script that starts with `head`. Any other file passes.
+fn check_interpreter(head: &[u8], depth: u8) -> io::Result<()> {
+    let Some((interpreter, program)) = shebang(head) else { return Ok(()) };
+    let Some(depth) = depth.checked_sub(1) else { return Ok(()) };
+
+    check_file(interpreter, depth)
+        .map_err(|error| interpreter_error(interpreter.as_os_str(), &error))?;
+    if let Some(program) = program {
+        search(program, depth).map_err(|error| interpreter_error(program, &error))?;
+    }
+    Ok(())
+}
+
+fn interpreter_error(name: &OsStr, error: &io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("interpreter {}: {error}", name.to_string_lossy()))
 }
 
 /// Returns a script's interpreter, and the program that it starts if the line is a plain `env PROGRAM`.
 fn shebang(head: &[u8]) -> Option<(&Path, Option<&OsStr>)> {
-    let line = head.get(..head.iter().position(|byte| *byte == b'\n')?)?.strip_prefix(b"#!")?;
+    let line_end = head.iter().position(|byte| *byte == b'\n')?;
+    let line = head.get(..line_end)?.strip_prefix(b"#!")?;
+
     let mut words = line.split(|byte| b" \t\0".contains(byte)).filter(|word| !word.is_empty());
     let interpreter = Path::new(OsStr::from_bytes(words.next()?));
     let program = words.next().filter(|word| {

@@ -66,6 +66,7 @@ impl Channel {
         let mut space = [MaybeUninit::<u8>::uninit(); cmsg_space!(ScmRights(1))];
         let mut control = RecvAncillaryBuffer::new(&mut space);
         recvmsg(&socket, &mut [IoSliceMut::new(&mut [0])], &mut control, RecvFlags::empty())?;
+
         let missing = || io::Error::other("the watcher process did not receive stdin");
         let Some(RecvAncillaryMessage::ScmRights(mut descriptors)) = control.drain().next() else {
             return Err(missing());

@@ -11,6 +11,13 @@ use super::{
     tree::{self, Process},
 };
 
+/// Whether the command's processes include its daemons: the descendants in other sessions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Daemons {
+    Included,
+    Spared,
+}
+
 #[derive(Debug)]
 pub(super) enum Scope {
     /// The watcher's descendants. `origin` is the watcher when the command started, with the command's group and session.
@@ -61,11 +68,12 @@ impl Scope {
         origin.has_terminal && Process::read(origin.parent).is_some_and(|parent| parent.is_stopped)
     }
 
-    pub(super) fn is_empty(&self, has_children: bool, spares_daemons: bool) -> bool {
+    pub(super) fn is_empty(&self, has_children: bool, daemons: Daemons) -> bool {
         match self {
             // A scan can miss a process that is forking, so `wait` decides where it can.
+            Self::Tree { .. } if !has_children => true,
             Self::Tree { origin } => {
-                !has_children || spares_daemons && members(origin, true).is_empty()
+                daemons == Daemons::Spared && members(origin, daemons).is_empty()
             }
             // The watcher cannot leave for a group outside its PID namespace, but on Linux it adopts all orphans.
             Self::Group { .. } if cfg!(target_os = "linux") && !has_children => true,
@@ -73,10 +81,10 @@ impl Scope {
         }
     }
 
-    pub(super) fn signal(&self, signal: Signal, spares_daemons: bool) {
+    pub(super) fn signal(&self, signal: Signal, daemons: Daemons) {
         match self {
             Self::Tree { origin } => {
-                for process in members(origin, spares_daemons) {
+                for process in members(origin, daemons) {
                     process.signal(signal);
                 }
             }
@@ -85,17 +93,17 @@ impl Scope {
     }
 
     /// Forwards a signal. `command` is `None` once it has exited.
-    pub(super) fn forward(&self, received: Received, command: Option<Pid>, spares_daemons: bool) {
+    pub(super) fn forward(&self, received: Received, command: Option<Pid>, daemons: Daemons) {
         let signal = received.signal;
         if let Self::Tree { origin } = self {
             let command = Process::read(Pid::as_raw(command));
-            for process in members(origin, spares_daemons) {
+            for process in members(origin, daemons) {
                 if is_recipient(received, &process, command, origin.group) {
                     process.signal(signal);
                 }
             }
         } else if ENDING.contains(&signal) {
-            self.signal(signal, spares_daemons);
+            self.signal(signal, daemons);
         } else if let Some(command) = command {
             kill_process(command, signal).ok();
         }
@@ -107,9 +115,11 @@ fn parent_group() -> Option<Pid> {
     getppid().and_then(|id| if id.is_init() { Some(id) } else { getpgid(Some(id)).ok() })
 }
 
-fn members(origin: &Process, spares_daemons: bool) -> Vec<Process> {
+fn members(origin: &Process, daemons: Daemons) -> Vec<Process> {
     let mut all = tree::descendants(|_| true);
-    all.retain(|process| !spares_daemons || process.session == origin.session);
+    if daemons == Daemons::Spared {
+        all.retain(|process| process.session == origin.session);
+    }
     all
 }
 
@@ -121,6 +131,7 @@ fn is_recipient(
     group: i32,
 ) -> bool {
     if is_from_terminal && process.group == group {
+        // The terminal has already sent the signal to this group.
         false
     } else if signal == Signal::TERM {
         true

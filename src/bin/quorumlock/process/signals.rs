@@ -139,9 +139,12 @@ pub(crate) fn not_ignored(
     signals: impl IntoIterator<Item = Signal>,
 ) -> impl Iterator<Item = Signal> {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let set = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let set = set.and_then(|set| u64::from_str_radix(set.trim(), 16).ok()).unwrap_or(0);
+    let field = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    let ignored = field.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0);
+
     signals.into_iter().filter(move |signal| {
-        set.checked_shr(signal.as_raw().unsigned_abs().saturating_sub(1)).unwrap_or(0) & 1 == 0
+        // The lowest bit stands for signal 1.
+        let bit = signal.as_raw().unsigned_abs().saturating_sub(1);
+        ignored.checked_shr(bit).unwrap_or(0) & 1 == 0
     })
 }

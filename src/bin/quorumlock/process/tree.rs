@@ -21,7 +21,11 @@ impl Process {
     /// Returns `None` if `/proc` is missing or shows another PID namespace, whose IDs must not be signalled.
     pub(super) fn current() -> Option<Self> {
         let is_ours = fs::read_link("/proc/self").ok()? == Path::new(&process::id().to_string());
-        Self::read(getpid().as_raw_nonzero().get()).filter(|_| is_ours && cfg!(target_os = "linux"))
+        if is_ours && cfg!(target_os = "linux") {
+            Self::read(getpid().as_raw_nonzero().get())
+        } else {
+            None
+        }
     }
 
     pub(super) fn read(id: i32) -> Option<Self> {
@@ -63,15 +67,17 @@ pub(super) fn adopt_orphans() {
 /// Lists the selected children of this process and their descendants, including zombies. Parents come first.
 pub(super) fn descendants(is_selected: impl Fn(&Process) -> bool) -> Vec<Process> {
     let Some(current) = Process::current() else { return Vec::new() };
+
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     let ids = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
     let mut children: BTreeMap<i32, Vec<Process>> = BTreeMap::new();
     for process in ids.filter_map(Process::read) {
         children.entry(process.parent).or_default().push(process);
     }
-    let mut pending: Vec<Process> = children.remove(&current.id).unwrap_or_default();
+
+    let mut pending = children.remove(&current.id).unwrap_or_default();
     pending.retain(is_selected);
-    let mut found: Vec<Process> = Vec::new();
+    let mut found = Vec::new();
     while let Some(process) = pending.pop() {
         pending.extend(children.remove(&process.id).unwrap_or_default());
         found.push(process);

@@ -7,6 +7,7 @@
 use std::{
     ffi::OsString,
     io,
+    ops::ControlFlow,
     os::{fd::OwnedFd, unix::process::ExitStatusExt},
     process::{Child, Command, ExitStatus},
     thread,
@@ -25,7 +26,7 @@ use tokio::{
 use super::{
     deadlines::Limits,
     protocol::{Channel, Report, Request},
-    scope::Scope,
+    scope::{Daemons, Scope},
     signals::{self, ENDING, Received},
 };
 use crate::{args::Watch, clock, exit::End, output::failure::note};
@@ -48,61 +49,78 @@ struct Watcher {
     end: Option<End>,
     /// Whether SIGTERM was forwarded, so that even a successful exit is not a normal one.
     is_cancelled: bool,
-    /// Whether the command exited normally, so that processes in other sessions may continue.
-    spares_daemons: bool,
+    /// Daemons are spared once the command has exited normally.
+    daemons: Daemons,
     /// Whether SIGTERM has been sent because of a deadline.
     is_terminating: bool,
 }
 
 /// Runs the command, and reports its outcome to the parent.
 pub(crate) async fn watch(arguments: Watch) -> io::Result<End> {
-    let mut stopped = signals::survive_group_signals()?;
-    let mut exited = unix::signal(SignalKind::child())?;
+    let mut ctrl_z = signals::survive_group_signals()?;
+    let mut child_exits = unix::signal(SignalKind::child())?;
     let (channel, stdin) = Channel::to_parent()?;
-    let [ttl, until, max_hold] =
-        [arguments.ttl_ns, arguments.until_ns, arguments.max_hold_ns].map(Duration::from_nanos);
-    let mut watcher = Watcher {
-        channel,
-        scope: Scope::new(),
-        command: None,
-        limits: Limits::new(ttl, until),
-        hold_until: clock::now().saturating_add(max_hold),
-        end: None,
-        is_cancelled: false,
-        spares_daemons: false,
-        is_terminating: false,
-    };
+
+    let mut watcher = Watcher::new(channel, &arguments);
     watcher.start(&arguments.command, &stdin);
     drop(stdin);
-    let (mut is_orphaned, mut was_suspended) = (false, false);
-    while !watcher.tick() {
+
+    let mut is_orphaned = false;
+    let mut was_suspended = false;
+    while watcher.tick().is_continue() {
         let pause = watcher.pause();
         tokio::select! {
             request = watcher.channel.receive::<Request>(), if !is_orphaned => {
+                // Once the parent has exited, the lock is no longer renewed.
                 is_orphaned = request.is_none();
                 watcher.handle(request.unwrap_or(Request::Lost));
             }
             // The caller's shell cannot resume a group that it did not create.
-            Some(()) = async { stopped.as_mut()?.recv().await } => watcher.scope.signal(Signal::CONT, true),
-            _ = exited.recv() => {}
+            Some(()) = async { ctrl_z.as_mut()?.recv().await } => {
+                watcher.scope.signal(Signal::CONT, Daemons::Spared);
+            }
+            _ = child_exits.recv() => {}
             () = sleep(pause) => {}
         }
+
         if !was_suspended && watcher.scope.is_suspended() {
             was_suspended = true;
             // The parent cannot print, and this thread must not block.
             thread::Builder::new().spawn(|| note(SUSPENDED)).ok();
         }
     }
+
     watcher.channel.send(&Report::Ended(watcher.end.unwrap_or(End::Lost)));
     Ok(End::Exited(0))
 }
 
 impl Watcher {
+    fn new(channel: Channel, arguments: &Watch) -> Self {
+        let ttl = Duration::from_nanos(arguments.ttl_ns);
+        let until = Duration::from_nanos(arguments.until_ns);
+        let max_hold = Duration::from_nanos(arguments.max_hold_ns);
+        Self {
+            channel,
+            scope: Scope::new(),
+            command: None,
+            limits: Limits::new(ttl, until),
+            hold_until: clock::now().saturating_add(max_hold),
+            end: None,
+            is_cancelled: false,
+            daemons: Daemons::Included,
+            is_terminating: false,
+        }
+    }
+
+    /// Starts the command, unless its termination is already due.
     fn start(&mut self, command: &[OsString], stdin: &OwnedFd) {
-        let is_valid = clock::now() < self.limits.term_at();
-        let Some((program, arguments)) = command.split_first().filter(|_| is_valid) else {
+        if clock::now() >= self.limits.term_at() {
+            return self.scope.leave();
+        }
+        let Some((program, arguments)) = command.split_first() else {
             return self.scope.leave();
         };
+
         match spawn(program, arguments, stdin) {
             Ok(child) => {
                 self.scope.command_started();
@@ -130,7 +148,7 @@ impl Watcher {
                 self.scope.forward(
                     Received { signal, is_from_terminal },
                     self.command,
-                    self.spares_daemons,
+                    self.daemons,
                 );
             }
         }
@@ -141,15 +159,7 @@ impl Watcher {
         loop {
             match wait(WaitOptions::NOHANG) {
                 Ok(Some((id, status))) if Some(id) == self.command => {
-                    let end = End::of(ExitStatus::from_raw(status.as_raw()));
-                    let is_signalled =
-                        ENDING.iter().any(|signal| End::by(*signal).status() == end.status());
-                    self.spares_daemons =
-                        !(self.is_terminating || self.is_cancelled || is_signalled);
-                    self.end.get_or_insert(end);
-                    self.command = None;
-                    self.limits.stop(clock::now().saturating_add(self.limits.grace()));
-                    self.scope.leave();
+                    self.command_exited(End::of(ExitStatus::from_raw(status.as_raw())));
                 }
                 Ok(Some(_)) => {}
                 result => return result.err() != Some(Errno::CHILD),
@@ -157,35 +167,63 @@ impl Watcher {
         }
     }
 
-    /// Sends any signals that are due. Returns whether the watcher can exit.
-    fn tick(&mut self) -> bool {
+    fn command_exited(&mut self, end: End) {
+        let is_signalled = ENDING.iter().any(|signal| End::by(*signal).status() == end.status());
+        let is_normal = !(self.is_terminating || self.is_cancelled || is_signalled);
+        self.daemons = if is_normal { Daemons::Spared } else { Daemons::Included };
+        self.end.get_or_insert(end);
+        self.command = None;
+
+        // Background processes get one grace period to exit by themselves.
+        self.limits.stop(clock::now().saturating_add(self.limits.grace()));
+        self.scope.leave();
+    }
+
+    /// Sends any signals that are due. Breaks once the watcher can exit.
+    fn tick(&mut self) -> ControlFlow<()> {
         let has_children = self.reap();
-        if self.command.is_none() && self.scope.is_empty(has_children, self.spares_daemons) {
-            return true;
+        if self.command.is_none() && self.scope.is_empty(has_children, self.daemons) {
+            return ControlFlow::Break(());
         }
+
         let now = clock::now();
         if now >= self.limits.term_at() && !self.is_terminating {
-            self.is_terminating = true;
-            if self.end.is_some() {
-                self.channel.send(&Report::Note(BACKGROUND.to_owned()));
-            }
-            self.end.get_or_insert(if now >= self.hold_until { End::MaxHold } else { End::Lost });
-            // A late renewal must not cancel the termination.
-            self.limits.stop(now);
-            self.scope.signal(Signal::TERM, self.spares_daemons);
-            // A stopped process cannot handle SIGTERM until it is resumed.
-            self.scope.signal(Signal::CONT, self.spares_daemons);
+            self.terminate(now);
         }
         if now >= self.limits.kill_at() {
-            self.scope.leave();
-            if let (Scope::Group { .. }, Some(end)) = (&self.scope, self.end) {
-                // A watcher that could not leave the group is killed with it.
-                self.channel.send(&Report::Ended(end));
-            }
-            self.scope.signal(Signal::KILL, self.spares_daemons);
+            self.kill();
         }
+
         // Zombies of other parents and processes of other users can remain indefinitely.
-        self.command.is_none() && now >= self.limits.kill_at().saturating_add(self.limits.grace())
+        let give_up_at = self.limits.kill_at().saturating_add(self.limits.grace());
+        if self.command.is_none() && now >= give_up_at {
+            return ControlFlow::Break(());
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn terminate(&mut self, now: Duration) {
+        self.is_terminating = true;
+        match self.end {
+            Some(_) => self.channel.send(&Report::Note(BACKGROUND.to_owned())),
+            None if now >= self.hold_until => self.end = Some(End::MaxHold),
+            None => self.end = Some(End::Lost),
+        }
+
+        // A late renewal must not cancel the termination.
+        self.limits.stop(now);
+        self.scope.signal(Signal::TERM, self.daemons);
+        // A stopped process cannot handle SIGTERM until it is resumed.
+        self.scope.signal(Signal::CONT, self.daemons);
+    }
+
+    fn kill(&mut self) {
+        self.scope.leave();
+        if let (Scope::Group { .. }, Some(end)) = (&self.scope, self.end) {
+            // A watcher that could not leave the group is killed with it.
+            self.channel.send(&Report::Ended(end));
+        }
+        self.scope.signal(Signal::KILL, self.daemons);
     }
 
     fn pause(&self) -> Duration {

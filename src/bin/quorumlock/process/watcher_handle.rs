@@ -36,6 +36,7 @@ impl Watched {
         let (ours, theirs) = UnixStream::pair()?;
         let mut command = Command::new(own_program()?);
         configure(command.arg0("quorumlock").arg("watch").stdin(OwnedFd::from(theirs)));
+
         let needs_group = Scope::needs_group();
         if needs_group {
             command.process_group(0);
@@ -45,6 +46,7 @@ impl Watched {
             // Fails harmlessly if there is no terminal.
             terminal::hand_over(id).ok();
         }
+
         let process = Process::read(id.as_raw_nonzero().get());
         // The watcher starts the command only after it has received stdin.
         Ok(Self { channel: Channel::to_watcher(ours)?, id, process })

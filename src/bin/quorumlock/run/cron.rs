@@ -6,7 +6,7 @@ use std::{
 };
 
 use futures::FutureExt;
-use quorumlock::{FencedGuard, Schedule};
+use quorumlock::{AcquireError, FencedGuard, Locker, Schedule};
 use tokio::sync::{Mutex, Notify};
 
 use super::{messages::terminated, mode::Mode, outages, session::Session};
@@ -19,38 +19,33 @@ use crate::{
     settings::servers::Fleet,
 };
 
+/// Why scheduling has stopped.
+enum Stop {
+    Signalled(End),
+    NotConnected(Failure),
+    SchedulerFailed(AcquireError),
+}
+
 /// Runs until a signal arrives.
 pub(crate) async fn cron(fleet: &Fleet, cron: Cron) -> Result<End, Failure> {
     let schedule = schedule(&cron)?;
     let task = Task { hold: cron.hold, name: cron.name, command: cron.command };
     check_command(&task.command)?;
+
     let wait = Wait::up_to(Duration::MAX);
     let mut session = Session::open(fleet, &task, 0, wait)?;
-    let state = Mutex::new((&mut session.signals, None));
+    let state = Mutex::new(State { signals: &mut session.signals, job: None });
     let runner = Runner { task: &task, drain: cron.drain, state, due: Notify::new() };
-    let job = async |lock: &FencedGuard, at: SystemTime| runner.run(lock, at).await;
-    let locker = &session.locker;
-    let scheduler = async {
-        let mut scheduler = pin!(locker.schedule(&task.name, schedule, job));
-        // A new job's times count from the first poll, which must therefore precede the wait for the servers.
-        if let Some(Err(error)) = scheduler.as_mut().now_or_never() {
-            return Ok(error);
-        }
-        wait.connected(fleet, locker).await?;
-        tokio::select! {
-            Err(error) = scheduler => Ok(error),
-            never = outages::report(locker) => never,
-        }
-    };
-    let result = tokio::select! {
+    let stop = tokio::select! {
         biased;
-        stopped = scheduler => Err(stopped),
-        end = runner.between_runs() => Ok(end),
+        stop = runner.run_scheduler(fleet, &session.locker, schedule, wait) => stop,
+        end = runner.between_runs() => Stop::Signalled(end),
     };
-    let end = match result {
-        Ok(end) => Ok(end),
-        Err(Ok(error)) => Err(session.not_acquired(&error, Mode::Exclusive).await),
-        Err(Err(failure)) => Err(failure),
+
+    let end = match stop {
+        Stop::Signalled(end) => Ok(end),
+        Stop::NotConnected(failure) => Err(failure),
+        Stop::SchedulerFailed(error) => Err(session.not_acquired(&error, Mode::Exclusive).await),
     };
     // Unlike `Session::end`, this leaves time to write the last run's completion record.
     session.locker.shutdown().await;
@@ -61,29 +56,65 @@ pub(super) fn schedule(cron: &Cron) -> Result<Schedule, Failure> {
     let schedule = Schedule::cron(cron.expression(), &cron.tz)
         .map_err(|error| Failure::new(End::Usage, &error))?;
     let schedule = schedule.catch_up(cron.catch_up).attempts(cron.attempts);
-    Ok(cron.total_attempts.into_iter().fold(schedule, Schedule::total_attempts))
+    Ok(match cron.total_attempts {
+        Some(total) => schedule.total_attempts(total),
+        None => schedule,
+    })
 }
 
 struct Runner<'a> {
     task: &'a Task,
     drain: Option<Duration>,
-    /// Held by `run` and `between_runs` in turn. The job is stored here because a lost lock cancels `run`.
-    state: Mutex<(&'a mut Signals, Option<Job>)>,
+    /// Held by `run` and `between_runs` in turn.
+    state: Mutex<State<'a>>,
     /// Makes `between_runs` release the state.
     due: Notify,
 }
 
+struct State<'a> {
+    signals: &'a mut Signals,
+    /// The running command. It is stored here because a lost lock cancels `run`.
+    job: Option<Job>,
+}
+
 impl Runner<'_> {
-    /// The scheduler logs the error.
+    /// Calls [`run`](Self::run) at each scheduled time. Only resolves after a permanent error.
+    async fn run_scheduler(
+        &self,
+        fleet: &Fleet,
+        locker: &Locker,
+        schedule: Schedule,
+        wait: Wait,
+    ) -> Stop {
+        let job = async |lock: &FencedGuard, at: SystemTime| self.run(lock, at).await;
+        let mut scheduler = pin!(locker.schedule(&self.task.name, schedule, job));
+
+        // A new job's times count from the first poll, which must therefore precede the wait for the servers.
+        if let Some(Err(error)) = scheduler.as_mut().now_or_never() {
+            return Stop::SchedulerFailed(error);
+        }
+        if let Err(failure) = wait.connected(fleet, locker).await {
+            return Stop::NotConnected(failure);
+        }
+
+        tokio::select! {
+            Err(error) = scheduler => Stop::SchedulerFailed(error),
+            never = outages::report(locker) => never,
+        }
+    }
+
+    /// Runs the command once. The scheduler logs the error.
     async fn run(&self, lock: &FencedGuard, at: SystemTime) -> Result<(), String> {
         self.due.notify_one();
-        let (signals, slot) = &mut *self.state.lock().await;
+        let State { signals, job: slot } = &mut *self.state.lock().await;
+
         let at = at.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
         let end = match Job::start(self.task, lock, Some(lock.token()), Some(at)) {
             Ok(job) => slot.insert(job.with_drain(self.drain)).ended(Some(lock), signals).await,
             Err(end) => end,
         };
         let is_drain_over = slot.take().is_some_and(|job| job.is_drain_over());
+
         if end == End::Exited(0) {
             return Ok(());
         }
@@ -108,13 +139,14 @@ impl Runner<'_> {
     /// Terminates cancelled runs. Resolves after a signal, once no command is running.
     async fn between_runs(&self) -> End {
         loop {
-            let (signals, slot) = &mut *self.state.lock().await;
+            let State { signals, job: slot } = &mut *self.state.lock().await;
             if let Some(mut cancelled) = slot.take() {
                 cancelled.ended(None, signals).await;
             }
             if let Some(signal) = signals.ending() {
                 return End::by(signal);
             }
+
             tokio::select! {
                 biased;
                 signal = signals.next() => return End::by(signal),

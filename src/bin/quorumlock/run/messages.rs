@@ -73,11 +73,14 @@ pub(super) async fn announce_wait(locker: &Locker, name: &str) {
 
 /// Whether an enclosing run acquired `name`. The environment names only the innermost lock.
 async fn is_nested(locker: &Locker, name: &str) -> bool {
-    let is_enclosing = |(host, id): (&str, &str)| {
-        uname().nodename().to_bytes() == host.as_bytes() && id.parse().is_ok_and(is_ancestor)
-    };
-    env::var_os("QUORUMLOCK_NAME").is_some_and(|outer| outer == name)
-        || matches!(locker.holder(name).await, Ok(Some(holder)) if holder.identity().rsplit_once(':').is_some_and(is_enclosing))
+    if env::var_os("QUORUMLOCK_NAME").is_some_and(|outer| outer == name) {
+        return true;
+    }
+
+    // The default identity is `host:pid`.
+    let Ok(Some(holder)) = locker.holder(name).await else { return false };
+    let Some((host, pid)) = holder.identity().rsplit_once(':') else { return false };
+    uname().nodename().to_bytes() == host.as_bytes() && pid.parse().is_ok_and(is_ancestor)
 }
 
 pub(super) fn report_skip(name: &str, period: Duration, cooldown: Duration) {
@@ -98,6 +101,8 @@ pub(super) fn report_skip(name: &str, period: Duration, cooldown: Duration) {
 
 /// Returns a message suffix that names the holder, or an empty string if it is unknown.
 async fn holder_suffix(locker: &Locker, name: &str) -> String {
-    let holder = locker.holder(name).await.ok().flatten();
-    holder.map_or(String::new(), |holder| format!(" (held by {})", holder_name(&holder)))
+    match locker.holder(name).await {
+        Ok(Some(holder)) => format!(" (held by {})", holder_name(&holder)),
+        Ok(None) | Err(_) => String::new(),
+    }
 }

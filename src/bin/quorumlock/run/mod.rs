@@ -27,6 +27,7 @@ pub(crate) async fn run(fleet: &Fleet, run: &Run) -> Result<End, Failure> {
     } else {
         run.wait.map_or(Wait::once_connected(), Wait::up_to)
     };
+
     let mut session = Session::begin(fleet, &run.task, run.conflict_exit_code, wait).await?;
     let end = match run.once_per {
         Some(period) => session.once_per(period, wait).await,
@@ -40,6 +41,7 @@ pub(crate) async fn lead(fleet: &Fleet, task: &Task) -> Result<End, Failure> {
     check_command(&task.command)?;
     let mut session = Session::begin(fleet, task, 0, Wait::up_to(Duration::MAX)).await?;
     let locker = session.locker.clone();
+
     let terms = async {
         loop {
             let end = session.locked(Wait::up_to(Duration::MAX), Mode::Exclusive).await;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorumlock::{AcquireError, FencedGuard, FencingToken, LockGuard, LockOptions, Locker};
 
-use super::wait::Wait;
+use super::wait::{Wait, is_undone};
 use crate::args::Run;
 
 /// Readers enter one at a time, so even `-n` must wait for those ahead of it.
@@ -30,7 +30,27 @@ impl Mode {
     }
 }
 
+/// Acquires the lock. Without a quorum, waits for one if the options allow it, and tries once more.
 pub(super) async fn acquire(
+    locker: &Locker,
+    name: &str,
+    mode: Mode,
+    wait: Wait,
+) -> Result<(LockGuard, Option<FencingToken>), AcquireError> {
+    let attempt = async || acquire_once(locker, name, mode, wait).await;
+    match wait.outlast_busy_file(locker, &attempt).await {
+        Err(error) if error.is_no_quorum() && !wait.for_quarantine().is_zero() => {
+            locker.wait_until_ready().await?;
+            if !is_undone(locker).await {
+                return Err(error);
+            }
+            wait.outlast_busy_file(locker, &attempt).await
+        }
+        result => result,
+    }
+}
+
+async fn acquire_once(
     locker: &Locker,
     name: &str,
     mode: Mode,
@@ -39,14 +59,16 @@ pub(super) async fn acquire(
     let min_wait = if matches!(mode, Mode::Read) { MIN_READ_WAIT } else { Duration::ZERO };
     let locker =
         locker.with_options(LockOptions::new().wait_timeout(wait.for_lock().max(min_wait)));
-    let fenced = |lock: FencedGuard| {
-        let token = lock.token();
-        (lock.into(), Some(token))
-    };
+
     Ok(match mode {
-        Mode::Exclusive => fenced(locker.acquire_fenced(name).await?),
+        Mode::Exclusive => with_token(locker.acquire_fenced(name).await?),
         Mode::Permits(permits) => (locker.permit(name, permits).await?, None),
         Mode::Read => (locker.read(name).await?, None),
-        Mode::Write => fenced(locker.write(name).await?),
+        Mode::Write => with_token(locker.write(name).await?),
     })
+}
+
+fn with_token(lock: FencedGuard) -> (LockGuard, Option<FencingToken>) {
+    let token = lock.token();
+    (lock.into(), Some(token))
 }

@@ -18,7 +18,7 @@ use crate::{
     clock,
     exit::End,
     output::failure::{Failure, note},
-    process::{Job, Signals},
+    process::Job,
 };
 
 /// How often `--once-per` retries while the job is running elsewhere or there is no quorum.
@@ -28,23 +28,30 @@ impl Session<'_> {
     /// Runs the command unless it has succeeded in this period. Waits for a concurrent run, because
     /// that run may fail.
     pub(super) async fn once_per(&mut self, period: Duration, wait: Wait) -> Result<End, Failure> {
-        let (mut is_announced, called) = (false, clock::now());
+        let called = clock::now();
+        let mut is_announced = false;
         let mut waited = Duration::ZERO;
         loop {
             let end = self.once_now(period, wait, waited).await;
-            let is_unavailable = end.as_ref().is_err_and(|failure| failure.end == End::NoQuorum);
-            let retries = async { is_unavailable && wait.retries_busy_file(&self.locker).await };
+            let is_unavailable = matches!(end, Err(Failure { end: End::NoQuorum, .. }));
+            let is_held = matches!(end, Err(Failure { end: End::Held(_), .. }));
+
+            // A busy SQLite file has its own deadline, so even `-n` retries.
+            let busy_file = async { is_unavailable && wait.retries_busy_file(&self.locker).await };
             tokio::select! {
                 biased;
-                retries = retries => if retries { continue },
+                should_retry = busy_file => if should_retry { continue },
                 signal = self.signals.next() => return Err(Failure::silent(End::by(signal))),
             }
-            let may_pass = |failure: &Failure| matches!(failure.end, End::Held(_) | End::NoQuorum);
+
+            let is_temporary = is_held || is_unavailable;
             let left = wait.for_lock();
-            if left.is_zero() || is_denied(&self.locker) || !end.as_ref().is_err_and(may_pass) {
+            if left.is_zero() || is_denied(&self.locker) || !is_temporary {
                 return end;
             }
-            if !std::mem::replace(&mut is_announced, true) {
+
+            if !is_announced {
+                is_announced = true;
                 announce_wait(&self.locker, &self.task.name).await;
             }
             tokio::select! {
@@ -55,6 +62,7 @@ impl Session<'_> {
         }
     }
 
+    /// Makes one attempt to run the command. `waited` is the time since the first attempt.
     async fn once_now(
         &mut self,
         period: Duration,
@@ -62,24 +70,28 @@ impl Session<'_> {
         waited: Duration,
     ) -> Result<End, Failure> {
         let Self { locker, signals, task, .. } = self;
-        let mut begun = None;
+        // Outlives the body, which a lost lock cancels while the command is still running.
+        let mut started_job = None;
+
         // Signals interrupt the wait until the body starts, and are then forwarded to the command.
-        let (started, has_started) = oneshot::channel::<()>();
-        let shared: Mutex<&mut Signals> = Mutex::new(signals);
+        let (waiting, wait_ended) = oneshot::channel::<()>();
+        let shared_signals = Mutex::new(&mut *signals);
         let interrupted = async {
-            let mut signals = shared.lock().await;
+            let mut signals = shared_signals.lock().await;
             tokio::select! {
                 biased;
                 signal = signals.next() => Some(Failure::silent(End::by(signal))),
-                _ = has_started => None,
+                _ = wait_ended => None,
                 failure = denied(locker, &task.name) => Some(failure),
-                () = wait.expired_without_quorum(locker) => Some(no_quorum(locker, &task.name, &node_states(locker))),
+                () = wait.expired_without_quorum(locker) => {
+                    Some(no_quorum(locker, &task.name, &node_states(locker)))
+                }
             }
         };
         let body = async |lock: &mut LockGuard| {
-            drop(started);
-            let mut signals = shared.lock().await;
-            let job = begun.insert(Job::start(task, lock, None, None)?);
+            drop(waiting);
+            let mut signals = shared_signals.lock().await;
+            let job = started_job.insert(Job::start(task, lock, None, None)?);
             let end = job.ended(Some(lock), &mut signals).await;
             if end == End::Exited(0) { Ok(()) } else { Err(end) }
         };
@@ -88,11 +100,29 @@ impl Session<'_> {
             result = locker.retry_once_per(&task.name, period, waited, body) => result,
             Some(failure) = interrupted => return Err(failure),
         };
+
+        let end = self.once_outcome(result, period).await?;
+        if end == End::Lost {
+            if let Some(job) = &mut started_job {
+                job.ended(None, &mut self.signals).await;
+            }
+            note(&terminated(&self.task.name));
+        }
+        released_late(&self.locker, &mut self.signals).await;
+        Ok(end)
+    }
+
+    /// Converts the result of an attempt, and reports a skip or a missing completion record.
+    async fn once_outcome(
+        &self,
+        result: Result<Once<()>, OnceError<(), End>>,
+        period: Duration,
+    ) -> Result<End, Failure> {
+        let Self { locker, task, .. } = self;
         let end = match result {
             Ok(Once::Ran(())) => End::Exited(0),
             Ok(Once::AlreadyRan) => {
-                let cooldown: Option<Duration> =
-                    locker.completion_ttl(&task.name).await.unwrap_or(None);
+                let cooldown = locker.completion_ttl(&task.name).await.unwrap_or(None);
                 report_skip(&task.name, period, cooldown.unwrap_or_default());
                 End::Exited(0)
             }
@@ -110,13 +140,6 @@ impl Session<'_> {
             // The loss was detected during the run or by the release.
             Err(_) => End::Lost,
         };
-        if end == End::Lost {
-            if let Some(job) = &mut begun {
-                job.ended(None, signals).await;
-            }
-            note(&terminated(&task.name));
-        }
-        released_late(locker, signals).await;
         Ok(end)
     }
 }

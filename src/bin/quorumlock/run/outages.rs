@@ -1,6 +1,6 @@
 //! Reports unavailable nodes. An idle client sends no request that could fail, so the library logs no warning.
 
-use std::{collections::BTreeSet, mem, time::Duration};
+use std::{collections::BTreeSet, time::Duration};
 
 use quorumlock::{Locker, NodeState};
 use tokio::time::sleep;
@@ -32,20 +32,32 @@ struct Outage {
 }
 
 impl Outage {
+    /// Records the node's state at one poll. Returns the change to report, if any.
     fn observe(&mut self, state: &NodeState) -> Option<String> {
         if *state == NodeState::Voting {
-            return (!mem::take(self).reported.is_empty()).then(|| "available again".to_owned());
+            let was_reported = !self.reported.is_empty();
+            *self = Self::default();
+            return was_reported.then(|| "available again".to_owned());
         }
-        let is_brief = !mem::replace(&mut self.has_begun, true)
-            || matches!(state, NodeState::Connecting | NodeState::Joining | NodeState::CatchingUp);
+        if !self.has_begun {
+            self.has_begun = true;
+            return None;
+        }
+
+        let is_transient =
+            matches!(state, NodeState::Connecting | NodeState::Joining | NodeState::CatchingUp);
+        if is_transient || self.reported.len() >= MAX_CAUSES {
+            return None;
+        }
+
         // The text of a quarantine includes a countdown.
         let cause = if let NodeState::Quarantined { why, .. } = state {
             why.clone()
         } else {
             state.to_string()
         };
-        (!is_brief && self.reported.len() < MAX_CAUSES && self.reported.insert(cause))
-            .then(|| format!("unavailable: {}", explain(state)))
+        let is_new = self.reported.insert(cause);
+        is_new.then(|| format!("unavailable: {}", explain(state)))
     }
 }
 

@@ -19,12 +19,16 @@ const FORMAT: &str = "%Y-%m-%dT%H:%M:%S%.f%:z %a";
 
 pub(crate) fn print(cron: &Cron, count: u16) -> Result<End, Failure> {
     let schedule = schedule(cron)?;
-    schedule.warning().inspect(|warning| note(warning));
+    if let Some(warning) = schedule.warning() {
+        note(warning);
+    }
+
     let text = schedule.to_string();
     // An interval has no time zone of its own.
     let own_zone = text.strip_prefix("CRON_TZ=").and_then(|rest| rest.split(' ').next());
     let zone = TimeZone::get(own_zone.unwrap_or(cron.tz.trim()))
         .map_err(|error| Failure::new(End::Usage, &error))?;
+
     #[expect(clippy::disallowed_methods, reason = "schedules follow the wall clock")]
     let now = SystemTime::now();
     let times = schedule.times_after(now).take(count.into());

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use super::{
     messages::{refusal, report_waiting, terminated, warn_of_long_ttl},
     mode::{Mode, acquire},
-    wait::{Wait, denied, is_undone, no_quorum, released_late},
+    wait::{Wait, denied, no_quorum, released_late},
 };
 use crate::{
     args::Task,
@@ -28,17 +28,17 @@ pub(super) struct Session<'a> {
     pub(super) signals: Signals,
     pub(super) task: &'a Task,
     /// The exit status if the lock is already held.
-    held: u8,
+    conflict_status: u8,
 }
 
 impl<'a> Session<'a> {
     pub(super) async fn begin(
         fleet: &Fleet,
         task: &'a Task,
-        held: u8,
+        conflict_status: u8,
         wait: Wait,
     ) -> Result<Self, Failure> {
-        let mut session = Self::open(fleet, task, held, wait)?;
+        let mut session = Self::open(fleet, task, conflict_status, wait)?;
         let connected = tokio::select! {
             connected = wait.connected(fleet, &session.locker) => connected,
             signal = session.signals.next() => return Err(Failure::silent(End::by(signal))),
@@ -47,6 +47,7 @@ impl<'a> Session<'a> {
             timeout(SHUTDOWN_TIMEOUT, session.locker.shutdown()).await.ok();
             return Err(failure);
         }
+
         warn_of_long_ttl(fleet, task.hold.ttl);
         Ok(session)
     }
@@ -55,17 +56,17 @@ impl<'a> Session<'a> {
     pub(super) fn open(
         fleet: &Fleet,
         task: &'a Task,
-        held: u8,
+        conflict_status: u8,
         wait: Wait,
     ) -> Result<Self, Failure> {
         let signals = Signals::listen().map_err(|error| Failure::new(End::Usage, &error))?;
         let ttl = task.hold.ttl;
         // A new process on a busy machine is slow. The command gets SIGTERM with a quarter of the TTL left, so renewal
         // starts early enough to retry after a stall of a third.
-        let set = |builder: LockerBuilder| {
+        let options = |builder: LockerBuilder| {
             builder.ttl(ttl).node_timeout(part(ttl, 10)).renew_every(part(ttl, 4))
         };
-        Ok(Self { locker: wait.open(fleet, set)?, signals, task, held })
+        Ok(Self { locker: wait.open(fleet, options)?, signals, task, conflict_status })
     }
 
     pub(super) async fn end(mut self, end: Result<End, Failure>) -> Result<End, Failure> {
@@ -79,35 +80,25 @@ impl<'a> Session<'a> {
     /// Runs the command under the lock or a semaphore permit.
     pub(super) async fn locked(&mut self, wait: Wait, mode: Mode) -> Result<End, Failure> {
         let Self { locker, signals, task, .. } = self;
-        let acquired = async {
-            let attempt = async || acquire(locker, &task.name, mode, wait).await;
-            match wait.outlast_busy_file(locker, &attempt).await {
-                Err(error) if error.is_no_quorum() && !wait.for_quarantine().is_zero() => {
-                    locker.wait_until_ready().await?;
-                    if !is_undone(locker).await {
-                        return Err(error);
-                    }
-                    wait.outlast_busy_file(locker, &attempt).await
-                }
-                result => result,
-            }
-        };
-        let lock = tokio::select! {
-            lock = acquired => lock,
+        let acquired = tokio::select! {
+            acquired = acquire(locker, &task.name, mode, wait) => acquired,
             signal = signals.next() => return Err(Failure::silent(End::by(signal))),
             failure = denied(locker, &task.name) => return Err(failure),
             never = report_waiting(locker, &task.name) => never,
         };
-        let (lock, token) = match lock {
+        let (lock, token) = match acquired {
             Ok(lock) => lock,
             Err(error) => return Err(self.not_acquired(&error, mode).await),
         };
+
         let end = match Job::start(task, &lock, token, None) {
             Ok(mut job) => job.ended(Some(&lock), signals).await,
             Err(end) => end,
         };
+
         match lock.release().await {
             _ if end == End::Lost => note(&terminated(&task.name)),
+            // On a busy SQLite file, a failed release can still succeed in the background.
             Err(error) if !error.is_lost() && released_late(locker, signals).await => {}
             // The release may reveal a loss that went undetected while the command ran.
             Err(error) => {
@@ -132,9 +123,12 @@ impl<'a> Session<'a> {
 
     pub(super) async fn held(&self, mode: Mode) -> Failure {
         // With `-E 0`, contention is expected and needs no message.
-        if self.held == 0 {
+        if self.conflict_status == 0 {
             return Failure::silent(End::Held(0));
         }
-        Failure::new(End::Held(self.held), &refusal(&self.locker, &self.task.name, mode).await)
+        Failure::new(
+            End::Held(self.conflict_status),
+            &refusal(&self.locker, &self.task.name, mode).await,
+        )
     }
 }

@@ -92,13 +92,15 @@ impl Wait {
                 connected = locker.wait_until_connected(self.for_connect(fleet)) => connected,
                 failure = self.expired_while_connecting(fleet, locker) => return Err(failure),
             };
+
             match connected {
                 Ok(()) => {
                     finish_handshake(locker).await;
                     return Ok(());
                 }
                 Err(error @ ConnectError::NoQuorum { .. }) if clock::now() < self.reconnect => {
-                    if !std::mem::replace(&mut is_announced, true) {
+                    if !is_announced {
+                        is_announced = true;
                         note(&format!("waiting for the servers: {error}"));
                     }
                     sleep(clock::POLL_INTERVAL).await;
@@ -192,11 +194,14 @@ pub(crate) async fn is_undone(locker: &Locker) -> bool {
 /// Gives a failed release its turn on a busy SQLite file, until a signal arrives. Returns whether it has then succeeded.
 pub(crate) async fn released_late(locker: &Locker, signals: &mut Signals) -> bool {
     let deadline = clock::now().saturating_add(MAX_BUSY_WAIT);
-    is_busy_file(locker)
-        && tokio::select! {
-            is_released = finish_releases(locker, deadline) => is_released,
-            _ = signals.next() => false,
-        }
+    if !is_busy_file(locker) {
+        return false;
+    }
+
+    tokio::select! {
+        is_released = finish_releases(locker, deadline) => is_released,
+        _ = signals.next() => false,
+    }
 }
 
 /// Waits for the background releases while the file is busy. Returns whether they have finished.
@@ -219,16 +224,21 @@ async fn pause_while_busy(locker: &Locker, deadline: Duration) -> bool {
 
 /// Whether the store is an SQLite file with a recent commit. Only such a node is named after a regular file.
 fn is_busy_file(locker: &Locker) -> bool {
-    let is_recent = |path: &Path| {
-        let file = path.metadata().ok().filter(|file| path.is_absolute() && file.is_file());
-        file.and_then(|file| file.modified().ok()?.elapsed().ok())
-            .is_some_and(|age| age < IDLE_AFTER)
-    };
     let names = locker.nodes().into_iter().map(|status| status.node);
     // With write-ahead logging, commits change only the log.
     names
         .flat_map(|name| [name.to_string(), format!("{name}-wal")])
-        .any(|path| is_recent(path.as_ref()))
+        .any(|path| is_recently_modified(path.as_ref()))
+}
+
+fn is_recently_modified(path: &Path) -> bool {
+    let Ok(metadata) = path.metadata() else { return false };
+    if !path.is_absolute() || !metadata.is_file() {
+        return false;
+    }
+
+    let Ok(modified) = metadata.modified() else { return false };
+    modified.elapsed().is_ok_and(|age| age < IDLE_AFTER)
 }
 
 /// Resolves once etcd denies the client's requests. Connecting only proves the permission to read.

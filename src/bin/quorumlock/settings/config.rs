@@ -60,6 +60,7 @@ impl Config {
     pub(crate) fn load(file: &Path) -> Result<Self, Failure> {
         let mut config = parse(&read_text(file)?)
             .map_err(|why| invalid(&format!("{}: {why}", file.display())))?;
+
         // Cron and systemd start commands in other working directories.
         let tls = config
             .tls
@@ -112,11 +113,11 @@ fn read(file: &Path) -> Result<String, String> {
     if reader.limit() == 0 {
         return Err("the file must be smaller than 4 MiB".to_owned());
     }
-    let text = String::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
-    Ok(text
-        .ok_or("the file must be saved as UTF-8 text")?
-        .trim_start_matches('\u{feff}')
-        .to_owned())
+
+    match String::from_utf8(bytes) {
+        Ok(text) if !text.contains('\0') => Ok(text.trim_start_matches('\u{feff}').to_owned()),
+        _ => Err("the file must be saved as UTF-8 text".to_owned()),
+    }
 }
 
 fn time<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Duration>, D::Error> {
@@ -126,10 +127,13 @@ fn time<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Duration>, 
         Value::Float(seconds) => seconds.to_string(),
         Value::Boolean(_) | Value::Datetime(_) | Value::Array(_) | Value::Table(_) => String::new(),
     };
-    let time = duration::parse(&text).ok().filter(|time| !time.is_zero());
-    time.map(Some).ok_or_else(|| {
-        D::Error::custom("expected a positive duration, such as \"500ms\" or \"30s\"")
-    })
+
+    match duration::parse_positive(&text) {
+        Ok(time) => Ok(Some(time)),
+        Err(_) => {
+            Err(D::Error::custom("expected a positive duration, such as \"500ms\" or \"30s\""))
+        }
+    }
 }
 
 fn parse(text: &str) -> Result<Config, String> {
@@ -140,35 +144,54 @@ fn parse(text: &str) -> Result<Config, String> {
     Ok(config)
 }
 
+/// Describes a parse error by its line, key and cause.
 fn describe(text: &str, error: &toml::de::Error) -> String {
     let offset = error.span().map_or(0, |span| span.start);
     let line = text.get(..offset).unwrap_or(text).split('\n').count();
+
     let message = error.message();
     // Serde quotes the input before this separator.
     let (found, expected) = message.rsplit_once(", expected ").unwrap_or((message, ""));
-    let (key, cause) = if let Some(key) = found.strip_prefix("unknown field ") {
-        let supported = expected.trim_start_matches("one of ");
-        let cause = if as_key(key).is_some_and(is_top_level) {
-            "this is a top-level setting; move it above [tls] and any other table".to_owned()
-        } else {
-            format!("unknown setting; the supported settings here are {supported}")
-        };
-        (as_key(key), cause)
-    } else if found.starts_with("invalid type") || found.starts_with("invalid value") {
-        let expected = match expected {
-            "a sequence" => "an array, such as [\"…\"]",
-            "a boolean" => "true or false, without quotes",
-            "a map" => "a table",
-            other => other,
-        };
-        (key_at(text, line), format!("expected {expected}"))
-    } else if text.lines().nth(line.saturating_sub(1)).is_some_and(|line| line.contains('\u{a0}')) {
-        (key_at(text, line), format!("{message} (the line contains a non-breaking space)"))
+    if let Some(field) = found.strip_prefix("unknown field ") {
+        let key = as_key(field);
+        return format!("{}: {}", location(line, key), describe_unknown(key, expected));
+    }
+
+    let location = location(line, key_at(text, line));
+    let line_text = text.lines().nth(line.saturating_sub(1)).unwrap_or_default();
+    if found.starts_with("invalid type") || found.starts_with("invalid value") {
+        format!("{location}: expected {}", in_toml_terms(expected))
+    } else if line_text.contains('\u{a0}') {
+        format!("{location}: {message} (the line contains a non-breaking space)")
     } else {
-        (key_at(text, line), message.to_owned())
-    };
-    let key = key.map(|key| format!(", key `{key}`")).unwrap_or_default();
-    format!("line {line}{key}: {cause}")
+        format!("{location}: {message}")
+    }
+}
+
+fn location(line: usize, key: Option<&str>) -> String {
+    match key {
+        Some(key) => format!("line {line}, key `{key}`"),
+        None => format!("line {line}"),
+    }
+}
+
+/// `expected` is serde's list of the settings in the key's table.
+fn describe_unknown(key: Option<&str>, expected: &str) -> String {
+    if key.is_some_and(is_top_level) {
+        return "this is a top-level setting; move it above [tls] and any other table".to_owned();
+    }
+
+    let supported = expected.trim_start_matches("one of ");
+    format!("unknown setting; the supported settings here are {supported}")
+}
+
+fn in_toml_terms(serde_type: &str) -> &str {
+    match serde_type {
+        "a sequence" => "an array, such as [\"…\"]",
+        "a boolean" => "true or false, without quotes",
+        "a map" => "a table",
+        other => other,
+    }
 }
 
 fn is_top_level(key: &str) -> bool {
@@ -178,11 +201,15 @@ fn is_top_level(key: &str) -> bool {
 
 /// Returns the key of the assignment that includes this line, which may continue an array.
 fn key_at(text: &str, line: usize) -> Option<&str> {
-    let continues =
-        |line: &str| !line.trim_start().starts_with(|c: char| c.is_alphabetic() || c == '[');
-    let start = text.lines().take(line).filter(|line| !continues(line)).last()?;
+    let start = text
+        .lines()
+        .take(line)
+        .filter(|line| line.trim_start().starts_with(|c: char| c.is_alphabetic() || c == '['))
+        .last()?;
+    let (key, _) = start.split_once('=')?;
+
     // Base64 padding resembles an assignment.
-    as_key(start.split_once('=')?.0).filter(|key| !key.contains(char::is_uppercase))
+    as_key(key).filter(|key| !key.contains(char::is_uppercase))
 }
 
 /// Rejects text that resembles a misplaced URL or secret more than a setting.

@@ -9,6 +9,8 @@ pub(crate) fn parse(list: &str) -> Vec<String> {
     if is_keyword_string(list) {
         return vec![list.trim().to_owned()];
     }
+
+    // Only a scheme starts a new entry.
     let mut entries = Vec::new();
     for part in list.split_inclusive(is_separator) {
         match (split_scheme(part), entries.last_mut()) {
@@ -56,42 +58,64 @@ pub(crate) fn why_unshared(url: &str) -> Option<&'static str> {
 /// Adds the username and password to a URL, unless it has its own.
 pub(crate) fn with_credentials(url: &str, username: &str, password: &str) -> String {
     if is_keyword_string(url) {
-        // The last value of a keyword applies.
-        let pair = |(key, value): (&str, &str)| {
-            format!("{key}='{}' ", value.replace('\\', "\\\\").replace('\'', "\\'"))
-        };
-        let defaults = [("user", username), ("password", password)].into_iter();
-        return defaults
-            .filter(|(_, value)| !value.is_empty())
-            .map(pair)
-            .chain([url.to_owned()])
-            .collect();
+        return with_credential_keywords(url, username, password);
     }
     // Credentials would become part of an SQLite path.
     let Some((scheme, rest)) = split_scheme(url).filter(|(scheme, _)| *scheme != "sqlite") else {
         return url.to_owned();
     };
-    let is_postgres = scheme.trim_start_matches("jdbc:").starts_with("postg");
-    let login = login_with_question_mark(rest).filter(|_| is_postgres).unwrap_or_default();
-    let end = rest.match_indices(['/', '?']).find(|(index, _)| *index >= login.len());
-    let (authority, tail) = rest.split_at(end.map_or(rest.len(), |(index, _)| index));
+
+    let (authority, tail) = split_authority(scheme, rest);
     let (own, host) = authority.rsplit_once('@').unwrap_or(("", authority));
     let (own_username, own_password) = own.split_once(':').unwrap_or((own, ""));
-    let choose = |own: &str, parameters: [&str; 2], default: &str| {
-        let is_in_query = (tail.split(['?', '&']).skip(1))
-            .any(|pair| parameters.iter().any(|parameter| pair.starts_with(parameter)));
-        if own.is_empty() && !is_in_query {
-            utf8_percent_encode(default, NON_ALPHANUMERIC).to_string()
-        } else {
-            own.to_owned()
-        }
+
+    let username = if own_username.is_empty() && !has_parameter(tail, ["username=", "user="]) {
+        utf8_percent_encode(username, NON_ALPHANUMERIC).to_string()
+    } else {
+        own_username.to_owned()
     };
-    let username = choose(own_username, ["username=", "user="], username);
-    let password = choose(own_password, ["password=", "pass="], password);
+    let password = if own_password.is_empty() && !has_parameter(tail, ["password=", "pass="]) {
+        utf8_percent_encode(password, NON_ALPHANUMERIC).to_string()
+    } else {
+        own_password.to_owned()
+    };
+
     if username == own_username && password == own_password {
         return url.to_owned();
     }
     format!("{scheme}://{username}:{password}@{host}{tail}")
+}
+
+/// Puts the credentials first, because the last value of a keyword applies.
+fn with_credential_keywords(keywords: &str, username: &str, password: &str) -> String {
+    let mut parts = Vec::new();
+    for (key, value) in [("user", username), ("password", password)] {
+        if !value.is_empty() {
+            let escaped = value.replace('\\', "\\\\").replace('\'', "\\'");
+            parts.push(format!("{key}='{escaped}'"));
+        }
+    }
+    parts.push(keywords.to_owned());
+    parts.join(" ")
+}
+
+/// Splits the text after `scheme://` where its path or query starts.
+fn split_authority<'a>(scheme: &str, rest: &'a str) -> (&'a str, &'a str) {
+    let is_postgres = scheme.trim_start_matches("jdbc:").starts_with("postg");
+    let search_from = match login_with_question_mark(rest) {
+        Some(login) if is_postgres => login.len(),
+        _ => 0,
+    };
+
+    match rest.match_indices(['/', '?']).find(|(index, _)| *index >= search_from) {
+        Some((end, _)) => rest.split_at(end),
+        None => (rest, ""),
+    }
+}
+
+fn has_parameter(path_and_query: &str, prefixes: [&str; 2]) -> bool {
+    let mut pairs = path_and_query.split(['?', '&']).skip(1);
+    pairs.any(|pair| prefixes.iter().any(|prefix| pair.starts_with(prefix)))
 }
 
 /// Returns `user:password` if the library reads its `?` as part of a PostgreSQL password.
@@ -100,7 +124,10 @@ fn login_with_question_mark(rest: &str) -> Option<&str> {
     let (before, after) = login.split_once('?')?;
     let port = before.rsplit_once(':')?.1.split(',').next()?;
     let is_address = port.ends_with(']') || port.bytes().all(|byte| byte.is_ascii_digit());
-    (!is_address || !after.contains('=')).then_some(login)
+
+    // As in `host:5432?user=a@b`.
+    let starts_query = is_address && after.contains('=');
+    if starts_query { None } else { Some(login) }
 }
 
 /// Shortens an argument that may be the rest of an unquoted node list, if it contains a password.
@@ -125,15 +152,17 @@ fn is_separator(c: char) -> bool {
 }
 
 fn split_scheme(url: &str) -> Option<(&str, &str)> {
-    url.split_once("://").filter(|(scheme, _)| {
-        consists_of(scheme, if scheme.starts_with("postgresql+") { "+_" } else { "+-" })
-            || *scheme == "jdbc:postgresql"
-    })
+    let (scheme, rest) = url.split_once("://")?;
+    let punctuation = if scheme.starts_with("postgresql+") { "+_" } else { "+-" };
+    let is_scheme = consists_of(scheme, punctuation) || scheme == "jdbc:postgresql";
+    is_scheme.then_some((scheme, rest))
 }
 
 fn is_address(text: &str) -> bool {
-    let with_port = text.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok());
-    let host = with_port.map_or(text, |(host, _)| host);
+    let host = match text.rsplit_once(':') {
+        Some((host, port)) if port.parse::<u16>().is_ok() => host,
+        _ => text,
+    };
     consists_of(host, if host.starts_with('[') { "[:.]" } else { ".-_" })
 }
 

@@ -26,11 +26,11 @@ pub(super) fn apply(
     password: &str,
 ) -> LockerBuilder {
     // A pipe can only be read once.
-    if !config.password_file.as_deref().is_some_and(Path::is_file)
-        || !nodes.iter().all(|url| accepts_callback(url))
-    {
+    let can_reread = config.password_file.as_deref().is_some_and(Path::is_file);
+    if !can_reread || !nodes.iter().all(|url| accepts_callback(url)) {
         return builder;
     }
+
     let file =
         PasswordFile { config: config.clone(), latest: password.to_owned(), is_unreadable: false };
     let file = Arc::new(Mutex::new(file));

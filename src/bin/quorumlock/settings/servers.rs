@@ -50,18 +50,23 @@ impl Fleet {
         let usual = [own, PathBuf::from("/etc/quorumlock.toml")];
         let named = given.config.filter(|file| !file.is_empty()).map(PathBuf::from);
         let file = named.as_ref().or_else(|| usual.iter().find(|file| file.exists()));
-        let from_file = file.map(|file| Self::from_file(file)).transpose()?.unwrap_or_default();
+        let from_file = match file {
+            Some(file) => Self::from_file(file)?,
+            None => Self::default(),
+        };
+
         let list = given.nodes.join(",");
         let fleet = from_file.with_nodes(&list);
         if fleet.nodes.is_empty() || fleet.nodes == from_file.nodes {
             return if from_file.nodes.is_empty() { Err(invalid(NO_NODES)) } else { Ok(from_file) };
         }
-        let is_overridden = !from_file.nodes.is_empty() && env::var("QUORUMLOCK_NODES") == Ok(list);
-        if let Some(file) = named.filter(|_| is_overridden) {
-            note(&printable(&format!(
-                "QUORUMLOCK_NODES overrides the nodes in {}",
-                file.display()
-            )));
+
+        if let Some(file) = named {
+            let is_from_environment = env::var("QUORUMLOCK_NODES") == Ok(list);
+            if is_from_environment && !from_file.nodes.is_empty() {
+                let notice = format!("QUORUMLOCK_NODES overrides the nodes in {}", file.display());
+                note(&printable(&notice));
+            }
         }
         Ok(fleet)
     }
@@ -77,6 +82,7 @@ impl Fleet {
             })?;
             nodes.extend(url);
         }
+
         let names: Vec<String> = config.named_nodes.keys().cloned().collect();
         Ok(Self { nodes, max_ttl: config.max_ttl, names, password: config.password()?, config })
     }
@@ -91,6 +97,7 @@ impl Fleet {
         if let Some(reason) = nodes.iter().find_map(|url| node_list::why_unshared(url)) {
             return Err(invalid(reason));
         }
+
         let urls: Vec<String> = nodes
             .iter()
             .map(|url| node_list::with_credentials(url, &config.username, password))
@@ -100,6 +107,7 @@ impl Fleet {
             urls if names.is_empty() => Locker::builder().nodes(urls),
             urls => Locker::builder().named_nodes(names.iter().zip(urls)),
         };
+
         builder = rotation::apply(builder, nodes, config, password);
         builder = set(builder, config.key_prefix.as_ref(), LockerBuilder::key_prefix);
         builder = set(builder, config.identity.as_ref(), LockerBuilder::identity);
@@ -155,12 +163,10 @@ impl Fleet {
     ) -> Result<Locker, Failure> {
         let connected = self.with_timeouts(options(self.builder()?)).connect().await;
         connected.inspect(|locker| self.track(locker)).map_err(|error| {
-            let is_usage =
-                !matches!(error, ConnectError::NoQuorum { .. } | ConnectError::Unfit { .. });
-            Failure::new(
-                if is_usage { End::Usage } else { End::NoQuorum },
-                &printable(&explain(&error)),
-            )
+            let is_unavailable =
+                matches!(error, ConnectError::NoQuorum { .. } | ConnectError::Unfit { .. });
+            let end = if is_unavailable { End::NoQuorum } else { End::Usage };
+            Failure::new(end, &printable(&explain(&error)))
         })
     }
 
@@ -205,11 +211,13 @@ fn enable(
 /// Whether the URLs select Redis, whose quarantine depends on the TTLs that clients use.
 fn is_redis(urls: &str) -> bool {
     let urls = urls.to_ascii_lowercase();
-    !node_list::is_keyword_string(&urls)
-        && !urls.starts_with("sqlite:")
-        && urls.split_once("://").is_none_or(|(scheme, _)| {
-            ["redis", "valkey", "unix"].iter().any(|name| scheme.contains(name))
-        })
+    if node_list::is_keyword_string(&urls) || urls.starts_with("sqlite:") {
+        return false;
+    }
+
+    // A bare address is a Redis server.
+    let Some((scheme, _)) = urls.split_once("://") else { return true };
+    ["redis", "valkey", "unix"].iter().any(|name| scheme.contains(name))
 }
 
 #[cfg(test)]

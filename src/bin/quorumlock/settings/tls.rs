@@ -12,6 +12,7 @@ impl Tls {
         if let Some(path) = &self.ca_file {
             options = options.ca_pem(read(path)?);
         }
+
         options = match (&self.cert_file, &self.key_file) {
             (Some(chain), Some(key)) => options.client_certificate_pem(read(chain)?, read(key)?),
             (None, None) => options,
@@ -22,11 +23,11 @@ impl Tls {
                 ));
             }
         };
-        Ok(builder.tls(if self.danger_skip_verification {
-            options.danger_skip_verification()
-        } else {
-            options
-        }))
+
+        if self.danger_skip_verification {
+            options = options.danger_skip_verification();
+        }
+        Ok(builder.tls(options))
     }
 
     #[cfg(not(feature = "rustls"))]

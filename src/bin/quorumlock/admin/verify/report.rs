@@ -73,11 +73,13 @@ impl Report<'_> {
         text
     }
 
+    /// Describes the latest events and the stalls of this process, one per line.
     fn faults(&self) -> Vec<String> {
         let events = &self.seen.events;
         let has_failed = !self.verdict.violations.is_empty();
         let limit = if has_failed { MAX_EVENTS_WITH_VIOLATION } else { MAX_EVENTS };
         let omitted = events.len().saturating_sub(limit);
+
         let mut lines = Vec::new();
         if omitted > 0 {
             lines.push(format!("earlier events, printed during the test: {omitted}"));
@@ -92,10 +94,12 @@ impl Report<'_> {
             ));
         }
 
-        if events.is_empty() && self.seen.probes.longest_outage(self.elapsed) > MIN_OUTAGE {
-            lines.push("an outage, but no change of a node's state".into());
-        } else if events.is_empty() {
-            lines.push("no restart or failover was observed".into());
+        if events.is_empty() {
+            if self.seen.probes.longest_outage(self.elapsed) > MIN_OUTAGE {
+                lines.push("an outage, but no change of a node's state".into());
+            } else {
+                lines.push("no restart or failover was observed".into());
+            }
         }
         lines
     }

@@ -102,6 +102,7 @@ impl<'a> Workload<'a> {
         self.run_new(&locker).await.map_err(|error| error.to_string())
     }
 
+    /// Waits until a new client can lock, requests each held lock once, and then contends for [`LIFETIME`].
     async fn run_new(&self, locker: &Locker) -> Result<(), AcquireError> {
         // The client stays through a quarantine, because some only elapse while it is connected.
         let name = format!("{}:probe-{}", self.prefix, OwnerId::random());
@@ -203,6 +204,7 @@ impl<'a> Workload<'a> {
         }
     }
 
+    /// Checks a grant, holds it and releases it. Then pauses, also after a retryable error.
     async fn hold(
         &self,
         result: Result<FencedGuard, AcquireError>,
@@ -230,6 +232,7 @@ impl<'a> Workload<'a> {
         let has_other_holder = (guards.iter().filter_map(Weak::upgrade))
             .any(|other| other.resource() == guard.resource() && !other.is_lost());
         guards.push(Rc::downgrade(guard));
+
         // If this process was paused, the grant may have expired and been followed by others.
         if guard.is_lost() {
             return;

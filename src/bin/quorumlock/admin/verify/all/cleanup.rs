@@ -20,34 +20,12 @@ const JOBS: [Recipe; 2] = [Recipe::Schedule, Recipe::Triggers];
 /// Removes the tickets, jobs and completion records that the history names. Returns whether the
 /// servers confirmed it.
 pub(super) async fn remove_leftovers(locker: &Locker, history: &History) -> bool {
-    let (mut locks, mut tickets) = (BTreeMap::new(), BTreeSet::new());
-    let mut records = BTreeSet::new();
-    let ticket = history.plan.lock(Recipe::Tickets);
-    for entry in &history.entries {
-        if let Event::Granted { hold, lock, .. } = &entry.event {
-            locks.insert(hold, lock);
-            tickets.extend(lock.starts_with(&ticket).then_some(lock));
-        } else if let Event::JobStarted { hold, occurrence } = &entry.event {
-            records.extend(locks.get(hold).map(|job| match occurrence / 1_000 {
-                0 => (*job).clone(),
-                unix_ms => format!("{job}@occurrence:{unix_ms}"),
-            }));
-        }
-    }
-    let remove = async || {
-        for (name, holder) in locker.holders_of(tickets.clone()).await? {
-            locker.force_release(&name, &holder).await?;
-        }
-        for job in JOBS.map(|job| history.plan.lock(job)) {
-            if locker.job(&job).await?.is_some() {
-                locker.remove_job(&job).await?;
-            }
-        }
-        Ok::<_, AcquireError>(())
-    };
+    let tickets = ticket_locks(history);
+    let records = completion_records(history);
+
     let retry = async {
         loop {
-            match remove().await {
+            match remove_tickets_and_jobs(locker, &tickets, &history.plan).await {
                 Err(error) if error.is_retryable() => sleep(RETRY_PAUSE).await,
                 result => return result.is_ok(),
             }
@@ -57,10 +35,59 @@ pub(super) async fn remove_leftovers(locker: &Locker, history: &History) -> bool
     if timeout(TIMEOUT.saturating_add(history.plan.ttl), retry).await != Ok(true) {
         return false;
     }
+
     // Not retried: a deletion fails while one Redis node is down, but still clears the other nodes.
     let deletions = stream::iter(&records).map(|key| locker.delete_completion(key));
     let deleted = deletions.buffer_unordered(CONCURRENT_DELETIONS).collect::<Vec<_>>();
     timeout(TIMEOUT, deleted).await.is_ok_and(|deleted| deleted.iter().all(Result::is_ok))
+}
+
+/// Returns the names of the locks that a ticket may still hold.
+fn ticket_locks(history: &History) -> BTreeSet<&String> {
+    let prefix = history.plan.lock(Recipe::Tickets);
+    let mut locks = BTreeSet::new();
+    for entry in &history.entries {
+        let Event::Granted { lock, .. } = &entry.event else { continue };
+        if lock.starts_with(&prefix) {
+            locks.insert(lock);
+        }
+    }
+    locks
+}
+
+/// Returns the key of the completion record of each run that has started.
+fn completion_records(history: &History) -> BTreeSet<String> {
+    let mut locks_by_hold = BTreeMap::new();
+    let mut records = BTreeSet::new();
+    for entry in &history.entries {
+        if let Event::Granted { hold, lock, .. } = &entry.event {
+            locks_by_hold.insert(hold, lock);
+        } else if let Event::JobStarted { hold, occurrence } = &entry.event {
+            let Some(&job) = locks_by_hold.get(hold) else { continue };
+            records.insert(match occurrence / 1_000 {
+                0 => job.clone(),
+                unix_ms => format!("{job}@occurrence:{unix_ms}"),
+            });
+        }
+    }
+    records
+}
+
+async fn remove_tickets_and_jobs(
+    locker: &Locker,
+    tickets: &BTreeSet<&String>,
+    plan: &Plan,
+) -> Result<(), AcquireError> {
+    for (name, holder) in locker.holders_of(tickets.clone()).await? {
+        locker.force_release(&name, &holder).await?;
+    }
+
+    for job in JOBS.map(|job| plan.lock(job)) {
+        if locker.job(&job).await?.is_some() {
+            locker.remove_job(&job).await?;
+        }
+    }
+    Ok(())
 }
 
 pub(super) fn advice(plan: &Plan) -> String {

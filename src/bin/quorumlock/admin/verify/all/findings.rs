@@ -98,13 +98,22 @@ impl Findings<'_> {
 
     /// Returns the features that never succeeded, about which the result says nothing.
     fn untested(&self) -> Vec<&'static str> {
-        let (History { plan, entries, .. }, mut tested) = (self.history, BTreeSet::new());
-        let locks = Recipe::ALL.map(|recipe| (recipe, plan.lock(recipe)));
+        let History { plan, entries, .. } = self.history;
+        // One grant tests these recipes, whereas a ticket must also be resumed.
+        let tested_by_grant: Vec<_> = Recipe::ALL
+            .into_iter()
+            .filter(|recipe| recipe.lock().is_some() && *recipe != Recipe::Tickets)
+            .map(|recipe| (recipe, plan.lock(recipe)))
+            .collect();
+
+        let mut tested = BTreeSet::new();
         for entry in entries {
             if let Event::Granted { lock, .. } = &entry.event {
-                let contended = locks.iter().filter(|(recipe, _)| recipe.lock().is_some());
-                let recipes = contended.filter(|(_, name)| lock.starts_with(name));
-                tested.extend(recipes.map(|one| one.0).filter(|one| *one != Recipe::Tickets));
+                for (recipe, prefix) in &tested_by_grant {
+                    if lock.starts_with(prefix) {
+                        tested.insert(*recipe);
+                    }
+                }
             } else if let Event::Returned { call: Call::Resume, outcome: Outcome::Ok, .. } =
                 entry.event
             {
@@ -113,7 +122,9 @@ impl Findings<'_> {
                 tested.insert(Recipe::Once);
             }
         }
-        FEATURES.iter().filter(|(recipe, _)| !tested.contains(recipe)).map(|one| one.1).collect()
+
+        let untested = FEATURES.into_iter().filter(|(recipe, _)| !tested.contains(recipe));
+        untested.map(|(_, feature)| feature).collect()
     }
 
     pub(super) fn fields(&self, verdict: &Verdict) -> Value {

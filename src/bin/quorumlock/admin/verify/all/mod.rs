@@ -62,6 +62,7 @@ pub(super) async fn verify(fleet: &Fleet, verify: &Verify) -> Result<End, Failur
         );
         return Err(Failure::new(End::Usage, &why));
     }
+
     // The workload's clients connect lazily, so this one reports invalid settings. It also cleans up.
     let operator = fleet.connect_with(|builder| builder.ttl(verify.ttl)).await?;
     let ended = test(fleet, verify, &operator).await;
@@ -69,12 +70,9 @@ pub(super) async fn verify(fleet: &Fleet, verify: &Verify) -> Result<End, Failur
     ended
 }
 
+/// Runs both workloads until the test ends, then cleans up and reports.
 async fn test(fleet: &Fleet, verify: &Verify, operator: &Locker) -> Result<End, Failure> {
-    let create = |path| match File::create(path) {
-        Ok(file) => Ok((path, file)),
-        Err(error) => Err(Failure::new(End::Usage, &unwritable(path, &error))),
-    };
-    let plot = verify.plot.as_deref().map(create).transpose()?;
+    let plot = verify.plot.as_deref().map(create_plot).transpose()?;
     let builders: Result<Vec<_>, _> = (0..verify.clients).map(|_| fleet.builder()).collect();
     let builders = RefCell::new(builders?);
     let prefix = scratch_prefix(operator).await;
@@ -91,7 +89,7 @@ async fn test(fleet: &Fleet, verify: &Verify, operator: &Locker) -> Result<End, 
     announce(verify.duration);
     let elapsed = Cell::default();
     let stopped = Notify::new();
-    let stop = async {
+    let end_of_test = async {
         tokio::select! {
             // The observer must record a stall that lasts until the end.
             biased;
@@ -103,30 +101,42 @@ async fn test(fleet: &Fleet, verify: &Verify, operator: &Locker) -> Result<End, 
         elapsed.set(observer.now());
         stopped.notify_one();
     };
-    let run = async {
-        let history = chaos::run_until(profile, &monitor, &plan, stop).await;
+    let run_and_clean_up = async {
+        let history = chaos::run_until(profile, &monitor, &plan, end_of_test).await;
         workload.shut_down().await;
         let is_clean = cleanup::remove_leftovers(operator, &history).await;
         (history, is_clean)
     };
-    let abort = async {
-        stopped.notified().await;
-        let mut signals = Signals::listen()?;
-        note("cleaning up; a signal now skips the cleanup and the report");
-        signals.recv().await;
-        Ok::<_, Failure>(())
-    };
+
     let (history, is_clean) = tokio::select! {
-        ended = Box::pin(run) => ended,
-        aborted = abort => {
+        ended = Box::pin(run_and_clean_up) => ended,
+        aborted = cleanup_aborted(&stopped) => {
             aborted?;
             return Err(Failure::new(End::Interrupted, &cleanup::advice(&plan)));
         }
     };
+
     if !is_clean {
         note(&cleanup::advice(&plan));
     }
     conclude(verify, &history, &observer.seen.take(), elapsed.get(), plot)
+}
+
+fn create_plot(path: &Path) -> Result<(&Path, File), Failure> {
+    match File::create(path) {
+        Ok(file) => Ok((path, file)),
+        Err(error) => Err(Failure::new(End::Usage, &unwritable(path, &error))),
+    }
+}
+
+/// Resolves at the first signal after the test has stopped.
+async fn cleanup_aborted(stopped: &Notify) -> Result<(), Failure> {
+    stopped.notified().await;
+
+    let mut signals = Signals::listen()?;
+    note("cleaning up; a signal now skips the cleanup and the report");
+    signals.recv().await;
+    Ok(())
 }
 
 /// Checks the history, and writes the report and the plot.
@@ -137,19 +147,22 @@ fn conclude(
     elapsed: Duration,
     plot: Option<(&Path, File)>,
 ) -> Result<End, Failure> {
+    // A fault can precede its observation. The checker allows for that, but the report and the plot
+    // show the observed times.
     let all = chaos::check(&with_observed(history, seen, elapsed, MAX_OBSERVATION_DELAY));
     let history = with_observed(history, seen, elapsed, Duration::ZERO);
     let findings = Findings { history: &history, all };
     let mut verdict = Verdict::new(seen, verify.ttl, elapsed);
     findings.add_to(&mut verdict);
 
-    let mut end = verdict.result().0;
+    let (mut end, _) = verdict.result();
     if let Some((path, mut file)) = plot {
-        if let Err(error) =
-            file.write_all(chaos::timeline(&history, &verdict.violations).as_bytes())
-        {
+        let timeline = chaos::timeline(&history, &verdict.violations);
+        if let Err(error) = file.write_all(timeline.as_bytes()) {
             note(&unwritable(path, &error));
-            end = if end == End::Exited(0) { End::Unwritten } else { end };
+            if end == End::Exited(0) {
+                end = End::Unwritten;
+            }
         }
     }
 

@@ -86,6 +86,7 @@ impl<F: Future> Future for Gated<F> {
             }
             state.position
         };
+
         match (position, &mut this.task) {
             (Position::Dead, task) => {
                 *task = None;

@@ -21,25 +21,32 @@ pub(crate) struct KeepAlive {
 
 /// Starts the thread. It stops when every [`KeepAlive`] is dropped, or when `parent` shuts down.
 pub(crate) fn start(parent: &Handle) -> io::Result<(Handle, KeepAlive)> {
-    let (users, receiver) = watch::channel(());
+    let (keep_alives, receiver) = watch::channel(());
     let (stop, stop_requested) = oneshot::channel::<Infallible>();
+    // Carries the runtime's handle, and then disconnects when the thread ends.
     let (started, lifetime) = mpsc::channel::<io::Result<Handle>>();
+
     thread::Builder::new().name("quorumlock-io".to_owned()).spawn(move || {
         // Built here because a runtime cannot be dropped in async code, as it would be if the spawn failed.
         let runtime = match Builder::new_current_thread().enable_all().build() {
             Ok(runtime) => runtime,
-            Err(error) => return drop(started.send(Err(error))),
+            Err(error) => {
+                started.send(Err(error)).ok();
+                return;
+            }
         };
         started.send(Ok(runtime.handle().clone())).ok();
+
         runtime.block_on(async {
             tokio::select! {
-                () = users.closed() => {}
+                () = keep_alives.closed() => {}
                 _ = stop_requested => {}
             }
         });
         // Does not wait for DNS lookups.
         runtime.shutdown_background();
     })?;
+
     let runtime = lifetime.recv().map_err(io::Error::other)??;
     #[expect(clippy::disallowed_methods, reason = "the task ends with the thread")]
     parent.spawn(StopOnDrop { stop: Some(stop), lifetime }.until_stopped());

@@ -67,6 +67,7 @@ impl LookupTimer {
             return Some(output);
         }
 
+        // The call is overdue. Its deadline is recomputed at intervals, because the lookup can become slow.
         self.measure();
         loop {
             let left = limit.saturating_add(self.extra_time()).saturating_sub(started.elapsed());

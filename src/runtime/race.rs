@@ -22,6 +22,7 @@ pub(crate) async fn first_success<T, E>(
     let count = u32::try_from(attempts.len()).unwrap_or(u32::MAX);
     let spread = limit.div_f64(2.0).min(MAX_SPREAD);
     let delay = spread.checked_div(count).unwrap_or_default().min(MAX_DELAY);
+
     let mut untried = attempts.into_iter().enumerate();
     let mut running = FuturesUnordered::new();
     let mut errors = Vec::new();
@@ -29,18 +30,26 @@ pub(crate) async fn first_success<T, E>(
         if let Some((index, attempt)) = untried.next() {
             running.push(async move { (index, attempt.await) });
         }
-        let finished = match untried.len() {
-            0 => Ok(running.next().await),
-            _ => timeout(delay, running.next()).await,
+
+        let finished = if untried.len() == 0 {
+            running.next().await
+        } else {
+            match timeout(delay, running.next()).await {
+                Ok(finished) => finished,
+                // The next attempt is due.
+                Err(_) => continue,
+            }
         };
-        match finished {
-            Ok(Some((_, Ok(value)))) => return Ok(value),
-            Ok(Some((_, Err(error)))) if is_final(&error) => return Err(vec![error]),
-            Ok(Some((index, Err(error)))) => errors.push((index, error)),
-            Ok(None) => break,
-            Err(_) => {}
+
+        // If no attempt is running, all have failed.
+        let Some((index, result)) = finished else { break };
+        match result {
+            Ok(value) => return Ok(value),
+            Err(error) if is_final(&error) => return Err(vec![error]),
+            Err(error) => errors.push((index, error)),
         }
     }
+
     errors.sort_by_key(|(index, _)| *index);
     Err(errors.into_iter().map(|(_, error)| error).collect())
 }

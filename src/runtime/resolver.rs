@@ -84,10 +84,16 @@ impl Lookups {
     }
 
     fn is_slow(&self, now: Moment) -> bool {
-        let answered = self.latest.as_ref().map(|answer| answer.started);
-        let mut not_overtaken = self.running.iter().filter(|started| Some(**started) > answered);
-        self.latest.as_ref().is_some_and(Answer::was_slow)
-            || not_overtaken.any(|started| now.since(*started) >= SLOW)
+        if self.latest.as_ref().is_some_and(Answer::was_slow) {
+            return true;
+        }
+
+        let latest_start = self.latest.as_ref().map(|answer| answer.started);
+        let mut not_overtaken = self
+            .running
+            .iter()
+            .filter(|started| latest_start.is_none_or(|latest| **started > latest));
+        not_overtaken.any(|started| now.since(*started) >= SLOW)
     }
 }
 
@@ -125,7 +131,8 @@ impl Resolver {
         let running_for = lookups.running.first().map(|at| Clock::System.now().since(*at));
         let took = lookups.latest.as_ref().map(|answer| answer.received.since(answer.started));
 
-        (running_for.max(took)? > limit.div_f64(2.0)).then(|| too_slow(host))
+        let longest = running_for.max(took)?;
+        if longest > limit.div_f64(2.0) { Some(too_slow(host)) } else { None }
     }
 
     fn answer_or_start(self: &Arc<Self>, name: &Name, called: Moment) -> Option<Addresses> {

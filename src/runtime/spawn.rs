@@ -65,12 +65,15 @@ impl Spawner {
                 return Ok(Self::new(caller));
             }
             Placement::Auto | Placement::DedicatedThread => {
-                io_thread::start(&caller).map(|(runtime, thread)| (runtime, Some(thread)))?
+                let (runtime, thread) = io_thread::start(&caller)?;
+                (runtime, Some(thread))
             }
             Placement::Runtime(runtime) => (runtime.clone(), None),
         };
+
         // Carrying over the absence of a subscriber would hide a global one that is installed later.
-        let dispatch = Some(Dispatch::default()).filter(|current| !current.is::<NoSubscriber>());
+        let current = Dispatch::default();
+        let dispatch = if current.is::<NoSubscriber>() { None } else { Some(current) };
         Ok(Self { thread, dispatch, ..Self::new(runtime) })
     }
 
@@ -89,7 +92,10 @@ impl Spawner {
                 task.await;
             });
         }
-        let (task, thread, dispatch) = (Box::pin(task), self.thread.clone(), self.dispatch.clone());
+
+        let task = Box::pin(task);
+        let thread = self.thread.clone();
+        let dispatch = self.dispatch.clone();
         self.runtime.spawn(async move {
             match dispatch {
                 Some(dispatch) => task.with_subscriber(dispatch).await,

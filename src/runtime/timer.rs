@@ -13,17 +13,19 @@ impl Timer {
     /// Waits for the deadline in `next` and returns its value. Stays pending for `None`. Cancel
     /// safe.
     pub(crate) async fn until<T>(&mut self, next: Option<(Instant, T)>) -> T {
-        let Some((due, what)) = next else { return std::future::pending().await };
+        let Some((due, value)) = next else { return std::future::pending().await };
         let timer = self.0.get_or_insert_with(|| Box::pin(sleep_until(due)));
         if timer.deadline() > due {
             timer.as_mut().reset(due);
         }
         timer.as_mut().await;
+
+        // The timer was still set for an earlier deadline.
         if timer.deadline() < due {
             timer.as_mut().reset(due);
             timer.as_mut().await;
         }
-        what
+        value
     }
 }
 

@@ -29,25 +29,53 @@ const PAGE_SIZE: usize = 1_000;
 /// The delay between the pages of a scan, so that a fault can interrupt it.
 const PAGE_DELAY: Duration = Duration::from_millis(1);
 
-impl SimNode {
+/// The keys that one step of a scan has examined, and the server's next cursor.
+struct Scanned {
+    keys: Vec<String>,
+    next: Option<String>,
+}
+
+impl Context<'_> {
     /// A cursor is `>` and the last key examined.
+    fn scan_keys(&self, cursor: &str) -> Scanned {
+        let after = cursor.strip_prefix('>');
+        let all = self.master.keys(self.now).into_keys();
+        let mut rest = all.filter(|key| after.is_none_or(|after| key.as_str() > after));
+        let keys: Vec<_> = rest.by_ref().take(PAGE_SIZE).collect();
+
+        let has_more = rest.next().is_some();
+        let next = if has_more { keys.last().map(|key| format!(">{key}")) } else { None };
+        Scanned { keys, next }
+    }
+
+    fn scan_mirror(
+        &mut self,
+        mirror: &Key,
+        cursor: &str,
+        prefix: &Key,
+    ) -> Result<Scanned, NodeFailure> {
+        let mut reply = self.on_mirror(&[mirror], &["scan", cursor, prefix.as_str()])?.into_iter();
+        let next = reply.next();
+        Ok(Scanned { keys: reply.collect(), next })
+    }
+}
+
+impl SimNode {
+    /// Reads one page of a scan, from the keys or the mirror, and keeps the names under `prefix`.
     fn page(&self, prefix: &Key, cursor: &str) -> Result<Page, NodeFailure> {
         self.world.with(|state| state.note(|_| format!("c{} scans n{}", self.client, self.node)));
+
         let mirror = self.mirroring.key();
-        let (next, keys) = self.on_server(|server| {
+        let Scanned { keys, next } = self.on_server(|server| {
             if server.master.denied.contains("SCAN") {
                 return Err(NodeFailure::Rejected { message: "NOPERM 'scan'".to_owned() });
             }
-            if let Some((mirror, cursor)) = mirror.zip(mirror_cursor(cursor)) {
-                let mut reply =
-                    server.on_mirror(&[mirror], &["scan", cursor, prefix.as_str()])?.into_iter();
-                return Ok((reply.next(), reply.collect()));
+            match mirror.zip(mirror_cursor(cursor)) {
+                Some((mirror, cursor)) => server.scan_mirror(mirror, cursor, prefix),
+                None => Ok(server.scan_keys(cursor)),
             }
-            let (all, after) = (server.master.keys(server.now), cursor.strip_prefix('>'));
-            let mut rest = all.into_keys().filter(|key| Some(key.as_str()) > after);
-            let keys: Vec<_> = rest.by_ref().take(PAGE_SIZE).collect();
-            Ok((rest.next().and(keys.last()).map(|key| format!(">{key}")), keys))
         })??;
+
         let names = keys.iter().filter_map(|key| key.strip_prefix(prefix.as_str()));
         let next = next_cursor(cursor, next.as_deref().unwrap_or(SCAN_START), mirror.is_some());
         Ok(Page { names: names.map(str::to_owned).collect(), next })
@@ -110,11 +138,15 @@ impl Admin for SimNode {
                 let arguments: Vec<_> = ["delete"].into_iter().chain(expected).collect();
                 server.on_mirror(&[mirror, key], &arguments).is_ok_and(|reply| reply == ["1"])
             } else {
-                (expected.is_none() || server.master.text(key, server.now).as_deref() == expected)
-                    && server.master.delete(key.as_str(), server.now)
+                let is_expected = expected.is_none()
+                    || server.master.text(key, server.now).as_deref() == expected;
+                is_expected && server.master.delete(key.as_str(), server.now)
             };
-            if let Some(queue) = queue.filter(|_| is_deleted) {
-                eval(server, WAKE, &[queue.as_str()], &[]).ok();
+
+            if is_deleted {
+                if let Some(queue) = queue {
+                    eval(server, WAKE, &[queue.as_str()], &[]).ok();
+                }
             }
             is_deleted
         })))

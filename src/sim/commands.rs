@@ -35,14 +35,9 @@ pub(super) struct Context<'a> {
 impl Context<'_> {
     /// Executes a command, given as its name and arguments.
     pub(super) fn execute(&mut self, command: &[&str]) -> CommandResult {
+        self.check_allowed(command)?;
+
         let now = self.now;
-        if command.first().is_some_and(|name| self.master.denied.contains(*name)) {
-            return Err("ERR The user executing the script can't run this command".to_owned());
-        }
-        let is_spared = || self.master.fails_with("OOM") && command.first() != Some(&"SET");
-        if let Some(error) = self.master.error.clone().filter(|_| !is_spared()) {
-            return Err(error);
-        }
         Ok(match *command {
             // These two stand in for functions of the Lua API.
             ["ACL", "DRYRUN", name] => count(usize::from(!self.master.denied.contains(name))),
@@ -50,10 +45,12 @@ impl Context<'_> {
             ["PING", text] => Value::Text(text.to_owned()),
             ["TIME"] => {
                 let ms = self.master.wall_ms(now);
-                let parts = [ms.div_euclid(1_000), ms.rem_euclid(1_000).saturating_mul(1_000)];
-                Value::List(parts.map(|part| Value::Text(part.to_string())).into())
+                let seconds = ms.div_euclid(1_000);
+                let micros = ms.rem_euclid(1_000).saturating_mul(1_000);
+                Value::List(vec![Value::Text(seconds.to_string()), Value::Text(micros.to_string())])
             }
             ["PUBLISH", channel, message] => count((self.publish)(channel, message).into()),
+
             ["EXISTS", ref keys @ ..] => {
                 count(keys.iter().filter(|key| self.master.get(key, now).is_some()).count())
             }
@@ -62,27 +59,24 @@ impl Context<'_> {
             }
             ["PTTL", key] => Value::Integer(self.master.pttl(key, now)),
             ["PEXPIRE", key, ttl] => count(self.master.set_ttl(key, parse(ttl)?, now).into()),
-            ["GET", key] => self.text(key)?.map_or(Value::Nil, Value::Text),
+
+            ["GET", key] => text_or_nil(self.text(key)?),
             ["MGET", ref keys @ ..] => {
-                let read = |key: &&str| self.text(key).ok().flatten();
-                Value::List(
-                    keys.iter().map(|key| read(key).map_or(Value::Nil, Value::Text)).collect(),
-                )
+                // Unlike `GET`, this treats a key of another type as missing.
+                let texts = keys.iter().map(|key| self.text(key).unwrap_or(None));
+                Value::List(texts.map(text_or_nil).collect())
             }
             ["SET", key, text, ref options @ ..] => self.set(key, text, options)?,
-            ["INCR", key] => {
-                let number = self.text(key)?.map_or(Ok(0), |text| parse::<i64>(&text))?;
-                let next = number.checked_add(1).ok_or(NOT_AN_INTEGER)?;
-                self.master.update(key, Data::Text(next.to_string()), now);
-                Value::Integer(next)
-            }
+            ["INCR", key] => self.increment(key)?,
+
             ["ZADD", key, "0", member] => {
                 self.change_set(key, |set| count(set.insert(member.to_owned()).into()))?
             }
-            ["ZPOPMIN", key] => self.change_set(key, |set| {
-                let popped = set.pop_first().map(|member| [member, "0".to_owned()]);
-                Value::List(popped.into_iter().flatten().map(Value::Text).collect())
+            ["ZPOPMIN", key] => self.change_set(key, |set| match set.pop_first() {
+                Some(member) => Value::List(vec![Value::Text(member), Value::Text("0".to_owned())]),
+                None => Value::List(Vec::new()),
             })?,
+            // `queue.lua` passes this invalid count to test its permission.
             ["ZPOPMIN", _, "x"] => return Err(NOT_AN_INTEGER.to_owned()),
             ["ZREMRANGEBYLEX", key, min, max] => self.change_set(key, |set| {
                 let before = set.len();
@@ -92,8 +86,20 @@ impl Context<'_> {
             ["ZRANGE", key, "0", "-1"] => {
                 Value::List(self.sorted_set(key)?.into_iter().map(Value::Text).collect())
             }
+
             _ => self.execute_on_hash(command)?,
         })
+    }
+
+    /// Fails if the ACL denies the command, or an injected error affects it.
+    fn check_allowed(&self, command: &[&str]) -> Result<(), String> {
+        if command.first().is_some_and(|name| self.master.denied.contains(*name)) {
+            return Err("ERR The user executing the script can't run this command".to_owned());
+        }
+
+        let Some(error) = &self.master.error else { return Ok(()) };
+        let is_spared = self.master.fails_with("OOM") && command.first() != Some(&"SET");
+        if is_spared { Ok(()) } else { Err(error.clone()) }
     }
 
     fn execute_on_hash(&mut self, command: &[&str]) -> CommandResult {
@@ -105,16 +111,17 @@ impl Context<'_> {
             Some(Data::Hash(hash)) => hash,
             Some(_) => return Err(WRONG_TYPE.to_owned()),
         };
-        let (hash, changed) = match (name, arguments) {
+
+        match (name, arguments) {
             ("HMGET", fields) => {
-                let read = |field: &&str| hash.get(*field).cloned().map_or(Value::Nil, Value::Text);
-                return Ok(Value::List(fields.iter().map(read).collect()));
+                let values = fields.iter().map(|field| text_or_nil(hash.get(*field).cloned()));
+                Ok(Value::List(values.collect()))
             }
             // Like a small hash on a real server, it is returned in one page.
             ("HSCAN", _) => {
                 let all = hash.iter().flat_map(|(field, value)| [field.clone(), value.clone()]);
                 let page = Value::List(all.map(Value::Text).collect());
-                return Ok(Value::List(vec![Value::Text("0".to_owned()), page]));
+                Ok(Value::List(vec![Value::Text("0".to_owned()), page]))
             }
             ("HSET", pairs @ [_, _, ..]) => {
                 let mut hash = hash.clone();
@@ -124,21 +131,36 @@ impl Context<'_> {
                     hash.insert(field.to_owned(), value.to_owned());
                 }
                 let added = hash.len().saturating_sub(before);
-                (hash, added)
+                self.store_hash(key, hash);
+                Ok(count(added))
             }
             ("HDEL", fields @ [_, ..]) => {
                 let mut hash = hash.clone();
                 let removed = fields.iter().filter_map(|field| hash.remove(*field)).count();
-                (hash, removed)
+                self.store_hash(key, hash);
+                Ok(count(removed))
             }
-            _ => return Err(unknown()),
-        };
+            _ => Err(unknown()),
+        }
+    }
+
+    /// A hash without fields does not exist.
+    fn store_hash(&mut self, key: &str, hash: BTreeMap<String, String>) {
         if hash.is_empty() {
             self.master.delete(key, self.now);
         } else {
             self.master.update(key, Data::Hash(hash), self.now);
         }
-        Ok(count(changed))
+    }
+
+    fn increment(&mut self, key: &str) -> CommandResult {
+        let number = match self.text(key)? {
+            Some(text) => parse::<i64>(&text)?,
+            None => 0,
+        };
+        let next = number.checked_add(1).ok_or(NOT_AN_INTEGER)?;
+        self.master.update(key, Data::Text(next.to_string()), self.now);
+        Ok(Value::Integer(next))
     }
 
     fn text(&self, key: &str) -> Result<Option<String>, String> {
@@ -157,10 +179,12 @@ impl Context<'_> {
             ["NX", "PX", ttl] => (true, Some(ttl)),
             _ => return Err("ERR syntax error".to_owned()),
         };
+
         let ttl_ms = ttl.map(parse).transpose()?;
         if ttl_ms == Some(0) {
             return Err("ERR invalid expire time in 'set' command".to_owned());
         }
+
         if only_if_missing && self.master.get(key, self.now).is_some() {
             return Ok(Value::Nil);
         }
@@ -191,6 +215,10 @@ impl Context<'_> {
         }
         Ok(reply)
     }
+}
+
+fn text_or_nil(text: Option<String>) -> Value {
+    text.map_or(Value::Nil, Value::Text)
 }
 
 fn count(number: usize) -> Value {

@@ -35,6 +35,7 @@ pub struct DoubleHold {
 pub fn double_holds(holds: &[Hold]) -> Vec<DoubleHold> {
     let mut sorted: Vec<&Hold> = holds.iter().filter(|hold| hold.from < hold.until).collect();
     sorted.sort_by_key(|hold| (&hold.resource, hold.from, hold.until, hold.client));
+
     let mut found = Vec::new();
     // Of the earlier holds of this resource, the one that ends last.
     let mut longest: Option<&Hold> = None;

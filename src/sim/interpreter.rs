@@ -29,6 +29,7 @@ impl Interpreter {
         if let Some(script) = self.compiled.get(&id) {
             return Ok(script.clone());
         }
+
         // The step is the only part of a script that a simulation can change.
         let source = source.replace(&format!(" {STEP}"), &format!(" {step}"));
         let script: Function = self.lua.load(SANDBOX).call(source)?;
@@ -36,6 +37,7 @@ impl Interpreter {
         Ok(script)
     }
 
+    /// Returns whether the script succeeded, and its result or error message.
     fn run(
         &mut self,
         context: &mut Context<'_>,
@@ -45,6 +47,7 @@ impl Interpreter {
     ) -> mlua::Result<(bool, Vec<String>)> {
         let script = self.compile(source, context.master.step)?;
         let may_check_acl = !context.master.denied.contains("ACL");
+
         self.lua.scope(|scope| {
             let execute = scope.create_function_mut(|lua, command: Variadic<String>| {
                 let command: Vec<&str> = command.iter().map(String::as_str).collect();

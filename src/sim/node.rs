@@ -10,7 +10,7 @@ use tokio::{
 
 use super::{
     deployment::MasterReport,
-    wire::{PendingReply, Reply, Request},
+    wire::{PendingReply, Reply, Request, UNNUMBERED},
     world::{Opened, World},
 };
 use crate::{
@@ -49,29 +49,29 @@ impl Node for SimNode {
         let located = timeout(self.connect_timeout, query_peers(&self.world, self.client)).await;
         let master = located.map_err(|_| no_answer("the peers did not reply"))?;
         let node = master.map_or(self.node, |master| master.node);
+
         let Opened { id, answer, closed, notifications } =
             self.world.connect(self.client, node, stale);
         // Closes the connection if this future fails or is cancelled.
         let open = OpenConnection { world: self.world.clone(), id };
-        match timeout(self.connect_timeout, answer).await {
-            Ok(Ok(Ok((id, has_ended_stale)))) => {
-                let max_batch = self.world.with(|state| state.max_batch);
-                Ok(SimLink {
-                    id,
-                    client: self.client,
-                    master,
-                    has_ended_stale,
-                    mirroring: Arc::clone(&self.mirroring),
-                    max_batch,
-                    open,
-                    closed,
-                    notifications,
-                })
-            }
-            Ok(Ok(Err(failure))) => Err(failure),
-            Ok(Err(_)) => Err(no_answer("the connection was closed")),
-            Err(_) => Err(no_answer("the connection attempt timed out")),
-        }
+        let (id, has_ended_stale) = match timeout(self.connect_timeout, answer).await {
+            Ok(Ok(hello)) => hello?,
+            Ok(Err(_)) => return Err(no_answer("the connection was closed")),
+            Err(_) => return Err(no_answer("the connection attempt timed out")),
+        };
+
+        let max_batch = self.world.with(|state| state.max_batch);
+        Ok(SimLink {
+            id,
+            client: self.client,
+            master,
+            has_ended_stale,
+            mirroring: Arc::clone(&self.mirroring),
+            max_batch,
+            open,
+            closed,
+            notifications,
+        })
     }
 }
 
@@ -118,9 +118,12 @@ impl Link for SimLink {
         operation: &Operation,
         marker_id: &AdmissionEpoch,
     ) -> impl Future<Output = Outcome> + Send + 'static {
-        let (world, connection) = (self.open.world.clone(), self.open.id);
-        let (operation, marker_id) = (operation.clone(), marker_id.clone());
+        let world = self.open.world.clone();
+        let connection = self.open.id;
+        let operation = operation.clone();
+        let marker_id = marker_id.clone();
         let is_mirrored = self.mirroring.key().is_some();
+
         // Real links also send at the first poll.
         async move {
             let call = Request::Call { operation, marker_id, is_mirrored };
@@ -137,7 +140,8 @@ impl Link for SimLink {
         operations: Vec<Operation>,
         marker_id: &AdmissionEpoch,
     ) -> impl Future<Output = Result<Vec<Outcome>, NodeFailure>> + Send + 'static {
-        let (world, connection) = (self.open.world.clone(), self.open.id);
+        let world = self.open.world.clone();
+        let connection = self.open.id;
         let batched = Request::Batch {
             operations,
             marker_id: marker_id.clone(),
@@ -152,13 +156,16 @@ impl Link for SimLink {
         scope: InspectionScope,
         limit: Duration,
     ) -> impl Future<Output = Result<Inspection, NodeFailure>> + Send + 'static {
-        let (world, connection) = (self.open.world.clone(), self.open.id);
+        let world = self.open.world.clone();
+        let connection = self.open.id;
         let inspect = Request::Inspect { keys: keys.clone(), scope };
         let reign = self
             .master
             .map(|master| FailoverEpoch { failover: master.epoch, replid2: "0".repeat(40) });
-        let (confirmed, mirroring, keys) =
-            (self.confirmed(), Arc::clone(&self.mirroring), keys.clone());
+        let confirmed = self.confirmed();
+        let mirroring = Arc::clone(&self.mirroring);
+        let keys = keys.clone();
+
         async move {
             let info =
                 answer_in(limit, world.send(connection, inspect, PendingReply::Inspect)).await?;
@@ -166,6 +173,7 @@ impl Link for SimLink {
             if let Some(confirmed) = confirmed {
                 confirmed.await?;
             }
+
             // Like the real transport, which does not read the persistence settings of a deployment.
             Ok(Inspection { is_durable: info.is_durable && reign.is_none(), reign, ..info })
         }
@@ -173,13 +181,17 @@ impl Link for SimLink {
 
     fn confirmed(&self) -> Option<BoxFuture<'static, Result<(), NodeFailure>>> {
         let master = self.master?;
-        let (world, connection, client) = (self.open.world.clone(), self.open.id, self.client);
+        let world = self.open.world.clone();
+        let connection = self.open.id;
+        let client = self.client;
+
         Some(Box::pin(async move {
             if query_peers(&world, client).await == Some(master) {
                 return Ok(());
             }
             let cause = "the master was deposed";
-            world.with(|state| state.arrive_at_client(connection, 0, Reply::Closed(cause)));
+            world
+                .with(|state| state.arrive_at_client(connection, UNNUMBERED, Reply::Closed(cause)));
             Err(NodeFailure::Disconnected { cause: cause.to_owned() })
         }))
     }
@@ -191,7 +203,8 @@ impl Link for SimLink {
         marker: Marker,
         limit: Duration,
     ) -> impl Future<Output = Result<bool, NodeFailure>> + Send + 'static {
-        let (world, connection) = (self.open.world.clone(), self.open.id);
+        let world = self.open.world.clone();
+        let connection = self.open.id;
         let mark = Request::Mark { keys: keys.clone(), observed, marker };
         async move { answer_in(limit, world.send(connection, mark, PendingReply::Mark)).await }
     }
@@ -201,7 +214,8 @@ impl Link for SimLink {
         key: &Key,
     ) -> impl Future<Output = Result<Option<(String, Duration)>, NodeFailure>> + Send + 'static
     {
-        let (world, connection) = (self.open.world.clone(), self.open.id);
+        let world = self.open.world.clone();
+        let connection = self.open.id;
         let holder = Request::Holder { key: key.clone(), mirror: self.mirroring.key().cloned() };
         async move { answer_to(world.send(connection, holder, PendingReply::Holder)).await }
     }
@@ -211,8 +225,10 @@ impl Link for SimLink {
         keys: Vec<Key>,
         with_ttl: bool,
     ) -> BoxFuture<'static, Result<Values, NodeFailure>> {
-        let (world, connection) = (self.open.world.clone(), self.open.id);
-        let (read, mirror) = (KeyRead { keys, with_ttl }, self.mirroring.key().cloned());
+        let world = self.open.world.clone();
+        let connection = self.open.id;
+        let read = KeyRead { keys, with_ttl };
+        let mirror = self.mirroring.key().cloned();
         let request = Request::ReadKeys { read, mirror };
         Box::pin(
             async move { answer_to(world.send(connection, request, PendingReply::Values)).await },
@@ -246,11 +262,9 @@ async fn query_peers(world: &World, client: usize) -> Option<MasterReport> {
 type ReplyReceiver<T> = oneshot::Receiver<Result<T, NodeFailure>>;
 
 async fn answer_to<T>(requested: ReplyReceiver<T>) -> Result<T, NodeFailure> {
-    let closed = |_| Err(NodeFailure::Disconnected { cause: "closed".to_owned() });
-    requested.await.unwrap_or_else(closed)
+    requested.await.map_err(|_| NodeFailure::Disconnected { cause: "closed".to_owned() })?
 }
 
 async fn answer_in<T>(limit: Duration, requested: ReplyReceiver<T>) -> Result<T, NodeFailure> {
-    let too_late = |_| Err(NodeFailure::Timeout { after: limit });
-    timeout(limit, answer_to(requested)).await.unwrap_or_else(too_late)
+    timeout(limit, answer_to(requested)).await.map_err(|_| NodeFailure::Timeout { after: limit })?
 }

@@ -60,6 +60,7 @@ impl Context<'_> {
                 marker_id,
             ));
         }
+
         let request = self.encode(sender, |encoder| encoder.request(operation, marker_id));
         let (command, arguments) = request.ok_or(NodeFailure::NoScript)?;
         reply::decode(&self.send(command, &arguments)?.into(), operation)
@@ -85,13 +86,18 @@ impl Context<'_> {
         marker: &Marker,
     ) -> Result<bool, NodeFailure> {
         self.master.marked.insert(keys.prefix.clone());
-        let (text, floor) = (marker.to_string(), marker.floor.to_string());
+        let text = marker.to_string();
+        let floor = marker.floor.to_string();
         let keys = [keys.marker.as_str(), keys.max.as_str()];
+
         // The transport has another script with which it writes the marker on a full server.
-        let full = self.master.error.take_if(|error| error.starts_with("OOM"));
+        let out_of_memory = self.master.error.take_if(|error| error.starts_with("OOM"));
         let reply =
             eval(self, Script::Mark.text(), &keys, &[observed.unwrap_or(""), &text, &floor]);
-        self.master.error = self.master.error.take().or(full);
+        if self.master.error.is_none() {
+            self.master.error = out_of_memory;
+        }
+
         let reply = reply.map_err(|message| NodeFailure::Rejected { message })?;
         Ok(Response::read(&reply).is_some_and(|response| response.code == 1))
     }
@@ -106,21 +112,21 @@ impl Context<'_> {
         })
     }
 
+    /// Executes an encoded command or script, and returns its reply as text.
     fn send(&mut self, command: &str, arguments: &[Resp]) -> Result<String, NodeFailure> {
-        if let Some(message) = self.master.error.clone().filter(|_| !self.master.fails_with("OOM"))
-        {
-            return Err(NodeFailure::Rejected { message });
+        if let Some(error) = &self.master.error {
+            // A full server only rejects the individual writes.
+            if !self.master.fails_with("OOM") {
+                return Err(NodeFailure::Rejected { message: error.clone() });
+            }
         }
+
         let arguments =
             arguments.iter().filter_map(|value| std::str::from_utf8(value.as_bytes()?).ok());
         let command: Vec<&str> = std::iter::once(command).chain(arguments).collect();
         let reply = match command.as_slice() {
-            [command @ ("EVAL" | "EVALSHA"), script, count, rest @ ..] => {
-                self.find_script(command, script).and_then(|script| {
-                    let split = count.parse().ok().and_then(|count| rest.split_at_checked(count));
-                    let (keys, arguments) = split.ok_or("ERR invalid number of keys")?;
-                    eval(self, script, keys, arguments)
-                })
+            [command @ ("EVAL" | "EVALSHA"), script, key_count, rest @ ..] => {
+                self.run_script(command, script, key_count, rest)
             }
             command => self.execute(command).map(|reply| match reply {
                 Value::Text(text) => text,
@@ -128,9 +134,24 @@ impl Context<'_> {
                 other @ (Value::Nil | Value::Integer(_) | Value::List(_)) => format!("{other:?}"),
             }),
         };
+
         reply.map_err(|error| {
             reply::failed_call(&Error::new(ErrorKind::Unknown, error), Duration::ZERO)
         })
+    }
+
+    fn run_script(
+        &mut self,
+        command: &str,
+        script: &str,
+        key_count: &str,
+        keys_and_arguments: &[&str],
+    ) -> Result<String, String> {
+        let source = self.find_script(command, script)?;
+        let split =
+            key_count.parse().ok().and_then(|count| keys_and_arguments.split_at_checked(count));
+        let (keys, arguments) = split.ok_or("ERR invalid number of keys")?;
+        eval(self, source, keys, arguments)
     }
 
     /// Returns the source of a script, given its text for `EVAL` or its digest for `EVALSHA`.
@@ -185,11 +206,12 @@ impl Context<'_> {
         let Some(mirror) = mirror else {
             let pttl = self.master.pttl(key.as_str(), self.now);
             return match self.execute(&["GET", key.as_str()]) {
-                Ok(Value::Text(value)) => Ok(Some(value).zip(remaining_ttl(pttl))),
+                Ok(Value::Text(value)) => Ok(remaining_ttl(pttl).map(|ttl| (value, ttl))),
                 Ok(_) => Ok(None),
                 Err(message) => Err(NodeFailure::Rejected { message }),
             };
         };
+
         let mut reply = self.on_mirror(&[mirror, key], &["read"])?.into_iter();
         let remaining = reply.next().and_then(|pttl| remaining_ttl(pttl.parse().ok()?));
         Ok(reply.next().zip(remaining))

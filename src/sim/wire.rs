@@ -16,6 +16,9 @@ use crate::{
     types::{Key, NodeFailure, Outcome},
 };
 
+/// The sequence number of a duplicated request, and of a message that replies to no request.
+pub(super) const UNNUMBERED: u64 = 0;
+
 #[derive(Clone, Debug)]
 pub(super) enum Request {
     Hello { stale: Vec<LinkId> },
@@ -76,10 +79,22 @@ pub(super) struct Connection {
     pub(super) requested: VecDeque<(u64, PendingReply)>,
     pub(super) closed: Option<oneshot::Sender<String>>,
     /// Delivers hand-off notifications to the client.
-    pub(super) is_subscribed: mpsc::UnboundedSender<HandedOver>,
+    pub(super) notifications: mpsc::UnboundedSender<HandedOver>,
     pub(super) open_at_client: bool,
     pub(super) next_number: u64,
-    pub(super) last_arrival: [Instant; 2],
+    /// When the latest request is due at the server.
+    pub(super) last_request_due: Instant,
+    /// When the latest reply is due at the client.
+    pub(super) last_reply_due: Instant,
+}
+
+impl Connection {
+    /// Completes the oldest pending request with the reply to the request `number`.
+    pub(super) fn answer_oldest(&mut self, number: u64, answer: Answer) {
+        if let Some((expected, requested)) = self.requested.pop_front() {
+            requested.answer(expected == number, answer);
+        }
+    }
 }
 
 /// The result that completes a pending request.
@@ -95,7 +110,7 @@ pub(super) enum Answer {
 
 impl PendingReply {
     /// Completes the request. It fails if the reply belongs to a different request.
-    pub(super) fn answer(self, is_in_step: bool, answer: Answer) {
+    fn answer(self, is_in_step: bool, answer: Answer) {
         match (self, answer) {
             (Self::Call(requested), Answer::Call(outcome)) if is_in_step => {
                 drop(requested.send(outcome));
@@ -106,6 +121,7 @@ impl PendingReply {
             (Self::Inspect(requested), Answer::Inspect(info)) if is_in_step => {
                 drop(requested.send(Ok(*info)));
             }
+            // A failing server rejects an inspection with the same error reply as a call.
             (
                 Self::Inspect(requested),
                 Answer::Call(Err(failure @ NodeFailure::Rejected { .. })),

@@ -39,7 +39,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
     let mut masters = Masters::start(3)?;
     println!("Servers: {}\n", masters.description());
-    let (first, second) = (connect(&masters).await?, connect(&masters).await?);
+    let first = connect(&masters).await?;
+    let second = connect(&masters).await?;
 
     let early = acquire("Client 1", &first).await?;
     println!("Client 1 reads Alice's balance of 100, then pauses until its lock expires.");
@@ -56,10 +57,12 @@ async fn main() -> Result<(), Box<dyn Error>> {
         Err(error) => return Err(error.into()),
         Ok(()) => return Err("the stale transfer was accepted".into()),
     }
+
     for row in database.query("SELECT name, balance FROM accounts ORDER BY name", &[]).await? {
         println!("Balance of {}: {}", row.try_get::<_, &str>(0)?, row.try_get::<_, i64>(1)?);
     }
     late.release().await?;
+
     if masters.kill_minority() {
         println!("\nKilled one lock server. Tokens keep increasing:");
     }
@@ -67,8 +70,12 @@ async fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-async fn transfer(on: &mut Client, amount: i64, token: FencingToken) -> Result<(), CheckError> {
-    let transaction = on.transaction().await?;
+async fn transfer(
+    database: &mut Client,
+    amount: i64,
+    token: FencingToken,
+) -> Result<(), CheckError> {
+    let transaction = database.transaction().await?;
     check(&transaction, "example:bank", token).await?;
     transaction.execute(TAKE, &[&amount]).await?;
     transaction.execute(GIVE, &[&amount]).await?;

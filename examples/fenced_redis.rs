@@ -30,7 +30,9 @@ impl Accounts {
     async fn set(&self, balance: &str, token: FencingToken) -> Result<(), Box<dyn Error>> {
         match self {
             Self::Redis(fence, client) => fence.set(client, "account:7", balance, token).await?,
-            Self::Memory(of) => of.write("account:7", token, |value| balance.clone_into(value))?,
+            Self::Memory(resources) => {
+                resources.write("account:7", token, |value| balance.clone_into(value))?;
+            }
         }
         Ok(())
     }
@@ -50,7 +52,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
         None => Accounts::Memory(Resources::new()),
     };
     println!("Servers: {}\n", masters.description());
-    let (alice, bob) = (connect(&masters).await?, connect(&masters).await?);
+    let alice = connect(&masters).await?;
+    let bob = connect(&masters).await?;
 
     let alice_guard = acquire("Alice", &alice).await?;
     println!("Alice reads a balance of 100, then pauses until her lock expires.");
@@ -67,6 +70,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         Err(error) => println!("The write is rejected: {error}"),
     }
     bob_guard.release().await?;
+
     if masters.kill_minority() {
         println!("\nKilled one lock server. Tokens keep increasing:");
     }

@@ -29,6 +29,7 @@ impl JobRunner {
     async fn run(&self) -> Result<Ended, AcquireError> {
         let guard = self.locker.acquire("nightly-report").await?;
         self.log(&format!("acquired the lock, valid for {:.1?}", guard.remaining()));
+
         for step in 1..=STEPS {
             if guard.remaining() < STEP {
                 self.log(&format!("lost the lock and stopped before step {step}"));
@@ -39,6 +40,7 @@ impl JobRunner {
             // lock, so its writes must be fenced or idempotent.
             sleep(STEP).await;
         }
+
         match guard.release().await {
             Ok(()) => self.log("finished and released the lock"),
             Err(error) => self.log(&format!("finished, but the release failed: {error}")),
@@ -60,8 +62,10 @@ fn log(started: Instant, message: &str) {
 async fn main() -> Result<(), Box<dyn Error>> {
     let started = Instant::now();
     let cluster = SimCluster::new(5);
+
     // Each simulated process has its own connections.
-    let (process_a, process_b) = (cluster.client(), cluster.client());
+    let process_a = cluster.client();
+    let process_b = cluster.client();
     let locker = Locker::builder().new_fleet().sim_client(&process_a).connect().await?;
     let a = JobRunner { replica: "a", locker, started };
     let locker = Locker::builder().new_fleet().sim_client(&process_b).connect().await?;

@@ -27,12 +27,15 @@ async fn replica(name: &str, locker: &Locker, started: Instant) -> Result<(), Le
 
 #[tokio::main(flavor = "current_thread", start_paused = true)]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let (started, cluster, mut replicas) = (Instant::now(), SimCluster::new(3), Vec::new());
+    let started = Instant::now();
+    let cluster = SimCluster::new(3);
+    let mut replicas = Vec::new();
     for name in ["a", "b", "c"] {
         let process = cluster.client();
         let locker = Locker::builder().sim_client(&process).identity(name).connect().await?;
         replicas.push((name, process, locker));
     }
+
     let all = replicas.iter().map(|(name, process, locker)| {
         process.run(replica(name, locker, started)) // Returns `None` if the process is killed.
     });
@@ -49,6 +52,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     };
     let (ended, faults) = tokio::join!(join_all(all), faults);
     faults?;
-    assert_eq!(ended.into_iter().flatten().collect::<Result<Vec<_>, _>>()?.len(), 2);
+
+    let survivors = ended.into_iter().flatten().collect::<Result<Vec<_>, _>>()?;
+    assert_eq!(survivors.len(), 2);
     Ok(())
 }

@@ -18,7 +18,9 @@ async fn write_report() -> Result<&'static str, std::io::Error> {
 /// Runs one replica, starting `late` milliseconds late. Returns the nights it wrote the report.
 async fn replica(name: &str, locker: Locker, late: u64) -> Result<Vec<u32>, Box<dyn Error>> {
     sleep(Duration::from_millis(late)).await;
-    let (mut timer, mut written) = (interval(DAY), Vec::new());
+
+    let mut timer = interval(DAY);
+    let mut written = Vec::new();
     for night in 1..=5 {
         timer.tick().await;
         match locker.once_per("nightly report", DAY, async |_guard| write_report().await).await? {
@@ -40,6 +42,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let (a, b, c) = tokio::try_join!(connect(), connect(), connect())?;
     let (a, b, c) =
         tokio::try_join!(replica("a", a, 300), replica("b", b, 0), replica("c", c, 20))?;
+
     let mut written = [a, b, c].concat();
     written.sort_unstable();
     assert_eq!(written, [1, 2, 3, 4, 5], "exactly one report per night");

@@ -68,6 +68,7 @@ async fn show(masters: &mut Masters) -> Result<(), Box<dyn Error>> {
             println!("   {}: {}", status.node, status.state);
         }
     }
+
     let (a, b) = tokio::join!(locker_a.shutdown(), locker_b.shutdown());
     println!("\nBoth clients have shut down.");
     if !a.unanswered.is_empty() || !b.unanswered.is_empty() {

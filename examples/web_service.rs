@@ -181,6 +181,7 @@ async fn apply(pool: &PgPool, transfer: Transfer, token: FencingToken) -> Result
         Some(_) => return Err(AppError::Invalid("the ID belongs to a different transfer")),
         None => {}
     }
+
     adjust(&mut transaction, from, amount.saturating_neg()).await?;
     adjust(&mut transaction, to, amount).await?;
     sqlx::query("INSERT INTO transfers VALUES ($1, $2, $3, $4)")

@@ -48,6 +48,7 @@ impl Masters {
             None if works("docker", "version") => masters.start_containers(count),
             None => Err("Docker is not available".into()),
         };
+
         match started {
             Ok(()) => Ok(masters),
             Err(error) if server.is_some() => Err(error),

@@ -25,6 +25,24 @@ impl Parameter {
     fn is_secret(&self) -> bool {
         self.key.to_ascii_lowercase().contains("password")
     }
+
+    /// Whether a value that is not treated as a secret seems to contain one.
+    ///
+    /// The server quotes user and database names in its errors, and hosts appear in node names.
+    fn hides_password(&self) -> bool {
+        if self.is_secret() {
+            return false;
+        }
+
+        let value = String::from_utf8_lossy(&self.value).to_ascii_lowercase();
+        // `options` can set a custom variable such as `app.password`.
+        let value = if self.key == "options" { value.replace(".p", ".") } else { value };
+        let value: String = value.split_whitespace().collect();
+
+        let has_password = ["password=", "passwd=", "pwd="].iter().any(|key| value.contains(key));
+        let has_url = value.contains("://") && self.key != "application_name";
+        has_password || has_url
+    }
 }
 
 /// Returns the parameters in order. A later one overrides an earlier one.
@@ -34,17 +52,8 @@ pub(crate) fn split(text: &str) -> Result<Vec<Parameter>, String> {
         None if is_keyword_string(text) => split_keywords(text)?,
         Some(_) | None => return Err("the scheme must be postgres or postgresql".to_owned()),
     };
-    // The server quotes user and database names in its errors, and hosts appear in node names.
-    let hides_password = |parameter: &Parameter| {
-        let value = String::from_utf8_lossy(&parameter.value).to_ascii_lowercase();
-        // `options` can set a custom variable such as `app.password`.
-        let value = if parameter.key == "options" { value.replace(".p", ".") } else { value };
-        let value: String = value.split_whitespace().collect();
-        let has_password = ["password=", "passwd=", "pwd="].iter().any(|key| value.contains(key));
-        let has_url = value.contains("://") && parameter.key != "application_name";
-        !parameter.is_secret() && (has_password || has_url)
-    };
-    if parameters.iter().any(hides_password) {
+
+    if parameters.iter().any(Parameter::hides_password) {
         return Err(format!(
             "a value contains another parameter or URL; check the separators, and {QUOTE}"
         ));
@@ -52,6 +61,7 @@ pub(crate) fn split(text: &str) -> Result<Vec<Parameter>, String> {
     Ok(parameters)
 }
 
+/// Splits `user:password@host:port,host:port/database?query`, in which every part is optional.
 fn split_url(scheme: &str, rest: &str) -> Result<Vec<Parameter>, String> {
     let rest = escape_question_marks(rest);
     let (rest, query) = rest.split_once('?').unwrap_or((&rest, ""));
@@ -61,58 +71,88 @@ fn split_url(scheme: &str, rest: &str) -> Result<Vec<Parameter>, String> {
     }
     let (login, addresses) = authority.rsplit_once('@').unwrap_or(("", authority));
     let (user, password) = login.split_once(':').unwrap_or((login, ""));
+
     let mut parameters = Vec::from(address_parameters(addresses.split(',')));
     for (key, value) in [("user", user), ("password", password), ("dbname", database)] {
         parameters.push(Parameter::new(key, decode(value)));
     }
-    let mut advice = query.contains('@').then_some(ESCAPE);
-    let mut hosts = Vec::new();
-    for pair in query.split('&').filter(|pair| !pair.is_empty()) {
-        let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
-        let key = percent_decode_str(key).decode_utf8_lossy();
-        let parameter = Parameter { advice, ..Parameter::new(&key, decode(value)) };
-        advice = advice.or(parameter.is_secret().then_some(ESCAPE));
-        if key == "host" {
-            hosts.push(String::from_utf8_lossy(&parameter.value).into_owned());
-        }
-        parameters.push(parameter);
-    }
-    // SQLAlchemy lists hosts as `host=a:5432&host=b:5433`.
-    if hosts.iter().any(|host| !host.contains('/') && host.matches(':').count() == 1) {
-        parameters.extend(address_parameters(hosts.iter().flat_map(|list| list.split(','))));
-    } else if hosts.len() > 1 && scheme.contains('+') {
-        parameters.push(Parameter::new("host", hosts.join(",")));
-    }
+    parameters.extend(split_query(scheme, query));
+
     // JDBC verifies the server after `ssl=true`, unless another parameter turns that off.
     let has = |key: &str, value: &str| {
         parameters.iter().any(|it| it.key == key && it.value.ends_with(value.as_bytes()))
     };
-    if scheme.contains(':') && has("ssl", "true") && !has("sslfactory", "NonValidatingFactory") {
+    let is_jdbc = scheme.contains(':');
+    if is_jdbc && has("ssl", "true") && !has("sslfactory", "NonValidatingFactory") {
         parameters.insert(0, Parameter::new("sslmode", "verify-full"));
     }
     Ok(parameters)
 }
 
+/// Splits `key=value&key=value`.
+fn split_query(scheme: &str, query: &str) -> Vec<Parameter> {
+    let mut parameters = Vec::new();
+    let mut hosts = Vec::new();
+    let mut advice = query.contains('@').then_some(ESCAPE);
+    for pair in query.split('&').filter(|pair| !pair.is_empty()) {
+        let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
+        let key = percent_decode_str(key).decode_utf8_lossy();
+        let parameter = Parameter { advice, ..Parameter::new(&key, decode(value)) };
+        // Any later key may be the rest of this password.
+        if parameter.is_secret() {
+            advice = Some(ESCAPE);
+        }
+        if key == "host" {
+            hosts.push(String::from_utf8_lossy(&parameter.value).into_owned());
+        }
+        parameters.push(parameter);
+    }
+
+    // SQLAlchemy lists hosts as `host=a:5432&host=b:5433`.
+    let has_ports = hosts.iter().any(|host| !host.contains('/') && host.matches(':').count() == 1);
+    let is_sqlalchemy = scheme.contains('+');
+    if has_ports {
+        parameters.extend(address_parameters(hosts.iter().flat_map(|list| list.split(','))));
+    } else if hosts.len() > 1 && is_sqlalchemy {
+        parameters.push(Parameter::new("host", hosts.join(",")));
+    }
+    parameters
+}
+
 /// libpq accepts `?` in a password. Text that also reads as `host:port?name=a@b` remains a query.
 fn escape_question_marks(rest: &str) -> String {
-    let escaped = || {
-        let (login, tail) = rest.split_once('@').filter(|(login, _)| !login.contains('/'))?;
-        let (before, after) = login.split_once('?')?;
-        let port = before.rsplit_once(':')?.1.split(',').next()?;
-        let is_address = port.ends_with(']') || port.bytes().all(|byte| byte.is_ascii_digit());
-        (!is_address || !after.contains('='))
-            .then(|| format!("{}@{tail}", login.replace('?', "%3F")))
+    match rest.split_once('@') {
+        Some((login, tail)) if has_question_mark_in_password(login) => {
+            format!("{}@{tail}", login.replace('?', "%3F"))
+        }
+        Some(_) | None => rest.to_owned(),
+    }
+}
+
+fn has_question_mark_in_password(login: &str) -> bool {
+    if login.contains('/') {
+        return false;
+    }
+    let Some((before, after)) = login.split_once('?') else { return false };
+    let Some((_, after_colon)) = before.rsplit_once(':') else { return false };
+
+    let port = after_colon.split(',').next().unwrap_or_default();
+    let is_address = port.ends_with(']') || port.bytes().all(|byte| byte.is_ascii_digit());
+    let is_query = is_address && after.contains('=');
+    !is_query
+}
+
+/// Returns the host without brackets, and the port, which may be empty.
+fn split_address(address: &str) -> (&str, &str) {
+    let (host, port) = match address.rsplit_once(':') {
+        Some(parts) if !address.ends_with(']') => parts,
+        Some(_) | None => (address, ""),
     };
-    escaped().unwrap_or_else(|| rest.to_owned())
+    (host.trim().trim_matches(['[', ']']), port)
 }
 
 fn address_parameters<'a>(addresses: impl Iterator<Item = &'a str>) -> [Parameter; 2] {
-    let split = |address: &'a str| {
-        let (host, port) =
-            address.rsplit_once(':').filter(|_| !address.ends_with(']')).unwrap_or((address, ""));
-        (host.trim().trim_matches(['[', ']']), port)
-    };
-    let (hosts, ports): (Vec<_>, Vec<_>) = addresses.map(split).unzip();
+    let (hosts, ports): (Vec<_>, Vec<_>) = addresses.map(split_address).unzip();
     [Parameter::new("host", decode(&hosts.join(","))), Parameter::new("port", ports.join(","))]
 }
 
@@ -121,7 +161,8 @@ fn decode(text: &str) -> Vec<u8> {
 }
 
 fn split_keywords(text: &str) -> Result<Vec<Parameter>, String> {
-    let (mut parameters, mut advice) = (Vec::new(), None);
+    let mut parameters = Vec::new();
+    let mut advice = None;
     let mut rest = text.trim_ascii_start();
     while !rest.is_empty() {
         let (key, tail) = rest
@@ -129,8 +170,12 @@ fn split_keywords(text: &str) -> Result<Vec<Parameter>, String> {
             .filter(|(key, _)| key.split_ascii_whitespace().count() == 1)
             .ok_or_else(|| format!("expected keyword=value; {QUOTE}"))?;
         let (value, tail) = take_value(tail.trim_ascii_start())?;
+
         let parameter = Parameter { advice, ..Parameter::new(key.trim_ascii_end(), value) };
-        advice = advice.or(parameter.is_secret().then_some(QUOTE));
+        // Any later key may be the rest of this password.
+        if parameter.is_secret() {
+            advice = Some(QUOTE);
+        }
         parameters.push(parameter);
         rest = tail.trim_ascii_start();
     }
@@ -140,7 +185,8 @@ fn split_keywords(text: &str) -> Result<Vec<Parameter>, String> {
 /// Returns the value at the start of `text`, without quotes and backslashes, and the text after it.
 fn take_value(text: &str) -> Result<(String, &str), &'static str> {
     let quoted = text.strip_prefix('\'');
-    let (mut chars, mut value) = (quoted.unwrap_or(text).chars(), String::new());
+    let mut chars = quoted.unwrap_or(text).chars();
+    let mut value = String::new();
     loop {
         match chars.next() {
             Some('\\') => value.extend(chars.next()),

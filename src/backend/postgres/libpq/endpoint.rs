@@ -32,14 +32,17 @@ impl Endpoint {
     pub(crate) fn parse(text: &str, variables: Variables<'_>) -> Result<Self, String> {
         let settings = Settings::new(&conninfo::split(text)?, variables)?;
         let config = settings.config()?;
-        let [mut names, ips, ports] = ["host", "hostaddr", "port"].map(|key| settings.list(key));
-        if names == [""] && ips == [""] {
-            let exists = Path::new(SOCKET_DIRECTORY).is_dir();
-            let fallback = if cfg!(unix) { "/tmp" } else { "localhost" };
-            names = vec![if exists { SOCKET_DIRECTORY } else { fallback }.to_owned()];
-        } else if names == [""] {
-            names.clone_from(&ips);
+
+        // An unset list has one empty entry.
+        let mut names = settings.list("host");
+        let ips = settings.list("hostaddr");
+        let ports = settings.list("port");
+        let has_ips = ips != [""];
+        if names == [""] {
+            names = if has_ips { ips.clone() } else { vec![default_host().to_owned()] };
         }
+
+        // A single port applies to all hosts.
         if ports.len() != 1 && ports.len() != names.len() {
             return Err("the numbers of hosts and ports differ".to_owned());
         }
@@ -47,23 +50,35 @@ impl Endpoint {
         for (name, port) in names.iter().zip(ports.iter().cycle()) {
             hosts.push(Host::new(name, port, config.clone())?);
         }
-        if ips != [""] && ips.len() != hosts.len() {
+
+        if has_ips && ips.len() != hosts.len() {
             return Err("the numbers of hosts and hostaddr values differ".to_owned());
         }
         for (host, ip) in hosts.iter_mut().zip(&ips).filter(|(_, ip)| !ip.is_empty()) {
             host.config.hostaddr(ip.parse().map_err(|_| "hostaddr must be an IP address")?);
         }
+
         let mut ssl = settings.ssl;
         ssl.is_local = hosts.iter().all(Host::is_socket);
         Ok(Self { hosts, ssl })
     }
 }
 
+fn default_host() -> &'static str {
+    if Path::new(SOCKET_DIRECTORY).is_dir() {
+        SOCKET_DIRECTORY
+    } else if cfg!(unix) {
+        "/tmp"
+    } else {
+        "localhost"
+    }
+}
+
 impl Host {
     fn new(host: &str, port: &str, mut config: Config) -> Result<Self, String> {
         let is_socket = host.starts_with('/');
-        let is_invalid = |c: char| c.is_control() || !is_socket && " =/@;".contains(c);
-        if host.is_empty() || host.contains(is_invalid) {
+        let has_separator = !is_socket && host.contains([' ', '=', '/', '@', ';']);
+        if host.is_empty() || host.contains(char::is_control) || has_separator {
             return Err(
                 "the host is missing or invalid; for a socket, set host=/run/postgresql".to_owned()
             );
@@ -72,6 +87,7 @@ impl Host {
             "" => 5432,
             port => port.parse().map_err(|_| format!("the port is invalid; {ESCAPE}"))?,
         };
+
         config.host(host).port(port);
         let is_ipv6 = host.contains(':') && !is_socket;
         let address = if is_ipv6 { format!("[{host}]:{port}") } else { format!("{host}:{port}") };

@@ -79,13 +79,20 @@ impl Settings {
         for parameter in parameters {
             settings.apply(parameter)?;
         }
+
         let has_host = settings.is_set("host") || settings.is_set("hostaddr");
-        for (name, key) in VARIABLES.iter().chain(SERVER_VARIABLES.iter().filter(|_| !has_host)) {
-            let Some(value) = variables(name).filter(|_| !settings.is_set(key)) else { continue };
+        let server_variables: &[_] = if has_host { &[] } else { &SERVER_VARIABLES };
+        for (name, key) in VARIABLES.iter().chain(server_variables) {
+            let Some(value) = variables(name) else { continue };
+            if settings.is_set(key) {
+                continue;
+            }
+
+            let selects_server = *key == "service" && !has_host;
             match settings.apply(&Parameter::new(key, value)) {
                 Ok(()) => {}
                 // The variable may be meant for another program.
-                Err(reason) if contains(UNSUPPORTED, key) && (has_host || *key != "service") => {
+                Err(reason) if contains(UNSUPPORTED, key) && !selects_server => {
                     tracing::warn!(%reason, "{name} is ignored");
                 }
                 Err(reason) => return Err(format!("{name}: {reason}")),
@@ -112,6 +119,7 @@ impl Settings {
                 url.extend(["&", &query_pair(key, value)]);
             }
         }
+
         let mut config: Config = url.parse().map_err(|_| "a parameter has an invalid value")?;
         if let Some(password) = self.values.get("password").filter(|value| !value.is_empty()) {
             config.password(password);
@@ -119,13 +127,17 @@ impl Settings {
         Ok(config)
     }
 
+    /// Validates a parameter, and stores it under libpq's name. The first matching rule applies.
     fn apply(&mut self, parameter: &Parameter) -> Result<(), String> {
         let lowercase = parameter.key.to_ascii_lowercase();
-        let (key, mut value) = (libpq_name(&lowercase), parameter.value.clone());
+        let key = libpq_name(&lowercase);
+        let mut value = parameter.value.clone();
         let text = String::from_utf8_lossy(&parameter.value);
         let path = || Some(text.to_string()).filter(|path| !path.is_empty());
         let ssl = &mut self.ssl;
+
         match (key, &*text.to_ascii_lowercase()) {
+            // TLS settings.
             ("sslmode", mode) => ssl.mode = Some(Mode::parse(mode)?),
             ("sslrootcert", _) => ssl.root_cert = path(),
             ("sslcert", _) => ssl.cert = path(),
@@ -142,17 +154,21 @@ impl Settings {
             ("ssl_min_protocol_version", version) => {
                 ssl.requires_tls13 = Some(is_tls13(version).ok_or_else(|| invalid(parameter))?);
             }
+
             // pg8000 names the socket instead of its directory.
             ("unix_sock", _) => {
-                let (directory, port) = text
-                    .rsplit_once("/.s.PGSQL.")
-                    .filter(|_| text.starts_with('/'))
-                    .ok_or_else(|| invalid(parameter))?;
+                if !text.starts_with('/') {
+                    return Err(invalid(parameter));
+                }
+                let (directory, port) =
+                    text.rsplit_once("/.s.PGSQL.").ok_or_else(|| invalid(parameter))?;
                 self.values.insert("host".to_owned(), directory.into());
                 self.values.insert("port".to_owned(), port.into());
             }
+
             // Rails, sqlx and asyncpg write session settings this way.
             _ if key.starts_with("variables[") || key.starts_with("options[") => {}
+            // Values that are read later, or that require nothing of this client.
             ("host" | "hostaddr" | "port" | "password", _)
             | ("gssencmode" | "sslcertmode", "allow")
             | ("gssencmode", "disable" | "prefer")
@@ -163,21 +179,25 @@ impl Settings {
                 "org.postgresql.ssl.nonvalidatingfactory" | "org.postgresql.ssl.libpqfactory",
             ) => {}
             _ if IGNORED.iter().any(|names| contains(names, key)) => {}
+            // An empty value counts as unset.
             (_, "") if is_forwarded(key) || contains(UNSUPPORTED, key) => {}
             _ if contains(UNSUPPORTED, key) => {
                 return Err(format!("the parameter {key:?} is not supported with this value"));
             }
+
             // libpq counts milliseconds, and tokio-postgres seconds.
             ("tcp_user_timeout", ms) => {
                 let ms: u64 = ms.parse().map_err(|_| invalid(parameter))?;
                 value = ms.div_ceil(1_000).to_string().into();
             }
+            // Parsed on its own, so that the error can name the parameter.
             _ if is_forwarded(key) => {
                 let url = format!("postgres://?{}", query_pair(key, &value));
                 url.parse::<Config>().map_err(|_| invalid(parameter))?;
             }
             _ => return Err(invalid(parameter)),
         }
+
         self.values.insert(key.to_owned(), value);
         Ok(())
     }

@@ -92,50 +92,82 @@ impl SslParams {
         if self.mode() == Mode::Disable {
             return Ok(self);
         }
-        let is_local = self.is_local;
-        let variables = |name: &str| variables(name).filter(|_| !is_local);
-        let exists = |path: &String| is_pem(path) || Path::new(path).exists();
-        let (root_cert, cert, key) =
-            (variables("PGSSLROOTCERT"), variables("PGSSLCERT"), variables("PGSSLKEY"));
-        let in_home = |name: &str| {
-            variables("HOME").map(|home| format!("{home}/.postgresql/{name}")).filter(exists)
-        };
-        let (default_root_cert, key) =
-            (in_home("root.crt"), key.or_else(|| in_home("postgresql.key")));
-        let legacy = variables("PGREQUIRESSL").filter(|flag| flag == "1").map(|_| "require".into());
-        if let Some(mode) = variables("PGSSLMODE").or(legacy).filter(|_| self.mode.is_none()) {
-            self.raise(Mode::parse(&mode).map_err(|reason| format!("PGSSLMODE: {reason}"))?);
-        }
-        if let Some(version) = variables(MIN_VERSION).filter(|_| self.requires_tls13.is_none()) {
-            let invalid = || format!("{MIN_VERSION} must be TLSv1, TLSv1.1, TLSv1.2 or TLSv1.3");
-            self.requires_tls13 = Some(is_tls13(&version).ok_or_else(invalid)?);
-        }
-        let lists = [variables("PGSSLCRL"), variables("PGSSLCRLDIR"), in_home("root.crl")];
-        self.has_crl = lists.iter().flatten().any(exists);
-        let cert = cert.filter(|cert| {
-            exists(cert) && variables("PGSSLCERTMODE").as_deref() != Some("disable")
-        });
-        match (&self.cert, &self.key) {
-            (None, None) => self.inherited_identity = cert.zip(key),
-            (None, Some(_)) => self.cert = cert,
-            (Some(_), _) => self.key = self.key.or(key),
-        }
+        let variables: Variables<'_> = if self.is_local { &|_| None } else { variables };
+
+        self.inherit_protocol(variables)?;
+        self.inherit_identity(variables);
         // Prisma names the root certificate `sslcert`.
         if self.key.is_none() && self.root_cert.is_none() {
             self.root_cert = self.cert.take();
         }
-        if self.root_cert.is_some() || root_cert.as_deref() == Some("system") {
-            self.raise(Mode::VerifyCa);
-        }
-        // `prefer` would fall back to plaintext if verification failed. As in libpq, `require` tolerates a missing file.
-        let mode = self.mode();
-        let applies = |path: &String| mode > Mode::Require || mode == Mode::Require && exists(path);
-        if self.root_cert.is_none() {
-            (self.root_cert, self.root_source) = (root_cert.filter(applies), RootSource::Variable);
-        }
-        self.default_root_cert = default_root_cert;
+        self.inherit_roots(variables);
         Ok(self)
     }
+
+    /// Fills in the mode and the minimum TLS version.
+    fn inherit_protocol(&mut self, variables: Variables<'_>) -> Result<(), String> {
+        if self.mode.is_none() {
+            if let Some(mode) = variables("PGSSLMODE") {
+                self.raise(Mode::parse(&mode).map_err(|reason| format!("PGSSLMODE: {reason}"))?);
+            } else if variables("PGREQUIRESSL").as_deref() == Some("1") {
+                self.raise(Mode::Require);
+            }
+        }
+
+        if let (None, Some(version)) = (self.requires_tls13, variables(MIN_VERSION)) {
+            let invalid = || format!("{MIN_VERSION} must be TLSv1, TLSv1.1, TLSv1.2 or TLSv1.3");
+            self.requires_tls13 = Some(is_tls13(&version).ok_or_else(invalid)?);
+        }
+        Ok(())
+    }
+
+    /// Fills in the client certificate and its key.
+    fn inherit_identity(&mut self, variables: Variables<'_>) {
+        let is_disabled = variables("PGSSLCERTMODE").as_deref() == Some("disable");
+        let cert = variables("PGSSLCERT").filter(|cert| exists(cert) && !is_disabled);
+        let key = variables("PGSSLKEY").or_else(|| in_home(variables, "postgresql.key"));
+
+        match (&self.cert, &self.key) {
+            (None, None) => self.inherited_identity = cert.zip(key),
+            (None, Some(_)) => self.cert = cert,
+            (Some(_), None) => self.key = key,
+            (Some(_), Some(_)) => {}
+        }
+    }
+
+    /// Fills in the root certificates, and detects revocation lists.
+    fn inherit_roots(&mut self, variables: Variables<'_>) {
+        let inherited = variables("PGSSLROOTCERT");
+        if self.root_cert.is_some() || inherited.as_deref() == Some("system") {
+            self.raise(Mode::VerifyCa);
+        }
+
+        if self.root_cert.is_none() {
+            self.root_source = RootSource::Variable;
+            self.root_cert = match self.mode() {
+                // `prefer` would fall back to plaintext if verification failed.
+                Mode::Disable | Mode::Prefer => None,
+                // As in libpq, `require` tolerates a missing file.
+                Mode::Require => inherited.filter(|path| exists(path)),
+                Mode::VerifyCa | Mode::VerifyFull => inherited,
+            };
+        }
+        self.default_root_cert = in_home(variables, "root.crt");
+
+        let lists =
+            [variables("PGSSLCRL"), variables("PGSSLCRLDIR"), in_home(variables, "root.crl")];
+        self.has_crl = lists.iter().flatten().any(|path| exists(path));
+    }
+}
+
+/// Returns the path of a file in `~/.postgresql`, if it exists.
+fn in_home(variables: Variables<'_>, name: &str) -> Option<String> {
+    let path = format!("{}/.postgresql/{name}", variables("HOME")?);
+    exists(&path).then_some(path)
+}
+
+fn exists(path: &str) -> bool {
+    is_pem(path) || Path::new(path).exists()
 }
 
 /// sqlx accepts the contents of a file in place of its path.
@@ -154,7 +186,12 @@ impl Tls {
     pub(crate) fn new(params: SslParams, variables: Variables<'_>) -> Result<Self, String> {
         let has_files = params.cert.is_some() || params.key.is_some();
         let mode = params.with_variables(variables)?.mode();
-        if mode > Mode::Prefer || mode == Mode::Prefer && has_files {
+        let needs_tls = match mode {
+            Mode::Disable => false,
+            Mode::Prefer => has_files,
+            Mode::Require | Mode::VerifyCa | Mode::VerifyFull => true,
+        };
+        if needs_tls {
             return Err("TLS for PostgreSQL, which the connection string or a PGSSL* variable \
                 selects, requires the `rustls` feature"
                 .to_owned());
@@ -178,6 +215,7 @@ impl Tls {
             params = params.with_variables(variables)?;
             params.config()?
         };
+
         // Required by `sslnegotiation=direct`.
         config.alpn_protocols = vec![b"postgresql".to_vec()];
         config.enable_sni = !params.omits_server_name;
@@ -201,24 +239,34 @@ impl SslParams {
         if mode == Mode::Disable {
             return verifier::client_config(None, None, false);
         }
-        let trust = |roots, source| {
-            // `require` promises no verification, so an unchecked revocation list does not fail it.
-            let has_crl = self.has_crl && mode >= Mode::VerifyCa;
-            Some(Trust { roots, checks_name: mode == Mode::VerifyFull, source, has_crl })
-        };
-        let trust = match (self.roots()?, &self.root_cert, &self.default_root_cert) {
-            (Some(roots), ..) => trust(Some(roots), self.root_source),
-            _ if mode < Mode::VerifyCa => None,
-            (None, None, Some(path)) => {
-                trust(read("~/.postgresql/root.crt", path).ok(), RootSource::Default)
-            }
-            (None, ..) => trust(None, RootSource::Default),
-        };
+
+        let trust = self.trust(mode)?;
         let identity = match self.identity()? {
             Some((chain, key)) => Some(verifier::certified_key(&chain, &key)?),
             None => self.inherited_key(),
         };
         verifier::client_config(trust, identity, self.requires_tls13 == Some(true))
+    }
+
+    /// Returns how the server's certificate is verified, or `None` if any certificate is accepted.
+    fn trust(&self, mode: Mode) -> Result<Option<Trust>, String> {
+        let (roots, source) = match self.roots()? {
+            Some(roots) => (Some(roots), self.root_source),
+            None if mode < Mode::VerifyCa => return Ok(None),
+            None => (self.default_roots(), RootSource::Default),
+        };
+
+        // `require` promises no verification, so an unchecked revocation list does not fail it.
+        let has_crl = self.has_crl && mode >= Mode::VerifyCa;
+        Ok(Some(Trust { roots, checks_name: mode == Mode::VerifyFull, source, has_crl }))
+    }
+
+    /// Reads `~/.postgresql/root.crt`, unless other roots are selected.
+    fn default_roots(&self) -> Option<Vec<u8>> {
+        if self.root_cert.is_some() {
+            return None;
+        }
+        read("~/.postgresql/root.crt", self.default_root_cert.as_ref()?).ok()
     }
 
     /// The variables may be meant for another program, and the server may not need a certificate.
@@ -236,6 +284,7 @@ impl SslParams {
         if self.requires_tls13 == Some(true) {
             return Err("TLS options cannot be combined with a minimum of TLSv1.3".to_owned());
         }
+
         if let Some(roots) = self.roots()? {
             options = options.ca_pem(roots);
         }

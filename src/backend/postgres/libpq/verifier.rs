@@ -74,6 +74,7 @@ pub(super) fn certified_key(chain: &[u8], key: &[u8]) -> Result<CertifiedKey, St
         .and_then(|key| provider().key_provider.load_private_key(key).ok())
         .ok_or("the client key is not a supported, unencrypted private key in PEM format")?;
     let chain = certificates(chain, "client certificate")?;
+
     // `with_client_auth_cert` makes this check too, but refuses X.509 v1.
     let certified = chain.first().and_then(|leaf| certificate::public_key(leaf));
     if certified.zip(key.public_key()).is_some_and(|(certified, own)| *certified != *own) {
@@ -101,19 +102,22 @@ struct Roots {
 
 impl Roots {
     fn load(Trust { roots, checks_name, source, has_crl }: Trust) -> Result<Self, String> {
-        let (has_system, is_inherited) =
-            (source == RootSource::Default, source != RootSource::Parameter);
+        let has_system = source == RootSource::Default;
+        let is_inherited = source != RootSource::Parameter;
         let bundle = match roots.map(|pem| certificates(&pem, "CA bundle")) {
             Some(Ok(bundle)) => bundle,
             Some(Err(reason)) if !has_system => return Err(reason),
             Some(Err(_)) | None => Vec::new(),
         };
-        let (mut system, mut private) = (RootCertStore::empty(), RootCertStore::empty());
+
+        let mut private = RootCertStore::empty();
         let anchors = bundle.iter().filter(|it| !is_inherited || certificate::is_self_signed(it));
         private.add_parsable_certificates(anchors.cloned());
+        let mut system = RootCertStore::empty();
         if has_system {
             system.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
         }
+
         if system.is_empty() && private.is_empty() {
             return Err("no usable root certificates found; set sslrootcert to a CA bundle".into());
         }
@@ -143,29 +147,34 @@ impl ServerCertVerifier for Verifier {
             verify_server_cert_signed_by_trust_anchor(&leaf, store, chain, now, algorithms)?;
             if checks_name { verify_server_name(&leaf, name) } else { Ok(()) }
         };
-        let as_libpq = |strict: Result<(), Error>| {
-            let chain = Chain { intermediates, roots: &roots.bundle, now, algorithms };
-            chain.verify(leaf, roots.checks_name.then_some(name)).map_err(|error| {
-                // rustls has the more detailed errors, unless it refused the certificate's format.
-                let is_format = |strict: &Error| {
-                    matches!(strict, Error::InvalidCertificate(CertificateError::Other(_)))
-                };
-                strict.err().filter(|strict| !is_format(strict)).unwrap_or_else(|| error.into())
-            })
-        };
-        let result = strictly(&roots.system, intermediates, true).or_else(|error| {
-            if roots.bundle.is_empty() {
-                return Err(error);
-            }
-            let chain = [intermediates, &roots.bundle].concat();
-            let strict = strictly(&roots.private, &chain, roots.checks_name);
-            if strict.is_ok() && !roots.is_inherited {
-                return Ok(());
-            }
-            as_libpq(strict)?;
-            if roots.has_crl { Err(Error::General(UNCHECKED_CRL.to_owned())) } else { Ok(()) }
-        });
-        result.map(|()| ServerCertVerified::assertion())
+
+        // 1. The system's roots, by the rules of rustls. The host name must always match.
+        match strictly(&roots.system, intermediates, true) {
+            Ok(()) => return Ok(ServerCertVerified::assertion()),
+            Err(error) if roots.bundle.is_empty() => return Err(error),
+            Err(_) => {}
+        }
+
+        // 2. The bundle, by the rules of rustls. This is not enough for roots from the environment.
+        let issuers = [intermediates, &roots.bundle].concat();
+        let strict = strictly(&roots.private, &issuers, roots.checks_name);
+        if strict.is_ok() && !roots.is_inherited {
+            return Ok(ServerCertVerified::assertion());
+        }
+
+        // 3. The bundle, by the rules of libpq.
+        let chain = Chain { intermediates, roots: &roots.bundle, now, algorithms };
+        if let Err(error) = chain.verify(leaf, roots.checks_name.then_some(name)) {
+            // rustls has the more detailed errors, unless it refused the certificate's format.
+            return Err(match strict {
+                Ok(()) | Err(Error::InvalidCertificate(CertificateError::Other(_))) => error.into(),
+                Err(detailed) => detailed,
+            });
+        }
+        if roots.has_crl {
+            return Err(Error::General(UNCHECKED_CRL.to_owned()));
+        }
+        Ok(ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(

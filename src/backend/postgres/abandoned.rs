@@ -86,15 +86,15 @@ impl Label {
         let as_login = "SET LOCAL ROLE NONE";
         let waiting = "pg_stat_activity WHERE wait_event = 'SyncRep'";
         let is_own = format!("strpos(query, '{}') > 0", self.comment);
-        match connection
-            .transact(&[as_login, &format!("SELECT pid FROM {waiting} AND {is_own}")])
-            .await
-        {
+
+        let find_own = format!("SELECT pid FROM {waiting} AND {is_own}");
+        match connection.transact(&[as_login, &find_own]).await {
             Ok(results) if results.iter().any(|rows| !rows.is_empty()) => terminations.record(),
             // Locks must keep working for a role that may not read the view.
             Ok(_) | Err(NodeFailure::Unfit { .. }) => return Ok(()),
             Err(failure) => return Err(failure),
         }
+
         let terminate = format!(
             "SELECT pg_terminate_backend(pid) FROM {waiting} AND ({is_own}
                 OR {IS_LABELLED} AND usename = session_user AND query_start < now() - interval '1 min')"

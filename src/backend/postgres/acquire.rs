@@ -32,7 +32,7 @@ use crate::{
         status::NodeState,
     },
     runtime::{Moment, due_after},
-    types::{AcquireError, Answer, FencingToken, Key, LockParams, NodeFailure, Outcome},
+    types::{AcquireError, Answer, FencingToken, Key, LockParams, NodeFailure},
 };
 
 const MIN_STEP: Duration = Duration::from_millis(2);
@@ -53,6 +53,13 @@ enum Attempt {
     Quarantined { why: String },
 }
 
+/// A waiter's position in the server's queue.
+struct Position {
+    ahead: u32,
+    /// When `ahead` last changed.
+    since: Moment,
+}
+
 impl Session {
     pub(super) async fn acquire(
         self: &Arc<Self>,
@@ -62,60 +69,73 @@ impl Session {
         if self.inspect_only {
             return Err(INSPECT_ONLY.into());
         }
-        let (called, mut attempts): (Moment, u32) = (self.pool.clock.now(), 0);
-        let lease =
-            self.wait_for_lease(name, params, &mut attempts).await.map_err(|mut error| {
-                if let Some(failed) = error.attempt_mut() {
-                    (failed.attempts, failed.waited) =
-                        (attempts, self.pool.clock.now().since(called));
-                }
-                error
-            })?;
+
+        let called = self.pool.clock.now();
+        let mut attempts = 0;
+        let acquired = self.wait_for_lease(name, params, &mut attempts).await;
+        let lease = acquired.map_err(|mut error| {
+            if let Some(failed) = error.attempt_mut() {
+                failed.attempts = attempts;
+                failed.waited = self.pool.clock.now().since(called);
+            }
+            error
+        })?;
+        if attempts > 1 {
+            tracing::debug!(node = %self.pool.name, lock = name, attempts, "granted after waiting");
+        }
+
         let token = FencingToken::new(lease.token);
         Ok(Grant { lease: Arc::new(HeldLock::new(self, name, lease)), token, was_raised: false })
     }
 
+    /// Requests the lock until it is granted, the wait ends or an error is final.
     async fn wait_for_lease(
         &self,
         name: &str,
         params: &LockParams,
         attempts: &mut u32,
     ) -> Result<Lease, AcquireError> {
-        let now = || self.pool.clock.now();
-        let failed = |outcome: Outcome| failed_attempt(self.pool.report(outcome));
-        let (deadline, key) = (now().plus(params.wait), Key::new(name));
+        let clock = &self.pool.clock;
+        let deadline = clock.now().plus(params.wait);
+        let key = Key::new(name);
         let waiter = self.local_queues.enter(&key);
-        let _turn = self.local_turn(&waiter, params).await?;
+        let _turn = self.local_turn(&waiter, name, params).await?;
         let _polling = self.polling.token();
-        let begin_claim = || self.claims.begin_claim(self.key(RecordKind::Lock, name));
-        let (mut claim, mut wasted) = (begin_claim(), 0_u32);
-        let (mut position, mut moved): (u32, Moment) = (0, now());
+
+        let mut claim = self.new_claim(name);
+        let mut wasted = 0;
+        let mut position = Position { ahead: 0, since: clock.now() };
         loop {
+            // 1. Request the lock. For a waiter, this also takes or refreshes its queue position.
             *attempts = attempts.saturating_add(1);
-            let mut interval = RECHECK_INTERVAL;
             let attempt = self.request_grant(&claim, params).await;
             self.observe(&claim, &attempt);
+            self.log_refusal(name, &attempt, *attempts, &position);
             let has_failed = attempt.is_err();
             let has_timed_out = matches!(attempt, Err(NodeFailure::Timeout { .. }));
             wasted = count_wasted(wasted, &attempt);
+
+            // 2. Return a usable grant. Otherwise, build the error in case this attempt is the last.
+            let mut interval = RECHECK_INTERVAL;
             let error = match attempt {
                 Ok(Attempt::Granted { token, sent }) => {
                     let timer = LeaseTimer::new(self.pool.clock, *params, sent);
                     if !timer.remaining().is_zero() {
                         return Ok(Lease { claim, token, timer });
                     }
-                    self.validity_used_up(params, sent)
+                    self.validity_used_up(name, params, sent)
                 }
                 Ok(Attempt::Busy { remaining, ahead, is_repeated }) => {
+                    // A single refused request that did not queue leaves nothing to release.
                     if !params.queues() && !is_repeated && *attempts == 1 {
                         claim.settle();
                     }
-                    if ahead != position {
-                        (position, moved) = (ahead, now());
+                    if ahead != position.ahead {
+                        position = Position { ahead, since: clock.now() };
                     }
-                    interval = self.busy_interval(ahead, now().since(moved), remaining);
-                    let taken = Answer::Taken { remaining: Some(remaining) };
-                    AcquireError::Contended(failed(Ok(taken)))
+                    interval =
+                        self.busy_interval(ahead, clock.now().since(position.since), remaining);
+                    self.pool.contended(remaining)
                 }
                 Ok(Attempt::TooLong { max_ms }) => {
                     return Err(ttl_too_long(params.ttl, max_ms).into());
@@ -131,29 +151,78 @@ impl Session {
                 return Err(error);
             }
 
-            let left = deadline.since(now());
+            // 3. Wait for a wake-up or the next poll. After a failure, also wait for the client's pause.
+            let left = deadline.since(clock.now());
             if !left.is_zero() && error.is_retryable() {
                 if wasted >= MAX_WASTED && self.has_accepted_schema() {
                     // Releases the lease, and goes to the end of the queue.
-                    (claim, wasted) = (begin_claim(), 0);
+                    tracing::debug!(lock = name, wasted, "releasing unusable grants");
+                    claim = self.new_claim(name);
+                    wasted = 0;
                 }
                 timeout(interval.min(left), claim.turn.notified()).await.ok();
                 if !has_failed || self.may_retry_by(deadline).await {
                     continue;
                 }
             }
-            // A schema that this client has never accepted must not be changed, even by a release.
-            if !self.has_accepted_schema() {
-                claim.settle();
+
+            return Err(self.give_up(&claim, error, has_timed_out).await);
+        }
+    }
+
+    /// Ends a wait. Returns the `error` of its last attempt, or the cause of that attempt's timeout if it is known.
+    async fn give_up(
+        &self,
+        claim: &Claim,
+        error: AcquireError,
+        has_timed_out: bool,
+    ) -> AcquireError {
+        // A schema that this client has never accepted must not be changed, even by a release.
+        if !self.has_accepted_schema() {
+            claim.settle();
+        }
+
+        if has_timed_out {
+            if let Some(cause) = self.explain_timeout().await {
+                return self.pool.unavailable(cause);
             }
-            let cause = if has_timed_out { self.explain_timeout().await } else { None };
-            return Err(cause.map_or(error, |failure| self.pool.unavailable(failure)));
+        }
+        error
+    }
+
+    fn new_claim(&self, name: &str) -> Claim {
+        self.claims.begin_claim(self.key(RecordKind::Lock, name))
+    }
+
+    /// Logs why an attempt was not granted. A poll that finds the queue unchanged is only traced.
+    fn log_refusal(
+        &self,
+        lock: &str,
+        attempt: &Result<Attempt, NodeFailure>,
+        attempts: u32,
+        previous: &Position,
+    ) {
+        let node = &self.pool.name;
+        match attempt {
+            Ok(Attempt::Granted { .. } | Attempt::TooLong { .. }) => {}
+            Ok(Attempt::Busy { remaining, ahead, .. }) => {
+                if attempts == 1 || *ahead != previous.ahead {
+                    tracing::debug!(%node, lock, ahead, ?remaining, "lock is busy");
+                } else {
+                    tracing::trace!(%node, lock, ahead, ?remaining, "lock is still busy");
+                }
+            }
+            Ok(Attempt::Quarantined { why }) => {
+                tracing::debug!(%node, lock, cause = %why, "attempt failed");
+            }
+            Err(cause) => tracing::debug!(%node, lock, %cause, "attempt failed"),
         }
     }
 
     async fn local_turn<'a>(
         &self,
         waiter: &'a Waiter<'_>,
+        name: &str,
         params: &LockParams,
     ) -> Result<Option<SemaphorePermit<'a>>, AcquireError> {
         if !params.queues() {
@@ -161,6 +230,7 @@ impl Session {
         }
 
         timeout_at(due_after(params.wait), waiter.turn()).await.map_err(|_| {
+            tracing::debug!(lock = name, "timed out in the local queue");
             AcquireError::Contended(failed_attempt(self.pool.report(Err(NodeFailure::NotAsked))))
         })
     }
@@ -179,10 +249,12 @@ impl Session {
         }
     }
 
-    fn validity_used_up(&self, params: &LockParams, sent: Moment) -> AcquireError {
+    fn validity_used_up(&self, name: &str, params: &LockParams, sent: Moment) -> AcquireError {
+        let elapsed = self.pool.clock.now().since(sent);
+        tracing::debug!(node = %self.pool.name, lock = name, ?elapsed, "grant arrived after its validity");
         AcquireError::ValidityUsedUp {
             ttl: params.ttl,
-            elapsed: self.pool.clock.now().since(sent),
+            elapsed,
             drift: params.drift.over(params.ttl),
             attempt: failed_attempt(self.pool.report(Ok(Answer::Done))),
         }
@@ -197,7 +269,8 @@ impl Session {
 
     /// Waits for the client's pause. If the deadline comes first, only a brief outage is worth a last attempt.
     async fn may_retry_by(&self, deadline: Moment) -> bool {
-        let (left, pause) = (deadline.since(self.pool.clock.now()), &self.pool.pause);
+        let left = deadline.since(self.pool.clock.now());
+        let pause = &self.pool.pause;
         timeout_at(due_after(left), pause.before_retry()).await.is_ok() || pause.is_brief()
     }
 
@@ -222,11 +295,12 @@ impl Session {
         params: &LockParams,
     ) -> Result<Attempt, NodeFailure> {
         self.check_schema().await?;
+
         let Claim { lock, owner, .. } = claim;
-        let channel = self
-            .listener
-            .as_ref()
-            .map_or_else(|| "NULL".to_owned(), |listener| format!("'{}'", listener.channel));
+        let channel = match &self.listener {
+            Some(listener) => format!("'{}'", listener.channel),
+            None => "NULL".to_owned(),
+        };
         let sql = format!(
             "SELECT quorumlock.acquire({lock}, '{owner}', {}, {}, {}, {channel})",
             self.identity,
@@ -235,6 +309,7 @@ impl Session {
         );
         let reply =
             self.pool.call(Call::for_lock(lock, sql).timeout(request_timeout(params))).await?;
+
         match reply.word(0) {
             "granted" => Ok(Attempt::Granted { token: reply.number(1)?, sent: reply.sent }),
             "busy" => Ok(Attempt::Busy {
@@ -245,19 +320,22 @@ impl Session {
             "too_long" => Ok(Attempt::TooLong { max_ms: reply.number(1)? }),
             "quarantined" => {
                 let left = Duration::from_millis(reply.number(1)?);
-                // The monitor starts the countdown, and callers read its state to decide whether to wait.
-                self.pool.suspected.notify_one();
-                self.wait_for_state(left.min(REQUEST_TIMEOUT), |state| {
-                    matches!(state, NodeState::Quarantined { .. })
-                })
-                .await;
-                let state = self.node.status().state;
-                let is_known = matches!(state, NodeState::Quarantined { .. });
-                let state = if is_known { state } else { quarantine::state(&state, left, "") };
+                let state = self.quarantine_state(left).await;
                 Ok(Attempt::Quarantined { why: state.to_string() })
             }
             _ => Err(reply.unexpected()),
         }
+    }
+
+    /// Returns the monitor's view of a quarantine that has `left` to run, or one without a cause if the monitor is late.
+    async fn quarantine_state(&self, left: Duration) -> NodeState {
+        // The monitor starts the countdown, and callers read its state to decide whether to wait.
+        self.pool.suspected.notify_one();
+        let is_quarantined = |state: &NodeState| matches!(state, NodeState::Quarantined { .. });
+        self.wait_for_state(left.min(REQUEST_TIMEOUT), is_quarantined).await;
+
+        let state = self.node.status().state;
+        if is_quarantined(&state) { state } else { quarantine::state(&state, left, "") }
     }
 
     /// Fails until the monitor has accepted the schema once. Waits for its first attempt.
@@ -265,6 +343,7 @@ impl Session {
         if self.has_accepted_schema() {
             return Ok(());
         }
+
         self.wait_for_state(self.pool.connector.timeout, |state| *state != NodeState::Connecting)
             .await;
         let state = self.node.status().state;
@@ -275,7 +354,11 @@ impl Session {
         if self.inspect_only && matches!(state, NodeState::Unwritable { .. }) {
             return Ok(());
         }
-        state.grant_failure().filter(|_| !self.has_accepted_schema()).map_or(Ok(()), Err)
+
+        match state.grant_failure() {
+            Some(failure) if !self.has_accepted_schema() => Err(failure),
+            Some(_) | None => Ok(()),
+        }
     }
 
     fn has_accepted_schema(&self) -> bool {
@@ -304,7 +387,7 @@ fn count_wasted(wasted: u32, attempt: &Result<Attempt, NodeFailure>) -> u32 {
 ///
 /// The interval also grows with the number of the client's `waiters`, to about 1,000 polls per second in total.
 fn poll_interval(ahead: u32, unchanged: Duration, waiters: usize, is_listening: bool) -> Duration {
-    let share: Duration = Duration::from_millis(waiters.try_into().unwrap_or(u64::MAX));
+    let share = Duration::from_millis(waiters.try_into().unwrap_or(u64::MAX));
     let step = match (is_listening, ahead) {
         (true, 0) => RECHECK_INTERVAL.max(share),
         (true, _) => MAX_INTERVAL,

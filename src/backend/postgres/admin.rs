@@ -2,7 +2,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::atomic::Ordering,
     time::Duration,
 };
 
@@ -62,12 +61,14 @@ impl Session {
         &self,
         names: &[String],
     ) -> Result<Vec<Option<Holder>>, NodeFailure> {
+        // Each lock is paired with its entry in the result, which the pages then fill in.
         let mut all = vec![None; names.len()];
         let mut by_queue = BTreeMap::<u64, Vec<(Bytea, &mut Option<Holder>)>>::new();
         for (name, holder) in names.iter().zip(&mut all) {
             let lock = self.key(RecordKind::Lock, name);
             by_queue.entry(queue_index(Some(&lock))).or_default().push((lock, holder));
         }
+
         for page in by_queue.values_mut().flat_map(|locks| locks.chunks_mut(PAGE_SIZE)) {
             let Some((first, _)) = page.first() else { continue };
             let locks: Vec<String> = page.iter().map(|(lock, _)| lock.to_string()).collect();
@@ -76,6 +77,7 @@ impl Session {
                 JOIN quorumlock.holders USING (name)",
                 locks.join(",")
             );
+
             for row in self.rows(Call::new(sql).after(first)).await? {
                 let index = text(&row, 4).parse::<usize>().ok();
                 if let Some((_, holder)) = index.and_then(|index| page.get_mut(index)) {
@@ -92,7 +94,9 @@ impl Session {
         prefix: &str,
     ) -> Result<BTreeSet<String>, NodeFailure> {
         let table = if kind == RecordKind::Lock { "locks" } else { "records" };
-        let (directory, start) = (self.key(kind, ""), self.key(kind, prefix));
+        let directory = self.key(kind, "");
+        let start = self.key(kind, prefix);
+
         let mut names = BTreeSet::new();
         loop {
             let after = self.key(kind, names.last().map_or("", String::as_str));
@@ -102,6 +106,7 @@ impl Session {
                 WHERE name > {after} AND name BETWEEN {start} AND {start} || decode('ff', 'hex') AND expires_at > now()
                 ORDER BY name LIMIT {PAGE_SIZE}"
             );
+
             let page = self.rows(Call::new(sql)).await?;
             names.extend(page.iter().map(|row| from_hex(text(row, 0))));
             if page.len() < PAGE_SIZE {
@@ -147,8 +152,12 @@ impl Session {
         name: &str,
         record: &Record,
     ) -> Result<(), NodeFailure> {
-        let (key, value) = (self.key(kind, name), Bytea(record.encode(&self.identity.0).into()));
-        let (ttl_ms, revision) = (millis(kind.state_ttl()), record.revision);
+        let key = self.key(kind, name);
+        let value = Bytea(record.encode(&self.identity.0).into());
+        let ttl_ms = millis(kind.state_ttl());
+        let revision = record.revision;
+
+        // Replaces a record only if it is equal, has expired or has an older revision, which is its fourth word.
         let sql = format!(
             "INSERT INTO quorumlock.records AS r VALUES ({key}, {value}, now() + {ttl_ms} * interval '1 ms')
             ON CONFLICT (name) DO UPDATE SET value = excluded.value, expires_at = excluded.expires_at
@@ -156,7 +165,8 @@ impl Session {
                 OR coalesce(substring(encode(r.value, 'escape') FROM '^[^ ]* [^ ]* [^ ]* ([0-9]+)'), '0')::numeric < {revision}
             RETURNING {DURABLE}"
         );
-        self.rows(Call::for_lock(&key, sql)).await?.first().map(drop).ok_or_else(superseded)
+        let written = self.rows(Call::for_lock(&key, sql)).await?;
+        if written.is_empty() { Err(superseded()) } else { Ok(()) }
     }
 
     pub(super) async fn delete_completion(&self, key: &str) -> Result<bool, NodeFailure> {
@@ -174,16 +184,16 @@ impl Session {
             Ok(reply) => reply,
             Err(failure) => return Diagnosis::unreachable(address, &failure),
         };
+
         let offset = |ms: u64| Duration::from_millis(ms.abs_diff(self.pool.clock.unix_ms()));
-        let (hosts, primary) =
-            (&self.pool.connector.hosts, self.pool.connector.primary.load(Ordering::Relaxed));
         let mut diagnosis = Diagnosis {
             address,
-            master: hosts.get(primary).filter(|_| hosts.len() > 1).map(|host| host.address.clone()),
+            master: self.pool.connector.chosen_address(),
             version: Some(server.word(1).to_owned()),
             clock_offset: server.number(0).ok().map(offset),
             ..Diagnosis::default()
         };
+
         if let Err(failure) = self.add_findings(&mut diagnosis).await {
             diagnosis.problems.push(failure.to_string());
         }
@@ -193,13 +203,17 @@ impl Session {
     async fn add_findings(&self, diagnosis: &mut Diagnosis) -> Result<(), NodeFailure> {
         let survey = schema::survey(&self.pool).await?;
         let is_installed = survey.revision.is_some();
-        // A role that cannot read the schema still gets the findings about the server.
-        let version =
+
+        // A role that cannot read the schema still gets the findings about the server, so this error is returned last.
+        let has_settings =
             if is_installed { schema::check_version(&self.pool).await } else { Ok(false) };
-        let trusts_durability = version == Ok(true) && {
+        let trusts_durability = if has_settings == Ok(true) {
             let call = Call::new("SELECT trust_durability FROM quorumlock.settings");
             self.pool.call(call).await?.word(0) == "t"
+        } else {
+            false
         };
+
         for row in self.pool.call(Call::new(include_str!("diagnose.sql"))).await?.rows {
             let findings = if text(&row, 0) == "problem" {
                 &mut diagnosis.problems
@@ -211,7 +225,8 @@ impl Session {
         diagnosis.problems.extend(survey.problem());
         diagnosis.warnings.extend(survey.warning());
         self.add_activity_findings(diagnosis, trusts_durability).await?;
-        version?;
+
+        has_settings?;
         if is_installed { schema::check_privileges(&self.pool).await } else { Ok(()) }
     }
 
@@ -229,6 +244,7 @@ impl Session {
             );
             let rows = self.pool.call(Call::new(sql)).await?.rows;
             diagnosis.warnings.extend(rows.iter().map(|row| text(row, 0).to_owned()));
+
             if self.has_lasting_hidden_transaction().await? {
                 diagnosis.warnings.push(
                     "a transaction of another role stayed open during this check, and slows locks down if it is long: \
@@ -237,6 +253,7 @@ impl Session {
             }
             Ok(())
         };
+
         match checks.await {
             Err(NodeFailure::Unfit { reason }) => {
                 diagnosis

@@ -39,7 +39,7 @@ struct Request {
 }
 
 impl Request {
-    /// Returns the wait, at most.
+    /// Checks that the quarantine may be shortened. Returns the longest time that it will then last.
     async fn check(&self) -> Result<Duration, AdmitError> {
         let survey = schema::survey(&self.pool).await.map_err(|failure| self.failed(&failure))?;
         let unsupported = |reason| Err(AdmitError::Unsupported { reason });
@@ -52,11 +52,14 @@ impl Request {
             }
             Some(Revision::Second | Revision::Current) => {}
         }
+
         let sql = "SELECT has_table_privilege('quorumlock.admission', 'UPDATE')
             AND has_table_privilege('quorumlock.ttls', 'DELETE')";
         if self.value(sql.to_owned()).await? != "t" {
             return unsupported("only the owner of the schema quorumlock can shorten a quarantine");
         }
+
+        // A held lock with a longer TTL disproves the operator's claim.
         let held = self
             .value(format!(
                 "SELECT remaining || ' ' || encode(name, 'hex') FROM (
@@ -71,11 +74,13 @@ impl Request {
             let lock = Some(name.strip_prefix(&self.locks).unwrap_or(&name).to_owned());
             return Err(AdmitError::Held { lock, ttl: duration(ms) });
         }
+
         Ok(self.remaining().await?.min(self.ttl))
     }
 
     async fn apply(self) -> Result<(), AdmitError> {
         self.check().await?;
+
         // The review starts a pending countdown, and holds its lock until the commit.
         // The operator has not ruled out shorter TTLs, so an unused schema counts as a replacement.
         let ms = ttl_ms(self.ttl);
@@ -88,17 +93,15 @@ impl Request {
             END $$"
         ))
         .await?;
+
         sleep(self.remaining().await?.min(self.ttl)).await;
         // A client with a longer TTL has lengthened the quarantine again, or another one has begun.
-        match self.remaining().await? {
-            left if left > Duration::from_secs(1) => {
-                Err(AdmitError::Changed { node: self.pool.name.clone() })
-            }
-            left => {
-                sleep(left).await;
-                Ok(())
-            }
+        let left = self.remaining().await?;
+        if left > Duration::from_secs(1) {
+            return Err(AdmitError::Changed { node: self.pool.name.clone() });
         }
+        sleep(left).await;
+        Ok(())
     }
 
     async fn remaining(&self) -> Result<Duration, AdmitError> {

@@ -78,6 +78,7 @@ impl Backend for PostgresBackend {
             if self.0.inspect_only {
                 return Err(AcquireError::from(INSPECT_ONLY).into());
             }
+
             let resumed =
                 self.0.renewals.while_open(self.0.resume(ticket, owner, left, params).map(Ok));
             let lease = resumed.await??;

@@ -30,8 +30,21 @@ use crate::{
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(60);
 const RELEASE_BACKOFF: Backoff = Backoff { first: RETRY_DELAY, cap: Duration::from_millis(500) };
 
-/// Each claim's lock, `turn` and `undo_until`.
-type ByOwner = BTreeMap<OwnerId, (Bytea, Arc<Notify>, Option<u64>)>;
+type ByOwner = BTreeMap<OwnerId, Entry>;
+
+/// The fields of a [`Claim`] that wake-ups and the shutdown need.
+struct Entry {
+    lock: Bytea,
+    turn: Arc<Notify>,
+    undo_until: Option<u64>,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Urgency {
+    /// Retries also wait for the client's pause.
+    Background,
+    Shutdown,
+}
 
 pub(super) struct Claims {
     pub(super) pool: Arc<Pool>,
@@ -81,8 +94,10 @@ impl Claims {
         owner: OwnerId,
         undo_until: Option<u64>,
     ) -> Claim {
-        let (claims, turn) = (Arc::clone(self), Arc::default());
-        self.by_owner().insert(owner, (lock.clone(), Arc::clone(&turn), undo_until));
+        let claims = Arc::clone(self);
+        let turn = Arc::default();
+        self.by_owner()
+            .insert(owner, Entry { lock: lock.clone(), turn: Arc::clone(&turn), undo_until });
         Claim { claims, lock, owner, turn, undo_until, needs_release: AtomicBool::new(true) }
     }
 
@@ -91,47 +106,46 @@ impl Claims {
         let Ok(start) = u32::from_str_radix(digits, 16) else { return };
         let first = u128::from(start) << 96;
         let owners = OwnerId::of_bits(first)..=OwnerId::of_bits(first | (u128::MAX >> 32));
-        self.by_owner().range(owners).for_each(|(_, (_, turn, _))| turn.notify_one());
+        self.by_owner().range(owners).for_each(|(_, entry)| entry.turn.notify_one());
     }
 
     /// Queues a release immediately. The future retries it until it is confirmed.
-    ///
-    /// Unless `is_urgent`, the retries also wait for the client's pause.
     fn release_with_retries(
         self: &Arc<Self>,
         lock: &Bytea,
         owner: OwnerId,
         undo_until: Option<u64>,
-        is_urgent: bool,
+        urgency: Urgency,
     ) -> impl Future<Output = ()> + use<> {
-        let call = undo_until
-            .map_or_else(|| release_call(lock, owner), |until| undo_call(lock, owner, until));
+        let call = match undo_until {
+            Some(until) => undo_call(lock, owner, until),
+            None => release_call(lock, owner),
+        };
         let this = Arc::clone(self);
         let lock = lock.clone();
         let first = self.pool.submit(call.clone());
+
         async move {
             let mut result = first.await.unwrap_or(Err(NodeFailure::ShutDown));
             for failures in 0..u32::MAX {
-                if result.is_err() {
-                    this.abandoned.record(&lock.to_string(), owner, RELEASE_TIMEOUT);
+                let cause = match result {
+                    Ok(reply) => return this.confirm_release(&lock, owner, &reply, failures),
+                    Err(cause) => cause,
+                };
+                this.abandoned.record(&lock.to_string(), owner, RELEASE_TIMEOUT);
+                if cause == NodeFailure::ShutDown {
+                    return;
                 }
-                match result {
-                    Ok(reply) => {
-                        // The release of an expired lease writes nothing, so it proves no recovery of writes.
-                        if failures > 0 && this.pool.doubted.lock().is_none() {
-                            this.pool.pause.end();
-                        }
-                        this.by_owner().remove(&owner);
-                        return this.wake(reply.word(1));
-                    }
-                    Err(NodeFailure::ShutDown) => return,
-                    // The first retry keeps its position ahead of a retried acquisition of the same lock.
-                    Err(_) if failures == 0 && this.pool.pause.is_brief() => {}
-                    Err(_) => {
-                        sleep(RELEASE_BACKOFF.random_delay(failures, &RandomSource::System)).await;
-                        if !is_urgent {
-                            this.pool.pause.before_retry().await;
-                        }
+                if failures == 0 {
+                    tracing::debug!(node = %this.pool.name, lock = &*lock.0, %cause, "release deferred");
+                }
+
+                // The first retry keeps its position ahead of a retried acquisition of the same lock.
+                let is_immediate = failures == 0 && this.pool.pause.is_brief();
+                if !is_immediate {
+                    sleep(RELEASE_BACKOFF.random_delay(failures, &RandomSource::System)).await;
+                    if urgency == Urgency::Background {
+                        this.pool.pause.before_retry().await;
                     }
                 }
                 result = this.pool.call(call.clone()).await;
@@ -139,11 +153,27 @@ impl Claims {
         }
     }
 
+    /// Stops tracking a released claim, and wakes the next waiter.
+    fn confirm_release(&self, lock: &Bytea, owner: OwnerId, reply: &Reply, failures: u32) {
+        if failures > 0 {
+            tracing::debug!(node = %self.pool.name, lock = &*lock.0, failures, "deferred release confirmed");
+        }
+        // The release of an expired lease writes nothing, so it proves no recovery of writes.
+        if failures > 0 && self.pool.doubted.lock().is_none() {
+            self.pool.pause.end();
+        }
+
+        self.by_owner().remove(&owner);
+        self.wake(reply.word(1));
+    }
+
     pub(super) async fn release_all(self: &Arc<Self>) {
         let releases: FuturesUnordered<_> = self
             .by_owner()
             .iter()
-            .map(|(owner, (lock, _, undo))| self.release_with_retries(lock, *owner, *undo, true))
+            .map(|(owner, entry)| {
+                self.release_with_retries(&entry.lock, *owner, entry.undo_until, Urgency::Shutdown)
+            })
             .collect();
         // With a shared cooperative budget, most polls of a large set would make no progress.
         unconstrained(releases.collect::<()>()).await;
@@ -154,7 +184,7 @@ impl Claim {
     /// Makes a resumed lock an ordinary one, whose release does not revive its ticket.
     pub(super) fn keep(&mut self) {
         self.undo_until = None;
-        self.claims.by_owner().entry(self.owner).and_modify(|(.., undo)| *undo = None);
+        self.claims.by_owner().entry(self.owner).and_modify(|entry| entry.undo_until = None);
     }
 
     /// Records that the server has nothing to release.
@@ -171,16 +201,22 @@ impl Claim {
         Ok(reply)
     }
 
+    /// Releases the claim in the background, unless it is settled or already being released.
     pub(super) fn abandon(&self) {
         if !self.needs_release.swap(false, Ordering::Relaxed) {
             return;
         }
-        let (claims, owner) = (Arc::clone(&self.claims), self.owner);
-        let release = claims.release_with_retries(&self.lock, owner, self.undo_until, false);
+
+        let claims = Arc::clone(&self.claims);
+        let owner = self.owner;
+        let release =
+            claims.release_with_retries(&self.lock, owner, self.undo_until, Urgency::Background);
         claims.pending_releases.fetch_add(1, Ordering::Relaxed);
         self.claims.pool.connector.spawner.spawn(async move {
             if timeout(RELEASE_TIMEOUT, release).await.is_err() {
-                claims.by_owner().remove(&owner);
+                let entry = claims.by_owner().remove(&owner);
+                let lock = entry.as_ref().map(|entry| &*entry.lock.0);
+                tracing::debug!(node = %claims.pool.name, lock, "deferred release timed out");
             }
             claims.pending_releases.fetch_sub(1, Ordering::Relaxed);
         });

@@ -62,7 +62,9 @@ impl Connection {
         parts.insert(1, label);
         let query = parts.join(";");
         let response = self.exchange(&query, notify).await?;
-        let (mut results, mut rows) = (Vec::new(), Vec::new());
+
+        let mut results = Vec::new();
+        let mut rows = Vec::new();
         for message in response {
             if let SimpleQueryMessage::Row(row) = message {
                 rows.push(row);
@@ -86,6 +88,7 @@ impl Connection {
         while let Some(message) = self.messages.next().now_or_never() {
             check_message(message, &notify)?;
         }
+
         let mut response = pin!(self.client.simple_query(query).map_err(|error| classify(&error)));
         poll_fn(|context| {
             let mut is_io_pending = false;

@@ -50,7 +50,30 @@ impl Connector {
     }
 
     pub(super) async fn open(&self) -> Result<Connection, NodeFailure> {
-        timeout(self.timeout, self.find_primary()).await.map_err(|_| self.timed_out())?
+        let opened = timeout(self.timeout, self.find_primary())
+            .await
+            .unwrap_or_else(|_| Err(self.timed_out()));
+        match &opened {
+            Ok(_) => tracing::trace!(node = %self.name(), "connected"),
+            Err(cause) => tracing::debug!(node = %self.name(), %cause, "cannot connect"),
+        }
+        opened
+    }
+
+    /// The address of the host that accepted the latest connection, if the URL has several.
+    pub(super) fn chosen_address(&self) -> Option<String> {
+        if self.hosts.len() == 1 {
+            return None;
+        }
+        let host = self.hosts.get(self.primary.load(Ordering::Relaxed))?;
+        Some(host.address.clone())
+    }
+
+    fn set_primary(&self, index: usize) {
+        if self.primary.swap(index, Ordering::Relaxed) != index {
+            let host = self.hosts.get(index).map(|host| &*host.address);
+            tracing::debug!(node = %self.name(), host, "switched to another host");
+        }
     }
 
     fn timed_out(&self) -> NodeFailure {
@@ -62,57 +85,55 @@ impl Connector {
         }
     }
 
+    /// Tries the hosts in order, starting with the latest primary. An attempt continues while later hosts are tried.
     async fn find_primary(&self) -> Result<Connection, NodeFailure> {
         let first = self.primary.load(Ordering::Relaxed);
         let mut untried = self.hosts.iter().enumerate().cycle().skip(first).take(self.hosts.len());
         let mut attempts = FuturesUnordered::new();
         let mut failures = Vec::new();
         let mut read_only = None;
-        let mut remaining = self.hosts.len();
+
         loop {
-            let is_last_round = remaining == 0;
-            remaining = remaining.saturating_sub(1);
-            if let Some((index, host)) = untried.next() {
+            let next = untried.next();
+            if let Some((index, host)) = next {
                 attempts.push(async move { (index, host, self.open_host(host).await) });
             }
-            match timeout(NEXT_HOST_DELAY, attempts.next()).await {
+
+            let (index, host, result) = match timeout(NEXT_HOST_DELAY, attempts.next()).await {
+                Ok(Some(finished)) => finished,
+                // Every attempt has finished.
+                Ok(None) => break,
+                // Only unresponsive hosts remain, and there is a fallback.
+                Err(_) if next.is_none() && read_only.is_some() => break,
+                Err(_) => continue,
+            };
+            match result {
                 // A former primary may have been made read-only, so a writable host takes precedence.
-                Ok(Some((index, _, Ok(Opened { connection, is_read_only: true })))) => {
+                Ok(Opened { connection, is_read_only: true }) => {
                     read_only.get_or_insert((index, connection));
                 }
-                Ok(Some((index, _, Ok(Opened { connection, .. })))) => {
-                    self.primary.store(index, Ordering::Relaxed);
+                Ok(Opened { connection, is_read_only: false }) => {
+                    self.set_primary(index);
                     return Ok(connection);
                 }
-                Ok(Some((_, _, Err(failure)))) if self.hosts.len() == 1 => return Err(failure),
-                Ok(Some((index, host, Err(failure)))) => failures.push((index, host, failure)),
-                Ok(None) => break,
-                Err(_) if is_last_round && read_only.is_some() => break,
-                Err(_) => {}
+                Err(failure) if self.hosts.len() == 1 => return Err(failure),
+                Err(failure) => failures.push(HostFailure { index, host, failure }),
             }
         }
-        if let Some((index, connection)) = read_only {
-            self.primary.store(index, Ordering::Relaxed);
-            return Ok(connection);
-        }
-        failures.sort_by_key(|(index, ..)| *index);
-        let causes: Vec<String> = failures
-            .iter()
-            .map(|(_, host, failure)| format!("{} ({failure})", host.address))
-            .collect();
-        let is_unfit =
-            failures.iter().any(|(.., failure)| matches!(failure, NodeFailure::Unfit { .. }));
-        Err(connect_failure(causes.join(", "), is_unfit))
+
+        let Some((index, connection)) = read_only else { return Err(combine(failures)) };
+        self.set_primary(index);
+        Ok(connection)
     }
 
     async fn open_host(&self, host: &Host) -> Result<Opened, NodeFailure> {
         let mut config = host.config.clone();
         config.ssl_mode(if host.is_socket() { SslMode::Disable } else { self.tls.mode });
         if let Some(callback) = &self.callback {
-            let fetched =
-                self.fetch(Arc::clone(callback), host.address.clone()).await.map_err(|cause| {
-                    connect_failure(format!("the credentials callback {cause}"), false)
-                })?;
+            let fetched = self.fetch(Arc::clone(callback), host.address.clone()).await;
+            let fetched = fetched.map_err(|cause| NodeFailure::Unreachable {
+                cause: format!("the credentials callback {cause}"),
+            })?;
             config.password(fetched.password);
             if let Some(username) = fetched.username {
                 config.user(username);
@@ -123,16 +144,17 @@ impl Connector {
             Some((name, port)) => {
                 let connect = |addresses| self.open_any(at_each(&config, addresses));
                 let opened = dial(&self.resolver, name, port, connect).await;
-                opened.map_err(|cause| connect_failure(cause, false))?
+                opened.map_err(|cause| NodeFailure::Unreachable { cause })?
             }
             None => self.open_any(vec![config.clone()]).await,
         };
+
         opened.map_err(|mut refusals| match refusals.pop() {
             Some(refusal) => connect_failure(
                 negotiation::hide_password(refusal.cause, &config),
                 refusal.is_misconfigured,
             ),
-            None => connect_failure("the host name has no address".to_owned(), false),
+            None => NodeFailure::Unreachable { cause: "the host name has no address".to_owned() },
         })
     }
 
@@ -155,6 +177,7 @@ impl Connector {
             let call = async { sender.send(callback(address).await).ok() };
             timeout(limit.saturating_mul(2).max(CALLBACK_LIMIT), call).await.ok();
         });
+
         timeout(limit, receiver)
             .await
             .map_err(|_| format!("did not finish within {limit:?}, half of connect_timeout"))?
@@ -185,4 +208,23 @@ fn name_to_resolve(host: &Host) -> Option<(&str, u16)> {
 
 fn connect_failure(cause: String, is_unfit: bool) -> NodeFailure {
     if is_unfit { NodeFailure::Unfit { reason: cause } } else { NodeFailure::Unreachable { cause } }
+}
+
+struct HostFailure<'a> {
+    /// The host's position in the URL.
+    index: usize,
+    host: &'a Host,
+    failure: NodeFailure,
+}
+
+/// Lists the failures in the order of the URL. The result is `Unfit` if any of them is.
+fn combine(mut failures: Vec<HostFailure<'_>>) -> NodeFailure {
+    failures.sort_by_key(|failed| failed.index);
+    let causes: Vec<String> = failures
+        .iter()
+        .map(|failed| format!("{} ({})", failed.host.address, failed.failure))
+        .collect();
+    let is_unfit =
+        failures.iter().any(|failed| matches!(failed.failure, NodeFailure::Unfit { .. }));
+    connect_failure(causes.join(", "), is_unfit)
 }

@@ -76,6 +76,14 @@ impl HeldLock {
     }
 }
 
+impl Drop for HeldLock {
+    fn drop(&mut self) {
+        if let Some(cause) = self.loss().reason() {
+            tracing::debug!(node = %self.session.pool.name, lock = &*self.name, ?cause, "lock was lost");
+        }
+    }
+}
+
 impl Expiring for HeldLock {
     fn remaining(&self) -> Duration {
         self.lease.remaining()
@@ -104,6 +112,7 @@ impl interface::Lease for HeldLock {
             if self.lease.expire() {
                 return Err(ExtendError::Lost { nodes: None });
             }
+
             let cap = request_timeout(&params);
             let after = self.remaining().min(cap);
             let reply = match timeout(after, self.lease.request_extension(params.ttl, cap)).await {
@@ -113,6 +122,9 @@ impl interface::Lease for HeldLock {
                 Ok(Err(failure)) => Err(failure),
                 Err(_) => Err(NodeFailure::Timeout { after }),
             };
+            if let Err(cause) = &reply {
+                tracing::debug!(node = %self.session.pool.name, lock = &*self.name, %cause, "extension failed");
+            }
             outcome::extension(&self.lease, params, reply, |outcome| self.report(outcome))
         })
     }
@@ -120,15 +132,16 @@ impl interface::Lease for HeldLock {
     fn release(&self) -> Pending<'_, (), ReleaseError> {
         Box::pin(async move {
             let was_valid = self.lease.end();
-            let outcome =
-                self.lease.claim.release(request_timeout(&self.lease.params)).await.map(|reply| {
-                    // An earlier copy of the call may have released the row.
-                    if reply.word(0) == "released" || reply.is_repeated {
-                        Answer::Done
-                    } else {
-                        Answer::Missing
-                    }
-                });
+            let outcome = match self.lease.claim.release(request_timeout(&self.lease.params)).await
+            {
+                // An earlier copy of the call may have released the row.
+                Ok(reply) if reply.word(0) == "released" || reply.is_repeated => Ok(Answer::Done),
+                Ok(_) => Ok(Answer::Missing),
+                Err(cause) => {
+                    tracing::debug!(node = %self.session.pool.name, lock = &*self.name, %cause, "release failed");
+                    Err(cause)
+                }
+            };
             outcome::release(&self.lease, was_valid, outcome, |outcome| self.report(outcome))
         })
     }
@@ -157,7 +170,9 @@ impl interface::Lease for HeldLock {
             let (value, Some(ttl)) = record.encode(self.session.identity.0.to_string()) else {
                 return Ok(());
             };
-            let (key, value) = (self.session.key(record.kind(), key), Bytea(value.into()));
+
+            let key = self.session.key(record.kind(), key);
+            let value = Bytea(value.into());
             let is_completion = record.kind() == RecordKind::Completion;
             let arguments = format!("{key}, {value}, {}, {is_completion}", ttl_ms(ttl));
             self.call_as_holder("write_record", &arguments).await.map(drop)

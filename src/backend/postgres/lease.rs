@@ -38,6 +38,10 @@ impl Lease {
         &self.claim.claims.pool
     }
 
+    fn key(&self) -> &str {
+        &self.claim.lock.0
+    }
+
     /// Builds a call to a function whose first three arguments identify the lease.
     pub(super) fn call(&self, function: &'static str, arguments: &str) -> Call {
         let Self { claim: Claim { lock, owner, .. }, token, .. } = self;
@@ -62,11 +66,21 @@ impl Lease {
             let limit = self.remaining().div_f64(2.0).clamp(MIN_RENEWAL_TIMEOUT, cap);
             let call = self.call("extend", &ttl_ms(ttl).to_string()).reserved().timeout(limit);
             let reply = self.pool().call(call).await?;
+
             match reply.word(0) {
                 "extended" => return Ok(Extension::Confirmed(reply.sent)),
-                "lost" => return Ok(Extension::Lost),
+                "lost" => {
+                    tracing::debug!(node = %self.pool().name, lock = self.key(), "lease is gone from the server");
+                    return Ok(Extension::Lost);
+                }
                 "too_long" => return Ok(Extension::Invalid(ttl_too_long(ttl, reply.number(1)?))),
-                "busy" => sleep(delay).await,
+                "busy" => {
+                    let is_first_retry = delay == ROW_LOCKED_DELAY;
+                    if is_first_retry {
+                        tracing::debug!(node = %self.pool().name, lock = self.key(), "renewal waits for a locked row");
+                    }
+                    sleep(delay).await;
+                }
                 _ => return Err(reply.unexpected()),
             }
             delay = delay.saturating_mul(2).min(RETRY_DELAY);
@@ -92,7 +106,7 @@ impl Renewable for Lease {
                 Ok(Extension::Invalid(error)) => error.to_string(),
                 Err(transient) => transient.to_string(),
             };
-            tracing::debug!(key = &*self.claim.lock.0, cause, "renewal failed");
+            tracing::debug!(node = %self.pool().name, lock = self.key(), %cause, "renewal failed");
             Err(())
         };
         self.timer.await_renewal(request).await;

@@ -43,7 +43,10 @@ impl Listener {
         let mut failures = 0_u32;
         loop {
             let Err(error) = self.listen(&claims).await;
-            if self.is_connected.swap(false, Ordering::Relaxed) || failures == 0 {
+
+            // Warns once per outage.
+            let was_connected = self.is_connected.swap(false, Ordering::Relaxed);
+            if was_connected || failures == 0 {
                 failures = 0;
                 tracing::warn!(node = %self.connector.name(), %error, "LISTEN failed; waiters will fall back to polling");
             }
@@ -52,6 +55,7 @@ impl Listener {
         }
     }
 
+    /// Connects, and wakes the notified waiters until the connection fails.
     async fn listen(&self, claims: &Claims) -> Result<Infallible, NodeFailure> {
         let mut direct = self.connector.open().await?;
         let sql = format!("LISTEN quorumlock_{}", self.channel);
@@ -62,12 +66,14 @@ impl Listener {
             let results = timeout(REQUEST_TIMEOUT, ping)
                 .await
                 .map_err(|_| NodeFailure::Timeout { after: REQUEST_TIMEOUT })??;
+
             // A former primary that was only made read-only still accepts LISTEN.
             if results.iter().flatten().any(|row| row.get(0) == Some("on")) {
                 return Err(NodeFailure::Unreachable {
                     cause: "the server is read-only".to_owned(),
                 });
             }
+
             self.is_connected.store(true, Ordering::Relaxed);
             while let Ok(payload) = timeout(PING_INTERVAL, direct.notification()).await {
                 let closed = || NodeFailure::Unreachable { cause: "connection closed".to_owned() };

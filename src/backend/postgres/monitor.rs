@@ -57,9 +57,12 @@ pub(super) struct Monitor {
 
 impl Monitor {
     pub(super) async fn run(mut self) {
-        let (mut state, mut has_failed) = (NodeState::Connecting, false);
+        let mut state = NodeState::Connecting;
+        let mut has_failed = false;
         loop {
-            let (pool, can_renew) = (Arc::clone(&self.pool), !self.inspect_only);
+            // A renewal that waits for a standby blocks the probe, so another connection checks for that.
+            let pool = Arc::clone(&self.pool);
+            let can_renew = !self.inspect_only;
             let result = tokio::select! {
                 biased;
                 result = self.probe(&state) => result,
@@ -67,6 +70,7 @@ impl Monitor {
                     Err(NodeFailure::NotAdmitted { why })
                 }
             };
+
             let has_recovered = has_failed && result.is_ok();
             has_failed = result.is_err();
             state = match result {
@@ -80,17 +84,21 @@ impl Monitor {
             if has_recovered {
                 self.pool.pause.end();
             }
-            let (pause, idle) = probe_intervals(&state);
-            let rested = sleep(pause);
+
+            // The minimum interval overlaps with the client's pause. Only the idle time ends early on a suspicion.
+            let (minimum, idle) = probe_intervals(&state);
+            let minimum_elapsed = sleep(minimum);
             if has_failed {
                 self.pool.pause.before_probe().await;
             }
-            rested.await;
+            minimum_elapsed.await;
             timeout(idle, self.pool.suspected.notified()).await.ok();
         }
     }
 
+    /// Reads the server's clock and quarantine. Outside a quarantine, also checks that writes can commit.
     async fn probe(&mut self, previous: &NodeState) -> Result<NodeState, NodeFailure> {
+        // The revision is taken, so that the schema is checked again if the query below fails.
         let is_upgrade_due = self.next_upgrade <= Instant::now();
         let known =
             self.revision.take().filter(|known| *known == Revision::Current || !is_upgrade_due);
@@ -101,16 +109,21 @@ impl Monitor {
                 ControlFlow::Break(state) => return Ok(state),
             },
         };
+
+        // The reply is `<Unix ms> <remaining ms> <cause> <longest TTL in ms>`.
         let probe = self.expectation.probe(revision, !self.inspect_only);
         let call = Call::new(format!("SELECT {UNIX_MS} || ' ' || {probe}"));
         let reply = self.pool.call(call.reserved().timeout(PROBE_TIMEOUT)).await?;
-        let millis = |index| reply.number(index).map(Duration::from_millis);
-        let (left, longest) = (millis(1)?, millis(3)?);
+        let left = Duration::from_millis(reply.number(1)?);
+        let longest = Duration::from_millis(reply.number(3)?);
+
         let received = self.pool.clock.now();
         if self.server_clock.borrow().is_none() || received.since(reply.sent) < TOLERANCE {
             self.server_clock.send_replace(Some((reply.number(0)?, received)));
         }
-        (self.revision, self.expectation) = (Some(revision), self.expectation.after(left, longest));
+        self.revision = Some(revision);
+        self.expectation = self.expectation.after(left, longest);
+
         if left.is_zero() {
             replication::check(&self.pool).await?;
             self.check_writes().await?;
@@ -130,6 +143,7 @@ impl Monitor {
             "SELECT quorumlock.acquire({claim}, '', 1, false, NULL), quorumlock.release({claim}),
                 set_config('synchronous_commit', 'off', true)"
         );
+
         match self.pool.call(Call::new(sql).beside(&doubted)).await {
             Err(NodeFailure::Rejected { message: why } | NodeFailure::Unfit { reason: why }) => {
                 return Err(NodeFailure::NotAdmitted { why });
@@ -144,19 +158,22 @@ impl Monitor {
     async fn prepare_schema(&mut self) -> Result<ControlFlow<NodeState, Revision>, NodeFailure> {
         let pool = &*self.pool;
         let survey = schema::survey(pool).await?;
-        match (survey.revision, survey.problem()) {
-            (Some(_), _) => {}
-            (None, Some(why)) if self.inspect_only => {
-                return Ok(ControlFlow::Break(NodeState::Unwritable { why }));
+        if survey.revision.is_none() {
+            match survey.problem() {
+                Some(why) if self.inspect_only => {
+                    return Ok(ControlFlow::Break(NodeState::Unwritable { why }));
+                }
+                Some(reason) => return Err(NodeFailure::Unfit { reason }),
+                None if self.inspect_only => return Ok(ControlFlow::Break(NodeState::Voting)),
+                None => schema::install(pool).await?,
             }
-            (None, Some(reason)) => return Err(NodeFailure::Unfit { reason }),
-            (None, None) if self.inspect_only => return Ok(ControlFlow::Break(NodeState::Voting)),
-            (None, None) => schema::install(pool).await?,
         }
+
         let has_settings = schema::check_version(pool).await?;
         if !self.inspect_only {
             schema::check_privileges(pool).await?;
         }
+
         let mut revision = survey.revision;
         self.next_upgrade = due_after(UPGRADE_INTERVAL);
         if survey.can_upgrade() && !self.inspect_only {
@@ -165,6 +182,7 @@ impl Monitor {
             }
             revision = None;
         }
+
         // Another client, possibly of an earlier release, may have installed or upgraded it.
         let revision = match revision {
             Some(revision) => revision,
@@ -182,7 +200,7 @@ pub(super) async fn sweep(pool: Arc<Pool>, mut node: StatusReceiver) {
         match pool.call(Call::new("SELECT quorumlock.sweep()")).await {
             Ok(reply) if reply.word(0) == "t" => continue,
             Ok(_) => {}
-            Err(error) => tracing::debug!(%error, "cannot delete expired rows"),
+            Err(error) => tracing::debug!(node = %pool.name, %error, "cannot delete expired rows"),
         }
         sleep(SWEEP_INTERVAL).await;
     }

@@ -11,13 +11,13 @@ use std::{
 
 use futures::{StreamExt, stream};
 use tokio_postgres::{
-    Config, Error, SimpleQueryMessage, Socket,
+    Client, Config, Error, SimpleQueryMessage, Socket,
     config::{SslMode, TargetSessionAttrs},
     tls::{MakeTlsConnect, TlsConnect},
 };
 
 use super::{
-    connection::{Connection, describe},
+    connection::{Connection, describe, text},
     libpq::tls::Tls,
 };
 
@@ -42,6 +42,7 @@ pub(super) async fn open(
     if !accepts_read_only {
         config.target_session_attrs(TargetSessionAttrs::ReadWrite);
     }
+
     let has_started = Arc::new(AtomicBool::new(false));
     let handshake =
         || Observed { inner: tls.clone().handshake, has_started: Arc::clone(&has_started) };
@@ -59,28 +60,35 @@ pub(super) async fn open(
         }
         Err(error) => return Err(refusal(&error)),
     };
-    let mut is_read_only = false;
-    if accepts_read_only {
-        let query = "SELECT pg_is_in_recovery(), current_setting('transaction_read_only')::bool";
-        let unavailable =
-            |cause: &str| Refusal { cause: cause.to_owned(), is_misconfigured: false };
-        let response = tokio::select! {
-            biased;
-            response = client.simple_query(query) => response.map_err(|error| refusal(&error))?,
-            _ = &mut connection => return Err(unavailable("connection closed")),
-        };
-        let is_false = |column: usize| {
-            response.iter().any(|message| {
-                matches!(message, SimpleQueryMessage::Row(row) if matches!(row.try_get(column), Ok(Some("f"))))
-            })
-        };
-        if !is_false(0) {
-            return Err(unavailable("database is a standby, and does not allow writes"));
-        }
-        is_read_only = !is_false(1);
-    }
+
+    let is_read_only =
+        if accepts_read_only { check_read_only(&client, &mut connection).await? } else { false };
     let messages = stream::poll_fn(move |cx| connection.poll_message(cx)).boxed();
     Ok(Opened { connection: Connection { client, messages }, is_read_only })
+}
+
+/// Returns whether the session is read-only. Fails on a standby. Polling `connection` performs the client's I/O.
+async fn check_read_only(client: &Client, connection: impl Future) -> Result<bool, Refusal> {
+    let query = "SELECT pg_is_in_recovery(), current_setting('transaction_read_only')::bool";
+    let unavailable = |cause: &str| Refusal { cause: cause.to_owned(), is_misconfigured: false };
+    let response = tokio::select! {
+        biased;
+        response = client.simple_query(query) => response.map_err(|error| refusal(&error))?,
+        _ = connection => return Err(unavailable("connection closed")),
+    };
+
+    let is_in_recovery = !is_false(&response, 0);
+    let is_read_only = !is_false(&response, 1);
+    if is_in_recovery {
+        return Err(unavailable("database is a standby, and does not allow writes"));
+    }
+    Ok(is_read_only)
+}
+
+fn is_false(response: &[SimpleQueryMessage], column: usize) -> bool {
+    response
+        .iter()
+        .any(|message| matches!(message, SimpleQueryMessage::Row(row) if text(row, column) == "f"))
 }
 
 /// Whether the handshake or the authentication may have failed, in a mode that permits plaintext.
@@ -111,17 +119,19 @@ fn refusal(error: &Error) -> Refusal {
 
 fn is_misconfigured(error: &Error) -> bool {
     if let Some(error) = error.as_db_error() {
+        // Invalid authorization, an unknown database, or an access rule violation.
+        let has_known_class = matches!(error.code().code().get(..2), Some("28" | "3D" | "42"));
         // PgBouncer uses one code for all errors.
-        return matches!(error.code().code().get(..2), Some("28" | "3D" | "42"))
-            || ["authentication failed", "no such"]
-                .iter()
-                .any(|text| error.message().contains(text));
+        let message = error.message();
+        return has_known_class
+            || message.contains("authentication failed")
+            || message.contains("no such");
     }
-    error.source().is_some_and(|source| {
-        source
-            .downcast_ref::<io::Error>()
-            .is_none_or(|error| error.kind() == io::ErrorKind::InvalidData)
-    })
+
+    let Some(source) = error.source() else { return false };
+    source
+        .downcast_ref::<io::Error>()
+        .is_none_or(|error| error.kind() == io::ErrorKind::InvalidData)
 }
 
 /// Records whether the server agreed to TLS, which tokio-postgres does not report.

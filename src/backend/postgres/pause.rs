@@ -57,7 +57,10 @@ impl Pause {
 
     /// Lets all waiting calls proceed.
     pub(super) fn end(&self) {
-        self.since.send_if_modified(|since| since.take().is_some());
+        let has_ended = self.since.send_if_modified(|since| since.take().is_some());
+        if has_ended {
+            tracing::debug!("server recovered; retries no longer pause");
+        }
     }
 
     pub(super) fn is_brief(&self) -> bool {
@@ -69,8 +72,11 @@ impl Pause {
     }
 
     async fn wait(&self, cap: Duration) {
-        let mean = mean_pause(self.outage(), cap);
-        sleep(Backoff { first: mean, cap }.random_delay(1, &RandomSource::System)).await;
+        let outage = self.outage();
+        let delay =
+            Backoff { first: mean_pause(outage, cap), cap }.random_delay(1, &RandomSource::System);
+        tracing::debug!(?outage, ?delay, "pausing before a retry");
+        sleep(delay).await;
     }
 
     /// Records a failure, and runs `delay` unless the outage ends first.

@@ -36,6 +36,7 @@ impl Session {
         read_in_batches(names, BATCH_SIZE, read).await
     }
 
+    /// Returns `None` if the statement fails. Otherwise each entry is `Some`, and contains the record if it exists.
     async fn read_records(&self, keys: &[Bytea]) -> Option<Vec<Option<Option<Record>>>> {
         let literals: Vec<_> = keys.iter().map(Bytea::to_string).collect();
         let sql = format!(
@@ -43,10 +44,12 @@ impl Session {
             JOIN quorumlock.records USING (name) WHERE expires_at > now()",
             literals.join(",")
         );
+
         let mut records = vec![Some(None); keys.len()];
         for row in self.rows(Call::new(sql)).await.ok()? {
             let record = Record::parse(&from_hex(text(&row, 1)), Duration::MAX);
-            *records.get_mut(text(&row, 0).parse::<usize>().ok()?)? = Some(Some(record));
+            let index: usize = text(&row, 0).parse().ok()?;
+            *records.get_mut(index)? = Some(Some(record));
         }
         Some(records)
     }

@@ -68,6 +68,7 @@ pub(super) fn state(previous: &NodeState, left: Duration, cause: &str) -> NodeSt
     if left.is_zero() {
         return NodeState::Voting;
     }
+
     let end = due_after(left);
     let is_near = |until: Instant| until.max(end).duration_since(until.min(end)) < NOISE;
     if matches!(previous, NodeState::Quarantined { until: Some(until), .. } if is_near(*until)) {

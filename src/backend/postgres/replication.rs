@@ -6,6 +6,7 @@
 use std::{convert::identity, time::Duration};
 
 use tokio::time::sleep;
+use tokio_postgres::SimpleQueryRow;
 
 use super::{
     abandoned::IS_LABELLED,
@@ -50,7 +51,10 @@ struct Requirement {
 /// Fails with `NotAdmitted` if commits are known to wait for a standby.
 pub(super) async fn check(pool: &Pool) -> Result<(), NodeFailure> {
     match Replication::read(pool).await {
-        Ok(state) => state.obstacle().map_or(Ok(()), |why| Err(NodeFailure::NotAdmitted { why })),
+        Ok(state) => match state.obstacle() {
+            Some(why) => Err(NodeFailure::NotAdmitted { why }),
+            None => Ok(()),
+        },
         // Locks do not depend on access to the statistics views.
         Err(NodeFailure::Unfit { .. } | NodeFailure::Rejected { .. }) => Ok(()),
         Err(failure) => Err(failure),
@@ -85,9 +89,11 @@ impl Replication {
         Self::read_with(pool, Call::reserved).await
     }
 
+    /// `route` selects the connection.
     async fn read_with(pool: &Pool, route: fn(Call) -> Call) -> Result<Self, NodeFailure> {
         let limit = pool.connector.node_timeout.max(REQUEST_TIMEOUT);
         let stall_ms = millis(limit.saturating_sub(STALL_MARGIN));
+
         // The start of a query bounds its wait closely only if the query itself is short.
         // A hidden `state` is NULL. Only logical replication connects to a database.
         let sql = format!(
@@ -101,19 +107,12 @@ impl Replication {
             FROM current_setting('synchronous_standby_names') names LEFT JOIN pg_stat_replication r ON true"
         );
         let rows = pool.call(route(Call::new(sql))).await?.rows;
+
+        // Every row repeats the setting and whether a commit is stalled, followed by one client.
         let first = |column| rows.first().map_or("", |row| text(row, column));
-        let clients = rows.iter().filter(|row| !text(row, 2).is_empty()).map(|row| {
-            let name = text(row, 3);
-            let is_backup = BACKUPS.contains(&name);
-            Client {
-                name: name.to_owned(),
-                can_confirm: text(row, 4) == "t" && !is_backup,
-                is_standby: text(row, 5) == "t" && !is_backup && !ARCHIVERS.contains(&name),
-            }
-        });
         Ok(Self {
             required: Requirement::parse(&from_hex(first(0))),
-            clients: clients.collect(),
+            clients: rows.iter().filter_map(Client::parse).collect(),
             is_stalled: first(1) == "t" || has_terminated(pool),
         })
     }
@@ -145,6 +144,7 @@ impl Replication {
     pub(super) fn add_findings(&self, diagnosis: &mut Diagnosis, trusts_durability: bool) {
         diagnosis.problems.extend(self.obstacle());
         diagnosis.warnings.extend(self.shortage());
+
         let (listed, unlisted): (Vec<&Client>, Vec<&Client>) = self
             .clients
             .iter()
@@ -153,6 +153,7 @@ impl Replication {
         if !trusts_durability || unlisted.is_empty() {
             return;
         }
+
         let names: Vec<&str> = unlisted.iter().map(|client| &*client.name).collect();
         let finding =
             format!("trust_durability is set, but replication to {names:?} is asynchronous");
@@ -164,26 +165,58 @@ impl Replication {
     }
 }
 
+impl Client {
+    /// Returns `None` for the only row of a server without replication clients.
+    fn parse(row: &SimpleQueryRow) -> Option<Self> {
+        let pid = text(row, 2);
+        if pid.is_empty() {
+            return None;
+        }
+
+        let name = text(row, 3);
+        let is_backup = BACKUPS.contains(&name);
+        Some(Self {
+            name: name.to_owned(),
+            can_confirm: text(row, 4) == "t" && !is_backup,
+            is_standby: text(row, 5) == "t" && !is_backup && !ARCHIVERS.contains(&name),
+        })
+    }
+}
+
 impl Requirement {
     /// Parses `a, b` or `[FIRST | ANY] 2 (a, "b")`. The server has validated the syntax.
     fn parse(setting: &str) -> Self {
-        let (mut count, mut names, mut word) = (None, Vec::<String>::new(), String::new());
-        let (mut is_quoted, mut previous) = (false, ' ');
+        let mut count = None;
+        let mut names = Vec::<String>::new();
+        let mut word = String::new();
+        let mut is_quoted = false;
+        let mut previous = ' ';
+
+        // The appended space ends the last word.
         for next in setting.chars().chain([' ']) {
+            let is_separator = next.is_ascii_whitespace() || "(),".contains(next);
             if next == '"' {
                 is_quoted = !is_quoted;
                 // A doubled quote is a literal one.
-                word.extend((is_quoted && previous == '"').then_some('"'));
-            } else if is_quoted || !(next.is_ascii_whitespace() || "(),".contains(next)) {
+                if is_quoted && previous == '"' {
+                    word.push('"');
+                }
+            } else if is_quoted || !is_separator {
                 word.push(next);
             } else {
-                names.extend((!word.is_empty()).then(|| std::mem::take(&mut word)));
+                if !word.is_empty() {
+                    names.push(std::mem::take(&mut word));
+                }
                 if next == '(' {
-                    count = names.drain(..).next_back().and_then(|number| number.parse().ok());
+                    // The words so far were not names, but the method and the count.
+                    count = names.last().and_then(|number| number.parse().ok());
+                    names.clear();
                 }
             }
             previous = next;
         }
+
+        // A plain list requires one of its standbys.
         Self { count: count.unwrap_or(usize::from(!names.is_empty())), names }
     }
 

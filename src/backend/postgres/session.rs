@@ -66,6 +66,7 @@ impl Session {
         let Environment { spawner, clock, identity, .. } = environment;
         let pool = Arc::new(Pool::start(connector, *clock));
         let claims = Arc::new(Claims::new(Arc::clone(&pool)));
+
         let (status, node) = StatusSender::new(
             pool.name.clone(),
             Arc::clone(&pool.in_flight),
@@ -82,14 +83,16 @@ impl Session {
             revision: None,
             next_upgrade: Instant::now(),
         };
+
         let listener = direct.map(Listener::new).map(Arc::new);
         let mut tasks = vec![spawner.spawn(monitor.run())];
         if !inspect_only {
             tasks.push(spawner.spawn(monitor::sweep(Arc::clone(&pool), node.clone())));
-            tasks.extend(
-                listener.clone().map(|listener| spawner.spawn(listener.run(Arc::clone(&claims)))),
-            );
+            if let Some(listener) = &listener {
+                tasks.push(spawner.spawn(Arc::clone(listener).run(Arc::clone(&claims))));
+            }
         }
+
         Self {
             pool,
             claims,
@@ -145,10 +148,11 @@ impl Session {
                 this.tasks.iter().for_each(AbortOnDropHandle::abort);
             });
         });
+
         wait_for_shutdown(slice::from_ref(&self.node)).await;
         let pending = self.claims.count();
-        Drained {
-            unanswered: Vec::from_iter((pending > 0).then(|| (self.pool.name.clone(), pending))),
-        }
+        let unanswered =
+            if pending > 0 { vec![(self.pool.name.clone(), pending)] } else { Vec::new() };
+        Drained { unanswered }
     }
 }

@@ -12,13 +12,9 @@ use super::{
     session::Session,
 };
 use crate::{
-    backend::{
-        interface::RecordKind,
-        leased::{health::failed_attempt, timer::LeaseTimer},
-        loss::Expiring,
-    },
+    backend::{interface::RecordKind, leased::timer::LeaseTimer, loss::Expiring},
     types::{
-        AcquireError, Answer, DetachError, LockParams, NodeFailure, OptionsError, Origin, OwnerId,
+        AcquireError, DetachError, LockParams, NodeFailure, OptionsError, Origin, OwnerId,
         ResumeError, Ticket, TicketId, millis, ticket::fingerprint,
     },
 };
@@ -29,29 +25,30 @@ const NEEDS_UPGRADE: OptionsError = OptionsError::Unsupported {
 };
 
 impl Session {
+    /// Ends the lease, and transfers its row to a new ticket's owner ID.
     pub(super) async fn detach(
         &self,
         lease: &Lease,
         name: &str,
         keep_for: Duration,
     ) -> Result<Ticket, DetachError> {
-        let (id, after) = (TicketId::new(OwnerId::random()), lease.remaining());
+        let id = TicketId::new(OwnerId::random());
+        let after = lease.remaining();
         if !lease.end() {
             return Err(DetachError::Lost);
         }
+
         // Dropping this claim releases the detached lock.
         let detached = self.claims.begin_claim_as(lease.claim.lock.clone(), id.owner(), None);
         let call = lease.call("detach", &format!("'{}', {}", id.owner(), ttl_ms(keep_for)));
         let reply = timeout(after, self.pool.call(call))
             .await
             .unwrap_or(Err(NodeFailure::Timeout { after }));
+
         let unconfirmed = |failure| DetachError::Unconfirmed(self.pool.report(Err(failure)));
         let reply = match reply {
             Err(failure) if self.lacks_tickets(&failure).await => return Err(NEEDS_UPGRADE.into()),
             reply => reply.map_err(unconfirmed)?,
-        };
-        let number = |index: usize| {
-            u64::from_str_radix(reply.word(index), 16).map_err(|_| unconfirmed(reply.unexpected()))
         };
         match reply.word(0) {
             "detached" if self.renewals.check_open().is_ok() => {}
@@ -62,10 +59,18 @@ impl Session {
             }
             _ => return Err(DetachError::Lost),
         }
+
+        let hex_word = |index: usize| {
+            u64::from_str_radix(reply.word(index), 16).map_err(|_| unconfirmed(reply.unexpected()))
+        };
+        let database = hex_word(1)?;
+        let generation = hex_word(2)?;
         let origin = Origin {
             deployment: self.deployment(),
-            generations: vec![Some(number(1)?), Some(number(2)?)],
+            generations: vec![Some(database), Some(generation)],
         };
+
+        // The ticket owns the lock now, so neither claim may release it.
         detached.settle();
         lease.claim.settle();
         Ok(Ticket {
@@ -76,6 +81,7 @@ impl Session {
         })
     }
 
+    /// Transfers a detached lock, which expires after `left`, to `owner`.
     pub(super) async fn resume(
         self: &Arc<Self>,
         ticket: &Ticket,
@@ -83,49 +89,51 @@ impl Session {
         left: Duration,
         params: &LockParams,
     ) -> Result<Lease, ResumeError> {
-        let (true, &[Some(database), Some(generation)]) =
-            (ticket.origin.deployment == self.deployment(), &ticket.origin.generations[..])
-        else {
+        if ticket.origin.deployment != self.deployment() {
+            return Err(ResumeError::Foreign);
+        }
+        let [Some(database), Some(generation)] = ticket.origin.generations[..] else {
             return Err(ResumeError::Foreign);
         };
         let unavailable = |failure| self.pool.unavailable(failure);
         self.check_schema().await.map_err(unavailable)?;
+
+        // Dropping this claim undoes the transfer.
         let lock = self.key(RecordKind::Lock, &ticket.name);
-        let claim = self.claims.begin_claim_as(
-            lock.clone(),
-            owner,
-            Some(self.now_ms().saturating_add(millis(left))),
-        );
+        let undo_until = self.now_ms().saturating_add(millis(left));
+        let claim = self.claims.begin_claim_as(lock.clone(), owner, Some(undo_until));
         let sql = format!(
             "SELECT quorumlock.resume({lock}, '{owner}', {}, {}, '{}', '{database:016x}', '{generation:016x}')",
             self.identity,
             ttl_ms(params.ttl),
             ticket.id.owner(),
         );
-        let reply =
-            match self.pool.call(Call::for_lock(&lock, sql).timeout(request_timeout(params))).await
-            {
-                // No ticket can come from such a database.
-                Err(failure) if self.lacks_tickets(&failure).await => {
-                    claim.settle();
-                    return Err(ResumeError::Foreign);
-                }
-                reply => reply.map_err(unavailable)?,
-            };
+        let call = Call::for_lock(&lock, sql).timeout(request_timeout(params));
+        let reply = match self.pool.call(call).await {
+            // No ticket can come from such a database.
+            Err(failure) if self.lacks_tickets(&failure).await => {
+                claim.settle();
+                return Err(ResumeError::Foreign);
+            }
+            reply => reply.map_err(unavailable)?,
+        };
+
+        // If the only copy of the call was refused, there is nothing to undo.
         if reply.word(0) != "granted" && !reply.is_repeated {
             claim.settle();
         }
+
         let number = || reply.number::<u64>(1).map_err(unavailable);
         match reply.word(0) {
             "granted" => Ok(self.keep(claim, &reply, params)?),
-            "busy" => {
-                let taken = Answer::Taken { remaining: Some(Duration::from_millis(number()?)) };
-                Err(AcquireError::Contended(failed_attempt(self.pool.report(Ok(taken)))).into())
-            }
+            "busy" => Err(self.pool.contended(Duration::from_millis(number()?)).into()),
             "too_long" => Err(AcquireError::from(ttl_too_long(params.ttl, number()?)).into()),
             "foreign" => Err(ResumeError::Foreign),
             "gone" => {
-                drop((claim, self.claims.begin_claim_as(lock, ticket.id.owner(), None)));
+                // Releases whatever the ticket still owns, after any undo.
+                let detached = self.claims.begin_claim_as(lock, ticket.id.owner(), None);
+                drop(claim);
+                drop(detached);
                 Err(ResumeError::Gone)
             }
             _ => Err(unavailable(reply.unexpected()).into()),

@@ -1,10 +1,30 @@
 //! Serves one queue on one connection, and replaces that connection when it fails.
+//!
+//! A driver's [`Role`] is fixed, and determines how it handles a slow transaction:
+//!
+//! | Role | Calls | Slow transaction |
+//! |---|---|---|
+//! | `General` | Acquisitions, releases, records | The driver closes the connection at the timeout. |
+//! | `Reserved` | Renewals, probes | The calls fail at the timeout, but the connection stays open until its replacement is. |
+//!
+//! The connection is open or closed, and starts closed. Independently, a [`Cleanup`] is done or pending. A transaction
+//! is *in doubt* if it was abandoned or its connection failed, so that the server may still commit it.
+//!
+//! | Event | Connection | Cleanup |
+//! |---|---|---|
+//! | A batch or ping starts | Opened, if it was closed | Runs first, if pending |
+//! | Connecting fails | Stays closed; all queued calls fail | Unchanged |
+//! | The transaction commits or rolls back | Stays open | Done, unless the cleanup itself failed |
+//! | The transaction is in doubt | Closed; all queued calls fail | Pending |
+//! | A renewal or probe is overdue (`Reserved`) | Replaced | Pending |
+//! | The server closes the idle connection | Closed | Unchanged |
+//!
+//! The numbered invariants are those of the [pool](super).
 
 use std::{
     collections::VecDeque,
     future::{pending, ready},
-    iter,
-    pin::pin,
+    iter, mem,
     sync::Arc,
     time::Duration,
 };
@@ -16,13 +36,13 @@ use tokio::{
 
 use super::{
     MAX_BATCH, MAX_RENEWAL_BATCH, PING_INTERVAL, REQUEST_TIMEOUT, RETRY_DELAY, Reply, Request,
+    batch::{Limits, await_results, blocked_lock, fail_all, is_in_doubt, is_probe, renewal_limit},
 };
 use crate::{
     backend::postgres::{
         abandoned::{Label, Terminations},
-        connection::{Connection, LOCK_TIMEOUT, Rows},
+        connection::{Connection, Rows},
         connector::Connector,
-        sql::Bytea,
     },
     runtime::{Clock, Moment, due_after},
     types::NodeFailure,
@@ -31,46 +51,111 @@ use crate::{
 /// How long an idle queue waits before it reconnects to clean up after an abandoned transaction.
 const CLEANUP_DELAY: Duration = Duration::from_secs(1);
 const MAX_CLEANUP_DELAY: Duration = Duration::from_secs(30);
-/// How long the connection for renewals is spared after a probe has timed out.
-const PROBE_GRACE: Duration = Duration::from_secs(4);
+
+/// The kind of calls that a driver serves.
+#[derive(Clone, Copy)]
+pub(super) enum Role {
+    General,
+    /// Serves the connection for renewals.
+    Reserved {
+        /// When an overdue renewal last closed the connection.
+        interrupted: Option<Instant>,
+    },
+}
+
+impl Role {
+    fn name(self) -> &'static str {
+        match self {
+            Self::General => "general",
+            Self::Reserved { .. } => "renewals",
+        }
+    }
+
+    fn is_reserved(self) -> bool {
+        matches!(self, Self::Reserved { .. })
+    }
+
+    fn max_batch(self) -> usize {
+        match self {
+            Self::General => MAX_BATCH,
+            Self::Reserved { .. } => MAX_RENEWAL_BATCH,
+        }
+    }
+
+    /// How much longer the connection is exempt from interruptions by overdue renewals.
+    fn spared_for(self) -> Duration {
+        match self {
+            Self::Reserved { interrupted: Some(at) } => {
+                REQUEST_TIMEOUT.saturating_sub(at.elapsed())
+            }
+            Self::Reserved { interrupted: None } | Self::General => Duration::ZERO,
+        }
+    }
+}
+
+/// The termination of the queue's abandoned transactions.
+#[derive(Clone, Copy, PartialEq)]
+enum Cleanup {
+    Done,
+    /// A transaction of an earlier connection may still be waiting for a standby.
+    Pending,
+}
 
 pub(super) struct Driver {
-    pub(super) connector: Arc<Connector>,
-    pub(super) suspected: Arc<Notify>,
-    pub(super) terminations: Arc<Terminations>,
-    pub(super) connection: Option<Connection>,
+    role: Role,
+    connector: Arc<Connector>,
+    suspected: Arc<Notify>,
+    terminations: Arc<Terminations>,
+    connection: Option<Connection>,
     pub(super) label: Label,
-    /// Whether a transaction of an earlier connection may still be waiting for a standby.
-    pub(super) has_abandoned: bool,
-    pub(super) inbox: mpsc::UnboundedReceiver<Request>,
+    cleanup: Cleanup,
+    inbox: mpsc::UnboundedReceiver<Request>,
     /// Requests that were taken from the inbox but not sent yet.
-    pub(super) queued: VecDeque<Request>,
-    pub(super) is_reserved: bool,
-    /// When an overdue renewal last closed the connection.
-    pub(super) interrupted: Option<Instant>,
-    pub(super) clock: Clock,
+    queued: VecDeque<Request>,
+    clock: Clock,
 }
 
 impl Driver {
+    pub(super) fn new(
+        role: Role,
+        inbox: mpsc::UnboundedReceiver<Request>,
+        connector: &Arc<Connector>,
+        suspected: &Arc<Notify>,
+        terminations: &Arc<Terminations>,
+        clock: Clock,
+    ) -> Self {
+        Self {
+            role,
+            connector: Arc::clone(connector),
+            suspected: Arc::clone(suspected),
+            terminations: Arc::clone(terminations),
+            connection: None,
+            label: Label::random(),
+            cleanup: Cleanup::Done,
+            inbox,
+            queued: VecDeque::new(),
+            clock,
+        }
+    }
+
     pub(super) async fn run(mut self) {
         let mut cleanup_delay = CLEANUP_DELAY;
         loop {
-            if !self.has_abandoned {
+            if self.cleanup == Cleanup::Done {
+                debug_assert!(!self.label.is_unsettled(), "an unsettled call needs a cleanup");
                 cleanup_delay = CLEANUP_DELAY;
             }
+
             tokio::select! {
                 biased;
-                () = closed(self.connection.as_mut()) => {
-                    self.connection = None;
-                    self.suspected.notify_one();
-                }
+                () = closed(self.connection.as_mut()) => self.closed_while_idle(),
                 () = ready(()), if !self.queued.is_empty() => self.serve_batch().await,
                 request = self.inbox.recv() => match request {
                     Some(request) => self.queued.push_back(request),
                     None => return,
                 },
                 () = sleep(PING_INTERVAL), if self.connection.is_some() => self.ping().await,
-                () = sleep(cleanup_delay), if self.has_abandoned => {
+                () = sleep(cleanup_delay), if self.cleanup == Cleanup::Pending => {
                     self.ping().await;
                     cleanup_delay = cleanup_delay.saturating_mul(2).min(MAX_CLEANUP_DELAY);
                 }
@@ -78,6 +163,14 @@ impl Driver {
         }
     }
 
+    fn closed_while_idle(&mut self) {
+        let role = self.role.name();
+        tracing::debug!(node = %self.connector.name(), role, "idle connection was closed");
+        self.connection = None;
+        self.suspected.notify_one();
+    }
+
+    /// Runs an empty transaction, after any pending cleanup.
     async fn ping(&mut self) {
         self.execute(&mut Vec::new()).await.ok();
     }
@@ -86,22 +179,13 @@ impl Driver {
         self.queued.extend(iter::from_fn(|| self.inbox.try_recv().ok()));
     }
 
+    /// Sends the next batch, and answers its calls.
     async fn serve_batch(&mut self) {
-        self.drain_inbox();
-        let max = if self.is_reserved { MAX_RENEWAL_BATCH } else { MAX_BATCH };
-        let size = self
-            .queued
-            .iter()
-            .take(max)
-            .take_while(|request| request.call.can_batch)
-            .count()
-            .max(1);
-        let mut batch: Vec<Request> =
-            self.queued.drain(..size).filter(|request| !request.reply_to.is_closed()).collect();
+        let mut batch = self.next_batch();
         if batch.is_empty() {
             return;
         }
-        batch.sort_by(|a, b| a.call.lock.cmp(&b.call.lock));
+
         match self.execute(&mut batch).await {
             Ok((sent, results)) => {
                 for (request, rows) in batch.into_iter().zip(results) {
@@ -110,22 +194,7 @@ impl Driver {
             }
             Err(failure) => {
                 self.suspected.notify_one();
-                self.drain_inbox();
-                // During an outage, each queued batch would otherwise wait for its own timeout.
-                if self.connection.is_none() {
-                    batch.extend(self.queued.drain(..));
-                } else if let Some(lock) = blocked_lock(&batch, &failure) {
-                    // Each call for this lock would otherwise occupy the connection until its own lock timeout.
-                    let blocked: VecDeque<Request>;
-                    (blocked, self.queued) = self
-                        .queued
-                        .drain(..)
-                        .partition(|request| request.call.lock.as_ref() == Some(lock));
-                    batch.extend(blocked);
-                }
-                for request in batch {
-                    request.reply_to.send(Err(failure.clone())).ok();
-                }
+                self.fail_batch(batch, &failure);
                 if self.connection.is_none() {
                     sleep(RETRY_DELAY).await;
                 }
@@ -133,71 +202,150 @@ impl Driver {
         }
     }
 
+    /// Takes the calls for one transaction from the queue, without those that were cancelled.
+    fn next_batch(&mut self) -> Vec<Request> {
+        self.drain_inbox();
+        let candidates = self.queued.iter().take(self.role.max_batch());
+        let size = candidates.take_while(|request| request.call.can_batch).count().max(1);
+
+        let mut batch: Vec<Request> =
+            self.queued.drain(..size).filter(|request| !request.reply_to.is_closed()).collect();
+        // Invariant 1: the sort is stable, so the calls for one lock stay in order.
+        batch.sort_by(|a, b| a.call.lock.cmp(&b.call.lock));
+        batch
+    }
+
+    /// Fails the calls in `batch`, and the queued calls that would fail in the same way.
+    fn fail_batch(&mut self, mut batch: Vec<Request>, failure: &NodeFailure) {
+        debug_assert!(
+            self.role.is_reserved() || !is_in_doubt(failure) || self.connection.is_none(),
+            "invariant 4: a timeout closes a general connection"
+        );
+
+        self.drain_inbox();
+        if self.connection.is_none() {
+            // During an outage, each queued batch would otherwise wait for its own timeout.
+            batch.extend(self.queued.drain(..));
+        } else if let Some(lock) = blocked_lock(&batch, failure) {
+            // Each call for this lock would otherwise occupy the connection until its own lock timeout.
+            let blocked = self.take_queued(|request| request.call.lock.as_ref() == Some(lock));
+            batch.extend(blocked);
+        }
+        fail_all(batch, failure);
+    }
+
+    fn take_queued(&mut self, predicate: impl Fn(&Request) -> bool) -> VecDeque<Request> {
+        let (taken, kept) = self.queued.drain(..).partition(predicate);
+        self.queued = kept;
+        taken
+    }
+
+    /// Runs `batch` as one transaction. Returns a time before it was sent, and the rows of each call.
+    ///
     /// Removes the requests from `batch` that it has already answered.
     async fn execute(
         &mut self,
         batch: &mut Vec<Request>,
     ) -> Result<(Moment, Vec<Rows>), NodeFailure> {
+        self.check_batch(batch);
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
             None => self.connector.open().await?,
         };
+
         let sql: Vec<Arc<str>> =
             batch.iter().map(|request| Arc::clone(&request.call.sql)).collect();
         let statements: Vec<&str> = sql.iter().map(|sql| &**sql).collect();
-        let after =
-            batch.iter().map(|request| request.call.timeout).max().unwrap_or(REQUEST_TIMEOUT);
+        let limits = Limits::new(batch, &self.queued);
         let sent = self.clock.now();
-        let can_interrupt = self.is_reserved;
-        let is_probe = batch.iter().all(|request| request.call.lock.is_none());
-        let patience = if is_probe { after.saturating_add(PROBE_GRACE) } else { after };
-        let limit = batch.iter().chain(&self.queued).map(renewal_limit).min();
-        if !is_probe {
+        if !is_probe(batch) {
             self.label.set_unsettled(true);
         }
-        let (label, mut has_abandoned) = (self.label.clone(), self.has_abandoned);
+
+        // The transaction works on copies, because the replacement below borrows the driver.
+        let label = self.label.clone();
         let terminations = Arc::clone(&self.terminations);
+        let mut cleanup = self.cleanup;
         let transaction = async {
-            if has_abandoned {
+            if cleanup == Cleanup::Pending {
                 label.terminate_waits(&mut connection, &terminations).await?;
-                has_abandoned = false;
+                cleanup = Cleanup::Done;
             }
             connection.transact_with(label.as_str(), &statements, |_| ()).await
         };
-        let bounded = async {
-            let mut transaction = pin!(transaction);
-            match timeout(after, &mut transaction).await {
-                Err(_) if can_interrupt => {
-                    for request in batch.drain(..) {
-                        request.reply_to.send(Err(NodeFailure::Timeout { after })).ok();
-                    }
-                    transaction.await
-                }
-                results => results.unwrap_or(Err(NodeFailure::Timeout { after })),
-            }
-        };
-        let replaced = async {
-            let answered = due_after(after);
-            timeout(patience, self.renewal_overdue(limit.unwrap_or(Duration::MAX))).await.ok();
-            self.open_replacement(answered).await
-        };
+
+        // Invariants 5 and 7: on the connection for renewals, a slow transaction races with a new connection.
+        let can_interrupt = self.role.is_reserved();
         let (results, replacement) = tokio::select! {
             biased;
-            results = bounded => (results, None),
-            replacement = replaced, if can_interrupt => {
-                self.interrupted = Some(Instant::now());
-                let cause = "closed because a renewal was overdue".to_owned();
-                (Err(NodeFailure::Disconnected { cause }), replacement)
+            results = await_results(transaction, batch, limits.timeout, can_interrupt) => (results, None),
+            replacement = self.replace_when_overdue(limits), if can_interrupt => {
+                (Err(self.record_interruption()), replacement)
             }
         };
-        let is_in_doubt =
-            matches!(results, Err(NodeFailure::Timeout { .. } | NodeFailure::Disconnected { .. }));
-        self.has_abandoned = has_abandoned || is_in_doubt;
-        if !self.has_abandoned {
-            self.label.set_unsettled(false);
+        debug_assert!(
+            results.is_err() || cleanup == Cleanup::Done,
+            "invariant 6: the cleanup comes first"
+        );
+
+        match &results {
+            Err(failure) if is_in_doubt(failure) => {
+                let role = self.role.name();
+                tracing::debug!(node = %self.connector.name(), role, cause = %failure, "connection abandoned");
+                self.set_cleanup(Cleanup::Pending);
+                self.connection = replacement;
+            }
+            Ok(_) | Err(_) => {
+                self.set_cleanup(cleanup);
+                self.connection = Some(connection);
+            }
         }
-        self.connection = replacement.or((!is_in_doubt).then_some(connection));
         Ok((sent, results?))
+    }
+
+    fn check_batch(&self, batch: &[Request]) {
+        debug_assert!(
+            !self.role.is_reserved() || batch.iter().all(|request| request.call.is_reserved),
+            "invariant 2: no general call uses the connection for renewals"
+        );
+        debug_assert!(
+            batch.is_sorted_by_key(|request| &request.call.lock),
+            "invariant 3: a batch is sorted by lock name"
+        );
+        debug_assert!(
+            batch.len() == 1 || batch.iter().all(|request| request.call.can_batch),
+            "an unbatched call has its own transaction"
+        );
+    }
+
+    fn set_cleanup(&mut self, cleanup: Cleanup) {
+        let previous = mem::replace(&mut self.cleanup, cleanup);
+        if cleanup == Cleanup::Pending {
+            return;
+        }
+
+        self.label.set_unsettled(false);
+        if previous == Cleanup::Pending {
+            tracing::debug!(node = %self.connector.name(), role = self.role.name(), "connection replaced");
+        }
+    }
+
+    /// Returns the failure for the calls of the interrupted transaction.
+    fn record_interruption(&mut self) -> NodeFailure {
+        debug_assert!(self.role.is_reserved(), "a general connection is never interrupted");
+        self.role = Role::Reserved { interrupted: Some(Instant::now()) };
+        NodeFailure::Disconnected { cause: "closed because a renewal was overdue".to_owned() }
+    }
+
+    /// Waits until the transaction in flight is overdue, and opens another connection.
+    ///
+    /// Returns `None` if the pool is gone.
+    async fn replace_when_overdue(&mut self, limits: Limits) -> Option<Connection> {
+        let answered = due_after(limits.timeout);
+        timeout(limits.replace_after, self.renewal_overdue(limits.renewal)).await.ok();
+
+        tracing::debug!(node = %self.connector.name(), "renewal or probe is overdue; opening another connection");
+        self.open_replacement(answered).await
     }
 
     /// Tries to connect for as long as calls wait, which those in flight do until `answered`.
@@ -209,17 +357,15 @@ impl Driver {
                 Ok(connection) => return Some(connection),
                 Err(failure) => failure,
             };
+
             self.drain_inbox();
-            let others: VecDeque<Request>;
-            (self.queued, others) = self
-                .queued
-                .drain(..)
-                .partition(|request| request.call.lock.is_some() && !request.reply_to.is_closed());
-            for request in others {
-                request.reply_to.send(Err(failure.clone())).ok();
-            }
+            let probes_and_cancelled = self
+                .take_queued(|request| request.call.lock.is_none() || request.reply_to.is_closed());
+            fail_all(probes_and_cancelled, &failure);
+
             sleep(RETRY_DELAY).await;
             if self.queued.is_empty() && answered <= Instant::now() {
+                // No call is waiting, so the next attempt waits for one.
                 self.queued.push_back(self.inbox.recv().await?);
             }
         }
@@ -228,29 +374,13 @@ impl Driver {
     /// Resolves after `limit`, or at the first timeout of a renewal that arrives in the meantime.
     async fn renewal_overdue(&mut self, limit: Duration) {
         // If the new connection is slow too, interrupting it again at once would starve the longer leases.
-        let spared = self
-            .interrupted
-            .map_or(Duration::ZERO, |at| REQUEST_TIMEOUT.saturating_sub(at.elapsed()));
-        let (earliest, mut deadline) = (due_after(spared), due_after(limit));
+        let earliest = due_after(self.role.spared_for());
+        let mut deadline = due_after(limit);
         while let Ok(Some(request)) = timeout_at(deadline.max(earliest), self.inbox.recv()).await {
             deadline = deadline.min(due_after(renewal_limit(&request)));
             self.queued.push_back(request);
         }
     }
-}
-
-/// How long a request on the connection for renewals tolerates a transaction.
-fn renewal_limit(Request { call, .. }: &Request) -> Duration {
-    if call.lock.is_some() { call.timeout } else { Duration::MAX }
-}
-
-/// Returns the lock that another transaction blocks, if the failure of `batch` identifies it.
-fn blocked_lock<'a>(batch: &'a [Request], failure: &NodeFailure) -> Option<&'a Bytea> {
-    let lock = batch.first()?.call.lock.as_ref()?;
-    let is_blocked =
-        matches!(failure, NodeFailure::Rejected { message } if message == LOCK_TIMEOUT);
-    (is_blocked && batch.iter().all(|request| request.call.lock.as_ref() == Some(lock)))
-        .then_some(lock)
 }
 
 /// Resolves when the server closes an idle connection.

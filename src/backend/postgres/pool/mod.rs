@@ -14,10 +14,10 @@
 //! aborts it, each is retried alone. Renewals use a fourth connection in batches of up to 512, and
 //! skip locked rows.
 
+mod batch;
 mod driver;
 
 use std::{
-    collections::VecDeque,
     hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
     str::FromStr,
     sync::Arc,
@@ -30,10 +30,10 @@ use tokio::{
 };
 use tokio_util::task::AbortOnDropHandle;
 
-use self::driver::Driver;
+use self::driver::{Driver, Role};
 use super::{
     abandoned::{Label, Terminations},
-    connection::Rows,
+    connection::{Rows, text},
     connector::Connector,
     pause::Pause,
     sql::Bytea,
@@ -41,10 +41,10 @@ use super::{
 use crate::{
     backend::{
         capacity::{Class, InFlight, Permit},
-        leased::health::unavailable,
+        leased::health::{failed_attempt, unavailable},
     },
     runtime::{Clock, Moment, Mutex},
-    types::{AcquireError, NodeFailure, NodeName, NodeReport, NodeReports, Outcome},
+    types::{AcquireError, Answer, NodeFailure, NodeName, NodeReport, NodeReports, Outcome},
 };
 
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
@@ -117,8 +117,8 @@ pub(super) struct Reply {
 impl Reply {
     /// Returns a word of the first value. The schema's functions return a status followed by its details.
     pub(super) fn word(&self, index: usize) -> &str {
-        let word = || self.rows.first()?.try_get(0).ok()??.split(' ').nth(index);
-        word().unwrap_or_default()
+        let Some(row) = self.rows.first() else { return "" };
+        text(row, 0).split(' ').nth(index).unwrap_or_default()
     }
 
     pub(super) fn number<T: FromStr>(&self, index: usize) -> Result<T, NodeFailure> {
@@ -160,31 +160,22 @@ pub(super) struct Pool {
 impl Pool {
     /// Each connection is opened by its first call.
     pub(super) fn start(connector: Connector, clock: Clock) -> Self {
-        let (connector, suspected) = (Arc::new(connector), Arc::default());
-        let terminations = Arc::<Terminations>::default();
-        let queue = |is_reserved: bool| {
-            let (requests, inbox) = mpsc::unbounded_channel::<Request>();
-            let label = Label::random();
-            let driver = Driver {
-                connector: Arc::clone(&connector),
-                suspected: Arc::clone(&suspected),
-                terminations: Arc::clone(&terminations),
-                connection: None,
-                label: label.clone(),
-                has_abandoned: false,
-                inbox,
-                queued: VecDeque::new(),
-                is_reserved,
-                interrupted: None,
-                clock,
-            };
+        let connector = Arc::new(connector);
+        let suspected = Arc::default();
+        let terminations = Arc::default();
+
+        let start_queue = |role| {
+            let (requests, inbox) = mpsc::unbounded_channel();
+            let driver = Driver::new(role, inbox, &connector, &suspected, &terminations, clock);
             Queue {
                 requests,
-                label,
+                label: driver.label.clone(),
                 driver: AbortOnDropHandle::new(connector.spawner.spawn(driver.run())),
             }
         };
-        let (reserved, general) = (queue(true), [false; 3].map(queue));
+        let reserved = start_queue(Role::Reserved { interrupted: None });
+        let general = [Role::General; 3].map(start_queue);
+
         Self {
             name: connector.name(),
             clock,
@@ -201,19 +192,17 @@ impl Pool {
 
     /// Queues the call immediately. It is skipped if the receiver is dropped before its turn.
     pub(super) fn submit(&self, call: Call) -> oneshot::Receiver<Result<Reply, NodeFailure>> {
-        let (queue, class) = match (call.queue, &self.general) {
+        let [first, second, third] = &self.general;
+        let (queue, class) = match call.queue {
             _ if call.is_reserved => (&self.reserved, Class::Renewal),
-            (0, [queue, ..]) | (1, [_, queue, _]) | (_, [.., queue]) => (queue, Class::Acquire),
+            0 => (first, Class::Acquire),
+            1 => (second, Class::Acquire),
+            _ => (third, Class::Acquire),
         };
+
         let (reply_to, reply) = oneshot::channel();
-        queue
-            .requests
-            .send(Request {
-                call,
-                reply_to,
-                _counted: Permit::take(&self.in_flight, class, usize::MAX),
-            })
-            .ok();
+        let permit = Permit::take(&self.in_flight, class, usize::MAX);
+        queue.requests.send(Request { call, reply_to, _counted: permit }).ok();
         reply
     }
 
@@ -224,6 +213,7 @@ impl Pool {
         }
         // The driver's runtime may be blocked, so its own timeouts are not enough.
         let after = call.timeout.saturating_add(self.connector.timeout);
+
         let mut is_repeated = false;
         loop {
             let result = timeout(after, self.submit(call.clone()))
@@ -231,7 +221,11 @@ impl Pool {
                 .map_err(|_| NodeFailure::Timeout { after })?;
             match result.unwrap_or(Err(NodeFailure::ShutDown)) {
                 Err(NodeFailure::Disconnected { .. }) if !is_repeated => is_repeated = true,
-                Err(NodeFailure::Rejected { .. }) if call.can_batch => call.can_batch = false,
+                Err(NodeFailure::Rejected { message }) if call.can_batch => {
+                    let lock = call.lock.as_ref().map(|lock| &*lock.0);
+                    tracing::debug!(node = %self.name, lock, cause = message, "batch rejected; retrying unbatched");
+                    call.can_batch = false;
+                }
                 result => return result.map(|reply| Reply { is_repeated, ..reply }),
             }
         }
@@ -243,6 +237,12 @@ impl Pool {
 
     pub(super) fn unavailable(&self, failure: NodeFailure) -> AcquireError {
         unavailable(self.report(Err(failure)))
+    }
+
+    /// The error for a lock whose current lease has `remaining` left.
+    pub(super) fn contended(&self, remaining: Duration) -> AcquireError {
+        let taken = Answer::Taken { remaining: Some(remaining) };
+        AcquireError::Contended(failed_attempt(self.report(Ok(taken))))
     }
 
     /// Terminates the client's commits that wait for a standby. The queues may be stuck behind them, so this opens

@@ -98,7 +98,8 @@ pub(super) async fn survey(pool: &Pool) -> Result<Survey, NodeFailure> {
     let sql = format!("WITH installed (revision) AS ({INSTALLED})\n{}", include_str!("survey.sql"));
     let reply = pool.call(Call::new(sql).reserved()).await?;
     let row = reply.rows.first().ok_or_else(|| reply.unexpected())?;
-    let is = |column: usize| row.get(column) == Some("t");
+
+    let is_installed = row.get(0) == Some("t");
     let revision = match row.get(1).and_then(|number| number.parse::<u32>().ok()) {
         Some(1) => Revision::First,
         Some(2) => Revision::Second,
@@ -106,8 +107,8 @@ pub(super) async fn survey(pool: &Pool) -> Result<Survey, NodeFailure> {
         _ => return Err(reply.unexpected()),
     };
     Ok(Survey {
-        revision: is(0).then_some(revision),
-        may_change: is(2),
+        revision: is_installed.then_some(revision),
+        may_change: row.get(2) == Some("t"),
         publication: row.get(3).map(str::to_owned),
     })
 }

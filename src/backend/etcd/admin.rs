@@ -3,8 +3,8 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use etcd_client::{
-    Client, Compare, CompareOp, DeleteOptions, GetOptions, KeyValue, PutOptions, SortOrder,
-    StatusResponse, Txn, TxnOp, TxnOpResponse, TxnResponse,
+    Client, Compare, CompareOp, GetOptions, KeyValue, PutOptions, SortOrder, StatusResponse, Txn,
+    TxnOp, TxnOpResponse, TxnResponse,
 };
 use futures::future::{join_all, try_join_all};
 use tokio::{sync::oneshot, time::timeout};
@@ -12,7 +12,7 @@ use tokio::{sync::oneshot, time::timeout};
 use super::{
     cluster::Conflict,
     comparison::find_separate,
-    member::{Member, none_if},
+    member::Member,
     members::{Class, Outcome, found},
     queue::sorted_range,
     quota,
@@ -53,6 +53,7 @@ impl Session {
         let reply = self.execute(Txn::new().and_then([first])).await?.value;
         let Some(TxnOpResponse::Get(queue)) = reply.op_responses().pop() else { return Ok(None) };
         let Some(key) = queue.kvs().first() else { return Ok(None) };
+
         let remaining = self.remaining(key).await?;
         Ok(remaining.map(|remaining| Holder {
             owner: String::from_utf8_lossy(key.key()).into_owned(),
@@ -96,9 +97,9 @@ impl Session {
         name: &str,
     ) -> Result<(Option<Record>, i64), NodeReports> {
         let stored = self.read_keys(TxnOp::get(self.keys.record(kind, name), None)).await?.pop();
-        let parse =
-            |key: &KeyValue| Record::parse(key.value_str().unwrap_or_default(), Duration::MAX);
-        Ok((stored.as_ref().map(parse), stored.as_ref().map_or(0, KeyValue::mod_revision)))
+        let Some(stored) = stored else { return Ok((None, 0)) };
+        let record = Record::parse(stored.value_str().unwrap_or_default(), Duration::MAX);
+        Ok((Some(record), stored.mod_revision()))
     }
 
     pub(super) async fn update_request(
@@ -107,8 +108,11 @@ impl Session {
         name: &str,
         record: &Record,
     ) -> Result<(), NodeReports> {
-        let (key, value) = (self.keys.record(kind, name), record.encode(&self.identity));
+        let key = self.keys.record(kind, name);
+        let value = record.encode(&self.identity);
         let (stored, key_revision) = self.read_state(kind, name).await?;
+
+        // No key has the revision -1, so the transaction only reads if the record is not newer.
         let is_newer = stored.is_none_or(|stored| stored.revision < record.revision);
         let expected = if is_newer { key_revision } else { -1 };
         let txn = Txn::new()
@@ -116,6 +120,7 @@ impl Session {
             .and_then([TxnOp::put(key.as_str(), value.as_str(), None)])
             .or_else([TxnOp::get(key, None)]);
         let reply = self.execute(txn).await?;
+
         // An earlier copy of the request may have stored the value.
         if reply.value.succeeded() || found(&reply.value).any(|key| key.value() == value.as_bytes())
         {
@@ -141,12 +146,15 @@ impl Session {
         let end = [start.as_bytes(), &[0xff]].concat();
         let options =
             GetOptions::new().with_range(end).with_keys_only().with_limit(PAGE_SIZE.into());
-        let (mut from, mut names) = (start.into(), BTreeSet::new());
+
+        let mut from = start.into();
+        let mut names = BTreeSet::new();
         loop {
             let page = self.read_keys(TxnOp::get(from, Some(options.clone()))).await?;
             names.extend(page.iter().filter_map(|key| self.keys.name(kind, key.key_str().ok()?)));
             match page.last() {
                 Some(last) if page.len() == usize::from(PAGE_SIZE) => {
+                    // The smallest key after the last one.
                     from = [last.key(), &[0]].concat();
                 }
                 Some(_) | None => return Ok(names),
@@ -164,18 +172,17 @@ impl Session {
         holder: &Holder,
     ) -> Result<NodeReports, NodeReports> {
         // Rebuilt from `name`, so that the holder of a different lock matches nothing.
-        let owner: &str = holder.owner.rsplit('/').next().unwrap_or_default();
+        let owner = holder.owner.rsplit('/').next().unwrap_or_default();
         let key: &str = &format!("{}{owner}", self.keys.queue(name));
-        let unchanged: PutOptions = PutOptions::new().with_ignore_value().with_ignore_lease();
-        let mark: Txn = Txn::new()
+
+        let unchanged = PutOptions::new().with_ignore_value().with_ignore_lease();
+        let mark = Txn::new()
             .when([Compare::version(key, CompareOp::Greater, 0)])
             .and_then([TxnOp::put(key, "", Some(unchanged)), TxnOp::get(key, None)]);
-        let mark = move |client: Arc<Client>| {
-            let mark = mark.clone();
-            async move { none_if(client.kv_client().txn(mark).await, quota::NO_SPACE) }
-        };
-        let marked = self.members.call(Class::Acquire, ADMIN_TIMEOUT, mark).await?;
+        let marked =
+            self.members.txn_or_none(Class::Acquire, ADMIN_TIMEOUT, mark, quota::NO_SPACE).await?;
         let Some(reply) = &marked.value else { return self.release_without_space(key).await };
+
         Ok(match found(reply).next() {
             None => marked.report(Answer::Missing),
             Some(key) if key.lease() == 0 => self.delete(&key).await?.report(Answer::Done),
@@ -186,12 +193,7 @@ impl Session {
     /// Deletes the key instead of rewriting it, and then revokes its lease. A holder that finds its key deleted does not
     /// reuse the lease either.
     async fn release_without_space(&self, key: &str) -> Result<NodeReports, NodeReports> {
-        let key = key.to_owned();
-        let delete = move |client: Arc<Client>| {
-            let (key, options) = (key.clone(), DeleteOptions::new().with_prev_key());
-            async move { client.kv_client().delete(key, Some(options)).await }
-        };
-        let deleted = self.members.call(Class::Acquire, ADMIN_TIMEOUT, delete).await?;
+        let deleted = self.members.delete(Class::Acquire, ADMIN_TIMEOUT, key.to_owned()).await?;
         let Some(lease) = deleted.value.prev_kvs().first().map(KeyValue::lease) else {
             return Ok(deleted.report(Answer::Missing));
         };
@@ -216,6 +218,7 @@ impl Session {
     pub(super) async fn diagnose_all(&self) -> Vec<Diagnosis> {
         let members = self.members.all.iter();
         let mut diagnoses = join_all(members.map(|member| self.diagnose(Arc::clone(member)))).await;
+
         let conflict = match self.members.cluster_ids.conflict() {
             None => self.find_separate().await,
             known => known,
@@ -229,7 +232,8 @@ impl Session {
     }
 
     async fn find_separate(&self) -> Option<Conflict> {
-        let (all, write) = (self.members.all.clone(), self.keys.empty_write());
+        let all = self.members.all.clone();
+        let write = self.keys.empty_write();
         let key = self.keys.directory(RecordKind::Lock);
         let (sender, receiver) = oneshot::channel();
         self.members.dispatcher.submit(async move {
@@ -239,20 +243,26 @@ impl Session {
     }
 
     async fn diagnose(&self, member: Arc<Member>) -> Diagnosis {
-        let (address, after) = (member.name.to_string(), member.connect_timeout);
-        let (txn, prefix) = (self.keys.empty_write(), self.keys.prefix.clone());
-        let (sender, receiver) = oneshot::channel();
+        let address = member.name.to_string();
+        let after = member.connect_timeout;
+        let txn = self.keys.empty_write();
+        let prefix = self.keys.prefix.clone();
         let lookups = member.lookups.clone();
+
+        // The requests must run on the client's runtime. That may be blocked, so both sides have a timeout.
+        let (sender, receiver) = oneshot::channel();
         self.members.dispatcher.submit(async move {
             let inspection = Box::pin(inspect(&member, &txn, &prefix));
-            sender.send(member.lookups.timeout(after, inspection).await).ok();
+            let result = member.lookups.timeout(after, inspection).await;
+            sender.send(result.unwrap_or(Err(NodeFailure::Timeout { after }))).ok();
         });
         let failure = match lookups.timeout(after, receiver).await {
-            Some(Ok(Some(Ok(diagnosis)))) => return diagnosis,
-            Some(Ok(Some(Err(failure)))) => failure,
+            Some(Ok(Ok(diagnosis))) => return diagnosis,
+            Some(Ok(Err(failure))) => failure,
             Some(Err(_)) => NodeFailure::ShutDown,
-            Some(Ok(None)) | None => NodeFailure::Timeout { after },
+            None => NodeFailure::Timeout { after },
         };
+
         if is_learner(&failure) {
             return Diagnosis {
                 address,
@@ -280,13 +290,17 @@ fn write_problem(failure: &NodeFailure, prefix: &str) -> String {
     }
 }
 
+/// Checks a member's status, its quota and an empty `write`, up to the first check that finds a problem.
 async fn inspect(member: &Member, write: &Txn, prefix: &str) -> Result<Diagnosis, NodeFailure> {
-    let status = |client: Arc<Client>| async move { client.maintenance_client().status().await };
-    let status = match member.call(&status).await {
+    let read_status =
+        |client: Arc<Client>| async move { client.maintenance_client().status().await };
+    let status = match member.call(&read_status).await {
         // Some versions restrict this request to administrators.
         Err(NodeFailure::Unfit { .. }) => None,
         status => Some(status?),
     };
+
+    // The quota alarm gets its own explanation.
     let errors = status.iter().flat_map(StatusResponse::errors);
     let errors = errors.filter(|error| !error.contains(quota::ALARM));
     let mut problems: Vec<String> =
@@ -294,6 +308,7 @@ async fn inspect(member: &Member, write: &Txn, prefix: &str) -> Result<Diagnosis
     if problems.is_empty() && quota::is_exceeded(member).await == Ok(true) {
         problems.push(format!("{}: {}", NodeFailure::UNWRITABLE, quota::EXPLANATION));
     }
+
     // Without a leader, the write would only time out.
     if problems.is_empty() {
         let write =
@@ -302,6 +317,7 @@ async fn inspect(member: &Member, write: &Txn, prefix: &str) -> Result<Diagnosis
             problems.push(write_problem(&failure, prefix));
         }
     }
+
     Ok(Diagnosis {
         address: member.name.to_string(),
         warnings: vec![stall_warning(status.as_ref().map(StatusResponse::version))],
@@ -320,6 +336,7 @@ fn stall_warning(version: Option<&str>) -> String {
         let numbers = version.split(['.', '-']).take(3).map(|number| number.parse().ok());
         numbers.collect::<Option<Vec<u32>>>().is_some_and(|numbers| numbers < vec![3, 5, 13])
     };
+
     let risk = "in every etcd version, a leader that is paused for most of a TTL can revoke held locks \
                 when it continues: protect writes with fencing tokens";
     match version.filter(|version| is_old(version)) {

@@ -102,7 +102,7 @@ impl Backend for EtcdBackend {
         self.lock(
             name,
             params,
-            params.shortened_to(rounding::MIN_LOCK_TTL).map(|brief| (brief, turns)),
+            params.shortened_to(rounding::MIN_LOCK_TTL).map(|params| Brief { params, turns }),
         )
     }
 

@@ -43,10 +43,16 @@ pub(super) struct Backoff {
 
 #[derive(Default)]
 struct State {
-    /// The first and the next turn since the latest recovery.
-    turns: Option<(Instant, Instant)>,
+    turns: Option<Turns>,
     /// Calls that began to fail before this time need no turn.
     recovered_at: Option<Instant>,
+}
+
+/// The turns since the latest recovery.
+#[derive(Clone, Copy)]
+struct Turns {
+    first: Instant,
+    next: Instant,
 }
 
 impl Backoff {
@@ -56,14 +62,18 @@ impl Backoff {
 
     /// Takes the turn for a call that has been failing `since`, or returns when to try again. A recovery resets `since`.
     pub(super) fn try_turn(&self, since: &mut Instant) -> Result<(), Instant> {
-        let (now, mut state) = (Instant::now(), self.state.lock());
+        let now = Instant::now();
+        let mut state = self.state.lock();
         if state.recovered_at.is_some_and(|at| at > *since) {
             *since = now;
             return Ok(());
         }
-        let turns = state.turns.filter(|(_, next)| now.duration_since(*next) < RETRY_TIMEOUT);
-        let (first, next) = turns.unwrap_or((now, now));
+
+        // If no call has taken the next turn for this long, the pause starts to grow anew.
+        let turns = state.turns.filter(|turns| now.duration_since(turns.next) < RETRY_TIMEOUT);
+        let Turns { first, next } = turns.unwrap_or(Turns { first: now, next: now });
         let percent = RandomSource::System.percent();
+
         // Older failures yield, so that calls that never succeed cannot starve one that failed once.
         let yielded = next.duration_since(*since).div_f64(100.0).min(POLL_INTERVAL);
         let due = next.checked_add(yielded).unwrap_or(next);
@@ -72,8 +82,11 @@ impl Backoff {
             let jitter = Duration::from_micros(100).saturating_mul(percent);
             return Err(due.checked_add(jitter).unwrap_or(due));
         }
+
         let pause = pause(now.duration_since(first), self.members, percent);
-        state.turns = Some((first, due_after(pause)));
+        state.turns = Some(Turns { first, next: due_after(pause) });
+        drop(state);
+        tracing::debug!(?pause, "retrying; later retries wait for the pause");
         Ok(())
     }
 

@@ -37,6 +37,7 @@ impl BalancedChannelBuilder for ChannelBuilder {
             let is_keep_alive = request.uri().path() == KEEP_ALIVE_PATH;
             let is_login = request.uri().path() == anonymous::LOGIN_PATH;
             let is_anonymous = anonymous::strip_empty_token(&mut request);
+
             let adapt = move |mut response: Response<Body>| async move {
                 if is_login {
                     response = anonymous::accept_login(anonymous::hoist_status(response).await);

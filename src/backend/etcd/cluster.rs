@@ -77,11 +77,13 @@ impl ClusterIds {
     pub(super) fn record(&self, node: &NodeName, reply: &impl Reply) {
         // Protobuf decodes a missing ID as zero.
         let Some(header) = reply.header().filter(|header| header.cluster_id() != 0) else { return };
-        let (cluster_id, member_id) = (header.cluster_id(), header.member_id());
-        let observed = Observed { cluster_id, member_id, is_outdated: false };
+        let cluster_id = header.cluster_id();
+        let observed = Observed { cluster_id, member_id: header.member_id(), is_outdated: false };
+
         self.0.send_if_modified(|State { members, .. }| {
             let previous = members.insert(node.clone(), observed);
             if let Some(left) = previous.filter(|previous| previous.cluster_id != cluster_id) {
+                tracing::debug!(%node, "member moved to another cluster");
                 for other in members.values_mut() {
                     other.is_outdated |= other.cluster_id == left.cluster_id;
                 }
@@ -136,6 +138,7 @@ fn find_conflict(State { members, relations }: &State) -> Option<Conflict> {
         let ((a, b), _) = relations.iter().find(|(_, found)| **found == Relation::Separate)?;
         return Some(Conflict::separate(a, b));
     };
+
     let reason = format!(
         "{first} and {other} belong to different etcd clusters ({first_id:x} and {other_id:x}): \
          list the members of only one cluster"

@@ -30,25 +30,30 @@ pub(super) async fn compare_twins(
     key: &str,
     may_write: bool,
 ) {
-    let (ids, name) = (&member.cluster_ids, &member.name);
     let comparisons = all.iter().map(|other| async move {
-        let known = ids.relation(name, &other.name);
-        if !ids.are_twins(name, &other.name) && known != Some(Relation::Separate) {
-            return None;
+        if let Some(relation) = compare(member, other, key, may_write).await {
+            member.cluster_ids.relate(&member.name, &other.name, relation);
         }
-        let relation = if !are_revisions_ordered(member, other, key).await? {
-            Relation::Separate
-        } else if !may_write {
-            Relation::Plausible
-        } else if known == Some(Relation::Shared) {
-            return None;
-        } else {
-            compare_by_lease(member, other).await?
-        };
-        ids.relate(name, &other.name, relation);
-        Some(())
     });
     join_all(comparisons).await;
+}
+
+/// Returns `None` if there is nothing new to record.
+async fn compare(a: &Member, b: &Member, key: &str, may_write: bool) -> Option<Relation> {
+    let known = a.cluster_ids.relation(&a.name, &b.name);
+    if !a.cluster_ids.are_twins(&a.name, &b.name) && known != Some(Relation::Separate) {
+        return None;
+    }
+
+    if !are_revisions_ordered(a, b, key).await? {
+        Some(Relation::Separate)
+    } else if !may_write {
+        Some(Relation::Plausible)
+    } else if known == Some(Relation::Shared) {
+        None
+    } else {
+        compare_by_lease(a, b).await
+    }
 }
 
 /// Compares all pairs of members. `write` must leave the keys unchanged.
@@ -56,9 +61,10 @@ pub(super) async fn find_separate(all: &[Arc<Member>], key: &str, write: &Txn) -
     let earlier = |(index, b)| all.iter().take(index).map(move |a| (a, b));
     let pairs = all.iter().enumerate().flat_map(earlier);
     let comparisons = pairs.map(|(a, b): (&Arc<Member>, &Arc<Member>)| async move {
-        let is_ordered = are_revisions_ordered(a, b, key).await?
-            && (!a.cluster_ids.are_twins(&a.name, &b.name)
-                || are_logs_ordered(a, b, write).await?);
+        let mut is_ordered = are_revisions_ordered(a, b, key).await?;
+        if is_ordered && a.cluster_ids.are_twins(&a.name, &b.name) {
+            is_ordered = are_logs_ordered(a, b, write).await?;
+        }
         (!is_ordered).then(|| Conflict::separate(&a.name, &b.name))
     });
     join_all(comparisons).await.into_iter().flatten().next()
@@ -96,6 +102,7 @@ async fn are_logs_ordered(a: &Member, b: &Member, write: &Txn) -> Option<bool> {
         let status = request(member, read).await?;
         statuses.push((status.header()?.member_id(), status.raft_index()));
     }
+
     // A proxy may forward each request to another member.
     let (first_id, _) = statuses.first()?;
     statuses.iter().all(|(id, _)| id == first_id).then(|| statuses.is_sorted())
@@ -109,6 +116,7 @@ async fn compare_by_lease(a: &Member, b: &Member) -> Option<Relation> {
         client.lease_client().grant(LEASE_TTL, Some(LeaseGrantOptions::new().with_id(id))).await
     };
     request(a, grant).await?;
+
     let revoke = |client: Arc<Client>| async move {
         none_if(client.lease_client().revoke(id).await, NOT_FOUND)
     };

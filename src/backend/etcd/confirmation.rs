@@ -22,7 +22,7 @@ use std::{
     time::Duration,
 };
 
-use etcd_client::{GetOptions, KeyValue, ResponseHeader, Txn, TxnOp, TxnResponse};
+use etcd_client::{GetOptions, KeyValue, ResponseHeader, Txn, TxnOp};
 use futures::{
     StreamExt,
     future::{BoxFuture, join, join_all},
@@ -92,7 +92,8 @@ impl Reader {
         let shared = Arc::clone(&members);
         let max_size = Arc::new(AtomicUsize::new(BATCH_SIZE));
         members.dispatcher.submit(batches.for_each_concurrent(CONCURRENT_BATCHES, move |batch| {
-            let (members, max_size) = (Arc::clone(&shared), Arc::clone(&max_size));
+            let members = Arc::clone(&shared);
+            let max_size = Arc::clone(&max_size);
             async move { read_split(&members, &max_size, batch).await }
         }));
         Self { members, reads }
@@ -132,6 +133,8 @@ async fn read_batch(members: &Arc<Members>, max_size: &AtomicUsize, mut batch: V
     let limit = batch.iter().map(|read| read.limit).max().unwrap_or_default();
     let get = |read: &Read| TxnOp::get(&*read.key, Some(GetOptions::new().with_keys_only()));
     let txn = Txn::new().and_then(batch.iter().map(get).collect::<Vec<_>>());
+
+    // The request is cancelled once all its callers are gone.
     let outcome = tokio::select! {
         biased;
         _ = join_all(batch.iter_mut().map(|read| read.reply.closed())) => return,
@@ -141,15 +144,18 @@ async fn read_batch(members: &Arc<Members>, max_size: &AtomicUsize, mut batch: V
         max_size.fetch_min(batch.len() / 2, Ordering::Relaxed);
         return read_split(members, max_size, batch).await;
     }
+
     let keys: Vec<_> = outcome.iter().flat_map(|response| found(&response.value)).collect();
     for Read { key, reply, .. } in batch {
         let stored = keys.iter().find(|stored| stored.key() == key.as_bytes());
-        let observe = |response: &TxnResponse| Observation {
-            raft_term: raft_term(response.header()),
-            create_revision: stored.map(KeyValue::create_revision),
+        let observed = match &outcome {
+            Ok(response) => Ok(response.with(Observation {
+                raft_term: raft_term(response.value.header()),
+                create_revision: stored.map(KeyValue::create_revision),
+            })),
+            Err(failures) => Err(failures.clone()),
         };
-        let observed = outcome.as_ref().map(|response| response.with(observe(&response.value)));
-        reply.send(observed.map_err(Clone::clone)).ok();
+        reply.send(observed).ok();
     }
 }
 

@@ -36,6 +36,7 @@ impl Endpoint {
         let implied = if text.contains("://") { "" } else { "http://" };
         let url =
             Url::parse(&format!("{implied}{text}")).map_err(|error| invalid(&error.to_string()))?;
+
         let scheme = match url.scheme() {
             "http" | "etcd" => "http",
             "https" | "etcds" if cfg!(feature = "rustls") => "https",
@@ -49,11 +50,14 @@ impl Endpoint {
         if host.contains(',') {
             return Err(invalid("each member needs its own URL, including the scheme"));
         }
+
         let decoded = |text| percent_decode_str(text).decode_utf8_lossy();
-        let (user, password) = (url.username(), url.password().unwrap_or_default());
-        if !(user.is_empty() && password.is_empty()) {
+        let user = url.username();
+        let password = url.password().unwrap_or_default();
+        if !user.is_empty() || !password.is_empty() {
             options = options.with_user(decoded(user), decoded(password));
         }
+
         let name = format!("{host}:{}", url.port_or_known_default().unwrap_or(DEFAULT_PORT));
         // The built-in refresh runs inside a request, so it would start over whenever that request is cancelled.
         let options = options.with_auto_token_refresh(false);

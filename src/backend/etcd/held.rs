@@ -40,6 +40,14 @@ impl HeldLock {
     }
 }
 
+impl Drop for HeldLock {
+    fn drop(&mut self) {
+        if let Some(cause) = self.loss().reason() {
+            tracing::debug!(lock = &*self.name, ?cause, "lock was lost");
+        }
+    }
+}
+
 impl Expiring for HeldLock {
     fn remaining(&self) -> Duration {
         self.claim.lease.remaining()
@@ -73,6 +81,7 @@ impl interface::Lease for HeldLock {
                 let name = "extending a lock by more than its original TTL";
                 return Err(OptionsError::Unsupported { name, backend: "etcd" }.into());
             }
+
             match self.try_extend(params).await {
                 Ok(nodes) | Err(nodes) if lease.expire() => {
                     Err(ExtendError::Lost { nodes: Some(nodes) })

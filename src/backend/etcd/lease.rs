@@ -63,8 +63,13 @@ pub(super) struct Lease {
     failing_since: Mutex<Option<Instant>>,
 }
 
-/// The ID, last confirmation and TTL of a released lock's lease. Reusing it saves the next lock a grant and a revocation.
-struct Spare(i64, Moment, Duration);
+/// A released lock's lease. Reusing it saves the next lock a grant and a revocation.
+struct Spare {
+    id: i64,
+    /// When its latest confirmed grant or renewal was sent.
+    sent: Moment,
+    ttl: Duration,
+}
 
 impl Deref for Lease {
     type Target = LeaseTimer;
@@ -145,19 +150,39 @@ impl Lease {
     /// Renews the lease of a waiter. After a failure, does nothing until it gets a turn.
     async fn keep_place(&self) {
         let mut since = *self.failing_since.lock();
-        if since.as_mut().is_some_and(|since| self.pool.members.backoff.try_turn(since).is_err()) {
-            return;
+        let backoff = &self.pool.members.backoff;
+        if let Some(since) = &mut since {
+            if backoff.try_turn(since).is_err() {
+                return;
+            }
         }
+
         let request = self.keep_alive_as(Class::Wait, self.params.ttl, WAITER_TIMEOUT);
-        let request = request.map_ok(|response| response.value).inspect(|result| {
-            *self.failing_since.lock() =
-                result.is_err().then(|| since.unwrap_or_else(Instant::now));
+        let request = request.inspect(|result| {
+            self.log_failure(result);
+            *self.failing_since.lock() = match result {
+                Ok(_) => None,
+                Err(_) => Some(since.unwrap_or_else(Instant::now)),
+            };
             // Each retry is a call of its own, so its first round ends the failure.
             if since.is_some() && result.is_ok() {
-                self.pool.members.backoff.recover();
+                backoff.recover();
             }
         });
-        self.timer.await_renewal(Box::pin(request)).await;
+        self.timer.await_renewal(Box::pin(request.map_ok(|response| response.value))).await;
+    }
+
+    fn log_failure<T>(&self, renewal: &Outcome<T>) {
+        if let Err(cause) = renewal {
+            tracing::debug!(lock = self.queue(), %cause, "renewal failed");
+        }
+    }
+
+    /// Identifies the lock in logs. The key itself ends with the owner ID, which must not be logged.
+    pub(super) fn queue(&self) -> Option<&str> {
+        let (key, _) = self.key.get()?;
+        let (queue, _) = key.rsplit_once('/')?;
+        Some(queue)
     }
 
     /// Makes later renewals require this key.
@@ -179,7 +204,11 @@ impl Lease {
     /// Offers the lease to the next lock. It is not renewed in the meantime.
     pub(super) fn spare(&self) {
         self.detach();
-        self.pool.spares().push(Spare(self.id, self.confirmed_at(), self.params.ttl));
+        self.pool.spares().push(Spare {
+            id: self.id,
+            sent: self.confirmed_at(),
+            ttl: self.params.ttl,
+        });
     }
 
     /// Restarts the TTL on the server, and [confirms](super::confirmation) that the lock lasts for at least `ttl`.
@@ -191,7 +220,9 @@ impl Lease {
         ttl: Duration,
         limit: Duration,
     ) -> Outcome<Option<Moment>> {
-        self.keep_alive_as(Class::Renew, ttl, limit).await
+        let outcome = self.keep_alive_as(Class::Renew, ttl, limit).await;
+        self.log_failure(&outcome);
+        outcome
     }
 
     async fn keep_alive_as(
@@ -204,16 +235,28 @@ impl Lease {
         // Reads are batched with those of holders, so their retries cannot back off.
         let read_limit = if class.backs_off() { Duration::ZERO } else { limit };
         loop {
+            // 1. Restart the TTL.
             let response = self.send_keep_alive(class, limit).await?;
-            let Some((sent, reply)) = &response.value else { return Ok(response.with(None)) };
+            let node = &response.node;
+            let Some((sent, reply)) = &response.value else {
+                tracing::debug!(%node, lock = self.queue(), "lease has expired or was revoked");
+                return Ok(response.with(None));
+            };
+
+            // 2. Read the key, and with it the current Raft term.
             let (key, revision) = match self.key.get() {
                 Some((key, revision)) => (key, Some(*revision)),
                 None => (&self.pool.probe_key, None),
             };
             let read = self.pool.reader.read(key, read_limit).await?;
+
+            // 3. The keep-alive counts only if the key exists and the term is unchanged.
             let left = from_seconds(reply.ttl());
             match judge(raft_term(reply.header()), revision, read.value) {
-                Verdict::KeyIsGone => return Ok(read.with(None)),
+                Verdict::KeyIsGone => {
+                    tracing::debug!(node = %read.node, lock = self.queue(), "key is gone from the server");
+                    return Ok(read.with(None));
+                }
                 Verdict::Confirmed if left >= ttl => return Ok(response.with(Some(*sent))),
                 // A gRPC proxy that cannot renew the lease replies with the remaining TTL.
                 Verdict::Confirmed => {
@@ -222,7 +265,10 @@ impl Lease {
                         "the lease was not renewed and expires in {left:?}: connect to the members instead of a proxy"
                     )));
                 }
-                Verdict::TermChanged if Instant::now() < end => sleep(POLL_INTERVAL).await,
+                Verdict::TermChanged if Instant::now() < end => {
+                    tracing::debug!(%node, lock = self.queue(), "raft term changed; repeating the renewal");
+                    sleep(POLL_INTERVAL).await;
+                }
                 Verdict::TermChanged => {
                     let why = "the leader changed during the renewal, or a reply had no Raft term";
                     return Err(response.reject(why.to_owned()));
@@ -237,7 +283,9 @@ impl Lease {
         class: Class,
         limit: Duration,
     ) -> Outcome<Option<(Moment, LeaseKeepAliveResponse)>> {
-        let (clock, id) = (self.pool.clock, self.id);
+        let clock = self.pool.clock;
+        let id = self.id;
+
         // One stream per request, because a long-lived stream would have to be reopened after each failure.
         let renew = move |client: Arc<Client>| async move {
             let sent = clock.now();
@@ -258,7 +306,8 @@ impl Lease {
         if self.is_detached.swap(true, Ordering::Relaxed) {
             return;
         }
-        let (pool, id) = (Arc::clone(&self.pool), self.id);
+        let pool = Arc::clone(&self.pool);
+        let id = self.id;
         self.pool.members.dispatcher.submit(async move { pool.revoke_in_use(id).await });
     }
 }
@@ -306,7 +355,9 @@ impl LeasePool {
     /// Revokes a lease that a shutdown would otherwise revoke.
     pub(super) async fn revoke_in_use(&self, id: i64) {
         self.pending_revocations.fetch_add(1, Ordering::Relaxed);
-        self.revoke(id, REVOKE_TIMEOUT).await.ok();
+        if let Err(cause) = self.revoke(id, REVOKE_TIMEOUT).await {
+            tracing::debug!(%cause, "revocation failed; the lease is left to expire");
+        }
         self.in_use().remove(&id);
         self.pending_revocations.fetch_sub(1, Ordering::Relaxed);
     }
@@ -340,7 +391,9 @@ impl LeasePool {
         limit: Duration,
     ) -> Result<(i64, Moment), NodeReports> {
         let seconds = i64::try_from(ttl.as_secs()).unwrap_or(i64::MAX);
-        let (clock, first) = (self.clock, OnceLock::new());
+        let clock = self.clock;
+        let first = OnceLock::new();
+
         let grant = move |client: Arc<Client>| {
             let sent = clock.now();
             let first_sent = *first.get_or_init(|| sent);
@@ -352,6 +405,8 @@ impl LeasePool {
             }
         };
         let (sent, granted) = self.members.call(class, limit, grant).await?.value;
+
+        // If the server granted a shorter TTL, the validity starts earlier by the difference.
         let shortfall = granted.map(|granted| ttl.saturating_sub(from_seconds(granted.ttl())));
         Ok((id, sent.before(shortfall.unwrap_or_default())))
     }
@@ -362,14 +417,15 @@ impl LeasePool {
 
     /// Takes a matching spare lease, and returns its ID and last confirmation.
     fn spare(&self, params: LockParams) -> Option<(i64, Moment)> {
-        let (now, mut spares) = (self.clock.now(), self.spares());
+        let now = self.clock.now();
+        let mut spares = self.spares();
         // An older lease might not survive a stall of half its TTL, so it is left to expire.
-        spares.retain(|Spare(_, sent, ttl)| {
-            now.since(*sent) < ttl.checked_div(3).unwrap_or_default()
-        });
-        let fits = |spare: &Spare| spare.2 == params.ttl && params.renew_every.is_some();
-        let index = spares.iter().position(fits)?;
-        let Spare(id, sent, _) = spares.swap_remove(index);
+        spares.retain(|spare| now.since(spare.sent) < spare.ttl.checked_div(3).unwrap_or_default());
+
+        // A lock without renewal must start with a full TTL.
+        let is_renewed = params.renew_every.is_some();
+        let index = spares.iter().position(|spare| is_renewed && spare.ttl == params.ttl)?;
+        let Spare { id, sent, .. } = spares.swap_remove(index);
         Some((id, sent))
     }
 }

@@ -104,13 +104,16 @@ impl Member {
         let sent = Instant::now();
         let mut reply = call(Arc::clone(&client)).await;
         if reply.as_ref().is_err_and(is_stale_token) {
+            tracing::debug!(node = %self.name, "auth token is stale; logging in again");
             self.discard(&client);
             reply = call(self.client().await?).await;
         }
         let value = reply.map_err(|error| failure(&error))?;
+
         self.cluster_ids.record(&self.name, &value);
         let mut state = self.state();
-        (state.last_reply, state.latency) = (Some(Instant::now()), sent.elapsed());
+        state.last_reply = Some(Instant::now());
+        state.latency = sent.elapsed();
         Ok(value)
     }
 
@@ -119,6 +122,7 @@ impl Member {
         self.state().latency.saturating_mul(2).clamp(HEDGE_DELAY, RETRY_TIMEOUT)
     }
 
+    /// Waits for the shared login. Starts one if there is none, or if the latest has failed.
     async fn client(&self) -> LoginResult {
         let mut result = {
             let mut state = self.state();
@@ -135,11 +139,13 @@ impl Member {
     /// Starts a login. tonic spawns its connection tasks on the runtime that runs it.
     fn log_in(&self) -> Login {
         let (sender, result) = watch::channel::<Option<LoginResult>>(None);
-        let (urls, options) = ([self.url.clone()], Some(self.options.clone()));
+        let urls = [self.url.clone()];
+        let options = Some(self.options.clone());
         let connect =
             Box::pin(Client::connect_with_balanced_channel(urls, options, ChannelBuilder));
         let limit = self.connect_timeout;
         let lookups = self.lookups.clone();
+
         let task = Spawner::new(Handle::current()).spawn(async move {
             sender.send_replace(Some(match lookups.timeout(limit, connect).await {
                 Some(client) => client.map(Arc::new).map_err(|error| failure(&error)),
@@ -167,6 +173,8 @@ impl Member {
             return;
         }
         let Some(client) = state.client() else { return };
+
+        tracing::debug!(node = %self.name, "member is unresponsive; replacing its connection");
         state.last_reconnect = Some(Instant::now());
         let url = self.url.clone();
         // A task, because cancellation between the two calls would leave the client without an endpoint.
@@ -202,12 +210,15 @@ fn failure(error: &Error) -> NodeFailure {
     let Error::GRpcStatus(status) = error else {
         return NodeFailure::Rejected { message: error.to_string() };
     };
+
+    // A status with a source comes from the transport instead of the server.
     if let Some(mut cause) = status.source() {
         while let Some(deeper) = cause.source() {
             cause = deeper;
         }
         return NodeFailure::Disconnected { cause: cause.to_string() };
     }
+
     let message = status.message().to_owned();
     if FINAL.contains(&status.code().into()) && !is_stale_token(error) {
         return NodeFailure::Unfit { reason: message };

@@ -8,7 +8,9 @@ use std::{
     time::Duration,
 };
 
-use etcd_client::{Client, Error, KeyValue, Txn, TxnOpResponse, TxnResponse};
+use etcd_client::{
+    Client, DeleteOptions, DeleteResponse, Error, KeyValue, Txn, TxnOpResponse, TxnResponse,
+};
 use tokio::{
     sync::{Semaphore, SemaphorePermit, oneshot},
     time::{timeout, timeout_at},
@@ -19,7 +21,7 @@ use super::{
     backoff::Backoff,
     cluster::{ClusterIds, Reply},
     dispatcher::Dispatcher,
-    member::{DENIED, Member},
+    member::{DENIED, Member, none_if},
     timing::{HEDGE_DELAY, RETRY_TIMEOUT},
 };
 use crate::{
@@ -29,7 +31,7 @@ use crate::{
 };
 
 /// The purpose of a request. Each class has its own capacity, so a burst in one cannot starve another.
-#[derive(Clone, Copy, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Class {
     /// The lease grant that starts an acquisition.
     Grant,
@@ -157,11 +159,14 @@ impl Members {
         T: Reply + Send + 'static,
         F: Future<Output = Result<T, Error>> + Send + 'static,
     {
-        let (members, end) = (Arc::clone(self), due_after(limit));
+        let members = Arc::clone(self);
+        let end = due_after(limit);
         let queue_timeout = limit.max(RETRY_TIMEOUT);
         let (mut sender, receiver) = oneshot::channel::<Outcome<T>>();
+
         let request = async move {
             let Ok(slot) = timeout(queue_timeout, members.slot(class)).await else {
+                tracing::debug!(?class, "request timed out while waiting for capacity");
                 return Err(
                     members.report(&NodeFailure::Overloaded { in_flight: class.capacity() })
                 );
@@ -179,6 +184,7 @@ impl Members {
                 result = request => drop(sender.send(result)),
             }
         });
+
         // The request's own timeouts never fire on a current-thread runtime that is no longer driven.
         let after = queue_timeout.saturating_add(self.round()).saturating_add(RETRY_TIMEOUT);
         match timeout_at(due_after(after), receiver).await {
@@ -217,6 +223,35 @@ impl Members {
         self.call(class, limit, send).await
     }
 
+    /// Like [`txn`](Self::txn), but an error that contains `message` counts as the reply `None`.
+    pub(super) fn txn_or_none(
+        self: &Arc<Self>,
+        class: Class,
+        limit: Duration,
+        txn: Txn,
+        message: &'static str,
+    ) -> impl Future<Output = Outcome<Option<TxnResponse>>> {
+        self.call(class, limit, move |client: Arc<Client>| {
+            let txn = txn.clone();
+            async move { none_if(client.kv_client().txn(txn).await, message) }
+        })
+    }
+
+    /// Deletes a key. The reply contains its last version.
+    pub(super) fn delete(
+        self: &Arc<Self>,
+        class: Class,
+        limit: Duration,
+        key: String,
+    ) -> impl Future<Output = Outcome<DeleteResponse>> {
+        self.call(class, limit, move |client: Arc<Client>| {
+            let key = key.clone();
+            let options = DeleteOptions::new().with_prev_key();
+            async move { client.kv_client().delete(key, Some(options)).await }
+        })
+    }
+
+    /// Waits for capacity. A grant also waits while grants are paused.
     pub(super) async fn slot(&self, class: Class) -> Option<SemaphorePermit<'_>> {
         let slots = match class {
             Class::Grant => &self.grants,
@@ -238,7 +273,6 @@ impl Members {
 
     /// Notes whether an acquisition had the permission to write. Other failures say nothing about it.
     pub(super) fn record_write<T>(&self, outcome: &Outcome<T>) {
-        let is_denial = |report: &NodeReport| matches!(&report.outcome, NodeOutcome::Failed(NodeFailure::Unfit { reason }) if reason.contains(DENIED));
         match outcome {
             Ok(_) => self.was_denied.store(false, Ordering::Relaxed),
             Err(nodes) if nodes.iter().any(is_denial) => {
@@ -251,13 +285,23 @@ impl Members {
 
     /// Pauses or resumes requests of [`Class::Grant`].
     pub(super) fn pause_grants(&self, is_paused: bool) {
-        self.are_grants_paused.send_replace(is_paused);
+        let was_paused = self.are_grants_paused.send_replace(is_paused);
+        if is_paused && !was_paused {
+            tracing::debug!("renewals are backlogged; pausing new leases");
+        } else if was_paused && !is_paused {
+            tracing::debug!("renewals have caught up; resuming new leases");
+        }
     }
 
     /// Reports the same failure for every member.
     pub(super) fn report(&self, failure: &NodeFailure) -> NodeReports {
         failures(self.all.iter().map(|member| member.report(failure.clone())).collect())
     }
+}
+
+fn is_denial(report: &NodeReport) -> bool {
+    let NodeOutcome::Failed(NodeFailure::Unfit { reason }) = &report.outcome else { return false };
+    reason.contains(DENIED)
 }
 
 /// Collects failures for an error that does not recommend the node timeout, which has no effect on etcd.

@@ -61,6 +61,7 @@ impl Monitor {
         (Self { member, status }, receiver)
     }
 
+    /// Probes by reading `key`, or by sending `empty_write` after a denial.
     pub(super) async fn run(
         self,
         key: String,
@@ -68,26 +69,24 @@ impl Monitor {
         members: Arc<Members>,
         may_write: bool,
     ) {
-        let (mut is_full, mut previous, mut failing_since) = (false, NodeState::Connecting, None);
+        let mut is_full = false;
+        let mut previous = NodeState::Connecting;
+        let mut failing_since = None;
         loop {
+            // 1. Probe the member.
             let sent = Instant::now();
             let is_still_full = is_full && self.is_full().await == Some(true);
             let probed = if is_still_full {
                 NodeState::Voting
             } else if members.was_denied.load(Ordering::Relaxed) {
-                let write = |client: Arc<Client>| {
-                    let txn = empty_write.clone();
-                    async move { client.kv_client().txn(txn).await }
-                };
-                let probed = self.probe(write, &mut previous).await;
+                let probed = self.probe_write(&empty_write, &mut previous).await;
                 members.was_denied.fetch_and(probed != NodeState::Voting, Ordering::Relaxed);
                 probed
             } else {
-                let key = key.as_str();
-                let read =
-                    |client: Arc<Client>| async move { client.kv_client().get(key, None).await };
-                self.probe(read, &mut previous).await
+                self.probe_read(&key, &mut previous).await
             };
+
+            // 2. If it serves requests, check its cluster and its quota.
             let is_serving = probed == NodeState::Voting;
             if !is_serving {
                 self.member.cluster_ids.record_failure(&self.member.name);
@@ -96,6 +95,8 @@ impl Monitor {
                 compare_twins(&self.member, &members.all, &key, may_write).await;
                 is_full = self.is_full().await.unwrap_or(is_full);
             }
+
+            // 3. Publish the result.
             let conflict = self.member.cluster_ids.conflict();
             let state = match (probed, &conflict) {
                 (NodeState::Voting, Some(conflict)) => {
@@ -110,16 +111,19 @@ impl Monitor {
             if is_serving && state != previous {
                 members.backoff.recover();
             }
-            failing_since = (state != NodeState::Voting).then(|| failing_since.unwrap_or(sent));
-            let after =
-                |failing_for| pause(failing_for, members.all.len(), RandomSource::System.percent());
-            let interval = match failing_since {
-                None => IDLE_INTERVAL,
+
+            // 4. Wait for the next probe. Nothing shortens the wait below the minimum.
+            let interval = if state == NodeState::Voting {
+                failing_since = None;
+                IDLE_INTERVAL
+            } else {
+                let since = *failing_since.get_or_insert(sent);
                 // Rejected credentials are retried slowly, because each login costs the server a bcrypt hash.
-                Some(_) if matches!(state, NodeState::Refused { .. }) => after(GROWTH),
-                Some(since) => {
+                if matches!(state, NodeState::Refused { .. }) {
+                    retry_interval(&members, GROWTH)
+                } else {
                     self.member.reconnect_if_unresponsive(sent);
-                    after(since.elapsed())
+                    retry_interval(&members, since.elapsed())
                 }
             };
             tokio::select! {
@@ -138,6 +142,16 @@ impl Monitor {
         timeout(self.member.reply_delay(), check).await.ok()?.ok()
     }
 
+    async fn probe_read(&self, key: &str, published: &mut NodeState) -> NodeState {
+        let read = |client: Arc<Client>| async move { client.kv_client().get(key, None).await };
+        self.probe(read, published).await
+    }
+
+    async fn probe_write(&self, txn: &Txn, published: &mut NodeState) -> NodeState {
+        let write = |client: Arc<Client>| async move { client.kv_client().txn(txn.clone()).await };
+        self.probe(write, published).await
+    }
+
     /// Publishes that the member is unresponsive while the reply is overdue, and records that in `published`.
     async fn probe<T: Reply, F: Future<Output = Result<T, Error>>>(
         &self,
@@ -154,6 +168,7 @@ impl Monitor {
             self.status.publish(published);
             request.await
         };
+
         match reply {
             Some(Ok(_)) => NodeState::Voting,
             Some(Err(NodeFailure::Unfit { reason })) => NodeState::Refused { why: reason },
@@ -161,4 +176,8 @@ impl Monitor {
             Some(Err(cause)) => NodeState::Unreachable { cause },
         }
     }
+}
+
+fn retry_interval(members: &Members, failing_for: Duration) -> Duration {
+    pause(failing_for, members.all.len(), RandomSource::System.percent())
 }

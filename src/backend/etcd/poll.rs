@@ -33,6 +33,7 @@ impl Session {
             sorted_range(&self.keys.queue(name), options, SortOrder::Ascend)
         };
         let reads: Vec<_> = names.iter().map(first).collect();
+
         let describe = |key: Option<KeyValue>| match key {
             Some(key) => PolledLock {
                 owner: Some(String::from_utf8_lossy(key.key()).into_owned()),
@@ -44,6 +45,8 @@ impl Session {
     }
 
     /// Returns the first key that each read finds. Halves the transactions until etcd accepts them.
+    ///
+    /// An entry is `None` if its read failed, and `Some(None)` if it found no key.
     async fn first_keys(&self, reads: &[TxnOp]) -> Vec<Option<Option<KeyValue>>> {
         let max_size = || (self.refused_reads.load(Ordering::Relaxed) / 2).min(BATCH_SIZE);
         loop {
@@ -60,6 +63,7 @@ impl Session {
         if reply.as_ref().is_err_and(is_too_large) {
             self.refused_reads.fetch_min(reads.len(), Ordering::Relaxed);
         }
+
         let first = |response: TxnOpResponse| match response {
             TxnOpResponse::Get(mut found) => Some(found.take_kvs().into_iter().next()),
             TxnOpResponse::Put(_) | TxnOpResponse::Delete(_) | TxnOpResponse::Txn(_) => None,

@@ -8,17 +8,17 @@
 use std::{sync::Arc, time::Duration};
 
 use etcd_client::{
-    Client, Compare, CompareOp, DeleteOptions, GetOptions, KeyValue, PutOptions, SortOrder,
-    SortTarget, Txn, TxnOp, TxnResponse, WatchFilterType, WatchOptions,
+    Compare, CompareOp, GetOptions, KeyValue, PutOptions, SortOrder, SortTarget, Txn, TxnOp,
+    TxnResponse, WatchFilterType, WatchOptions,
 };
 use tokio::{
-    sync::{Semaphore, SemaphorePermit},
+    sync::Semaphore,
     time::{Instant, sleep, timeout, timeout_at},
 };
 
 use super::{
     lease::Lease,
-    member::{NOT_FOUND, none_if},
+    member::NOT_FOUND,
     members::{Class, Outcome, Response, found},
     session::Session,
     timing::{POLL_INTERVAL, RETRY_TIMEOUT},
@@ -40,8 +40,13 @@ use crate::{
 
 type Result<T, E = AcquireError> = std::result::Result<T, E>;
 
-/// The parameters of a waiter's lease, and the turns for replacing it.
-pub(super) type Brief<'a> = (LockParams, &'a Semaphore);
+/// A shorter lease that a key has only while it waits.
+#[derive(Clone, Copy)]
+pub(super) struct Brief<'a> {
+    pub(super) params: LockParams,
+    /// The turns for replacing it with the full lease. A successful replacement uses up its turn.
+    pub(super) turns: &'a Semaphore,
+}
 
 /// How often a waiter rereads the queue, because the member that it watches may be partitioned.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(3);
@@ -77,6 +82,7 @@ impl Session {
         acquired.map_err(|error| error.waited(self.clock.now().since(called)))
     }
 
+    /// Joins the queue, and joins it again whenever the lease ends before the lock is acquired.
     async fn acquire_until(
         self: &Arc<Self>,
         name: &str,
@@ -85,30 +91,37 @@ impl Session {
         until: Moment,
     ) -> Result<Claim> {
         self.wait_for_first_probes().await;
+
         let key = Key::new(name);
         let waiter = self.local_queues.enter(&key);
         let _turn = if params.queues() {
             let contended = |_| {
+                tracing::debug!(lock = name, "timed out in the local queue");
                 AcquireError::Contended(failed_attempt(self.members.report(&NodeFailure::NotAsked)))
             };
             timeout_at(due_after(params.wait), waiter.turn()).await.map_err(contended)?
         } else {
             None
         };
+
         loop {
-            let queued = brief.map_or(params, |(brief, _)| brief);
+            let queued = brief.map_or(params, |brief| brief.params);
             let mut claim = Box::pin(self.attempt_until_accepted(name, queued, until)).await?;
-            // Only once, because the members may be too slow for the brief lease.
-            if let Some((first, turns)) =
-                brief.take().and_then(|(_, turns)| Some((claim.take()?, turns)))
-            {
-                let turn = turns.acquire().await;
-                claim = Box::pin(first.move_to_lease(params)).await;
-                turn.into_iter().filter(|_| claim.is_some()).for_each(SemaphorePermit::forget);
+
+            // The brief lease is tried only once, because the members may be too slow for it.
+            if let Some(Brief { turns, .. }) = brief.take() {
+                if let Some(first) = claim.take() {
+                    let turn = turns.acquire().await;
+                    claim = Box::pin(first.move_to_lease(params)).await;
+                    if let (Ok(turn), Some(_)) = (turn, &claim) {
+                        turn.forget();
+                    }
+                }
             }
             if let Some(claim) = claim {
                 return Ok(claim);
             }
+
             // Retry briefly past the deadline, because a reused lease may have been revoked. The limit
             // prevents an endless loop when replies are so slow that every new lease expires.
             if self.clock.now() >= until.plus(RETRY_TIMEOUT) {
@@ -116,7 +129,7 @@ impl Session {
                     self.members.report(&NodeFailure::Timeout { after: params.ttl }),
                 ));
             }
-            tracing::debug!(name, "lease ended while waiting; rejoining the queue");
+            tracing::debug!(lock = name, "lease ended while waiting; rejoining the queue");
         }
     }
 
@@ -133,6 +146,7 @@ impl Session {
         let renewal = self.renewals.register(Arc::clone(&lease));
         // A shutdown only revokes the leases that existed when it began.
         self.renewals.check_open()?;
+
         let queue = self.keys.queue(name);
         let key = format!("{queue}{owner}");
         Ok(Claim {
@@ -160,9 +174,11 @@ impl Session {
             let attempted = self.attempt(name, params, until, failing_since.is_some()).await;
             let left = until.since(self.clock.now());
             let Err(error @ AcquireError::NoQuorum(_)) = &attempted else { return attempted };
+            tracing::debug!(lock = name, cause = %error, "attempt failed");
             if left.is_zero() {
                 return attempted;
             }
+
             let since = failing_since.get_or_insert_with(|| {
                 tracing::warn!(name, %error, "etcd refused the lock; retrying");
                 Instant::now()
@@ -185,15 +201,17 @@ impl Session {
         let claim = self.new_claim(name, OwnerId::random(), params, limit).await?;
         let owner = claim.owner;
 
-        let attempted = self.wait_for_turn(claim, until, is_retry).await;
+        let attempted = self.wait_for_turn(name, claim, until, is_retry).await;
         if matches!(attempted, Ok(None) | Err(AcquireError::NoQuorum(_))) {
             self.abandoned.record(&self.keys.queue(name), owner, params.ttl);
         }
         attempted
     }
 
+    /// Creates the claim's key, and waits until it is first. Returns `None` if its lease ends before that.
     async fn wait_for_turn(
         &self,
+        name: &str,
         mut claim: Claim,
         until: Moment,
         is_retry: bool,
@@ -204,50 +222,71 @@ impl Session {
             self.members.backoff.recover();
         }
         claim.lease.attach(claim.key.clone(), claim.revision);
-        // A lock without renewal must start with a full TTL, however long it waited.
-        let needs_refresh = earlier.is_some() && params.renew_every.is_none();
-        while let Some((before, observed)) = earlier {
+
+        let has_queued = earlier.is_some();
+        if has_queued {
+            tracing::debug!(lock = name, "lock is busy; waiting in its queue");
+        }
+        while let Some(Predecessor { key, observed }) = earlier {
             // Watch from the next revision, so that no deletion is missed.
-            let gone = claim.wait_for_deletion(before.key(), observed.saturating_add(1));
+            let gone = claim.wait_for_deletion(key.key(), observed.saturating_add(1));
             timeout(until.since(self.clock.now()).min(RECHECK_INTERVAL), gone).await.ok();
             earlier = claim.read(until).await?;
         }
-        if needs_refresh {
+
+        // A lock without renewal must start with a full TTL, however long it waited.
+        if has_queued && params.renew_every.is_none() {
             claim.lease.refresh().await;
         }
         claim.lease.hold();
-        Ok((!claim.lease.remaining().is_zero()).then_some(claim))
+        if claim.lease.remaining().is_zero() {
+            return Ok(None);
+        }
+        if has_queued {
+            tracing::debug!(lock = name, "granted after waiting");
+        }
+        Ok(Some(claim))
     }
 }
 
-/// The preceding key and the revision at which it was read. `None` if the claim is first, or if its lease has ended.
-type Predecessor = Option<(KeyValue, i64)>;
+/// The key before a claim's own. A claim has none if it is first, or if its lease has ended.
+struct Predecessor {
+    key: KeyValue,
+    /// The revision at which the key was read.
+    observed: i64,
+}
 
 impl Claim {
-    /// Joins the queue. An acquisition that cannot wait only joins an empty queue.
-    async fn enter(&mut self, until: Moment) -> Result<Predecessor> {
-        let Session { members, clock, identity, .. } = &*self.session;
-        let put = PutOptions::new().with_lease(self.lease.id);
-        let put = TxnOp::put(&*self.key, &**identity, Some(put));
-        let (is_free, enter, other) = if self.lease.params.queues() {
-            let last_two = GetOptions::new().with_limit(2);
-            let last_two = sorted_range(&self.queue, last_two, SortOrder::Descend);
+    /// Builds the transaction that creates the key. If an earlier copy has done so, it reads that key instead.
+    fn enter_txn(&self) -> Txn {
+        let with_lease = PutOptions::new().with_lease(self.lease.id);
+        let put = TxnOp::put(&*self.key, &*self.session.identity, Some(with_lease));
+
+        if self.lease.params.queues() {
+            // After the put, the last two keys are this one and its predecessor.
             let is_new = Compare::create_revision(&*self.key, CompareOp::Equal, 0);
-            (is_new, vec![put, last_two], TxnOp::get(&*self.key, None))
+            let last_two =
+                sorted_range(&self.queue, GetOptions::new().with_limit(2), SortOrder::Descend);
+            let own = TxnOp::get(&*self.key, None);
+            Txn::new().when([is_new]).and_then([put, last_two]).or_else([own])
         } else {
-            let is_empty = Compare::create_revision(&*self.queue, CompareOp::Equal, 0);
+            let is_empty =
+                Compare::create_revision(&*self.queue, CompareOp::Equal, 0).with_prefix();
             let first =
                 sorted_range(&self.queue, GetOptions::new().with_limit(1), SortOrder::Ascend);
-            (is_empty.with_prefix(), vec![put], first)
-        };
-        let enter = Txn::new().when([is_free]).and_then(enter).or_else([other]);
-        let response = members.call(Class::Acquire, until.since(clock.now()), move |client| {
-            let enter = enter.clone();
-            async move { none_if(client.kv_client().txn(enter).await, NOT_FOUND) }
-        });
-        let response = response.await;
+            Txn::new().when([is_empty]).and_then([put]).or_else([first])
+        }
+    }
+
+    /// Joins the queue. An acquisition that cannot wait only joins an empty queue.
+    async fn enter(&mut self, until: Moment) -> Result<Option<Predecessor>> {
+        let Session { members, clock, .. } = &*self.session;
+        let txn = self.enter_txn();
+        let limit = until.since(clock.now());
+        let response = members.txn_or_none(Class::Acquire, limit, txn, NOT_FOUND).await;
         members.record_write(&response);
         let response = response.map_err(unavailable)?;
+
         let Some(entered) = &response.value else {
             // Without the lease there is no key.
             self.lease.end();
@@ -255,11 +294,12 @@ impl Claim {
         };
         self.may_reappear = response.is_repeated;
         self.reports = response.report(Answer::Done);
+
         let mut found = found(entered);
         if entered.succeeded() {
             self.revision = created_at(entered, &response)?;
             let before = found.find(|found| found.key() != self.key.as_bytes());
-            return Ok(before.map(|before| (before, self.revision)));
+            return Ok(before.map(|key| Predecessor { key, observed: self.revision }));
         }
         match found.next() {
             // An earlier copy of the request created the key.
@@ -277,9 +317,13 @@ impl Claim {
         let lease = Arc::new(Lease::grant(leases, params, Class::Grant, RETRY_TIMEOUT).await.ok()?);
         let renewal = renewals.register(Arc::clone(&lease));
         renewals.check_open().ok()?;
+
         let put = TxnOp::put(&*self.key, &**identity, Some(PutOptions::new().with_lease(lease.id)));
         let moved = self.if_present(Class::Acquire, RETRY_TIMEOUT, put).await.ok()?;
-        moved.value.succeeded().then_some(())?;
+        if !moved.value.succeeded() {
+            return None;
+        }
+
         lease.attach(self.key.clone(), self.revision);
         lease.hold();
         self.lease.end();
@@ -289,7 +333,7 @@ impl Claim {
     }
 
     /// Reads the current predecessor, and checks that the claim's own key still exists.
-    async fn read(&self, until: Moment) -> Result<Predecessor> {
+    async fn read(&self, until: Moment) -> Result<Option<Predecessor>> {
         let now = self.session.clock.now();
         let earlier = GetOptions::new().with_max_create_revision(self.revision.saturating_sub(1));
         let read = sorted_range(&self.queue, earlier.with_limit(1), SortOrder::Descend);
@@ -298,11 +342,14 @@ impl Claim {
         if !response.value.succeeded() {
             self.lease.end();
         }
+
         match found(&response.value).next() {
             Some(before) if now >= until => {
                 Err(self.contended_error(Some(before), &response).await)
             }
-            before => Ok(before.map(|before| (before, revision(&response.value)))),
+            before => {
+                Ok(before.map(|key| Predecessor { key, observed: revision(&response.value) }))
+            }
         }
     }
 
@@ -315,6 +362,7 @@ impl Claim {
             let options = options.with_filters([WatchFilterType::NoPut]);
             async move { client.watch_client().watch(key, Some(options)).await }
         });
+
         let Ok(mut watch) = watching.await else { return sleep(POLL_INTERVAL).await };
         while let Ok(Some(changes)) = watch.value.message().await {
             if changes.canceled() || !changes.events().is_empty() {
@@ -326,15 +374,12 @@ impl Claim {
     /// Deletes the key, and reports whether the lock was held until then.
     pub(super) async fn release(&self) -> Result<(), ReleaseError> {
         let was_valid = self.lease.end();
-        let key = self.key.clone();
+
         // The key is unique, so the deletion needs no transaction.
-        let delete = move |client: Arc<Client>| {
-            let key = key.clone();
-            let options = DeleteOptions::new().with_prev_key();
-            async move { client.kv_client().delete(key, Some(options)).await }
-        };
-        let deleted = self.session.members.call(Class::Release, RETRY_TIMEOUT, delete).await;
-        if deleted.is_err() {
+        let deleted =
+            self.session.members.delete(Class::Release, RETRY_TIMEOUT, self.key.clone()).await;
+        if let Err(cause) = &deleted {
+            tracing::debug!(lock = self.lease.queue(), %cause, "release failed; deferred to the lease's revocation");
             self.session.abandoned.record(&self.queue, self.owner, self.lease.params.ttl);
         }
         let response = match deleted {
@@ -342,12 +387,15 @@ impl Claim {
             Err(nodes) if was_valid => return Err(ReleaseError::Unconfirmed { nodes }),
             Err(nodes) => return Err(ReleaseError::Lost { nodes }),
         };
+
+        // The lease is reused only if no pending request can attach a key to it or revoke it.
         let existed = response.value.deleted() > 0;
         // A forced release rewrites the key before it revokes the lease.
         let is_force_released = response.value.prev_kvs().iter().any(|key| key.version() > 1);
         if existed && !self.may_reappear && !is_force_released {
             self.lease.spare();
         }
+
         // An earlier copy of the request may have deleted the key.
         if was_valid && (existed || response.is_repeated) {
             return Ok(());
@@ -384,7 +432,11 @@ impl Claim {
         let lease = other.map_or(0, |other| other.lease());
         let ttl = self.session.leases.time_to_live(lease, Duration::ZERO).await;
         // A key without a lease was created manually.
-        let remaining = (lease != 0).then_some(ttl.ok().flatten().unwrap_or_default());
+        let remaining =
+            if lease == 0 { None } else { Some(ttl.ok().flatten().unwrap_or_default()) };
+
+        let lock = self.queue.trim_end_matches('/');
+        tracing::debug!(node = %response.node, lock, ?remaining, "lock is busy");
         AcquireError::Contended(failed_attempt(response.report(Answer::Taken { remaining })))
     }
 }
@@ -396,8 +448,11 @@ pub(super) fn sorted_range(prefix: &str, options: GetOptions, order: SortOrder) 
 
 /// The create revision of the key that a transaction has written, which becomes a fencing token.
 pub(super) fn created_at<T>(reply: &TxnResponse, response: &Response<T>) -> Result<i64> {
-    let missing = || unavailable(response.reject("the reply has no revision".to_owned()));
-    Some(revision(reply)).filter(|revision| *revision > 0).ok_or_else(missing)
+    let created = revision(reply);
+    if created <= 0 {
+        return Err(unavailable(response.reject("the reply has no revision".to_owned())));
+    }
+    Ok(created)
 }
 
 /// The revision of etcd after a transaction.

@@ -34,7 +34,12 @@ pub(super) async fn read(
     let reply = as_holder(claim, TxnOp::get(claim.session.keys.record(kind, key), None)).await?;
     let Some(stored) = found(&reply).next() else { return Ok(None) };
     let record = Record::parse(stored.value_str().unwrap_or_default(), Duration::MAX);
-    let Some(deadline) = record.unix_ms.filter(|_| !kind.is_state()) else {
+    if kind.is_state() {
+        return Ok(Some(record));
+    }
+
+    // A record past its deadline counts as missing.
+    let Some(deadline) = record.unix_ms else {
         return Ok(Some(record));
     };
     let remaining_ms = deadline.checked_sub(claim.session.clock.unix_ms());
@@ -43,23 +48,31 @@ pub(super) async fn read(
 
 pub(super) async fn write(claim: &Claim, key: &str, record: &NewRecord) -> Result<(), NodeReports> {
     let Session { leases, keys, identity, clock, .. } = &*claim.session;
-    let deadline = |ttl: Duration| clock.unix_ms().saturating_add(millis(ttl)).to_string();
+    let with_deadline = |ttl: Duration| {
+        let deadline = clock.unix_ms().saturating_add(millis(ttl));
+        format!("{identity} {deadline}")
+    };
+
     let mut operations = Vec::new();
-    let timed = |ttl: Duration| format!("{identity} {}", deadline(ttl));
     let (ttl, value) = match *record {
         NewRecord::Completion { retention: retention @ Retention::After(_), elapsed } => {
             (record_ttl(retention, elapsed), identity.clone())
         }
         NewRecord::Completion { retention, elapsed } => {
-            // It would outlive the completion record, whose TTL is rounded down.
+            // The record of the first attempt would outlive the completion record, whose TTL is rounded down.
             operations.push(TxnOp::delete(keys.record(RecordKind::FirstAttempt, key), None));
-            (record_ttl(retention, elapsed), timed(retention.ttl(elapsed).unwrap_or_default()))
+            (
+                record_ttl(retention, elapsed),
+                with_deadline(retention.ttl(elapsed).unwrap_or_default()),
+            )
         }
-        NewRecord::Timer { ttl, .. } => (Some(round_up(ttl)), timed(ttl)),
+        NewRecord::Timer { ttl, .. } => (Some(round_up(ttl)), with_deadline(ttl)),
         // Without a lease, because every occurrence would leave a long one behind.
         NewRecord::History(ref history) => (None, history.encode(identity)),
     };
-    let mut lease: Option<Lease> = None;
+
+    // A completion record without a TTL is not stored, but the lock is still checked.
+    let mut lease = None;
     if let Some(ttl) = ttl {
         let params = LockParams { ttl, renew_every: None, ..claim.lease.params };
         lease = Some(Lease::grant(leases, params, Class::Record, RETRY_TIMEOUT).await?);
@@ -69,17 +82,22 @@ pub(super) async fn write(claim: &Claim, key: &str, record: &NewRecord) -> Resul
         operations.push(TxnOp::put(keys.record(record.kind(), key), value, options));
     }
     let written = as_holder(claim, TxnOp::txn(Txn::new().and_then(operations))).await;
+
     // A write without a reply may have been applied, and revoking its lease would delete the record.
-    let is_refusal = |node: &NodeReport| {
-        matches!(
-            node.outcome,
-            NodeOutcome::Answered(_) | NodeOutcome::Failed(NodeFailure::Unfit { .. })
-        )
-    };
-    if !written.as_ref().is_err_and(|nodes| nodes.iter().any(is_refusal)) {
-        lease.inspect(Lease::detach);
+    let was_refused = written.as_ref().is_err_and(|nodes| nodes.iter().any(is_refusal));
+    if !was_refused {
+        if let Some(lease) = lease {
+            lease.detach();
+        }
     }
     written.map(drop)
+}
+
+fn is_refusal(node: &NodeReport) -> bool {
+    matches!(
+        node.outcome,
+        NodeOutcome::Answered(_) | NodeOutcome::Failed(NodeFailure::Unfit { .. })
+    )
 }
 
 /// Applies an operation if the lock's key still exists. Otherwise signals the loss and fails.

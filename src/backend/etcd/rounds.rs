@@ -46,7 +46,16 @@ enum Next<'a, T> {
     End,
 }
 
+/// The first event after a round has failed.
+enum Event<'a, T> {
+    Late(Finished<'a, T>),
+    NothingInFlight,
+    PauseEnded,
+    TimeIsUp,
+}
+
 impl Members {
+    /// Sends copies of `call` to one member after another, starting with the preferred one.
     pub(super) async fn send<'a, T: Reply, F: Future<Output = Result<T, Error>>>(
         &'a self,
         class: Class,
@@ -54,16 +63,21 @@ impl Members {
         end: Instant,
         call: impl Fn(Arc<Client>) -> F,
     ) -> Outcome<T> {
-        let limit =
-            if class.is_renewal() { end.duration_since(Instant::now()) } else { Duration::ZERO };
-        let after = limit.max(RETRY_TIMEOUT);
-        let (started, last_reply) = (Instant::now(), end.max(due_after(RETRY_TIMEOUT)));
+        let after = copy_timeout(class, end);
+        let started = Instant::now();
+        let last_reply = end.max(due_after(RETRY_TIMEOUT));
+        let mut next_round = due_after(POLL_INTERVAL);
+        let mut failing_since = None;
+        // The failures of the current round, and the copies in flight from all rounds.
         let mut failed = failures(Vec::new());
-        let (mut next_round, mut failing_since) = (due_after(POLL_INTERVAL), None);
         let mut pending = FuturesUnordered::new();
+
         let first = self.preferred.load(Ordering::Relaxed);
-        for (turn, (index, member)) in self.all.iter().enumerate().cycle().skip(first).enumerate() {
-            let (sent, delay) = (Instant::now(), self.hedge_delay());
+        let rotation = self.all.iter().enumerate().cycle().skip(first);
+        for (turn, (index, member)) in rotation.enumerate() {
+            // 1. Send a copy to this member.
+            let sent = Instant::now();
+            let delay = self.hedge_delay();
             let reply = timeout(after, member.call(&call));
             let permit = Permit::take(&member.in_flight, class.reported_as(), usize::MAX);
             pending.push(async move {
@@ -71,6 +85,8 @@ impl Members {
                 let result = reply.await.unwrap_or(Err(NodeFailure::Timeout { after }));
                 Finished { turn, index, member, result }
             });
+
+            // 2. Wait up to the hedge delay for its result, or for a reply to an earlier copy.
             let (member, failure) = match timeout(delay, conclusive(&mut pending, Some(turn))).await
             {
                 Ok(Some(finished)) => match self.respond(finished, turn) {
@@ -79,7 +95,11 @@ impl Members {
                 },
                 Ok(None) | Err(_) => (&**member, NodeFailure::Timeout { after: delay }),
             };
-            let (is_final, is_first_round) = (is_final(&failure), turn < self.all.len());
+
+            // 3. Record the failure, and continue with the next member of this round.
+            tracing::debug!(node = %member.name, ?class, cause = %failure, "request failed");
+            let is_final = is_final(&failure);
+            let is_first_round = turn < self.all.len();
             if !is_final && is_first_round {
                 member.suspected.notify_one();
             }
@@ -93,6 +113,8 @@ impl Members {
             if failed.reports.len() < self.all.len() {
                 continue;
             }
+
+            // 4. Every member has failed. Wait for the next round, or for a late reply.
             if is_first_round && Instant::now() < end && !member.is_closed() {
                 tracing::warn!("no etcd member replied: {failed}");
             }
@@ -102,8 +124,9 @@ impl Members {
             {
                 Next::Round => failed.reports.clear(),
                 Next::Late(finished) => {
-                    let report = |(member, failure): (&Member, _)| vec![member.report(failure)];
-                    return self.respond(finished, turn).map_err(report).map_err(NodeReports::new);
+                    return self.respond(finished, turn).map_err(|(member, failure)| {
+                        NodeReports::new(vec![member.report(failure)])
+                    });
                 }
                 Next::End => break,
             }
@@ -112,6 +135,8 @@ impl Members {
         Err(with_total_wait(failed, started.elapsed()))
     }
 
+    /// Turns a successful copy into the response, and prefers its member from now on.
+    ///
     /// `last_turn` is that of the latest copy.
     fn respond<'a, T>(
         &self,
@@ -119,7 +144,12 @@ impl Members {
         last_turn: usize,
     ) -> Result<Response<T>, (&'a Member, NodeFailure)> {
         let value = result.map_err(|failure| (member, failure))?;
+        if last_turn > 0 {
+            tracing::debug!(node = %member.name, retries = last_turn, "member replied after a retry");
+        }
+
         self.prefer(index);
+        // A success after the first round shows that the cluster has recovered.
         if turn >= self.all.len() {
             self.backoff.recover();
         }
@@ -141,6 +171,7 @@ impl Members {
         !class.backs_off() || timeout_at(end, self.backoff.turn(since)).await.is_ok()
     }
 
+    /// Runs [`pause`](Self::pause) while it accepts late replies. If the time is up, waits for them until `last_reply`.
     async fn between_rounds<'a, 'm, T>(
         &'a self,
         class: Class,
@@ -151,15 +182,16 @@ impl Members {
         pause: impl Future<Output = bool>,
     ) -> Next<'m, T> {
         let mut pause = pin!(pause);
-        let late = tokio::select! {
+        let event = tokio::select! {
             biased;
-            late = conclusive(pending, None) => Ok(late),
-            is_repeated = &mut pause => Err(is_repeated),
+            late = conclusive(pending, None) => late.map_or(Event::NothingInFlight, Event::Late),
+            may_repeat = &mut pause => if may_repeat { Event::PauseEnded } else { Event::TimeIsUp },
         };
-        match late {
-            Ok(Some(finished)) => Next::Late(finished),
+
+        match event {
+            Event::Late(finished) => Next::Late(finished),
             // Nothing is in flight, so the capacity is free for the first requests of other calls.
-            Ok(None) if class.backs_off() => {
+            Event::NothingInFlight if class.backs_off() => {
                 *slot = None;
                 if !pause.await {
                     return Next::End;
@@ -168,20 +200,29 @@ impl Members {
                 *slot = free;
                 Next::Round
             }
-            Ok(None) => {
+            Event::NothingInFlight => {
                 if pause.await {
                     Next::Round
                 } else {
                     Next::End
                 }
             }
-            Err(true) => Next::Round,
-            Err(false) if class.is_renewal() => Next::End,
-            Err(false) => {
-                let late = timeout_at(last_reply, conclusive(pending, None)).await;
-                late.ok().flatten().map_or(Next::End, Next::Late)
-            }
+            Event::PauseEnded => Next::Round,
+            Event::TimeIsUp if class.is_renewal() => Next::End,
+            Event::TimeIsUp => match timeout_at(last_reply, conclusive(pending, None)).await {
+                Ok(Some(finished)) => Next::Late(finished),
+                Ok(None) | Err(_) => Next::End,
+            },
         }
+    }
+}
+
+/// How long one copy of a request may stay in flight.
+fn copy_timeout(class: Class, end: Instant) -> Duration {
+    if class.is_renewal() {
+        end.duration_since(Instant::now()).max(RETRY_TIMEOUT)
+    } else {
+        RETRY_TIMEOUT
     }
 }
 
@@ -192,9 +233,10 @@ async fn conclusive<'a, T>(
 ) -> Option<Finished<'a, T>> {
     loop {
         let finished = pending.next().await?;
-        // Other failures were already reported as timeouts.
-        if Some(finished.turn) == current || finished.result.as_ref().err().is_none_or(is_final) {
-            return Some(finished);
+        match &finished.result {
+            // The failure of an earlier turn was already reported as a timeout.
+            Err(failure) if Some(finished.turn) != current && !is_final(failure) => {}
+            Ok(_) | Err(_) => return Some(finished),
         }
     }
 }

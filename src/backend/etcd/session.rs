@@ -72,7 +72,10 @@ impl Session {
         let members = Arc::new(Members::new(members, cluster_ids, spawner));
         let probe_key = keys.directory(RecordKind::Lock);
         let leases = Arc::new(LeasePool::new(Arc::clone(&members), probe_key.clone(), *clock));
-        let monitor = |member: &Arc<Member>| {
+
+        let mut monitors = Vec::new();
+        let mut nodes = Vec::new();
+        for member in &members.all {
             let (monitor, status) =
                 Monitor::new(Arc::clone(member), Arc::clone(&leases.pending_revocations));
             let probes = monitor.run(
@@ -81,9 +84,10 @@ impl Session {
                 Arc::clone(&members),
                 !inspect_only,
             );
-            (AbortOnDropHandle::new(spawner.spawn(probes)), status)
-        };
-        let (monitors, nodes) = members.all.iter().map(monitor).unzip();
+            monitors.push(AbortOnDropHandle::new(spawner.spawn(probes)));
+            nodes.push(status);
+        }
+
         let throttled = Arc::clone(&members);
         Self {
             renewals: Renewals::start(spawner, Class::Renew.capacity(), move |is_paused: bool| {
@@ -137,9 +141,13 @@ impl Session {
             self.members.backoff.disable();
             self.members.dispatcher.submit(Arc::clone(self).drain());
         });
+
         wait_for_shutdown(&self.nodes).await;
         let pending = self.leases.count_in_use();
-        let members = self.members.all.iter().filter(|_| pending > 0);
+        if pending == 0 {
+            return Drained { unanswered: Vec::new() };
+        }
+        let members = self.members.all.iter();
         Drained { unanswered: members.map(|member| (member.name.clone(), pending)).collect() }
     }
 

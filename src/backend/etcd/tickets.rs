@@ -10,14 +10,15 @@
 use std::{sync::Arc, time::Duration};
 
 use etcd_client::{
-    Client, Compare, CompareOp, DeleteOptions, GetOptions, PutOptions, SortOrder, Txn, TxnOp,
+    Compare, CompareOp, DeleteOptions, GetOptions, KeyValue, PutOptions, ResponseHeader, SortOrder,
+    Txn, TxnOp, TxnResponse,
 };
 use futures::future::join_all;
 use tokio::time::timeout;
 
 use super::{
     lease::Lease,
-    member::{NOT_FOUND, none_if},
+    member::NOT_FOUND,
     members::{Class, found},
     queue::{Claim, created_at, sorted_range},
     rounding::round_up,
@@ -42,7 +43,9 @@ const UNDO_TIMEOUT: Duration = Duration::from_secs(60);
 fn replace(queue: &str, key: &str, value: &str, lease: i64) -> Vec<TxnOp> {
     let delete =
         |from: Vec<u8>, to: Vec<u8>| TxnOp::delete(from, Some(DeleteOptions::new().with_range(to)));
-    let (start, own) = (queue.as_bytes(), key.as_bytes());
+    let start = queue.as_bytes();
+    let own = key.as_bytes();
+
     // A transaction cannot delete a range that contains a key that it writes.
     vec![
         delete(start.to_vec(), own.to_vec()),
@@ -66,6 +69,7 @@ fn lease_id(id: TicketId) -> i64 {
 }
 
 impl Claim {
+    /// Ends the claim's validity, and swaps its key for that of a new ticket.
     pub(super) async fn detach(
         &self,
         name: &str,
@@ -75,27 +79,26 @@ impl Claim {
         let id = TicketId::new(OwnerId::random());
         let params = LockParams { ttl: round_up(keep_for), renew_every: None, ..self.lease.params };
         let expires_ms = clock.unix_ms().saturating_add(millis(keep_for));
+
         // Dropping this lease deletes the detached lock.
         let lease = Lease::grant_as(leases, lease_id(id), params, RETRY_TIMEOUT).await;
         let lease = lease.map_err(DetachError::Unconfirmed)?;
+
         let after = self.lease.remaining();
         if !self.lease.end() {
             return Err(DetachError::Lost);
         }
-        let (queue, is_held) = (
-            keys.queue(name),
-            Compare::create_revision(&*self.key, CompareOp::Equal, self.revision),
-        );
+
+        // The swap must be confirmed within the validity that remained.
+        let queue = keys.queue(name);
         let key = format!("{queue}{}", id.owner());
-        let swapped = members.txn(
-            Class::Record,
-            RETRY_TIMEOUT,
-            swap(&queue, &[is_held], &key, DETACHED, lease.id),
-        );
-        let swapped = timeout(after, swapped).await;
-        let swapped =
-            swapped.unwrap_or_else(|_| Err(members.report(&NodeFailure::Timeout { after })));
+        let is_held = Compare::create_revision(&*self.key, CompareOp::Equal, self.revision);
+        let txn = swap(&queue, &[is_held], &key, DETACHED, lease.id);
+        let swapped = timeout(after, members.txn(Class::Record, RETRY_TIMEOUT, txn))
+            .await
+            .unwrap_or_else(|_| Err(members.report(&NodeFailure::Timeout { after })));
         let reply = swapped.map_err(DetachError::Unconfirmed)?.value;
+
         // An earlier copy of the request may have created the key.
         let is_detached =
             reply.succeeded() || found(&reply).any(|first| first.key() == key.as_bytes());
@@ -103,10 +106,17 @@ impl Claim {
             return Err(DetachError::Lost);
         }
         lease.detach();
-        let origin =
-            self.session.origin(reply.header().map(etcd_client::ResponseHeader::cluster_id));
+        let origin = self.session.origin(&reply);
         Ok(Ticket { name: name.to_owned(), id, expires_ms, origin })
     }
+}
+
+/// The transactions of an attempt to resume.
+struct Resumption {
+    /// Replaces the detached lock with the attempt's key, unless the attempt was undone.
+    take: Txn,
+    /// Restores the detached lock if `take` was applied, and leaves the tombstone in any case.
+    undo: Txn,
 }
 
 /// An attempt to resume. Dropping it restores the detached lock.
@@ -116,7 +126,8 @@ impl Drop for Attempt {
     fn drop(&mut self) {
         let Some(claim) = self.0.take() else { return };
         claim.lease.end();
-        let (session, id) = (Arc::clone(&claim.session), claim.lease.id);
+        let session = Arc::clone(&claim.session);
+        let id = claim.lease.id;
         claim.session.members.dispatcher.submit(async move {
             session.undo(id).await;
             // This also stops a delayed copy of the swap.
@@ -126,47 +137,48 @@ impl Drop for Attempt {
 }
 
 impl Session {
-    fn origin(&self, cluster_id: Option<u64>) -> Origin {
-        Origin {
-            deployment: fingerprint(&["etcd", &self.keys.prefix]),
-            generations: vec![cluster_id],
-        }
+    fn deployment(&self) -> u64 {
+        fingerprint(&["etcd", &self.keys.prefix])
     }
 
+    fn origin(&self, reply: &TxnResponse) -> Origin {
+        let cluster_id = reply.header().map(ResponseHeader::cluster_id);
+        Origin { deployment: self.deployment(), generations: vec![cluster_id] }
+    }
+
+    /// Swaps the ticket's key for a key of `owner`.
     pub(super) async fn resume(
         self: &Arc<Self>,
         ticket: &Ticket,
         owner: OwnerId,
         params: LockParams,
     ) -> Result<Claim, ResumeError> {
-        if ticket.origin.deployment != self.origin(None).deployment {
+        if ticket.origin.deployment != self.deployment() {
             return Err(ResumeError::Foreign);
         }
         self.wait_for_first_probes().await;
-        let queue = self.keys.queue(&ticket.name);
-        let (detached, key) = (format!("{queue}{}", ticket.id.owner()), format!("{queue}{owner}"));
+
+        // 1. Register the undo before the swap is sent. Any early return drops the attempt, which runs it.
         let claim = self.new_claim(&ticket.name, owner, params, Duration::ZERO).await?;
-        let (lease, tombstone) = (claim.lease.id, self.keys.tombstone(owner));
-        let may_take =
-            [exists(&detached), Compare::create_revision(&*tombstone, CompareOp::Equal, 0)];
-        let take = swap(&queue, &may_take, &key, &self.identity, lease);
-        let mark = TxnOp::put(tombstone, "", Some(PutOptions::new().with_lease(lease)));
-        let mut restore = replace(&queue, &detached, DETACHED, lease_id(ticket.id));
-        restore.push(mark.clone());
-        let undo = Txn::new().when([exists(&key)]).and_then(restore).or_else([mark]);
+        let key = claim.key.clone();
+        let lease = claim.lease.id;
+        let Resumption { take, undo } = self.resumption(ticket, &claim);
         self.undos.lock().insert(lease, undo);
         // The lease must outlast the undo, even if its validity ends first.
         claim.lease.defer_revocation(true);
         let mut attempt = Attempt(Some(claim));
-        let take = move |client: Arc<Client>| {
-            let take = take.clone();
-            async move { none_if(client.kv_client().txn(take).await, NOT_FOUND) }
-        };
-        let response =
-            self.members.call(Class::Acquire, RETRY_TIMEOUT, take).await.map_err(unavailable)?;
+
+        // 2. Swap the keys. The reply is `None` if the new lease is already gone.
+        let response = self
+            .members
+            .txn_or_none(Class::Acquire, RETRY_TIMEOUT, take, NOT_FOUND)
+            .await
+            .map_err(unavailable)?;
         let expired =
             || unavailable(self.members.report(&NodeFailure::Timeout { after: params.ttl }));
         let reply = response.value.as_ref().ok_or_else(expired)?;
+
+        // 3. Find the create revision of the new key, which becomes the token.
         let first = found(reply).next();
         let is_own = first.as_ref().is_some_and(|first| first.key() == key.as_bytes());
         if !reply.succeeded() && !is_own && !response.is_repeated {
@@ -177,14 +189,8 @@ impl Session {
             _ if reply.succeeded() => created_at(reply, &response)?,
             // An earlier copy of the request created the key.
             Some(own) if is_own => own.create_revision(),
-            _ if ticket.origin
-                != self.origin(reply.header().map(etcd_client::ResponseHeader::cluster_id)) =>
-            {
-                return Err(ResumeError::Foreign);
-            }
-            Some(other)
-                if other.key().starts_with(format!("{queue}{:016x}", ticket.id.0).as_bytes()) =>
-            {
+            _ if ticket.origin != self.origin(reply) => return Err(ResumeError::Foreign),
+            Some(other) if self.stems_from(other, ticket) => {
                 let taken = response.report(Answer::Taken { remaining: Some(params.ttl) });
                 return Err(AcquireError::Contended(failed_attempt(taken)).into());
             }
@@ -193,25 +199,47 @@ impl Session {
                 return Err(ResumeError::Gone);
             }
         };
+
+        // 4. If validity remains, cancel the undo and hold the lock.
         let is_valid = |claim: &mut Claim| !claim.lease.remaining().is_zero();
         let mut claim = attempt.0.take_if(is_valid).ok_or_else(expired)?;
         self.undos.lock().remove(&lease);
         claim.lease.defer_revocation(false);
-        (claim.revision, claim.reports) = (revision, response.report(Answer::Done));
+        claim.revision = revision;
+        claim.reports = response.report(Answer::Done);
         claim.lease.attach(key, revision);
         claim.lease.hold();
         self.end_ticket(ticket.id);
         Ok(claim)
     }
 
+    fn resumption(&self, ticket: &Ticket, claim: &Claim) -> Resumption {
+        let queue = self.keys.queue(&ticket.name);
+        let detached = format!("{queue}{}", ticket.id.owner());
+        let tombstone = self.keys.tombstone(claim.owner);
+        let lease = claim.lease.id;
+
+        let is_not_undone = Compare::create_revision(&*tombstone, CompareOp::Equal, 0);
+        let may_take = [exists(&detached), is_not_undone];
+        let take = swap(&queue, &may_take, &claim.key, &self.identity, lease);
+
+        let mark = TxnOp::put(tombstone, "", Some(PutOptions::new().with_lease(lease)));
+        let mut restore = replace(&queue, &detached, DETACHED, lease_id(ticket.id));
+        restore.push(mark.clone());
+        let undo = Txn::new().when([exists(&claim.key)]).and_then(restore).or_else([mark]);
+        Resumption { take, undo }
+    }
+
+    /// Whether the key's owner ID starts with the ticket's ID, as that of every attempt to resume it does.
+    fn stems_from(&self, key: &KeyValue, ticket: &Ticket) -> bool {
+        let prefix = format!("{}{:016x}", self.keys.queue(&ticket.name), ticket.id.0);
+        key.key().starts_with(prefix.as_bytes())
+    }
+
     async fn undo(&self, lease: i64) {
         let Some(undo) = self.undos.lock().get(&lease).cloned() else { return };
         // Either lease may have expired, and then there is nothing to restore.
-        let undo = move |client: Arc<Client>| {
-            let undo = undo.clone();
-            async move { none_if(client.kv_client().txn(undo).await, NOT_FOUND) }
-        };
-        self.members.call(Class::Release, UNDO_TIMEOUT, undo).await.ok();
+        self.members.txn_or_none(Class::Release, UNDO_TIMEOUT, undo, NOT_FOUND).await.ok();
         self.undos.lock().remove(&lease);
     }
 

@@ -27,9 +27,18 @@ use crate::{
         local_queue::Waiter,
         loss::Expiring,
     },
-    runtime::due_after,
-    types::{AcquireError, Answer, Key, LockParams, NodeFailure, Outcome, OwnerId},
+    runtime::{Moment, due_after},
+    types::{AcquireError, Answer, Key, LockParams, NodeFailure, OwnerId},
 };
+
+/// A shorter wait for the client's own calls is normal, and is not logged.
+const LOG_LOCAL_WAIT_AFTER: Duration = Duration::from_millis(100);
+
+/// A claim that wrote the lock without a timely reply, and then gave way to other waiters.
+struct GivenUp {
+    owner: OwnerId,
+    error: AcquireError,
+}
 
 impl Session {
     pub(super) async fn acquire(
@@ -40,91 +49,126 @@ impl Session {
         if self.probe.is_read_only {
             return Err(INSPECT_ONLY.into());
         }
-        let (called, mut attempts) = (self.calls.clock.now(), 0_u32);
+
+        let called = self.calls.clock.now();
+        let mut attempts = 0;
         match self.wait_for_lease(name, params, &mut attempts).await {
-            Ok(lease) => Ok(HeldLock::grant(self, name, lease)),
+            Ok(lease) => {
+                if attempts > 1 {
+                    let node = self.calls.node();
+                    tracing::debug!(%node, lock = name, attempts, "acquired after waiting");
+                }
+                Ok(HeldLock::grant(self, name, lease))
+            }
             Err(mut error) => {
-                error.attempt_mut().into_iter().for_each(|failed| failed.attempts = attempts);
+                if let Some(failed) = error.attempt_mut() {
+                    failed.attempts = attempts;
+                }
                 Err(error.waited(self.calls.clock.now().since(called)))
             }
         }
     }
 
+    /// Makes and counts attempts until one is granted or `params.wait` has elapsed.
     async fn wait_for_lease(
         &self,
         name: &str,
         params: &LockParams,
         attempts: &mut u32,
     ) -> Result<Lease, AcquireError> {
-        let now = || self.calls.clock.now();
-        let failed = |outcome: Outcome| failed_attempt(self.calls.report(outcome));
-        let (deadline, key) = (now().plus(params.wait), Key::new(name));
+        let node = self.calls.node();
+        let clock = self.calls.clock;
+        let started = clock.now();
+        let deadline = started.plus(params.wait);
+
+        // This client's earlier acquisitions and releases of the lock go first.
+        let key = Key::new(name);
         let local_queues = if params.may_queue { &self.local_queues } else { &self.local_tries };
         let waiter = local_queues.enter(&key);
-        let _turn = self.local_turn(&waiter, params).await?;
+        let _turn = self.local_turn(name, &waiter, params).await?;
         let _polling = self.polling.token();
-        let begin = || {
-            let owner = OwnerId::of_bits(self.claims.random.bits());
-            self.begin_claim(name, owner, Release { ttl: params.ttl, undo: None })
-        };
-        let mut claim = begin();
+        let mut claim = self.new_claim(name, params.ttl);
         self.claims.after_releases(&claim.0.key).await;
-        let (mut pacing, mut streak) = (Pacing::new(now()), Streak::default());
-        // The latest claim that gave way, and its failure.
-        let mut given_up: Option<(OwnerId, AcquireError)> = None;
+        let ready = clock.now();
+        self.log_local_wait(name, ready.since(started));
+
+        let mut pacing = Pacing::new(ready);
+        let mut streak = Streak::default();
+        let mut given_up = None;
         loop {
             *attempts = attempts.saturating_add(1);
-            let (gives_way, left) = (given_up.is_some(), deadline.since(now()));
+            let gives_way = given_up.is_some();
+            let left = deadline.since(clock.now());
             let attempt = self.attempt(&claim, params, &pacing, gives_way, left).await;
-            let (error, refusal) = match attempt {
+
+            let error = match attempt {
                 Ok(Attempt::Granted(Written { version: token, sent })) => {
                     self.calls.retries.record(Evidence::Granted);
-                    let timer = LeaseTimer::new(self.calls.clock, *params, sent);
+                    let timer = LeaseTimer::new(clock, *params, sent);
                     if !timer.remaining().is_zero() {
-                        return Ok(Lease { claim, token, timer });
+                        return Ok(Lease::new(claim, token, timer));
                     }
-                    let (ttl, drift) = (params.ttl, params.drift.over(params.ttl));
-                    let (elapsed, attempt) = (now().since(sent), failed(Ok(Answer::Done)));
-                    (AcquireError::ValidityUsedUp { ttl, elapsed, drift, attempt }, None)
-                }
-                Ok(Attempt::Refused(refusal)) if !params.may_queue => {
-                    return Err(self.contended(refusal));
+                    self.validity_used_up(name, params, sent)
                 }
                 Ok(Attempt::Refused(refusal)) => {
-                    // The waiter's own entry is no contention.
-                    let own = (given_up.as_ref())
-                        .filter(|(owner, _)| refusal.owner.is_none_or(|other| other == *owner));
-                    let error = own.map(|(_, error)| error.clone());
-                    (error.unwrap_or_else(|| self.contended(refusal)), Some(refusal))
-                }
-                Err(failure) => (self.calls.unavailable(failure), None),
-            };
-            if refusal.is_none() {
-                claim.0.record_failure();
-            }
+                    if !pacing.is_repeated(&refusal) {
+                        refusal.log(node, name);
+                    }
+                    if !params.may_queue {
+                        return Err(self.contended(refusal));
+                    }
 
-            let left = deadline.since(now());
+                    let error = self.refusal_error(refusal, given_up.as_ref());
+                    let left = deadline.since(clock.now());
+                    if left.is_zero() {
+                        return Err(error);
+                    }
+                    streak = Streak::default();
+                    pacing.wait(self, name, &claim, refusal, left).await;
+                    continue;
+                }
+                Err(failure) => self.attempt_failed(name, failure),
+            };
+
+            // The store failed or was too slow, so the next attempt follows a pause.
+            claim.0.record_failure();
+            let left = deadline.since(clock.now());
             if left.is_zero() || !error.is_retryable() {
                 return Err(error);
             }
-            if let Some(refusal) = refusal {
-                streak = Streak::default();
-                pacing.wait(self, name, &claim, refusal, left).await;
-                continue;
-            }
+
             // Further rewrites would keep the lock from others without granting it.
             if claim.0.lock().await.is_ok_and(|claim| claim.phase == Phase::Rewriting) {
-                given_up = Some((claim.0.owner, error.clone()));
-                claim = begin();
+                tracing::debug!(%node, lock = name, "releasing a lock that was never confirmed");
+                given_up = Some(GivenUp { owner: claim.0.owner, error: error.clone() });
+                claim = self.new_claim(name, params.ttl);
             }
+
             if !self.calls.retries.wait(RetryKind::Attempt, &mut streak, left).await {
+                tracing::debug!(%node, lock = name, "wait timed out during a retry pause");
                 return Err(error);
             }
+            tracing::debug!(%node, lock = name, paused = ?streak.paused, "retrying after a pause");
         }
     }
 
+    /// Begins a claim with a new owner ID.
+    fn new_claim(&self, name: &str, ttl: Duration) -> ClaimGuard {
+        let owner = OwnerId::of_bits(self.claims.random.bits());
+        self.begin_claim(name, owner, Release { ttl, undo: None })
+    }
+
+    fn log_local_wait(&self, lock: &str, waited: Duration) {
+        if waited >= LOG_LOCAL_WAIT_AFTER {
+            let node = self.calls.node();
+            tracing::debug!(%node, lock, ?waited, "waited for earlier calls of this client");
+        }
+    }
+
+    /// Waits in the client's own queue. Returns `None` if the call may proceed without a turn.
     async fn local_turn<'a>(
         &self,
+        name: &str,
         waiter: &'a Waiter<'_>,
         params: &LockParams,
     ) -> Result<Option<SemaphorePermit<'a>>, AcquireError> {
@@ -135,6 +179,8 @@ impl Session {
         match timeout_at(due_after(params.wait), waiter.turn()).await {
             Ok(turn) => Ok(turn),
             Err(_) if params.may_queue => {
+                let node = self.calls.node();
+                tracing::debug!(%node, lock = name, "wait timed out in the local queue");
                 let not_asked = self.calls.report(Err(NodeFailure::NotAsked));
                 Err(AcquireError::Contended(failed_attempt(not_asked)))
             }
@@ -143,6 +189,7 @@ impl Session {
         }
     }
 
+    /// Runs one attempt for a caller whose wait has `left` to go.
     async fn attempt(
         &self,
         claim: &ClaimGuard,
@@ -153,28 +200,53 @@ impl Session {
     ) -> Result<Attempt, NodeFailure> {
         self.check_prepared().await?;
         if self.is_backlogged.load(Ordering::Relaxed) {
+            let node = self.calls.node();
+            tracing::debug!(%node, lock = claim.0.name(), "overdue renewals block new locks");
             return Err(self.calls.congested(CALL_TIMEOUT));
         }
-        let (limit, tracked) = (call_timeout(params), Arc::clone(&claim.0));
-        let (store, identity) = (self.calls.timed(limit), self.identity.clone());
-        let (seen, is_starved) = (pacing.seen(), pacing.is_starved(self.calls.clock.now()));
-        let (ttl, waits, was_new_name) =
-            (params.ttl, params.may_queue && !left.is_zero(), Arc::clone(&self.was_new_name));
-        let scratch_key =
-            (self.calls.retries.has_failed_put()).then(|| self.keys.scratch(claim.0.owner.bits()));
+
+        let limit = call_timeout(params);
+        let tracked = Arc::clone(&claim.0);
+        let has_failed_put = self.calls.retries.has_failed_put();
         let request = Request {
-            store,
-            identity,
-            ttl,
-            waits,
-            is_starved,
+            store: self.calls.timed(limit),
+            identity: self.identity.clone(),
+            ttl: params.ttl,
+            waits: params.may_queue && !left.is_zero(),
+            is_starved: pacing.is_starved(self.calls.clock.now()),
             gives_way,
-            scratch_key,
-            seen,
-            was_new_name,
+            scratch_key: has_failed_put.then(|| self.keys.scratch(claim.0.owner.bits())),
+            seen: pacing.seen(),
+            was_new_name: Arc::clone(&self.was_new_name),
         };
+
         let attempt = async move { request.attempt(&mut *tracked.lock().await?).await };
         self.calls.run(Class::Acquire, left.max(limit), attempt).await
+    }
+
+    fn attempt_failed(&self, lock: &str, cause: NodeFailure) -> AcquireError {
+        tracing::debug!(node = %self.calls.node(), lock, %cause, "attempt failed");
+        self.calls.unavailable(cause)
+    }
+
+    fn validity_used_up(&self, lock: &str, params: &LockParams, sent: Moment) -> AcquireError {
+        let node = self.calls.node();
+        let ttl = params.ttl;
+        let elapsed = self.calls.clock.now().since(sent);
+        tracing::debug!(%node, lock, ?elapsed, ?ttl, "grant arrived after its validity");
+
+        let attempt = failed_attempt(self.calls.report(Ok(Answer::Done)));
+        AcquireError::ValidityUsedUp { ttl, elapsed, drift: params.drift.over(ttl), attempt }
+    }
+
+    fn refusal_error(&self, refusal: Refusal, given_up: Option<&GivenUp>) -> AcquireError {
+        if let Some(GivenUp { owner, error }) = given_up {
+            // The waiter's own entry is no contention.
+            if refusal.owner.is_none_or(|other| other == *owner) {
+                return error.clone();
+            }
+        }
+        self.contended(refusal)
     }
 
     fn contended(&self, refusal: Refusal) -> AcquireError {

@@ -19,7 +19,7 @@ use super::{
 use crate::{
     backend::{
         interface::{Occupancy, RecordKind},
-        store::{StoreError, Stored},
+        store::{Health, StoreError, Stored},
     },
     types::{Answer, Diagnosis, Holder, NodeFailure, Outcome},
 };
@@ -27,20 +27,30 @@ use crate::{
 /// A semaphore with more slots is read with one listing.
 const MAX_SINGLE_READS: usize = 8;
 
+/// Whether a read of a holder also reads the wait queue.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Waiters {
+    Count,
+    Skip,
+}
+
 impl Session {
     pub(super) async fn holder(
         &self,
         name: &str,
-        counts_waiters: bool,
+        waiters: Waiters,
     ) -> Result<Option<Holder>, NodeFailure> {
-        let (key, queue_key) = (self.keys.of(RecordKind::Lock, name), self.keys.queue(name));
+        let key = self.keys.of(RecordKind::Lock, name);
+        let queue_key = self.keys.queue(name);
         self.claims.after_releases(&key).await;
         self.run(Class::Acquire, |store| async move {
-            let mut holder = store.get(&key).await?.as_ref().and_then(describe);
-            if let Some(holder) = holder.as_mut().filter(|_| counts_waiters) {
+            let Some(mut holder) = store.get(&key).await?.as_ref().and_then(describe) else {
+                return Ok(None);
+            };
+            if waiters == Waiters::Count {
                 holder.waiters = Some(Queue::read(&store, &queue_key).await?.ids().count());
             }
-            Ok(holder)
+            Ok(Some(holder))
         })
         .await
     }
@@ -48,10 +58,10 @@ impl Session {
     pub(super) async fn holders(
         &self,
         names: &[String],
-        counts_waiters: bool,
+        waiters: Waiters,
     ) -> Result<Vec<Option<Holder>>, NodeFailure> {
         let read = |index: usize| async move {
-            self.holder(names.get(index).map_or("", String::as_str), counts_waiters).await
+            self.holder(names.get(index).map_or("", String::as_str), waiters).await
         };
         let reads = stream::iter(0..names.len()).map(read);
         reads.buffered(self.calls.profile.concurrency).try_collect().await
@@ -59,11 +69,11 @@ impl Session {
 
     /// Reads the slots `<name>#1`, `<name>#2` and so on.
     pub(super) async fn occupancy(&self, names: &[String]) -> Result<Vec<Occupancy>, NodeFailure> {
-        let semaphore = names.first().and_then(|first| first.strip_suffix('1'));
-        let Some(prefix) = semaphore.filter(|_| names.len() > MAX_SINGLE_READS) else {
-            let holders = self.holders(names, false).await?;
+        let Some(prefix) = listing_prefix(names) else {
+            let holders = self.holders(names, Waiters::Skip).await?;
             return Ok(holders.iter().map(|holder| Occupancy::of(holder.is_some())).collect());
         };
+
         for name in names {
             self.claims.after_releases(&self.keys.of(RecordKind::Lock, name)).await;
         }
@@ -95,9 +105,11 @@ impl Session {
         prefix: &str,
         limit: Duration,
     ) -> Result<BTreeMap<String, Stored>, NodeFailure> {
-        let (directory, start) = (self.keys.of(kind, ""), self.keys.of(kind, prefix));
+        let directory = self.keys.of(kind, "");
+        let start = self.keys.of(kind, prefix);
         let store = self.calls.timed(limit);
         let entries = self.run(Class::Acquire, |_| async move { store.list(&start).await }).await?;
+
         let by_name = |(key, stored): (String, Stored)| {
             Some((key.strip_prefix(&directory)?.to_owned(), stored))
         };
@@ -105,7 +117,8 @@ impl Session {
     }
 
     pub(super) async fn force_release(&self, name: &str, holder: &Holder) -> Outcome {
-        let (key, queue_key) = (self.keys.of(RecordKind::Lock, name), self.keys.queue(name));
+        let key = self.keys.of(RecordKind::Lock, name);
+        let queue_key = self.keys.queue(name);
         let holder = Some(holder.owner.clone());
         self.run(Class::Holder, |store| async move {
             for _ in 0..TRIES {
@@ -121,56 +134,68 @@ impl Session {
     }
 
     pub(super) async fn diagnose(&self) -> Diagnosis {
-        let (calls, probe) = (Arc::clone(&self.calls), self.probe.clone());
+        let calls = Arc::clone(&self.calls);
+        let probe = self.probe.clone();
         let after = self.connect_timeout.max(calls.timeout);
         let probe =
             async move { calls.probe(&probe, after).await.ok_or(NodeFailure::Timeout { after }) };
+
         let address = self.calls.profile.name.clone();
         match self.calls.run(Class::Holder, after, probe).await {
-            Ok(Ok(health)) => {
-                let offset =
-                    |ms: u64| Duration::from_millis(ms.abs_diff(self.calls.clock.unix_ms()));
-                let clock_offset = unix_ms(&health).map(offset);
-                let (version, warnings) = (health.version, health.warnings);
-                let problems = Vec::from_iter(self.write_problem().await);
-                Diagnosis {
-                    address,
-                    version,
-                    clock_offset,
-                    problems,
-                    warnings,
-                    ..Diagnosis::default()
-                }
-            }
-            Ok(Err(StoreError::Unavailable(cause))) => Diagnosis::unreachable(address, &cause),
-            Ok(Err(error @ StoreError::Quarantined(_))) => {
-                let problem = format!(
-                    "{error}; wait, or see docs/backends/mysql.md to end a long quarantine"
-                );
-                Diagnosis { address, problems: vec![problem], ..Diagnosis::default() }
-            }
-            Ok(Err(StoreError::Throttled(cause, _))) => {
-                let problem = format!(
-                    "limits the requests of this client ({cause}): raise the limit, or reduce the load"
-                );
-                Diagnosis { address, problems: vec![problem], ..Diagnosis::default() }
-            }
-            Ok(Err(error)) => {
-                Diagnosis { address, problems: vec![error.to_string()], ..Diagnosis::default() }
-            }
+            Ok(Ok(health)) => Diagnosis {
+                address,
+                clock_offset: self.clock_offset(&health),
+                version: health.version,
+                problems: Vec::from_iter(self.write_problem().await),
+                warnings: health.warnings,
+                ..Diagnosis::default()
+            },
+            Ok(Err(error)) => diagnose_error(address, &error),
             Err(failure) => Diagnosis::unreachable(address, &failure),
         }
     }
 
+    fn clock_offset(&self, health: &Health) -> Option<Duration> {
+        let server_ms = unix_ms(health)?;
+        Some(Duration::from_millis(server_ms.abs_diff(self.calls.clock.unix_ms())))
+    }
+
+    /// Tries a scratch write, and describes its failure.
     async fn write_problem(&self) -> Option<String> {
         if self.probe.is_read_only {
             return None;
         }
+
         let key = self.keys.scratch(self.claims.random.bits());
         let store = self.calls.timed(self.calls.timeout);
         let write = async move { Ok(write_scratch(&store, &key).await) };
-        let written = self.calls.run(Class::Holder, self.calls.timeout, write).await;
-        let why = written.unwrap_or_else(|failure| Err(failure.to_string())).err()?;
+        let why = match self.calls.run(Class::Holder, self.calls.timeout, write).await {
+            Ok(Ok(())) => return None,
+            Ok(Err(why)) => why,
+            Err(failure) => failure.to_string(),
+        };
         Some(format!("{}: {why}", NodeFailure::UNWRITABLE))
     }
+}
+
+/// Returns the `<name>#` of a semaphore's slots, if there are enough of them for a listing.
+fn listing_prefix(slots: &[String]) -> Option<&str> {
+    if slots.len() <= MAX_SINGLE_READS {
+        return None;
+    }
+    slots.first()?.strip_suffix('1')
+}
+
+fn diagnose_error(address: String, error: &StoreError) -> Diagnosis {
+    let problem = match error {
+        StoreError::Unavailable(cause) => return Diagnosis::unreachable(address, cause),
+        StoreError::Quarantined(_) => {
+            format!("{error}; wait, or see docs/backends/mysql.md to end a long quarantine")
+        }
+        StoreError::Throttled(cause, _) => format!(
+            "limits the requests of this client ({cause}): raise the limit, or reduce the load"
+        ),
+        StoreError::Rejected(_) | StoreError::Unwritable(_) => error.to_string(),
+    };
+    Diagnosis { address, problems: vec![problem], ..Diagnosis::default() }
 }

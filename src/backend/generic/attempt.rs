@@ -22,7 +22,11 @@ use super::{
     queue::{self, Queue},
     turn::{self, Observation, Turn},
 };
-use crate::types::{NodeFailure, OwnerId};
+use crate::{
+    backend::store::Stored,
+    runtime::Moment,
+    types::{NodeFailure, OwnerId},
+};
 
 pub(super) enum Attempt {
     Granted(Written),
@@ -35,10 +39,27 @@ pub(super) struct Refusal {
     pub(super) turn: Turn,
     pub(super) lock: Option<Observation>,
     pub(super) owner: Option<OwnerId>,
+    /// The version of the wait queue.
     pub(super) queue: Option<u64>,
+    /// The number of earlier waiters.
     pub(super) ahead: usize,
     /// Whether the waiter's write to the queue conflicted.
     pub(super) must_join: bool,
+}
+
+impl Refusal {
+    pub(super) fn log(&self, node: &str, lock: &str) {
+        let ahead = self.ahead;
+        match self.turn {
+            Turn::Held(remaining) => {
+                tracing::debug!(%node, lock, ?remaining, ahead, "lock is held");
+            }
+            Turn::Reserved(remaining) => {
+                tracing::debug!(%node, lock, ?remaining, ahead, "lock is reserved for a waiter");
+            }
+            Turn::Ours => tracing::debug!(%node, lock, "attempt kept conflicting"),
+        }
+    }
 }
 
 /// The inputs of one attempt.
@@ -46,7 +67,9 @@ pub(super) struct Request {
     pub(super) store: Timed,
     pub(super) identity: String,
     pub(super) ttl: Duration,
+    /// Whether a refused attempt joins the queue.
     pub(super) waits: bool,
+    /// Whether the waiter's writes to the queue keep conflicting.
     pub(super) is_starved: bool,
     /// Whether the waiter has had to give up a lock that it could not confirm.
     pub(super) gives_way: bool,
@@ -57,8 +80,10 @@ pub(super) struct Request {
 }
 
 impl Request {
+    /// Takes the lock if it is this claim's turn. Starts over if that write conflicts.
     pub(super) async fn attempt(mut self, claim: &mut Claim) -> Result<Attempt, NodeFailure> {
-        let (store, id) = (&self.store, queue::id_of(claim.owner));
+        let store = &self.store;
+        let id = queue::id_of(claim.owner);
         let mut refusal = Refusal {
             turn: Turn::Ours,
             lock: None,
@@ -67,11 +92,14 @@ impl Request {
             ahead: 0,
             must_join: true,
         };
+
         // If the lock has an entry after all, the write conflicts, as it would after an outdated read.
         let mut skips_read = store.calls.profile.inserts_first
             && !claim.needs_release()
             && self.was_new_name.load(Ordering::Relaxed);
+
         for _ in 0..TRIES {
+            // 1. Read the lock and its queue.
             let lock =
                 if mem::take(&mut skips_read) { None } else { store.get(&claim.key).await? };
             let now = store.calls.clock.now();
@@ -83,52 +111,92 @@ impl Request {
             } else {
                 Queue::default()
             };
+
+            // 2. Decide whose turn it is.
             let ahead = queue.ahead_of(&id).count();
-            let turn = match lock.as_ref().zip(self.seen) {
-                // An earlier write of this claim is repeated, because the validity needs a send time.
-                Some((lock, seen)) if !claim.owns(lock) => {
-                    turn::decide(lock, seen.age(lock, now), ahead)
-                }
-                Some(_) | None => Turn::Ours,
-            };
+            let turn = self.turn(claim, lock.as_ref(), now, ahead);
             let owner = lock.as_ref().and_then(owner_of);
             if owner == Some(claim.owner) {
                 claim.phase = Phase::Rewriting;
             }
             refusal =
                 Refusal { turn, lock: self.seen, owner, queue: queue.version, ahead, ..refusal };
-            if turn == Turn::Ours {
-                // A waiter that gets no replies would block the lock without using it. A refusal is a reply.
-                let has_waited =
-                    (self.gives_way || claim.is_queued) && claim.phase == Phase::Initial;
-                if let Some(key) = self.scratch_key.take().filter(|_| has_waited) {
-                    let failure = try_scratch(store, &key).await.err();
-                    failure.filter(NodeFailure::may_have_run).map_or(Ok(()), Err)?;
-                }
-                let expected = lock.as_ref().map(|lock| lock.version);
-                let taken = claim.take(store, expected, &self.identity, self.ttl).await;
-                let is_new_name = lock.is_none() && matches!(taken, Ok(Some(_)));
-                self.was_new_name.store(is_new_name, Ordering::Relaxed);
-                let Some(written) = taken? else { continue };
-                // Waiters that missed their turn are removed too. Live ones queue again.
-                let mut removed = vec![id.as_str()];
-                removed.extend(queue.ahead_of(&id).filter(|_| lock.is_some()));
-                // The lock is not renewed yet, so the release finishes a removal that is slow.
-                let removal = async {
-                    claim.withdraw_request(store).await?;
-                    queue.remove(store, &claim.queue_key, &removed).await
-                };
-                if timeout(self.ttl.div_f64(10.0), removal).await == Ok(Ok(())) {
-                    claim.is_queued = false;
-                }
-                return Ok(Attempt::Granted(written));
+
+            // 3. If it is not ours, a waiter joins the queue.
+            if turn != Turn::Ours {
+                refusal.must_join = self.waits && !self.join(claim, &queue, &id).await?;
+                break;
             }
-            claim.is_queued |= self.waits;
-            claim.has_request |= self.waits && self.is_starved;
-            refusal.must_join =
-                self.waits && !queue.join(store, &claim.queue_key, &id, self.is_starved).await?;
-            break;
+
+            // 4. A waiter that gets no replies would block the lock without using it.
+            if let Some(key) = self.scratch_key.take() {
+                let has_waited = self.gives_way || claim.is_queued;
+                if has_waited && claim.phase == Phase::Initial {
+                    check_replies(store, &key).await?;
+                }
+            }
+
+            // 5. Write the lock at the version that was read.
+            let expected = lock.as_ref().map(|lock| lock.version);
+            let taken = claim.take(store, expected, &self.identity, self.ttl).await;
+            let is_new_name = lock.is_none() && matches!(taken, Ok(Some(_)));
+            self.was_new_name.store(is_new_name, Ordering::Relaxed);
+            let Some(written) = taken? else { continue };
+
+            // 6. Leave the queue. Waiters that missed their turn are removed too. Live ones queue again.
+            let mut removed = vec![id.as_str()];
+            if let Some(replaced) = &lock {
+                self.log_takeover(claim, replaced, ahead);
+                removed.extend(queue.ahead_of(&id));
+            }
+            let removal = async {
+                claim.withdraw_request(store).await?;
+                queue.remove(store, &claim.queue_key, &removed).await
+            };
+            // The lock is not renewed yet, so the release finishes a removal that is slow.
+            if timeout(self.ttl.div_f64(10.0), removal).await == Ok(Ok(())) {
+                claim.is_queued = false;
+            }
+            return Ok(Attempt::Granted(written));
         }
         Ok(Attempt::Refused(refusal))
+    }
+
+    fn turn(&self, claim: &Claim, lock: Option<&Stored>, now: Moment, ahead: usize) -> Turn {
+        let Some((lock, seen)) = lock.zip(self.seen) else { return Turn::Ours };
+        // An earlier write of this claim is repeated, because the validity needs a send time.
+        if claim.owns(lock) {
+            return Turn::Ours;
+        }
+        turn::decide(lock, seen.age(lock, now), ahead)
+    }
+
+    /// Adds the claim to this version of the queue. Returns `false` on a conflict.
+    async fn join(&self, claim: &mut Claim, queue: &Queue, id: &str) -> Result<bool, NodeFailure> {
+        // Noted first, because a write can apply without a reply.
+        claim.is_queued = true;
+        claim.has_request |= self.is_starved;
+        queue.join(&self.store, &claim.queue_key, id, self.is_starved).await
+    }
+
+    /// Logs a grant that did not follow a release or the order of the queue.
+    fn log_takeover(&self, claim: &Claim, replaced: &Stored, ahead: usize) {
+        let node = self.store.calls.node();
+        if claim.owns(replaced) {
+            tracing::debug!(%node, lock = claim.name(), "rewrote the entry of an earlier attempt");
+        } else if replaced.entry.holder.is_some() {
+            let ttl = replaced.entry.ttl;
+            tracing::debug!(%node, lock = claim.name(), ?ttl, ahead, "took over an expired lock");
+        } else if ahead > 0 {
+            tracing::debug!(%node, lock = claim.name(), ahead, "earlier waiters missed their turn");
+        }
+    }
+}
+
+/// Fails if a scratch write has an unknown outcome. A refusal counts as a reply.
+async fn check_replies(store: &Timed, scratch_key: &str) -> Result<(), NodeFailure> {
+    match try_scratch(store, scratch_key).await {
+        Err(unanswered) if unanswered.may_have_run() => Err(unanswered),
+        Ok(()) | Err(_) => Ok(()),
     }
 }

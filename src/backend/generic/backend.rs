@@ -6,7 +6,8 @@ use futures::{FutureExt, TryFutureExt, future::BoxFuture};
 
 pub(crate) use super::session::Settings;
 use super::{
-    calls::Class, erased::ErasedStore, held::HeldLock, holder, outage::RetryKind, session::Session,
+    admin::Waiters, calls::Class, erased::ErasedStore, held::HeldLock, holder, outage::RetryKind,
+    session::Session,
 };
 use crate::{
     backend::{
@@ -70,7 +71,8 @@ impl Backend for GenericBackend {
                 return Err(AcquireError::from(INSPECT_ONLY).into());
             }
             let resume = self.0.resume(ticket, owner, left, params).map(Ok);
-            Ok(HeldLock::grant(&self.0, &ticket.name, self.0.renewals.while_open(resume).await??))
+            let lease = self.0.renewals.while_open(resume).await??;
+            Ok(HeldLock::grant(&self.0, &ticket.name, lease))
         })
     }
 
@@ -95,11 +97,11 @@ impl Backend for GenericBackend {
     }
 
     fn holder<'a>(&'a self, name: &'a str) -> Pending<'a, Option<Holder>> {
-        self.request(self.0.holder(name, false))
+        self.request(self.0.holder(name, Waiters::Skip))
     }
 
     fn holders<'a>(&'a self, names: &'a [String]) -> Pending<'a, Vec<Option<Holder>>> {
-        self.request(self.0.holders(names, true))
+        self.request(self.0.holders(names, Waiters::Count))
     }
 
     fn unix_ms(&self) -> Option<u64> {
@@ -127,8 +129,13 @@ impl Backend for GenericBackend {
     }
 
     fn check_force_release(&self, _: &str, holder: &Holder) -> Result<(), OptionsError> {
-        let (name, backend) = ("a forced release", "the lock of another library");
-        holder::parse(&holder.owner).map(drop).ok_or(OptionsError::Unsupported { name, backend })
+        if holder::parse(&holder.owner).is_some() {
+            return Ok(());
+        }
+        Err(OptionsError::Unsupported {
+            name: "a forced release",
+            backend: "the lock of another library",
+        })
     }
 
     fn force_release<'a>(

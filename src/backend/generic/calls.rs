@@ -51,6 +51,17 @@ pub(super) enum Class {
     Cleanup,
 }
 
+impl Class {
+    /// The class under which the node's status reports the operation.
+    fn counted_as(self) -> capacity::Class {
+        match self {
+            Self::Acquire => capacity::Class::Acquire,
+            Self::Holder | Self::Cleanup => capacity::Class::Holder,
+            Self::Renewal => capacity::Class::Renewal,
+        }
+    }
+}
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Access {
     Read,
@@ -126,6 +137,11 @@ impl Calls {
         }
     }
 
+    /// The store's name in logs.
+    pub(super) fn node(&self) -> &str {
+        &self.profile.name
+    }
+
     pub(super) fn is_in_process(&self) -> bool {
         self.profile.locality == Locality::InProcess
     }
@@ -158,19 +174,17 @@ impl Calls {
         if self.is_in_process() {
             return operation.await;
         }
-        let (this, (mut sender, receiver)) = (Arc::clone(self), oneshot::channel());
+
+        let this = Arc::clone(self);
+        let (mut sender, receiver) = oneshot::channel();
         self.spawner.spawn(async move {
-            let counted_as = match class {
-                Class::Acquire => capacity::Class::Acquire,
-                Class::Holder | Class::Cleanup => capacity::Class::Holder,
-                Class::Renewal => capacity::Class::Renewal,
-            };
-            let _counted = Permit::take(&this.in_flight, counted_as, usize::MAX);
+            let _counted = Permit::take(&this.in_flight, class.counted_as(), usize::MAX);
             let slot = tokio::select! {
                 biased;
                 () = sender.closed() => return,
                 slot = timeout(queue_limit, this.slot(class)) => slot,
             };
+
             let mut operation = pin!(operation);
             let result = match (slot, slot_limit) {
                 (Err(_), _) => Err(this.congested(queue_limit)),
@@ -186,6 +200,7 @@ impl Calls {
                     }
                 }
             };
+
             if result.is_ok() {
                 *this.succeeded.lock() = this.clock.now();
             }
@@ -199,7 +214,8 @@ impl Calls {
         if self.is_in_process() {
             return self.store.changed(key, seen).await;
         }
-        let (this, key) = (Arc::clone(self), key.to_owned());
+        let this = Arc::clone(self);
+        let key = key.to_owned();
         let watch = self.spawner.spawn(async move { this.store.changed(&key, seen).await });
         AbortOnDropHandle::new(watch).await.ok();
     }
@@ -238,12 +254,13 @@ impl Calls {
         let lookups = &self.profile.lookups;
         let stalled =
             async { while lookups.timeout(limit, probe.progress.notified()).await.is_some() {} };
+
         let reply = tokio::select! {
             biased;
             reply = self.store.probe(&probe) => Some(reply),
             () = stalled => None,
         };
-        self.retries.record(evidence(reply.as_ref(), false));
+        self.retries.record(evidence(reply.as_ref(), Access::Read));
         reply
     }
 
@@ -256,11 +273,17 @@ impl Calls {
         unavailable(self.report(Err(failure)))
     }
 
-    fn failure(&self, error: &StoreError, is_write: bool) -> NodeFailure {
+    /// Converts a store's error, and publishes any quarantine that it reveals.
+    fn failure(&self, error: &StoreError, access: Access) -> NodeFailure {
         let cause = error.to_string();
         match error {
-            StoreError::Unavailable(_) if is_write => NodeFailure::Disconnected { cause },
-            StoreError::Unavailable(_) | StoreError::Throttled(..) => {
+            // Unlike `Unreachable`, this means that the write may have applied.
+            StoreError::Unavailable(_) if access != Access::Read => {
+                NodeFailure::Disconnected { cause }
+            }
+            StoreError::Unavailable(_) => NodeFailure::Unreachable { cause },
+            StoreError::Throttled(_, retry_after) => {
+                tracing::debug!(node = %self.node(), ?retry_after, "store is limiting requests");
                 NodeFailure::Unreachable { cause }
             }
             StoreError::Rejected(_) => NodeFailure::Unfit { reason: cause },
@@ -270,7 +293,9 @@ impl Calls {
             StoreError::Quarantined(_) => {
                 let state = state_after(error);
                 // Callers read the state to decide whether to wait.
-                self.status.upgrade().inspect(|status| status.publish(&state));
+                if let Some(status) = self.status.upgrade() {
+                    status.publish(&state);
+                }
                 NodeFailure::NotAdmitted { why: state.to_string() }
             }
         }
@@ -289,13 +314,16 @@ impl Timed {
         entry: &Entry,
     ) -> Result<Option<u64>, NodeFailure> {
         self.calls.written.notify_one();
-        match self.call(self.calls.store.put(key, expected, entry), Access::Put).await? {
-            Some(version) if Some(version) <= expected || version > FencingToken::MAX.get() => {
-                let message = format!("the store returned the invalid version {version}");
-                Err(NodeFailure::Rejected { message })
-            }
-            written => Ok(written.inspect(|_| self.calls.retries.record(Evidence::Stored))),
+        let written = self.call(self.calls.store.put(key, expected, entry), Access::Put).await?;
+        let Some(version) = written else { return Ok(None) };
+
+        // A version can become a fencing token, so it must increase and be in range.
+        if Some(version) <= expected || version > FencingToken::MAX.get() {
+            let message = format!("the store returned the invalid version {version}");
+            return Err(NodeFailure::Rejected { message });
         }
+        self.calls.retries.record(Evidence::Stored);
+        Ok(Some(version))
     }
 
     pub(super) async fn delete(&self, key: &str, expected: u64) -> Result<bool, NodeFailure> {
@@ -321,23 +349,27 @@ impl Timed {
         } else {
             timeout(self.limit, call).await
         };
-        self.calls.retries.record(evidence(reply.as_ref().ok(), access == Access::Put));
-        let is_write = access != Access::Read;
-        reply
-            .map_err(|_| NodeFailure::Timeout { after: self.limit })
-            .and_then(|reply| reply.map_err(|error| self.calls.failure(&error, is_write)))
-            .inspect_err(|_| self.calls.suspected.notify_one())
+        self.calls.retries.record(evidence(reply.as_ref().ok(), access));
+
+        let failure = match reply {
+            Ok(Ok(value)) => return Ok(value),
+            Ok(Err(error)) => self.calls.failure(&error, access),
+            Err(_) => NodeFailure::Timeout { after: self.limit },
+        };
+        tracing::trace!(node = %self.calls.node(), cause = %failure, "call failed");
+        self.calls.suspected.notify_one();
+        Err(failure)
     }
 }
 
 /// `reply` is `None` after a timeout.
-fn evidence<T>(reply: Option<&Result<T, StoreError>>, is_put: bool) -> Evidence {
+fn evidence<T>(reply: Option<&Result<T, StoreError>>, access: Access) -> Evidence {
     let retry_after = match reply {
         Some(Ok(_) | Err(StoreError::Quarantined(_))) => return Evidence::Replied,
         Some(Err(StoreError::Throttled(_, retry_after))) => *retry_after,
         Some(Err(_)) | None => Duration::ZERO,
     };
-    Evidence::Failed { is_put, retry_after }
+    Evidence::Failed { is_put: access == Access::Put, retry_after }
 }
 
 /// A commit can wait for a disk and for replicas, so the default `node_timeout` would be too short.

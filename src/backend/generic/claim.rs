@@ -14,7 +14,7 @@
 //! entry, so that no sweep makes room for the insertion. An insertion that arrives after a crashed
 //! holder's entry was swept blocks the lock for one TTL.
 
-use std::{sync::atomic::Ordering, time::Duration};
+use std::{mem, sync::atomic::Ordering, time::Duration};
 
 use super::{
     calls::{TRIES, Timed, too_many_conflicts},
@@ -22,7 +22,7 @@ use super::{
     queue::{self, Queue, unheld},
 };
 use crate::{
-    backend::store::{Entry, Stored, key::join_key},
+    backend::store::{Entry, Stored, key::join_key, lock_name},
     runtime::Moment,
     types::{NodeFailure, OwnerId, millis},
 };
@@ -87,12 +87,18 @@ impl Claim {
         }
     }
 
+    /// The name of the lock.
+    pub(super) fn name(&self) -> &str {
+        lock_name(&self.key).unwrap_or(&self.key)
+    }
+
     pub(super) fn needs_release(&self) -> bool {
         self.stake != Stake::None || self.is_queued
     }
 
     pub(super) fn owns(&self, lock: &Stored) -> bool {
-        holder::owner_of(lock).is_some_and(|of| of == self.owner || Some(of) == self.successor)
+        let Some(owner) = holder::owner_of(lock) else { return false };
+        owner == self.owner || Some(owner) == self.successor
     }
 
     /// Takes the lock at the `expected` version. Returns `None` on a conflict.
@@ -105,6 +111,8 @@ impl Claim {
     ) -> Result<Option<Written>, NodeFailure> {
         let holder = holder::format(identity, self.owner, self.retries);
         let written = self.write(store, expected, holder, ttl).await;
+
+        // Once a write may have applied, the next one needs a new holder.
         if self.stake != Stake::None {
             self.retries = self.retries.wrapping_add(1);
         }
@@ -121,9 +129,12 @@ impl Claim {
         ttl: Duration,
     ) -> Result<Option<Written>, NodeFailure> {
         let Some(holder) = self.holder.clone() else { return Ok(None) };
+
+        // Invariant 3: an earlier extension may outlast this TTL.
         let promised = self.promised.since(store.calls.clock.now());
         let rounded_up = Duration::from_millis(millis(promised).saturating_add(1));
-        self.replace(store, &holder, if promised > ttl { rounded_up } else { ttl }).await
+        let ttl = if promised > ttl { rounded_up } else { ttl };
+        self.replace(store, &holder, ttl).await
     }
 
     /// Swaps the lock for a detached one. Returns `None` if it is lost.
@@ -150,6 +161,7 @@ impl Claim {
         self.holder = None;
         let was_freed = self.free(store, undo).await?;
         self.stake = Stake::None;
+
         self.withdraw_request(store).await?;
         if self.is_queued {
             let queue = Queue::read(store, &self.queue_key).await?;
@@ -162,30 +174,33 @@ impl Claim {
     pub(super) async fn withdraw_request(&mut self, store: &Timed) -> Result<(), NodeFailure> {
         if self.has_request {
             let key = join_key(&self.queue_key);
-            Queue::read(store, &key)
-                .await?
-                .remove(store, &key, &[&queue::id_of(self.owner)])
-                .await?;
+            let requests = Queue::read(store, &key).await?;
+            requests.remove(store, &key, &[&queue::id_of(self.owner)]).await?;
             self.has_request = false;
         }
         Ok(())
     }
 
+    /// Replaces the claim's entry, or makes its unanswered write conflict. Returns whether it wrote.
     async fn free(&mut self, store: &Timed, undo: Option<&Entry>) -> Result<bool, NodeFailure> {
         let Stake::At(mut expected) = self.stake else { return Ok(false) };
         let is_insertion = expected.is_none();
         // If replies to writes are too slow, only a read reveals the version to replace.
-        let mut skips_write =
-            std::mem::replace(&mut self.phase, Phase::Releasing) == Phase::Releasing;
+        let mut skips_write = self.phase == Phase::Releasing;
+        self.phase = Phase::Releasing;
+
         for _ in 0..TRIES {
-            let is_freed = match undo {
-                _ if std::mem::take(&mut skips_write) => false,
-                Some(undo) => store.put(&self.key, expected, undo).await?.is_some(),
-                None => vacate(store, &self.key, &self.queue_key, expected).await?,
-            };
-            if is_freed {
-                return Ok(true);
+            if !mem::take(&mut skips_write) {
+                let is_freed = match undo {
+                    Some(undo) => store.put(&self.key, expected, undo).await?.is_some(),
+                    None => vacate(store, &self.key, &self.queue_key, expected).await?,
+                };
+                if is_freed {
+                    return Ok(true);
+                }
             }
+
+            // Find the version for the next write, if the claim has anything left to release.
             match store.get(&self.key).await? {
                 // The claim's unanswered write can still apply.
                 Some(lock) if Some(lock.version) == expected => {}
@@ -206,13 +221,14 @@ impl Claim {
         holder: &str,
         ttl: Duration,
     ) -> Result<Option<Written>, NodeFailure> {
-        let (Stake::At(mut expected), Some(current)) = (self.stake, self.holder.clone()) else {
-            return Ok(None);
-        };
+        let Stake::At(mut expected) = self.stake else { return Ok(None) };
+        let Some(current) = self.holder.clone() else { return Ok(None) };
+
         for _ in 0..TRIES {
             if let Some(written) = self.write(store, expected, holder.to_owned(), ttl).await? {
                 return Ok(Some(written));
             }
+
             // An earlier renewal may have applied without a reply.
             match store.get(&self.key).await? {
                 Some(lock) if lock.entry.holder.as_ref() == Some(&current) => {
@@ -224,6 +240,7 @@ impl Claim {
         Err(too_many_conflicts())
     }
 
+    /// Writes the lock once, and tracks the outcome in the stake. Returns `None` on a conflict.
     async fn write(
         &mut self,
         store: &Timed,
@@ -231,15 +248,20 @@ impl Claim {
         holder: String,
         ttl: Duration,
     ) -> Result<Option<Written>, NodeFailure> {
-        let earlier = std::mem::replace(&mut self.stake, Stake::At(expected));
-        let (entry, sent) = (Entry::new(Some(holder), ttl, ""), store.calls.clock.now());
+        // Invariant 2: the stake comes first, because the write can apply without a reply.
+        let earlier = mem::replace(&mut self.stake, Stake::At(expected));
+        let entry = Entry::new(Some(holder), ttl, "");
+        let sent = store.calls.clock.now();
         let reply = store.put(&self.key, expected, &entry).await;
+
         match &reply {
             Ok(Some(version)) => {
-                (self.stake, self.holder) = (Stake::At(Some(*version)), entry.holder);
+                self.stake = Stake::At(Some(*version));
+                self.holder = entry.holder;
                 self.promised = sent.plus(ttl);
             }
             Err(failure) if failure.may_have_run() => {}
+            // The write has had no effect.
             Ok(None) | Err(_) => self.stake = earlier,
         }
         Ok(reply?.map(|version| Written { version, sent }))
@@ -259,8 +281,9 @@ pub(super) async fn vacate(
     expected: Option<u64>,
 ) -> Result<bool, NodeFailure> {
     // Within a process, no write arrives late, so only the turns of waiters need a released entry.
-    if let Some(version) = expected.filter(|_| store.calls.is_in_process()) {
-        if Queue::read(store, queue_key).await?.ids().next().is_none() {
+    let may_delete = store.calls.is_in_process();
+    if let Some(version) = expected {
+        if may_delete && Queue::read(store, queue_key).await?.ids().next().is_none() {
             return store.delete(key, version).await;
         }
     }

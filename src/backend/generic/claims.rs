@@ -27,7 +27,10 @@ use super::{
     retries::Streak,
 };
 use crate::{
-    backend::{abandoned::Abandoned, store::Entry},
+    backend::{
+        abandoned::Abandoned,
+        store::{Entry, lock_name},
+    },
     runtime::{Moment, Mutex, RandomSource},
     types::{NodeFailure, OwnerId, millis},
 };
@@ -71,8 +74,23 @@ pub(super) struct Tracked {
 pub(super) struct Release {
     /// The longest TTL that the claim may have written.
     pub(super) ttl: Duration,
-    /// While the claim resumes a detached lock: that lock's holder, and when it expires.
-    pub(super) undo: Option<(String, Moment)>,
+    /// Set while the claim resumes a detached lock.
+    pub(super) undo: Option<Undo>,
+}
+
+/// The detached lock that a release restores.
+#[derive(Clone)]
+pub(super) struct Undo {
+    pub(super) holder: String,
+    pub(super) expires: Moment,
+}
+
+impl Undo {
+    /// Returns `None` if the detached lock would have expired.
+    fn into_entry(self, now: Moment) -> Option<Entry> {
+        let left = Duration::from_millis(millis(self.expires.since(now)));
+        if left.is_zero() { None } else { Some(Entry::new(Some(self.holder), left, "")) }
+    }
 }
 
 /// Releases its claim when dropped.
@@ -124,6 +142,7 @@ impl Claims {
         if self.first_tries.lock().is_empty() {
             return;
         }
+
         let bound = |bits: u128| (key.to_owned(), OwnerId::of_bits(bits));
         let running: Vec<CancellationToken> = (self.first_tries.lock())
             .range(bound(0)..=bound(u128::MAX))
@@ -137,6 +156,15 @@ impl Claims {
 }
 
 impl Tracked {
+    pub(super) fn node(&self) -> &str {
+        self.claims.calls.node()
+    }
+
+    /// The name of the lock.
+    pub(super) fn name(&self) -> &str {
+        lock_name(&self.key).unwrap_or(&self.key)
+    }
+
     /// Waits for earlier operations. Fails once the claim has ended, so that no write follows its release.
     pub(super) async fn lock(&self) -> Result<AsyncMutexGuard<'_, Claim>, NodeFailure> {
         let claim = self.claim.lock().await;
@@ -169,10 +197,12 @@ impl Tracked {
         let release = async move {
             self.releasing.notify_one();
             let mut claim = self.claim.lock().await;
-            let undo = self.release.lock().undo.clone().and_then(|(holder, until)| {
-                let left = Duration::from_millis(millis(until.since(store.calls.clock.now())));
-                (!left.is_zero()).then(|| Entry::new(Some(holder), left, ""))
-            });
+            let undo = self
+                .release
+                .lock()
+                .undo
+                .clone()
+                .and_then(|undo| undo.into_entry(store.calls.clock.now()));
             claim.release(&store, undo.as_ref()).await
         };
         calls.run(class, Duration::MAX, release).await
@@ -180,9 +210,15 @@ impl Tracked {
 
     /// Releases the claim in the background. Never blocks, and works outside a runtime.
     pub(super) fn abandon(self: &Arc<Self>) {
-        if !self.settle() || self.claim.try_lock().is_ok_and(|claim| !claim.needs_release()) {
+        if !self.settle() {
             return;
         }
+        // While an operation uses the claim, it may still write.
+        if self.claim.try_lock().is_ok_and(|claim| !claim.needs_release()) {
+            return;
+        }
+
+        // A store in this process usually completes the release at once, without a task.
         let claims = &self.claims;
         if claims.calls.is_in_process() {
             let release = unconstrained(Arc::clone(self).release(Class::Cleanup, CALL_TIMEOUT));
@@ -190,6 +226,7 @@ impl Tracked {
                 return;
             }
         }
+
         let finished = CancellationToken::new();
         claims.first_tries.lock().insert((self.key.clone(), self.owner), finished.clone());
         let first = FirstTry { tracked: Arc::clone(self), _finished: finished.drop_guard() };
@@ -198,30 +235,44 @@ impl Tracked {
         claims.calls.spawner.spawn(claims.releases.track_future(retries));
     }
 
+    /// Repeats the release until it succeeds, its entry must have expired, or the client stops.
     async fn release_with_retries(self: Arc<Self>, first: FirstTry) {
         let limit = self.release.lock().ttl.max(MIN_RELEASE_TIME);
-        let calls = &self.claims.calls;
-        let release = || Arc::clone(&self).release(Class::Cleanup, calls.timeout);
-        let retries = async {
-            let mut result = release().await;
-            if result.is_err() {
-                self.record_failure();
-            }
-            drop(first);
-            let mut streak = Streak::default();
-            while result.is_err() {
-                let pause = calls.retries.wait(RetryKind::Release, &mut streak, Duration::MAX);
-                self.claims.closing.run_until_cancelled(pause).await;
-                let _slot = self.claims.retries.acquire().await;
-                result = release().await;
-                if result.is_err() {
-                    sleep(RETRY_DELAY).await;
-                }
-            }
+        let retries = timeout(limit, self.release_until_done(first));
+        let Some(result) = self.claims.stopped.run_until_cancelled(retries).await else {
+            // The release stays counted, so that the shutdown reports it.
+            tracing::debug!(node = %self.node(), lock = self.name(), "release stopped by shutdown");
+            return;
         };
-        if self.claims.stopped.run_until_cancelled(timeout(limit, retries)).await.is_some() {
-            self.claims.pending_releases.fetch_sub(1, Ordering::Relaxed);
+
+        if result.is_err() {
+            tracing::debug!(node = %self.node(), lock = self.name(), ?limit, "release given up");
         }
+        self.claims.pending_releases.fetch_sub(1, Ordering::Relaxed);
+    }
+
+    async fn release_until_done(self: &Arc<Self>, first: FirstTry) {
+        let calls = &self.claims.calls;
+        let release = || Arc::clone(self).release(Class::Cleanup, calls.timeout);
+
+        let Err(cause) = release().await else { return };
+        tracing::debug!(node = %self.node(), lock = self.name(), %cause, "release deferred");
+        self.record_failure();
+        // New acquisitions of the lock wait only for the first try.
+        drop(first);
+
+        let mut streak = Streak::default();
+        loop {
+            let pause = calls.retries.wait(RetryKind::Release, &mut streak, Duration::MAX);
+            self.claims.closing.run_until_cancelled(pause).await;
+
+            let _slot = self.claims.retries.acquire().await;
+            if release().await.is_ok() {
+                break;
+            }
+            sleep(RETRY_DELAY).await;
+        }
+        tracing::debug!(node = %self.node(), lock = self.name(), "deferred release completed");
     }
 }
 

@@ -33,7 +33,8 @@ pub(super) struct HeldLock {
 impl HeldLock {
     pub(super) fn grant(session: &Arc<Session>, name: &str, lease: Lease) -> Grant {
         lease.hold();
-        let (token, lease) = (FencingToken::new(lease.token), Arc::new(lease));
+        let token = FencingToken::new(lease.token);
+        let lease = Arc::new(lease);
         let held = Self {
             _renewal: session.renewals.register(Arc::clone(&lease)),
             lease,
@@ -70,33 +71,45 @@ impl interface::Lease for HeldLock {
     fn extend(&self, params: LockParams) -> Pending<'_, (), ExtendError> {
         Box::pin(async move {
             if self.lease.expire() {
+                self.lease.log_loss();
                 return Err(ExtendError::Lost { nodes: None });
             }
+
             let after = self.remaining().min(call_timeout(&params));
             let request = self.lease.request_extension(Class::Renewal, params.ttl);
             let reply =
                 timeout(after, request).await.unwrap_or(Err(NodeFailure::Timeout { after }));
-            outcome::extension(&self.lease, params, reply, |outcome| {
-                self.session.calls.report(outcome)
-            })
+            if let Err(cause) = &reply {
+                let node = self.session.calls.node();
+                tracing::debug!(%node, lock = self.name(), %cause, "extension failed");
+            }
+
+            let report = |outcome| self.session.calls.report(outcome);
+            outcome::extension(&self.lease, params, reply, report)
+                .inspect_err(|_| self.lease.log_loss())
         })
     }
 
     fn release(&self) -> Pending<'_, (), ReleaseError> {
         Box::pin(async move {
-            let (was_valid, tracked) = (self.lease.end(), &self.lease.claim.0);
+            let was_valid = self.lease.end();
+            let tracked = &self.lease.claim.0;
             let after = call_timeout(&self.lease.params);
             let release = timeout(after, Arc::clone(tracked).release(Class::Holder, after));
             let reply = release.await.unwrap_or(Err(NodeFailure::Timeout { after }));
-            if reply.is_err() {
+
+            if let Err(cause) = &reply {
+                let node = tracked.node();
+                tracing::debug!(%node, lock = self.name(), %cause, "release failed");
                 tracked.record_failure();
             }
             // Retries in the background after a failure, and otherwise only ends the claim.
             tracked.abandon();
+
             let reply = reply.map(|was_held| if was_held { Answer::Done } else { Answer::Missing });
-            outcome::release(&self.lease, was_valid, reply, |outcome| {
-                self.session.calls.report(outcome)
-            })
+            let report = |outcome| self.session.calls.report(outcome);
+            outcome::release(&self.lease, was_valid, reply, report)
+                .inspect_err(|_| self.lease.log_loss())
         })
     }
 
@@ -106,6 +119,7 @@ impl interface::Lease for HeldLock {
 
     fn release_in_background(&self) {
         self.lease.end();
+        self.lease.log_loss();
         self.lease.claim.0.abandon();
     }
 
@@ -119,6 +133,8 @@ impl interface::Lease for HeldLock {
             let report = |outcome| self.session.calls.report(outcome);
             let record = self.session.read_record(Class::Holder, kind, key).await;
             let record = record.map_err(|failure| report(Err(failure)))?;
+
+            // A record counts only if it was read under the lock.
             if self.lease.expire() { Err(report(Ok(Answer::Missing))) } else { Ok(record) }
         };
         Box::pin(self.session.renewals.while_open(read.map_err(unavailable)))
@@ -130,6 +146,7 @@ impl interface::Lease for HeldLock {
                 Ok(true) => return Ok(()),
                 Ok(false) => {
                     self.lease.lose(Reason::Gone);
+                    self.lease.log_loss();
                     Ok(Answer::Missing)
                 }
                 Err(failure) => Err(failure),

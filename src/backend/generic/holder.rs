@@ -18,16 +18,22 @@ pub(super) fn format(identity: &str, owner: OwnerId, retry: u32) -> String {
 
 pub(super) fn parse(holder: &str) -> Option<(&str, OwnerId)> {
     let (identity, rest) = holder.rsplit_once(' ')?;
-    Some((identity, OwnerId::parse(rest.split('.').next()?)?))
+    let owner = rest.split('.').next()?;
+    Some((identity, OwnerId::parse(owner)?))
 }
 
 pub(super) fn owner_of(lock: &Stored) -> Option<OwnerId> {
-    Some(parse(lock.entry.holder.as_ref()?)?.1)
+    let (_, owner) = parse(lock.entry.holder.as_ref()?)?;
+    Some(owner)
 }
 
 /// Returns the holder of a lock that has not expired.
 pub(super) fn describe(lock: &Stored) -> Option<Holder> {
-    let text = lock.entry.holder.as_deref().filter(|_| !lock.remaining().is_zero())?;
+    let text = lock.entry.holder.as_deref()?;
+    if lock.remaining().is_zero() {
+        return None;
+    }
+
     Some(Holder {
         owner: text.to_owned(),
         identity: parse(text).map_or(text, |(identity, _)| identity).to_owned(),

@@ -1,6 +1,13 @@
 //! A granted lease and its renewal.
 
-use std::{ops::Deref, sync::Arc, time::Duration};
+use std::{
+    ops::Deref,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use tokio::time::sleep;
 
@@ -12,6 +19,7 @@ use crate::{
     backend::{
         leased::{renewal::Renewable, timer::LeaseTimer},
         loss::Expiring,
+        metrics::Reason,
     },
     runtime::Moment,
     types::NodeFailure,
@@ -25,9 +33,32 @@ pub(super) struct Lease {
     pub(super) claim: ClaimGuard,
     pub(super) token: u64,
     pub(super) timer: LeaseTimer,
+    has_logged_loss: AtomicBool,
 }
 
 impl Lease {
+    pub(super) fn new(claim: ClaimGuard, token: u64, timer: LeaseTimer) -> Self {
+        Self { claim, token, timer, has_logged_loss: AtomicBool::new(false) }
+    }
+
+    /// Logs the loss of the lock once, if it has been signalled.
+    pub(super) fn log_loss(&self) {
+        let Some(reason) = self.loss().reason() else { return };
+        if self.has_logged_loss.swap(true, Ordering::Relaxed) {
+            return;
+        }
+
+        let cause = match reason {
+            Reason::Expired if self.params.max_hold.is_some() => "its validity or max_hold ran out",
+            Reason::Expired if self.params.renew_every.is_some() => "it was not renewed in time",
+            Reason::Expired => "its validity ran out, and automatic renewal is off",
+            Reason::Gone => "its entry was deleted or replaced",
+            Reason::ShutDown => "the client was shut down",
+        };
+        let tracked = &self.claim.0;
+        tracing::debug!(node = %tracked.node(), lock = tracked.name(), cause, "lock lost");
+    }
+
     /// Keeps the lock for at least `ttl`. Returns when the request was sent, or `None` if the lock is lost.
     pub(super) async fn request_extension(
         &self,
@@ -36,11 +67,14 @@ impl Lease {
     ) -> Result<Option<Moment>, NodeFailure> {
         let tracked = Arc::clone(&self.claim.0);
         tracked.edit_release(|release| release.ttl = release.ttl.max(ttl));
+
         // Leaves time to reconnect if the connection was dropped silently.
-        let half = self.remaining().div_f64(2.0);
+        let half_validity = self.remaining().div_f64(2.0);
         let calls = &self.claim.0.claims.calls;
         let after = call_timeout(&self.params);
-        let store = calls.timed(half.clamp(MIN_RENEWAL_TIMEOUT, MAX_RENEWAL_TIMEOUT.max(after)));
+        let limit = half_validity.clamp(MIN_RENEWAL_TIMEOUT, MAX_RENEWAL_TIMEOUT.max(after));
+        let store = calls.timed(limit);
+
         let renew = async move {
             let mut claim = tracked.lock().await?;
             // The release covers the unanswered write, and need not wait longer than for any other.
@@ -54,6 +88,8 @@ impl Lease {
                 () = is_obsolete => Err(NodeFailure::Timeout { after }),
             }
         };
+
+        // After the usual timeout, the renewal continues without its slot.
         let renewed = calls.run_with_slot_limit(class, self.remaining(), Some(after), renew);
         Ok(renewed.await?.map(|written| written.sent))
     }
@@ -70,15 +106,29 @@ impl Deref for Lease {
 impl Renewable for Lease {
     /// A failed renewal stays due, so the scheduler repeats it.
     async fn renew(&self) {
+        let tracked = &self.claim.0;
+        let node = tracked.node();
         let request = async {
             self.request_extension(Class::Renewal, self.params.ttl).await.inspect_err(|cause| {
-                tracing::debug!(key = self.claim.0.key, %cause, "renewal failed");
+                tracing::debug!(
+                    %node,
+                    lock = tracked.name(),
+                    %cause,
+                    remaining = ?self.remaining(),
+                    "renewal failed"
+                );
                 // A refusal, such as a rate limit, shows that the store is connected.
                 if cause.may_have_run() {
-                    self.claim.0.claims.calls.renewal_failed.notify_waiters();
+                    tracked.claims.calls.renewal_failed.notify_waiters();
                 }
             })
         };
+
+        let was_at_risk = self.loss().is_at_risk();
         self.timer.await_renewal(request).await;
+        if was_at_risk && !self.loss().is_at_risk() {
+            tracing::debug!(%node, lock = tracked.name(), "renewal succeeded after a failure");
+        }
+        self.log_loss();
     }
 }

@@ -2,7 +2,6 @@
 
 use std::{
     future::pending,
-    mem,
     sync::{Arc, atomic::Ordering},
     time::{Duration, SystemTime},
 };
@@ -55,17 +54,24 @@ impl Monitor {
         if self.calls.is_in_process() {
             return pending().await;
         }
-        let (mut streak, mut failed_scratches, mut was_voting) = (Streak::default(), 0, false);
+
+        let mut streak = Streak::default();
+        let mut failed_scratches = 0;
+        let mut was_voting = false;
         loop {
             let mut state = self.probe().await;
             if state == NodeState::Voting {
                 state = self.check_writes(&mut failed_scratches).await;
             }
             self.status.publish(&state);
-            if !mem::replace(&mut was_voting, state == NodeState::Voting) && was_voting {
+
+            let is_voting = state == NodeState::Voting;
+            if is_voting && !was_voting {
                 streak = Streak::default();
                 self.calls.retries.recovered.notify_waiters();
             }
+            was_voting = is_voting;
+
             self.wait_for_next_probe(&state, &mut streak).await;
         }
     }
@@ -73,6 +79,8 @@ impl Monitor {
     async fn wait_for_next_probe(&self, state: &NodeState, streak: &mut Streak) {
         let Calls { retries, suspected, renewal_failed, .. } = &*self.calls;
         let (pause, idle) = probe_intervals(state);
+
+        // A working store is probed when it has been idle, or earlier if a call fails.
         if matches!(state, NodeState::Voting | NodeState::Quarantined { .. }) {
             sleep(pause).await;
             let early = async {
@@ -84,6 +92,9 @@ impl Monitor {
             }
             return;
         }
+
+        // A failing store is probed at the pace of retries, or earlier if another call succeeds or a
+        // renewal needs a new connection.
         let due = async {
             tokio::select! {
                 biased;
@@ -105,6 +116,7 @@ impl Monitor {
         if self.probe.is_read_only || !is_suspect {
             return NodeState::Voting;
         }
+
         let store = self.calls.timed(self.calls.timeout);
         let Err(why) = write_scratch(&store, &self.scratch_key).await else {
             *failures = 0;
@@ -114,22 +126,33 @@ impl Monitor {
         if *failures < SCRATCH_FAILURES { NodeState::Voting } else { NodeState::Unwritable { why } }
     }
 
+    /// Probes the store once, samples its clock, and returns its state.
     async fn probe(&self) -> NodeState {
         let Probed { is_prepared, clock: mut sample } = *self.probed.borrow();
         let regular = self.calls.timeout;
         let limit = if is_prepared { regular } else { self.connect_timeout.max(regular) };
+
         let sent = self.calls.clock.now();
         let Some(reply) = self.calls.probe(&self.probe, limit).await else {
             return state_without_reply(&self.calls.profile.lookups);
         };
         let received = self.calls.clock.now();
+
+        // A slow round trip measures the clock poorly, so it never replaces an earlier sample.
         if sample.is_none() || received.since(sent) < TOLERANCE {
-            sample = reply.as_ref().ok().and_then(unix_ms).map(|ms| (ms, received)).or(sample);
+            if let Some(server_ms) = reply.as_ref().ok().and_then(unix_ms) {
+                sample = Some((server_ms, received));
+            }
         }
+
+        // A store that only refuses writes or new holders may still be called.
         if matches!(reply, Ok(_) | Err(StoreError::Unwritable(_) | StoreError::Quarantined(_))) {
             self.probed.send_replace(Probed { is_prepared: true, clock: sample });
         }
-        reply.map_or_else(|error| state_after(&error), |_| NodeState::Voting)
+        match reply {
+            Ok(_) => NodeState::Voting,
+            Err(error) => state_after(&error),
+        }
     }
 }
 
@@ -149,6 +172,7 @@ pub(super) async fn try_scratch(store: &Timed, key: &str) -> Result<(), NodeFail
         let expected = store.get(key).await?.map(|stored| stored.version);
         written = store.put(key, expected, &entry).await?;
     }
+
     let version = written.ok_or_else(too_many_conflicts)?;
     // A sweep deletes it otherwise.
     store.delete(key, version).await.ok();
@@ -170,6 +194,7 @@ pub(super) async fn sweep(
     // A full store is unwritable until it is swept.
     let may_sweep =
         |state: &NodeState| matches!(state, NodeState::Voting | NodeState::Unwritable { .. });
+
     while node.snapshot.wait_for(|snapshot| may_sweep(&snapshot.state)).await.is_ok() {
         let started = calls.clock.now();
         match running.track_future(sweep_if_due(&calls, &keys)).await {
@@ -180,26 +205,34 @@ pub(super) async fn sweep(
                 tracing::warn!(node = calls.profile.name, %error, "cannot delete expired entries");
             }
         }
+
         let pause = SWEEP_INTERVAL.saturating_sub(calls.clock.now().since(started));
         if calls.is_in_process() {
+            // An idle store in this process needs no sweeps.
             calls.written.notified().await;
         }
         sleep(pause).await;
     }
 }
 
+/// Sweeps, unless an unexpired sweep entry shows that another client has done so.
 async fn sweep_if_due(calls: &Arc<Calls>, keys: &Keys) -> Result<(), NodeFailure> {
     if !calls.is_in_process() {
-        let (store, key) = (calls.timed(calls.timeout), keys.sweep());
+        let store = calls.timed(calls.timeout);
+        let key = keys.sweep();
         let latest = store.get(&key).await?;
         if latest.as_ref().is_some_and(|latest| !latest.remaining().is_zero()) {
             return Ok(());
         }
+
         // Shorter than the interval, so that a single client sweeps at every check.
         let entry = Entry::new(None, SCAN_TIMEOUT, "");
         match store.put(&key, latest.map(|latest| latest.version), &entry).await {
+            // A full store refuses the entry, but needs the sweep.
             Ok(Some(_)) | Err(NodeFailure::NotAdmitted { .. }) => {}
-            lost => return lost.map(drop),
+            // Another client was first.
+            Ok(None) => return Ok(()),
+            Err(failure) => return Err(failure),
         }
     }
     calls.timed(SCAN_TIMEOUT).sweep(keys.root()).await

@@ -38,6 +38,7 @@ pub(super) enum Evidence {
 
 #[derive(Clone, Copy, Default)]
 pub(super) struct Outage {
+    /// When the calls began to fail. `None` while the store is healthy.
     since: Option<Moment>,
     /// Whether a `put` has failed since the latest one succeeded. Reads then prove no recovery.
     pub(super) has_failed_put: bool,
@@ -84,11 +85,17 @@ impl Outage {
             RetryKind::Release => &mut self.next_release,
             RetryKind::Probe => &mut self.next_probe,
         };
-        let due = self.since.map_or(now, |_| *next).max(self.throttled_until);
+
+        let turn_at = if self.since.is_some() { *next } else { now };
+        let due = turn_at.max(self.throttled_until);
         if now < due {
             return Err(due.since(now));
         }
-        *next = self.since.map_or(now, |since| now.plus(pause(now.since(since), randomness)));
+
+        *next = match self.since {
+            Some(since) => now.plus(pause(now.since(since), randomness)),
+            None => now,
+        };
         Ok(())
     }
 }

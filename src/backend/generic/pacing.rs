@@ -1,11 +1,12 @@
 //! Waits between the attempts on a lock, for a notification or until the next poll.
 
-use std::{future::pending, time::Duration};
+use std::{future::pending, mem, time::Duration};
 
 use tokio::time::{sleep, timeout};
 
 use super::{
     attempt::Refusal,
+    calls::Calls,
     claims::ClaimGuard,
     queue::REFRESH_AFTER,
     session::Session,
@@ -43,6 +44,15 @@ impl Pacing {
             && now.since(self.queued) >= STARVED_AFTER
     }
 
+    /// Whether the latest refusal had the same reason, holder and queue position.
+    pub(super) fn is_repeated(&self, refusal: &Refusal) -> bool {
+        self.latest.is_some_and(|latest| {
+            mem::discriminant(&latest.turn) == mem::discriminant(&refusal.turn)
+                && latest.owner == refusal.owner
+                && latest.ahead == refusal.ahead
+        })
+    }
+
     /// Waits until the next attempt is worthwhile, but no longer than `left`.
     pub(super) async fn wait(
         &mut self,
@@ -52,30 +62,21 @@ impl Pacing {
         refusal: Refusal,
         left: Duration,
     ) {
-        let (calls, previous) = (&session.calls, self.latest.replace(refusal));
+        let calls = &session.calls;
         let now = calls.clock.now();
-        if previous.is_none_or(|previous| previous.ahead != refusal.ahead) {
-            self.moved = now;
-        }
-        if !refusal.must_join {
-            self.queued = now;
-        }
-        let poll = turn::poll_interval(refusal.ahead, now.since(self.moved), session.polling.len());
-        let is_unchanged = previous.is_some_and(|previous| {
-            (previous.lock, previous.queue) == (refusal.lock, refusal.queue)
-        });
         // A store whose notifications always fire must not cause a busy loop.
-        let is_spurious = std::mem::take(&mut self.was_notified) && is_unchanged;
-        let (Turn::Held(until_turn) | Turn::Reserved(until_turn), false) =
-            (refusal.turn, refusal.must_join || is_spurious)
-        else {
-            return sleep(poll.min(left)).await;
+        let is_spurious = mem::take(&mut self.was_notified) && self.is_unchanged(&refusal);
+        self.record(refusal, now);
+
+        // A write that conflicted is repeated at the next poll, whether or not the lock changes.
+        let poll = turn::poll_interval(refusal.ahead, now.since(self.moved), session.polling.len());
+        let must_poll = refusal.must_join || is_spurious;
+        let until_turn = match refusal.turn {
+            Turn::Held(until_turn) | Turn::Reserved(until_turn) if !must_poll => until_turn,
+            Turn::Held(_) | Turn::Reserved(_) | Turn::Ours => return sleep(poll.min(left)).await,
         };
-        let interval = match calls.profile.has_notifications {
-            true if calls.is_in_process() => REFRESH_AFTER.div_f64(2.0),
-            true => RECHECK_INTERVAL,
-            false => poll,
-        };
+
+        // The queue matters only while the lock is free.
         let queue_changed = async {
             match refusal.turn {
                 Turn::Reserved(_) => {
@@ -91,6 +92,35 @@ impl Pacing {
                 () = queue_changed => {}
             }
         };
-        self.was_notified = timeout(interval.min(until_turn).min(left), changed).await.is_ok();
+        let limit = read_interval(calls, poll).min(until_turn).min(left);
+        self.was_notified = timeout(limit, changed).await.is_ok();
+    }
+
+    /// Whether the latest refusal found the same versions of the lock and its queue.
+    fn is_unchanged(&self, refusal: &Refusal) -> bool {
+        self.latest
+            .is_some_and(|latest| latest.lock == refusal.lock && latest.queue == refusal.queue)
+    }
+
+    fn record(&mut self, refusal: Refusal, now: Moment) {
+        let previous = self.latest.replace(refusal);
+        if previous.is_none_or(|previous| previous.ahead != refusal.ahead) {
+            self.moved = now;
+        }
+        if !refusal.must_join {
+            self.queued = now;
+        }
+    }
+}
+
+/// How often a queued waiter reads the lock if no notification arrives.
+fn read_interval(calls: &Calls, poll: Duration) -> Duration {
+    if !calls.profile.has_notifications {
+        poll
+    } else if calls.is_in_process() {
+        // No notification is lost, so the waiter only has to keep the queue from expiring.
+        REFRESH_AFTER.div_f64(2.0)
+    } else {
+        RECHECK_INTERVAL
     }
 }

@@ -8,7 +8,11 @@ use futures::{
 };
 use tokio::time::timeout;
 
-use super::{calls::Class, holder::describe, session::Session};
+use super::{
+    calls::Class,
+    holder::describe,
+    session::{Listing, Session},
+};
 use crate::backend::{
     batches::by_job,
     interface::{Change, PolledLock, RecordKind, States},
@@ -25,10 +29,13 @@ const LISTING_LIFETIME: Duration = Duration::from_secs(600);
 impl Session {
     pub(super) async fn poll_jobs(&self, names: &[String]) -> Vec<Option<States>> {
         let reads = join_all(RecordKind::STATES.map(|kind| self.poll_entries(kind, names))).await;
-        by_job(RecordKind::STATES.into_iter().zip(reads).flat_map(|(kind, reads)| {
-            let parse = move |stored: Stored| self.parse_record(kind, &stored);
-            reads.into_iter().map(move |read| Some(read?.and_then(parse)))
-        }))
+        let records = RecordKind::STATES.into_iter().zip(reads).flat_map(|(kind, reads)| {
+            reads.into_iter().map(move |read| {
+                let entry = read?;
+                Some(entry.and_then(|stored| self.parse_record(kind, &stored)))
+            })
+        });
+        by_job(records)
     }
 
     pub(super) async fn poll_locks(&self, names: &[String]) -> Vec<Option<PolledLock>> {
@@ -36,6 +43,7 @@ impl Session {
         reads.map(|read| Some(PolledLock::of(read?.as_ref().and_then(describe)))).collect()
     }
 
+    /// Returns one read for each name: `None` if it failed, and `Some(None)` if there is no entry.
     async fn poll_entries(
         &self,
         kind: RecordKind,
@@ -43,15 +51,21 @@ impl Session {
     ) -> Vec<Option<Option<Stored>>> {
         let now = self.calls.clock.now();
         let latest = self.listings.lock().get(kind.namespace()).copied();
-        let listed = latest.filter(|(_, at)| now.since(*at) < LISTING_LIFETIME);
+        let expected_entries = match latest {
+            Some(listing) if now.since(listing.at) < LISTING_LIFETIME => listing.entries,
+            Some(_) | None => 0,
+        };
+
         // One unreadable entry can fail a listing, so single reads follow a failure.
-        if should_list(names.len(), listed.map_or(0, |(entries, _)| entries)) {
+        if should_list(names.len(), expected_entries) {
             if let Ok(entries) = self.entries(kind, common_prefix(names), self.calls.timeout).await
             {
-                self.listings.lock().insert(kind.namespace(), (entries.len(), now));
+                let listing = Listing { entries: entries.len(), at: now };
+                self.listings.lock().insert(kind.namespace(), listing);
                 return names.iter().map(|name| Some(entries.get(name).cloned())).collect();
             }
         }
+
         let mut reads = Vec::new();
         for batch in names.chunks(MAX_SINGLE_READS) {
             let results = join_all(batch.iter().map(|name| self.read_entry(kind, name))).await;
@@ -70,6 +84,8 @@ impl Session {
         self.run(Class::Acquire, |store| async move { store.get(&key).await }).await.ok()
     }
 
+    /// Subscribes to the next change of the entries. Returns `None` if the caller must poll.
+    ///
     /// Only a store in this process cannot lose a notification.
     pub(super) async fn subscribe(&self, kinds: &[RecordKind], name: &str) -> Option<Change> {
         if !(self.calls.is_in_process() && self.calls.profile.has_notifications) {
@@ -78,13 +94,17 @@ impl Session {
 
         let mut changes = Vec::new();
         if !self.reports_changes(name) {
+            // The signal for a change of any key stands in for `changed`.
             let signal = self.calls.profile.changes.as_ref()?;
             changes.push(signal.upgrade()?.next().boxed());
         }
+
+        // An entry changes when it is written, and when it expires.
         for kind in kinds {
             let stored = self.read_entry(*kind, name).await?;
             let left = stored.as_ref().map(Stored::remaining).filter(|left| !left.is_zero());
-            let (calls, key) = (Arc::clone(&self.calls), self.keys.of(*kind, name));
+            let calls = Arc::clone(&self.calls);
+            let key = self.keys.of(*kind, name);
             changes.push(Box::pin(async move {
                 let write = calls.changed(&key, stored.map(|stored| stored.version));
                 match left {

@@ -44,7 +44,8 @@ impl Queue {
     }
 
     fn parse(stored: Stored) -> Self {
-        let (version, is_stale) = (Some(stored.version), stored.age >= REFRESH_AFTER);
+        let version = Some(stored.version);
+        let is_stale = stored.age >= REFRESH_AFTER;
         let ids = if stored.remaining().is_zero() { String::new() } else { stored.entry.data };
         Self { version, ids, is_stale }
     }
@@ -66,9 +67,11 @@ impl Queue {
         is_starved: bool,
     ) -> Result<bool, NodeFailure> {
         let mut ids: Vec<&str> = self.ids().collect();
-        if !self.is_stale && (ids.contains(&id) || ids.len() >= MAX_QUEUED) {
+        if !self.is_stale && !can_add(&ids, id) {
             return Ok(true);
         }
+
+        // Starved waiters that have requested a place go ahead of this one.
         let requests_key = join_key(key);
         let requests = if store.calls.is_in_process() {
             Self::default()
@@ -76,13 +79,15 @@ impl Queue {
             Self::read(store, &requests_key).await?
         };
         for added in requests.ids().chain([id]) {
-            if !ids.contains(&added) && ids.len() < MAX_QUEUED {
+            if can_add(&ids, added) {
                 ids.push(added);
             }
         }
         let is_queued = self.replace(store, key, &ids).await?;
-        let mut requested: Vec<&str> = requests.ids().filter(|_| !is_queued).collect();
-        if is_starved && !is_queued && !requested.contains(&id) && requested.len() < MAX_QUEUED {
+
+        // A successful write clears the requests. After a conflict, a starved waiter adds its own.
+        let mut requested = if is_queued { Vec::new() } else { requests.ids().collect() };
+        if is_starved && !is_queued && can_add(&requested, id) {
             requested.push(id);
         }
         if requested.len() != requests.ids().count() {
@@ -113,11 +118,17 @@ impl Queue {
         for _ in 0..TRIES {
             let queue = latest.as_ref().unwrap_or(self);
             let rest: Vec<&str> = queue.ids().filter(|id| !removed.contains(id)).collect();
-            if rest.len() == queue.ids().count() || queue.replace(store, key, &rest).await? {
+            let is_unchanged = rest.len() == queue.ids().count();
+            if is_unchanged || queue.replace(store, key, &rest).await? {
                 return Ok(());
             }
             latest = Some(Self::read(store, key).await?);
         }
         Err(too_many_conflicts())
     }
+}
+
+/// Whether the list lacks `id` and has room for it.
+fn can_add(ids: &[&str], id: &str) -> bool {
+    !ids.contains(&id) && ids.len() < MAX_QUEUED
 }

@@ -36,7 +36,7 @@ impl Session {
     /// Returns the record unless it has expired.
     pub(super) fn parse_record(&self, kind: RecordKind, stored: &Stored) -> Option<Record> {
         let record = Record::parse(&stored.entry.data, stored.remaining());
-        let deadline = record.unix_ms.filter(|_| !kind.is_state());
+        let deadline = if kind.is_state() { None } else { record.unix_ms };
         let remaining =
             remaining(record.remaining, self.calls.profile.age_error, deadline, self.now_ms());
         (!remaining.is_zero()).then_some(Record { remaining, ..record })
@@ -49,52 +49,66 @@ impl Session {
         name: &str,
         record: &NewRecord,
     ) -> Result<bool, NodeFailure> {
-        let (mut data, Some(ttl)) = record.encode(self.identity.clone()) else { return Ok(true) };
-        // Rounded up, so that a record never expires early.
-        let ttl = Duration::from_millis(millis(ttl.saturating_add(Duration::from_nanos(999_999))));
-        if !matches!(
-            record,
-            NewRecord::History(_) | NewRecord::Completion { retention: Retention::After(_), .. }
-        ) {
-            data = format!("{data} {}", self.now_ms().saturating_add(millis(ttl)));
-        }
-        let (key, entry) = (self.keys.of(record.kind(), name), Entry::new(None, ttl, data));
-        let (store, lease) = (self.calls.timed(call_timeout(&lease.params)), Arc::clone(lease));
-        self.calls
-            .run(Class::Holder, lease.remaining(), async move {
-                for _ in 0..TRIES {
-                    let expected = store.get(&key).await?.map(|stored| stored.version);
-                    let lock = store.get(&lease.claim.0.key).await?;
-                    let is_ours = lock.as_ref().and_then(owner_of) == Some(lease.claim.0.owner);
-                    if !is_ours || lease.remaining().is_zero() {
-                        return Ok(false);
-                    }
-                    if store.put(&key, expected, &entry).await?.is_some() {
-                        return Ok(true);
-                    }
+        let Some(entry) = self.record_entry(record) else { return Ok(true) };
+        let key = self.keys.of(record.kind(), name);
+        let store = self.calls.timed(call_timeout(&lease.params));
+        let lease = Arc::clone(lease);
+        let queue_limit = lease.remaining();
+
+        let write = async move {
+            for _ in 0..TRIES {
+                // Read before the lock is checked, so that a later holder's record makes this conflict.
+                let expected = store.get(&key).await?.map(|stored| stored.version);
+
+                let lock = store.get(&lease.claim.0.key).await?;
+                let is_ours = lock.as_ref().and_then(owner_of) == Some(lease.claim.0.owner);
+                if !is_ours || lease.remaining().is_zero() {
+                    return Ok(false);
                 }
-                Err(too_many_conflicts())
-            })
-            .await
+
+                if store.put(&key, expected, &entry).await?.is_some() {
+                    return Ok(true);
+                }
+            }
+            Err(too_many_conflicts())
+        };
+        self.calls.run(Class::Holder, queue_limit, write).await
     }
 
+    /// Returns `None` if the record has already expired.
+    fn record_entry(&self, record: &NewRecord) -> Option<Entry> {
+        let (mut data, ttl) = record.encode(self.identity.clone());
+        // Rounded up, so that a record never expires early.
+        let ttl_ms = millis(ttl?.saturating_add(Duration::from_nanos(999_999)));
+
+        // Readers use the deadline where the store's ages are inexact; see `remaining`.
+        let has_deadline = match record {
+            NewRecord::History(_)
+            | NewRecord::Completion { retention: Retention::After(_), .. } => false,
+            NewRecord::Completion { .. } | NewRecord::Timer { .. } => true,
+        };
+        if has_deadline {
+            data = format!("{data} {}", self.now_ms().saturating_add(ttl_ms));
+        }
+        Some(Entry::new(None, Duration::from_millis(ttl_ms), data))
+    }
+
+    /// Stores a pause or trigger, unless another one supersedes it.
     pub(super) async fn update_request(
         &self,
         kind: RecordKind,
         name: &str,
         record: &Record,
     ) -> Result<(), NodeFailure> {
-        let (key, revision) = (self.keys.of(kind, name), record.revision);
+        let key = self.keys.of(kind, name);
+        let revision = record.revision;
         let entry = Entry::new(None, kind.state_ttl(), record.encode(&self.identity));
         self.run(Class::Holder, |store| async move {
             let stored = store.get(&key).await?;
-            let is_later = |stored: &Stored| {
-                let known = Record::parse(&stored.entry.data, stored.remaining());
-                known.revision >= revision && !known.remaining.is_zero() && stored.entry != entry
-            };
-            if stored.as_ref().is_some_and(is_later) {
+            if stored.as_ref().is_some_and(|stored| supersedes(stored, &entry, revision)) {
                 return Err(superseded());
             }
+
             let written = store.put(&key, stored.map(|stored| stored.version), &entry).await?;
             written.map(drop).ok_or_else(superseded)
         })
@@ -115,6 +129,12 @@ impl Session {
         let deleted = deleted.await?;
         Ok(deleted.and_then(|stored| self.parse_record(RecordKind::Completion, &stored)).is_some())
     }
+}
+
+/// Whether `stored` is a different, unexpired request with the same or a later revision.
+fn supersedes(stored: &Stored, entry: &Entry, revision: u64) -> bool {
+    let known = Record::parse(&stored.entry.data, stored.remaining());
+    known.revision >= revision && !known.remaining.is_zero() && stored.entry != *entry
 }
 
 /// Returns a record's remaining lifetime. The store reports `at_most`, which can be `error` too long.

@@ -24,6 +24,8 @@ pub(super) struct Streak {
     since: Option<Moment>,
     /// The pause counts from the start of a try, so that a timeout does not lengthen it.
     retried: Option<Moment>,
+    /// How long the latest pause lasted.
+    pub(super) paused: Duration,
 }
 
 impl Retries {
@@ -46,25 +48,37 @@ impl Retries {
 
     /// Waits until a failed operation may be repeated. Returns `false` if `limit` elapses first.
     pub(super) async fn wait(&self, kind: RetryKind, streak: &mut Streak, limit: Duration) -> bool {
-        let (called, randomness) = (self.clock.now(), self.random.percent());
+        let called = self.clock.now();
+        let randomness = self.random.percent();
+
+        // The operation's own pause comes first, and then the one that it shares with its kind.
         let failing_for = called.since(*streak.since.get_or_insert(called));
         let due = streak.retried.unwrap_or(called).plus(pause(failing_for, randomness));
         timeout(due.since(called).min(limit), self.recovered.notified()).await.ok();
-        let has_turn = self.turn(kind, limit.saturating_sub(self.clock.now().since(called))).await;
-        streak.retried = Some(self.clock.now());
+
+        let left = limit.saturating_sub(self.clock.now().since(called));
+        let has_turn = self.turn(kind, left).await;
+
+        let now = self.clock.now();
+        streak.retried = Some(now);
+        streak.paused = now.since(called);
         has_turn
     }
 
     /// Waits for the kind's turn, which is immediate on a healthy store. Returns `false` if `limit` elapses first.
     pub(super) async fn turn(&self, kind: RetryKind, limit: Duration) -> bool {
-        let (called, randomness) = (self.clock.now(), self.random.percent());
+        let called = self.clock.now();
+        let randomness = self.random.percent();
         let mut ended = self.outage.subscribe();
         loop {
-            let (now, mut turn) = (self.clock.now(), Ok(()));
+            let now = self.clock.now();
+            let mut turn = Ok(());
             self.outage.send_if_modified(|outage| {
                 turn = outage.take_turn(kind, now, randomness);
+                // Only the end of an outage wakes the other operations.
                 false
             });
+
             let Err(delay) = turn else { return true };
             let left = limit.saturating_sub(now.since(called));
             if left.is_zero() {

@@ -56,6 +56,13 @@ pub(crate) struct Settings {
     pub(crate) node_timeout: Duration,
 }
 
+/// The size and time of a listing.
+#[derive(Clone, Copy)]
+pub(super) struct Listing {
+    pub(super) entries: usize,
+    pub(super) at: Moment,
+}
+
 pub(super) struct Session {
     pub(super) calls: Arc<Calls>,
     pub(super) claims: Arc<Claims>,
@@ -69,8 +76,8 @@ pub(super) struct Session {
     pub(super) local_tries: LocalQueues,
     /// Counts the acquisitions that poll the store.
     pub(super) polling: TaskTracker,
-    /// The number of entries in the latest periodic listing of each namespace, and its time.
-    pub(super) listings: Mutex<BTreeMap<&'static str, (usize, Moment)>>,
+    /// The latest periodic listing of each namespace.
+    pub(super) listings: Mutex<BTreeMap<&'static str, Listing>>,
     pub(super) node: StatusReceiver,
     pub(super) keys: Keys,
     pub(super) identity: String,
@@ -83,22 +90,18 @@ pub(super) struct Session {
 }
 
 impl Session {
+    /// Spawns the monitor, the sweeps and the renewal scheduler.
     pub(super) fn start(
         store: Box<dyn ErasedStore>,
         settings: Settings,
         environment: &Environment,
     ) -> Self {
-        let Settings {
-            mut profile,
-            keys,
-            inspect_only,
-            longest_ttl,
-            connect_timeout,
-            node_timeout,
-        } = settings;
+        let Settings { mut profile, keys, connect_timeout, node_timeout, .. } = settings;
         let Environment { spawner, random, identity, .. } = environment;
         profile.concurrency = profile.concurrency.clamp(1, 1_024);
-        let (in_flight, pending) = (Arc::<InFlight>::default(), Arc::<AtomicUsize>::default());
+
+        let in_flight = Arc::<InFlight>::default();
+        let pending = Arc::<AtomicUsize>::default();
         let name = NodeName::new(&profile.name);
         let (status, node) =
             StatusSender::new(name, Arc::clone(&in_flight), usize::MAX, Arc::clone(&pending));
@@ -106,13 +109,19 @@ impl Session {
         let calls =
             Arc::new(Calls::new(store, profile, &status, in_flight, node_timeout, environment));
         let claims = Arc::new(Claims::new(Arc::clone(&calls), random.clone(), pending));
+
+        // A store in this process is never probed.
         let is_prepared = calls.is_in_process();
         if is_prepared {
             status.publish(&NodeState::Voting);
         }
         let (sender, probed) = watch::channel(Probed { is_prepared, clock: None });
-        let prefix = keys.root().to_owned();
-        let probe = Probe { prefix, is_read_only: inspect_only, longest_ttl, ..Probe::default() };
+        let probe = Probe {
+            prefix: keys.root().to_owned(),
+            is_read_only: settings.inspect_only,
+            longest_ttl: settings.longest_ttl,
+            ..Probe::default()
+        };
         let monitor = Monitor {
             calls: Arc::clone(&calls),
             status,
@@ -121,22 +130,23 @@ impl Session {
             scratch_key: keys.scratch(random.bits()),
             connect_timeout,
         };
+
         let sweeps = TaskTracker::new();
         let mut tasks = vec![spawner.spawn(monitor.run())];
-        if !inspect_only {
-            let (calls, running) = (Arc::clone(&calls), sweeps.clone());
-            tasks.push(spawner.spawn(monitor::sweep(calls, keys.clone(), node.clone(), running)));
+        if !settings.inspect_only {
+            let sweep =
+                monitor::sweep(Arc::clone(&calls), keys.clone(), node.clone(), sweeps.clone());
+            tasks.push(spawner.spawn(sweep));
         }
-        let local_waiters = if calls.is_in_process() { queue::MAX_QUEUED } else { LOCAL_WAITERS };
+
         let is_backlogged = Arc::<AtomicBool>::default();
         let flag = Arc::clone(&is_backlogged);
-        let pause_grants = move |is_late: bool| flag.store(is_late, Ordering::Relaxed);
+        let pause_grants = move |is_late| flag.store(is_late, Ordering::Relaxed);
+        let max_renewals = calls.profile.concurrency.saturating_mul(QUEUED_RENEWALS);
+
+        let local_waiters = if calls.is_in_process() { queue::MAX_QUEUED } else { LOCAL_WAITERS };
         Self {
-            renewals: Renewals::start(
-                spawner,
-                calls.profile.concurrency.saturating_mul(QUEUED_RENEWALS),
-                pause_grants,
-            ),
+            renewals: Renewals::start(spawner, max_renewals, pause_grants),
             calls,
             claims,
             is_backlogged,
@@ -168,7 +178,8 @@ impl Session {
     }
 
     pub(super) fn begin_claim(&self, name: &str, owner: OwnerId, release: Release) -> ClaimGuard {
-        let (key, queue_key) = (self.keys.of(RecordKind::Lock, name), self.keys.queue(name));
+        let key = self.keys.of(RecordKind::Lock, name);
+        let queue_key = self.keys.queue(name);
         self.claims.begin(Claim::new(key, queue_key, owner), release)
     }
 
@@ -177,9 +188,11 @@ impl Session {
         if self.probed.borrow().is_prepared {
             return Ok(());
         }
+
         let mut snapshots = self.node.snapshot.clone();
         let probed = snapshots.wait_for(|snapshot| snapshot.state != NodeState::Connecting);
         timeout(self.connect_timeout, probed).await.ok();
+
         let state = self.node.status().state;
         if self.probed.borrow().is_prepared {
             return Ok(());
@@ -213,6 +226,8 @@ impl Session {
             self.claims.closing.cancel();
             self.claims.releases.close();
             self.sweeps.close();
+
+            // A task drains the releases, so that a cancelled caller does not interrupt it.
             let this = Arc::clone(self);
             self.calls.spawner.spawn(async move {
                 let deadline = due_after(DRAIN_TIMEOUT);
@@ -223,10 +238,13 @@ impl Session {
                 this.tasks.iter().for_each(AbortOnDropHandle::abort);
             });
         });
+
         wait_for_shutdown(slice::from_ref(&self.node)).await;
         let pending = self.claims.pending_releases.load(Ordering::Relaxed);
-        Drained {
-            unanswered: Vec::from_iter((pending > 0).then(|| (self.node.name.clone(), pending))),
+        let mut unanswered = Vec::new();
+        if pending > 0 {
+            unanswered.push((self.node.name.clone(), pending));
         }
+        Drained { unanswered }
     }
 }

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use super::{
     calls::{Class, TRIES, Timed, call_timeout, too_many_conflicts},
     claim::{Claim, Written, vacate},
-    claims::Release,
+    claims::{Release, Undo},
     holder::{self, owner_of},
     lease::Lease,
     session::Session,
@@ -43,6 +43,7 @@ struct Request {
 }
 
 impl Session {
+    /// Ends the lease, and swaps its entry for a detached lock within the remaining validity.
     pub(super) async fn detach(
         &self,
         lease: &Lease,
@@ -50,11 +51,14 @@ impl Session {
         keep_for: Duration,
     ) -> Result<Ticket, DetachError> {
         let id = TicketId::new(OwnerId::of_bits(self.claims.random.bits()));
-        let (now, after) = (self.calls.clock.now(), lease.remaining());
+        let now = self.calls.clock.now();
+        let after = lease.remaining();
         if !lease.end() {
             return Err(DetachError::Lost);
         }
-        let (tracked, ttl) = (Arc::clone(&lease.claim.0), Duration::from_millis(millis(keep_for)));
+
+        let tracked = Arc::clone(&lease.claim.0);
+        let ttl = Duration::from_millis(millis(keep_for));
         tracked.edit_release(|release| release.ttl = release.ttl.max(ttl));
         let store = self.calls.timed(call_timeout(&lease.params));
         let swap = async move {
@@ -62,19 +66,27 @@ impl Session {
             let Some(written) = claim.detach(&store, DETACHED, id.owner(), ttl).await? else {
                 return Ok(None);
             };
+
+            // Only a read reveals the generation.
             let lock = store.get(&claim.key).await?;
             // After the validity, lost writes could hide a holder in between.
             let is_timely = store.calls.clock.now() < now.plus(after);
-            Ok(lock
-                .filter(|lock| is_timely && lock.version == written.version)
-                .map(|lock| lock.epoch))
+            match lock {
+                Some(lock) if is_timely && lock.version == written.version => Ok(Some(lock.epoch)),
+                Some(_) | None => Ok(None),
+            }
         };
+
         let generation = timeout(after, self.calls.run(Class::Holder, after, swap))
             .await
             .unwrap_or(Err(NodeFailure::Timeout { after }))
-            .map_err(|failure| DetachError::Unconfirmed(self.calls.report(Err(failure))))?;
+            .map_err(|failure| DetachError::Unconfirmed(self.calls.report(Err(failure))))?
+            .ok_or(DetachError::Lost)?;
+
         // A shutdown may have begun to release the detached lock.
-        let generation = generation.filter(|_| lease.claim.0.settle()).ok_or(DetachError::Lost)?;
+        if !lease.claim.0.settle() {
+            return Err(DetachError::Lost);
+        }
         Ok(Ticket {
             name: name.to_owned(),
             id,
@@ -83,6 +95,7 @@ impl Session {
         })
     }
 
+    /// Makes one attempt to swap the ticket's detached lock for a lock of `owner`.
     pub(super) async fn resume(
         &self,
         ticket: &Ticket,
@@ -90,21 +103,30 @@ impl Session {
         left: Duration,
         params: &LockParams,
     ) -> Result<Lease, ResumeError> {
-        let (true, &[Some(generation)]) =
-            (ticket.origin.deployment == self.deployment(), &ticket.origin.generations[..])
-        else {
-            return Err(ResumeError::Foreign);
-        };
+        let generation = self.generation_of(ticket).ok_or(ResumeError::Foreign)?;
         let unavailable = |failure| self.calls.unavailable(failure);
         self.check_prepared().await.map_err(unavailable)?;
-        let (id, clock, limit) = (ticket.id, self.calls.clock, call_timeout(params));
-        let undo = Some((holder::format(DETACHED, id.owner(), 0), clock.now().plus(left)));
+
+        // Until the lock is granted, dropping the claim restores the detached lock.
+        let clock = self.calls.clock;
+        let undo = Some(Undo {
+            holder: holder::format(DETACHED, ticket.id.owner(), 0),
+            expires: clock.now().plus(left),
+        });
         let claim = self.begin_claim(&ticket.name, owner, Release { ttl: params.ttl, undo });
         self.claims.after_releases(&claim.0.key).await;
-        let (store, identity) = (self.calls.timed(limit), self.identity.clone());
-        let request = Request { store, id, generation, identity, ttl: params.ttl };
+
+        let limit = call_timeout(params);
+        let request = Request {
+            store: self.calls.timed(limit),
+            id: ticket.id,
+            generation,
+            identity: self.identity.clone(),
+            ttl: params.ttl,
+        };
         let tracked = Arc::clone(&claim.0);
         let attempt = async move { request.attempt(&mut *tracked.lock().await?).await };
+
         match self.calls.run(Class::Acquire, limit, attempt).await.map_err(unavailable)? {
             Resumed::Granted(Written { version: token, sent }) => {
                 let timer = LeaseTimer::new(clock, *params, sent);
@@ -112,7 +134,7 @@ impl Session {
                     return Err(unavailable(NodeFailure::Timeout { after: params.ttl }).into());
                 }
                 claim.0.edit_release(|release| release.undo = None);
-                Ok(Lease { claim, token, timer })
+                Ok(Lease::new(claim, token, timer))
             }
             Resumed::Rival(remaining) => {
                 let taken = self.calls.report(Ok(Answer::Taken { remaining: Some(remaining) }));
@@ -122,24 +144,41 @@ impl Session {
         }
     }
 
+    /// Returns `None` for the ticket of another backend or key prefix.
+    fn generation_of(&self, ticket: &Ticket) -> Option<u64> {
+        if ticket.origin.deployment != self.deployment() {
+            return None;
+        }
+        let [generation] = ticket.origin.generations[..] else { return None };
+        generation
+    }
+
     fn deployment(&self) -> u64 {
         fingerprint(&["store", self.keys.root()])
     }
 }
 
 impl Request {
+    /// Whether the entry is the ticket's detached lock, or the lock of an attempt to resume it.
+    fn belongs_to_ticket(&self, lock: &Stored) -> bool {
+        owner_of(lock).map(TicketId::of) == Some(self.id)
+    }
+
+    /// Takes the detached lock in one round of the loop, and confirms its generation in the next.
     async fn attempt(self, claim: &mut Claim) -> Result<Resumed, NodeFailure> {
         let store = &self.store;
-        let is_related = |lock: &Stored| owner_of(lock).map(TicketId::of) == Some(self.id);
         let mut taken: Option<Written> = None;
         for _ in 0..TRIES {
-            let Some(lock) = store.get(&claim.key).await?.filter(is_related) else {
-                return Ok(Resumed::Gone);
+            let lock = match store.get(&claim.key).await? {
+                Some(lock) if self.belongs_to_ticket(&lock) => lock,
+                Some(_) | None => return Ok(Resumed::Gone),
             };
+
             let is_current = lock.epoch == self.generation && !lock.remaining().is_zero();
             let is_detached = owner_of(&lock) == Some(self.id.owner());
-            match taken.filter(|written| written.version == lock.version) {
-                // Read again, because the store may have lost writes since the first read.
+            let own_write = taken.filter(|written| written.version == lock.version);
+            match own_write {
+                // The store has lost no writes since the first read.
                 Some(written) if lock.epoch == self.generation => {
                     return Ok(Resumed::Granted(written));
                 }

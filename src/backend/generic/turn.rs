@@ -27,12 +27,16 @@ pub(super) struct Observation {
 }
 
 impl Observation {
+    /// Continues the `previous` observation if the lock is unchanged, and otherwise starts a new one.
     pub(super) fn after(previous: Option<Self>, lock: &Stored, now: Moment) -> Self {
-        let (version, generation) = (lock.version, lock.epoch);
-        let is_same =
-            |previous: &Self| (previous.version, previous.generation) == (version, generation);
-        let blocked_until = now.plus(lock.blocks_for);
-        previous.filter(is_same).unwrap_or(Self { version, generation, since: now, blocked_until })
+        let version = lock.version;
+        let generation = lock.epoch;
+        match previous {
+            Some(seen) if seen.version == version && seen.generation == generation => seen,
+            Some(_) | None => {
+                Self { version, generation, since: now, blocked_until: now.plus(lock.blocks_for) }
+            }
+        }
     }
 
     /// Returns the turn that an error reports. The caller's next call starts without this observation.
@@ -63,7 +67,9 @@ pub(super) fn decide(lock: &Stored, age: Duration, ahead: usize) -> Turn {
     let Some(free_for) = age.checked_sub(held_for) else {
         return Turn::Held(held_for.saturating_sub(age));
     };
-    match TURN.saturating_mul(count(ahead).min(MAX_TURNS)).saturating_sub(free_for) {
+
+    let reserved_for = TURN.saturating_mul(count(ahead).min(MAX_TURNS));
+    match reserved_for.saturating_sub(free_for) {
         Duration::ZERO => Turn::Ours,
         left => Turn::Reserved(left),
     }

@@ -52,6 +52,7 @@ pub(super) enum Checkout<'a, DB: Database> {
     Private(DB::Connection, Loan<'a, DB>),
 }
 
+/// Counts a private connection as in use. Unless it is healthy, its drop discards the idle ones.
 pub(super) struct Loan<'a, DB: Database> {
     private: &'a Private<DB>,
     generation: u64,
@@ -74,6 +75,8 @@ impl<DB: Database> Connections<DB> {
         if matches!(self, Self::Shared(_)) { Locality::Shared } else { Locality::Private }
     }
 
+    /// Borrows a connection from the pool, reuses an idle one, or opens a new one.
+    ///
     /// Private connections of another `generation` are not reused.
     pub(super) async fn checkout(&self, generation: u64) -> Result<Checkout<'_, DB>, Error> {
         let private = match self {
@@ -86,8 +89,9 @@ impl<DB: Database> Connections<DB> {
             return Ok(checkout);
         }
 
-        // The call would time out before another connection is open.
-        while private.lookups.is_slow() && private.in_use.load(Ordering::SeqCst) > 0 {
+        // With slow DNS lookups, the call would time out before another connection is open, so it
+        // waits for one that is in use.
+        while private.lookups.is_slow() && private.is_in_use() {
             private.lookups.measure();
             sleep(IDLE_POLL).await;
             if let Some(checkout) = private.reuse(generation).await {
@@ -95,19 +99,23 @@ impl<DB: Database> Connections<DB> {
             }
         }
 
-        let mut loan = private.lend(generation, true);
+        let mut loan = private.lend(generation);
+        loan.is_new = true;
         let error = match private.options.connect().await {
             Ok(connection) => return Ok(Checkout::Private(connection, loan)),
             Err(error) => error,
         };
+
+        // A server at its connection limit still serves the existing connections, so they are kept,
+        // and the call waits for one.
         loan.is_healthy = true;
         drop(loan);
-        // A server at its connection limit still serves the existing connections.
+        let is_refused = matches!(error, Error::Database(_));
         loop {
-            let may_return = private.in_use.load(Ordering::SeqCst) > 0;
+            let is_any_in_use = private.is_in_use();
             match private.reuse(generation).await {
                 Some(checkout) => return Ok(checkout),
-                None if may_return && matches!(error, Error::Database(_)) => sleep(IDLE_POLL).await,
+                None if is_refused && is_any_in_use => sleep(IDLE_POLL).await,
                 None => return Err(error),
             }
         }
@@ -115,7 +123,7 @@ impl<DB: Database> Connections<DB> {
 
     pub(super) async fn close(&self) {
         if let Self::Private(private) = self {
-            while private.in_use.load(Ordering::SeqCst) > 0 {
+            while private.is_in_use() {
                 sleep(IDLE_POLL).await;
             }
             let idle = mem::take(&mut *private.idle.lock());
@@ -125,11 +133,16 @@ impl<DB: Database> Connections<DB> {
 }
 
 impl<DB: Database> Private<DB> {
-    fn lend(&self, generation: u64, is_new: bool) -> Loan<'_, DB> {
-        self.in_use.fetch_add(1, Ordering::SeqCst);
-        Loan { private: self, generation, is_new, is_healthy: false }
+    fn is_in_use(&self) -> bool {
+        self.in_use.load(Ordering::SeqCst) > 0
     }
 
+    fn lend(&self, generation: u64) -> Loan<'_, DB> {
+        self.in_use.fetch_add(1, Ordering::SeqCst);
+        Loan { private: self, generation, is_new: false, is_healthy: false }
+    }
+
+    /// Takes the most recently used connection if it is alive, and closes those that are long unused.
     async fn reuse(&self, generation: u64) -> Option<Checkout<'_, DB>> {
         let now = Clock::System.now();
         let (Idle { mut connection, since, .. }, loan, unused) = {
@@ -137,9 +150,10 @@ impl<DB: Database> Private<DB> {
             idle.retain(|idle| idle.generation == generation);
             let latest = idle.pop()?;
             let unused = idle.partition_point(|idle| now.since(idle.since) >= CLOSE_AFTER);
-            (latest, self.lend(generation, false), idle.drain(..unused).collect())
+            (latest, self.lend(generation), idle.drain(..unused).collect())
         };
         close_all(unused).await;
+
         let is_alive = now.since(since) < PING_AFTER || connection.ping().await.is_ok();
         is_alive.then_some(Checkout::Private(connection, loan))
     }
@@ -169,7 +183,8 @@ impl<DB: Database> Checkout<'_, DB> {
     pub(super) fn keep(self) {
         if let Self::Private(connection, mut loan) = self {
             loan.is_healthy = true;
-            let (since, generation) = (Clock::System.now(), loan.generation);
+            let since = Clock::System.now();
+            let generation = loan.generation;
             loan.private.idle.lock().push(Idle { connection, since, generation });
         }
     }

@@ -74,22 +74,27 @@ pub trait Store: Send + Sync + 'static {
     /// override it if the store can find the expired ones directly.
     fn sweep(&self, prefix: &str) -> impl Future<Output = Result<()>> + Send {
         async move {
-            let (mut expired, mut result) = (self.list(prefix).await?, Ok(()));
+            let mut expired = self.list(prefix).await?;
             expired.retain(|(_, stored)| stored.remaining().is_zero());
+
+            let mut first_error = None;
             for batch in expired.chunks(self.profile().concurrency.max(1)) {
                 let mut deletions = Vec::new();
                 for (key, stored) in batch {
                     deletions.push(self.delete(key, stored.version));
                 }
                 let results = join_all(deletions).await;
+
+                // The error of a single key does not stop the sweep.
                 let is_failing = results.len() > 1 && results.iter().all(Result::is_err);
-                result =
-                    results.into_iter().fold(result, |first, deleted| first.and(deleted.map(drop)));
+                if first_error.is_none() {
+                    first_error = results.into_iter().find_map(Result::err);
+                }
                 if is_failing {
                     break;
                 }
             }
-            result
+            first_error.map_or(Ok(()), Err)
         }
     }
 

@@ -21,7 +21,8 @@ pub(crate) const MAX_PREFIX_LEN: usize = 256;
 /// ```
 #[must_use]
 pub fn lock_name(key: &str) -> Option<&str> {
-    key.split_once('/')?.1.strip_prefix(RecordKind::Lock.namespace())?.strip_prefix('/')
+    let (_prefix, rest) = key.split_once('/')?;
+    rest.strip_prefix(RecordKind::Lock.namespace())?.strip_prefix('/')
 }
 
 /// Returns the key in which waiters request to be added to the queue at `queue_key`.

@@ -124,6 +124,7 @@ impl Store for MemoryStore {
         if state.slots.get(key).map(|slot| slot.version) != expected {
             return Ok(None);
         }
+
         let floor = floor_at(Clock::System.unix_ms());
         let version = state.last_version.max(floor).saturating_add(1);
         state.last_version = version;

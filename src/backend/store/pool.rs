@@ -19,8 +19,14 @@ pub(super) struct SharedPool<DB: Database> {
     )]
     pub(super) limit: usize,
     permits: Arc<Semaphore>,
-    /// When the current [`DISCARD_PERIOD`] ends, and how many more connections it allows.
-    discards: Mutex<(Moment, u32)>,
+    discards: Mutex<Discards>,
+}
+
+/// The budget of the current [`DISCARD_PERIOD`].
+#[derive(Default)]
+struct Discards {
+    until: Moment,
+    left: u32,
 }
 
 /// A permit to acquire one connection.
@@ -45,12 +51,16 @@ impl<DB: Database> SharedPool<DB> {
 
     /// Whether a healthy connection may be closed now, in the hope that the next reaches another server.
     pub(super) fn may_discard(&self) -> bool {
-        let (now, mut discards) = (Clock::System.now(), self.discards.lock());
-        let (until, left) = &mut *discards;
-        if now >= *until {
-            (*until, *left) = (now.plus(DISCARD_PERIOD), self.pool.options().get_max_connections());
+        let now = Clock::System.now();
+        let mut discards = self.discards.lock();
+        if now >= discards.until {
+            discards.until = now.plus(DISCARD_PERIOD);
+            discards.left = self.pool.options().get_max_connections();
         }
-        left.checked_sub(1).map(|fewer| *left = fewer).is_some()
+
+        let Some(left) = discards.left.checked_sub(1) else { return false };
+        discards.left = left;
+        true
     }
 
     /// Closes the pool's idle connections.

@@ -31,21 +31,28 @@ pub(super) struct Lead {
 impl Lead {
     /// `id` must differ for each start.
     pub(super) fn new(id: &str, age_ms: i64) -> Option<Self> {
-        // A key can already fill the column.
-        let name = || [&[0xff], Sha1::from(id).digest().to_string().as_bytes()].concat();
-        (age_ms < -MAX_LEAD_MS).then(|| Self { name: name(), ms: age_ms.saturating_neg() })
+        if age_ms >= -MAX_LEAD_MS {
+            return None;
+        }
+
+        // Hashed, because a key can already fill the column.
+        let name = [&[0xff], Sha1::from(id).digest().to_string().as_bytes()].concat();
+        Some(Self { name, ms: age_ms.saturating_neg() })
     }
 
     /// Job records and tickets have none, so they always last until their dates.
     pub(super) fn of_entry(key: &str, stored: &Stored, age_ms: i64) -> Option<Self> {
         let entry = &stored.entry;
-        (age_ms < 0 && entry.kind() != Kind::Detached && entry.data.is_empty())
-            .then(|| Self::new(&format!("{} {} {key}", stored.epoch, stored.version), age_ms))?
+        if age_ms >= 0 || entry.kind() == Kind::Detached || !entry.data.is_empty() {
+            return None;
+        }
+        Self::new(&format!("{} {} {key}", stored.epoch, stored.version), age_ms)
     }
 
     /// Returns `None` if this lead must be noted first.
     pub(super) fn age(&self, noted_ms: Option<i64>) -> Option<Duration> {
-        noted_ms?.saturating_sub(self.ms).try_into().ok().map(Duration::from_millis)
+        let shrunk_ms = noted_ms?.saturating_sub(self.ms);
+        u64::try_from(shrunk_ms).ok().map(Duration::from_millis)
     }
 }
 

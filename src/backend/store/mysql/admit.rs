@@ -55,6 +55,7 @@ impl Request {
         result
     }
 
+    /// Shortens the quarantine to the requested TTL, and waits for its end.
     async fn admit(&self) -> Result<(), AdmitError> {
         self.check_locks().await?;
         self.record(self.ttl).await?;
@@ -75,7 +76,9 @@ impl Request {
         }
         rechecked?;
 
-        sleep(self.inspect().await?.min(self.ttl)).await;
+        let quarantine = self.inspect().await?;
+        sleep(quarantine.min(self.ttl)).await;
+
         // A client with a longer TTL may have lengthened the quarantine again.
         let left = self.inspect().await?;
         if left > Duration::from_secs(1) {
@@ -85,6 +88,7 @@ impl Request {
         Ok(())
     }
 
+    /// Fails if the tables are missing, or a lock has a longer TTL than the requested one.
     async fn check_locks(&self) -> Result<(), AdmitError> {
         let ttl = self.ttl;
         let find = self.store.run((), move |connection, _, _, ()| {
@@ -98,6 +102,7 @@ impl Request {
         self.probe(Probe { is_read_only: true, ..Probe::default() }).await
     }
 
+    /// Records a TTL in the state row, and starts any quarantine that is due.
     async fn record(&self, longest_ttl: Duration) -> Result<(), AdmitError> {
         self.probe(Probe { longest_ttl, ..Probe::default() }).await.map(drop)
     }

@@ -6,11 +6,11 @@ use sqlx::{FromRow, MySqlConnection, Row as _, ValueRef, mysql::MySqlRow};
 
 use super::{
     error::{DUPLICATE_KEY, NO_SUCH_TABLE, is_collision, number},
-    lead,
+    lead::{self, Notes},
     role::Role,
     route::Route,
-    sql,
-    state::{self, Update},
+    sql, state,
+    state_row::{self, Statement, Update},
 };
 use crate::backend::store::{
     entry::{Entry, Kind, Stored},
@@ -21,6 +21,7 @@ use crate::backend::store::{
 /// How often a write is sent if it deadlocks, or if the state row had to be updated first.
 const TRIES: usize = 8;
 
+/// Writes an entry at the `expected` version. Returns the new version, or `None` on a conflict.
 pub(super) async fn write(
     connection: &mut MySqlConnection,
     role: &Role,
@@ -28,41 +29,44 @@ pub(super) async fn write(
     (key, expected, entry): (&str, Option<u64>, &Entry),
 ) -> sqlx::Result<Result<Option<u64>>> {
     let lock_ttl = if entry.kind() == Kind::Lock { entry.ttl } else { Duration::ZERO };
-    let holder = entry.holder.as_ref().map(String::as_bytes);
     for _ in 0..TRIES {
-        let mut query = sqlx::query(expected.map_or(sql::INSERT, |_| sql::UPDATE))
-            .bind(holder)
-            .bind(entry.data.as_bytes())
-            .bind(row::ttl_ms(entry.ttl))
-            .bind(row::ttl_ms(entry.ttl))
-            .bind(key.as_bytes())
-            .bind(row::ttl_ms(lock_ttl))
-            .bind(row::ttl_ms(lock_ttl));
-        if let Some(expected) = expected {
-            query = query.bind(holder).bind(signed(expected));
-        }
-        match query.execute(&mut *connection).await {
+        match write_statement(key, expected, entry, lock_ttl).execute(&mut *connection).await {
             Ok(done) if done.rows_affected() > 0 => return Ok(Ok(Some(done.last_insert_id()))),
+            Ok(_) => {}
             Err(error) if number(&error) == Some(DUPLICATE_KEY) => return Ok(Ok(None)),
             Err(error) if is_collision(&error) => continue,
-            result => result.map(drop)?,
+            Err(error) => return Err(error),
         }
-        let previous = match get(connection, role, key, false).await? {
-            Ok(stored) if stored.as_ref().map(|stored| stored.version) == expected => stored,
-            other => return Ok(other.map(|_| None)),
+
+        // No row was written, so one of the statement's conditions has failed.
+        // 1. The entry may have another version.
+        let previous = match get(connection, role, key, Notes::ReadOnly).await? {
+            Ok(stored) => stored,
+            Err(refusal) => return Ok(Err(refusal)),
         };
+        if previous.as_ref().map(|stored| stored.version) != expected {
+            return Ok(Ok(None));
+        }
+
+        // 2. The server may be unfit for writes.
         if let Err(refusal) = state::check_server(connection, role).await? {
             return Ok(Err(refusal));
         }
+
+        // 3. The state row may be outdated, or may not cover this TTL.
         let update = Update { ttl: Some(lock_ttl), ..Update::default() };
-        let state = match state::synchronize(connection, route, update).await? {
+        let state = match state_row::synchronize(connection, route, update).await? {
             Ok(Some(state)) => state,
             Ok(None) => return Ok(Err(state::missing())),
             Err(refusal) => return Ok(Err(refusal)),
         };
-        // Another client may have made the state row current since a renewal was refused.
+
+        // 4. A quarantine may refuse a new holder. A renewal is repeated instead, because another
+        //    client may have made the state row current since it was refused.
         let is_renewal = previous.is_some_and(|previous| previous.entry.holder == entry.holder);
-        if !state.was_updated && !state.quarantine.is_zero() && !lock_ttl.is_zero() && !is_renewal {
+        let is_new_holder = !lock_ttl.is_zero() && !is_renewal;
+        let is_quarantined = !state.quarantine.is_zero();
+        if is_new_holder && is_quarantined && !state.was_updated {
             return Ok(Err(StoreError::Quarantined(state.quarantine)));
         }
     }
@@ -71,27 +75,53 @@ pub(super) async fn write(
     )))
 }
 
-/// With `may_write`, also starts to time an entry from before the clock was set back.
+fn write_statement<'q>(
+    key: &'q str,
+    expected: Option<u64>,
+    entry: &'q Entry,
+    lock_ttl: Duration,
+) -> Statement<'q> {
+    let holder = entry.holder.as_ref().map(String::as_bytes);
+    let text = if expected.is_some() { sql::UPDATE } else { sql::INSERT };
+    let query = sqlx::query(text)
+        .bind(holder)
+        .bind(entry.data.as_bytes())
+        .bind(row::ttl_ms(entry.ttl))
+        .bind(row::ttl_ms(entry.ttl))
+        .bind(key.as_bytes())
+        .bind(row::ttl_ms(lock_ttl))
+        .bind(row::ttl_ms(lock_ttl));
+    match expected {
+        Some(expected) => query.bind(holder).bind(signed(expected)),
+        None => query,
+    }
+}
+
+/// With writable `notes`, also starts to time an entry from before the clock was set back.
 pub(super) async fn get(
     connection: &mut MySqlConnection,
     role: &Role,
     key: &str,
-    may_write: bool,
+    notes: Notes,
 ) -> sqlx::Result<Result<Option<Stored>>> {
     let query = |sql: &'static str| sqlx::query(sql).bind(key.as_bytes());
     let mut rows = or_empty(query(sql::GET_CONFIRMED).fetch_all(&mut *connection).await)?;
     if rows.is_empty() {
+        // The state row does not confirm that this server is the primary.
         if let Err(refusal) = role.check(connection).await? {
             return Ok(Err(refusal));
         }
         rows = or_empty(query(sql::GET).fetch_all(&mut *connection).await)?;
     }
-    let Some((row, generation)) = rows.first().map_or(Ok(None), decode)? else {
-        return Ok(Ok(None));
-    };
-    let (age_ms, mut stored) = (row.5, row::parse(row).1.with_epoch(generation));
+
+    let Some(first) = rows.first() else { return Ok(Ok(None)) };
+    let Some((row, generation)) = decode(first)? else { return Ok(Ok(None)) };
+    let (.., age_ms) = row;
+    let (_, stored) = row::parse(row);
+    let mut stored = stored.with_epoch(generation);
+
     if let Some(lead) = Lead::of_entry(key, &stored, age_ms) {
-        stored.age = lead::age(connection, &lead, may_write).await?;
+        stored.age = lead::age(connection, &lead, notes).await?;
     }
     Ok(Ok(Some(stored)))
 }
@@ -120,11 +150,13 @@ pub(super) async fn list(
     if let Err(refusal) = confirm(connection, role).await? {
         return Ok(Err(refusal));
     }
+
     let query =
         sqlx::query_as::<_, Row>(sql::LIST).bind(prefix.as_bytes()).bind(row::end_of(prefix));
     let rows = or_empty(query.fetch_all(&mut *connection).await)?;
     let generation =
         or_empty(sqlx::query_scalar(sql::GENERATION).fetch_all(connection).await)?.pop();
+
     let with_generation =
         |(key, stored): (String, Stored)| (key, stored.with_epoch(generation.unwrap_or(0)));
     Ok(Ok(rows.into_iter().map(row::parse).map(with_generation).collect()))
@@ -136,15 +168,20 @@ pub(super) async fn delete(
     key: &str,
     expected: u64,
 ) -> sqlx::Result<Result<bool>> {
-    match get(connection, role, key, false).await? {
+    match get(connection, role, key, Notes::ReadOnly).await? {
         Ok(Some(stored)) if stored.version == expected => {}
-        other => return Ok(other.map(|_| false)),
+        Ok(_) => return Ok(Ok(false)),
+        Err(refusal) => return Ok(Err(refusal)),
     }
+
+    // The floor rises first, so that a later insertion gets a greater version.
     sqlx::query(sql::RAISE_FLOOR).bind(signed(expected)).execute(&mut *connection).await?;
     let query = sqlx::query(sql::DELETE).bind(key.as_bytes()).bind(signed(expected));
     if query.execute(&mut *connection).await?.rows_affected() > 0 {
         return Ok(Ok(true));
     }
+
+    // Either the version has changed, or the server is unfit for writes.
     Ok(state::check_server(connection, role).await?.map(|_| false))
 }
 
@@ -156,11 +193,13 @@ pub(super) async fn sweep(
     if let Err(refusal) = confirm(connection, role).await? {
         return Ok(Err(refusal));
     }
+
     let query =
         sqlx::query_as::<_, (Option<i64>, Option<i64>, i64)>(sql::EXPIRED).bind(SWEEP_BATCH);
     let (Some(version), Some(expiry), count) = query.fetch_one(&mut *connection).await? else {
         return Ok(Ok(false));
     };
+
     sqlx::query(sql::RAISE_FLOOR).bind(version).execute(&mut *connection).await?;
     match sqlx::query(sql::SWEEP).bind(expiry).execute(connection).await {
         Err(error) if is_collision(&error) => Ok(Ok(true)),
@@ -170,7 +209,8 @@ pub(super) async fn sweep(
 
 /// An inspecting client creates no tables, so a missing table counts as empty.
 fn or_empty<T>(rows: sqlx::Result<Vec<T>>) -> sqlx::Result<Vec<T>> {
-    rows.or_else(
-        |error| if number(&error) == Some(NO_SUCH_TABLE) { Ok(Vec::new()) } else { Err(error) },
-    )
+    match rows {
+        Err(error) if number(&error) == Some(NO_SUCH_TABLE) => Ok(Vec::new()),
+        rows => rows,
+    }
 }

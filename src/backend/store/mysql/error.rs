@@ -9,6 +9,10 @@ use crate::backend::store::error::StoreError;
 pub(super) const DUPLICATE_KEY: u16 = 1062;
 pub(super) const SYNTAX: u16 = 1064;
 pub(super) const NO_SUCH_TABLE: u16 = 1146;
+const NO_DATABASE: u16 = 1046;
+const TABLE_FULL: u16 = 1114;
+const LOCK_WAIT_TIMEOUT: u16 = 1205;
+const TRANSACTION_IN_PROGRESS: u16 = 1568;
 
 /// Whether the statement was rolled back in favour of another one: in a deadlock, a Galera conflict, or
 /// under MariaDB's `innodb_snapshot_isolation`.
@@ -40,11 +44,12 @@ pub(super) fn number(error: &Error) -> Option<u16> {
 pub(super) fn of_statement(error: Error) -> StoreError {
     let message = error.as_database_error().map_or("", |error| error.message());
     match number(&error) {
+        // Access to the database, a table or a column is denied.
         Some(1044 | 1142 | 1143) => StoreError::rejected(format!(
             "{message}; grant SELECT, INSERT, UPDATE and DELETE on quorumlock_entries and quorumlock_state, \
              and either grant CREATE or run MySqlStore::SCHEMA"
         )),
-        Some(1046) => {
+        Some(NO_DATABASE) => {
             StoreError::rejected("no database is selected; add one, as in mysql://host/app")
         }
         // Authentication, an unknown database, or a server or table that does not fit the statements.
@@ -52,14 +57,14 @@ pub(super) fn of_statement(error: Error) -> StoreError {
             1045 | 1049 | 1054 | 1064 | 1071 | 1130 | 1176 | 1193 | 1251 | 1298 | 1305 | 1524
             | 1698 | 1709 | 1820 | 1862 | 3118 | 3159 | 3955 | 4150 | 4151,
         ) => StoreError::rejected(message),
-        Some(1205) => {
+        Some(LOCK_WAIT_TIMEOUT) => {
             StoreError::unwritable("another session, such as a backup, keeps the tables locked")
         }
-        Some(1568) => StoreError::unwritable(
+        Some(TRANSACTION_IN_PROGRESS) => StoreError::unwritable(
             "the application has returned a connection to the pool in an open transaction",
         ),
-        // 1114 is a full table. The next probe creates a missing one.
-        Some(1114 | NO_SUCH_TABLE) => StoreError::unwritable(message),
+        // The next probe creates a missing table.
+        Some(TABLE_FULL | NO_SUCH_TABLE) => StoreError::unwritable(message),
         Some(_) if is_read_only(&error) || is_collision(&error) => StoreError::unwritable(message),
         Some(_) | None => StoreError::unavailable(error),
     }

@@ -7,15 +7,23 @@ use sqlx::MySqlConnection;
 use super::{error::is_collision, sql};
 use crate::backend::store::row::Lead;
 
+/// Whether a read may write the note of a [`Lead`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Notes {
+    ReadOnly,
+    Writable,
+}
+
 /// Returns the time since a client first noted the lead.
 pub(super) async fn age(
     connection: &mut MySqlConnection,
     lead: &Lead,
-    may_write: bool,
+    notes: Notes,
 ) -> sqlx::Result<Duration> {
     let query = sqlx::query_scalar(sql::NOTED_LEAD).bind(lead.name.as_slice());
     let age = lead.age(query.fetch_optional(&mut *connection).await?);
-    if may_write && age.is_none() {
+
+    if notes == Notes::Writable && age.is_none() {
         let query = sqlx::query(sql::NOTE_LEAD).bind(lead.name.as_slice());
         match query.bind(lead.ms).bind(lead.ms).bind(lead.ms).execute(connection).await {
             // Another client was first.

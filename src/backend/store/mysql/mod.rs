@@ -8,6 +8,7 @@ mod route;
 mod role;
 mod lead;
 mod state;
+mod state_row;
 mod entries;
 mod monitor;
 pub(crate) mod url;
@@ -149,8 +150,10 @@ impl MySqlStore {
 
     fn new(connections: Connections<MySql>, route: Route, lookups: LookupTimer) -> Self {
         let options = route.options();
-        let address = || format!("{}:{}", options.get_host(), options.get_port());
-        let name = options.get_socket().map_or_else(address, |path| path.display().to_string());
+        let name = match options.get_socket() {
+            Some(path) => path.display().to_string(),
+            None => format!("{}:{}", options.get_host(), options.get_port()),
+        };
         Self {
             connections,
             name,
@@ -162,6 +165,9 @@ impl MySqlStore {
     }
 
     /// Runs statements on one connection. `context` carries the data that they borrow.
+    ///
+    /// Their outer error is a failure of the connection or a statement. The inner one is a refusal,
+    /// such as a quarantine or a read-only server.
     async fn run<C: Send + Sync, T>(
         &self,
         context: C,
@@ -182,6 +188,7 @@ impl MySqlStore {
             }
             return Err(error::of_statement(error));
         }
+
         // A new connection already shows where the route leads.
         let route = (!checkout.is_new()).then_some(&self.route);
         let result = match self.role.recheck(checkout.connection()).await {
@@ -189,11 +196,15 @@ impl MySqlStore {
             Ok(Err(refusal)) => Ok(Err(refusal)),
             Err(error) => Err(error),
         };
-        if let (Checkout::Shared(borrowed), Ok(_) | Err(Error::Database(_))) =
-            (&mut checkout, &result)
-        {
-            borrowed.is_reusable = borrowed.connection.execute(sql::RETURN).await.is_ok();
+
+        // The application gets its connection back only with its own settings.
+        if let Checkout::Shared(borrowed) = &mut checkout {
+            let has_replied = matches!(result, Ok(_) | Err(Error::Database(_)));
+            if has_replied {
+                borrowed.is_reusable = borrowed.connection.execute(sql::RETURN).await.is_ok();
+            }
         }
+
         match &result {
             Ok(Ok(_) | Err(StoreError::Quarantined(_))) => {
                 call.succeeded();
@@ -204,6 +215,7 @@ impl MySqlStore {
             }
             // A new connection may reach the primary, or get corrected settings.
             Ok(Err(_)) | Err(Error::Database(_)) => checkout.discard(&self.connections).await,
+            // The connection may be broken, and dropping it closes it.
             Err(_) => {}
         }
         result.map_err(error::of_statement)?
@@ -234,9 +246,9 @@ async fn set_up(checkout: &mut Checkout<'_, MySql>) -> sqlx::Result<()> {
 
 impl Store for MySqlStore {
     async fn get(&self, key: &str) -> Result<Option<Stored>> {
-        let may_write = self.monitor.may_write();
+        let notes = self.monitor.notes();
         self.run(key, |connection, role, _, key| {
-            Box::pin(entries::get(connection, role, key, may_write))
+            Box::pin(entries::get(connection, role, key, notes))
         })
         .await
     }
@@ -277,12 +289,10 @@ impl Store for MySqlStore {
 
     async fn probe(&self, probe: &Probe) -> Result<Health> {
         let context = (&self.monitor, probe);
-        match self
-            .run(context, |connection, role, route, (monitor, probe)| {
-                Box::pin(monitor.probe(connection, role, route, probe))
-            })
-            .await
-        {
+        let probed = self.run(context, |connection, role, route, (monitor, probe)| {
+            Box::pin(monitor.probe(connection, role, route, probe))
+        });
+        match probed.await {
             // An account that may only read can still inspect.
             Err(StoreError::Rejected(cause))
                 if probe.is_read_only && self.get("").await.is_ok() =>

@@ -8,10 +8,11 @@ use std::{
 use sqlx::{Executor, MySqlConnection};
 
 use super::{
+    lead::Notes,
     role::Role,
     route::Route,
-    sql,
-    state::{self, Update},
+    sql, state,
+    state_row::{self, IfMissing, Update},
 };
 use crate::{
     backend::store::{
@@ -46,8 +47,9 @@ impl Monitor {
     }
 
     /// Whether a read may also note that its entry is dated ahead.
-    pub(super) fn may_write(&self) -> bool {
-        self.has_writer.load(Ordering::Relaxed) && self.check_not_stalled().is_ok()
+    pub(super) fn notes(&self) -> Notes {
+        let may_write = self.has_writer.load(Ordering::Relaxed) && self.check_not_stalled().is_ok();
+        if may_write { Notes::Writable } else { Notes::ReadOnly }
     }
 
     pub(super) fn check_not_stalled(&self) -> Result<()> {
@@ -59,6 +61,7 @@ impl Monitor {
         }
     }
 
+    /// Returns the server's health, or its reason to refuse a lock. Each step restarts the timeout.
     pub(super) async fn probe(
         &self,
         connection: &mut MySqlConnection,
@@ -66,14 +69,18 @@ impl Monitor {
         route: Option<&Route>,
         probe: &Probe,
     ) -> sqlx::Result<Result<Health>> {
+        // 1. Check the server's role and settings.
         probe.progress.notify_one();
         let mut health = match state::check_server(connection, role).await? {
             Ok(health) => health,
             refusal => return Ok(refusal),
         };
+
+        // 2. Read when the tables were created. The first probe, and one after a failure, also checks
+        //    for stalled writes, missing privileges and missing tables.
         probe.progress.notify_one();
-        let (now, installed) = (Clock::System.now(), *self.installed.lock());
-        let may_create = installed.is_none_or(|seen| now.since(seen) >= RECREATE_AFTER);
+        let now = Clock::System.now();
+        let if_missing = self.if_missing(now);
         // Overlapping probes can set both flags.
         let is_checked =
             self.is_checked.load(Ordering::Relaxed) && !self.is_stalled.load(Ordering::Relaxed);
@@ -87,9 +94,10 @@ impl Monitor {
             match state::check_tables(connection).await? {
                 Some(created) => created,
                 None if probe.is_read_only => {
-                    return connection.execute(sql::CREATE_CHECK).await.map(|_| Ok(health));
+                    connection.execute(sql::CREATE_CHECK).await?;
+                    return Ok(Ok(health));
                 }
-                None if may_create => {
+                None if if_missing != IfMissing::Leave => {
                     probe.progress.notify_one();
                     connection.execute(SCHEMA).await?;
                     state::created(connection).await?
@@ -97,27 +105,39 @@ impl Monitor {
                 None => return Ok(Err(state::missing())),
             }
         };
+
+        // 3. Update the state row, which reveals any quarantine.
         probe.progress.notify_one();
         let update = Update {
             ttl: (!probe.is_read_only).then_some(probe.longest_ttl),
             created: Some(created),
-            creates_as_lost: may_create.then_some(installed.is_some()),
+            if_missing,
         };
-        let state = match state::synchronize(connection, route, update).await? {
+        let state = match state_row::synchronize(connection, route, update).await? {
             Ok(Some(state)) => state,
             Ok(None) if probe.is_read_only => return Ok(Ok(health)),
             Ok(None) => return Ok(Err(state::missing())),
             Err(refusal) => return Ok(Err(refusal)),
         };
+
         self.has_writer.fetch_or(!probe.is_read_only, Ordering::Relaxed);
         self.is_checked.store(true, Ordering::Relaxed);
         *self.installed.lock() = Some(now);
+
         health.warnings.extend(state.warning());
         Ok(if state.quarantine.is_zero() {
             Ok(health)
         } else {
             Err(StoreError::Quarantined(state.quarantine))
         })
+    }
+
+    fn if_missing(&self, now: Moment) -> IfMissing {
+        match *self.installed.lock() {
+            None => IfMissing::Create,
+            Some(seen) if now.since(seen) >= RECREATE_AFTER => IfMissing::CreateAsLost,
+            Some(_) => IfMissing::Leave,
+        }
     }
 }
 
@@ -129,6 +149,8 @@ impl Call<'_> {
 
 impl Drop for Call<'_> {
     fn drop(&mut self) {
-        self.0.inspect(|monitor| monitor.is_checked.store(false, Ordering::Relaxed));
+        if let Some(monitor) = self.0 {
+            monitor.is_checked.store(false, Ordering::Relaxed);
+        }
     }
 }

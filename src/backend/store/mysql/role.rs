@@ -52,6 +52,7 @@ impl Role {
         if self.allows_replica {
             return Ok(Ok(None));
         }
+
         let queries = if is_mariadb == 0 { sql::MYSQL_CHANNELS } else { sql::MARIADB_CHANNELS };
         Ok(match is_replicating(connection, queries).await? {
             Some(true) => {
@@ -86,7 +87,9 @@ async fn is_replicating(
             Err(error) if is_unsupported_or_denied(&error) => {}
             channels => {
                 let is_running = channels?.iter().any(has_running_thread);
-                return Ok((is_running || query != sql::MARIADB_APPLIERS).then_some(is_running));
+                // That query misses a replica whose applier is stopped.
+                let is_conclusive = is_running || query != sql::MARIADB_APPLIERS;
+                return Ok(is_conclusive.then_some(is_running));
             }
         }
     }

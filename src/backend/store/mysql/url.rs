@@ -21,6 +21,7 @@ pub(crate) fn parse(text: &str) -> Result<MySqlStore, String> {
     if url.fragment().is_some() || url.path().contains('@') {
         return Err(advice.to_owned());
     }
+
     let database = url.path().trim_end_matches('/').to_owned();
     url.set_path(&database);
     if url.host_str().is_some_and(|host| host.contains(',')) {
@@ -29,6 +30,7 @@ pub(crate) fn parse(text: &str) -> Result<MySqlStore, String> {
     if database.is_empty() {
         return Err("the database is missing, as in mysql://user:password@host/app".to_owned());
     }
+
     // The name of an unknown parameter may be part of a password.
     if url.query_pairs().any(|(name, _)| !PARAMETERS.split(' ').any(|known| known == name)) {
         return Err(
@@ -36,15 +38,19 @@ pub(crate) fn parse(text: &str) -> Result<MySqlStore, String> {
                 .to_owned(),
         );
     }
+
     let options = MySqlConnectOptions::from_url(&url).map_err(|error| error.to_string())?;
+    // Matches both spellings, such as `ssl-ca` and `sslca`.
     let value = |name: &str| url.query_pairs().find(|(known, _)| known.replace('-', "") == name);
     for (name, path) in ["sslca", "sslcert", "sslkey"].into_iter().filter_map(value) {
         fs::metadata(&*path).map_err(|error| format!("cannot read the file in {name}: {error}"))?;
     }
+
     // sqlx would ignore the CA.
     let must_verify = value("sslca").is_some() && value("sslmode").is_none();
     let options =
         if must_verify { options.ssl_mode(MySqlSslMode::VerifyIdentity) } else { options };
+
     let store = MySqlStore::open(&options);
     match value("allowreplica").as_ref().map(|(_, text)| &**text) {
         Some("true") => Ok(store.allow_replica()),

@@ -2,7 +2,7 @@
 
 use std::mem;
 
-use sqlx::Row;
+use sqlx::{Row, sqlite::SqliteRow};
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
 use super::{
@@ -59,20 +59,27 @@ impl Batches {
         marker: Option<i64>,
     ) -> Result<Option<u64>> {
         let (reply, mut receiver) = oneshot::channel();
-        let (key, entry, requested) = (key.to_owned(), entry.clone(), Clock::System.now());
+        let key = key.to_owned();
+        let entry = entry.clone();
+        let requested = Clock::System.now();
         self.0.lock().push(Write { key, expected, entry, marker, requested, reply });
+
+        // Another caller may send the write before this one gets its turn.
         let interrupted = || Err(StoreError::unavailable("the write was interrupted"));
         let mut turn = tokio::select! {
             biased;
             reply = &mut receiver => return reply.unwrap_or_else(|_| interrupted()),
             turn = database.turn() => turn,
         };
+
+        // Send batches, oldest first, until one has answered this write.
         loop {
             match receiver.try_recv() {
                 Ok(reply) => return reply,
                 Err(TryRecvError::Closed) => return interrupted(),
                 Err(TryRecvError::Empty) => {}
             }
+
             let mut writes = self.take();
             turn.requested = writes.first().map_or(requested, |oldest| oldest.requested);
             let rows = turn.fetch(|| statement(&writes)).await;
@@ -81,18 +88,7 @@ impl Batches {
             } else if has(&rows, Cause::Busy) {
                 self.requeue_recent(&mut writes);
             }
-            let versions: sqlx::Result<Vec<(Vec<u8>, i64)>> = rows.and_then(|rows| {
-                rows.iter().map(|row| Ok((row.try_get(0)?, row.try_get(1)?))).collect()
-            });
-            for Write { key, reply, .. } in writes {
-                let version = versions.as_ref().map(|versions| {
-                    versions
-                        .iter()
-                        .find(|(name, _)| name == key.as_bytes())
-                        .map(|(_, version)| unsigned(*version))
-                });
-                reply.send(version.map_err(of_statement)).ok();
-            }
+            answer(writes, rows);
         }
     }
 
@@ -107,7 +103,8 @@ impl Batches {
 
     /// Takes the oldest writes. Their keys differ, because the statement compares all versions first.
     fn take(&self) -> Vec<Write> {
-        let (mut queued, mut taken) = (self.0.lock(), Vec::<Write>::new());
+        let mut queued = self.0.lock();
+        let mut taken = Vec::<Write>::new();
         for write in mem::take(&mut *queued).into_iter().filter(|write| !write.reply.is_closed()) {
             let is_taken =
                 taken.len() < MAX_WRITES && taken.iter().all(|other| other.key != write.key);
@@ -117,6 +114,27 @@ impl Batches {
     }
 }
 
+/// Replies to each write with its new version. A write without a row has conflicted.
+fn answer(writes: Vec<Write>, rows: sqlx::Result<Vec<SqliteRow>>) {
+    let versions = rows.and_then(|rows| new_versions(&rows));
+    for Write { key, reply, .. } in writes {
+        let result = match &versions {
+            Ok(versions) => {
+                let written = versions.iter().find(|(name, _)| name == key.as_bytes());
+                Ok(written.map(|(_, version)| unsigned(*version)))
+            }
+            Err(error) => Err(of_statement(error)),
+        };
+        reply.send(result).ok();
+    }
+}
+
+/// Decodes the names and versions that [`PUT`] returns.
+fn new_versions(rows: &[SqliteRow]) -> sqlx::Result<Vec<(Vec<u8>, i64)>> {
+    rows.iter().map(|row| Ok((row.try_get(0)?, row.try_get(1)?))).collect()
+}
+
+/// Binds the writes to [`PUT`], and nulls to its unused slots.
 fn statement(writes: &[Write]) -> impl sqlx::Execute<'_, sqlx::Sqlite> {
     let mut query = sqlx::query(PUT);
     for write in (0..MAX_WRITES).map(|slot| writes.get(slot)) {

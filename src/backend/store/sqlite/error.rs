@@ -4,6 +4,18 @@ use sqlx::{Error, error::DatabaseError};
 
 use crate::backend::store::error::{Result, StoreError};
 
+// The primary result codes.
+const SQLITE_ERROR: u32 = 1;
+const SQLITE_PERM: u32 = 3;
+const SQLITE_BUSY: u32 = 5;
+const SQLITE_LOCKED: u32 = 6;
+const SQLITE_READONLY: u32 = 8;
+const SQLITE_CORRUPT: u32 = 11;
+const SQLITE_FULL: u32 = 13;
+const SQLITE_CANTOPEN: u32 = 14;
+const SQLITE_CONSTRAINT: u32 = 19;
+const SQLITE_NOTADB: u32 = 26;
+
 /// The failures after which a statement has had no effect.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Cause {
@@ -25,14 +37,16 @@ pub(super) fn cause(error: &Error) -> Option<Cause> {
         Error::InvalidSavePointStatement => return Some(Cause::Busy),
         error => error.as_database_error()?,
     };
+
+    // The lowest byte of an extended result code is the primary one.
     match error.code()?.parse::<u32>().ok()? & 0xff {
-        1 if error.message().contains("no such table") => Some(Cause::Missing),
-        1 if error.message().contains("within a transaction") => Some(Cause::Busy),
-        5 | 6 => Some(Cause::Busy),
-        13 => Some(Cause::Full),
-        3 | 8 | 14 => Some(Cause::Denied),
-        19 => Some(Cause::Constraint),
-        1 | 11 | 26 => Some(Cause::Unusable),
+        SQLITE_ERROR if error.message().contains("no such table") => Some(Cause::Missing),
+        SQLITE_ERROR if error.message().contains("within a transaction") => Some(Cause::Busy),
+        SQLITE_BUSY | SQLITE_LOCKED => Some(Cause::Busy),
+        SQLITE_FULL => Some(Cause::Full),
+        SQLITE_PERM | SQLITE_READONLY | SQLITE_CANTOPEN => Some(Cause::Denied),
+        SQLITE_CONSTRAINT => Some(Cause::Constraint),
+        SQLITE_ERROR | SQLITE_CORRUPT | SQLITE_NOTADB => Some(Cause::Unusable),
         _ => None,
     }
 }
@@ -51,9 +65,10 @@ pub(super) fn classify<T>(result: sqlx::Result<T>) -> Result<T> {
 }
 
 pub(super) fn of_statement(error: &Error) -> StoreError {
-    let text = error
-        .as_database_error()
-        .map_or_else(|| error.to_string(), |error| error.message().to_owned());
+    let text = match error.as_database_error() {
+        Some(error) => error.message().to_owned(),
+        None => error.to_string(),
+    };
     match cause(error) {
         Some(Cause::Missing) => StoreError::unwritable("the file or its table is missing"),
         Some(Cause::Busy) => StoreError::unwritable(

@@ -38,8 +38,16 @@ pub(super) struct Database {
     location: PathBuf,
     /// Queues this client's statements in order.
     turn: tokio::sync::Mutex<Pace>,
-    /// The ID of the latest file at `path`, and when that file replaced another one.
-    file: Mutex<Option<(u64, Option<Moment>)>>,
+    /// The latest file at `path`. `None` until one has been found.
+    file: Mutex<Option<KnownFile>>,
+}
+
+#[derive(Clone, Copy)]
+struct KnownFile {
+    /// Zero while the file is missing.
+    id: u64,
+    /// When this client noticed that it replaced another file.
+    replaced: Option<Moment>,
 }
 
 #[derive(Default)]
@@ -71,10 +79,11 @@ impl Database {
     }
 
     fn new(connections: Connections<Sqlite>, path: PathBuf) -> Self {
-        // Private connections follow a relative path, so their file has to as well.
-        let absolute =
-            matches!(connections, Connections::Shared(_)).then(|| path::absolute(&path).ok());
-        let location = absolute.flatten().unwrap_or_else(|| path.clone());
+        let location = match connections {
+            Connections::Shared(_) => path::absolute(&path).unwrap_or_else(|_| path.clone()),
+            // Private connections follow a relative path, so their file has to as well.
+            Connections::Private(_) => path.clone(),
+        };
         Self {
             connections,
             path,
@@ -92,7 +101,7 @@ impl Database {
     /// Returns when this client noticed that the file, and therefore any lock, was replaced.
     pub(super) fn replaced_at(&self) -> Option<Moment> {
         self.identify().ok();
-        self.file.lock().and_then(|(_, replaced)| replaced)
+        self.file.lock().and_then(|file| file.replaced)
     }
 
     /// Creates an empty file, unless one exists. SQLite would not give the group write access.
@@ -100,11 +109,13 @@ impl Database {
         if matches!(self.connections, Connections::Shared(_)) || self.path.exists() {
             return Ok(());
         }
+
         // Closing the database itself would drop this process's locks on it.
         let empty = self.path.with_file_name(format!(".quorumlock-{}", OwnerId::random()));
         File::create_new(&empty)?;
         let linked = fs::hard_link(&empty, &self.path);
         fs::remove_file(&empty)?;
+
         match linked.or_else(|_| File::create_new(&self.path).map(drop)) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
             created => created,
@@ -114,46 +125,56 @@ impl Database {
     /// Checks that [`create`](Self::create) would succeed.
     pub(super) fn check_directory(&self) -> io::Result<()> {
         #[cfg(unix)]
-        if let Some(directory) = self.path.parent().filter(|_| self.path.is_absolute()) {
-            rustix::fs::access(directory, rustix::fs::Access::WRITE_OK)?;
+        if self.path.is_absolute() {
+            if let Some(directory) = self.path.parent() {
+                rustix::fs::access(directory, rustix::fs::Access::WRITE_OK)?;
+            }
         }
         Ok(())
     }
 
     /// Returns the ID of the file at `path`, so that connections follow the path to a new file.
     fn identify(&self) -> sqlx::Result<u64> {
-        let (metadata, mut known) = (self.location.metadata(), self.file.lock());
+        let metadata = self.location.metadata();
+        let mut known = self.file.lock();
         let is_hidden = metadata.as_ref().is_err_and(|error| error.kind() != ErrorKind::NotFound);
         let id = metadata.as_ref().map_or(0, file_id);
+
         match *known {
             // The application's connections still work after it has dropped its privileges.
             _ if is_hidden && matches!(self.connections, Connections::Shared(_)) => {}
-            Some((old, _)) if old != id => {
-                *known = Some((id, Some(Clock::System.now())));
+            // The file was deleted or replaced.
+            Some(old) if old.id != id => {
+                *known = Some(KnownFile { id, replaced: Some(Clock::System.now()) });
                 if let Connections::Shared(pool) = &self.connections {
                     pool.discard_idle();
                 }
             }
-            None if metadata.is_ok() => *known = Some((id, None)),
+            None if metadata.is_ok() => *known = Some(KnownFile { id, replaced: None }),
             Some(_) | None => {}
         }
+
         match metadata {
-            // The target is not created, because it may be on a volume that is not mounted.
-            Err(error) if error.kind() == ErrorKind::NotFound && self.path.is_symlink() => {
-                let cause =
-                    "the path is a symbolic link to a missing file; mount or create that file";
-                Err(Error::Configuration(cause.into()))
-            }
-            Err(error)
-                if error.kind() == ErrorKind::NotFound
-                    && self.path.parent().is_some_and(Path::is_dir) =>
-            {
-                Err(Error::RowNotFound)
-            }
-            metadata => Ok(metadata.map(|_| id)?),
+            Ok(_) => Ok(id),
+            Err(error) if error.kind() == ErrorKind::NotFound => Err(self.not_found(error)),
+            Err(error) => Err(error.into()),
         }
     }
 
+    /// The error for a missing file. It counts as [`Cause::Missing`] if a client may create the file.
+    fn not_found(&self, error: io::Error) -> Error {
+        if self.path.is_symlink() {
+            // The target is not created, because it may be on a volume that is not mounted.
+            let cause = "the path is a symbolic link to a missing file; mount or create that file";
+            Error::Configuration(cause.into())
+        } else if self.path.parent().is_some_and(Path::is_dir) {
+            Error::RowNotFound
+        } else {
+            error.into()
+        }
+    }
+
+    /// Runs a statement once, on a connection to the current file.
     async fn fetch<'q>(
         &self,
         query: impl Execute<'q, Sqlite> + 'q,
@@ -167,6 +188,7 @@ impl Database {
             private @ Connections::Private(_) => private.checkout(self.identify()?).await?,
         };
         let rows = checkout.connection().fetch_all(query).await;
+
         if let Checkout::Shared(borrowed) = &mut checkout {
             // A connection that was in use when the file was replaced still has the old one.
             borrowed.is_reusable = !rows.as_ref().is_err_and(is_moved);
@@ -196,15 +218,19 @@ impl Turn<'_> {
         let now = || Clock::System.now();
         let mut pause = pace.not_before.since(now());
         // Queued statements share one wait, because a wait for each would add up to a timeout.
-        let deadline = if pace.is_locked { *requested } else { now() }.plus(BUSY_LIMIT);
+        let waiting_since = if pace.is_locked { *requested } else { now() };
+        let deadline = waiting_since.plus(BUSY_LIMIT);
+
         loop {
             if pause >= MIN_PAUSE {
                 sleep(pause).await;
             }
+
             let started = now();
             let rows = database.fetch(query()).await;
-            if !has(&rows, Cause::Busy) || now() >= deadline {
-                pace.is_locked |= has(&rows, Cause::Busy);
+            let is_busy = has(&rows, Cause::Busy);
+            if !is_busy || now() >= deadline {
+                pace.is_locked |= is_busy;
                 // On a slow disk, other processes need a gap in which they can take the lock.
                 pace.not_before = now().plus(now().since(started).div_f64(16.0));
                 return rows;

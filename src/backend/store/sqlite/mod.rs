@@ -56,6 +56,8 @@ const CHECK_COMMIT: &str = "BEGIN EXCLUSIVE; ROLLBACK";
 const SETTINGS: &str = "
     SELECT sqlite_version(), journal_mode, synchronous, file = ''
     FROM pragma_journal_mode, pragma_synchronous, pragma_database_list WHERE name = 'main'";
+const SYNCHRONOUS_FULL: i64 = 2;
+const SYNCHRONOUS_EXTRA: i64 = 3;
 
 /// Locks in an SQLite database, shared by the processes of one host. Requires the `sqlite` feature.
 ///
@@ -149,7 +151,8 @@ impl SqliteStore {
     /// Returns the time since a client first noted the lead.
     async fn age(&self, lead: &Lead) -> Result<Duration> {
         let name = lead.name.as_slice();
-        let age = lead.age(self.select(name, name).await?.pop().map(|note| note.3));
+        let note = self.select(name, name).await?.pop();
+        let age = lead.age(note.map(|(_name, _holder, _data, ttl_ms, ..)| ttl_ms));
         if age.is_none() && self.has_writer.load(Ordering::Relaxed) {
             let now = signed(Clock::System.unix_ms());
             let query = || sqlx::query(NOTE_LEAD).bind(name).bind(lead.ms).bind(now);
@@ -170,10 +173,14 @@ impl SqliteStore {
             Some(marker) => marker,
             None => quarantine.refresh(database).await?,
         };
-        let Some(version) = self.batches.put(database, key, expected, entry, Some(marker)).await?
-        else {
-            return quarantine.refresh(database).await.map(|_| None);
+
+        let written = self.batches.put(database, key, expected, entry, Some(marker)).await?;
+        let Some(version) = written else {
+            // The conflict may be due to a new marker, which starts a quarantine.
+            quarantine.refresh(database).await?;
+            return Ok(None);
         };
+
         quarantine.cover(entry.ttl);
         // A copy with the same marker may have replaced the file while the write was queued.
         quarantine.check(database).map_err(StoreError::unavailable)?;
@@ -184,20 +191,24 @@ impl SqliteStore {
     async fn prepare(&self, probe: &Probe) -> sqlx::Result<bool> {
         let mut turn = self.database.turn().await;
         let checked = turn.fetch(|| CHECK_WRITE).await;
-        // Cancellation between the two statements would leave a pool's connection in a transaction.
-        if has(&checked, Cause::Constraint)
-            && self.database.connections.locality() == Locality::Private
-        {
-            return turn.fetch(|| CHECK_COMMIT).await.map(|_| true);
+
+        if has(&checked, Cause::Constraint) {
+            // This is the intended failure, so the write itself worked. A pool skips the check of the
+            // commit, because cancellation would leave its connection in a transaction.
+            if self.database.connections.locality() == Locality::Private {
+                turn.fetch(|| CHECK_COMMIT).await?;
+            }
+        } else if has(&checked, Cause::Missing) {
+            if probe.is_read_only {
+                self.database.check_directory()?;
+                return Ok(false);
+            }
+            self.database.create()?;
+            turn.fetch(|| Self::SCHEMA).await?;
+        } else {
+            checked?;
         }
-        if !has(&checked, Cause::Missing) {
-            return if has(&checked, Cause::Constraint) { Ok(true) } else { checked.map(|_| true) };
-        }
-        if probe.is_read_only {
-            return Ok(self.database.check_directory().map(|()| false)?);
-        }
-        self.database.create()?;
-        turn.fetch(|| Self::SCHEMA).await.map(|_| true)
+        Ok(true)
     }
 }
 
@@ -206,7 +217,9 @@ impl Store for SqliteStore {
         let Some(row) = self.select(key.as_bytes(), key.as_bytes()).await?.pop() else {
             return Ok(None);
         };
-        let (age_ms, mut stored) = (row.5, row::parse(row).1);
+        let (.., age_ms) = row;
+        let (_, mut stored) = row::parse(row);
+
         if stored.entry.kind() == Kind::Lock {
             self.quarantine.cover(stored.entry.ttl);
         }
@@ -229,14 +242,12 @@ impl Store for SqliteStore {
     }
 
     async fn list(&self, prefix: &str) -> Result<Vec<(String, Stored)>> {
-        let (mut first, last, mut entries) =
-            (prefix.as_bytes().to_vec(), row::end_of(prefix), Vec::new());
+        let mut first = prefix.as_bytes().to_vec();
+        let last = row::end_of(prefix);
+        let mut entries = Vec::new();
         loop {
             let page = self.select(&first, &last).await?;
-            let next = page
-                .last()
-                .filter(|_| page.len() == usize::from(PAGE))
-                .map(|row| [&*row.0, &[0]].concat());
+            let next = next_page_start(&page);
             entries.extend(page.into_iter().map(row::parse));
             let Some(next) = next else { return Ok(entries) };
             first = next;
@@ -262,25 +273,28 @@ impl Store for SqliteStore {
             // A user who may only read can still inspect.
             return classify(prepared).map(|_| Health::default()).map_err(StoreError::unwritable);
         }
-        if !classify(prepared)? {
+
+        let has_table = classify(prepared)?;
+        if !has_table {
             let warning = "no client has used this file yet; check the path if one should have";
             return Ok(Health { warnings: vec![warning.to_owned()], ..Health::default() });
         }
+
         if probe.is_read_only {
             self.quarantine.check(&self.database)?;
         } else {
             self.has_writer.store(true, Ordering::Relaxed);
             self.quarantine.refresh(&self.database).await?;
         }
+
         let rows = classify(self.database.turn().await.fetch(|| SETTINGS).await)?;
-        Ok(classify(rows.first().map(FromRow::from_row).transpose())?
-            .map(health)
-            .unwrap_or_default())
+        let Some(settings) = rows.first() else { return Ok(Health::default()) };
+        classify(FromRow::from_row(settings)).map(health)
     }
 
     fn profile(&self) -> Profile {
-        let (name, locality) =
-            (self.database.path.display().to_string(), self.database.connections.locality());
+        let name = self.database.path.display().to_string();
+        let locality = self.database.connections.locality();
         Profile { concurrency: MAX_WRITES, locality, ..Profile::new(name) }
     }
 
@@ -289,26 +303,38 @@ impl Store for SqliteStore {
     }
 }
 
+/// Returns the first possible name after a full page, or `None` if this page is the last.
+fn next_page_start(page: &[Row]) -> Option<Vec<u8>> {
+    if page.len() != usize::from(PAGE) {
+        return None;
+    }
+    let (name, ..) = page.last()?;
+    Some([name.as_slice(), &[0]].concat())
+}
+
+/// Interprets the columns of [`SETTINGS`].
 fn health(
     (version, journal_mode, synchronous, has_no_file): (String, String, i64, bool),
 ) -> Health {
     let is_wal = journal_mode == "wal";
-    let warnings = [
-        (
-            has_no_file,
+    let durable_level = if is_wal { SYNCHRONOUS_FULL } else { SYNCHRONOUS_EXTRA };
+
+    let mut warnings = Vec::new();
+    if has_no_file {
+        warnings.push(
             "the pool can close an in-memory database while locks are held, which allows two holders; use memory:// or a file",
-        ),
-        (
-            is_wal,
+        );
+    }
+    if is_wal {
+        warnings.push(
             "with write-ahead logging, a deleted or unshared side file allows two holders; give the locks a file of their own",
-        ),
-        (
-            synchronous < if is_wal { 2 } else { 3 },
-            "a power failure can lose job records; set PRAGMA synchronous = EXTRA",
-        ),
-    ];
-    let warnings = warnings.into_iter().filter(|(applies, _)| *applies);
-    let warnings = warnings.map(|(_, text)| text.to_owned()).collect();
+        );
+    }
+    if synchronous < durable_level {
+        warnings.push("a power failure can lose job records; set PRAGMA synchronous = EXTRA");
+    }
+
+    let warnings = warnings.into_iter().map(str::to_owned).collect();
     Health { version: Some(version), warnings, ..Health::default() }
 }
 

@@ -49,10 +49,17 @@ impl Quarantine {
 
     /// Fails during a quarantine. Otherwise, returns the marker if one is known.
     pub(super) fn check(&self, database: &Database) -> Result<Option<i64>> {
-        let (replaced, mut state) = (database.replaced_at(), self.0.lock());
-        if let Some(lost) = state.emptied.max(replaced).filter(|lost| Some(*lost) > state.lost) {
-            (state.lost, state.until) = (Some(lost), lost.plus(state.longest_ttl.max(DEFAULT_TTL)));
+        let replaced = database.replaced_at();
+        let mut state = self.0.lock();
+
+        // Each loss starts a quarantine only once.
+        if let Some(lost) = state.emptied.max(replaced) {
+            if Some(lost) > state.lost {
+                state.lost = Some(lost);
+                state.until = lost.plus(state.longest_ttl.max(DEFAULT_TTL));
+            }
         }
+
         let left = state.until.since(Clock::System.now());
         if left.is_zero() { Ok(state.marker) } else { Err(StoreError::Quarantined(left)) }
     }

@@ -10,6 +10,7 @@ pub(crate) fn parse(url: &str) -> Result<PathBuf, &'static str> {
     let rest = rest.strip_prefix("//").unwrap_or(rest);
     let (path, query) = rest.split_once('?').unwrap_or((rest, ""));
     let path = percent_decode_str(path).decode_utf8().map_err(|_| "the path is not UTF-8")?;
+
     if path.contains(":memory:") || query.contains("mode=memory") {
         Err("an in-memory database is not shared; use memory:// for locks within one process")
     } else if path.contains(",sqlite:") {

@@ -1,0 +1,232 @@
+//! Keeps the state row current, which starts the quarantine after a restart, failover or restore.
+
+use std::time::Duration;
+
+use sqlx::{MySql, MySqlConnection, mysql::MySqlArguments, query::Query};
+
+use super::{
+    error::{DUPLICATE_KEY, is_collision, number},
+    lead::{self, Notes},
+    route::Route,
+    sql, text,
+};
+use crate::{
+    backend::store::{
+        error::{Result, StoreError},
+        row::{Lead, ttl_ms, unsigned},
+    },
+    types::DEFAULT_TTL,
+};
+
+/// A longer recorded TTL is reported, because it is the outage after each restart.
+const LONG_TTL: Duration = Duration::from_secs(60);
+/// Each statement is needed at most once, unless other clients interfere.
+const MAX_STEPS: usize = 8;
+
+pub(super) type Statement<'q> = Query<'q, MySql, MySqlArguments>;
+
+/// The state row, after any update.
+pub(super) struct State {
+    pub(super) was_updated: bool,
+    /// The rest of the quarantine.
+    pub(super) quarantine: Duration,
+    longest_ttl: Duration,
+}
+
+impl State {
+    pub(super) fn warning(&self) -> Option<String> {
+        (self.longest_ttl > LONG_TTL).then(|| {
+            format!(
+                "a client has recorded a TTL of {:?}, so a restart or failover pauses new locks for that long; \
+                 if no client uses it any more, run `quorumlock fleet admit` during that pause",
+                self.longest_ttl
+            )
+        })
+    }
+}
+
+/// What [`synchronize`] may change.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Update {
+    /// The TTL to record. Without one, nothing is changed.
+    pub(super) ttl: Option<Duration>,
+    /// When the tables were created, if that was read.
+    pub(super) created: Option<i64>,
+    pub(super) if_missing: IfMissing,
+}
+
+/// The treatment of missing tables or a missing state row.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum IfMissing {
+    #[default]
+    Leave,
+    Create,
+    /// The client has used an earlier row, which was lost together with any locks.
+    CreateAsLost,
+}
+
+/// The result of [`sql::STATE`].
+struct StateRow {
+    /// Whether the row names this server, and the server has not restarted since.
+    is_current: bool,
+    must_advance: bool,
+    covers_ttl: bool,
+    /// The generation, until its quarantine is settled.
+    unsettled: Option<u64>,
+    created: i64,
+    longest_ms: i64,
+    /// The rest of the quarantine, by the server's clock.
+    left_ms: i64,
+}
+
+/// Makes the state row current, and returns it. Returns `None` if it is missing.
+///
+/// Each step reads the row, and runs the next statement that it needs. `route` is needed unless the
+/// connection is new.
+pub(super) async fn synchronize(
+    connection: &mut MySqlConnection,
+    mut route: Option<&Route>,
+    update: Update,
+) -> sqlx::Result<Result<Option<State>>> {
+    let read = sql::STATE.replace('?', &update.ttl_ms().to_string());
+    let notes = if update.ttl.is_some() { Notes::Writable } else { Notes::ReadOnly };
+
+    let mut state = None;
+    for step in 0..MAX_STEPS {
+        let row = text::fetch_optional(connection, &read).await?.map(StateRow::from_columns);
+
+        // Only the server that new connections reach may adopt the row. This is checked once.
+        if row.as_ref().is_some_and(|row| !row.is_current) {
+            if let Some(route) = route.take() {
+                if route.has_left(connection).await? {
+                    let cause =
+                        "new connections reach another server, so the client is reconnecting";
+                    return Ok(Err(StoreError::unwritable(cause)));
+                }
+            }
+        }
+
+        let statement = if let Some(row) = row {
+            let elapsed = match row.lead() {
+                Some(lead) => lead::age(connection, &lead, notes).await?,
+                None => Duration::ZERO,
+            };
+            let quarantine = row.quarantine(update, elapsed);
+            state =
+                Some(State { was_updated: step > 0, quarantine, longest_ttl: row.longest_ttl() });
+            row.next_statement(update, quarantine)
+        } else {
+            state = None;
+            update.creation()
+        };
+
+        // An inspecting client only reads.
+        if update.ttl.is_none() {
+            break;
+        }
+        let Some(statement) = statement else { break };
+        match statement.execute(&mut *connection).await {
+            // Another client was first.
+            Err(error) if number(&error) == Some(DUPLICATE_KEY) || is_collision(&error) => {}
+            result => result.map(drop)?,
+        }
+    }
+    Ok(Ok(state))
+}
+
+impl Update {
+    /// The TTL that a quarantine must cover.
+    fn ttl_ms(self) -> i64 {
+        ttl_ms(self.ttl.unwrap_or_default().max(DEFAULT_TTL))
+    }
+
+    fn record_ttl(self) -> Statement<'static> {
+        let ms = self.ttl_ms();
+        sqlx::query(sql::RECORD_TTL).bind(ms).bind(ms).bind(ms).bind(ms)
+    }
+
+    /// Returns the statement that creates the row, if that is allowed.
+    fn creation(self) -> Option<Statement<'static>> {
+        let created = self.created?;
+        let is_lost = match self.if_missing {
+            IfMissing::Leave => return None,
+            IfMissing::Create => false,
+            IfMissing::CreateAsLost => true,
+        };
+        Some(sqlx::query(sql::CREATE_STATE).bind(created).bind(is_lost))
+    }
+}
+
+impl StateRow {
+    fn from_columns(columns: (i64, i64, i64, Option<u64>, i64, i64, i64)) -> Self {
+        let (is_current, must_advance, covers_ttl, unsettled, created, longest_ms, left_ms) =
+            columns;
+        Self {
+            is_current: is_current != 0,
+            must_advance: must_advance != 0,
+            covers_ttl: covers_ttl != 0,
+            unsettled,
+            created,
+            longest_ms,
+            left_ms,
+        }
+    }
+
+    fn longest_ttl(&self) -> Duration {
+        Duration::from_millis(unsigned(self.longest_ms))
+    }
+
+    /// Returns the lead of a quarantine that began before the clock was set back.
+    fn lead(&self) -> Option<Lead> {
+        if !self.is_current {
+            return None;
+        }
+        let generation = self.unsettled?;
+        let age_ms = self.longest_ms.saturating_sub(self.left_ms);
+        Lead::new(&generation.to_string(), age_ms)
+    }
+
+    /// Returns the tables' creation time if the row has another one, as after the restore of a dump.
+    fn restored_at(&self, update: Update) -> Option<i64> {
+        update.created.filter(|&created| self.created != created)
+    }
+
+    /// Returns the rest of the quarantine. `elapsed` is the age of its [`lead`](Self::lead).
+    fn quarantine(&self, update: Update, elapsed: Duration) -> Duration {
+        if self.restored_at(update).is_some() {
+            return self.longest_ttl();
+        }
+        let left_ms = self.left_ms.min(self.longest_ms.saturating_add(1));
+        Duration::from_millis(unsigned(left_ms)).saturating_sub(elapsed)
+    }
+
+    /// Returns `None` if the row is up to date.
+    fn next_statement(&self, update: Update, quarantine: Duration) -> Option<Statement<'static>> {
+        if let Some(created) = self.restored_at(update) {
+            return Some(sqlx::query(sql::NOTE_RESTORE).bind(created).bind(created));
+        }
+
+        // Adoption starts the quarantine, which needs the longer of the old and the new TTL.
+        if self.longest_ms < update.ttl_ms() {
+            return Some(update.record_ttl());
+        }
+        if !self.is_current {
+            return Some(sqlx::query(sql::ADOPT));
+        }
+
+        if !self.covers_ttl {
+            return Some(update.record_ttl());
+        }
+        if self.must_advance {
+            return Some(sqlx::query(sql::ADVANCE));
+        }
+
+        // An elapsed quarantine must not return when the clock is set back.
+        match self.unsettled {
+            Some(generation) if quarantine.is_zero() => {
+                Some(sqlx::query(sql::SETTLE).bind(generation))
+            }
+            Some(_) | None => None,
+        }
+    }
+}

@@ -63,7 +63,10 @@ impl Abandoned {
     pub(crate) fn owners(&self, lock: &str) -> Vec<OwnerId> {
         let mut state = self.0.lock();
         state.sweep();
-        state.locks.get(&hash(lock)).map_or_else(Vec::new, |lock| lock.owners.clone().into())
+        match state.locks.get(&hash(lock)) {
+            Some(attempts) => attempts.owners.clone().into(),
+            None => Vec::new(),
+        }
     }
 }
 

@@ -51,7 +51,9 @@ pub(super) struct Permit {
 impl Permit {
     pub(super) fn take(in_flight: &Arc<InFlight>, class: Class, max: usize) -> Option<Self> {
         let permit = Self { in_flight: Arc::clone(in_flight), class };
-        (in_flight.counter(class).fetch_add(1, Ordering::Relaxed) < max).then_some(permit)
+        let earlier = in_flight.counter(class).fetch_add(1, Ordering::Relaxed);
+        // Over the limit, dropping the permit undoes the increment.
+        (earlier < max).then_some(permit)
     }
 
     pub(super) fn is_renewal(&self) -> bool {

@@ -53,6 +53,7 @@ pub(crate) fn expire_without_runtime<L: Expiring + Send + Sync + 'static>(
     if locks.is_empty() {
         return;
     }
+
     let mut held: Vec<Weak<L>> = locks.iter().map(Arc::downgrade).collect();
     let spawned = thread::Builder::new().name("quorumlock-expiry".to_owned()).spawn(move || {
         while !held.is_empty() {
@@ -61,6 +62,7 @@ pub(crate) fn expire_without_runtime<L: Expiring + Send + Sync + 'static>(
             held.retain(|lock| lock.upgrade().is_some_and(|lock| !expire(&lock)));
         }
     });
+
     if spawned.is_err() {
         // An early signal is safe; a missing one is not.
         for lock in locks {
@@ -166,7 +168,8 @@ impl LossSignal {
 
     /// Starts counting the lock as held in the metrics.
     pub(crate) fn granted(&self, name: &str) {
-        let (held, mut state) = (Held::new(name), self.state());
+        let held = Held::new(name);
+        let mut state = self.state();
         if let Some(reason) = state.lost {
             held.lost(reason);
         }

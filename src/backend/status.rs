@@ -86,9 +86,15 @@ impl NodeState {
     pub(super) fn unavailable(&self, is_grant: bool) -> Option<NodeFailure> {
         let is_unadmitted =
             matches!(self, Self::Joining | Self::Quarantined { .. } | Self::Refused { .. });
+        if is_unadmitted && !is_grant {
+            return None;
+        }
+
         // Only the server knows whether it can accept this write by now.
-        let is_unwritable = matches!(self, Self::Unwritable { .. });
-        if is_unwritable || is_unadmitted && !is_grant { None } else { self.grant_failure() }
+        if matches!(self, Self::Unwritable { .. }) {
+            return None;
+        }
+        self.grant_failure()
     }
 
     /// Returns the reason a node in this state cannot grant locks, if any.
@@ -199,8 +205,13 @@ pub(super) struct Snapshot {
 
 impl Snapshot {
     pub(super) fn new() -> Self {
-        let (state, since) = (NodeState::Connecting, Instant::now());
-        Self { state, transient: None, since, replicas: 0, is_opening: true }
+        Self {
+            state: NodeState::Connecting,
+            transient: None,
+            since: Instant::now(),
+            replicas: 0,
+            is_opening: true,
+        }
     }
 
     /// Returns the reason to reject a request without queueing it, if any.
@@ -209,7 +220,10 @@ impl Snapshot {
         if is_slow && class == Class::Renewal {
             return None;
         }
-        self.state.unavailable(is_grant).filter(|_| !self.is_opening)
+        if self.is_opening {
+            return None;
+        }
+        self.state.unavailable(is_grant)
     }
 
     /// Returns the updated snapshot, or `None` if nothing changed.
@@ -227,6 +241,7 @@ impl Snapshot {
         {
             return None;
         }
+
         let is_same_kind = mem::discriminant(&self.state) == mem::discriminant(state);
         let since = if is_same_kind { self.since } else { Instant::now() };
         Some(Self { state: state.clone(), transient, since, replicas, is_opening })

@@ -50,7 +50,10 @@ impl StatusSender {
         if from == *to {
             return;
         }
+
         metrics::node(self.name.as_str(), &from, to);
+
+        // A quarantine that only has a new end time is not logged again.
         let is_countdown = matches!(
             (&from, to),
             (NodeState::Quarantined { why: old, .. }, NodeState::Quarantined { why, .. }) if old == why

@@ -27,11 +27,10 @@ pub(crate) fn probe_intervals(state: &NodeState) -> (Duration, Duration) {
         (MIN_PROBE_INTERVAL, left.min(REFUSED_PROBE_INTERVAL).saturating_sub(MIN_PROBE_INTERVAL))
     } else if matches!(state, NodeState::Refused { .. } | NodeState::Unwritable { .. }) {
         (REFUSED_PROBE_INTERVAL, Duration::ZERO)
+    } else if *state == NodeState::Voting {
+        (MIN_PROBE_INTERVAL, IDLE_PROBE_INTERVAL)
     } else {
-        (
-            MIN_PROBE_INTERVAL,
-            if *state == NodeState::Voting { IDLE_PROBE_INTERVAL } else { Duration::ZERO },
-        )
+        (MIN_PROBE_INTERVAL, Duration::ZERO)
     }
 }
 
@@ -56,37 +55,52 @@ pub(crate) async fn wait_for_member(
     nodes: &[StatusReceiver],
     limit: Duration,
 ) -> Result<usize, ConnectError> {
-    let (deadline, mut events) = (due_after(limit), NodeEvents::new(nodes.iter()));
+    let deadline = due_after(limit);
+    let mut events = NodeEvents::new(nodes.iter());
     loop {
+        // The last check follows the deadline, or the end of the events.
         let is_last = !matches!(timeout_at(deadline, events.next()).await, Ok(Some(_)));
         let observed: Vec<NodeStatus> = nodes.iter().map(StatusReceiver::status).collect();
         if !is_last && observed.iter().any(|node| node.state == NodeState::Connecting) {
             continue;
         }
-        if let Some(index) = observed.iter().position(|node| {
-            matches!(
-                node.state,
-                NodeState::Voting | NodeState::Quarantined { .. } | NodeState::Unwritable { .. }
-            )
-        }) {
+
+        if let Some(index) = observed.iter().position(is_connected) {
             return Ok(index);
         }
-        let mut nodes = NodeReports::new(Vec::new());
-        for NodeStatus { node, state, .. } in observed {
-            if let NodeState::Refused { why } = state {
-                return Err(ConnectError::Unfit { node, reason: why });
-            }
-            let failure = if let NodeState::Unreachable { cause } = state {
-                cause
-            } else {
-                NodeFailure::Timeout { after: limit }
-            };
-            nodes.reports.push(NodeReport { node, outcome: NodeOutcome::Failed(failure) });
-        }
+
+        let nodes = connect_failures(observed, limit)?;
         if is_last {
             return Err(ConnectError::NoQuorum { connected: 0, quorum: 1, waited: limit, nodes });
         }
     }
+}
+
+fn is_connected(node: &NodeStatus) -> bool {
+    matches!(
+        node.state,
+        NodeState::Voting | NodeState::Quarantined { .. } | NodeState::Unwritable { .. }
+    )
+}
+
+/// Reports why each member is not connected. Fails if one is unfit, which ends the wait.
+fn connect_failures(
+    observed: Vec<NodeStatus>,
+    limit: Duration,
+) -> Result<NodeReports, ConnectError> {
+    let mut nodes = NodeReports::new(Vec::new());
+    for NodeStatus { node, state, .. } in observed {
+        if let NodeState::Refused { why } = state {
+            return Err(ConnectError::Unfit { node, reason: why });
+        }
+        let failure = if let NodeState::Unreachable { cause } = state {
+            cause
+        } else {
+            NodeFailure::Timeout { after: limit }
+        };
+        nodes.reports.push(NodeReport { node, outcome: NodeOutcome::Failed(failure) });
+    }
+    Ok(nodes)
 }
 
 pub(crate) fn failed_attempt(nodes: NodeReports) -> FailedAttempt {

@@ -14,17 +14,23 @@ pub(crate) fn extension(
     reply: Result<Option<Moment>, NodeFailure>,
     report: impl Fn(Outcome) -> NodeReports,
 ) -> Result<(), ExtendError> {
-    let outcome = reply.map(|sent| {
-        if let Some(sent) = sent {
+    let outcome = match reply {
+        Ok(Some(sent)) => {
             lease.extended(sent, params);
-            Answer::Done
-        } else {
-            lease.lose(Reason::Gone);
-            Answer::Missing
+            Ok(Answer::Done)
         }
-    });
+        Ok(None) => {
+            lease.lose(Reason::Gone);
+            Ok(Answer::Missing)
+        }
+        Err(failure) => Err(failure),
+    };
+
+    // Even a confirmation does not revive a lease that has expired meanwhile.
+    if lease.expire() {
+        return Err(ExtendError::Lost { nodes: Some(report(outcome)) });
+    }
     match outcome {
-        _ if lease.expire() => Err(ExtendError::Lost { nodes: Some(report(outcome)) }),
         Ok(_) => Ok(()),
         Err(_) => {
             Err(ExtendError::Inconclusive { remaining: lease.remaining(), nodes: report(outcome) })

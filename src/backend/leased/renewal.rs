@@ -38,9 +38,10 @@ impl<L: Renewable> Expiring for L {
 
 /// How soon a lease must be checked again.
 fn scan_interval(lease: &LeaseTimer, remaining: Duration) -> Duration {
+    let Some(every) = lease.params.renew_every else { return remaining };
     // A renewal must start early in the time between becoming due and expiry.
-    let slack = |every: Duration| every.min(lease.params.ttl.saturating_sub(every)).checked_div(4);
-    lease.params.renew_every.and_then(slack).map_or(remaining, |slack| slack.min(remaining))
+    let slack = every.min(lease.params.ttl.saturating_sub(every));
+    slack.checked_div(4).unwrap_or_default().min(remaining)
 }
 
 /// A client's handle to its scheduler task.
@@ -154,6 +155,13 @@ impl<L: Renewable> Drop for Registration<L> {
     }
 }
 
+/// A lease that is due for renewal. Sorts by expiry.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Due {
+    remaining: Duration,
+    key: u64,
+}
+
 struct Scheduler<L: Renewable> {
     schedule: Arc<Schedule<L>>,
     pause_grants: Box<dyn Fn(bool) + Send + Sync>,
@@ -165,11 +173,12 @@ impl<L: Renewable> Scheduler<L> {
     async fn run(self) {
         loop {
             let (due, next_scan) = self.scan();
-            for (_, key) in due {
+            for Due { key, .. } in due {
                 let slot = timeout_at(next_scan, Arc::clone(&self.slots).acquire_owned());
                 let Ok(Ok(slot)) = slot.await else { break };
                 self.renew(key, slot);
             }
+
             timeout_at(next_scan, self.schedule.urgent.notified()).await.ok();
             if self.schedule.state().entries.is_empty() {
                 (self.pause_grants)(false);
@@ -179,35 +188,42 @@ impl<L: Renewable> Scheduler<L> {
     }
 
     /// Removes expired leases and signals their loss. Returns the leases that are due for renewal,
-    /// as `(remaining validity, key)` in order of expiry, and the time of the next scan.
-    fn scan(&self) -> (Vec<(Duration, u64)>, Instant) {
+    /// in order of expiry, and the time of the next scan.
+    fn scan(&self) -> (Vec<Due>, Instant) {
         let mut due = Vec::new();
         let mut expired = Vec::new();
         let mut next_scan = due_after(POLL_INTERVAL);
         let mut is_late = false;
+
         self.schedule.state().entries.retain(|key, Entry { lease, renewal }| {
             let remaining = lease.remaining();
             if remaining.is_zero() {
                 expired.push(Arc::clone(lease));
                 return false;
             }
+
             let interval = scan_interval(lease, remaining);
             if interval < POLL_INTERVAL {
                 next_scan = next_scan.min(due_after(interval));
             }
+
+            // A lease has one renewal at a time, which is late after a quarter of the TTL.
             renewal.take_if(|task| task.is_finished());
             if let (None, Some(overdue)) = (renewal, lease.overdue()) {
                 is_late |= overdue.saturating_mul(4) > lease.params.ttl;
-                due.push((remaining, *key));
+                due.push(Due { remaining, key: *key });
             }
             true
         });
+
         // Signal losses after releasing the mutex, because doing so wakes application tasks.
         for lease in expired {
             lease.end();
         }
+
         // Pause new grants while renewals are backlogged, so that held locks do not expire.
         (self.pause_grants)(is_late && due.len() > self.slots.available_permits());
+
         due.sort_unstable();
         (due, next_scan)
     }

@@ -92,7 +92,8 @@ impl LeaseTimer {
     pub(crate) fn end(&self) -> bool {
         let until = mem::take(&mut self.state().until);
         let was_valid = self.clock.now() < until;
-        if !was_valid && until != Moment::default() {
+        let had_ended = until == Moment::default();
+        if !was_valid && !had_ended {
             self.loss.notify(Reason::Expired);
         }
         was_valid
@@ -117,8 +118,9 @@ impl LeaseTimer {
     /// The time since a renewal became due, or `None` if none is due.
     pub(crate) fn overdue(&self) -> Option<Duration> {
         let State { sent, hold_limit, .. } = *self.state();
-        let third = self.params.ttl.checked_div(3);
-        let every = if hold_limit.is_some() { self.params.renew_every } else { third };
+        let is_held = hold_limit.is_some();
+        // The lease of a waiter is renewed even if its lock will not be.
+        let every = if is_held { self.params.renew_every } else { self.params.ttl.checked_div(3) };
         self.clock.now().since(sent).checked_sub(every?)
     }
 
@@ -137,6 +139,7 @@ impl LeaseTimer {
             self.loss.warn();
             request.await
         };
+
         match reply {
             Ok(Some(sent)) => {
                 self.state().renewed(sent, self.clock.now(), self.params);

@@ -97,7 +97,8 @@ pub async fn assert_acquirable(locker: &Locker, name: &str) {
 
 /// Polls `future` at most `polls` times, and then drops it.
 pub(super) async fn give_up_after(polls: usize, future: impl Future) {
-    let (mut future, mut left) = (pin!(future), polls);
+    let mut future = pin!(future);
+    let mut left = polls;
     poll_fn(|cx| {
         left -= 1;
         if future.as_mut().poll(cx).is_ready() || left == 0 {

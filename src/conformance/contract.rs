@@ -41,7 +41,8 @@ impl<S: Store> Subject<S> {
 
     /// Returns a new connection, once the store would grant a lock.
     pub(super) async fn store(&self) -> S {
-        let (store, started) = ((self.connect)(), Instant::now());
+        let store = (self.connect)();
+        let started = Instant::now();
         let probe = Probe { prefix: self.prefix.clone(), ..Probe::default() };
         while let Err(error) = store.probe(&probe).await {
             let is_final = matches!(error, StoreError::Rejected(_));
@@ -84,7 +85,8 @@ fn is_held(stored: &Stored) -> bool {
 }
 
 async fn rule_1_listing_is_complete<S: Store>(cx: &Subject<S>) {
-    let (writer, reader) = (cx.store().await, cx.store().await);
+    let writer = cx.store().await;
+    let reader = cx.store().await;
     let keys: BTreeSet<String> = (0..150).map(|index| cx.key(&format!("list/{index}"))).collect();
     for key in keys.iter().chain([&cx.key("list"), &cx.key("list0")]) {
         write(&writer, key, None, &record(key)).await;
@@ -96,19 +98,25 @@ async fn rule_1_listing_is_complete<S: Store>(cx: &Subject<S>) {
 }
 
 async fn rule_2_writes_need_the_expected_version<S: Store>(cx: &Subject<S>) {
-    let (store, key) = (cx.store().await, cx.key("conditional"));
-    let (held, other) = (lock("a", LIMIT), lock("b", LIMIT));
+    let store = cx.store().await;
+    let key = cx.key("conditional");
+    let held = lock("a", LIMIT);
+    let other = lock("b", LIMIT);
     let assert_conflicts = async |version: u64, why: &str| {
         assert_eq!(store.put(&key, Some(version), &other).await.unwrap(), None, "an update {why}");
         assert!(!store.delete(&key, version).await.unwrap(), "a deletion {why}");
     };
+
     let first = write(&store, &key, None, &held).await;
     assert_eq!(store.put(&key, None, &other).await.unwrap(), None, "a key was created twice");
+
     let second = write(&store, &key, Some(first), &record("")).await;
     assert_conflicts(first, "applied at an old version").await;
+
     assert!(store.delete(&key, second).await.unwrap(), "a deletion conflicted");
     assert_conflicts(second, "applied to a deleted key").await;
     assert_eq!(store.get(&key).await.unwrap(), None, "a deleted key exists");
+
     let third = write(&store, &key, None, &held).await;
     for old in [first, second] {
         assert_conflicts(old, "applied at a version from before a deletion").await;
@@ -118,7 +126,9 @@ async fn rule_2_writes_need_the_expected_version<S: Store>(cx: &Subject<S>) {
 }
 
 async fn rule_2_deletion_is_atomic<S: Store>(cx: &Subject<S>) {
-    let (deleter, writer, entry) = (cx.store().await, cx.store().await, record(""));
+    let deleter = cx.store().await;
+    let writer = cx.store().await;
+    let entry = record("");
     for round in 0..24 {
         let key = cx.key(&format!("atomic/{round}"));
         let version = write(&writer, &key, None, &entry).await;
@@ -136,7 +146,8 @@ async fn rule_2_deletion_is_atomic<S: Store>(cx: &Subject<S>) {
 
 /// Writes each key twice, and returns the keys and versions once the entries have expired.
 async fn expired_entries(store: &impl Store, prefix: &str) -> Vec<(String, u64)> {
-    let (mut entries, brief) = (Vec::new(), Entry::new(None, Duration::from_millis(1), ""));
+    let mut entries = Vec::new();
+    let brief = Entry::new(None, Duration::from_millis(1), "");
     for key in (0..24).map(|index| format!("{prefix}{index}")) {
         let first = write(store, &key, None, &record("")).await;
         let second = write(store, &key, Some(first), &brief).await;
@@ -150,7 +161,9 @@ async fn expired_entries(store: &impl Store, prefix: &str) -> Vec<(String, u64)>
 }
 
 async fn rule_2_sweep_spares_rewritten_entries<S: Store>(cx: &Subject<S>) {
-    let (sweeper, writer, prefix) = (cx.store().await, cx.store().await, cx.key("race/"));
+    let sweeper = cx.store().await;
+    let writer = cx.store().await;
+    let prefix = cx.key("race/");
     let entries = expired_entries(&writer, &prefix).await;
     let rewrite = async {
         let mut rewritten = Vec::new();
@@ -160,6 +173,7 @@ async fn rule_2_sweep_spares_rewritten_entries<S: Store>(cx: &Subject<S>) {
         }
         rewritten
     };
+
     let (swept, rewritten) = join(sweeper.sweep(&prefix), rewrite).await;
     swept.unwrap();
     for key in rewritten {
@@ -168,7 +182,8 @@ async fn rule_2_sweep_spares_rewritten_entries<S: Store>(cx: &Subject<S>) {
 }
 
 async fn rule_3_versions_increase_after_a_sweep<S: Store>(cx: &Subject<S>) {
-    let (store, prefix) = (cx.store().await, cx.key("swept/"));
+    let store = cx.store().await;
+    let prefix = cx.key("swept/");
     let entries = expired_entries(&store, &prefix).await;
     store.sweep(&prefix).await.unwrap();
     for (key, old) in entries {
@@ -178,8 +193,10 @@ async fn rule_3_versions_increase_after_a_sweep<S: Store>(cx: &Subject<S>) {
 }
 
 async fn rule_3_versions_increase<S: Store>(cx: &Subject<S>) {
-    let (stores, key) = ([cx.store().await, cx.store().await], cx.key("versions"));
-    let (mut expected, mut greatest) = (None, 0);
+    let stores = [cx.store().await, cx.store().await];
+    let key = cx.key("versions");
+    let mut expected = None;
+    let mut greatest = 0;
     for round in 0..12 {
         // Identical writes need a new version too.
         let entry = if round < 6 { lock("a", LIMIT) } else { record("") };
@@ -187,7 +204,9 @@ async fn rule_3_versions_increase<S: Store>(cx: &Subject<S>) {
         assert!(version > greatest, "version {version} followed {greatest}");
         assert!(version <= FencingToken::MAX.get(), "version {version} is too large");
         assert_eq!(read(&stores[0], &key).await.version, version);
-        (expected, greatest) = (Some(version), version);
+        expected = Some(version);
+        greatest = version;
+
         if round % 3 == 2 {
             assert!(stores[0].delete(&key, version).await.unwrap());
             expected = None;
@@ -196,7 +215,9 @@ async fn rule_3_versions_increase<S: Store>(cx: &Subject<S>) {
 }
 
 async fn rule_4_age_is_a_lower_bound<S: Store>(cx: &Subject<S>) {
-    let (writer, reader, key) = (cx.store().await, cx.store().await, cx.key("age"));
+    let writer = cx.store().await;
+    let reader = cx.store().await;
+    let key = cx.key("age");
     let mut version = None;
     // The pauses cover different phases of a clock with whole seconds.
     for entry in [lock("a", LIMIT), lock("a", LIMIT), lock("b", LIMIT), record(""), record("")] {
@@ -213,7 +234,8 @@ async fn rule_4_age_is_a_lower_bound<S: Store>(cx: &Subject<S>) {
 }
 
 async fn rule_5_abandoned_lock_expires<S: Store>(cx: &Subject<S>) {
-    let (key, started) = (cx.key("abandoned"), Instant::now());
+    let key = cx.key("abandoned");
+    let started = Instant::now();
     write(&cx.store().await, &key, None, &lock("a", SECOND)).await;
     while cx.store().await.get(&key).await.unwrap().as_ref().is_some_and(is_held) {
         assert!(started.elapsed() < 2 * LIMIT, "a lock with a TTL of 1 s did not expire");
@@ -222,7 +244,8 @@ async fn rule_5_abandoned_lock_expires<S: Store>(cx: &Subject<S>) {
 }
 
 async fn rule_6_entries_survive_for_their_ttl<S: Store>(cx: &Subject<S>) {
-    let (store, prefix) = (cx.store().await, cx.key("survive/"));
+    let store = cx.store().await;
+    let prefix = cx.key("survive/");
     let ttl = TTL.saturating_sub(POLL);
     let detached = lock("detached lock a", 30 * 24 * HOUR);
     let entries = [lock("a", ttl), Entry::new(None, ttl, ""), detached, record("")];
@@ -230,6 +253,7 @@ async fn rule_6_entries_survive_for_their_ttl<S: Store>(cx: &Subject<S>) {
     for (index, entry) in entries.iter().enumerate() {
         write(&store, &format!("{prefix}{index}"), None, entry).await;
     }
+
     while called.elapsed() < ttl {
         store.sweep(&prefix).await.unwrap();
         for (index, entry) in entries.iter().enumerate() {
@@ -242,7 +266,8 @@ async fn rule_6_entries_survive_for_their_ttl<S: Store>(cx: &Subject<S>) {
 }
 
 async fn rule_7_keys_and_values_are_preserved<S: Store>(cx: &Subject<S>) {
-    let (store, prefix) = (cx.store().await, cx.key("keys/"));
+    let store = cx.store().await;
+    let prefix = cx.key("keys/");
     let long = "x".repeat(2_047 - prefix.len());
     let short = "a|A|á|a |a/|a//|a/b|a%2Fb|a\\|a'|a\0|a\0b|a\r\n|.|..|%|_|*|😀|😁".split('|');
     let names: Vec<String> =
@@ -250,6 +275,7 @@ async fn rule_7_keys_and_values_are_preserved<S: Store>(cx: &Subject<S>) {
     for (index, name) in names.iter().enumerate() {
         write(&store, &format!("{prefix}{name}"), None, &record(index.to_string())).await;
     }
+
     for (index, name) in names.iter().enumerate() {
         let key = format!("{prefix}{name}");
         assert_eq!(read(&store, &key).await.entry, record(index.to_string()), "{name:?}");
@@ -258,6 +284,7 @@ async fn rule_7_keys_and_values_are_preserved<S: Store>(cx: &Subject<S>) {
         let matches = names.iter().map(String::as_str).filter(|other| other.starts_with(name));
         assert_eq!(listed, matches.collect(), "the keys that start with {name:?}");
     }
+
     let largest = Entry::new(None, 36_500 * 24 * HOUR, "'\"\\\n😀".repeat(4_096));
     let shortest = Entry::new(None, TTL + Duration::from_millis(1), "");
     for (name, entry) in [("1", largest), ("2", shortest), ("3", lock(&"é'\\".repeat(64), LIMIT))]
@@ -268,7 +295,9 @@ async fn rule_7_keys_and_values_are_preserved<S: Store>(cx: &Subject<S>) {
 }
 
 async fn rule_9_dropped_calls_block_nothing<S: Store>(cx: &Subject<S>) {
-    let (store, other, key) = (cx.store().await, cx.store().await, cx.key("dropped"));
+    let store = cx.store().await;
+    let other = cx.store().await;
+    let key = cx.key("dropped");
     let mut version = write(&store, &key, None, &record("")).await;
     for polls in 1..=12 {
         give_up_after(polls, store.put(&key, Some(version), &record("dropped"))).await;
@@ -290,14 +319,19 @@ async fn rule_9_dropped_calls_block_nothing<S: Store>(cx: &Subject<S>) {
 
 async fn rule_6_lost_locks_stay_blocked<S: Store>(cx: &Subject<S>) {
     // Longer than the default, so that a quarantine of a fixed length fails.
-    let (store, key, ttl) = (cx.store().await, cx.key("lost"), 14 * SECOND);
+    let store = cx.store().await;
+    let key = cx.key("lost");
+    let ttl = 14 * SECOND;
     let probe = Probe { prefix: cx.prefix.clone(), longest_ttl: ttl, ..Probe::default() };
     store.probe(&probe).await.unwrap();
-    let (marker, called) = (cx.key("marker"), Instant::now());
+
+    let marker = cx.key("marker");
+    let called = Instant::now();
     let version = write(&store, &key, None, &lock("a", ttl)).await;
     write(&store, &marker, None, &record("")).await;
     let generation = read(&store, &key).await.epoch;
     cx.disrupt().await;
+
     let take = async || {
         let stored = store.get(&key).await?;
         if stored.as_ref().is_some_and(is_held) {
@@ -312,8 +346,10 @@ async fn rule_6_lost_locks_stay_blocked<S: Store>(cx: &Subject<S>) {
         }
         sleep(10 * POLL).await;
     };
+
     assert!(called.elapsed() >= ttl, "a new holder was accepted after {:?}", called.elapsed());
     assert!(next > version, "version {next} followed {version}");
+
     let is_lost = store.get(&marker).await.unwrap().is_none();
     assert!(
         !is_lost || read(&store, &key).await.epoch != generation,
@@ -322,13 +358,16 @@ async fn rule_6_lost_locks_stay_blocked<S: Store>(cx: &Subject<S>) {
 }
 
 async fn rule_8_unknown_outcome_is_no_conflict<S: Store>(cx: &Subject<S>) {
-    let (store, is_over) = (cx.store().await, Cell::new(false));
+    let store = cx.store().await;
+    let is_over = Cell::new(false);
+
     // Every key is new and is written once, so no write can conflict.
     let writes = async {
         let mut index = 0_u32;
         while !is_over.get() {
             index += 1;
-            let (key, entry) = (cx.key(&format!("unknown/{index}")), record(""));
+            let key = cx.key(&format!("unknown/{index}"));
+            let entry = record("");
             let reply = timeout(TTL, store.put(&key, None, &entry)).await;
             assert!(!matches!(reply, Ok(Ok(None))), "a failure was reported as a conflict");
             sleep(POLL / 4).await;
@@ -340,6 +379,7 @@ async fn rule_8_unknown_outcome_is_no_conflict<S: Store>(cx: &Subject<S>) {
         sleep(SECOND).await;
         is_over.set(true);
     };
+
     join(writes, disrupt).await;
     // Later cases must not start in a quarantine.
     cx.store().await;

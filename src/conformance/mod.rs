@@ -189,12 +189,15 @@ impl<S: Store> Suite<S> {
             let message = "no case has a name with this text".to_owned();
             return Failures::check(vec![Failure { case: "QUORUMLOCK_CASE", message }]);
         }
-        let (connect, disruption) = (Rc::clone(&self.connect), self.disruption.clone());
+
+        let connect = Rc::clone(&self.connect);
+        let disruption = self.disruption.clone();
         let subject = Subject { connect, prefix: random_prefix() + "/", disruption };
         let checks = Subject::CASES.iter().map(|case| runner::run(case, &subject));
         let results = futures::future::join_all(checks).await;
         let mut failures: Vec<Failure> = results.into_iter().filter_map(Result::err).collect();
-        let disruptive = Subject::DISRUPTIVE_CASES.iter().filter(|_| self.disruption.is_some());
+
+        let disruptive = if self.disruption.is_some() { Subject::DISRUPTIVE_CASES } else { &[] };
         for case in Subject::RACES.iter().chain(disruptive) {
             failures.extend(runner::run(case, &subject).await.err());
         }

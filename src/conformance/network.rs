@@ -98,16 +98,21 @@ impl<S: Store> Connection<S> {
         T: Send + 'static,
         F: Future<Output = Result<T>> + Send + 'static,
     {
-        let (fault, send) = (self.fault(), || send(Arc::clone(&self.store)));
+        let fault = self.fault();
+        let send = || send(Arc::clone(&self.store));
         let lost = || Err(StoreError::unavailable("the test has dropped the reply"));
+
+        // These faults deliver a copy of the write after a delay, unless the connection closes first.
         if let Some(Fault::LateWrite(delay) | Fault::DuplicatedWrite(delay)) = fault {
-            let (write, closed) = (send(), self.closed.clone());
+            let write = send();
+            let closed = self.closed.clone();
             tokio::spawn(async move {
                 if timeout(delay, closed.cancelled()).await.is_err() {
                     closed.run_until_cancelled(write).await;
                 }
             });
         }
+
         match fault {
             Some(Fault::LateWrite(_)) => lost(),
             Some(Fault::LostReply) => send().await.and_then(|_| lost()),
@@ -133,7 +138,8 @@ impl<S: Store> Store for Connection<S> {
 
     async fn put(&self, key: &str, expected: Option<u64>, entry: &Entry) -> Result<Option<u64>> {
         let send = |store: Arc<S>| {
-            let (key, entry) = (key.to_owned(), entry.clone());
+            let key = key.to_owned();
+            let entry = entry.clone();
             async move { S::put(&store, &key, expected, &entry).await }
         };
         self.call(self.write(send)).await

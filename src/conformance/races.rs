@@ -99,10 +99,12 @@ impl Churn {
     async fn create_and_delete(&self, store: &impl Store) -> Result<bool, StoreError> {
         let is_created = store.put(&self.key, None, &record("")).await?.is_some();
         self.created.fetch_add(is_created.into(), SeqCst);
+
         let least = self.greatest.load(SeqCst);
         let Some(stored) = store.get(&self.key).await? else { return Ok(false) };
         assert!(stored.version >= least, "version {} followed {least}", stored.version);
         self.greatest.fetch_max(stored.version, SeqCst);
+
         let deleted = store.delete(&self.key, stored.version).await;
         self.deleted.fetch_add((!matches!(deleted, Ok(false))).into(), SeqCst);
         deleted
@@ -118,6 +120,7 @@ async fn rule_3_concurrent_creations_are_ordered<S: Store>(cx: &Subject<S>) {
         Box::pin(async move { churn.create_and_delete(store).await.unwrap_or(false) })
     };
     race(cx.threads(THREADS, step).await, &churn).await;
-    let (created, deleted) = (churn.created.load(SeqCst), churn.deleted.load(SeqCst));
+    let created = churn.created.load(SeqCst);
+    let deleted = churn.deleted.load(SeqCst);
     assert!(created <= deleted + 1, "{created} creations succeeded with {deleted} deletions");
 }

@@ -68,9 +68,14 @@ pub(super) async fn run<C>(Case { name, body }: &Case<C>, cx: &C) -> Result<(), 
     let started = Instant::now();
     let outcome = timeout(3 * LIMIT, AssertUnwindSafe(body(cx)).catch_unwind()).await;
     println!("{name} took {:.1?}", started.elapsed());
-    let failure = |message: &str| Failure { case: name, message: message.to_owned() };
-    outcome.map_err(|_| failure("timed out"))?.map_err(|panic| {
-        let formatted = panic.downcast_ref::<String>().map(String::as_str);
-        failure(formatted.or(panic.downcast_ref().copied()).unwrap_or("panicked"))
-    })
+
+    let message = match &outcome {
+        Ok(Ok(())) => return Ok(()),
+        Ok(Err(panic)) => {
+            let formatted = panic.downcast_ref::<String>().map(String::as_str);
+            formatted.or(panic.downcast_ref().copied()).unwrap_or("panicked")
+        }
+        Err(_) => "timed out",
+    };
+    Err(Failure { case: name, message: message.to_owned() })
 }

@@ -46,17 +46,23 @@ pub(super) async fn run<S: Store>(
     duration: Duration,
 ) -> Result<(), Vec<Failure>> {
     let duration = number("CHAOS_SECONDS")?.map_or(duration, Duration::from_secs);
-    let random = u64::try_from(OwnerId::random().bits() >> 100).unwrap();
-    let mut seed =
-        number("CHAOS_SEED")?.or(suite.chaos_seed).map_or(random * 2, |seed| seed % (1 << 62));
+    let mut seed = match number("CHAOS_SEED")?.or(suite.chaos_seed) {
+        // Leaves room for the following seeds.
+        Some(seed) => seed % (1 << 62),
+        // Even seeds include the disruption.
+        None => u64::try_from(OwnerId::random().bits() >> 100).unwrap() * 2,
+    };
     outrun_system_clock().await;
-    let (started, mut total) = (Instant::now(), Summary::default());
+
+    let started = Instant::now();
+    let mut total = Summary::default();
     let mut repeats = 0;
     loop {
         let (history, faults) = Schedule::new(suite, seed).run().await;
         let findings = chaos::check(&history);
         let mut failures = violations(&history, &findings);
         failures.extend(save(&history).err());
+
         if failures.is_empty() && chaos::is_starved(&history) {
             repeats += 1;
             if repeats < MAX_STARVED {
@@ -94,17 +100,22 @@ async fn outrun_system_clock() {
 
 /// Returns the first violation of each rule.
 fn violations(history: &History, findings: &[Finding]) -> Vec<Failure> {
-    let (seed, mut rules) = (history.plan.seed, BTreeSet::new());
-    let describe = |finding: &Finding| {
+    let seed = history.plan.seed;
+    let mut reported_rules = BTreeSet::new();
+    let mut failures = Vec::new();
+
+    for finding in findings.iter().filter(|finding| finding.excuse.is_none()) {
+        if !reported_rules.insert(finding.rule) {
+            continue;
+        }
         let message = format!(
             "seed {seed} violates {finding}\n{}To repeat the schedule, run this test with \
              CHAOS_SEED={seed}. Add CHAOS_OUT=<directory> to save its whole history.",
             finding.excerpt(history)
         );
-        Failure { case: "chaos", message }
-    };
-    let unexcused = findings.iter().filter(|finding| finding.excuse.is_none());
-    unexcused.filter(|finding| rules.insert(finding.rule)).map(describe).collect()
+        failures.push(Failure { case: "chaos", message });
+    }
+    failures
 }
 
 fn save(history: &History) -> Result<(), Failure> {
@@ -133,7 +144,8 @@ struct Schedule<'a, S> {
 
 impl<'a, S: Store> Schedule<'a, S> {
     fn new(suite: &'a Suite<S>, seed: u64) -> Self {
-        let (ttl, prefix) = (suite.chaos_ttl, random_prefix());
+        let ttl = suite.chaos_ttl;
+        let prefix = random_prefix();
         let drawn = Plan::draw(seed, &[Setting::Default, Setting::WithoutRenewal]);
         let mut plan = Plan { ttl, length: ttl * 4, pause: ttl / 10, prefix, ..drawn };
         // The disruption tests the store most, so every other schedule has it, starting with the first.
@@ -150,7 +162,8 @@ impl<'a, S: Store> Schedule<'a, S> {
         let client = Cell::new(0);
         let launcher = InProcess::new(|| {
             client.set(client.get() + 1);
-            let (store, network) = ((self.suite.connect)(), Arc::clone(&self.network));
+            let store = (self.suite.connect)();
+            let network = Arc::clone(&self.network);
             Locker::builder().store(Connection::new(store, network, client.get()))
         });
         let (mut history, faults) = chaos::run(&self, &launcher, &self.plan).await;
@@ -182,12 +195,14 @@ impl<'a, S: Store> Schedule<'a, S> {
     /// Waits until the store accepts a write, and returns its generation.
     async fn generation(&self) -> Option<u64> {
         let read = async || {
-            let (key, entry) = (random_prefix(), Entry::new(None, Duration::from_secs(60), ""));
+            let key = random_prefix();
+            let entry = Entry::new(None, Duration::from_secs(60), "");
             self.observer.put(&key, None, &entry).await.ok()?;
             let stored = self.observer.get(&key).await.ok()??;
             self.observer.delete(&key, stored.version).await.ok();
             Some(stored.epoch)
         };
+
         let deadline = Instant::now() + Duration::from_secs(30);
         while Instant::now() < deadline {
             if let Ok(Some(generation)) = timeout(Duration::from_secs(3), read()).await {
@@ -200,7 +215,8 @@ impl<'a, S: Store> Schedule<'a, S> {
 
     async fn disturb_network(&self, name: &str, stage: &Stage<'_>) {
         use Effect::{Latency, Reordering, Stall};
-        let (dice, ttl) = (stage.dice, self.plan.ttl);
+        let dice = stage.dice;
+        let ttl = self.plan.ttl;
         let delay = ttl * dice.pick(&[3, 12, 35, 120]) / 100;
         let (fault, effects) = match name {
             "partition" => (dice.pick(&[Fault::Partition, Fault::Refusal]), &[Stall][..]),
@@ -215,12 +231,15 @@ impl<'a, S: Store> Schedule<'a, S> {
             _ if delay < ttl / 5 => (Fault::SlowReply(delay), &[Latency][..]),
             _ => (Fault::SlowReply(delay), &[Stall][..]),
         };
+
         let victim = dice.chance(60).then_some(stage.victim);
         let begin = if victim.is_some() { Stage::begin_for_victim } else { Stage::begin };
         let injected = begin(stage, &[0], effects);
         self.network.fault.send_replace(Some((fault, victim)));
         stage.wait().await;
         self.network.fault.send_replace(None);
+
+        // Delayed replies and writes are still under way, so the recorded fault must outlast them.
         if let Fault::SlowReply(_) = fault {
             sleep(delay).await;
         } else if let Fault::LateWrite(_) | Fault::DuplicatedWrite(_) = fault {

@@ -31,17 +31,26 @@ where
     S: Send + Sync + 'static,
     T: Send + Sync + 'static,
 {
-    let (writes, stop) = (Arc::new(AtomicU32::new(0)), CancellationToken::new());
+    let writes = Arc::new(AtomicU32::new(0));
+    let stop = CancellationToken::new();
     let _stop_on_drop = stop.clone().drop_guard();
-    let (started, really_started) = (Instant::now(), time::Instant::now());
+
+    // Paused time does not advance during a blocking task.
+    let started = Instant::now();
+    let really_started = time::Instant::now();
     spawn_blocking(|| ()).await.unwrap();
     let is_paused = started.elapsed().is_zero();
+
     // A store that advances paused time is simulated, and its timers already interleave the calls.
     let is_due = move || {
-        really_started.elapsed() >= MIN_DURATION || is_paused && !started.elapsed().is_zero()
+        let is_simulated = is_paused && !started.elapsed().is_zero();
+        is_simulated || really_started.elapsed() >= MIN_DURATION
     };
+
     let threads = steps.into_iter().map(|(store, step)| {
-        let (state, writes, stop) = (Arc::clone(state), Arc::clone(&writes), stop.clone());
+        let state = Arc::clone(state);
+        let writes = Arc::clone(&writes);
+        let stop = stop.clone();
         poll_on_threads(Box::pin(async move {
             while !stop.is_cancelled() && (writes.load(SeqCst) < MIN_WRITES || !is_due()) {
                 let has_written = step(&store, &state).await;

@@ -132,6 +132,7 @@ async fn shutdown_releases_acquisitions_that_are_no_longer_polled(cx: &Context) 
         b.read("write").await.unwrap(),
     );
     let _held = b.acquire("queued").await.unwrap();
+
     let mut calls = pin!(join_all([
         a.acquire("lock").map(drop).boxed_local(),
         a.acquire("queued").map(drop).boxed_local(),
@@ -145,6 +146,7 @@ async fn shutdown_releases_acquisitions_that_are_no_longer_polled(cx: &Context) 
     let mut free = pin!(a.try_acquire("free"));
     // If this thread is preempted, one poll can complete the call.
     let is_pending = (&mut free).now_or_never().is_none();
+
     drop(blockers);
     // Lets the servers hand the locks off.
     sleep(SECOND).await;
@@ -162,7 +164,8 @@ async fn shutdown_releases_acquisitions_that_are_no_longer_polled(cx: &Context) 
 }
 
 async fn inspector_counts_waiters_but_cannot_acquire(cx: &Context) {
-    let (locker, other) = (connect(cx.builder()).await, connect(cx.builder()).await);
+    let locker = connect(cx.builder()).await;
+    let other = connect(cx.builder()).await;
     let _guard = locker.acquire("a").await.unwrap();
     let inspector = connect(cx.builder().inspect_only()).await;
     assert!(inspector.acquire("b").await.unwrap_err().to_string().contains("inspect_only"));

@@ -51,9 +51,11 @@ async fn status(locker: &Locker, is_expected: impl Fn(&JobStatus) -> bool) -> Jo
 }
 
 async fn trigger_starts_only_its_own_job(cx: &Context) {
-    let (locker, (sender, mut runs)) = (cx.client().await, mpsc::unbounded_channel());
+    let locker = cx.client().await;
+    let (sender, mut runs) = mpsc::unbounded_channel();
     let _replicas = ["idle", "job", "other"].map(|name| {
-        let (locker, sender) = (locker.clone(), sender.clone());
+        let locker = locker.clone();
+        let sender = sender.clone();
         AbortOnDropHandle::new(tokio::spawn(async move {
             let job = async |_: &_, _| sender.send(name);
             locker.schedule(name, Schedule::every(1_000_000 * HOUR), job).await.ok();
@@ -88,8 +90,10 @@ async fn paused_job_resumes_without_catching_up(cx: &Context) {
     let operator = cx.client().await;
     let (_replica, mut runs) = deploy(cx, Schedule::every(SECOND).total_attempts(1)).await;
     timeout(LIMIT, runs.recv()).await.unwrap();
+
     assert_eq!(operator.pause_job("job").await, Ok(true));
     assert_eq!(operator.pause_job("job").await, Ok(false));
+
     // A replica that has read the records earlier starts its run before it releases the lock.
     operator.acquire("job").await.unwrap().release().await.unwrap();
     let mut last = SystemTime::UNIX_EPOCH;
@@ -98,21 +102,25 @@ async fn paused_job_resumes_without_catching_up(cx: &Context) {
     }
     assert!(timeout(3 * SECOND, runs.recv()).await.is_err(), "a paused job ran");
     assert_eq!(status(&operator, |job| job.is_paused).await.next_run, None);
+
     assert_eq!(operator.resume_job("job").await, Ok(true));
     assert_eq!(operator.resume_job("job").await, Ok(false));
     assert!(timeout(LIMIT, runs.recv()).await.unwrap().unwrap() >= last + 3 * SECOND);
 }
 
 async fn retired_job_is_removed_with_its_request(cx: &Context) {
-    let (operator, schedule) = (cx.client().await, Schedule::every(1_000_000 * HOUR));
+    let operator = cx.client().await;
+    let schedule = Schedule::every(1_000_000 * HOUR);
     let (mut replica, _) = deploy(cx, schedule.clone()).await;
     status(&operator, |_| true).await;
     replica.abort();
     (&mut replica).await.ok();
+
     assert_eq!(operator.trigger_job("job").await, Ok(true));
     assert_eq!(operator.cancel_job_trigger("job").await, Ok(true));
     assert_eq!(operator.cancel_job_trigger("job").await, Ok(false));
     assert_eq!(operator.trigger_job("job").await, Ok(true));
+
     eventually("the removal", async || operator.remove_job("job").await.is_ok()).await;
     assert_eq!(operator.jobs().await, Ok(Vec::new()));
     let _replica = deploy(cx, schedule).await;
@@ -122,7 +130,8 @@ async fn retired_job_is_removed_with_its_request(cx: &Context) {
 
 async fn caller_that_waited_for_a_success_skips(cx: &Context) {
     let (a, b) = cx.long_ttl_pair().await;
-    let (period, called) = (5 * SECOND, Instant::now());
+    let period = 5 * SECOND;
+    let called = Instant::now();
     let slow = async |_: &mut _| {
         sleep(period).await;
         Ok::<(), ()>(())

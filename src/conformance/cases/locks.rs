@@ -120,19 +120,22 @@ async fn renewal_keeps_a_lock_beyond_its_ttl(cx: &Context) {
 }
 
 async fn waiters_acquire_in_arrival_order(cx: &Context) {
-    let ((a, b), (c, d)) = (cx.long_ttl_pair().await, cx.long_ttl_pair().await);
+    let (a, b) = cx.long_ttl_pair().await;
+    let (c, d) = cx.long_ttl_pair().await;
     let guard = a.acquire("lock").await.unwrap();
     let order: RefCell<Vec<u32>> = RefCell::default();
     let enter = async |locker: &Locker, position: u32| {
         let _guard = locker.acquire("lock").await.unwrap();
         order.borrow_mut().push(position);
     };
+
     let mut one = pin!(enter(&d, 1));
     until_queued(&a, 1, &mut one).await;
     let mut two = pin!(join(enter(&b, 2), one));
     until_queued(&a, 2, &mut two).await;
     let mut three = pin!(join(enter(&c, 3), two));
     until_queued(&a, 3, &mut three).await;
+
     join(guard.release(), three).await.0.unwrap();
     assert_eq!(order.take(), [1, 2, 3]);
 }
@@ -156,6 +159,7 @@ async fn extend_outlasts_the_original_expiry(cx: &Context) {
         guard.extend(TTL).await.unwrap();
     }
     assert_contended(&b, "lock").await;
+
     let longer = guard.extend(3 * TTL).await;
     assert_eq!(guard.remaining() > TTL, longer.is_ok());
     if cx.can_extend_beyond_ttl {
@@ -193,12 +197,14 @@ async fn odd_names_are_distinct_locks(cx: &Context) {
         &longest, " ", "a/b", "a/", "a", "A", "a%2Fb", "a:b", "a b", "a\r\nb", "\0", "{a}", "é",
         "*",
     ];
+
     let mut guards = Vec::new();
     for name in &names {
         guards.push(a.try_acquire(name).await.unwrap());
         assert_contended(&b, name).await;
     }
     assert_eq!(guards.iter().map(LockGuard::resource).collect::<Vec<_>>(), names);
+
     names.sort_unstable();
     let listed: Vec<String> =
         b.holders().await.unwrap().into_iter().map(|(name, _)| name).collect();

@@ -32,9 +32,11 @@ async fn frozen_waiter_blocks_no_permit_for_its_ttl(cx: &Context) {
     }
     let (a, b) = cx.long_ttl_pair().await;
     let held = a.permit("pool", 1).await.unwrap();
+
+    // The waiter has its own runtime, which `freeze` blocks until the end of the case.
     let builder = cx.builder().ttl(LONG_TTL);
-    let ((freeze, frozen), (_thaw, thawed)) =
-        (tokio::sync::oneshot::channel::<()>(), mpsc::channel::<()>());
+    let (freeze, frozen) = tokio::sync::oneshot::channel::<()>();
+    let (_thaw, thawed) = mpsc::channel::<()>();
     thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
@@ -45,13 +47,16 @@ async fn frozen_waiter_blocks_no_permit_for_its_ttl(cx: &Context) {
             }
         });
     });
+
     let waiters = async || a.holders_of(["pool#1"]).await.ok()?.pop()?.1.waiters();
     eventually("the waiter", async || waiters().await.is_some_and(|count| count > 0)).await;
     freeze.send(()).unwrap();
     tokio::time::sleep(SECOND / 10).await;
+
     held.release().await.unwrap();
     let permit = timeout(LIMIT, b.permit("pool", 1)).await.unwrap().unwrap();
     assert!(permit.remaining() > LONG_TTL / 2, "{permit:?}");
+
     // Outlasts the brief TTL with which it waited.
     tokio::time::sleep(4 * SECOND).await;
     permit.release().await.unwrap();
@@ -80,7 +85,8 @@ async fn workers_find_the_permits_that_are_not_held_for_long(cx: &Context) {
 
 async fn readers_and_writers_need_no_timeout(cx: &Context) {
     let (a, b) = cx.long_ttl_pair().await;
-    let (a, b) = (without_waiting(&a), without_waiting(&b));
+    let a = without_waiting(&a);
+    let b = without_waiting(&b);
     let _readers = try_join_all([&a, &b].repeat(4).into_iter().map(|locker| locker.read("read")))
         .await
         .unwrap();
@@ -93,7 +99,8 @@ async fn readers_and_writers_need_no_timeout(cx: &Context) {
 async fn errors_name_the_cause(cx: &Context) {
     let (a, b) = cx.long_ttl_pair().await;
     let _readers = try_join_all((0..64).map(|_| a.read("lock"))).await.unwrap();
-    let (a, b) = (without_waiting(&a), without_waiting(&b));
+    let a = without_waiting(&a);
+    let b = without_waiting(&b);
     // The previous call releases the gate in the background.
     for (locker, is_write, cause) in
         [(&b, false, "64 readers"), (&a, true, "cannot be upgraded"), (&b, true, "held by readers")]

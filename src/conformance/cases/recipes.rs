@@ -158,15 +158,18 @@ async fn readers_share_and_writers_exclude(cx: &Context) {
     let (a, b) = cx.long_ttl_pair().await;
     let readers = [a.read("rw").await.unwrap(), b.read("rw").await.unwrap()];
     eventually("a free gate", async || b.holder("rw#write").await == Ok(None)).await;
+
     let mut writer = pin!(a.write("rw"));
     while b.holder("rw#write").await.ok().flatten().is_none() {
         assert_waits(&mut writer).await;
     }
     let mut late_reader = pin!(b.read("rw"));
     assert_waits(&mut late_reader).await;
+
     drop(readers);
     let writer = writer.await.unwrap();
     assert_waits(&mut late_reader).await;
+
     let token = writer.token();
     drop(writer);
     drop(late_reader.await.unwrap());
@@ -225,6 +228,7 @@ async fn scheduled_occurrences_run_once_despite_a_failure(cx: &Context) {
         starts.borrow_mut().push(at);
         if is_retry { Ok(()) } else { Err("first attempt") }
     };
+
     // On a slow store, the next occurrence can come before the retry.
     let has_moved_on = async || starts.borrow().windows(3).any(|three| three[0] == three[1]);
     tokio::select! {
@@ -232,6 +236,7 @@ async fn scheduled_occurrences_run_once_despite_a_failure(cx: &Context) {
         result = b.schedule("job", Schedule::every(2 * TTL), job) => panic!("{result:?}"),
         () = eventually("a retry and another start", has_moved_on) => {}
     }
+
     let starts = starts.take();
     assert!(starts.is_sorted() && starts.windows(3).all(|three| three[0] < three[2]), "{starts:?}");
 }

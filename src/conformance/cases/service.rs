@@ -88,7 +88,9 @@ async fn lazy_client_waits_for_its_first_connections(cx: &Context) {
 
 async fn calls_outside_a_runtime_do_not_panic(cx: &Context) {
     let (a, b) = cx.long_ttl_pair().await;
-    let (mut guard, other) = (a.acquire("x").await.unwrap(), a.acquire("y").await.unwrap());
+    let mut guard = a.acquire("x").await.unwrap();
+    let other = a.acquire("y").await.unwrap();
+
     let calls = async move {
         let errors = [
             a.acquire("z").await.err(),
@@ -101,6 +103,7 @@ async fn calls_outside_a_runtime_do_not_panic(cx: &Context) {
             a.schedule("z", Schedule::every(HOUR), async |_, _| Err("ran")).await.err(),
         ];
         assert!(errors.iter().all(|error| *error == Some(AcquireError::NoRuntime)), "{errors:?}");
+
         a.once("z", HOUR, async |_| Ok::<(), ()>(())).await.unwrap_err();
         assert_eq!(a.watch_holder("x").next().await, None);
         assert_eq!(a.diagnose().await.len(), a.nodes().len());
@@ -109,6 +112,7 @@ async fn calls_outside_a_runtime_do_not_panic(cx: &Context) {
         let (work, _) = futures::join!(other.run(std::future::pending::<()>()), a.shutdown());
         assert_eq!(work, Err(RunError::Lost));
     };
+
     let thread = thread::spawn(|| block_on(calls));
     eventually("the calls", async || {
         // Keeps virtual time from outrunning the thread.

@@ -27,7 +27,8 @@ async fn detach(locker: &Locker, keep_for: Duration) -> Ticket {
 }
 
 async fn detached_lock_outlives_its_client_and_precedes_waiters(cx: &Context) {
-    let (sender, (receiver, other)) = (cx.client().await, cx.long_ttl_pair().await);
+    let sender = cx.client().await;
+    let (receiver, other) = cx.long_ttl_pair().await;
     let guard = sender.acquire_fenced("lock").await.unwrap();
     let first = guard.token();
     let mut waiter = pin!(other.acquire_fenced("lock"));

@@ -18,7 +18,7 @@ use tokio::{
 
 use super::{
     check::Progress,
-    history::{Call, ClientId, Entry, Event, Id, Outcome},
+    history::{ClientId, Entry, Event, Id},
     launcher::{Launcher, Process},
     plan::{Plan, Recipe},
     workload::{Command, Dice, Role},
@@ -84,6 +84,7 @@ impl<'a> Clients<'a> {
             () = async { while let Some(entry) = receiver.recv().await { self.observe(entry) } } => {}
             () = steps => {}
         }
+
         let mut entries = self.entries.take();
         entries.extend(std::iter::from_fn(|| receiver.try_recv().ok()));
         entries.sort_by_key(|entry| entry.at);
@@ -103,6 +104,7 @@ impl<'a> Clients<'a> {
                 self.holder.set(entry.client);
             }
         }
+
         if let Some(progress) = &mut *self.progress.borrow_mut() {
             progress.observe(&entry);
         }
@@ -199,25 +201,22 @@ impl<'a> Clients<'a> {
         limit: Duration,
         matches: impl Fn(&Event) -> bool,
     ) -> bool {
-        let is_awaited = |entry: &Entry| {
-            entry.client == client
-                && (matches(&entry.event)
-                    || matches!(entry.event, Event::Exited { .. } | Event::Ceased))
-        };
         let mut seen = 0;
-        let is_recorded = || {
+        poll(limit, || {
             let entries = self.entries.borrow();
-            entries[std::mem::replace(&mut seen, entries.len())..].iter().any(is_awaited)
-        };
-        poll(limit, is_recorded).await
+            let new = &entries[seen..];
+            seen = entries.len();
+
+            new.iter().filter(|entry| entry.client == client).any(|entry| {
+                matches(&entry.event) || matches!(entry.event, Event::Exited { .. } | Event::Ceased)
+            })
+        })
+        .await
     }
 
     pub(super) async fn wait_for_first_locks(&self) {
-        let is_lock = |event: &Event| {
-            let probe = Call::Acquire(Recipe::Probe);
-            matches!(event, Event::Returned { call, outcome: Outcome::Ok, .. } if *call == probe)
-        };
-        join_all(self.ids().into_iter().map(|id| self.wait_for(id, START_TIMEOUT, is_lock))).await;
+        let ids = self.ids().into_iter();
+        join_all(ids.map(|id| self.wait_for(id, START_TIMEOUT, Event::is_granted_probe))).await;
     }
 
     /// Records the end of the faults, and waits until the clients have recovered.
@@ -225,8 +224,10 @@ impl<'a> Clients<'a> {
         let mut progress = Progress::new(self.plan, self.ids());
         self.entries.borrow().iter().for_each(|entry| progress.observe(entry));
         self.progress.replace(Some(progress));
+
         self.append(Event::Healed);
         self.ids().into_iter().for_each(|client| self.send(client, Command::Recover));
+
         // A loss can take a TTL to show, but leftovers expire in that time.
         if self.dice.chance(30) {
             sleep(self.plan.ttl).await;
@@ -234,21 +235,29 @@ impl<'a> Clients<'a> {
         poll(limit, || self.progress.borrow().as_ref().is_some_and(Progress::is_complete)).await;
     }
 
-    /// Stops all calls, optionally lists and removes what they have left, and shuts down the clients.
-    pub(super) async fn finish(&self, cleans_up: bool) {
-        let ids = self.ids();
-        let command = async |client, command, is_done: fn(&Event) -> bool| {
-            self.send(client, command);
-            self.wait_for(client, COMMAND_TIMEOUT, is_done).await;
-        };
-        let is_idle = |event: &Event| matches!(event, Event::Idle { .. });
-        join_all(ids.iter().map(|client| command(*client, Command::Stop, is_idle))).await;
-        let operator = ids.iter().find(|client| self.running.borrow()[client].slot == 0);
-        if let Some(operator) = operator.filter(|_| cleans_up) {
-            let is_listed = |event: &Event| matches!(event, Event::Leftovers { .. });
-            command(*operator, Command::CleanUp, is_listed).await;
-        }
-        join_all(ids.iter().map(|client| self.stop(*client))).await;
+    /// Ends all calls, and waits until the clients are idle.
+    pub(super) async fn stop_calls(&self) {
+        join_all(self.ids().into_iter().map(async |client| {
+            self.send(client, Command::Stop);
+            self.wait_for(client, COMMAND_TIMEOUT, |event| matches!(event, Event::Idle { .. }))
+                .await;
+        }))
+        .await;
+    }
+
+    /// Lets the operator list and remove what the calls have left.
+    pub(super) async fn clean_up(&self) {
+        let operator =
+            self.ids().into_iter().find(|client| self.running.borrow()[client].slot == 0);
+        let Some(operator) = operator else { return };
+
+        self.send(operator, Command::CleanUp);
+        self.wait_for(operator, COMMAND_TIMEOUT, |event| matches!(event, Event::Leftovers { .. }))
+            .await;
+    }
+
+    pub(super) async fn stop_all(&self) {
+        join_all(self.ids().into_iter().map(|client| self.stop(client))).await;
     }
 }
 

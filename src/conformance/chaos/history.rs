@@ -221,6 +221,14 @@ impl Event {
         Some(*hold)
     }
 
+    /// Whether the event is the end of a probe that acquired its lock.
+    pub fn is_granted_probe(&self) -> bool {
+        matches!(
+            self,
+            Self::Returned { call: Call::Acquire(Recipe::Probe), outcome: Outcome::Ok, .. }
+        )
+    }
+
     /// Whether the event is the start or the end of a job command.
     pub fn is_command(&self) -> bool {
         use Call::{CancelTrigger, PauseJob, ResumeJob, TriggerJob};

@@ -56,7 +56,8 @@ impl<F: Fn() -> LockerBuilder> Launcher for InProcess<F> {
     }
 
     fn launch(&self, role: Role, history: UnboundedSender<Entry>) -> Rc<dyn Process> {
-        let (origin, (sender, commands)) = (self.origin, unbounded_channel());
+        let origin = self.origin;
+        let (sender, commands) = unbounded_channel();
         let host = Host {
             now: Box::new(move || micros(origin.elapsed())),
             append: Box::new(move |entry| drop(history.send(entry))),

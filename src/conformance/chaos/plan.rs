@@ -109,7 +109,10 @@ impl Plan {
     pub fn draw(seed: u64, settings: &[Setting]) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
         let other = settings.get(rng.random_range(0..settings.len().max(1))).copied();
-        let setting = other.filter(|_| rng.random_ratio(2, 5)).unwrap_or(Setting::Default);
+        let setting = match other {
+            Some(other) if rng.random_ratio(2, 5) => other,
+            _ => Setting::Default,
+        };
         let ttl = Duration::from_secs(if setting == Setting::LongTtl {
             60
         } else if setting == Setting::ShortTtl {
@@ -117,12 +120,14 @@ impl Plan {
         } else {
             10
         });
+
         // A few recipes reach states that all of them together would crowd out.
         let percent = [15, 15, 30, 30, 50, 100][rng.random_range(0..6)];
         let certain = Recipe::ALL[rng.random_range(1..Recipe::ALL.len())];
         let recipes = Recipe::ALL.into_iter().filter(|recipe| {
             rng.random_ratio(percent, 100) || [Recipe::Probe, certain].contains(recipe)
         });
+
         Self {
             seed,
             setting,

@@ -74,6 +74,7 @@ pub async fn run(
     let mut faults = faults(deployment, launcher);
     let only = &plan.only_faults;
     faults.retain(|(name, _)| only.is_empty() || only.iter().any(|only| only == name));
+
     let profile = deployment.profile();
     let history = drive(launcher, plan, profile.clone(), async |clients| {
         let nemesis = Nemesis { deployment, clients, plan, nodes: profile.nodes };
@@ -83,7 +84,8 @@ pub async fn run(
             () = count_requests(deployment, clients) => {}
         }
         clients.heal(recovery_limit(&profile, plan)).await;
-        clients.finish(true).await;
+        clients.stop_calls().await;
+        clients.clean_up().await;
     });
     (history.await, faults.iter().map(|(name, _)| *name).collect())
 }
@@ -105,7 +107,8 @@ pub async fn run_script(
             .await;
 
         clients.heal(limit).await;
-        clients.finish(true).await;
+        clients.stop_calls().await;
+        clients.clean_up().await;
     })
     .await
 }
@@ -122,7 +125,7 @@ pub async fn run_until(
 ) -> History {
     drive(launcher, plan, profile, async |clients| {
         stop.await;
-        clients.finish(false).await;
+        clients.stop_calls().await;
     })
     .await
 }
@@ -137,6 +140,7 @@ async fn drive(
     let steps = async {
         clients.start_all();
         faults(&clients).await;
+        clients.stop_all().await;
     };
     let entries = LocalSet::new().run_until(clients.record_during(entries, steps)).await;
     History { plan: plan.clone(), profile, entries }
@@ -166,38 +170,38 @@ impl Nemesis<'_> {
         let dice = Dice::new(!self.plan.seed);
         let percent = dice.pick(&[5, 15, 40]);
         let turn = usize::try_from(self.plan.seed % (1 << 30)).unwrap() * 2;
-        let first: Vec<_> = faults
-            .iter()
-            .cycle()
-            .skip(turn % faults.len().max(1))
-            .take(2)
-            .map(|one| one.0)
-            .collect();
-        let enabled = faults.iter().filter(|one| dice.chance(percent) || first.contains(&one.0));
-        let enabled: Vec<_> = enabled.collect();
+        let rotated = faults.iter().cycle().skip(turn % faults.len().max(1));
+        let first: Vec<_> = rotated.take(2).map(|(name, _)| *name).collect();
+
+        let mut enabled = faults.to_vec();
+        enabled.retain(|(name, _)| dice.chance(percent) || first.contains(name));
         self.clients.wait_for_first_locks().await;
-        let of_layer = |layer: Option<Layer>| -> Vec<&str> {
-            let faults = enabled.iter().filter(|fault| layer.is_none_or(|layer| layer == fault.1));
-            faults.map(|fault| fault.0).collect()
-        };
-        if dice.chance(50) {
-            self.run_layer(of_layer(None), &first, dice.fork(), &[30, 120, 160]).await;
-        } else {
-            let layers = [Layer::Server, Layer::Network, Layer::Client].map(Some);
-            join_all(layers.map(|layer| {
-                self.run_layer(of_layer(layer), &first, dice.fork(), &[0, 10, 50, 120])
-            }))
-            .await;
+
+        let is_one_at_a_time = dice.chance(50);
+        if is_one_at_a_time {
+            let names = enabled.iter().map(|(name, _)| *name).collect();
+            self.run_layer(names, &first, dice.fork(), &[30, 120, 160]).await;
+            return;
         }
+
+        let runs = [Layer::Server, Layer::Network, Layer::Client].map(|layer| {
+            let of_layer = enabled.iter().filter(|(_, other)| *other == layer);
+            let names = of_layer.map(|(name, _)| *name).collect();
+            self.run_layer(names, &first, dice.fork(), &[0, 10, 50, 120])
+        });
+        join_all(runs).await;
     }
 
     /// `rests` are the possible pauses after a fault, in percent of the TTL.
     async fn run_layer(&self, names: Vec<&str>, first: &[&str], dice: Dice, rests: &[u32]) {
-        let (ttl, end) = (self.plan.ttl, Instant::now() + self.plan.length);
+        let ttl = self.plan.ttl;
+        let end = Instant::now() + self.plan.length;
         let mut first = first.iter().copied().filter(|name| names.contains(name));
         let mut rest = ttl / 10 + dice.up_to(ttl / 2);
+
         while !names.is_empty() && Instant::now() + rest < end {
             sleep(rest).await;
+
             let percent = dice.pick(&[1, 5, 10, 20, 30, 35, 40, 80, 120, 160, 220, 500]);
             let stage = Stage {
                 name: first.next().unwrap_or_else(|| dice.pick(&names)),
@@ -208,17 +212,21 @@ impl Nemesis<'_> {
                 victim: self.clients.victim(&dice),
             };
             self.inject(&stage).await;
+
             rest = ttl * dice.pick(rests) / 100 + dice.up_to(ttl / 10);
         }
     }
 
     async fn inject(&self, stage: &Stage<'_>) {
-        let (clients, victim) = (self.clients, stage.victim);
+        let clients = self.clients;
+        let victim = stage.victim;
+
         match stage.name {
             PAUSE => {
                 let Some(process) = clients.process(victim) else { return };
                 let _fault = stage.begin_for_victim(&stage.all_nodes(), &[Effect::Stall]);
                 process.set_paused(true);
+
                 let is_blocked = self.deployment.is_blocked().await;
                 let _all = is_blocked.then(|| stage.begin(&stage.all_nodes(), &[Effect::Stall]));
                 stage.wait().await;

@@ -70,7 +70,9 @@ impl<'a> Stage<'a> {
         nodes: &[usize],
         effects: &[Effect],
     ) -> Injected<'a> {
-        let (name, nodes, effects) = (self.name.to_owned(), nodes.into(), effects.into());
+        let name = self.name.to_owned();
+        let nodes = nodes.into();
+        let effects = effects.into();
         let id = self.clients.next_id();
         let fault = Fault { name, effects, nodes, client, lock: None };
         self.clients.append(Event::FaultBegan { id, fault });

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use super::{
     check::{Finding, failed_probes},
     exposure,
-    history::{Call, Event, History, Micros, Outcome, SECOND},
-    plan::{Recipe, Setting},
+    history::{Call, Event, History, Micros, SECOND},
+    plan::{Plan, Recipe, Setting},
 };
 
 /// The outcomes that a long search must reach, as named in [`Summary::outcomes`].
@@ -73,36 +73,19 @@ impl Summary {
     pub fn new(history: &History, faults: &[&str], findings: &[Finding]) -> Self {
         let faults = faults.iter().map(|name| ((*name).to_owned(), 0)).collect();
         let mut summary = Self { schedules: 1, time: history.end(), faults, ..Self::default() };
-        let jobs = [Recipe::Schedule, Recipe::Triggers].map(|job| (job, history.plan.lock(job)));
-        let mut first_lock = Micros::MAX;
+
         for entry in &history.entries {
-            let mut outcome = None;
-            if let Event::Granted { lock, .. } = &entry.event {
+            if matches!(entry.event, Event::Granted { .. }) || entry.event.is_granted_probe() {
                 summary.grants += 1;
-                outcome =
-                    jobs.iter().find(|job| job.1 == *lock).map(|job| format!("{:?} run", job.0));
-            } else if let Event::Renewed { .. } = entry.event {
-                outcome = Some("hold renewed".to_owned());
-            } else if let Event::Stalled { .. } = entry.event {
-                outcome = Some("client stalled".to_owned());
-            } else if let Event::Ended { is_lost, .. } = entry.event {
-                outcome = Some(if is_lost { "hold lost" } else { "hold ended" }.to_owned());
-            } else if let Event::Returned { call, outcome: result, .. } = &entry.event {
-                if *call == Call::Acquire(Recipe::Probe) && *result == Outcome::Ok {
-                    (summary.grants, first_lock) = (summary.grants + 1, first_lock.min(entry.at));
-                }
-                outcome = Some(if let Call::Acquire(recipe) = call {
-                    format!("{recipe:?} {}", result.name())
-                } else {
-                    format!("{call:?} {}", result.name())
-                });
-            } else if let Event::FaultBegan { fault, .. } = &entry.event {
+            }
+            if let Event::FaultBegan { fault, .. } = &entry.event {
                 *summary.faults.entry(fault.name.clone()).or_default() += 1;
             }
-            if let Some(key) = outcome {
-                *summary.outcomes.entry(key).or_default() += 1;
+            if let Some(name) = outcome_name(&history.plan, &entry.event) {
+                *summary.outcomes.entry(name).or_default() += 1;
             }
         }
+
         for Finding { rule, excuse, .. } in findings {
             match excuse {
                 Some(excuse) => {
@@ -111,11 +94,8 @@ impl Summary {
                 None => summary.violations += 1,
             }
         }
-        let outages = failed_probes(history).into_iter().filter_map(|(_, probes)| {
-            probes.last()?.1.checked_sub(probes.first()?.0.max(first_lock))
-        });
-        summary.longest_outage = outages.max().unwrap_or_default();
 
+        summary.longest_outage = longest_outage(history);
         summary.contended_grants = exposure::contended_grants(history);
         summary.kills = exposure::kills(history);
         if history.plan.setting == Setting::Default {
@@ -133,14 +113,10 @@ impl Summary {
         self.longest_recovery = self.longest_recovery.max(other.longest_recovery);
         self.violations += other.violations;
         self.longest_outage = self.longest_outage.max(other.longest_outage);
-        let tables = [&mut self.faults, &mut self.outcomes, &mut self.excuses];
-        for (sums, counts) in
-            tables.into_iter().zip([&other.faults, &other.outcomes, &other.excuses])
-        {
-            for (key, count) in counts {
-                *sums.entry(key.clone()).or_default() += count;
-            }
-        }
+
+        add_counts(&mut self.faults, &other.faults);
+        add_counts(&mut self.outcomes, &other.outcomes);
+        add_counts(&mut self.excuses, &other.excuses);
     }
 
     /// Returns the faults and outcomes that never occurred. A long search must have none.
@@ -150,15 +126,57 @@ impl Summary {
     }
 }
 
+/// Returns the key under which [`Summary::outcomes`] counts the event.
+fn outcome_name(plan: &Plan, event: &Event) -> Option<String> {
+    if let Event::Granted { lock, .. } = event {
+        let job = [Recipe::Schedule, Recipe::Triggers]
+            .into_iter()
+            .find(|job| plan.lock(*job) == *lock)?;
+        Some(format!("{job:?} run"))
+    } else if let Event::Renewed { .. } = event {
+        Some("hold renewed".to_owned())
+    } else if let Event::Stalled { .. } = event {
+        Some("client stalled".to_owned())
+    } else if let Event::Ended { is_lost, .. } = event {
+        Some(if *is_lost { "hold lost" } else { "hold ended" }.to_owned())
+    } else if let Event::Returned { call: Call::Acquire(recipe), outcome, .. } = event {
+        Some(format!("{recipe:?} {}", outcome.name()))
+    } else if let Event::Returned { call, outcome, .. } = event {
+        Some(format!("{call:?} {}", outcome.name()))
+    } else {
+        None
+    }
+}
+
+fn longest_outage(history: &History) -> Micros {
+    let first_lock = history.entries.iter().find(|entry| entry.event.is_granted_probe());
+    let Some(first_lock) = first_lock else { return 0 };
+
+    let outages = failed_probes(history).into_iter().filter_map(|(_, probes)| {
+        let (from, _) = *probes.first()?;
+        let (_, to) = *probes.last()?;
+        to.checked_sub(from.max(first_lock.at))
+    });
+    outages.max().unwrap_or_default()
+}
+
+fn add_counts(sums: &mut BTreeMap<String, u64>, counts: &BTreeMap<String, u64>) {
+    for (key, count) in counts {
+        *sums.entry(key.clone()).or_default() += count;
+    }
+}
+
 impl fmt::Display for Summary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { schedules, grants, violations, .. } = self;
-        let (seconds, outage) = (self.time / SECOND, self.longest_outage.div_ceil(SECOND));
+        let seconds = self.time / SECOND;
+        let outage = self.longest_outage.div_ceil(SECOND);
         write!(
             f,
             "{schedules} schedules, {seconds} s, {grants} grants, {violations} violations, \
              longest outage {outage} s"
         )?;
+
         let tables = [&self.faults, &self.outcomes, &self.excuses];
         for (title, counts) in ["faults", "outcomes", "excused"].into_iter().zip(tables) {
             let counts: Vec<_> =

@@ -14,6 +14,8 @@ use super::{
 
 pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
+
+    // Per lock, the holds that have not ended, and the latest one with a token.
     let mut open: BTreeMap<&str, Vec<&Hold<'_>>> = BTreeMap::new();
     let mut fenced: BTreeMap<&str, &Hold<'_>> = BTreeMap::new();
     for hold in &facts.holds {
@@ -21,15 +23,18 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
             findings.extend(expired_grant(facts, hold));
             continue;
         }
+
         let others = open.entry(hold.lock).or_default();
         others.retain(|other| other.to > hold.from);
         findings.extend(overlap(facts, others, hold));
         others.push(hold);
+
         if hold.token.is_some() {
             let previous = fenced.insert(hold.lock, hold);
             findings.extend(previous.and_then(|previous| stale_token(facts, previous, hold)));
         }
     }
+
     for entry in facts.entries() {
         if let Event::Outlived { hold } = entry.event {
             findings.extend(facts.hold(hold).map(|hold| stray_work(hold, entry.at)));
@@ -50,6 +55,7 @@ fn hidden_holder(facts: &Facts<'_>, hold: &Hold<'_>) -> Option<Finding> {
     let later = &facts.holds[facts.holds.partition_point(|other| other.from <= hold.from)..];
     let mut during = later.iter().take_while(|other| other.from < hold.ended);
     let other = during.find(|other| other.lock == hold.lock && other.until > other.from)?;
+
     let period = (hold.since.min(other.since), hold.ended);
     let excuse = taken_from(facts, hold, other.from).or(taken_from(facts, other, other.from));
     let text =
@@ -74,6 +80,7 @@ fn overlap(facts: &Facts<'_>, others: &[&Hold<'_>], hold: &Hold<'_>) -> Option<F
     if is_allowed {
         return None;
     }
+
     let period = (others.iter().map(|other| other.since).fold(hold.since, Ord::min), hold.from);
     let ids: Vec<_> = others.iter().map(|other| other.id).collect();
     let text = format!("{} was granted to {:?} while {ids:?} held it", hold.lock, hold.id);
@@ -89,9 +96,13 @@ fn overlap(facts: &Facts<'_>, others: &[&Hold<'_>], hold: &Hold<'_>) -> Option<F
 }
 
 fn stale_token(facts: &Facts<'_>, previous: &Hold<'_>, hold: &Hold<'_>) -> Option<Finding> {
-    let (earlier, later) =
-        previous.token.zip(hold.token).filter(|(earlier, later)| earlier >= later)?;
-    let (faults, period) = (&facts.faults, (previous.since.min(hold.since), hold.from));
+    let earlier = previous.token?;
+    let later = hold.token?;
+    if later > earlier {
+        return None;
+    }
+    let faults = &facts.faults;
+    let period = (previous.since.min(hold.since), hold.from);
 
     // The earlier token was stored, so only a loss of data since then can lead to a smaller one.
     let steps = [Effect::ClockSetBack, Effect::ClockJump];
@@ -105,6 +116,7 @@ fn stale_token(facts: &Facts<'_>, previous: &Hold<'_>, hold: &Hold<'_>) -> Optio
         let may_be_swapped = hold.since <= previous.from && earlier != later;
         if may_be_swapped { broken_during(facts, hold.lock, period) } else { None }
     };
+
     let text = format!("token {later} of {} followed token {earlier}", hold.lock);
     Some(Finding::new(Rule::IncreasingTokens, period, text).of_lock(hold.lock).unless(excuse))
 }

@@ -5,8 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{
     super::{
         fault::{Effect, Fault},
-        history::{Call, ClientId, Event, History, Micros, Outcome, SECOND, micros},
-        plan::Recipe,
+        history::{ClientId, Event, History, Micros, SECOND, micros},
     },
     Excuse,
 };
@@ -82,24 +81,35 @@ impl Faults {
         faults
     }
 
+    /// Extends a fault that prevents acquisitions by the time that its recovery may take.
     fn outage(&self, span: &Span) -> Option<Span> {
-        let mut to = span.to + self.reconnection;
-        if span.fault.has(Effect::Quarantine) {
-            to += self.quarantine;
-            // The quarantine needs a client to begin and end it, and a clock can prolong it.
-            for later in self.spans.iter().filter(|later| later.to > span.to) {
-                let shares_a_node =
-                    later.fault.nodes.iter().any(|node| span.fault.nodes.contains(node));
-                let resumes =
-                    if shares_a_node { Some(later.to) } else { self.next_start(later.from) };
-                if let Some(resumes) = resumes.filter(|_| later.from <= to) {
-                    to = to.max(resumes + self.reconnection + self.quarantine);
-                }
-            }
-        } else if !span.fault.has(Effect::Stall) && !span.fault.has(Effect::Latency) {
+        let to = if span.fault.has(Effect::Quarantine) {
+            self.end_of_quarantine(span)
+        } else if span.fault.has(Effect::Stall) || span.fault.has(Effect::Latency) {
+            span.to + self.reconnection
+        } else {
             return None;
-        }
+        };
         Some(Span { to, ..span.clone() })
+    }
+
+    /// The quarantine needs a client to begin and end it, and a later fault of its node can prolong it.
+    fn end_of_quarantine(&self, span: &Span) -> Micros {
+        let recovery = self.reconnection + self.quarantine;
+        let mut end = span.to + recovery;
+
+        for later in &self.spans {
+            if later.to <= span.to || later.from > end {
+                continue;
+            }
+            let shares_a_node =
+                later.fault.nodes.iter().any(|node| span.fault.nodes.contains(node));
+            let resumes = if shares_a_node { Some(later.to) } else { self.next_start(later.from) };
+            if let Some(resumes) = resumes {
+                end = end.max(resumes + recovery);
+            }
+        }
+        end
     }
 
     /// If no client is running at this time, returns when the next one starts.
@@ -218,17 +228,23 @@ impl Faults {
 }
 
 fn spans(history: &History) -> Vec<Span> {
-    let (mut spans, mut indices) = (Vec::new(), BTreeMap::new());
+    let mut spans = Vec::new();
+    let mut indices = BTreeMap::new();
     for entry in &history.entries {
         if let Event::FaultBegan { id, fault } = &entry.event {
             indices.insert(id, spans.len());
             spans.push(Span { fault: fault.clone(), from: entry.at, to: history.end() });
         } else if let Event::FaultEnded { id } = &entry.event {
-            indices.get(id).into_iter().for_each(|index| spans[*index].to = entry.at);
+            let Some(&index) = indices.get(id) else { continue };
+            spans[index].to = entry.at;
         } else if let Event::Stalled { since } = entry.event {
-            let (name, effects) = (String::new(), vec![Effect::Stall]);
-            let (nodes, client) = ((0..history.profile.nodes).collect(), Some(entry.client));
-            let fault = Fault { name, effects, nodes, client, lock: None };
+            let fault = Fault {
+                name: String::new(),
+                effects: vec![Effect::Stall],
+                nodes: (0..history.profile.nodes).collect(),
+                client: Some(entry.client),
+                lock: None,
+            };
             spans.push(Span { fault, from: since, to: entry.at });
         }
     }
@@ -237,27 +253,33 @@ fn spans(history: &History) -> Vec<Span> {
 }
 
 fn lives(history: &History) -> BTreeMap<ClientId, Life> {
-    let (mut lives, mut killed, end) = (BTreeMap::new(), BTreeSet::new(), history.end());
+    let end = history.end();
+    let mut lives = BTreeMap::new();
+    let mut killed = BTreeSet::new();
+
     for entry in &history.entries {
-        let mut client = entry.client;
         if let Event::Started { is_released } = entry.event {
             // A process can record its start just after the runner has recorded its kill.
-            let to = if killed.contains(&client) { entry.at } else { end };
-            lives.insert(client, Life { from: entry.at, ready: end, to, is_released });
+            let to = if killed.contains(&entry.client) { entry.at } else { end };
+            lives.insert(entry.client, Life { from: entry.at, ready: end, to, is_released });
         }
-        let mut has_ended = matches!(entry.event, Event::Stopping | Event::Exited { .. });
-        if let Event::FaultBegan { fault, .. } = &entry.event {
-            (client, has_ended) = (fault.client.unwrap_or_default(), fault.has(Effect::Killed));
-            killed.extend(has_ended.then_some(client));
+
+        if let Some(victim) = killed_client(&entry.event) {
+            killed.insert(victim);
+            lives.entry(victim).and_modify(|life| life.to = life.to.min(entry.at));
         }
-        let Some(life) = lives.get_mut(&client) else { continue };
-        if has_ended {
+
+        let Some(life) = lives.get_mut(&entry.client) else { continue };
+        if let Event::Stopping | Event::Exited { .. } = entry.event {
             life.to = life.to.min(entry.at);
-        } else if let Event::Returned { call: Call::Acquire(Recipe::Probe), outcome, .. } =
-            &entry.event
-        {
-            life.ready = life.ready.min(if *outcome == Outcome::Ok { entry.at } else { end });
+        } else if entry.event.is_granted_probe() {
+            life.ready = life.ready.min(entry.at);
         }
     }
     lives
+}
+
+fn killed_client(event: &Event) -> Option<ClientId> {
+    let Event::FaultBegan { fault, .. } = event else { return None };
+    if fault.has(Effect::Killed) { fault.client } else { None }
 }

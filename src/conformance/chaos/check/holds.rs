@@ -40,9 +40,12 @@ impl Hold<'_> {
 
 /// Returns the holds in the order of their start.
 pub(in super::super) fn holds(history: &History) -> Vec<Hold<'_>> {
-    let (mut holds, mut indices) = (Vec::<Hold<'_>>::new(), BTreeMap::new());
+    let mut holds = Vec::<Hold<'_>>::new();
+    let mut indices = BTreeMap::new();
     for entry in &history.entries {
-        let (at, Some(id)) = (entry.at, entry.event.hold()) else { continue };
+        let Some(id) = entry.event.hold() else { continue };
+        let at = entry.at;
+
         if let Event::Granted { ref lock, mode, token, since, until, .. } = entry.event {
             // A candidate can wait for minutes, but its grant depends only on recent votes.
             let since = since.max(at.saturating_sub(micros(history.plan.ttl * 2)));
@@ -61,12 +64,16 @@ pub(in super::super) fn holds(history: &History) -> Vec<Hold<'_>> {
                 lost: None,
             });
         }
+
         let Some(hold) = indices.get(&id).map(|index| &mut holds[*index]) else { continue };
         if let Event::Renewed { until, .. } = entry.event {
-            (hold.to, hold.until) = (until, until);
+            hold.to = until;
+            hold.until = until;
             hold.promises.push((at, until));
         } else if let Event::Ended { is_lost, .. } = entry.event {
-            (hold.to, hold.ended, hold.lost) = (hold.to.min(at), at, is_lost.then_some(at));
+            hold.to = hold.to.min(at);
+            hold.ended = at;
+            hold.lost = is_lost.then_some(at);
         } else if let Event::LostAtRelease { .. } = entry.event {
             hold.lost.get_or_insert(at);
         }

@@ -35,23 +35,27 @@ fn lost_records<'a>(
     for loss in faults.during(Effect::LostRecords, period) {
         // The clients copy the records to a node soon after its quarantine.
         let recent = (loss.from.saturating_sub(facts.ttl).max(period.0), loss.to.min(period.1));
-        let lost = || {
-            faults.outages(recent).filter(|span| span.fault.has(Effect::LostRecords)).chain([loss])
-        };
-        if faults.cover_all_nodes(lost()) {
+        let other_losses =
+            faults.outages(recent).filter(|span| span.fault.has(Effect::LostRecords));
+        let lost: Vec<_> = other_losses.chain([loss]).collect();
+
+        if faults.cover_all_nodes(lost.iter().copied()) {
             return Some(Excuse::LostRecords);
         }
-        if faults.cover_all_nodes(lost().chain(missed.iter().copied())) {
+        if faults.cover_all_nodes(lost.iter().chain(&missed).copied()) {
             return Some(Excuse::UnreadRecords);
         }
     }
     None
 }
 
+/// Finds the runs that started after a success of the same occurrence.
 fn repeats(facts: &Facts<'_>) -> Vec<Finding> {
-    let (mut findings, mut occurrences) = (Vec::new(), BTreeMap::new());
+    let mut findings = Vec::new();
+    let mut occurrences = BTreeMap::new();
     // The latest success of each occurrence.
     let mut successes: BTreeMap<(&str, u64), Success<'_>> = BTreeMap::new();
+
     for entry in facts.entries() {
         if let Event::JobStarted { hold, occurrence } = entry.event {
             let Some(hold) = facts.hold(hold) else { continue };
@@ -59,6 +63,7 @@ fn repeats(facts: &Facts<'_>) -> Vec<Finding> {
             let Some(success) = successes.remove(&(hold.lock, occurrence)) else {
                 continue;
             };
+
             let first = success.hold;
             let period = (first.since, entry.at);
             let excuse = excuse_repeat(facts, &success, hold);
@@ -90,7 +95,8 @@ fn excuse_repeat(facts: &Facts<'_>, first: &Success<'_>, second: &Hold<'_>) -> O
     let missed_write = faults.absences(first.hold.client(), recording);
     let missed_read = faults.delays(second.client(), (second.since, second.from));
     let lost = lost_records(facts, (recording.0, second.from), missed_write.chain(missed_read));
-    if lost.is_some() || first.is_recorded && first.at < second.since {
+    let was_recorded_in_time = first.is_recorded && first.at < second.since;
+    if lost.is_some() || was_recorded_in_time {
         return lost;
     }
 
@@ -101,11 +107,10 @@ fn excuse_repeat(facts: &Facts<'_>, first: &Success<'_>, second: &Hold<'_>) -> O
     if is_interrupted && !first.is_recorded {
         return Some(Excuse::NotRecorded);
     }
-    broken_during(
-        facts,
-        second.lock,
-        (first.hold.since.min(second.since), recording.1.min(second.from)),
-    )
+
+    let from = first.hold.since.min(second.since);
+    let to = recording.1.min(second.from);
+    broken_during(facts, second.lock, (from, to))
 }
 
 /// A command of the operator.
@@ -116,12 +121,29 @@ struct Command {
     result: Option<(Micros, bool)>,
 }
 
+impl Command {
+    fn may_have_applied(&self, facts: &Facts<'_>) -> bool {
+        let Some((to, has_changed)) = self.result else { return true };
+        // After a lost reply, the call's own retry finds the request and can report no change.
+        has_changed || facts.faults.outages((self.from, to)).next().is_some()
+    }
+
+    fn has_applied_before(&self, at: Micros) -> bool {
+        self.result.is_some_and(|(to, has_changed)| has_changed && to < at)
+    }
+
+    fn may_apply_after(&self, at: Micros) -> bool {
+        self.result.is_none_or(|(to, _)| to > at)
+    }
+}
+
 fn commands(facts: &Facts<'_>, calls: &[Call]) -> Vec<Command> {
     let mut commands: Vec<Command> = Vec::new();
     for entry in facts.entries() {
         if let Event::Commanding(call) = entry.event {
-            let command = Command { call, from: entry.at, result: None };
-            commands.extend(calls.contains(&call).then_some(command));
+            if calls.contains(&call) {
+                commands.push(Command { call, from: entry.at, result: None });
+            }
         } else if let Event::Returned { call, outcome, .. } = &entry.event {
             let Some(last) = commands.last_mut().filter(|last| last.call == *call) else {
                 continue;
@@ -140,55 +162,65 @@ fn runs<'a>(facts: &'a Facts<'a>, recipe: Recipe) -> impl Iterator<Item = &'a Ho
 
 /// Each run of the job without occurrences needs a trigger that no earlier run has used.
 fn extra_runs(facts: &Facts<'_>) -> Vec<Finding> {
-    let mut triggers = commands(facts, &[Call::TriggerJob]);
-    // After a lost reply, the call's own retry finds the request and can report no change.
-    triggers.retain(|trigger| {
-        let is_calm = |to| facts.faults.outages((trigger.from, to)).next().is_none();
-        trigger.result.is_none_or(|(to, has_changed)| has_changed || !is_calm(to))
-    });
+    let mut unused_triggers = commands(facts, &[Call::TriggerJob]);
+    unused_triggers.retain(|trigger| trigger.may_have_applied(facts));
     let withdrawals = commands(facts, &[Call::CancelTrigger]);
-    let (mut findings, mut previous) = (Vec::new(), 0);
+
+    let mut findings = Vec::new();
+    let mut previous_run = 0;
     for run in runs(facts, Recipe::Triggers) {
-        // A run that had already begun can be recorded up to a TTL after a withdrawal.
-        let is_settled = |command: &&Command| {
-            command.result.is_some_and(|(to, has_changed)| has_changed && to < run.since)
-        };
-        if let Some(withdrawal) = withdrawals.iter().rfind(is_settled) {
-            triggers.retain(|trigger| trigger.result.is_none_or(|(to, _)| to > withdrawal.from));
+        let period = (previous_run, run.from);
+        previous_run = run.since;
+
+        // A withdrawal cancels the earlier triggers, unless the run may already have begun.
+        let withdrawal = withdrawals.iter().rfind(|command| command.has_applied_before(run.since));
+        if let Some(withdrawal) = withdrawal {
+            unused_triggers.retain(|trigger| trigger.may_apply_after(withdrawal.from));
         }
-        let period = (std::mem::replace(&mut previous, run.since), run.from);
-        if triggers.first().is_some_and(|trigger| trigger.from <= run.from) {
-            triggers.remove(0);
+
+        if unused_triggers.first().is_some_and(|trigger| trigger.from <= run.from) {
+            unused_triggers.remove(0);
             continue;
         }
+
         let excuse = lost_records(facts, period, facts.faults.outages(period))
             .or(broken_during(facts, run.lock, period));
         let text = format!("{:?} ran {} without a new trigger", run.id, run.lock);
-        findings.push(
-            Finding::new(Rule::TriggerRunsOnce, period, text).of_lock(run.lock).unless(excuse),
-        );
+        let finding = Finding::new(Rule::TriggerRunsOnce, period, text);
+        findings.push(finding.of_lock(run.lock).unless(excuse));
     }
     findings
 }
 
 fn paused_runs(facts: &Facts<'_>) -> Vec<Finding> {
     let commands = commands(facts, &[Call::PauseJob, Call::ResumeJob]);
+    runs(facts, Recipe::Schedule).filter_map(|run| paused_run(facts, &commands, run)).collect()
+}
+
+/// Reports a run whose latest command was a successful pause.
+fn paused_run(facts: &Facts<'_>, commands: &[Command], run: &Hold<'_>) -> Option<Finding> {
     let faults = &facts.faults;
-    let check = |run: &Hold<'_>| {
-        let mut earlier = commands.iter().rev().skip_while(|command| command.from > run.from);
-        let pause = earlier.next().filter(|command| command.call == Call::PauseJob)?;
-        let (paused, _) = pause.result?;
-        let is_delayed = faults.is_disturbed(run.client(), (paused, paused + START_DELAY));
-        let delay = if is_delayed { facts.ttl } else { START_DELAY };
-        let period = (pause.from, run.from);
-        // A replica restores a lost pause if it had time to read it first.
-        let has_read = faults.is_calm(run.client(), (pause.from, paused + START_DELAY))
-            && !faults.any(Effect::LostRecords, (pause.from, paused + START_DELAY));
-        let is_lost = lost_records(facts, period, faults.outages(period)).is_some();
-        let excuse = (is_lost && !has_read).then_some(Excuse::PauseNotRead);
-        let text = format!("{:?} ran {} although it was paused", run.id, run.lock);
-        let finding = Finding::new(Rule::PausedJobDoesNotRun, period, text);
-        (run.from > paused + delay).then(|| finding.of_lock(run.lock).unless(excuse))
-    };
-    runs(facts, Recipe::Schedule).filter_map(check).collect()
+    let latest = commands.iter().rfind(|command| command.from <= run.from)?;
+    if latest.call != Call::PauseJob {
+        return None;
+    }
+    let (paused_at, _) = latest.result?;
+
+    // The replica may have read the job's records just before the pause.
+    let is_delayed = faults.is_disturbed(run.client(), (paused_at, paused_at + START_DELAY));
+    let delay = if is_delayed { facts.ttl } else { START_DELAY };
+    if run.from <= paused_at + delay {
+        return None;
+    }
+
+    // A replica restores a lost pause if it had time to read it first.
+    let reading = (latest.from, paused_at + START_DELAY);
+    let has_read =
+        faults.is_calm(run.client(), reading) && !faults.any(Effect::LostRecords, reading);
+    let period = (latest.from, run.from);
+    let is_lost = lost_records(facts, period, faults.outages(period)).is_some();
+    let excuse = (is_lost && !has_read).then_some(Excuse::PauseNotRead);
+
+    let text = format!("{:?} ran {} although it was paused", run.id, run.lock);
+    Some(Finding::new(Rule::PausedJobDoesNotRun, period, text).of_lock(run.lock).unless(excuse))
 }

@@ -12,6 +12,8 @@ mod tickets;
 mod jobs;
 mod survival;
 mod progress;
+mod readiness;
+mod floods;
 mod conduct;
 
 use std::{
@@ -140,34 +142,40 @@ impl Finding {
     pub fn excerpt(&self, history: &History) -> String {
         const MAX_LINES: usize = 40;
         let holds = holds(history);
-        let is_of_lock = |id: &Id| {
-            holds.iter().any(|hold| hold.id == *id && Some(hold.lock) == self.lock.as_deref())
-        };
-        let is_subject = |entry: &Entry| match (entry.event.hold(), &self.lock) {
-            (Some(hold), _) => is_of_lock(&hold),
-            (None, _) if matches!(entry.event, Event::Stalled { .. }) => true,
-            (None, Some(_)) => entry.event.is_command(),
-            (None, None) => self.client.is_none_or(|client| client == entry.client),
-        };
-        let is_fault = |entry: &Entry| {
-            entry.client == 0 && !matches!(entry.event, Event::Requests(_))
-                || matches!(
-                    entry.event,
-                    Event::FaultBegan { .. }
-                        | Event::FaultEnded { .. }
-                        | Event::Started { .. }
-                        | Event::Stopping
-                )
-        };
-        let entries = history.entries.iter().take_while(|entry| entry.at <= self.to).enumerate();
-        let (mut lines, others): (Vec<_>, Vec<_>) = entries.partition(|(_, entry)| is_fault(entry));
-        let others = others.into_iter().rev().take_while(|(_, entry)| entry.at >= self.from);
-        lines.extend(others.filter(|(_, entry)| is_subject(entry)).take(MAX_LINES));
-        lines.sort_by_key(|(index, _)| *index);
-        lines.iter().fold(String::new(), |mut text, (_, Entry { at, client, event })| {
+
+        // Goes backwards, so that the limit drops the oldest entries.
+        let mut shown = Vec::new();
+        let mut subject_lines = 0;
+        for entry in history.entries.iter().rev().filter(|entry| entry.at <= self.to) {
+            if is_background(entry) {
+                shown.push(entry);
+            } else if subject_lines < MAX_LINES
+                && entry.at >= self.from
+                && self.concerns(entry, &holds)
+            {
+                shown.push(entry);
+                subject_lines += 1;
+            }
+        }
+
+        let mut text = String::new();
+        for Entry { at, client, event } in shown.into_iter().rev() {
             writeln!(text, "{:>9} client {client}: {event:?}", seconds(*at)).ok();
-            text
-        })
+        }
+        text
+    }
+
+    /// Whether the entry is about this finding's lock or, if it has none, about its client.
+    fn concerns(&self, entry: &Entry, holds: &[Hold<'_>]) -> bool {
+        if let Some(id) = entry.event.hold() {
+            holds.iter().any(|hold| hold.id == id && Some(hold.lock) == self.lock.as_deref())
+        } else if matches!(entry.event, Event::Stalled { .. }) {
+            true
+        } else if self.lock.is_some() {
+            entry.event.is_command()
+        } else {
+            self.client.is_none_or(|client| client == entry.client)
+        }
     }
 }
 
@@ -175,6 +183,19 @@ impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:?} at {}: {}", self.rule, seconds(self.to), self.text)
     }
+}
+
+/// Whether every excerpt shows the entry: a step of the runner, a fault, or a client's start or stop.
+fn is_background(entry: &Entry) -> bool {
+    let is_runner_step = entry.client == 0 && !matches!(entry.event, Event::Requests(_));
+    is_runner_step
+        || matches!(
+            entry.event,
+            Event::FaultBegan { .. }
+                | Event::FaultEnded { .. }
+                | Event::Started { .. }
+                | Event::Stopping
+        )
 }
 
 fn seconds(time: Micros) -> String {

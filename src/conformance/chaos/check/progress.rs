@@ -13,7 +13,9 @@ use super::{
         },
         plan::{Plan, Recipe},
     },
-    Excuse, Facts, Finding, Rule, seconds,
+    Excuse, Facts, Finding, Rule,
+    faults::Period,
+    seconds,
 };
 
 /// How long probes must keep failing. An overloaded machine can make single calls miss their timeout.
@@ -54,16 +56,21 @@ impl Progress {
     /// Takes every entry of the history.
     pub(in super::super) fn observe(&mut self, entry: &Entry) {
         if let Event::Granted { hold, lock, .. } = &entry.event {
-            self.holds.extend(self.locks.contains(lock).then(|| (*hold, lock.clone())));
+            if self.locks.contains(lock) {
+                self.holds.insert(*hold, lock.clone());
+            }
         } else if entry.event == Event::Healed {
             self.since = entry.at;
         }
         if entry.at <= self.since {
             return;
         }
+
         if let Event::Granted { hold, .. } | Event::Renewed { hold, .. } = &entry.event {
-            self.holds.get(hold).map(|lock| self.locks.remove(lock));
-        } else if probe(entry).is_some_and(|(_, outcome)| *outcome == Outcome::Ok) {
+            if let Some(lock) = self.holds.get(hold) {
+                self.locks.remove(lock);
+            }
+        } else if entry.event.is_granted_probe() {
             self.clients.remove(&entry.client);
         }
     }
@@ -80,7 +87,8 @@ pub(super) fn probe(entry: &Entry) -> Option<(Micros, &Outcome)> {
 
 /// Returns each client's series of consecutive failed probes, with the start and end of each probe.
 pub(in super::super) fn failed_probes(history: &History) -> Vec<(ClientId, Vec<(Micros, Micros)>)> {
-    let (mut series, mut open) = (Vec::new(), BTreeMap::<ClientId, Vec<_>>::new());
+    let mut series = Vec::new();
+    let mut open = BTreeMap::<ClientId, Vec<_>>::new();
     for entry in &history.entries {
         match probe(entry) {
             Some((_, Outcome::Ok)) => series.extend(open.remove_entry(&entry.client)),
@@ -93,29 +101,42 @@ pub(in super::super) fn failed_probes(history: &History) -> Vec<(ClientId, Vec<(
 }
 
 fn refusals(facts: &Facts<'_>) -> Vec<Finding> {
-    let check = |(client, probes): (ClientId, Vec<(Micros, Micros)>)| {
-        let windows = probes.iter().filter_map(|first| {
-            let last = probes.iter().find(|last| last.0 >= first.0 + MIN_FAILURE)?;
-            Some((first.0, last.1))
-        });
-        let windows: Vec<_> = windows.collect();
-        let calm = windows.iter().filter(|window| facts.faults.is_calm(client, **window));
-        let calm = calm.min_by_key(|window| set_back(facts, window.1).is_some());
-        let period = *calm.or(windows.first())?;
-        let text =
-            format!("client {client} could not acquire a new name since {}", seconds(period.0));
-        // A new name has no lock to expire, so a clock can only prolong a quarantine.
-        let quarantines = facts.faults.during(Effect::Quarantine, (0, period.1));
-        let excuse = if calm.is_none() {
-            Some(Excuse::Outage)
-        } else if facts.faults.leave_no_quorum(quarantines) {
-            set_back(facts, period.1)
-        } else {
-            None
-        };
-        Some(Finding::new(Rule::FreeLockIsGranted, period, text).of_client(client).unless(excuse))
+    let series = failed_probes(facts.history);
+    series.iter().filter_map(|(client, probes)| refusal(facts, *client, probes)).collect()
+}
+
+/// Reports a series of failed probes that lasted for at least [`MIN_FAILURE`].
+fn refusal(facts: &Facts<'_>, client: ClientId, probes: &[Period]) -> Option<Finding> {
+    // Each probe starts a window of that length. One window without a fault is a violation.
+    let mut windows = Vec::new();
+    for &(from, _) in probes {
+        if let Some(&(_, to)) = probes.iter().find(|(sent, _)| *sent >= from + MIN_FAILURE) {
+            windows.push((from, to));
+        }
+    }
+    let first_window = *windows.first()?;
+    windows.retain(|window| facts.faults.is_calm(client, *window));
+    let calm_window = least_excused(facts, &windows);
+    let (from, to) = calm_window.unwrap_or(first_window);
+
+    // A new name has no lock to expire, so a clock can only prolong a quarantine.
+    let quarantines = facts.faults.during(Effect::Quarantine, (0, to));
+    let excuse = if calm_window.is_none() {
+        Some(Excuse::Outage)
+    } else if facts.faults.leave_no_quorum(quarantines) {
+        set_back(facts, to)
+    } else {
+        None
     };
-    failed_probes(facts.history).into_iter().filter_map(check).collect()
+
+    let text = format!("client {client} could not acquire a new name since {}", seconds(from));
+    Some(Finding::new(Rule::FreeLockIsGranted, (from, to), text).of_client(client).unless(excuse))
+}
+
+/// Returns the first window that no backward step of a clock excuses, or else the first one.
+fn least_excused(facts: &Facts<'_>, windows: &[Period]) -> Option<Period> {
+    let unexcused = windows.iter().find(|(_, to)| set_back(facts, *to).is_none());
+    unexcused.or(windows.first()).copied()
 }
 
 /// Each step delays an expiry or a scheduled time by its size, which is at most the schedule's length.
@@ -129,33 +150,41 @@ pub(super) fn set_back(facts: &Facts<'_>, until: Micros) -> Option<Excuse> {
 
 /// One candidate that reaches the servers must lead within four TTLs, whatever the others do.
 fn vacancies(facts: &Facts<'_>) -> Vec<Finding> {
-    let History { plan, profile, .. } = facts.history;
+    let plan = &facts.history.plan;
     if !plan.recipes.contains(&Recipe::Election) {
         return Vec::new();
     }
-    let (lock, limit) = (plan.lock(Recipe::Election), micros(profile.expiry) + facts.ttl * 3);
-    let terms =
-        facts.holds.iter().filter(|hold| hold.lock == lock).map(|hold| (hold.from, hold.to));
-    let end = facts.faults.lives.values().map(|life| life.to).max().unwrap_or_default();
-    let (mut findings, mut vacant_since) = (Vec::new(), 0);
-    for (from, to) in terms.chain([(end, 0)]) {
-        let starts = (vacant_since..from.saturating_sub(limit)).step_by(500_000);
-        let mut windows = starts.map(|start| (start, start + limit)).peekable();
-        if let Some(first) = windows.peek().copied() {
-            let is_calm =
-                |window: &_| facts.faults.lives.keys().any(|id| facts.faults.is_calm(*id, *window));
-            let calm =
-                windows.filter(is_calm).min_by_key(|window| set_back(facts, window.1).is_some());
-            let period = (vacant_since, calm.unwrap_or(first).1);
-            let text = format!("{lock} had no leader since {}", seconds(vacant_since));
-            let excuse = (calm.is_none().then_some(Excuse::Outage)).or(set_back(facts, period.1));
-            findings.push(
-                Finding::new(Rule::ElectionHasLeader, period, text).of_lock(&lock).unless(excuse),
-            );
-        }
-        vacant_since = vacant_since.max(to);
+    let lock = plan.lock(Recipe::Election);
+
+    let mut findings = Vec::new();
+    let mut vacant_since = 0;
+    for term in facts.holds.iter().filter(|hold| hold.lock == lock) {
+        findings.extend(vacancy(facts, &lock, (vacant_since, term.from)));
+        vacant_since = vacant_since.max(term.to);
     }
+
+    let last_stop = facts.faults.lives.values().map(|life| life.to).max().unwrap_or_default();
+    findings.extend(vacancy(facts, &lock, (vacant_since, last_stop)));
     findings
+}
+
+/// Reports a period without a leader, if it exceeds the limit.
+fn vacancy(facts: &Facts<'_>, lock: &str, (from, to): Period) -> Option<Finding> {
+    let faults = &facts.faults;
+    let limit = micros(facts.history.profile.expiry) + facts.ttl * 3;
+
+    // A window of that length starts every half second. One with an undisturbed client is a violation.
+    let starts = (from..to.saturating_sub(limit)).step_by(500_000);
+    let mut windows: Vec<_> = starts.map(|start| (start, start + limit)).collect();
+    let first_window = *windows.first()?;
+    windows.retain(|window| faults.lives.keys().any(|client| faults.is_calm(*client, *window)));
+    let calm_window = least_excused(facts, &windows);
+    let (_, deadline) = calm_window.unwrap_or(first_window);
+
+    let excuse =
+        if calm_window.is_none() { Some(Excuse::Outage) } else { set_back(facts, deadline) };
+    let text = format!("{lock} had no leader since {}", seconds(from));
+    Some(Finding::new(Rule::ElectionHasLeader, (from, deadline), text).of_lock(lock).unless(excuse))
 }
 
 /// The runner waits for the same condition, and stops the clients once the limit has passed.
@@ -164,6 +193,10 @@ fn recovery(facts: &Facts<'_>) -> Option<Finding> {
     let running = facts.faults.lives.iter().filter(|(_, life)| life.to > healed);
     let mut progress = Progress::new(&facts.history.plan, running.map(|(id, _)| *id).collect());
     facts.entries().for_each(|entry| progress.observe(entry));
+    if progress.is_complete() {
+        return None;
+    }
+
     let Progress { clients, locks, .. } = &progress;
     let text = format!(
         "since the faults ended at {}, clients {clients:?} and locks {locks:?} had no grant",
@@ -171,7 +204,5 @@ fn recovery(facts: &Facts<'_>) -> Option<Finding> {
     );
     let end = facts.history.end();
     let finding = Finding::new(Rule::Recovery, (healed, end), text).unless(set_back(facts, end));
-    let finding =
-        Finding { lock: locks.first().cloned(), client: clients.first().copied(), ..finding };
-    (!progress.is_complete()).then_some(finding)
+    Some(Finding { lock: locks.first().cloned(), client: clients.first().copied(), ..finding })
 }

@@ -15,14 +15,18 @@ use super::{
 const SLOW_RECLAIM: Micros = 3 * SECOND;
 
 pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
-    let has_renewal = facts.history.plan.setting != Setting::WithoutRenewal;
-    let check = |hold: &Hold<'_>| {
-        let lost = hold.lost.filter(|_| has_renewal)?;
+    if facts.history.plan.setting == Setting::WithoutRenewal {
+        return Vec::new();
+    }
+
+    let mut findings = Vec::new();
+    for hold in &facts.holds {
+        let Some(lost) = hold.lost else { continue };
         let text = format!("{:?} lost {}", hold.id, hold.lock);
         let finding = Finding::new(Rule::HolderSurvives, (hold.since, lost), text);
-        Some(finding.of_lock(hold.lock).unless(excuse(facts, hold, lost)))
-    };
-    facts.holds.iter().filter_map(check).collect()
+        findings.push(finding.of_lock(hold.lock).unless(excuse(facts, hold, lost)));
+    }
+    findings
 }
 
 fn excuse(facts: &Facts<'_>, hold: &Hold<'_>, lost: Micros) -> Option<Excuse> {

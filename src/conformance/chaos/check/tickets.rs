@@ -21,17 +21,41 @@ struct Ticket<'a> {
 struct Attempt<'a> {
     client: ClientId,
     from: Micros,
-    /// The end, the outcome and the new hold, unless the client was killed or stopped.
-    end: Option<(Micros, &'a Outcome, Option<Id>)>,
+    /// `None` if the client was killed or stopped during the call.
+    end: Option<Return<'a>>,
+}
+
+#[derive(Clone, Copy)]
+struct Return<'a> {
+    at: Micros,
+    outcome: &'a Outcome,
+    hold: Option<Id>,
+}
+
+impl Attempt<'_> {
+    /// An attempt that was cancelled or cut short can have used the ticket too.
+    fn may_have_used_the_ticket(&self) -> bool {
+        self.end.is_none_or(|end| matches!(end.outcome, Outcome::Ok | Outcome::Cancelled))
+    }
+
+    /// A call that returns `Gone` can have retried for a long time first.
+    fn may_need_an_undo(&self, ttl: Micros) -> bool {
+        self.end.is_some_and(|end| *end.outcome != Outcome::Gone || end.at > self.from + ttl / 2)
+    }
+
+    fn is_rejected(&self) -> bool {
+        self.end.is_some_and(|end| matches!(end.outcome, Outcome::Rejected(_)))
+    }
 }
 
 pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
-    let check = |ticket: &Ticket<'_>| {
-        let findings = ticket.reuse(facts).into_iter().chain(ticket.early_end(facts));
-        findings.map(|finding| finding.of_lock(ticket.hold.lock)).collect::<Vec<_>>()
-    };
-    let revivals = facts.entries().filter_map(|entry| revival(facts, entry));
-    tickets(facts).iter().flat_map(check).chain(revivals).collect()
+    let mut findings = Vec::new();
+    for ticket in tickets(facts) {
+        findings.extend(ticket.reuse(facts));
+        findings.extend(ticket.early_end(facts));
+    }
+    findings.extend(facts.entries().filter_map(|entry| revival(facts, entry)));
+    findings
 }
 
 /// Finds a lock that is detached although its latest holder did not detach it.
@@ -57,11 +81,13 @@ fn revival(facts: &Facts<'_>, entry: &Entry) -> Option<Finding> {
 fn tickets<'a>(facts: &'a Facts<'a>) -> Vec<Ticket<'a>> {
     let mut tickets: Vec<Ticket<'a>> = Vec::new();
     for entry in facts.entries() {
-        let (at, client) = (entry.at, entry.client);
+        let at = entry.at;
+        let client = entry.client;
         let index = |id| tickets.iter().rposition(|ticket| ticket.hold.id == id);
+
         if let Event::Detached { hold, until, .. } = entry.event {
-            let ticket = |hold| Ticket { hold, issued: at, until, attempts: Vec::new() };
-            tickets.extend(facts.hold(hold).map(ticket));
+            let Some(hold) = facts.hold(hold) else { continue };
+            tickets.push(Ticket { hold, issued: at, until, attempts: Vec::new() });
         } else if let Event::Resuming { ticket } = entry.event {
             let Some(index) = index(ticket) else { continue };
             tickets[index].attempts.push(Attempt { client, from: at, end: None });
@@ -70,7 +96,7 @@ fn tickets<'a>(facts: &'a Facts<'a>) -> Vec<Ticket<'a>> {
             // Of a client's concurrent attempts, ending the earliest keeps their union intact.
             let mut attempts = tickets[index].attempts.iter_mut();
             if let Some(attempt) = attempts.find(|one| one.client == client && one.end.is_none()) {
-                attempt.end = Some((at, outcome, *hold));
+                attempt.end = Some(Return { at, outcome, hold: *hold });
             }
         }
     }
@@ -86,18 +112,20 @@ impl Ticket<'_> {
 
     /// Finds a `resume` that succeeded although the ticket was used, or another client held the lock.
     fn reuse(&self, facts: &Facts<'_>) -> Option<Finding> {
-        let resumed = self.attempts.iter().filter_map(|attempt| facts.hold(attempt.end?.2?));
+        let resumed = self.attempts.iter().filter_map(|attempt| facts.hold(attempt.end?.hold?));
         let successor = self.successor(facts)?;
         let mut valid = resumed.filter(|hold| hold.until > hold.from);
         let late = valid.find(|hold| hold.id != successor.id)?;
-        let (faults, period) = (&facts.faults, (self.hold.since, late.from));
+
+        let faults = &facts.faults;
+        let period = (self.hold.since, late.from);
         let excuse = broken_during(facts, late.lock, period)
             .or(faults.any(Effect::RevivedTickets, period).then_some(Excuse::RevivedTicket));
         let text = format!(
             "the ticket of {:?} resumed as {:?} after {:?} had held the lock",
             self.hold.id, late.id, successor.id
         );
-        Some(Finding::new(Rule::TicketResumesOnce, period, text).unless(excuse))
+        Some(Finding::new(Rule::TicketResumesOnce, period, text).of_lock(late.lock).unless(excuse))
     }
 
     /// Whether the quarantined nodes, and those that missed the ticket, leave no quorum.
@@ -116,40 +144,42 @@ impl Ticket<'_> {
 
     /// Finds a `Gone`, or another client's grant, while the ticket was unused and had not expired.
     fn early_end(&self, facts: &Facts<'_>) -> Option<Finding> {
-        let gone = self.attempts.iter().filter_map(|attempt| attempt.end);
-        let gone = gone.filter(|(_, outcome, _)| **outcome == Outcome::Gone).map(|end| end.0);
-        let granted = self.successor(facts).map(|hold| hold.from);
-        let end =
-            gone.chain(granted).min().filter(|end| (self.issued..self.until).contains(end))?;
-        let attempts = || self.attempts.iter().filter(|attempt| attempt.from <= end);
-        // An attempt that was cancelled or cut short can have used the ticket.
-        let may_have_used = |attempt: &Attempt<'_>| {
-            attempt
-                .end
-                .is_none_or(|(_, outcome, _)| matches!(outcome, Outcome::Ok | Outcome::Cancelled))
-        };
-        if attempts().any(may_have_used) {
+        let returns = self.attempts.iter().filter_map(|attempt| attempt.end);
+        let gone_at = returns.filter(|end| *end.outcome == Outcome::Gone).map(|end| end.at);
+        let granted_at = self.successor(facts).map(|hold| hold.from);
+        let end = gone_at.chain(granted_at).min()?;
+
+        let is_early = (self.issued..self.until).contains(&end);
+        if !is_early || self.attempts_until(end).any(Attempt::may_have_used_the_ticket) {
             return None;
         }
-        let period = (self.hold.since, end);
-        let has_failed = |attempt: &Attempt<'_>| {
-            // A call that returns `Gone` can have retried for a long time first.
-            attempt
-                .end
-                .is_some_and(|end| *end.1 != Outcome::Gone || end.0 > attempt.from + facts.ttl / 2)
-                && is_undo_delayed(facts, attempt, end)
-        };
-        let is_rejected =
-            attempts().any(|one| matches!(one.end, Some((_, Outcome::Rejected(_), _))));
-        let excuses = [
-            (self.has_lost_its_quorum(facts, end), Excuse::Quarantine),
-            (attempts().any(has_failed), Excuse::UndoneTooLate),
-            (facts.history.plan.setting == Setting::OldAcl && is_rejected, Excuse::OldAcl),
-        ];
-        let excuse = broken_during(facts, self.hold.lock, period)
-            .or(excuses.into_iter().find_map(|(applies, excuse)| applies.then_some(excuse)));
+
         let text = format!("the unused ticket of {:?} ended before its time", self.hold.id);
-        Some(Finding::new(Rule::TicketSurvives, period, text).unless(excuse))
+        let finding = Finding::new(Rule::TicketSurvives, (self.hold.since, end), text);
+        Some(finding.of_lock(self.hold.lock).unless(self.excuse_early_end(facts, end)))
+    }
+
+    fn excuse_early_end(&self, facts: &Facts<'_>, end: Micros) -> Option<Excuse> {
+        if let Some(excuse) = broken_during(facts, self.hold.lock, (self.hold.since, end)) {
+            return Some(excuse);
+        }
+        if self.has_lost_its_quorum(facts, end) {
+            return Some(Excuse::Quarantine);
+        }
+
+        for attempt in self.attempts_until(end) {
+            if attempt.may_need_an_undo(facts.ttl) && is_undo_delayed(facts, attempt, end) {
+                return Some(Excuse::UndoneTooLate);
+            }
+        }
+
+        let has_old_acl = facts.history.plan.setting == Setting::OldAcl;
+        let is_rejected = self.attempts_until(end).any(Attempt::is_rejected);
+        (has_old_acl && is_rejected).then_some(Excuse::OldAcl)
+    }
+
+    fn attempts_until(&self, at: Micros) -> impl Iterator<Item = &Attempt<'_>> {
+        self.attempts.iter().filter(move |attempt| attempt.from <= at)
     }
 }
 

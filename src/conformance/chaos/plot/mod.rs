@@ -24,13 +24,17 @@ pub fn timeline(history: &History, findings: &[Finding]) -> String {
     let mut rules = Section::new("Violations");
     let mut locks = locks(history, &violations, scale);
     let mut probes = probes(history, scale);
+
     for Finding { rule, to, lock, client, .. } in &violations {
-        let lock = lock.as_deref().map(|lock| locks.row(short_name(history, lock)));
-        let subject = lock.or_else(|| client.map(|client| probes.row(&client_name(client))));
-        for row in subject.into_iter().chain([rules.row(&format!("{rule:?}"))]) {
-            row.mark(Mark::Violation, 0, scale.x(*to));
+        let x = scale.x(*to);
+        rules.row(&format!("{rule:?}")).mark(Mark::Violation, 0, x);
+        if let Some(lock) = lock {
+            locks.row(short_name(history, lock)).mark(Mark::Violation, 0, x);
+        } else if let Some(client) = client {
+            probes.row(&client_name(*client)).mark(Mark::Violation, 0, x);
         }
     }
+
     let title = format!(
         "{}, seed {}, TTL {:?}: {} violation{}",
         history.profile.name,
@@ -53,23 +57,23 @@ fn client_name(client: ClientId) -> String {
 
 /// Returns a row for each kind of fault, and the union of all faults.
 fn faults(history: &History, scale: Scale) -> (Section, Lane) {
-    let (mut section, mut bands) = (Section::new("Faults"), Lane::default());
-    let mut add = |name: &str, caption: String, from, to| {
-        let (row, pixels) = (section.row(name), scale.pixels(from, to));
-        let lane = row.lane(0);
-        let is_hidden = lane.runs().any(|(run, _)| run.contains(&pixels.start));
-        lane.paint(pixels.clone(), Paint::Fault);
+    let mut section = Section::new("Faults");
+    let mut bands = Lane::default();
+
+    for span in Faults::new(history).spans {
+        let name = if span.is_observed() { "client stall" } else { &span.fault.name };
+        let row = section.row(name);
+        let pixels = scale.pixels(span.from, span.to);
+
+        // A caption must fit its bar, and must not start within an earlier one.
+        let caption = target(history, &span.fault);
+        let is_hidden = row.lane(0).runs().any(|(run, _)| run.contains(&pixels.start));
         if !is_hidden && !caption.is_empty() && svg::text_width(&caption) < pixels.len() {
             row.captions.insert(pixels.start, caption);
         }
+
+        row.lane(0).paint(pixels.clone(), Paint::Fault);
         bands.paint(pixels, Paint::Fault);
-    };
-    for span in Faults::new(history).spans {
-        let caption = target(history, &span.fault);
-        match &*span.fault.name {
-            "" => add("client stall", caption, span.from, span.to),
-            name => add(name, caption, span.from, span.to),
-        }
     }
     (section, bands)
 }
@@ -90,36 +94,44 @@ fn outages(history: &History) -> impl Iterator<Item = (ClientId, Micros, Micros)
     series.filter_map(|(client, probes)| Some((client, probes.first()?.0, probes.last()?.1)))
 }
 
+/// Returns the index of the recipe whose clients contend for the lock.
+fn recipe_index(history: &History, lock: &str) -> Option<usize> {
+    Recipe::ALL.into_iter().position(|recipe| {
+        let suffix = recipe.lock().and_then(|name| short_name(history, lock).strip_prefix(name));
+        suffix.is_some_and(|suffix| suffix.is_empty() || suffix.starts_with('-'))
+    })
+}
+
+/// Returns a row for each lock that is contended or has a violation.
 fn locks(history: &History, violations: &[&Finding], scale: Scale) -> Section {
     let holds = holds(history);
     let violated: BTreeSet<_> = violations.iter().filter_map(|one| one.lock.as_deref()).collect();
-    let recipe = |lock: &str| {
-        Recipe::ALL.into_iter().find(|recipe| {
-            let suffix =
-                recipe.lock().and_then(|name| short_name(history, lock).strip_prefix(name));
-            suffix.is_some_and(|suffix| suffix.is_empty() || suffix.starts_with('-'))
-        })
-    };
     let mut shown: BTreeSet<_> = holds.iter().map(|hold| hold.lock).collect();
-    shown.retain(|lock| recipe(lock).is_some() || violated.contains(lock));
+    shown.retain(|lock| recipe_index(history, lock).is_some() || violated.contains(lock));
+
+    // The rows follow the order of the recipes, and other locks come last.
     let mut order = Vec::from_iter(&shown);
-    order.sort_by_key(|lock| (recipe(lock).is_none(), recipe(lock)));
+    order.sort_by_key(|lock| recipe_index(history, lock).unwrap_or(usize::MAX));
     let mut section = Section::new("Locks");
     for lock in order {
         section.row(short_name(history, lock));
     }
+
     for (lock, from, to) in tickets(history) {
         let row = section.row(short_name(history, lock));
         row.lane(0).paint(scale.pixels(from, to), Paint::Detached);
     }
+
     for hold in holds.iter().filter(|hold| shown.contains(hold.lock)) {
-        let (row, colour) = (section.row(short_name(history, hold.lock)), colour(hold.client()));
+        let row = section.row(short_name(history, hold.lock));
+        let colour = colour(hold.client());
         // Readers leave the first lane to the writers.
         let (first, paint) = match hold.mode {
             Mode::Exclusive => (0, Paint::Exclusive(colour)),
             Mode::Read => (1, Paint::Shared(colour)),
             Mode::Permit(_) => (0, Paint::Shared(colour)),
         };
+
         let lane = row.stack(first, hold.from, hold.to);
         row.lane(lane).paint(scale.pixels(hold.from, hold.to), paint);
         if let Some(lost) = hold.lost {
@@ -132,7 +144,8 @@ fn locks(history: &History, violations: &[&Finding], scale: Scale) -> Section {
 /// Returns each ticket's lock and period, which ends with its expiry or the lock's next grant.
 fn tickets(history: &History) -> Vec<(&str, Micros, Micros)> {
     let mut tickets = Vec::new();
-    let (mut locks, mut open) = (BTreeMap::new(), BTreeMap::<&str, (Micros, Micros)>::new());
+    let mut locks = BTreeMap::new();
+    let mut open = BTreeMap::<&str, (Micros, Micros)>::new();
     for entry in &history.entries {
         if let Event::Granted { hold, lock, .. } = &entry.event {
             locks.insert(hold, &**lock);
@@ -146,8 +159,10 @@ fn tickets(history: &History) -> Vec<(&str, Micros, Micros)> {
     tickets
 }
 
+/// Returns a row with each client's successful and failed probes.
 fn probes(history: &History, scale: Scale) -> Section {
-    let (mut section, mut successes) = (Section::new("New names"), BTreeMap::new());
+    let mut section = Section::new("New names");
+    let mut successes = BTreeMap::new();
     for entry in &history.entries {
         let client = entry.client;
         if let Event::Started { .. } = entry.event {
@@ -157,6 +172,7 @@ fn probes(history: &History, scale: Scale) -> Section {
         {
             let previous = successes.remove(&client);
             if *outcome == Outcome::Ok {
+                // Consecutive successes form one bar.
                 let from = previous.filter(|at| at + PROBE_INTERVAL * 11 / 10 >= *since);
                 let pixels = scale.pixels(from.unwrap_or(*since), entry.at);
                 let row = section.row(&client_name(client));
@@ -165,6 +181,7 @@ fn probes(history: &History, scale: Scale) -> Section {
             }
         }
     }
+
     // Failures come last, so that successes in the same pixel do not hide them.
     for (client, from, to) in outages(history) {
         section.row(&client_name(client)).lane(0).paint(scale.pixels(from, to), Paint::Failed);

@@ -54,11 +54,13 @@ pub(super) fn document(
         }
     }
     let height = front.legend(clients, bottom + 2 * LINE_HEIGHT) + LINE_HEIGHT;
+
     let mut back = Layer::default();
     back.axis(scale, bottom);
     for (pixels, _) in bands.runs() {
         back.bar("band", &(LEFT + pixels.start..LEFT + pixels.end), TOP.midpoint(bottom));
     }
+
     format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"{PAGE_WIDTH}\" height=\"{height}\" \
          viewBox=\"0 0 {PAGE_WIDTH} {height}\" role=\"img\">\n<title>{}</title>\n\
@@ -82,7 +84,8 @@ struct Layer {
 impl Layer {
     /// `y` is the middle of the text.
     fn text(&mut self, class: &str, x: usize, y: usize, text: &str) {
-        let (y, text) = (y + 4, escape(text));
+        let y = y + 4;
+        let text = escape(text);
         writeln!(self.texts, r#"<text class="{class}" x="{x}" y="{y}">{text}</text>"#).ok();
     }
 
@@ -106,8 +109,11 @@ impl Layer {
     fn row(&mut self, row: &Row, top: usize) -> usize {
         let middle = |lane: usize| top + 8 + lane * LANE_HEIGHT;
         let mut label: String = row.label.chars().take(MAX_LABEL_CHARS).collect();
-        label.extend((label.len() < row.label.len()).then_some('…'));
+        if label.len() < row.label.len() {
+            label.push('…');
+        }
         self.text("label", LEFT - 10, middle(0), &label);
+
         for (index, lane) in row.lanes.iter().enumerate() {
             for (pixels, paint) in lane.runs() {
                 self.bar(&class(paint), &(LEFT + pixels.start..LEFT + pixels.end), middle(index));
@@ -119,6 +125,7 @@ impl Layer {
         for (x, caption) in &row.captions {
             self.text("caption", LEFT + x + 3, middle(0), caption);
         }
+
         let height = row.lanes.len().max(1) * LANE_HEIGHT + 5;
         self.bar("grid", &(LEFT..LEFT + WIDTH), top + height);
         height
@@ -149,7 +156,9 @@ impl Layer {
             self.bar(&class(Paint::Exclusive(client - 1)), &(x..x + 18), y);
             x = self.explain(x, y, &format!("client {client}{others}"));
         }
-        let (mut x, y) = (MARGIN, y + LINE_HEIGHT);
+
+        let mut x = MARGIN;
+        let y = y + LINE_HEIGHT;
         for (paint, text) in [
             (Paint::Exclusive(0), "holder, or successful probes"),
             (Paint::Shared(0), "reader or permit"),

@@ -12,12 +12,14 @@ fn history(events: impl IntoIterator<Item = (Micros, ClientId, Event)>) -> Histo
 }
 
 fn grant(lock: &str, hold: (ClientId, u32), since: Micros, until: Micros) -> (u64, u32, Event) {
-    let (lock, mode) = (format!("p:{lock}"), Mode::Exclusive);
+    let lock = format!("p:{lock}");
+    let mode = Mode::Exclusive;
     (since, hold.0, Event::Granted { hold, lock, mode, token: None, since, until })
 }
 
 fn fault(name: &str) -> (Micros, ClientId, Event) {
-    let (name, effects) = (name.to_owned(), vec![Effect::Stall]);
+    let name = name.to_owned();
+    let effects = vec![Effect::Stall];
     let fault = Fault { name, effects, nodes: vec![0], client: None, lock: None };
     (0, 0, Event::FaultBegan { id: (0, 0), fault })
 }

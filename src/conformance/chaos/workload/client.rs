@@ -38,8 +38,15 @@ impl Client {
         spawner: UnboundedSender<Work>,
     ) -> Self {
         let dice = Dice::new(role.plan.seed ^ (u64::from(role.id) << 48));
-        let (sequence, recovery) = Default::default();
-        Self { locker, role, dice, spawner, host, sequence, recovery }
+        Self {
+            locker,
+            role,
+            dice,
+            spawner,
+            host,
+            sequence: Cell::new(0),
+            recovery: CancellationToken::new(),
+        }
     }
 
     pub(super) fn plan(&self) -> &Plan {
@@ -123,7 +130,11 @@ impl Client {
         } else {
             future.await
         };
-        let outcome = result.as_ref().map_or_else(Clone::clone, |_| Outcome::Ok);
+
+        let outcome = match &result {
+            Ok(_) => Outcome::Ok,
+            Err(outcome) => outcome.clone(),
+        };
         self.append(Event::Returned { call, since, outcome });
         result
     }

@@ -34,7 +34,8 @@ impl<'a> Hold<'a> {
         since: Micros,
     ) -> Self {
         // Reading the clock first can only understate the promise.
-        let (now, id) = (client.now(), client.next_id());
+        let now = client.now();
+        let id = client.next_id();
         let until = now + micros(guard.remaining());
         let lock = lock.to_owned();
         client.append_at(now, Event::Granted { hold: id, lock, mode, token, since, until });
@@ -48,9 +49,11 @@ impl<'a> Hold<'a> {
 
     /// Relies on the guard for this long, or until it is lost.
     pub(super) async fn keep(&mut self, duration: Duration) {
-        let (end, interval) = (Instant::now() + duration, self.client.plan().ttl / 10);
+        let end = Instant::now() + duration;
+        let interval = self.client.plan().ttl / 10;
         while Instant::now() < end && !self.guard.is_lost() {
             timeout(interval.min(end - Instant::now()), self.guard.lost()).await.ok();
+
             let now = self.client.now();
             let remaining = self.guard.remaining();
             let until = now + micros(remaining);
@@ -95,6 +98,7 @@ pub(super) async fn keep_and_end(
         hold.keep(duration).await;
         hold.id
     };
+
     if client.dice.chance(30) {
         return;
     }

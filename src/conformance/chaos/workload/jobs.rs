@@ -20,16 +20,20 @@ const NEVER: Duration = Duration::from_secs(50 * 365 * 24 * 3600);
 
 /// All clients try the same few names, which change over time.
 pub(super) async fn once(client: &Client) {
-    let (plan, since) = (client.plan(), client.now());
+    let plan = client.plan();
+    let since = client.now();
     let age = micros(client.dice.up_to(plan.ttl * 3));
     let number = since.saturating_sub(age) / micros(plan.pause * 4);
-    let (name, run) = (format!("{}once-{number}", plan.prefix), Cell::new(None));
+    let name = format!("{}once-{number}", plan.prefix);
+    let run = Cell::new(None);
+
     let job = async |guard: &mut LockGuard| {
         let token = guard.fencing_token().map(FencingToken::get);
         let hold = Hold::new(client, guard, (&name, Mode::Exclusive), token, since);
         run.set(Some(hold.id));
         work(client, hold, 0).await
     };
+
     // Exceeds the time in which clients use a name, and any step of a clock.
     let remember = (plan.ttl * 10).max(Duration::from_secs(600));
     let call = async {
@@ -42,6 +46,7 @@ pub(super) async fn once(client: &Client) {
             Err(_) => Err(Outcome::Lost),
         }
     };
+
     if let Ok(Some(recorded)) = client.call(Call::Acquire(Recipe::Once), call).await {
         client.append(recorded);
     }
@@ -56,7 +61,9 @@ pub(super) async fn rare(client: &Client) {
 }
 
 async fn schedule(client: &Client, recipe: Recipe, period: Duration) {
-    let (name, since) = (client.plan().lock(recipe), client.now());
+    let name = client.plan().lock(recipe);
+    let since = client.now();
+
     // The start of the acquisition is unknown, and at most a TTL matters to the checker.
     let ttl = micros(client.plan().ttl);
     let job = async |guard: &FencedGuard, time: SystemTime| {
@@ -64,6 +71,7 @@ async fn schedule(client: &Client, recipe: Recipe, period: Duration) {
         work(client, Hold::fenced(client, guard, client.now().saturating_sub(ttl)), occurrence)
             .await
     };
+
     let Err(error) = client.locker.schedule(&name, Schedule::every(period), job).await;
     let outcome = Outcome::Rejected(error.to_string());
     client.append(Event::Returned { call: Call::Acquire(recipe), since, outcome });

@@ -11,15 +11,17 @@ use super::{
     client::Client,
     hold::{Hold, keep_and_end},
 };
-use crate::{FencedGuard, LeadError, RunError};
+use crate::{ExtendError, FencedGuard, LeadError, RunError};
 
 const PERMITS: usize = 2;
 
 /// Measures availability. It is never cancelled, so that a failure always shows.
 pub(super) async fn probe(client: &Client) {
-    let (locker, call) = (&client.locker, Call::Acquire(Recipe::Probe));
+    let locker = &client.locker;
+    let call = Call::Acquire(Recipe::Probe);
     loop {
-        let (since, was_ready) = (client.now(), locker.is_ready());
+        let since = client.now();
+        let was_ready = locker.is_ready();
         let result = locker.try_acquire_fenced(&client.new_name()).await;
         if was_ready == locker.is_ready() {
             client.append(Event::Ready(was_ready));
@@ -38,6 +40,7 @@ pub(super) async fn run(client: &Client) {
         Hold::fenced(client, guard, since).keep_with_work(client.hold_time()).await;
         Ok::<(), RunError>(())
     };
+
     let locker = client.waiter();
     if is_hot || client.dice.chance(30) {
         client.call(Call::Acquire(Recipe::Run), locker.run(&name, work)).await.ok();
@@ -49,24 +52,18 @@ pub(super) async fn run(client: &Client) {
 
 /// The other clients poll, so they find a missing key before the holder's next renewal does.
 pub(super) async fn try_acquire(client: &Client) {
-    let (name, ttl) = (client.plan().lock(Recipe::TryAcquire), client.plan().ttl);
-    let (lock, since) = ((&*name, Mode::Exclusive), client.now());
+    let name = client.plan().lock(Recipe::TryAcquire);
+    let ttl = client.plan().ttl;
+    let lock = (&*name, Mode::Exclusive);
+    let since = client.now();
     let acquire = client.locker.try_acquire(&name);
     let Ok(mut guard) = client.call(Call::Acquire(Recipe::TryAcquire), acquire).await else {
         return;
     };
+
     while client.dice.chance(30) {
         Hold::new(client, &guard, lock, None, since).keep(client.dice.up_to(ttl)).await;
-        let extend = async {
-            guard.extend(ttl).await.map_err(|error| {
-                if error.is_lost() {
-                    Outcome::Lost
-                } else {
-                    Outcome::Unavailable(error.to_string())
-                }
-            })
-        };
-        client.call(Call::Extend, extend).await.ok();
+        client.call(Call::Extend, guard.extend(ttl)).await.ok();
         if guard.is_lost() {
             return;
         }
@@ -75,15 +72,18 @@ pub(super) async fn try_acquire(client: &Client) {
 }
 
 pub(super) async fn acquire_all(client: &Client) {
-    let (set, since) = (client.plan().lock(Recipe::AcquireAll), client.now());
+    let set = client.plan().lock(Recipe::AcquireAll);
+    let since = client.now();
     let names = (0..3).map(|_| format!("{set}{}", client.dice.pick(&["", "-b", "-c", "-d"])));
     let mut names: Vec<_> = names.collect();
     names.sort();
     names.dedup();
     names.reverse();
+
     let locker = client.waiter();
     let acquire = locker.acquire_all_fenced(names);
     let Ok(all) = client.call(Call::Acquire(Recipe::AcquireAll), acquire).await else { return };
+
     let duration = client.hold_time();
     let mut holds: Vec<_> =
         all.guards().iter().map(|guard| Hold::fenced(client, guard, since)).collect();
@@ -91,7 +91,8 @@ pub(super) async fn acquire_all(client: &Client) {
 }
 
 pub(super) async fn hold_long(client: &Client) {
-    let (name, since) = (client.new_name(), client.now());
+    let name = client.new_name();
+    let since = client.now();
     let acquire = client.locker.acquire(&name);
     if let Ok(guard) = client.call(Call::Acquire(Recipe::ManyLocks), acquire).await {
         let duration = client.dice.up_to(client.plan().ttl * 8);
@@ -100,8 +101,9 @@ pub(super) async fn hold_long(client: &Client) {
 }
 
 pub(super) async fn permit(client: &Client) {
-    let (name, since, locker) =
-        (client.plan().lock(Recipe::Permits), client.now(), client.waiter());
+    let name = client.plan().lock(Recipe::Permits);
+    let since = client.now();
+    let locker = client.waiter();
     let acquire = async {
         if client.dice.chance(25) {
             locker.try_permit(&name, PERMITS).await
@@ -116,7 +118,8 @@ pub(super) async fn permit(client: &Client) {
 }
 
 pub(super) async fn read_or_write(client: &Client) {
-    let (name, since) = (client.plan().lock(Recipe::ReadWrite), client.now());
+    let name = client.plan().lock(Recipe::ReadWrite);
+    let since = client.now();
     let acquire = async {
         if client.dice.chance(25) {
             let guard = client.waiter().write(&name).await;
@@ -131,12 +134,19 @@ pub(super) async fn read_or_write(client: &Client) {
 }
 
 pub(super) async fn lead(client: &Client) {
-    let (name, since) = (client.plan().lock(Recipe::Election), client.now());
+    let name = client.plan().lock(Recipe::Election);
+    let since = client.now();
     let term = async |guard: &FencedGuard| {
         let duration = client.dice.up_to(client.plan().ttl * 5);
         Hold::fenced(client, guard, since).keep_with_work(duration).await;
     };
     client.call(Call::Acquire(Recipe::Election), client.locker.lead_with(&name, term)).await.ok();
+}
+
+impl From<ExtendError> for Outcome {
+    fn from(error: ExtendError) -> Self {
+        if error.is_lost() { Self::Lost } else { Self::Unavailable(error.to_string()) }
+    }
 }
 
 impl From<LeadError> for Outcome {

@@ -75,9 +75,12 @@ pub async fn run(
         Ok(locker) => locker,
         Err(error) => return append(Event::Exited { error: Some(error.to_string()) }),
     };
+
     let (sender, spawned) = unbounded_channel();
     let client = Client::new(locker, role, host, sender);
     let mut command = work(&client, &mut commands, spawned).await;
+
+    // The recipes have ended, so only the closing commands have an effect.
     loop {
         match command {
             Some(Command::Stop) => wait_until_idle(&client).await,
@@ -87,6 +90,7 @@ pub async fn run(
         }
         command = commands.recv().await;
     }
+
     drop(client.locker.shutdown().await);
     client.append(Event::Exited { error: None });
 }
@@ -115,6 +119,7 @@ async fn work(
     let mut tasks: FuturesUnordered<_> = recipes.collect();
     tasks.push(report_stalls(client).boxed_local());
     tasks.push(report_backlogs(client).boxed_local());
+
     let last = loop {
         tokio::select! {
             biased;
@@ -132,13 +137,13 @@ async fn work(
             _ = tasks.next() => {}
         }
     };
+
     client.append(Event::Stopping);
     last
 }
 
 fn tasks(client: &Client, recipe: Recipe) -> Vec<LocalBoxFuture<'_, ()>> {
     let is_operator = client.role.slot == 0;
-    let operator = |task| Some(task).filter(|_| is_operator);
     match recipe {
         Recipe::Probe => vec![locks::probe(client).boxed_local()],
         Recipe::Run => vec![client.repeat(locks::run), client.repeat(locks::run)],
@@ -150,12 +155,14 @@ fn tasks(client: &Client, recipe: Recipe) -> Vec<LocalBoxFuture<'_, ()>> {
         Recipe::Election => vec![client.repeat(locks::lead)],
         Recipe::Tickets => vec![client.repeat(tickets::issue)],
         Recipe::Once => vec![client.repeat(jobs::once)],
-        Recipe::Schedule => (operator(client.repeat(operator::pause_and_resume)).into_iter())
-            .chain([client.repeat(jobs::frequent)])
-            .collect(),
-        Recipe::Triggers => (operator(client.repeat(operator::trigger)).into_iter())
-            .chain([client.repeat(jobs::rare)])
-            .collect(),
+        Recipe::Schedule if is_operator => {
+            vec![client.repeat(operator::pause_and_resume), client.repeat(jobs::frequent)]
+        }
+        Recipe::Schedule => vec![client.repeat(jobs::frequent)],
+        Recipe::Triggers if is_operator => {
+            vec![client.repeat(operator::trigger), client.repeat(jobs::rare)]
+        }
+        Recipe::Triggers => vec![client.repeat(jobs::rare)],
     }
 }
 

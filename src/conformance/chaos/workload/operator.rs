@@ -15,7 +15,8 @@ use super::{
 use crate::{Holder, JobError};
 
 pub(super) async fn pause_and_resume(client: &Client) {
-    let (name, ttl) = (client.plan().lock(Recipe::Schedule), client.plan().ttl);
+    let name = client.plan().lock(Recipe::Schedule);
+    let ttl = client.plan().ttl;
     // The previous operator may have left the job paused.
     while command(client, Call::ResumeJob, client.locker.resume_job(&name)).await.is_none() {
         sleep(client.plan().pause).await;
@@ -61,8 +62,15 @@ async fn command(
 
 pub(super) async fn free(client: &Client) {
     let Some((name, holder)) = find_holder(client).await else { return };
-    let (id, effects, lock) = (client.next_id(), vec![Effect::ForcedRelease], Some(name.clone()));
-    let fault = Fault { name: "free".to_owned(), effects, nodes: Vec::new(), client: None, lock };
+    let id = client.next_id();
+    let fault = Fault {
+        name: "free".to_owned(),
+        effects: vec![Effect::ForcedRelease],
+        nodes: Vec::new(),
+        client: None,
+        lock: Some(name.clone()),
+    };
+
     client.append(Event::FaultBegan { id, fault });
     client.locker.force_release(&name, &holder).await.ok();
     client.append(Event::FaultEnded { id });
@@ -82,8 +90,10 @@ async fn find_holder(client: &Client) -> Option<(String, Holder)> {
 
 /// Reports the locks that remain held, and removes everything under the schedule's prefix.
 pub(super) async fn clean_up(client: &Client) {
-    let (locker, plan) = (&client.locker, client.plan());
+    let locker = &client.locker;
+    let plan = client.plan();
     let mut locks = Vec::new();
+
     let remove = async {
         let mut holders = Vec::new();
         // Some backends undo cancelled calls in the background, without counting them as pending.
@@ -96,6 +106,7 @@ pub(super) async fn clean_up(client: &Client) {
             }
             sleep(plan.ttl / 30).await;
         }
+
         for (name, holder) in holders {
             locker.force_release(&name, &holder).await.ok();
         }
@@ -110,6 +121,7 @@ pub(super) async fn clean_up(client: &Client) {
             }
         }
     };
+
     timeout(Duration::from_secs(30), remove).await.ok();
     client.append(Event::Leftovers { locks });
 }

@@ -13,7 +13,8 @@ use super::{
 use crate::{DetachError, FencedGuard, ResumeError, Ticket};
 
 pub(super) async fn issue(client: &Client) {
-    let (name, since) = (client.plan().lock(Recipe::Tickets), client.now());
+    let name = client.plan().lock(Recipe::Tickets);
+    let since = client.now();
     let name = name + client.dice.pick(&["", "-b", "-c"]);
     let acquire = client.locker.try_acquire_fenced(&name);
     if let Ok(guard) = client.call(Call::Acquire(Recipe::Tickets), acquire).await {
@@ -32,15 +33,18 @@ pub(super) async fn issue(client: &Client) {
 pub(super) async fn resume(client: &Client, id: Id, ticket: String) {
     let ticket: Ticket = ticket.parse().expect("a ticket's text must parse");
     client.idle(client.dice.any_scale_up_to(client.plan().ttl * 2)).await;
+
     // A receiver retries an outage, as the guide's worker does.
     for _ in 0..3 {
         let since = client.now();
         client.append_at(since, Event::Resuming { ticket: id });
+
         match client.call(Call::Resume, client.locker.resume(&ticket)).await {
             Ok(guard) => {
                 let hold = Hold::fenced(client, &guard, since);
                 let outcome = Outcome::Ok;
                 client.append(Event::Resumed { ticket: id, hold: Some(hold.id), outcome });
+
                 let hold = keep(client, hold).await;
                 if client.dice.chance(30) && !client.is_recovering() {
                     detach(client, guard, hold).await;

@@ -1,0 +1,96 @@
+//! Compares the requests during each long outage of all clients with what the clients were doing.
+
+use super::{
+    super::{
+        fault::Effect,
+        history::{Event, History, Micros, SECOND},
+        plan::Recipe,
+    },
+    Facts, Finding, Rule,
+    faults::{Period, Span},
+};
+
+/// How long an outage lasts before the clients must have slowed down.
+const SLOWDOWN: Micros = 10 * SECOND;
+/// The requests per second and node of a client's probes and retries.
+const RETRIES: usize = 5;
+/// The same for a recipe's waiters, which keep polling while reads succeed.
+const POLLS: usize = 10;
+/// The same for a held lock, whose renewal never pauses.
+const RENEWALS: usize = 20;
+/// A writer acquires and releases every slot of its lock.
+const SWEEP: usize = 64 * 4;
+/// The additional requests of a client that starts during an outage, until it has slowed down.
+const STARTUP: usize = 200;
+const REQUESTS_PER_CALL: usize = 3;
+
+pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
+    let nodes = facts.history.profile.nodes;
+    let stalls = facts.faults.during(Effect::Stall, (0, Micros::MAX));
+    stalls
+        .filter(|span| span.fault.client.is_none() && span.fault.nodes.len() == nodes)
+        .filter_map(|outage| flood(facts, outage))
+        .collect()
+}
+
+fn flood(facts: &Facts<'_>, outage: &Span) -> Option<Finding> {
+    let slowed_down = outage.from + SLOWDOWN..outage.to;
+    let mut samples = Vec::new();
+    let mut calls = 0;
+    for entry in facts.entries().filter(|entry| slowed_down.contains(&entry.at)) {
+        if entry.event.is_granted_probe() {
+            // The servers still grant locks, so the clients need not slow down.
+            return None;
+        }
+        if let Event::Requests(total) = entry.event {
+            samples.push((entry.at, total));
+        } else if let Event::Returned { .. } = entry.event {
+            calls += 1;
+        }
+    }
+
+    let [(from, first_total), .., (to, last_total)] = samples[..] else { return None };
+    let period = (from, to);
+
+    // Another fault can make the clients reconnect, and resend their requests.
+    let mut stalls = facts.faults.during(Effect::Stall, period);
+    if stalls.any(|other| other.from != outage.from && !other.is_observed()) {
+        return None;
+    }
+
+    let requests = last_total.saturating_sub(first_total);
+    let limit = request_limit(facts, outage, period, calls)?;
+    if requests <= limit {
+        return None;
+    }
+
+    let text = format!("the failing servers got {requests} requests, and the limit is {limit}");
+    let excuse = facts.faults.released_retries(None, period);
+    Some(Finding::new(Rule::BoundedRequests, period, text).unless(excuse))
+}
+
+/// Returns how many requests all nodes may receive in a part of an outage, in which `calls` returned.
+fn request_limit(
+    facts: &Facts<'_>,
+    outage: &Span,
+    (from, to): Period,
+    calls: usize,
+) -> Option<u64> {
+    let History { plan, profile, .. } = facts.history;
+    let held = facts.holds.iter().filter(|hold| hold.from < to && hold.to > from).count();
+    let lives = facts.faults.lives.values();
+    let starts = lives.filter(|life| (outage.from..to).contains(&life.from)).count();
+
+    let mut per_second = plan.clients * RETRIES + held * RENEWALS;
+    let mut one_off = calls * REQUESTS_PER_CALL + starts * STARTUP;
+    let may_read = !outage.fault.has(Effect::Refusal);
+    if may_read {
+        per_second += plan.clients * plan.recipes.len() * POLLS;
+        if plan.recipes.contains(&Recipe::ReadWrite) {
+            one_off += plan.clients * SWEEP;
+        }
+    }
+
+    let seconds = usize::try_from((to - from).div_ceil(SECOND)).ok()?;
+    u64::try_from((per_second * seconds + one_off) * profile.nodes).ok()
+}

@@ -1,0 +1,112 @@
+//! Checks that `is_ready` agrees with the results of a client's probes.
+
+use std::collections::BTreeMap;
+
+use super::{
+    super::{
+        fault::Effect,
+        history::{Call, ClientId, Event, Micros, Outcome, SECOND},
+        plan::Recipe,
+    },
+    Excuse, Facts, Finding, Rule,
+    progress::probe,
+    seconds,
+};
+
+/// Covers the interval between two inspections of a node, and the timeout of one.
+const MAX_DISAGREEMENT: Micros = 10 * SECOND;
+const MAX_CONFIRMATION: Micros = 6 * SECOND;
+/// Allows more time if each request takes a whole timeout.
+const MAX_WRONG_PROBES: u32 = 4;
+
+/// Consecutive probes of one client that contradicted the same reading.
+#[derive(Clone, Copy)]
+struct Disagreement {
+    since: Micros,
+    is_ready: bool,
+    probes: u32,
+}
+
+pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    let mut readings = BTreeMap::new();
+    let mut disagreements = BTreeMap::<ClientId, Disagreement>::new();
+
+    for entry in facts.entries() {
+        let client = entry.client;
+        if let Event::Ready(is_ready) = entry.event {
+            readings.insert(client, is_ready);
+        }
+
+        // A server that only refuses new names is neither ready nor unready.
+        let claims_readiness = disagreements.get(&client).is_some_and(|open| open.is_ready);
+        if claims_readiness && shows_a_grant(&entry.event) {
+            disagreements.remove(&client);
+        }
+
+        // A probe ends the client's disagreement, unless it contradicts the same reading again.
+        let Some((sent, outcome)) = probe(entry) else { continue };
+        let previous = disagreements.remove(&client);
+        let Some(is_ready) = readings.remove(&client) else { continue };
+        let was_granted = *outcome == Outcome::Ok;
+        if is_ready == was_granted {
+            continue;
+        }
+
+        let mut disagreement = match previous {
+            Some(previous) if previous.is_ready == is_ready => previous,
+            _ => Disagreement { since: entry.at, is_ready, probes: 0 },
+        };
+        disagreement.probes += 1;
+        if disagreement.is_too_long(sent, entry.at) {
+            findings.extend(disagreement.finding(facts, client, entry.at));
+        } else {
+            disagreements.insert(client, disagreement);
+        }
+    }
+    findings
+}
+
+impl Disagreement {
+    /// The latest probe lasted from `sent` to `now`.
+    fn is_too_long(self, sent: Micros, now: Micros) -> bool {
+        // If writes time out, so do the two with which a client confirms that.
+        let confirmation = (now.saturating_sub(sent) * 2).min(MAX_CONFIRMATION);
+        now > self.since + MAX_DISAGREEMENT + confirmation && self.probes > MAX_WRONG_PROBES
+    }
+
+    fn finding(self, facts: &Facts<'_>, client: ClientId, now: Micros) -> Option<Finding> {
+        let Self { since, is_ready, .. } = self;
+        let period = (since, now);
+
+        // A client can record the end of a probe before the pause that delayed it.
+        let mut stalls = facts.faults.during(Effect::Stall, period);
+        if stalls.any(|span| span.is_observed() && span.affects(client)) {
+            return None;
+        }
+
+        // A server that cannot renew or release is not ready, even if it still grants new names.
+        let reports_a_stall = !is_ready && facts.faults.any(Effect::Stall, (since, since));
+        let is_impaired = reports_a_stall || facts.faults.any(Effect::Intermittent, period);
+        let excuse = is_impaired.then_some(Excuse::Outage);
+
+        let text = format!(
+            "is_ready() of client {client} was {is_ready} since {}, against every probe",
+            seconds(since)
+        );
+        Some(Finding::new(Rule::Readiness, period, text).of_client(client).unless(excuse))
+    }
+}
+
+/// `once` also holds its lock to find that the job has already run.
+fn shows_a_grant(event: &Event) -> bool {
+    matches!(
+        event,
+        Event::Granted { .. }
+            | Event::Returned {
+                call: Call::Acquire(Recipe::Once),
+                outcome: Outcome::Unchanged,
+                ..
+            }
+    )
+}

@@ -40,14 +40,6 @@ impl HeldLock {
     }
 }
 
-impl Drop for HeldLock {
-    fn drop(&mut self) {
-        if let Some(cause) = self.loss().reason() {
-            tracing::debug!(lock = &*self.name, ?cause, "lock was lost");
-        }
-    }
-}
-
 impl Expiring for HeldLock {
     fn remaining(&self) -> Duration {
         self.claim.lease.remaining()

@@ -405,7 +405,7 @@ impl Claim {
         if was_valid && self.session.renewals.check_open().is_err() {
             return Err(ReleaseError::Unconfirmed { nodes });
         }
-        self.lease.loss().notify(Reason::Gone);
+        self.lease.signal_loss(Reason::Gone);
         Err(ReleaseError::Lost { nodes })
     }
 

@@ -106,7 +106,7 @@ impl Session {
                     self.calls.retries.record(Evidence::Granted);
                     let timer = LeaseTimer::new(clock, *params, sent);
                     if !timer.remaining().is_zero() {
-                        return Ok(Lease::new(claim, token, timer));
+                        return Ok(Lease { claim, token, timer });
                     }
                     self.validity_used_up(name, params, sent)
                 }

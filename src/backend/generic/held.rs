@@ -32,7 +32,7 @@ pub(super) struct HeldLock {
 
 impl HeldLock {
     pub(super) fn grant(session: &Arc<Session>, name: &str, lease: Lease) -> Grant {
-        lease.hold();
+        lease.hold(name);
         let token = FencingToken::new(lease.token);
         let lease = Arc::new(lease);
         let held = Self {
@@ -71,7 +71,6 @@ impl interface::Lease for HeldLock {
     fn extend(&self, params: LockParams) -> Pending<'_, (), ExtendError> {
         Box::pin(async move {
             if self.lease.expire() {
-                self.lease.log_loss();
                 return Err(ExtendError::Lost { nodes: None });
             }
 
@@ -86,7 +85,6 @@ impl interface::Lease for HeldLock {
 
             let report = |outcome| self.session.calls.report(outcome);
             outcome::extension(&self.lease, params, reply, report)
-                .inspect_err(|_| self.lease.log_loss())
         })
     }
 
@@ -109,7 +107,6 @@ impl interface::Lease for HeldLock {
             let reply = reply.map(|was_held| if was_held { Answer::Done } else { Answer::Missing });
             let report = |outcome| self.session.calls.report(outcome);
             outcome::release(&self.lease, was_valid, reply, report)
-                .inspect_err(|_| self.lease.log_loss())
         })
     }
 
@@ -119,7 +116,6 @@ impl interface::Lease for HeldLock {
 
     fn release_in_background(&self) {
         self.lease.end();
-        self.lease.log_loss();
         self.lease.claim.0.abandon();
     }
 
@@ -146,7 +142,6 @@ impl interface::Lease for HeldLock {
                 Ok(true) => return Ok(()),
                 Ok(false) => {
                     self.lease.lose(Reason::Gone);
-                    self.lease.log_loss();
                     Ok(Answer::Missing)
                 }
                 Err(failure) => Err(failure),

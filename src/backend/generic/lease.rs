@@ -1,13 +1,6 @@
 //! A granted lease and its renewal.
 
-use std::{
-    ops::Deref,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
-};
+use std::{ops::Deref, sync::Arc, time::Duration};
 
 use tokio::time::sleep;
 
@@ -19,7 +12,6 @@ use crate::{
     backend::{
         leased::{renewal::Renewable, timer::LeaseTimer},
         loss::Expiring,
-        metrics::Reason,
     },
     runtime::Moment,
     types::NodeFailure,
@@ -33,32 +25,9 @@ pub(super) struct Lease {
     pub(super) claim: ClaimGuard,
     pub(super) token: u64,
     pub(super) timer: LeaseTimer,
-    has_logged_loss: AtomicBool,
 }
 
 impl Lease {
-    pub(super) fn new(claim: ClaimGuard, token: u64, timer: LeaseTimer) -> Self {
-        Self { claim, token, timer, has_logged_loss: AtomicBool::new(false) }
-    }
-
-    /// Logs the loss of the lock once, if it has been signalled.
-    pub(super) fn log_loss(&self) {
-        let Some(reason) = self.loss().reason() else { return };
-        if self.has_logged_loss.swap(true, Ordering::Relaxed) {
-            return;
-        }
-
-        let cause = match reason {
-            Reason::Expired if self.params.max_hold.is_some() => "its validity or max_hold ran out",
-            Reason::Expired if self.params.renew_every.is_some() => "it was not renewed in time",
-            Reason::Expired => "its validity ran out, and automatic renewal is off",
-            Reason::Gone => "its entry was deleted or replaced",
-            Reason::ShutDown => "the client was shut down",
-        };
-        let tracked = &self.claim.0;
-        tracing::debug!(node = %tracked.node(), lock = tracked.name(), cause, "lock lost");
-    }
-
     /// Keeps the lock for at least `ttl`. Returns when the request was sent, or `None` if the lock is lost.
     pub(super) async fn request_extension(
         &self,
@@ -129,6 +98,5 @@ impl Renewable for Lease {
         if was_at_risk && !self.loss().is_at_risk() {
             tracing::debug!(%node, lock = tracked.name(), "renewal succeeded after a failure");
         }
-        self.log_loss();
     }
 }

@@ -134,7 +134,7 @@ impl Session {
                     return Err(unavailable(NodeFailure::Timeout { after: params.ttl }).into());
                 }
                 claim.0.edit_release(|release| release.undo = None);
-                Ok(Lease::new(claim, token, timer))
+                Ok(Lease { claim, token, timer })
             }
             Resumed::Rival(remaining) => {
                 let taken = self.calls.report(Ok(Answer::Taken { remaining: Some(remaining) }));

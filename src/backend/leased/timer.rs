@@ -26,6 +26,8 @@ pub(crate) struct LeaseTimer {
     pub(crate) params: LockParams,
     loss: LossSignal,
     state: Mutex<State>,
+    /// Names the held lock until its loss is logged.
+    name: Mutex<Option<Box<str>>>,
 }
 
 struct State {
@@ -68,7 +70,7 @@ impl LeaseTimer {
     pub(crate) fn new(clock: Clock, params: LockParams, sent: Moment) -> Self {
         let until = valid_until(sent, params.ttl, params.drift);
         let state = Mutex::new(State { sent, until, hold_limit: None });
-        Self { clock, params, loss: LossSignal::default(), state }
+        Self { clock, params, loss: LossSignal::default(), state, name: Mutex::default() }
     }
 
     #[cfg(feature = "etcd")]
@@ -81,7 +83,9 @@ impl LeaseTimer {
     }
 
     /// Marks the lock as held, which starts `max_hold`.
-    pub(crate) fn hold(&self) {
+    pub(crate) fn hold(&self, lock: &str) {
+        *self.name.lock() = Some(lock.into());
+
         let hold_limit = self.clock.now().plus(self.params.max_hold.unwrap_or(Duration::MAX));
         let mut state = self.state();
         state.until = state.until.min(hold_limit);
@@ -94,7 +98,7 @@ impl LeaseTimer {
         let was_valid = self.clock.now() < until;
         let had_ended = until == Moment::default();
         if !was_valid && !had_ended {
-            self.loss.notify(Reason::Expired);
+            self.signal_loss(Reason::Expired);
         }
         was_valid
     }
@@ -102,8 +106,28 @@ impl LeaseTimer {
     /// Ends the validity early and signals the loss.
     pub(crate) fn lose(&self, reason: Reason) {
         if self.end() {
-            self.loss.notify(reason);
+            self.signal_loss(reason);
         }
+    }
+
+    /// Notifies the holder, and logs the first loss of a held lock.
+    pub(crate) fn signal_loss(&self, reason: Reason) {
+        self.loss.notify(reason);
+
+        let Some(lock) = self.name.lock().take() else { return };
+        let hold_limit = self.state().hold_limit;
+        let cause = match reason {
+            Reason::Expired if hold_limit.is_some_and(|limit| limit <= self.clock.now()) => {
+                "max_hold was reached"
+            }
+            Reason::Expired if self.params.renew_every.is_none() => {
+                "its validity ended, and renewal is off"
+            }
+            Reason::Expired => "it was not renewed in time",
+            Reason::Gone => "the server no longer has it",
+            Reason::ShutDown => "the client was shut down",
+        };
+        tracing::debug!(lock = &*lock, cause, "lock lost");
     }
 
     /// Signals the loss if the validity has run out. Returns whether the lease has ended.

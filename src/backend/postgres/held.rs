@@ -33,7 +33,7 @@ pub(super) struct HeldLock {
 
 impl HeldLock {
     pub(super) fn new(session: &Arc<Session>, name: &str, lease: Lease) -> Self {
-        lease.hold();
+        lease.hold(name);
         let lease = Arc::new(lease);
         Self {
             _renewal: session.renewals.register(Arc::clone(&lease)),
@@ -73,14 +73,6 @@ impl HeldLock {
         }
         let remaining_ms = reply.number(1).map_err(|failure| self.report(Err(failure)))?;
         Ok(Some(Record::parse(&from_hex(reply.word(2)), Duration::from_millis(remaining_ms))))
-    }
-}
-
-impl Drop for HeldLock {
-    fn drop(&mut self) {
-        if let Some(cause) = self.loss().reason() {
-            tracing::debug!(node = %self.session.pool.name, lock = &*self.name, ?cause, "lock was lost");
-        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! Errors on stdout.
+//! Errors on stdout, and log levels.
 
 use std::{
     fs::File,
@@ -27,5 +27,21 @@ fn failed_write_is_an_error_but_a_closed_pipe_is_not() {
         let output = quorumlock(&fleet, args).stdout(OwnedFd::from(closed)).output().unwrap();
         let usual = run(&fleet, args).status;
         assert!(output.status == usual && output.stderr.is_empty(), "{args:?}: {output:?}");
+    }
+}
+
+#[test]
+fn each_verbose_flag_adds_a_log_level() {
+    let fleet = Fleet::start(1);
+    let _held = Held::start(&fleet, &[], "echo $$ > pids; exec sleep 60", 1);
+
+    for (flag, expected) in
+        [("-v", &["INFO"][..]), ("-vv", &["INFO", "DEBUG"]), ("-vvv", &["INFO", "DEBUG", "TRACE"])]
+    {
+        let output = run(&fleet, &["run", flag, "--no-wait", "job", "--", "true"]);
+        let log = text(&output.stderr);
+        let levels: Vec<_> =
+            ["INFO", "DEBUG", "TRACE"].into_iter().filter(|level| log.contains(level)).collect();
+        assert_eq!(levels, expected, "{log}");
     }
 }

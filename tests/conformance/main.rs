@@ -19,12 +19,15 @@ mod support;
 #[path = "../support/postgres/mod.rs"]
 #[allow(dead_code, unreachable_pub, reason = "as in `support/mod.rs`")]
 mod postgres_server;
+#[path = "../support/logs.rs"]
+mod logs;
 
 mod stores;
 #[cfg(feature = "postgres")]
 mod database;
 mod faulty;
 mod availability;
+mod logging;
 mod misconfigured;
 
 use faulty::Faulty;
@@ -87,4 +90,27 @@ backend!(pgbouncer, database::Database::pooled());
 async fn mysql_availability() {
     let cx = Faulty::new(support::mysql::MySql::start());
     assert_passed(sequentially(&cx, availability::CASES).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn redis_logs_explain_a_lock() {
+    logging::check(&Faulty::new(quorumlock::sim::SimCluster::new(3))).await;
+}
+
+#[cfg(feature = "etcd")]
+#[tokio::test]
+async fn etcd_logs_explain_a_lock() {
+    logging::check(&Faulty::new(support::etcd::Etcds::with_args(3, &[]))).await;
+}
+
+#[cfg(feature = "postgres")]
+#[tokio::test]
+async fn postgres_logs_explain_a_lock() {
+    logging::check(&Faulty::new(database::Database::direct())).await;
+}
+
+#[cfg(feature = "mysql")]
+#[tokio::test]
+async fn mysql_logs_explain_a_lock() {
+    logging::check(&Faulty::new(support::mysql::MySql::start())).await;
 }

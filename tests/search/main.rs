@@ -1,7 +1,8 @@
 //! The fault search in virtual time, and the tests of its checker.
 //!
-//! `RUNS` sets the number of schedules, and `FROM` the first seed. `SEED` replays one schedule, and
-//! `TRACE=1` adds the simulator's messages. `FAULT=a,b` draws only these faults. With
+//! `RUNS` sets the number of schedules, and `FROM` the first seed. `SEED` replays one schedule.
+//! `LOG=debug` adds the clients' logs, and `TRACE=1` the simulator's messages.
+//! `FAULT=a,b` draws only these faults. With
 //! `CHAOS_OUT=dir`, a search continues after violations, and saves its summary for the results page.
 //! `HISTORIES=dir` saves every history, so that `tests/chaos` can apply a changed checker to them.
 #![allow(
@@ -27,6 +28,7 @@ mod support {
 #[allow(dead_code, reason = "the tests of the stores use the rest")]
 mod model;
 
+mod log;
 mod processes;
 mod redis;
 mod store;

@@ -13,6 +13,7 @@ use quorumlock::conformance::chaos::{
 };
 
 use crate::{
+    log,
     planting::Rates,
     redis::{self, Redis},
     store::{self, Store},
@@ -45,6 +46,7 @@ fn run(seed: u64) -> Report {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let (history, faults) =
         runtime.enable_time().start_paused(true).build().unwrap().block_on(async {
+            let _log = env::var("LOG").ok().map(|level| log::print(level.parse().unwrap()));
             if is_redis {
                 let redis = Redis::new(&plan);
                 if env::var_os("TRACE").is_some() {

@@ -44,6 +44,11 @@ impl Logs {
         set_global_default(self.subscriber()).unwrap();
     }
 
+    /// Captures the library's events on all threads. A process can do this only once.
+    pub(crate) fn capture_library_globally(&self) {
+        set_global_default(self.subscriber().with(filter_fn(is_library_event))).unwrap();
+    }
+
     /// Returns the events so far.
     pub(crate) fn messages(&self) -> Vec<String> {
         self.0.lock().unwrap().clone()

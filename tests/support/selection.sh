@@ -20,7 +20,7 @@ tests_that_need() {
                 postgres/{switchover_behind_poolers,missing_standby_does_not_accumulate_backends}
             ;;
         mariadb) echo stores/mysql conformance/mysql hosted/mysql_ ;;
-        etcd | protoc) echo etcd conformance/etcd:: hosted/etcd_ ;;
+        etcd | protoc) echo etcd conformance/etcd hosted/etcd_ ;;
         openssl) echo /certificate::tests ;;
         redis-py) echo redis/redis_py ;;
     esac

@@ -46,6 +46,60 @@ fn vote_of_a_killed_rival_can_leave_a_bare_quorum() {
 }
 
 #[test]
+fn stalled_rival_leaves_votes_only_on_its_stalled_nodes() {
+    let restart = [Stall, Quarantine, LostLocks];
+    let lost = renewed_until(5, 7_000).fault((7_500, 7_900), &[0], &restart).end(8_000, A, true);
+    lost.clone().fault_of(2, (500, 900), &[0], &[Stall]).violates(&[Rule::HolderSurvives]);
+    lost.fault_of(2, (500, 900), &[1, 2], &[Stall]).violates(&[]);
+}
+
+#[test]
+fn latency_of_another_client_prolongs_no_stall() {
+    let lost = script(1).grant(1_000, A).fault((3_000, 5_400), &[0], &[Stall]).end(10_900, A, true);
+    lost.clone().fault_of(2, (9_000, 9_100), &[0], &[Latency]).violates(&[Rule::HolderSurvives]);
+    lost.fault_of(1, (9_000, 9_100), &[0], &[Latency]).violates(&[]);
+}
+
+#[test]
+fn stall_of_another_client_delays_no_forced_release() {
+    let freed = renewed_until(1, 16_000).fault((3_000, 3_010), &[], &[ForcedRelease]);
+    let overlap = freed.grant(18_000, B);
+    overlap.clone().fault_of(3, (2_500, 19_000), &[0], &[Stall]).violates(&[Rule::Exclusion]);
+    overlap.fault((2_500, 19_000), &[0], &[Stall]).violates(&[]);
+}
+
+#[test]
+fn harmless_fault_prolongs_no_quarantine() {
+    let refused = script(1).fault((1_000, 2_000), &[0], &[Stall, Quarantine]).failing(2..30, false);
+    refused.clone().fault((17_000, 17_000), &[0], &[]).violates(&[Rule::FreeLockIsGranted]);
+    refused.fault((17_000, 17_000), &[0], &[Stall]).violates(&[]);
+}
+
+#[test]
+fn ticket_is_excused_only_by_faults_that_reach_it() {
+    let detached = Event::Detached { hold: A, ticket: String::new(), until: 40_000_000 };
+    let ticket = renewed_until(1, 19_000).end(20_000, A, false).at(20_001, 1, detached);
+
+    let gone = ticket.clone().resume(21_000, None);
+    gone.clone().fault((1_500, 1_600), &[0], &[Quarantine]).violates(&[Rule::TicketSurvives]);
+    gone.fault((20_500, 20_600), &[0], &[Quarantine]).violates(&[]);
+
+    let twice = ticket.resume(21_000, Some(B)).resume(30_000, Some(C));
+    let period = (25_000, 25_100);
+    twice.clone().fault_of(3, period, &[0], &[RevivedTickets]).violates(&[Rule::TicketResumesOnce]);
+    twice.fault_of(1, period, &[0], &[RevivedTickets]).violates(&[]);
+}
+
+#[test]
+fn confirmed_record_survives_the_restart_of_a_minority() {
+    let recorded = script(3).job(1_000, A, "x").at(1_002, 1, Event::JobRecorded { hold: A });
+    let twice = recorded.fault((500, 1_500), &[0, 1, 2], &[Latency]).job(90_000, B, "x");
+    let restart = [Stall, Quarantine, LostRecords];
+    twice.clone().fault((20_000, 20_100), &[0], &restart).violates(&[Rule::JobRunsOnce]);
+    twice.fault((20_000, 20_100), &[0, 1], &restart).violates(&[]);
+}
+
+#[test]
 fn rolling_restart_excuses_no_repeated_job() {
     let mut twice = script(3).job(1_000, A, "x").job(90_000, B, "x");
     for (node, ms) in [(0, 10_000), (1, 40_000), (2, 70_000)] {

@@ -71,6 +71,25 @@ impl Script {
         self.at(from, 0, Event::FaultBegan { id, fault }).at(to, 0, Event::FaultEnded { id })
     }
 
+    /// A fault that affects only one client.
+    fn fault_of(
+        self,
+        client: ClientId,
+        (from, to): (u64, u64),
+        nodes: &[usize],
+        effects: &[Effect],
+    ) -> Self {
+        let id = (0, u32::try_from(self.0.entries.len()).unwrap());
+        let fault = Fault {
+            name: "fault".to_owned(),
+            effects: effects.into(),
+            nodes: nodes.into(),
+            client: Some(client),
+            lock: None,
+        };
+        self.at(from, 0, Event::FaultBegan { id, fault }).at(to, 0, Event::FaultEnded { id })
+    }
+
     fn job(self, ms: u64, hold: Id, lock: &str) -> Self {
         (self.grant_as(ms, hold, lock, Mode::Exclusive, None))
             .at(ms, hold.0, Event::JobStarted { hold, occurrence: ms / 100_000 })

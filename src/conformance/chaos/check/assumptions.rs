@@ -43,7 +43,8 @@ fn is_freed(facts: &Facts<'_>, lock: &str, since: Micros, recent: Period) -> boo
         let period = (command.from, command.to);
         let delays =
             faults.during(Effect::Stall, period).chain(faults.during(Effect::Latency, period));
-        let end = delays.map(|delay| delay.to).fold(command.to, Ord::max);
+        let own_delays = delays.filter(|delay| delay.affects(command.recorder));
+        let end = own_delays.map(|delay| delay.to).fold(command.to, Ord::max);
 
         // However late the request runs, it only frees the holder that the command read at its start.
         command.fault.lock.as_deref() == Some(lock) && command.from >= since && end >= recent.0

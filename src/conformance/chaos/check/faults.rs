@@ -18,6 +18,8 @@ pub(super) type Period = (Micros, Micros);
 #[derive(Clone, Debug)]
 pub(in super::super) struct Span {
     pub(in super::super) fault: Fault,
+    /// The client that recorded the fault, or 0 for the runner.
+    pub(super) recorder: ClientId,
     pub(in super::super) from: Micros,
     pub(in super::super) to: Micros,
 }
@@ -104,12 +106,19 @@ impl Faults {
             }
             let shares_a_node =
                 later.fault.nodes.iter().any(|node| span.fault.nodes.contains(node));
-            let resumes = if shares_a_node { Some(later.to) } else { self.next_start(later.from) };
+            let prolongs = shares_a_node && !self.is_harmless(later);
+            let resumes = if prolongs { Some(later.to) } else { self.next_start(later.from) };
             if let Some(resumes) = resumes {
                 end = end.max(resumes + recovery);
             }
         }
         end
+    }
+
+    /// Whether the fault has no effect, and one client keeps running throughout it.
+    fn is_harmless(&self, span: &Span) -> bool {
+        span.fault.effects.is_empty()
+            && self.lives.values().any(|life| life.from <= span.from && span.to < life.to)
     }
 
     /// If no client is running at this time, returns when the next one starts.
@@ -156,10 +165,19 @@ impl Faults {
         self.delays(client, period).chain(quarantines)
     }
 
-    /// Whether another client can have left its votes on a minority of the nodes in the period.
-    pub(super) fn has_stray_votes(&self, client: ClientId, period: Period) -> bool {
-        let faults = self.during(Effect::Killed, period).chain(self.during(Effect::Stall, period));
-        faults.filter(|span| !span.is_observed()).any(|span| !span.affects(client))
+    /// Whether another client was killed in the period, which can leave its votes on any nodes.
+    pub(super) fn has_killed_rival(&self, client: ClientId, period: Period) -> bool {
+        self.during(Effect::Killed, period).any(|span| !span.affects(client))
+    }
+
+    /// Returns the stalls of other clients, which can leave their votes on the stalled nodes.
+    pub(super) fn stalled_rivals(
+        &self,
+        client: ClientId,
+        period: Period,
+    ) -> impl Iterator<Item = &Span> {
+        let stalls = self.during(Effect::Stall, period);
+        stalls.filter(move |span| !span.is_observed() && !span.affects(client))
     }
 
     /// Whether the client must have been able to acquire locks throughout the period.
@@ -233,7 +251,12 @@ fn spans(history: &History) -> Vec<Span> {
     for entry in &history.entries {
         if let Event::FaultBegan { id, fault } = &entry.event {
             indices.insert(id, spans.len());
-            spans.push(Span { fault: fault.clone(), from: entry.at, to: history.end() });
+            spans.push(Span {
+                fault: fault.clone(),
+                recorder: entry.client,
+                from: entry.at,
+                to: history.end(),
+            });
         } else if let Event::FaultEnded { id } = &entry.event {
             let Some(&index) = indices.get(id) else { continue };
             spans[index].to = entry.at;
@@ -245,7 +268,7 @@ fn spans(history: &History) -> Vec<Span> {
                 client: Some(entry.client),
                 lock: None,
             };
-            spans.push(Span { fault, from: since, to: entry.at });
+            spans.push(Span { fault, recorder: entry.client, from: since, to: entry.at });
         }
     }
     spans.sort_by_key(|span| span.from);

@@ -91,10 +91,19 @@ struct Success<'a> {
 fn excuse_repeat(facts: &Facts<'_>, first: &Success<'_>, second: &Hold<'_>) -> Option<Excuse> {
     let faults = &facts.faults;
     let recording = (first.hold.ended.min(first.at), first.at + SECOND);
+    let reading = (second.since, second.from);
+    let between = (recording.0, second.from);
 
-    let missed_write = faults.absences(first.hold.client(), recording);
-    let missed_read = faults.delays(second.client(), (second.since, second.from));
-    let lost = lost_records(facts, (recording.0, second.from), missed_write.chain(missed_read));
+    // A majority stored a confirmed record, so the other nodes only matter if a majority failed since.
+    let failures = faults
+        .during(Effect::LostRecords, between)
+        .chain(faults.absences(second.client(), reading));
+    let mut missed: Vec<_> = faults.delays(second.client(), reading).collect();
+    if !first.is_recorded || faults.leave_no_quorum(failures) {
+        missed.extend(faults.absences(first.hold.client(), recording));
+    }
+
+    let lost = lost_records(facts, between, missed.into_iter());
     let was_recorded_in_time = first.is_recorded && first.at < second.since;
     if lost.is_some() || was_recorded_in_time {
         return lost;

@@ -57,7 +57,8 @@ fn is_long_stall(facts: &Facts<'_>, hold: &Hold<'_>, recent: Period) -> bool {
     // Reconnecting counts towards a stall, and so does one retry on a slow network.
     let margin = if profile.is_virtual { SECOND * 7 / 10 } else { SECOND * 3 / 2 };
     let stalled = faults.time_without_quorum(&stalls, margin, recent);
-    let is_slow = stalled > 0 && faults.any(Effect::Latency, recent);
+    let mut latencies = faults.during(Effect::Latency, recent);
+    let is_slow = stalled > 0 && latencies.any(|span| span.affects(hold.client()));
     let retry = if is_slow { facts.ttl / 5 } else { 0 };
 
     has_expired(facts, hold, recent.1) && stalled + retry >= micros(profile.survivable_stall)
@@ -95,13 +96,16 @@ fn has_too_few_keys(facts: &Facts<'_>, hold: &Hold<'_>, recent: Period) -> bool 
     // A node gets the key within three renewals once it votes, and any stray vote has expired.
     let repair = (recent.0.saturating_sub(facts.ttl), recent.1);
     let stray = (recent.1.saturating_sub(facts.ttl * 2), hold.from);
-    if stray.0 < stray.1 && faults.has_stray_votes(client, stray) {
-        return true;
+    let mut lacking = Vec::new();
+    if stray.0 < stray.1 {
+        if faults.has_killed_rival(client, stray) {
+            return true;
+        }
+        lacking.extend(faults.stalled_rivals(client, stray));
     }
 
     let missed_the_grant = faults.absences(client, (hold.since, hold.from));
-    let lost_the_key = faults.outages(repair).filter(|span| span.fault.has(Effect::LostLocks));
-    let lacking = missed_the_grant.filter(|span| !span.is_observed() && span.to >= repair.0);
-    let lacking: Vec<_> = lacking.chain(lost_the_key).collect();
+    lacking.extend(missed_the_grant.filter(|span| !span.is_observed() && span.to >= repair.0));
+    lacking.extend(faults.outages(repair).filter(|span| span.fault.has(Effect::LostLocks)));
     !lacking.is_empty() && faults.leave_no_quorum(lacking.into_iter().chain(failures))
 }

@@ -8,6 +8,7 @@ use super::{
     },
     Excuse, Facts, Finding, Hold, Rule,
     assumptions::broken_during,
+    faults::Span,
 };
 
 struct Ticket<'a> {
@@ -119,8 +120,10 @@ impl Ticket<'_> {
 
         let faults = &facts.faults;
         let period = (self.hold.since, late.from);
-        let excuse = broken_during(facts, late.lock, period)
-            .or(faults.any(Effect::RevivedTickets, period).then_some(Excuse::RevivedTicket));
+        let mut revivals = faults.during(Effect::RevivedTickets, period);
+        let may_return = revivals.any(|span| self.is_exposed_to(span));
+        let excuse =
+            broken_during(facts, late.lock, period).or(may_return.then_some(Excuse::RevivedTicket));
         let text = format!(
             "the ticket of {:?} resumed as {:?} after {:?} had held the lock",
             self.hold.id, late.id, successor.id
@@ -131,15 +134,26 @@ impl Ticket<'_> {
     /// Whether the quarantined nodes, and those that missed the ticket, leave no quorum.
     fn has_lost_its_quorum(&self, facts: &Facts<'_>, at: Micros) -> bool {
         let faults = &facts.faults;
-        let period = (self.hold.since, at);
         let client = self.hold.client();
-        let missed = faults.absences(client, (self.hold.since, self.issued));
-        let is_bare =
-            faults.has_stray_votes(client, (self.issued.saturating_sub(facts.ttl), self.issued));
 
-        let quarantines = faults.during(Effect::Quarantine, period);
-        faults.any(Effect::Quarantine, period)
-            && (is_bare || faults.leave_no_quorum(quarantines.chain(missed)))
+        // A quarantine that had ended before the lock was detached cannot affect the ticket.
+        let outages = faults.outages((self.hold.ended, at));
+        let mut lacking: Vec<_> =
+            outages.filter(|span| span.fault.has(Effect::Quarantine)).collect();
+        if lacking.is_empty() || !faults.any(Effect::Quarantine, (self.hold.since, at)) {
+            return false;
+        }
+
+        let stray = (self.issued.saturating_sub(facts.ttl), self.issued);
+        lacking.extend(faults.stalled_rivals(client, stray));
+        lacking.extend(faults.absences(client, (self.hold.since, self.issued)));
+        faults.has_killed_rival(client, stray) || faults.leave_no_quorum(lacking.into_iter())
+    }
+
+    /// Whether the fault affects the client that issued the ticket, or one that tried to resume it.
+    fn is_exposed_to(&self, span: &Span) -> bool {
+        span.affects(self.hold.client())
+            || self.attempts.iter().any(|attempt| span.affects(attempt.client))
     }
 
     /// Finds a `Gone`, or another client's grant, while the ticket was unused and had not expired.

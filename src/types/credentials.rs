@@ -28,7 +28,8 @@ impl Credentials {
 
     /// Whether `text` repeats part of the password. Servers may truncate or escape the arguments that they echo.
     pub(crate) fn appears_in(&self, text: &str) -> bool {
-        let (password, text) = (self.password.as_bytes(), text.as_bytes());
+        let password = self.password.as_bytes();
+        let text = text.as_bytes();
         let size = password.len().clamp(1, 3);
         password.windows(size).any(|part| text.windows(size).any(|other| other == part))
     }

@@ -67,6 +67,7 @@ impl Expression {
             let reason = format!("it is longer than {MAX_LEN} bytes");
             return Err(ScheduleError::new("expression", expression, &reason));
         }
+
         let (first, rest) = split_word(expression);
         if first.eq_ignore_ascii_case("@every") {
             parse_zone(zone)?;
@@ -95,22 +96,18 @@ impl fmt::Display for ZonedCron {
 
 impl ZonedCron {
     fn parse(expression: &str, zone: &str) -> Result<Self, ScheduleError> {
-        let invalid = |reason: &str| ScheduleError::new("expression", expression, reason);
         let fields = expression.split_whitespace().collect::<Vec<_>>().join(" ").to_uppercase();
-        let is_shorthand = fields.starts_with('@');
-        let cron = parse(&fields).map_err(|_| {
-            if is_shorthand {
-                return invalid("expected @hourly, @daily, @weekly, @monthly, @yearly or @every with a period");
-            }
-            invalid_field(expression).unwrap_or_else(|| {
-                invalid("expected five fields (minute, hour, day of month, month, day of week), optionally after a seconds field")
-            })
-        })?;
+        let cron = parse(&fields).map_err(|_| syntax_error(expression))?;
         let zone = parse_zone(zone)?;
-        let fields = if is_shorthand { fields.to_lowercase() } else { fields };
+
+        let fields = if is_shorthand(&fields) { fields.to_lowercase() } else { fields };
         let text = format!("CRON_TZ={} {fields}", zone.iana_name().unwrap_or("UTC"));
         let parsed = Self { cron, zone, text };
-        parsed.after(0).ok_or_else(|| invalid("the day of month never occurs in that month"))?;
+
+        if parsed.after(0).is_none() {
+            let reason = "the day of month never occurs in that month";
+            return Err(ScheduleError::new("expression", expression, reason));
+        }
         Ok(parsed)
     }
 
@@ -176,6 +173,7 @@ fn parse(expression: &str) -> Result<Cron, String> {
     for (value, (_, max)) in values.iter_mut().rev().zip(FIELDS.into_iter().rev()) {
         *value = value.split(',').map(|item| rewrite_step(item, max)).collect::<Vec<_>>().join(",");
     }
+
     let parse_with = |rule| {
         let parser = CronParser::builder().year(Year::Disallowed).fixed_time_rule(rule).build();
         parser.parse(&values.join(" ")).map_err(|error| error.to_string())
@@ -198,10 +196,34 @@ fn rewrite_step(item: &str, max: u8) -> String {
     }
 }
 
+fn is_shorthand(expression: &str) -> bool {
+    expression.trim_start().starts_with('@')
+}
+
+/// Explains why the parser has rejected an expression.
+fn syntax_error(expression: &str) -> ScheduleError {
+    if is_shorthand(expression) {
+        let reason = "expected @hourly, @daily, @weekly, @monthly, @yearly or @every with a period";
+        return ScheduleError::new("expression", expression, reason);
+    }
+    if let Some(error) = invalid_field(expression) {
+        return error;
+    }
+
+    let reason = "expected five fields (minute, hour, day of month, month, day of week), \
+        optionally after a seconds field";
+    ScheduleError::new("expression", expression, reason)
+}
+
 /// Finds the invalid field by parsing each one alone, because the parser does not report it.
 fn invalid_field(expression: &str) -> Option<ScheduleError> {
     let values: Vec<&str> = expression.split_whitespace().collect();
-    let fields = FIELDS.into_iter().rev().filter(|_| (5..=6).contains(&values.len()));
+    if !(5..=6).contains(&values.len()) {
+        return None;
+    }
+
+    // From the end, because the first field is optional.
+    let fields = FIELDS.into_iter().rev();
     fields.zip(values.iter().rev()).find_map(|((field, _), value)| {
         let alone = FIELDS.map(|(other, _)| if other == field { *value } else { "*" });
         parse(&alone.join(" ")).err().map(|reason| ScheduleError::new(field, value, &reason))

@@ -34,19 +34,22 @@ impl FailedAttempt {
         }
     }
 
+    fn has_obstacle(&self, obstacle: Obstacle) -> bool {
+        self.nodes.iter().any(|node| match &node.outcome {
+            NodeOutcome::Failed(failure) => failure.obstacle() == Some(obstacle),
+            NodeOutcome::Pending | NodeOutcome::Answered(_) => false,
+        })
+    }
+
     /// What the caller can do about the missing quorum, as a suffix for the error message.
     fn advice(&self) -> &'static str {
-        let any = |obstacle| {
-            self.nodes.iter().any(|node| {
-                matches!(&node.outcome, NodeOutcome::Failed(why) if why.obstacle() == Some(obstacle))
-            })
-        };
-        if any(Obstacle::DataLoss) {
+        if self.has_obstacle(Obstacle::DataLoss) {
             "; call wait_until_ready() to wait until the quarantine ends, or, only in tests \
              that flush their servers, set new_fleet() to skip it"
-        } else if any(Obstacle::Quarantine) {
+        } else if self.has_obstacle(Obstacle::Quarantine) {
             "; call wait_until_ready() to wait until the quarantine ends"
-        } else if any(Obstacle::Slowness) && !self.nodes.context.ignores_node_timeout {
+        } else if self.has_obstacle(Obstacle::Slowness) && !self.nodes.context.ignores_node_timeout
+        {
             "; if a node is slow rather than down, raise node_timeout"
         } else {
             ""
@@ -201,7 +204,9 @@ impl AcquireError {
 
     /// Sets how long the whole call has waited.
     pub(crate) fn waited(mut self, waited: Duration) -> Self {
-        self.attempt_mut().into_iter().for_each(|attempt| attempt.waited = waited);
+        if let Some(attempt) = self.attempt_mut() {
+            attempt.waited = waited;
+        }
         self
     }
 

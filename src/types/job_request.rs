@@ -1,5 +1,28 @@
 //! An operator's request to pause or run a job. Each has its own record, which needs no lock.
 //!
+//! # States
+//!
+//! | [State](RequestState) | Pause record | Trigger record |
+//! |---|---|---|
+//! | Open | The job is paused | A run is requested |
+//! | Closed, or no record | The job is not paused | No run is requested, or a replica has taken it |
+//! | Withdrawn | Not used | An operator has cancelled the request |
+//!
+//! # Transitions
+//!
+//! - To [open](JobRequest::open): an operator pauses or triggers the job.
+//! - To [closed](JobRequest::close): an operator resumes or removes the job, which closes its pause,
+//!   or a replica takes an open trigger before it starts the run.
+//! - To [withdrawn](JobRequest::withdraw): an operator cancels the trigger or removes the job.
+//!
+//! # Invariants
+//!
+//! 1. A replica [remembers](KnownTrigger) no open trigger, so it cannot restore one and repeat a run.
+//! 2. The record that a replica restores has a higher revision than the trigger that it replaces.
+//! 3. A client never withdraws a pause.
+//!
+//! # Revisions
+//!
 //! A server stores a record only if its revision exceeds the stored one.
 //!
 //! - A trigger counts its revisions, so of two updates of the same record, only one succeeds.
@@ -17,12 +40,18 @@ pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const TRIGGER_LIFETIME_MS: u64 = 24 * 3_600_000;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum RequestState {
+    Open,
+    #[default]
+    Closed,
+    /// Differs from `Closed` so that a replica cannot mistake a withdrawal for its own update.
+    Withdrawn,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct JobRequest {
-    /// False once the job has been resumed, or the requested run has started or been withdrawn.
-    pub(crate) is_open: bool,
-    /// Keeps a replica from mistaking a withdrawal for its own update.
-    pub(crate) is_withdrawn: bool,
-    /// When `is_open` last changed.
+    pub(crate) state: RequestState,
+    /// When the request entered its state.
     pub(crate) unix_ms: u64,
     revision: u64,
 }
@@ -31,29 +60,49 @@ impl JobRequest {
     pub(crate) fn parse(record: Option<Record>) -> Self {
         let Record { revision, details, .. } = record.unwrap_or_default();
         let (state, time) = details.split_once('=').unwrap_or_default();
-        let (is_open, is_withdrawn) = (state == "opened", state == "withdrawn");
-        Self { is_open, is_withdrawn, unix_ms: time.parse().unwrap_or(0), revision }
+        let state = match state {
+            "opened" => RequestState::Open,
+            "withdrawn" => RequestState::Withdrawn,
+            _ => RequestState::Closed,
+        };
+        Self { state, unix_ms: time.parse().unwrap_or(0), revision }
     }
 
     /// The record has no time field, so its revision orders it. Among copies of one revision, a
     /// withdrawal sorts last, and so prevails over a replica's attempt to take the request.
     pub(crate) fn record(self) -> Record {
-        let state = match self {
-            Self { is_open: true, .. } => "opened",
-            Self { is_withdrawn: true, .. } => "withdrawn",
-            _ => "closed",
+        let state = match self.state {
+            RequestState::Open => "opened",
+            RequestState::Closed => "closed",
+            RequestState::Withdrawn => "withdrawn",
         };
         let details = format!("{state}={}", self.unix_ms);
         Record { revision: self.revision, details, ..Record::default() }
     }
 
     /// Returns the request that replaces this one.
-    pub(crate) fn update(self, is_open: bool, unix_ms: u64) -> Self {
-        Self { is_open, is_withdrawn: false, unix_ms, revision: self.revision.saturating_add(1) }
+    pub(crate) fn update(self, state: RequestState, unix_ms: u64) -> Self {
+        Self { state, unix_ms, revision: self.revision.saturating_add(1) }
     }
 
-    pub(crate) fn withdraw(self, now: u64) -> Self {
-        Self { is_withdrawn: true, ..self.update(false, now) }
+    pub(crate) fn open(self, unix_ms: u64) -> Self {
+        self.update(RequestState::Open, unix_ms)
+    }
+
+    pub(crate) fn close(self, unix_ms: u64) -> Self {
+        self.update(RequestState::Closed, unix_ms)
+    }
+
+    pub(crate) fn withdraw(self, unix_ms: u64) -> Self {
+        self.update(RequestState::Withdrawn, unix_ms)
+    }
+
+    pub(crate) fn is_open(self) -> bool {
+        self.state == RequestState::Open
+    }
+
+    pub(crate) fn is_withdrawn(self) -> bool {
+        self.state == RequestState::Withdrawn
     }
 
     /// Raises the revision to the current time.
@@ -63,7 +112,7 @@ impl JobRequest {
 
     /// Whether a requested run should still start.
     pub(crate) fn is_pending(self, now: u64) -> bool {
-        self.is_open && now.saturating_sub(self.unix_ms) < TRIGGER_LIFETIME_MS
+        self.is_open() && now.saturating_sub(self.unix_ms) < TRIGGER_LIFETIME_MS
     }
 
     /// Whether `stored` has taken this update's place, before or after it was written.
@@ -96,13 +145,15 @@ impl KnownPause {
         let Self { latest, written_by } = *self;
         // After a loss, an older client or a corrected clock produces a lower revision.
         let is_recent = stored.written_at() > written_by && is_plausible(stored.written_at(), now);
-        if stored != latest && (stored.revision >= latest.revision || is_recent) {
+        let is_later = stored.revision >= latest.revision || is_recent;
+        if stored != latest && is_later {
             // A resumption that found no pause keeps an earlier time, and would allow catching up.
-            let has_missed = latest.is_open && !stored.is_open && stored.unix_ms < latest.unix_ms;
-            self.latest =
-                if has_missed { stored.update(false, stored.revision.min(now)) } else { stored };
+            let has_missed =
+                latest.is_open() && !stored.is_open() && stored.unix_ms < latest.unix_ms;
+            self.latest = if has_missed { stored.close(stored.revision.min(now)) } else { stored };
             self.written_by = self.latest.written_at();
         }
+
         self.written_by = self.written_by.min(now);
         self.latest
     }
@@ -119,13 +170,17 @@ pub(crate) struct KnownTrigger {
 impl KnownTrigger {
     /// Returns the state that applies. If that is not `stored`, the servers have reopened a request.
     pub(crate) fn merge(&mut self, stored: JobRequest, now: u64) -> JobRequest {
+        debug_assert!(!self.closed.is_open(), "a replica remembers no open trigger");
         self.closed_by = self.closed_by.min(now);
+
         // After a loss, a new request also has a lower revision.
         let is_outdated = stored.precedes(self.closed) && stored.unix_ms <= self.closed_by;
-        if !stored.is_open && !is_outdated && stored != self.closed {
-            (self.closed, self.closed_by) = (stored, stored.unix_ms.min(now));
+        if !stored.is_open() && !is_outdated && stored != self.closed {
+            self.closed = stored;
+            self.closed_by = stored.unix_ms.min(now);
         }
-        if stored.is_open && is_outdated { self.closed } else { stored }
+
+        if stored.is_open() && is_outdated { self.closed } else { stored }
     }
 }
 
@@ -183,9 +238,9 @@ mod tests {
     #[test]
     fn withdrawal_prevails_over_a_copy_that_was_written_later() {
         let open = request("1 opened=5");
-        let taken = Record { remaining: Duration::MAX, ..open.update(false, 9).record() };
+        let taken = Record { remaining: Duration::MAX, ..open.close(9).record() };
         let newest = open.withdraw(9).record().max(taken);
         assert_eq!(JobRequest::parse(Some(newest)), request("2 withdrawn=9"));
-        assert_ne!(open.withdraw(9), open.update(false, 9));
+        assert_ne!(open.withdraw(9), open.close(9));
     }
 }

@@ -41,7 +41,8 @@ impl OwnerId {
 
     /// Returns the time in an ID from [`since`](Self::since). The first byte of a ticket's ID is zero.
     pub(crate) fn unix_ms(self) -> Option<u64> {
-        u64::try_from(self.0 >> 80).ok().filter(|_| self.0 >> 120 != 0)
+        let is_ticket = self.0 >> 120 == 0;
+        if is_ticket { None } else { u64::try_from(self.0 >> 80).ok() }
     }
 
     pub(crate) const fn of_bits(bits: u128) -> Self {
@@ -64,7 +65,10 @@ impl OwnerId {
 
     /// Parses the `Display` format.
     pub(crate) fn parse(text: &str) -> Option<Self> {
-        (text.len() == 32).then(|| u128::from_str_radix(text, 16).ok().map(Self)).flatten()
+        if text.len() != 32 {
+            return None;
+        }
+        u128::from_str_radix(text, 16).ok().map(Self)
     }
 }
 

@@ -18,7 +18,8 @@ pub(crate) fn check_name(name: &str) -> Result<(), OptionsError> {
 
 /// Validates a name to which a recipe appends `suffix_len` bytes.
 pub(crate) fn check_stem(name: &str, suffix_len: usize) -> Result<(), OptionsError> {
-    let (len, max) = (name.len(), MAX_LEN.saturating_sub(suffix_len));
+    let len = name.len();
+    let max = MAX_LEN.saturating_sub(suffix_len);
     if len > max { Err(OptionsError::ResourceTooLong { len, max }) } else { check_name(name) }
 }
 

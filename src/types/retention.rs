@@ -2,10 +2,7 @@
 
 use std::time::Duration;
 
-use super::{
-    options::OptionsError,
-    resource::{MAX_LEN, check_name},
-};
+use super::{options::OptionsError, resource::check_stem};
 
 /// Servers reject TTLs that overflow their timestamps.
 const MAX_RETENTION: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
@@ -41,7 +38,8 @@ impl Retention {
                 period.saturating_sub(period.checked_div(10)?).saturating_sub(elapsed)
             }
             Self::Retry(period) => {
-                let (tenth, rest) = (period.checked_div(10)?, period.saturating_sub(elapsed));
+                let tenth = period.checked_div(10)?;
+                let rest = period.saturating_sub(elapsed);
                 // The next timer must not find the record, even with some jitter.
                 let margin = period.checked_div(100)?;
                 rest.saturating_sub(tenth).max(tenth).min(rest.saturating_sub(margin))
@@ -61,14 +59,15 @@ pub(crate) fn occurrence_key(job: &str, unix_ms: u64) -> String {
 
 /// Validates the name of a scheduled job, which must leave room for the time of any occurrence.
 pub(crate) fn check_job_name(job: &str) -> Result<(), OptionsError> {
-    let (len, max) = (job.len(), MAX_LEN.saturating_sub(occurrence_key("", u64::MAX).len()));
-    if len > max { Err(OptionsError::ResourceTooLong { len, max }) } else { check_name(job) }
+    check_stem(job, occurrence_key("", u64::MAX).len())
 }
 
 /// Returns the name of the lock that guards a completion key.
 pub(crate) fn lock_of(key: &str) -> &str {
-    let parts = key.rsplit_once(OCCURRENCE).filter(|(_, time)| time.parse::<u64>().is_ok());
-    parts.map_or(key, |(job, _)| job)
+    match key.rsplit_once(OCCURRENCE) {
+        Some((job, time)) if time.parse::<u64>().is_ok() => job,
+        _ => key,
+    }
 }
 
 #[cfg(test)]

@@ -84,33 +84,52 @@ impl Ticket {
     }
 
     fn parse_fields(text: &str) -> Option<Self> {
-        let number = |text: &str| u64::from_str_radix(text, 16).ok();
-        let [_, deployment, id, expires_ms, generations, name, _] =
-            text.split('.').collect::<Vec<_>>()[..]
-        else {
+        let fields: Vec<_> = text.split('.').collect();
+        let [_, deployment, id, expires_ms, generations, name, _] = fields[..] else {
             return None;
         };
-        let generation =
-            |text: &str| if text.is_empty() { Some(None) } else { number(text).map(Some) };
-        let generations = generations.split('-').map(generation).collect::<Option<_>>()?;
+
         Some(Self {
             name: percent_decode_str(&name.replace('~', "%")).decode_utf8().ok()?.into_owned(),
-            id: TicketId(number(id).filter(|id| (1..1 << 56).contains(id))?),
-            expires_ms: number(expires_ms)?,
-            origin: Origin { deployment: number(deployment)?, generations },
+            id: TicketId(parse_hex(id).filter(|id| (1..1 << 56).contains(id))?),
+            expires_ms: parse_hex(expires_ms)?,
+            origin: Origin {
+                deployment: parse_hex(deployment)?,
+                generations: parse_generations(generations)?,
+            },
         })
     }
 }
 
+fn parse_hex(text: &str) -> Option<u64> {
+    u64::from_str_radix(text, 16).ok()
+}
+
+/// An empty entry stands for a node that did not confirm the ticket.
+fn parse_generations(text: &str) -> Option<Vec<Option<u64>>> {
+    let mut generations = Vec::new();
+    for entry in text.split('-') {
+        let generation = if entry.is_empty() { None } else { Some(parse_hex(entry)?) };
+        generations.push(generation);
+    }
+    Some(generations)
+}
+
+fn format_generations(generations: &[Option<u64>]) -> String {
+    let entries = generations.iter().map(|generation| match generation {
+        Some(generation) => format!("{generation:x}"),
+        None => String::new(),
+    });
+    entries.collect::<Vec<_>>().join("-")
+}
+
 impl fmt::Display for Ticket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { name, id: TicketId(id), expires_ms, origin: Origin { deployment, generations } } =
-            self;
-        let generation = |generation: &Option<u64>| {
-            generation.map_or_else(String::new, |generation| format!("{generation:x}"))
-        };
-        let generations = generations.iter().map(generation).collect::<Vec<_>>().join("-");
+        let Self { name, id: TicketId(id), expires_ms, origin } = self;
+        let deployment = origin.deployment;
+        let generations = format_generations(&origin.generations);
         let name = utf8_percent_encode(name, ESCAPED).to_string().replace('%', "~");
+
         let body = format!("{VERSION}.{deployment:x}.{id:x}.{expires_ms:x}.{generations}.{name}");
         write!(f, "{body}.{:08x}", fingerprint(&[&body]) >> 32)
     }
@@ -127,10 +146,14 @@ impl FromStr for Ticket {
         if text.split('.').next() != Some(VERSION) {
             return Err(TicketError("it does not start with \"ql1.\""));
         }
-        // Formatting it again also verifies the checksum.
-        let is_intact =
-            |ticket: &Self| check_name(&ticket.name).is_ok() && ticket.to_string() == text;
-        Self::parse_fields(text).filter(is_intact).ok_or(TicketError("it is truncated or altered"))
+
+        match Self::parse_fields(text) {
+            // Formatting it again also verifies the checksum.
+            Some(ticket) if check_name(&ticket.name).is_ok() && ticket.to_string() == text => {
+                Ok(ticket)
+            }
+            _ => Err(TicketError("it is truncated or altered")),
+        }
     }
 }
 

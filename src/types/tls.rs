@@ -88,14 +88,16 @@ impl TlsOptions {
         let builder = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(|error| error.to_string())?;
+
         let builder = if self.skips_verification || self.skips_host_name {
-            let roots = (!self.skips_verification).then(|| self.roots()).transpose()?;
+            let roots = if self.skips_verification { None } else { Some(self.roots()?) };
             builder
                 .dangerous()
                 .with_custom_certificate_verifier(Arc::new(AnyHost { algorithms, roots }))
         } else {
             builder.with_root_certificates(self.roots()?)
         };
+
         let Some((chain, key)) = &self.identity else { return Ok(builder.with_no_client_auth()) };
         let key = PrivateKeyDer::from_pem_slice(key)
             .map_err(|_| "the client key is not an unencrypted private key in PEM format")?;
@@ -119,6 +121,7 @@ impl TlsOptions {
             .into());
         }
         self.client_config().map_err(|reason| ConfigError::Tls { reason })?;
+
         let mut tls = etcd_client::TlsOptions::new()
             .ca_certificates(self.ca_bundles.iter().map(Certificate::from_pem));
         if self.ca_bundles.is_empty() {

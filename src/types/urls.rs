@@ -17,6 +17,7 @@ pub(crate) fn split_urls(list: &str) -> Vec<String> {
             Some(_) | None => urls.push(part.to_owned()),
         }
     }
+
     let urls = urls.iter().map(|url| url.trim_matches(|c: char| c == ',' || c.is_whitespace()));
     urls.filter(|url| !url.is_empty()).map(str::to_owned).collect()
 }
@@ -39,10 +40,14 @@ pub(crate) fn is_postgres(text: &str) -> bool {
 
 /// Whether the text has libpq's form `host=… dbname=…`.
 pub(crate) fn is_keyword_string(text: &str) -> bool {
+    let Some((first_key, _)) = text.split_once('=') else { return false };
+    if !consists_of(first_key.trim(), "_") {
+        return false;
+    }
+
+    // A key is the last word before an `=`.
     let mut keys = text.split('=').rev().skip(1).filter_map(|part| part.split_whitespace().last());
-    text.split_once('=').is_some_and(|(first, _)| consists_of(first.trim(), "_"))
-        && keys
-            .any(|key| matches!(key, "host" | "hostaddr" | "port" | "dbname" | "user" | "service"))
+    keys.any(|key| matches!(key, "host" | "hostaddr" | "port" | "dbname" | "user" | "service"))
 }
 
 /// Returns the scheme and address of a URL. Anything that could belong to a password is omitted.
@@ -60,6 +65,7 @@ fn address(rest: &str) -> Option<&str> {
     if credentials.contains('=') {
         return None;
     }
+
     let address = rest.split(['/', '?', '#']).next()?;
     let (host, port) = address.split_once(':').unwrap_or((address, ""));
     // If the host is missing, `user:password` looks like `host:port`.

@@ -33,11 +33,12 @@ impl Locker {
         elapsed: Duration,
         outcome: Option<NewRecord>,
     ) -> Result<(), Unconfirmed> {
-        let (clock, finished) = (self.clock, self.clock.now());
+        let clock = self.clock;
+        let finished = clock.now();
         // A server may keep renewing the lock but reject the record, for example when it is full.
-        let limit = guard
-            .remaining()
-            .max(self.default_params().map_or(Duration::ZERO, |params| params.ttl));
+        let ttl = self.default_params().map_or(Duration::ZERO, |params| params.ttl);
+        let limit = guard.remaining().max(ttl);
+
         let task = async move {
             let lease = guard.lease();
             let completion = async {
@@ -55,14 +56,20 @@ impl Locker {
             };
             let outcome = outcome.as_ref().map(|record| lease.write(lease.name(), record));
             let (written, _) = tokio::join!(completion, OptionFuture::from(outcome));
-            match (written, guard.release().await) {
-                (Err(nodes), _) => Err(Unconfirmed::Record(nodes)),
-                (_, Err(error)) if error.is_lost() => Err(Unconfirmed::Ownership(error)),
-                _ => Ok(()),
+
+            let released = guard.release().await;
+            written.map_err(Unconfirmed::Record)?;
+            match released {
+                Err(error) if error.is_lost() => Err(Unconfirmed::Ownership(error)),
+                Ok(()) | Err(_) => Ok(()),
             }
         };
-        let stopped = |_| Err(Unconfirmed::Record(NodeReports::new(Vec::new())));
-        self.background.spawn(task).await.unwrap_or_else(stopped)
+
+        match self.background.spawn(task).await {
+            Ok(result) => result,
+            // The client has stopped.
+            Err(_) => Err(Unconfirmed::Record(NodeReports::new(Vec::new()))),
+        }
     }
 }
 

@@ -32,12 +32,14 @@ impl Locker {
         match self.outlast_quarantine::<FencedGuard>(name, deadline).await {
             // Permissions are no such cause, because an unfenced attempt declares the same keys.
             Err(error) if error.count_failures(NodeFailure::is_foreign_data) > 0 => {
+                tracing::debug!(lock = name, "unusable token counter; retrying without fencing");
                 self.outlast_quarantine(name, deadline).await
             }
             acquired => Ok(acquired?.map(G::from)),
         }
     }
 
+    /// Tries to acquire the lock, and tries again after any quarantine that has prevented it.
     async fn outlast_quarantine<G: Guard>(
         &self,
         name: &str,
@@ -54,6 +56,7 @@ impl Locker {
         }
     }
 
+    /// Returns `None` if the lock is held, or if the votes are still split after the last tie-break.
     async fn break_ties<G: Guard>(
         &self,
         name: &str,
@@ -67,6 +70,8 @@ impl Locker {
                 Tried::Tied if tie_breaks > 0 => tie_breaks = tie_breaks.saturating_sub(1),
                 Tried::Tied | Tried::Held => return Ok(None),
             }
+
+            tracing::debug!(lock = name, "queueing briefly to break a tie");
             match self.acquire_as(name, &queue_briefly).await {
                 Err(error) if error.is_retryable() => {}
                 result => return result.map(Some),

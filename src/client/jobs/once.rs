@@ -1,6 +1,6 @@
 //! Jobs that run once across all replicas, guarded by a lock and a completion record.
 
-use std::{fmt, pin::pin, sync::Arc, time::Duration};
+use std::{fmt, pin::pin, time::Duration};
 
 use tokio::time::sleep;
 
@@ -75,6 +75,16 @@ impl<T, E: fmt::Debug> fmt::Debug for OnceError<T, E> {
         };
         fmt::Display::fmt(&printable, f)
     }
+}
+
+/// The times of one call of [`Locker::once`] or a variant.
+#[derive(Clone, Copy)]
+struct Call {
+    started: Moment,
+    /// Until when an outage is retried.
+    deadline: Moment,
+    /// How long the caller had been standing by before this call.
+    waited_before: Duration,
 }
 
 impl Locker {
@@ -233,6 +243,7 @@ impl Locker {
         self.once_after(name, retention, Duration::ZERO, body).await
     }
 
+    /// Runs a job unless it is running or done, for a caller that has stood by for `waited`.
     async fn once_after<G: Guard + From<FencedGuard>, T, E>(
         &self,
         name: &str,
@@ -242,33 +253,40 @@ impl Locker {
     ) -> Result<Once<T>, OnceError<T, E>> {
         let invalid = |error| OnceError::Acquire(AcquireError::Options(error));
         self.backend.check_retention(retention).map_err(invalid)?;
-        let called = self.clock.now();
-        let deadline = called.plus(self.default_params().map_err(invalid)?.wait);
-        let waited = || waited.saturating_add(self.clock.now().since(called));
-        let claimed = self.claim_job(name, retention, deadline, waited).await;
+        let started = self.clock.now();
+        let deadline = started.plus(self.default_params().map_err(invalid)?.wait);
+        let call = Call { started, deadline, waited_before: waited };
+
+        // 1. Acquire the lock, and check that the job has not completed.
+        let claimed = self.claim_job(name, retention, call).await;
         let mut guard: G = match claimed.map_err(OnceError::Acquire)? {
             Once::Ran(guard) => guard,
             Once::AlreadyRan => return Ok(Once::AlreadyRan),
             Once::Running => return Ok(Once::Running),
         };
-        let lease: Arc<dyn Lease> = guard.borrow().lend();
-        let (retention, earlier) =
-            first_attempt(&*lease, retention, self.clock.now().since(called)).await;
+
+        // 2. Run the job. A failure leaves no completion record, so the next call retries.
+        let lease = guard.borrow().lend();
+        let (retention, since_first_attempt) =
+            first_attempt(&*lease, retention, self.clock.now().since(started)).await;
         let began = self.clock.now();
         // The lock may have expired since its grant, and calling `body` may already start the job.
         let ended = while_held(&lease, pin!(async { body(&mut guard).await })).await;
-        let value: T =
-            match ended.map_or(Err(OnceError::Lost), |result| result.map_err(OnceError::Body)) {
-                Ok(value) => value,
-                Err(error) => {
-                    guard.into().release().await.ok();
-                    return Err(error);
-                }
-            };
-        let elapsed = earlier.saturating_add(self.clock.now().since(began));
-        let is_brief = retention.ttl(elapsed).is_none_or(|ttl| ttl < SUCCESS_TTL);
-        let success = (is_brief && !matches!(retention, Retention::After(_)))
-            .then_some(NewRecord::Timer { kind: RecordKind::Success, ttl: SUCCESS_TTL });
+        let result = match ended {
+            Some(result) => result.map_err(OnceError::Body),
+            None => Err(OnceError::Lost),
+        };
+        let value = match result {
+            Ok(value) => value,
+            Err(error) => {
+                guard.into().release().await.ok();
+                return Err(error);
+            }
+        };
+
+        // 3. Record the completion, and release the lock.
+        let elapsed = since_first_attempt.saturating_add(self.clock.now().since(began));
+        let success = success_record(retention, elapsed);
         match self.complete(guard.into(), name.to_owned(), retention, elapsed, success).await {
             Ok(()) => Ok(Once::Ran(value)),
             Err(Unconfirmed::Record(nodes)) => Err(OnceError::NotRemembered { value, nodes }),
@@ -281,39 +299,65 @@ impl Locker {
         &self,
         name: &str,
         retention: Retention,
-        deadline: Moment,
-        waited: impl Fn() -> Duration,
+        call: Call,
     ) -> Result<Once<G>, AcquireError> {
-        let max_age = retention.ttl(Duration::ZERO).unwrap_or_default();
         loop {
-            let Some(guard) = self.acquire_for_job::<G>(name, deadline).await? else {
+            let Some(guard) = self.acquire_for_job::<G>(name, call.deadline).await? else {
                 // The holder may only be reading the record of a finished job.
-                let is_done = matches!(self.backend.completion_ttl(name).await, Ok(Some(ttl)) if ttl != Duration::MAX);
-                return Ok(if is_done { Once::AlreadyRan } else { Once::Running });
+                return match self.backend.completion_ttl(name).await {
+                    Ok(Some(ttl)) if ttl != Duration::MAX => Ok(Once::AlreadyRan),
+                    Ok(_) | Err(_) => Ok(Once::Running),
+                };
             };
-            let lease: Arc<dyn Lease> = guard.borrow().lease();
-            let mut record = lease.read(RecordKind::Completion, name, max_age).await;
-            if record == Ok(None) && matches!(retention, Retention::Period(_)) {
-                // Measured before the read, so that an earlier success never appears recent.
-                let waited = waited();
-                let success = lease.read(RecordKind::Success, name, Duration::ZERO).await;
-                let is_recent =
-                    |success: &Record| SUCCESS_TTL.saturating_sub(success.remaining) < waited;
-                record = success.map(|success| success.filter(is_recent));
-            }
+
+            let lease = guard.borrow().lease();
+            let record = self.read_completion(&*lease, name, retention, call).await;
             if record == Ok(None) {
                 return Ok(Once::Ran(guard));
             }
             guard.into().release().await.ok();
             let Err(error) = record else { return Ok(Once::AlreadyRan) };
+
             let is_outage = error.nodes().is_some_and(|nodes| nodes.failed() > 0);
-            if !is_outage || self.clock.now() >= deadline {
+            if !is_outage || self.clock.now() >= call.deadline {
                 return Err(error.context("read the completion record of", name));
             }
+            tracing::debug!(lock = name, %error, "cannot read the completion record; retrying");
             sleep(RETRY_DELAY).await;
-            self.before_retry(deadline.since(self.clock.now())).await;
+            self.before_retry(call.deadline.since(self.clock.now())).await;
         }
     }
+
+    /// Returns the job's completion record or, for a period, the record of a success that happened
+    /// while the caller was waiting.
+    async fn read_completion(
+        &self,
+        lease: &dyn Lease,
+        name: &str,
+        retention: Retention,
+        call: Call,
+    ) -> Result<Option<Record>, AcquireError> {
+        let max_age = retention.ttl(Duration::ZERO).unwrap_or_default();
+        let completion = lease.read(RecordKind::Completion, name, max_age).await?;
+        if completion.is_some() || !matches!(retention, Retention::Period(_)) {
+            return Ok(completion);
+        }
+
+        // Measured before the read, so that an earlier success never appears recent.
+        let waited = call.waited_before.saturating_add(self.clock.now().since(call.started));
+        let success = lease.read(RecordKind::Success, name, Duration::ZERO).await?;
+        let is_recent = |success: &Record| SUCCESS_TTL.saturating_sub(success.remaining) < waited;
+        Ok(success.filter(is_recent))
+    }
+}
+
+/// Returns a record of a periodic job's success, if waiting callers could miss its completion record.
+fn success_record(retention: Retention, elapsed: Duration) -> Option<NewRecord> {
+    if matches!(retention, Retention::After(_)) {
+        return None;
+    }
+    let is_brief = retention.ttl(elapsed).is_none_or(|ttl| ttl < SUCCESS_TTL);
+    is_brief.then_some(NewRecord::Timer { kind: RecordKind::Success, ttl: SUCCESS_TTL })
 }
 
 /// Records the first attempt of a period. Returns the retention to use, and the time since that attempt.
@@ -324,20 +368,22 @@ async fn first_attempt(
     retention: Retention,
     waited: Duration,
 ) -> (Retention, Duration) {
-    if let (Retention::Period(period), Some(ttl)) = (retention, retention.ttl(Duration::ZERO)) {
-        let first =
-            lease.read(RecordKind::FirstAttempt, lease.name(), Duration::ZERO).await.ok().flatten();
+    let Retention::Period(period) = retention else { return (retention, Duration::ZERO) };
+    let Some(ttl) = retention.ttl(Duration::ZERO) else { return (retention, Duration::ZERO) };
+
+    let stored = lease.read(RecordKind::FirstAttempt, lease.name(), Duration::ZERO).await;
+    if let Ok(Some(first)) = stored {
         // A record from a longer period is replaced.
-        if let Some(elapsed) = first.and_then(|first| ttl.checked_sub(first.remaining)) {
+        if let Some(elapsed) = ttl.checked_sub(first.remaining) {
             return (Retention::Retry(period), elapsed);
         }
-        // The period began when the caller's timer fired. A very late run counts for the next period
-        // instead, because its record would be too short to stop the other waiting replicas.
-        let waited = if waited < period.mul_f64(0.8) { waited } else { Duration::ZERO };
-        let first =
-            NewRecord::Timer { kind: RecordKind::FirstAttempt, ttl: ttl.saturating_sub(waited) };
-        lease.write(lease.name(), &first).await.ok();
-        return (retention, waited);
     }
-    (retention, Duration::ZERO)
+
+    // The period began when the caller's timer fired. A very late run counts for the next period
+    // instead, because its record would be too short to stop the other waiting replicas.
+    let waited = if waited < period.mul_f64(0.8) { waited } else { Duration::ZERO };
+    let first =
+        NewRecord::Timer { kind: RecordKind::FirstAttempt, ttl: ttl.saturating_sub(waited) };
+    lease.write(lease.name(), &first).await.ok();
+    (retention, waited)
 }

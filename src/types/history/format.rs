@@ -38,17 +38,22 @@ impl History {
 
     /// Returns `None` if no replica has registered the job since it was removed, or ever.
     pub(crate) fn of_registered_job(record: Option<Record>) -> Option<Self> {
-        Some(Self::parse(Some(record?)))
-            .filter(|history| !history.was_removed || !history.schedules.is_empty())
+        let history = Self::parse(Some(record?));
+        let is_removed = history.was_removed && history.schedules.is_empty();
+        if is_removed { None } else { Some(history) }
     }
 
+    /// Applies one detail. Returns `None`, and changes nothing, if it is malformed.
     fn parse_field(&mut self, name: &str, value: &str) -> Option<()> {
+        // Most values consist of two numbers and an optional text.
         let mut words = value.splitn(3, ' ');
-        let mut number = || words.next().and_then(|word| word.parse::<u64>().ok());
-        let (first, second) = (number(), number());
+        let first = words.next().and_then(|word| word.parse::<u64>().ok());
+        let second = words.next().and_then(|word| word.parse::<u64>().ok());
+        let rest = words.next();
+
         match name {
             "schedule" => {
-                let text = words.next()?.to_owned();
+                let text = rest?.to_owned();
                 self.schedules.push(Deployment { text, since: first?, next: second? });
             }
             "legacy" => self.is_legacy = true,
@@ -56,7 +61,7 @@ impl History {
             "retry" => self.retry = Some(Retry { due: first?, needs_standby: second? > 0 }),
             "success" => self.success = Some(Occurrence { at: first?, next: second? }),
             "run" => {
-                let (outcome, host) = words.next()?.split_once(' ')?;
+                let (outcome, host) = rest?.split_once(' ')?;
                 self.run = Some(JobRun {
                     started: system_time(first?),
                     duration: second.map(Duration::from_millis),
@@ -73,6 +78,16 @@ impl History {
     /// Returns the record of the next revision.
     pub(crate) fn revise(&mut self) -> Record {
         self.revision = self.revision.saturating_add(1);
+        Record {
+            unix_ms: self.latest,
+            starts: self.starts,
+            revision: self.revision,
+            details: self.encode_details(),
+            ..Record::default()
+        }
+    }
+
+    fn encode_details(&self) -> String {
         let mut details = Serializer::new(String::new());
         for Deployment { text, since, next } in &self.schedules {
             details.append_pair("schedule", &format!("{since} {next} {text}"));
@@ -83,12 +98,14 @@ impl History {
         if self.was_removed {
             details.append_key_only("removed");
         }
+
         if let Some(Retry { due, needs_standby }) = self.retry {
             details.append_pair("retry", &format!("{due} {}", u8::from(needs_standby)));
         }
         if let Some(Occurrence { at, next }) = self.success {
             details.append_pair("success", &format!("{at} {next}"));
         }
+
         if let Some(JobRun { started, duration, outcome, host }) = &self.run {
             let started =
                 millis(started.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default());
@@ -99,7 +116,7 @@ impl History {
         if let Some(error) = &self.error {
             details.append_pair("error", error);
         }
-        let Self { latest: unix_ms, starts, revision, .. } = *self;
-        Record { unix_ms, starts, revision, details: details.finish(), ..Record::default() }
+
+        details.finish()
     }
 }

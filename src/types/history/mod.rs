@@ -82,16 +82,24 @@ impl History {
     /// replicas with different schedules leave each other's entries alone.
     pub(crate) fn register(&mut self, mut own: Deployment, is_starting: bool) -> u64 {
         let position = self.schedules.iter().position(|known| known.text == own.text);
-        if let Some(known) = position.map(|index| self.schedules.remove(index)) {
+        if let Some(index) = position {
+            let known = self.schedules.remove(index);
             own.since = own.since.min(known.since);
         } else if self.is_legacy {
             own.since = 0;
         } else if self.schedules.len() >= MAX_SCHEDULES {
             self.schedules.remove(0);
         }
-        let (since, last) = (own.since, self.schedules.len());
-        let restored = || self.schedules.iter().take_while(|known| known.since < since).count();
-        let index = if is_starting { last } else { position.unwrap_or_else(restored) };
+
+        let since = own.since;
+        let index = if is_starting {
+            self.schedules.len()
+        } else if let Some(index) = position {
+            index
+        } else {
+            // A restored entry follows the schedules that were seen before it.
+            self.schedules.iter().take_while(|known| known.since < since).count()
+        };
         self.schedules.insert(index, own);
         since
     }
@@ -104,10 +112,13 @@ impl History {
     /// `completed` is an occurrence that has a completion record.
     pub(crate) fn reconcile(&mut self, completed: Option<u64>, now: u64) {
         self.retry = None;
+
         let unrecorded = completed.filter(|at| self.success.is_none_or(|known| known.at < *at));
         if let Some(at) = unrecorded {
-            (self.success, self.error) = (Some(Occurrence { at, next: now }), None);
+            self.success = Some(Occurrence { at, next: now });
+            self.error = None;
         }
+
         if let Some(run) = self.run.as_mut().filter(|run| run.outcome == JobOutcome::Running) {
             run.outcome =
                 if unrecorded.is_some() { JobOutcome::Succeeded } else { JobOutcome::Interrupted };
@@ -127,18 +138,30 @@ impl History {
         if now >= next || at < earliest || has_succeeded {
             return Decision::Ignore;
         }
-        match self.latest {
-            Some(latest) if latest == at && self.starts > 0 => {
-                if self.starts < schedule.max_starts() { Decision::Start } else { Decision::GiveUp }
+
+        let is_latest = self.latest == Some(at);
+        let is_retry = is_latest && self.starts > 0;
+        if is_retry {
+            let has_attempts_left = self.starts < schedule.max_starts();
+            return if has_attempts_left { Decision::Start } else { Decision::GiveUp };
+        }
+
+        // Another schedule, or a replica whose clock is ahead, has run the job since. An even
+        // later time comes from a wrong clock.
+        if let Some(latest) = self.latest {
+            let is_credible = latest < next || is_plausible(latest, now);
+            if at < latest && is_credible {
+                return Decision::Ignore;
             }
-            // Another schedule, or a replica whose clock is ahead, has run the job since. An even
-            // later time comes from a wrong clock.
-            Some(latest) if at < latest && (latest < next || is_plausible(latest, now)) => {
-                Decision::Ignore
-            }
-            _ if schedule.can_catch_up(at, now) => Decision::Start,
-            Some(latest) if latest == at => Decision::Ignore,
-            _ => Decision::Skip,
+        }
+
+        if schedule.can_catch_up(at, now) {
+            Decision::Start
+        } else if is_latest {
+            // It has already been skipped.
+            Decision::Ignore
+        } else {
+            Decision::Skip
         }
     }
 
@@ -150,15 +173,20 @@ impl History {
 
     /// Returns the planned retry, unless its occurrence precedes `earliest`.
     pub(crate) fn pending_retry(&self, earliest: u64) -> Option<Retry> {
-        self.retry.filter(|_| self.latest >= Some(earliest))
+        if self.latest? < earliest { None } else { self.retry }
     }
 
     /// Discards everything but the fields that order the record. A deleted record would return
     /// from any node that has missed the deletion.
     pub(crate) fn remove(&mut self, now: u64) {
-        // The time also exceeds the revisions that failed writes have left on a minority.
-        let (latest, starts, revision) = (self.latest, self.starts, self.revision.max(now));
-        *self = Self { latest, starts, revision, was_removed: true, ..Self::default() };
+        *self = Self {
+            latest: self.latest,
+            starts: self.starts,
+            // The time also exceeds the revisions that failed writes have left on a minority.
+            revision: self.revision.max(now),
+            was_removed: true,
+            ..Self::default()
+        };
     }
 
     /// Counts the occurrences from `earliest` to before `at` that no replica has handled.
@@ -180,13 +208,17 @@ impl History {
     }
 
     pub(crate) fn skip(&mut self, at: u64) {
-        (self.latest, self.starts, self.was_removed) = (Some(at), 0, false);
+        self.latest = Some(at);
+        self.starts = 0;
+        self.was_removed = false;
     }
 
     /// Counts a start of an occurrence of the schedule `own`, and removes the other schedules.
     pub(crate) fn start(&mut self, own: &str, at: u64) {
         let earlier = if self.latest == Some(at) { self.starts } else { 0 };
-        (self.latest, self.starts, self.is_legacy) = (Some(at), earlier.saturating_add(1), false);
+        self.latest = Some(at);
+        self.starts = earlier.saturating_add(1);
+        self.is_legacy = false;
         self.was_removed = false;
         self.schedules.retain(|known| known.text == own);
     }
@@ -225,11 +257,17 @@ impl History {
     }
 
     pub(crate) fn last_run(&self) -> Option<JobRun> {
-        self.run.clone().or_else(|| {
-            let at = self.latest.filter(|_| self.starts > 0 && !self.was_removed)?;
-            let has_succeeded = self.success.is_some_and(|done| done.at == at);
-            let outcome = if has_succeeded { JobOutcome::Succeeded } else { JobOutcome::Unknown };
-            Some(JobRun { started: system_time(at), duration: None, outcome, host: None })
-        })
+        if let Some(run) = &self.run {
+            return Some(run.clone());
+        }
+        if self.starts == 0 || self.was_removed {
+            return None;
+        }
+
+        // A client older than 0.1.3 stores only the occurrence that it has started.
+        let at = self.latest?;
+        let has_succeeded = self.success.is_some_and(|done| done.at == at);
+        let outcome = if has_succeeded { JobOutcome::Succeeded } else { JobOutcome::Unknown };
+        Some(JobRun { started: system_time(at), duration: None, outcome, host: None })
     }
 }

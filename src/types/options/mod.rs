@@ -258,6 +258,7 @@ impl Defaults {
         if validity(ttl, Duration::ZERO, drift).is_none() {
             return Err(OptionsError::TtlTooShort { ttl, drift: drift.over(ttl) });
         }
+
         let node_timeout = self.node_timeout.unwrap_or_else(|| self.default_node_timeout(ttl));
         if node_timeout.is_zero() {
             return Err(OptionsError::Zero { name: "node_timeout" });
@@ -265,31 +266,36 @@ impl Defaults {
         if validity(ttl, node_timeout, drift).is_none() {
             return Err(OptionsError::NodeTimeoutTooLong { node_timeout, ttl });
         }
-        let wait = options.wait_timeout.unwrap_or(self.wait);
+
         let renew_every = match options.renewal.unwrap_or(self.renewal) {
             Renewal::Never => None,
             Renewal::Third => ttl.checked_div(3),
             Renewal::Every(renew_every) => Some(renew_every),
         };
-        if renew_every.is_some_and(|duration| duration.is_zero()) {
-            return Err(OptionsError::Zero { name: "renew_every" });
+        if let Some(renew_every) = renew_every {
+            if renew_every.is_zero() {
+                return Err(OptionsError::Zero { name: "renew_every" });
+            }
+            if validity(ttl, renew_every, drift).is_none() {
+                return Err(OptionsError::RenewalTooLate { renew_every, ttl });
+            }
         }
-        if let Some(renew_every) = renew_every.filter(|s| validity(ttl, *s, drift).is_none()) {
-            return Err(OptionsError::RenewalTooLate { renew_every, ttl });
-        }
+
         let max_hold = options.max_hold.or(self.max_hold);
         if max_hold.is_some_and(|duration| duration.is_zero()) {
             return Err(OptionsError::Zero { name: "max_hold" });
         }
+
         // A counter only has to outlive the confirmation of its token.
         let default_idle_ttl = MIN_FENCE_IDLE_TTL.max(node_timeout.saturating_mul(2));
         let idle_ms = millis(self.fence_idle_ttl.unwrap_or(default_idle_ttl));
         if idle_ms == 0 {
             return Err(OptionsError::Zero { name: "fence_idle_ttl" });
         }
+
         Ok(LockParams {
             ttl,
-            wait,
+            wait: options.wait_timeout.unwrap_or(self.wait),
             may_queue: true,
             node_timeout,
             drift,

@@ -11,7 +11,8 @@ use crate::{
     client::locker::Locker,
     types::{
         AcquireError, FailedAttempt, JobRequest, check_name,
-        history::{History, Retry},
+        history::History,
+        job_request::RequestState,
         job_status::{JobOutcome, JobStatus},
         schedule::system_time,
     },
@@ -36,6 +37,13 @@ pub enum JobError {
 }
 
 crate::types::error_debug::debug_as_display!(JobError);
+
+/// The result of superseding a job's records.
+struct Removal {
+    existed: bool,
+    /// The update that ended the job's pause, if it had one.
+    resumed: Option<JobRequest>,
+}
 
 impl Locker {
     /// Returns the state of every job that a replica has [scheduled](Self::schedule), sorted by name.
@@ -69,11 +77,13 @@ impl Locker {
         self.wait_for_startup().await?;
         let mut names = Vec::from_iter(self.backend.list(RecordKind::History, "").await?);
         names.retain(|name| check_name(name).is_ok());
+
         let mut jobs = Vec::new();
         for names in names.chunks(CONCURRENT_JOBS) {
             let page = try_join_all(names.iter().map(|name| self.job_status(name))).await?;
             jobs.extend(page.into_iter().flatten());
         }
+
         if jobs.is_empty() {
             self.check_jobs_are_known()?;
         }
@@ -99,15 +109,16 @@ impl Locker {
         Ok(job)
     }
 
+    /// Returns `None` if the job is not registered.
     async fn job_status(&self, name: &str) -> Result<Option<JobStatus>, AcquireError> {
-        let (Some(mut history), pause, trigger) = tokio::try_join!(
+        let (history, pause, trigger) = tokio::try_join!(
             self.read_history(name),
             self.read_request(RecordKind::Pause, name),
             self.read_request(RecordKind::Trigger, name),
-        )?
-        else {
-            return Ok(None);
-        };
+        )?;
+        let Some(mut history) = history else { return Ok(None) };
+
+        // A run that is stored as running was interrupted if its host no longer holds the lock.
         let mut last_run = history.last_run();
         if let Some(run) = last_run.as_mut().filter(|run| run.outcome == JobOutcome::Running) {
             let holder = self.holder(name).await?;
@@ -122,23 +133,32 @@ impl Locker {
                 }
             }
         }
-        let retry = match history.pending_retry(pause.unix_ms) {
-            Some(Retry { needs_standby: true, .. }) if !self.has_standby(name).await => None,
-            retry => retry.map(|retry| retry.due),
-        };
+
+        let retry = self.next_retry(name, &history, pause).await;
         let now = self.unix_ms();
         let deployment = history.deployment(now);
         let next = retry.or(deployment.map(|own| own.next));
-        let next = next.filter(|next| !pause.is_open && *next < u64::MAX);
+        // A schedule without a further occurrence stores `u64::MAX`.
+        let next = if pause.is_open() || next == Some(u64::MAX) { None } else { next };
+
         Ok(Some(JobStatus {
             name: name.to_owned(),
             schedule: deployment.map(|own| own.text.clone()),
             next_run: next.map(system_time),
-            is_paused: pause.is_open,
+            is_paused: pause.is_open(),
             is_triggered: trigger.is_pending(now),
             last_run,
             last_error: history.error,
         }))
+    }
+
+    /// Returns when a failed occurrence is due again, if a replica is left to retry it.
+    async fn next_retry(&self, name: &str, history: &History, pause: JobRequest) -> Option<u64> {
+        let retry = history.pending_retry(pause.unix_ms)?;
+        if retry.needs_standby && !self.has_standby(name).await {
+            return None;
+        }
+        Some(retry.due)
     }
 
     /// Whether a replica is known to wait for the job's lock.
@@ -164,7 +184,8 @@ impl Locker {
     /// If cancelled, the request may or may not take effect.
     pub async fn pause_job(&self, name: &str) -> Result<bool, JobError> {
         self.check_job(name).await?;
-        Ok(self.set_pause(name, true).await?.0)
+        let (has_changed, _) = self.set_pause(name, RequestState::Open).await?;
+        Ok(has_changed)
     }
 
     /// Ends a [pause](Self::pause_job). Returns false if the job was not paused.
@@ -194,8 +215,9 @@ impl Locker {
             Err(error @ JobError::Acquire(_)) => return Err(error),
             known => known,
         };
+
         // Even an unknown job is resumed, because the servers may have lost it with its pause.
-        let (was_paused, resumed) = self.set_pause(name, false).await?;
+        let (was_paused, resumed) = self.set_pause(name, RequestState::Closed).await?;
         if was_paused || self.is_quarantined() {
             self.spread_resumption(name, resumed).await?;
         }
@@ -234,8 +256,10 @@ impl Locker {
     /// See [`pause_job`](Self::pause_job).
     pub async fn trigger_job(&self, name: &str) -> Result<bool, JobError> {
         self.check_job(name).await?;
-        let (stored, now) = (self.read_request(RecordKind::Trigger, name).await?, self.unix_ms());
-        let update = stored.update(true, now);
+        let stored = self.read_request(RecordKind::Trigger, name).await?;
+        let now = self.unix_ms();
+        let update = stored.open(now);
+
         if stored.is_pending(now) {
             // After a restart, this may be an old request from a snapshot, which replicas close again.
             if self.is_quarantined() {
@@ -243,9 +267,10 @@ impl Locker {
             }
             return Ok(false);
         }
+
         // If a later record is closed, a request has been handled since this call began.
         let later = self.update_trigger(name, update).await?;
-        Ok(later.is_none_or(|later| !later.is_open))
+        Ok(later.is_none_or(|later| !later.is_open()))
     }
 
     /// Withdraws a [requested run](Self::trigger_job) that has not started. Returns false if there
@@ -263,10 +288,12 @@ impl Locker {
     /// See [`pause_job`](Self::pause_job).
     pub async fn cancel_job_trigger(&self, name: &str) -> Result<bool, JobError> {
         self.check_job(name).await?;
-        let (stored, now) = (self.read_request(RecordKind::Trigger, name).await?, self.unix_ms());
-        // A failed call may have left its withdrawal on a minority. Any other closed record stays,
+        let stored = self.read_request(RecordKind::Trigger, name).await?;
+        let now = self.unix_ms();
+
+        // A failed call may have left its withdrawal on a minority. A closed record stays,
         // because the replica that wrote it may be about to start the run.
-        if !stored.is_open && !stored.is_withdrawn {
+        if stored.state == RequestState::Closed {
             return Ok(false);
         }
         let is_withdrawn = self.withdraw_trigger(name, stored.withdraw(now)).await?;
@@ -304,39 +331,46 @@ impl Locker {
         let guard = self.acquire(name).await?;
         let removed = self.remove_records(&*guard.lease()).await;
         guard.release().await.ok();
-        let (existed, resumed) = removed.map_err(|error| error.context("remove the job", name))?;
-        if let Some(resumed) = resumed {
+
+        let removal = removed.map_err(|error| error.context("remove the job", name))?;
+        if let Some(resumed) = removal.resumed {
             self.spread_resumption(name, resumed).await?;
         }
-        Ok(existed)
+        Ok(removal.existed)
     }
 
-    /// Supersedes a job's records. Returns whether the job existed, and the end of its pause.
-    async fn remove_records(
-        &self,
-        lease: &dyn Lease,
-    ) -> Result<(bool, Option<JobRequest>), AcquireError> {
+    /// Supersedes a job's records, because a deleted record could return from an outdated copy.
+    async fn remove_records(&self, lease: &dyn Lease) -> Result<Removal, AcquireError> {
         let name = lease.name();
-        let read = |kind: RecordKind| lease.read(kind, name, Duration::ZERO);
         let (history, pause, trigger) = tokio::try_join!(
-            read(RecordKind::History),
-            read(RecordKind::Pause),
-            read(RecordKind::Trigger),
+            lease.read(RecordKind::History, name, Duration::ZERO),
+            lease.read(RecordKind::Pause, name, Duration::ZERO),
+            lease.read(RecordKind::Trigger, name, Duration::ZERO),
         )?;
-        let (pause, trigger, now) =
-            (JobRequest::parse(pause), JobRequest::parse(trigger), self.unix_ms());
-        if history.is_none() && !pause.is_open && !trigger.is_open {
-            return Ok((false, None));
+        let pause = JobRequest::parse(pause);
+        let trigger = JobRequest::parse(trigger);
+        let now = self.unix_ms();
+
+        let has_request = pause.is_open() || trigger.is_open();
+        if history.is_none() && !has_request {
+            return Ok(Removal { existed: false, resumed: None });
         }
-        let existed = History::of_registered_job(history.clone()).is_some();
+        let was_registered = History::of_registered_job(history.clone()).is_some();
+
         self.update_trigger(name, trigger.withdraw(now)).await?;
         // No time before a resumption is due, so running replicas treat the job as new.
-        let resumed = pause.update(false, now).stamped(now);
+        let resumed = pause.close(now).stamped(now);
         self.write_request(RecordKind::Pause, name, resumed).await?;
+
         let mut history = History::parse(history);
         history.remove(now);
         self.write_history(lease, &mut history).await?;
-        Ok((existed || pause.is_open || trigger.is_open, pause.is_open.then_some(resumed)))
+        tracing::debug!(lock = name, "removed the job");
+
+        Ok(Removal {
+            existed: was_registered || has_request,
+            resumed: pause.is_open().then_some(resumed),
+        })
     }
 
     /// Fails unless the job is registered, or the servers may just have lost it.
@@ -357,7 +391,8 @@ impl Locker {
     ) -> Result<(), AcquireError> {
         let started = self.clock.now();
         lease.write(lease.name(), &NewRecord::History(history.revise())).await.map_err(|nodes| {
-            let (quorum, waited) = (self.backend.quorum_size(), self.clock.now().since(started));
+            let quorum = self.backend.quorum_size();
+            let waited = self.clock.now().since(started);
             AcquireError::NoQuorum(FailedAttempt { quorum, nodes, attempts: 1, waited })
                 .context("store the history of", lease.name())
         })

@@ -12,7 +12,9 @@ use crate::{
     client::locker::Locker,
     types::{
         AcquireError, FailedAttempt, JobRequest, NodeOutcome, NodeReport, NodeReports, Record,
-        history::History, job_request::POLL_INTERVAL, record::superseded,
+        history::History,
+        job_request::{POLL_INTERVAL, RequestState},
+        record::superseded,
     },
 };
 
@@ -27,19 +29,29 @@ impl Locker {
     pub(super) async fn set_pause(
         &self,
         name: &str,
-        is_open: bool,
+        state: RequestState,
     ) -> Result<(bool, JobRequest), AcquireError> {
-        let (mut writes, mut has_changed) = (1_u32, false);
+        debug_assert_ne!(state, RequestState::Withdrawn, "a pause is never withdrawn");
+        let should_pause = state == RequestState::Open;
+        let mut writes = 1_u32;
+        let mut has_changed = false;
         loop {
-            let (stored, now) = (self.read_request(RecordKind::Pause, name).await?, self.unix_ms());
-            has_changed |= stored.is_open != is_open;
+            let stored = self.read_request(RecordKind::Pause, name).await?;
+            let now = self.unix_ms();
+            let is_change = stored.is_open() != should_pause;
+            has_changed |= is_change;
+
             // An unchanged state is rewritten, because a failed call may have left it on a
             // minority, and because replicas may remember another one.
-            let time = if stored.is_open == is_open { stored.unix_ms } else { now };
-            let update = stored.update(is_open, time).stamped(now);
+            let time = if is_change { now } else { stored.unix_ms };
+            let update = stored.update(state, time).stamped(now);
             match self.write_request(RecordKind::Pause, name, update).await {
+                Ok(()) => {
+                    tracing::debug!(lock = name, ?state, has_changed, "updated the job's pause");
+                    return Ok((has_changed, update));
+                }
                 Err(_) if writes < MAX_WRITES => writes = writes.saturating_add(1),
-                written => return written.map(|()| (has_changed, update)),
+                Err(error) => return Err(error),
             }
         }
     }
@@ -63,21 +75,24 @@ impl Locker {
     /// Writes a resumption again if it is lost, and waits out an outage for up to the wait timeout.
     /// Returns false if either has happened, because the replicas may then not have read it.
     async fn keep_resumption(&self, name: &str, resumed: JobRequest) -> Result<bool, AcquireError> {
-        let (started, wait) = (self.clock.now(), self.default_params()?.wait);
+        let started = self.clock.now();
+        let wait = self.default_params()?.wait;
         let mut is_undisturbed = true;
         loop {
             let kept = match self.read_request(RecordKind::Pause, name).await {
                 Ok(stored) if stored.precedes(resumed) => {
+                    tracing::debug!(lock = name, "rewriting the job's lost resumption");
                     self.write_request(RecordKind::Pause, name, resumed).await.map(|()| false)
                 }
-                read => read.map(|_| is_undisturbed),
+                Ok(_) => Ok(is_undisturbed),
+                Err(error) => Err(error),
             };
+
             let waited = self.clock.now().since(started);
             match kept {
+                Ok(was_kept) => return Ok(was_kept),
                 Err(error) if error.is_retryable() && waited < wait => is_undisturbed = false,
-                kept => {
-                    return kept.map_err(|error| error.waited(waited).context(UNCONFIRMED, name));
-                }
+                Err(error) => return Err(error.waited(waited).context(UNCONFIRMED, name)),
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -95,16 +110,23 @@ impl Locker {
         let mut writes = 1_u32;
         loop {
             let Err(error) = self.write_request(RecordKind::Trigger, name, update).await else {
+                tracing::debug!(lock = name, state = ?update.state, "updated the job's trigger");
                 return Ok(None);
             };
-            match self.read_request(RecordKind::Trigger, name).await {
-                Ok(stored) if update.is_overtaken_by(stored) => return Ok(Some(stored)),
-                // A replica may have taken the request. Its next read spreads the withdrawal from a
-                // minority, after which a retry would succeed although the job runs.
-                _ if update.is_withdrawn && stale_refusals(&error) > 0 => return Err(error),
-                _ if writes < MAX_WRITES => writes = writes.saturating_add(1),
-                _ => return Err(error),
+
+            if let Ok(stored) = self.read_request(RecordKind::Trigger, name).await {
+                if update.is_overtaken_by(stored) {
+                    return Ok(Some(stored));
+                }
             }
+
+            // A replica may have taken the request. Its next read spreads the withdrawal from a
+            // minority, after which a retry would succeed although the job runs.
+            let may_be_taken = update.is_withdrawn() && stale_refusals(&error) > 0;
+            if may_be_taken || writes >= MAX_WRITES {
+                return Err(error);
+            }
+            writes = writes.saturating_add(1);
         }
     }
 
@@ -139,11 +161,13 @@ impl Locker {
         if !self.is_quarantined_with(&nodes) {
             return Ok(());
         }
+
         let reports = nodes.into_iter().filter_map(|status| {
             let outcome = NodeOutcome::Failed(status.state.grant_failure()?);
             Some(NodeReport { node: status.node, outcome })
         });
-        let (quorum, nodes) = (self.backend.quorum_size(), NodeReports::new(reports.collect()));
+        let quorum = self.backend.quorum_size();
+        let nodes = NodeReports::new(reports.collect());
         let attempt = FailedAttempt { quorum, nodes, attempts: 1, waited: Duration::ZERO };
         Err(AcquireError::NoQuorum(attempt))
     }

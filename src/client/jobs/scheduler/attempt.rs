@@ -26,7 +26,7 @@ use crate::{
         history::Retry,
         millis,
         retention::occurrence_key,
-        schedule::{MAX_SKEW, system_time},
+        schedule::{MAX_SKEW, Occurrence, system_time},
     },
 };
 
@@ -39,8 +39,10 @@ impl Scheduler<'_> {
         job: impl AsyncFnOnce(&FencedGuard, SystemTime) -> Result<(), E>,
     ) -> Result<bool, AcquireError> {
         let Self { locker, name, .. } = *self;
-        let (lease, began) = (run.guard.lease(), locker.clock.now());
+        let lease = run.guard.lease();
+        let began = locker.clock.now();
         let hold = Hold::new(locker, run.guard.lease());
+
         let ended = {
             let body =
                 pin!(job(&run.guard, system_time(run.at)).map_err(|error| format!("{error:#}")));
@@ -51,7 +53,9 @@ impl Scheduler<'_> {
             }
         };
         let took = locker.clock.now().since(began);
-        let (at_ms, attempt) = (run.at, failures.saturating_add(1));
+
+        let at_ms = run.at;
+        let attempt = failures.saturating_add(1);
         let Some(result) = ended else {
             let cause = hold.loss_cause();
             tracing::warn!(
@@ -64,34 +68,24 @@ impl Scheduler<'_> {
             metrics::job_ran(name, "lost", took);
             return Ok(false);
         };
+
         run.history.end_run(run.occurrence, took, result.as_ref().err().map(String::as_str));
-        let Err(error) = result else {
-            tracing::info!(job = name, at_ms, attempt, "job succeeded");
-            metrics::job_succeeded(name, self.now());
-            let outcome =
-                if self.record_success(run, took).await { "succeeded" } else { "unconfirmed" };
-            metrics::job_ran(name, outcome, took);
-            return Ok(true);
-        };
-        tracing::warn!(job = name, at_ms, attempt, error, "job failed");
-        metrics::job_ran(name, "failed", took);
-        let occurrence = run.occurrence;
-        if let Some(occurrence) = occurrence {
-            let due = self.now().saturating_add(millis(occurrence.backoff(failures)));
-            let needs_standby = attempt >= self.schedule.attempts;
-            run.history.plan_retry(&self.schedule, occurrence, Retry { due, needs_standby });
-        }
-        // Holding the lock makes the waiting replicas back off too.
-        let _guard = self.record_outcome(run).await;
-        if let Some(occurrence) = occurrence {
-            let backoff = occurrence.backoff(failures).min(occurrence.left(self.now()));
-            tokio::select! {
-                biased;
-                paused = self.pause(backoff) => paused?,
-                () = self.monitor.until(|polled| polled.trigger.is_pending(self.now())) => {}
+        match result {
+            Ok(()) => {
+                tracing::info!(job = name, at_ms, attempt, "job succeeded");
+                metrics::job_succeeded(name, self.now());
+                let is_confirmed = self.record_success(run, took).await;
+                let outcome = if is_confirmed { "succeeded" } else { "unconfirmed" };
+                metrics::job_ran(name, outcome, took);
+                Ok(true)
+            }
+            Err(error) => {
+                tracing::warn!(job = name, at_ms, attempt, error, "job failed");
+                metrics::job_ran(name, "failed", took);
+                self.record_failure(run, failures).await?;
+                Ok(false)
             }
         }
-        Ok(false)
     }
 
     /// Repairs the records on restarted nodes, which other clients cannot do while the lock is held.
@@ -107,14 +101,40 @@ impl Scheduler<'_> {
     async fn record_outcome(&self, Run { guard, mut history, .. }: Run) -> Option<FencedGuard> {
         let task = async move {
             let lease = guard.lease();
-            if let Err(nodes) =
-                lease.write(lease.name(), &NewRecord::History(history.revise())).await
-            {
+            let record = NewRecord::History(history.revise());
+            if let Err(nodes) = lease.write(lease.name(), &record).await {
                 tracing::warn!(job = lease.name(), %nodes, "cannot store the job's outcome");
             }
             guard
         };
         self.locker.background.spawn(task).await.ok()
+    }
+
+    /// Stores a failure and its planned retry, and releases the lock after the backoff.
+    async fn record_failure(&self, mut run: Run, failures: u32) -> Result<(), AcquireError> {
+        let Some(occurrence) = run.occurrence else {
+            // An extra run is not retried.
+            self.record_outcome(run).await;
+            return Ok(());
+        };
+
+        let due = self.now().saturating_add(millis(occurrence.backoff(failures)));
+        let needs_standby = failures.saturating_add(1) >= self.schedule.attempts;
+        run.history.plan_retry(&self.schedule, occurrence, Retry { due, needs_standby });
+
+        // Holding the lock makes the waiting replicas back off too.
+        let _guard = self.record_outcome(run).await;
+        self.back_off(occurrence, failures).await
+    }
+
+    /// Waits until the retry or the next occurrence is due, or until an operator requests a run.
+    async fn back_off(&self, occurrence: Occurrence, failures: u32) -> Result<(), AcquireError> {
+        let backoff = occurrence.backoff(failures).min(occurrence.left(self.now()));
+        tokio::select! {
+            biased;
+            slept = self.sleep(backoff) => slept,
+            () = self.monitor.until(|polled| polled.trigger.is_pending(self.now())) => Ok(()),
+        }
     }
 
     /// Releases the lock. Returns false if the occurrence may run again.
@@ -123,17 +143,19 @@ impl Scheduler<'_> {
             self.record_outcome(run).await;
             return true;
         };
+
         let key = occurrence_key(self.name, run.at);
         let retention = Retention::After(occurrence.left(self.now()).saturating_add(MAX_SKEW));
         let history = Some(NewRecord::History(run.history.revise()));
-        let cause =
-            match self.locker.complete(run.guard.into(), key, retention, took, history).await {
-                Ok(()) => return true,
-                Err(Unconfirmed::Record(nodes)) => {
-                    format!("its completion was not recorded [{nodes}]")
-                }
-                Err(Unconfirmed::Ownership(error)) => error.to_string(),
-            };
+        let completed = self.locker.complete(run.guard.into(), key, retention, took, history).await;
+
+        let cause = match completed {
+            Ok(()) => return true,
+            Err(Unconfirmed::Record(nodes)) => {
+                format!("its completion was not recorded [{nodes}]")
+            }
+            Err(Unconfirmed::Ownership(error)) => error.to_string(),
+        };
         tracing::warn!(job = self.name, at_ms = run.at, cause, "the occurrence may run twice");
         false
     }

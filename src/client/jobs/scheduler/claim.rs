@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{MAX_SLEEP, Run, Scheduler};
+use super::{MAX_SLEEP, Run, Scheduler, TakenTrigger};
 use crate::{
     backend::{
         interface::{Lease, RecordKind},
@@ -34,7 +34,8 @@ impl Scheduler<'_> {
         occurrence: Occurrence,
         may_attempt: bool,
     ) -> Result<Option<Run>, AcquireError> {
-        let (mut delay, mut has_warned) = (RETRY_DELAY, false);
+        let mut delay = RETRY_DELAY;
+        let mut has_warned = false;
         while self.now() < occurrence.next {
             let options = LockOptions::new().wait_timeout(occurrence.left(self.now()));
             let acquired = tokio::select! {
@@ -46,28 +47,33 @@ impl Scheduler<'_> {
                 Ok(guard) => self.choose_run(guard, occurrence, may_attempt).await,
                 Err(error) => Err(error),
             };
+            if self.locker.background.closing.is_cancelled() {
+                return Err(AcquireError::ShutDown);
+            }
+
             match claimed {
-                _ if self.locker.background.closing.is_cancelled() => {
-                    return Err(AcquireError::ShutDown);
-                }
+                Ok(Some(ref run)) if run.guard.is_lost() => {}
+                Ok(run) => return Ok(run),
                 Err(error) if !error.is_retryable() => return Err(error),
-                Ok(run) if !run.as_ref().is_some_and(|run| run.guard.is_lost()) => return Ok(run),
                 Err(error) if !has_warned && !error.is_contended() => {
                     has_warned = true;
                     tracing::warn!(job = self.name, %error, "cannot start the job; retrying");
                 }
-                Ok(_) | Err(_) => {}
+                Err(_) => {}
             }
-            self.pause(delay.min(occurrence.left(self.now()))).await?;
+
+            self.sleep(delay.min(occurrence.left(self.now()))).await?;
             delay = delay.saturating_mul(2).min(MAX_SLEEP);
         }
         Ok(None)
     }
 
     async fn read(&self, lease: &dyn Lease, at: u64) -> Result<Records, AcquireError> {
-        let (key, age) =
-            (occurrence_key(self.name, at), Duration::from_millis(self.now().saturating_sub(at)));
+        let key = occurrence_key(self.name, at);
+        let age = Duration::from_millis(self.now().saturating_sub(at));
+        // A data loss since the occurrence only matters to the history if it counts limited attempts.
         let starts_age = if self.schedule.total_attempts.is_some() { age } else { Duration::ZERO };
+
         let (completion, history, pause, trigger) = tokio::try_join!(
             lease.read(RecordKind::Completion, &key, age),
             lease.read(RecordKind::History, self.name, starts_age),
@@ -89,50 +95,47 @@ impl Scheduler<'_> {
         occurrence: Occurrence,
         may_attempt: bool,
     ) -> Result<Option<Run>, AcquireError> {
-        let (lease, at) = (guard.lease(), occurrence.at);
+        let lease = guard.lease();
+        let at = occurrence.at;
         let Records { is_completed, mut history, pause, trigger } = self.read(&*lease, at).await?;
         // Read the clock after the records: if the completion record has expired, `now` is past
         // `occurrence.next`, so the job does not run again.
-        let (now, stored) = (self.now(), history.clone());
+        let now = self.now();
+
+        // 1. Add this replica's knowledge to the history.
+        let stored = history.clone();
         let since = self.register(&mut history, occurrence, now);
         history.reconcile(is_completed.then_some(at), now);
         if let Some(handled) = self.handled {
             history.restore_latest(handled, at);
         }
 
+        // 2. Decide on the scheduled occurrence.
         let earliest = since.max(self.resumed_at(pause, now).await);
-        self.completed = is_completed.then_some(at).or(self.completed);
-        let decision = if self.completed == Some(at) || pause.is_open {
+        if is_completed {
+            self.completed = Some(at);
+        }
+        let decision = if self.completed == Some(at) || pause.is_open() {
             Decision::Ignore
         } else {
             history.decide(&self.schedule, occurrence, earliest, now)
         };
+
+        // 3. Serve a request with the occurrence if that can start, or else with an extra run.
         let decision = match self.take_trigger(trigger, now).await? {
             // After an extra run, the occurrence would repeat its work, or be too late to start.
             Some(_) if decision == Decision::Start => decision,
-            Some(at) => {
+            Some(requested_at) => {
                 history.begin_run(&self.locker.identity, now);
                 self.store_or_warn(&*lease, &mut history).await;
-                return Ok(Some(Run { guard, history, at, occurrence: None }));
+                return Ok(Some(Run { guard, history, at: requested_at, occurrence: None }));
             }
             None if may_attempt => decision,
             None => Decision::Ignore,
         };
-        let missed = || history.missed(&self.schedule, earliest, at);
-        let skipped = match decision {
-            Decision::Start => missed(),
-            Decision::Skip => missed().saturating_add(1),
-            Decision::GiveUp | Decision::Ignore => 0,
-        };
-        match decision {
-            Decision::Start => {
-                history.start(&self.schedule.to_string(), at);
-                history.begin_run(&self.locker.identity, now);
-            }
-            Decision::Skip => history.skip(at),
-            Decision::GiveUp => self.report_giving_up(at),
-            Decision::Ignore => {}
-        }
+
+        // 4. Store the decision. With a limit on attempts, a run starts only once it is counted.
+        let skipped = self.apply(decision, &mut history, earliest, at, now);
         if decision == Decision::Start && self.schedule.total_attempts.is_none() {
             self.store_or_warn(&*lease, &mut history).await;
         } else if history != stored {
@@ -141,8 +144,39 @@ impl Scheduler<'_> {
         self.since = Some(since);
         self.handled = history.latest();
         self.report_skipped(skipped);
+
         let run = Run { guard, history, at, occurrence: Some(occurrence) };
         Ok((decision == Decision::Start).then_some(run))
+    }
+
+    /// Enters the decision on the occurrence `at` in the history. Returns the number of
+    /// occurrences since `earliest` that are thereby skipped.
+    fn apply(
+        &self,
+        decision: Decision,
+        history: &mut History,
+        earliest: u64,
+        at: u64,
+        now: u64,
+    ) -> u64 {
+        match decision {
+            Decision::Start => {
+                let missed = history.missed(&self.schedule, earliest, at);
+                history.start(&self.schedule.to_string(), at);
+                history.begin_run(&self.locker.identity, now);
+                missed
+            }
+            Decision::Skip => {
+                let missed = history.missed(&self.schedule, earliest, at);
+                history.skip(at);
+                missed.saturating_add(1)
+            }
+            Decision::GiveUp => {
+                self.report_giving_up(at);
+                0
+            }
+            Decision::Ignore => 0,
+        }
     }
 
     /// Returns the time of a requested run that this replica must start. Closing the request
@@ -153,47 +187,52 @@ impl Scheduler<'_> {
         now: u64,
     ) -> Result<Option<u64>, AcquireError> {
         if trigger.is_pending(now) {
-            self.taken = Some((trigger.unix_ms, trigger.update(false, now)));
+            let closed = trigger.close(now);
+            self.taken = Some(TakenTrigger { requested_at: trigger.unix_ms, closed });
         } else {
-            // A write that timed out may have been applied, but only to a minority.
-            self.taken.take_if(|(_, closed)| trigger != *closed);
+            // A write that timed out may have been applied, but only to a minority. The request
+            // therefore stays taken, and is written again, if the record is this replica's own.
+            self.taken = self.taken.filter(|taken| taken.closed == trigger);
         }
-        if let Some((_, closed)) = self.taken {
-            self.locker.write_request(RecordKind::Trigger, self.name, closed).await?;
-            // The servers may lose the write before the next poll.
-            self.monitor.latest_trigger(closed);
-        }
-        Ok(self.taken.map(|(at, _)| at))
+        let Some(TakenTrigger { requested_at, closed }) = self.taken else { return Ok(None) };
+
+        self.locker.write_request(RecordKind::Trigger, self.name, closed).await?;
+        tracing::debug!(lock = self.name, requested_at, "took the job's requested run");
+        // The servers may lose the write before the next poll.
+        self.monitor.latest_trigger(closed);
+        Ok(Some(requested_at))
     }
 
     /// Returns when the job was last resumed, and reports a new pause.
     async fn resumed_at(&mut self, pause: JobRequest, now: u64) -> u64 {
-        if !std::mem::replace(&mut self.is_paused, pause.is_open) && pause.is_open {
+        if pause.is_open() && !self.is_paused {
             tracing::warn!(
                 job = self.name,
                 "the job is paused; no scheduled run or retry starts until it is resumed"
             );
         }
-        if pause.is_open || is_plausible(pause.unix_ms, now) {
+        self.is_paused = pause.is_open();
+
+        if pause.is_open() || is_plausible(pause.unix_ms, now) {
             return pause.unix_ms;
         }
         // The time comes from a wrong clock, and would block the occurrences just before it.
-        self.locker.write_request(RecordKind::Pause, self.name, pause.update(false, 0)).await.ok();
+        self.locker.write_request(RecordKind::Pause, self.name, pause.close(0)).await.ok();
         0
     }
 
     /// Adds this replica's schedule to the history, and returns when it was first seen.
     fn register(&self, history: &mut History, occurrence: Occurrence, now: u64) -> u64 {
         let started = now.saturating_sub(millis(self.locker.clock.now().since(self.started)));
-        let own = Deployment {
-            text: self.schedule.to_string(),
+        let since = match self.since {
             // The servers' clocks may have been corrected since the previous reading.
-            since: self
-                .since
-                .map_or(started, |since| since.min(started.saturating_add(millis(MAX_SKEW)))),
-            next: occurrence.next,
+            Some(since) => since.min(started.saturating_add(millis(MAX_SKEW))),
+            None => started,
         };
-        history.register(own, self.since.is_none())
+
+        let own = Deployment { text: self.schedule.to_string(), since, next: occurrence.next };
+        let is_starting = self.since.is_none();
+        history.register(own, is_starting)
     }
 
     /// For updates that only affect catching up and reporting, and so need not delay the job.

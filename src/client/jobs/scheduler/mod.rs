@@ -172,12 +172,15 @@ impl Locker {
         let limit = schedule.drain_timeout;
         let scheduler = Scheduler::new(self, name, schedule)?;
         let stopping = scheduler.stopping.clone();
+
         let mut running = pin!(scheduler.run(job));
         tokio::select! {
             biased;
             _ = stop => stopping.cancel(),
             Err(error) = &mut running => return Err(error),
         }
+
+        // A drained scheduler ends with `ShutDown` at its next wait.
         match timeout(limit, running).await {
             Ok(Err(AcquireError::ShutDown)) => {}
             Ok(Err(error)) => return Err(error),
@@ -200,8 +203,7 @@ struct Scheduler<'a> {
     since: Option<u64>,
     /// Whether the job was paused at the last claim.
     is_paused: bool,
-    /// The time of a requested run that this replica may have taken, and the record that shows it.
-    taken: Option<(u64, JobRequest)>,
+    taken: Option<TakenTrigger>,
     /// The latest occurrence that this replica has seen succeed. The servers may lose its record.
     completed: Option<u64>,
     /// The latest occurrence that any replica had started or skipped at the last claim.
@@ -209,6 +211,14 @@ struct Scheduler<'a> {
     monitor: Arc<Monitor>,
     /// Cancelled by a drain or a shutdown. Every wait then fails with `ShutDown`.
     stopping: CancellationToken,
+}
+
+/// A requested run that this replica may have taken, and has not started yet.
+#[derive(Clone, Copy)]
+struct TakenTrigger {
+    requested_at: u64,
+    /// The update with which this replica takes the request.
+    closed: JobRequest,
 }
 
 /// A run that this replica is about to start.
@@ -227,11 +237,13 @@ impl<'a> Scheduler<'a> {
         schedule.check()?;
         locker.default_params()?;
         check_runtime()?;
+
         metrics::job_registered(name);
         #[cfg(feature = "cron")]
         if let Some(warning) = schedule.warning() {
             tracing::warn!(job = name, "{warning}");
         }
+
         let stopping = locker.background.closing.child_token();
         Ok(Self {
             locker,
@@ -248,6 +260,7 @@ impl<'a> Scheduler<'a> {
         })
     }
 
+    /// Handles one occurrence after another, and the runs that are requested in between.
     async fn run<E: Display>(
         mut self,
         job: impl AsyncFnOnce(&FencedGuard, SystemTime) -> Result<(), E> + Clone,
@@ -256,28 +269,35 @@ impl<'a> Scheduler<'a> {
         loop {
             // The servers' clocks may be unknown until the client is ready.
             while !self.locker.is_ready() {
-                self.pause(RETRY_DELAY).await?;
+                self.sleep(RETRY_DELAY).await?;
             }
+
             let mut occurrence = self.schedule.current(self.now());
-            let (mut failures, mut may_attempt) = (0, true);
+            let mut attempts = 0;
+            // Cleared once this replica is done with the occurrence. Until the next one, it then
+            // only serves requests and keeps its schedule registered.
+            let mut may_attempt = true;
             while may_attempt || self.wait_for_work(&mut occurrence).await? {
-                let run = self.claim(occurrence, may_attempt).await?;
+                let Some(run) = self.claim(occurrence, may_attempt).await? else {
+                    may_attempt = false;
+                    continue;
+                };
+
                 // Any run serves the request that this replica has taken.
-                self.taken.take_if(|_| run.is_some());
-                match run {
-                    None => may_attempt = false,
-                    Some(run) if run.occurrence.is_none() => {
-                        self.attempt(run, 0, job.clone()).await?;
-                    }
-                    Some(run) => {
-                        may_attempt = !self.attempt(run, failures, job.clone()).await?;
-                        self.completed = Some(occurrence.at).filter(|_| !may_attempt);
-                        failures = failures.saturating_add(1);
-                        if may_attempt && failures >= self.schedule.attempts {
-                            self.report_giving_up(occurrence.at);
-                            may_attempt = false;
-                        }
-                    }
+                self.taken = None;
+                if run.occurrence.is_none() {
+                    // An extra run does not count as an attempt of the occurrence.
+                    self.attempt(run, 0, job.clone()).await?;
+                    continue;
+                }
+
+                let has_succeeded = self.attempt(run, attempts, job.clone()).await?;
+                attempts = attempts.saturating_add(1);
+                self.completed = has_succeeded.then_some(occurrence.at);
+                may_attempt = !has_succeeded;
+                if may_attempt && attempts >= self.schedule.attempts {
+                    self.report_giving_up(occurrence.at);
+                    may_attempt = false;
                 }
             }
         }
@@ -288,7 +308,7 @@ impl<'a> Scheduler<'a> {
     }
 
     /// Sleeps for `duration`. Fails if the scheduler stops.
-    async fn pause(&self, duration: Duration) -> Result<(), AcquireError> {
+    async fn sleep(&self, duration: Duration) -> Result<(), AcquireError> {
         match timeout(duration, self.stopping.cancelled()).await {
             Ok(()) => Err(AcquireError::ShutDown),
             Err(_) => self.locker.backend.closed().map_or(Ok(()), Err),
@@ -302,6 +322,7 @@ impl<'a> Scheduler<'a> {
         let mut needs_claim = pin!(self.monitor.until(|polled| {
             polled.trigger.is_pending(self.now()) || !polled.history.lists(&own)
         }));
+
         loop {
             let now = self.now();
             if now >= occurrence.next {
@@ -311,10 +332,11 @@ impl<'a> Scheduler<'a> {
             if !is_plausible(occurrence.at, now) {
                 *occurrence = self.schedule.current(now);
             }
+
             let limit = self.locker.clock.max_sleep(MAX_SLEEP);
             tokio::select! {
                 biased;
-                paused = self.pause(occurrence.left(now).min(limit)) => paused?,
+                slept = self.sleep(occurrence.left(now).min(limit)) => slept?,
                 () = &mut needs_claim => return Ok(true),
             }
         }

@@ -41,7 +41,8 @@ impl Monitor {
     /// Follows the records until the guard is dropped. This is a task because a job may block its
     /// own: the replica could then miss a resumption, and later restore the pause that it ended.
     pub(super) fn spawn(self: &Arc<Self>) -> DropGuard {
-        let (monitor, background) = (Arc::clone(self), &self.locker.background);
+        let monitor = Arc::clone(self);
+        let background = &self.locker.background;
         let stop = background.closing.child_token();
         let guard = stop.clone().drop_guard();
         let task = async move { stop.run_until_cancelled(monitor.run()).await };
@@ -49,23 +50,30 @@ impl Monitor {
         guard
     }
 
+    /// Publishes each read of the records, and rewrites those that the servers have rolled back.
     async fn run(&self) -> Infallible {
         loop {
             // Precedes the read, so that no change can fall between the two.
             let change = self.locker.backend.subscribe(&RecordKind::STATES, &self.name).await;
             let polled = next_poll(&self.locker, &self.name).await;
-            let (stored, stored_trigger) = (polled.pause, polled.trigger);
-            let (pause, trigger) = (self.latest_pause(stored), self.latest_trigger(stored_trigger));
+
+            let stored_pause = polled.pause;
+            let stored_trigger = polled.trigger;
+            let pause = self.latest_pause(stored_pause);
+            let trigger = self.latest_trigger(stored_trigger);
             self.polled.send_replace(Polled { trigger, ..polled });
+
             if trigger != stored_trigger {
-                let lost = if trigger.is_withdrawn { "cancellation" } else { "start" };
+                debug_assert!(stored_trigger.precedes(trigger), "a restored trigger is newer");
+                let lost = if trigger.is_withdrawn() { "cancellation" } else { "start" };
                 self.restore(RecordKind::Trigger, trigger, &format!("{lost} of a requested run"))
                     .await;
             }
-            if pause != stored {
-                let lost = if pause.is_open { "pause" } else { "resumption" };
+            if pause != stored_pause {
+                let lost = if pause.is_open() { "pause" } else { "resumption" };
                 self.restore(RecordKind::Pause, pause, lost).await;
             } else if let Some(change) = change {
+                // The backend notifies the client of changes, so the next read can wait for one.
                 tokio::select! {
                     biased;
                     () = change => {}
@@ -87,7 +95,8 @@ impl Monitor {
 
     /// Resolves when a read that starts after this call meets the condition.
     pub(super) async fn until(&self, condition: impl Fn(&Polled) -> bool) {
-        let (mut polled, since) = (self.polled.subscribe(), self.locker.clock.now());
+        let mut polled = self.polled.subscribe();
+        let since = self.locker.clock.now();
         let is_met = |polled: &Polled| {
             let is_recent = polled.started > since;
             if !is_recent {
@@ -123,8 +132,12 @@ pub(super) struct Polled {
 pub(super) async fn next_poll(locker: &Locker, name: &str) -> Polled {
     while let Ok((started, states)) = locker.job_poller.next(name).await {
         if let Some([history, pause, trigger]) = states {
-            let [pause, trigger] = [pause, trigger].map(JobRequest::parse);
-            return Polled { started, history: History::parse(history), pause, trigger };
+            return Polled {
+                started,
+                history: History::parse(history),
+                pause: JobRequest::parse(pause),
+                trigger: JobRequest::parse(trigger),
+            };
         }
     }
     // The scheduler reports that the client has stopped.

@@ -83,7 +83,10 @@ impl<G: Borrow<LockGuard> + Into<LockGuard>> AllGuard<G> {
     /// Dropping the future cancels `work`. The locks stay held.
     pub async fn run<F: Future>(&self, work: F) -> Result<F::Output, RunError> {
         let output = until_lost(|| self.is_lost(), self.lost(), pin!(work)).await;
-        output.filter(|_| !self.is_lost()).ok_or(RunError::Lost)
+        match output {
+            Some(output) if !self.is_lost() => Ok(output),
+            _ => Err(RunError::Lost),
+        }
     }
 
     /// Returns the individual guards, sorted by lock name.
@@ -177,8 +180,8 @@ impl Locker {
         &self,
         names: impl IntoIterator<Item = N>,
     ) -> Result<AllGuard, AcquireError> {
-        let (names, at_once) = (Self::in_order(names)?, Some(Duration::ZERO));
-        self.take_all(&names, at_once).await
+        let names = Self::in_order(names)?;
+        self.take_all(&names, Some(Duration::ZERO)).await
     }
 
     /// Acquires multiple locks, each with its own fencing token.
@@ -236,21 +239,20 @@ impl Locker {
         names: &[String],
         wait: Option<Duration>,
     ) -> Result<AllGuard<G>, AcquireError> {
-        let (began, mut all) = (Instant::now(), AllGuard { guards: Vec::new() });
+        let began = Instant::now();
+        let mut all = AllGuard { guards: Vec::new() };
         while let Some(name) = names.get(all.guards.len()) {
             let params = self.default_params()?;
             let left = wait.unwrap_or(params.wait).saturating_sub(began.elapsed());
             let next = self.acquire_as::<G>(name, &LockOptions::new().wait_timeout(left)).await;
-            all.guards.push(next.map_err(|mut error| {
-                if let Some(attempt) = error.attempt_mut() {
-                    attempt.waited = began.elapsed();
-                }
-                error
-            })?);
+            all.guards.push(next.map_err(|error| error.waited(began.elapsed()))?);
+
+            // Once the set is complete, extend the locks that have aged during the wait.
             if all.guards.len() == names.len() {
                 let earlier = all.guards.iter().rev().skip(1).map(G::borrow);
                 join_all(earlier.map(|guard| guard.refresh(&params))).await;
             }
+
             // An earlier lock may have been lost while waiting for this one.
             let Some(lost) = all.guards.iter().map(G::borrow).find(|guard| guard.is_lost()) else {
                 continue;
@@ -258,6 +260,7 @@ impl Locker {
             if left.is_zero() {
                 return Err(self.expired(lost, &params, began.elapsed()));
             }
+            tracing::debug!(lock = lost.resource(), "reacquiring a set of locks after a loss");
             // Start over: reacquiring only the lost lock would violate the lock order.
             all.guards.clear();
         }
@@ -273,7 +276,8 @@ impl Locker {
     ) -> AcquireError {
         let quorum = self.backend.quorum_size();
         let attempt = FailedAttempt { quorum, nodes: lost.nodes(), attempts: 1, waited: elapsed };
-        let (ttl, drift) = (params.ttl, params.drift.over(params.ttl));
+        let ttl = params.ttl;
+        let drift = params.drift.over(ttl);
         AcquireError::ValidityUsedUp { ttl, elapsed, drift, attempt }
             .context("acquire", lost.resource())
     }

@@ -76,11 +76,13 @@ impl Queues {
         *last_position = last_position.wrapping_add(1);
         let is_first = !queues.contains_key(slots);
         let queue = queues.entry(slots.clone()).or_default();
+
         let (sender, receiver) = oneshot::channel();
         queue.callers.insert(*last_position, sender);
         if !waits {
             queue.impatient.insert(*last_position, *last_position);
         }
+
         queue.has_newcomers = true;
         queue.changed.notify_one();
         (Caller { queues: self, slots, position: *last_position }, receiver, is_first)
@@ -89,15 +91,18 @@ impl Queues {
     /// Describes the callers, or removes the queue if there are none.
     pub(in crate::client) fn demand_or_remove(&self, slots: &Slots) -> Option<Demand> {
         let State { queues, last_position, .. } = &mut *self.state();
-        if queues.get(slots)?.callers.is_empty() {
+        let queue = queues.get_mut(slots)?;
+        if queue.callers.is_empty() {
             queues.remove(slots);
+            return None;
         }
-        queues.get_mut(slots).map(|Queue { callers, impatient, has_newcomers, changed }| Demand {
-            has_newcomers: std::mem::take(has_newcomers),
-            callers: callers.len(),
-            waiting: callers.len().saturating_sub(impatient.len()),
+
+        Some(Demand {
+            has_newcomers: std::mem::take(&mut queue.has_newcomers),
+            callers: queue.callers.len(),
+            waiting: queue.callers.len().saturating_sub(queue.impatient.len()),
             position: *last_position,
-            changed: Arc::clone(changed),
+            changed: Arc::clone(&queue.changed),
         })
     }
 
@@ -127,6 +132,7 @@ impl Queues {
         } else {
             callers.keys().copied().collect()
         };
+
         for id in refused {
             impatient.remove(&id);
             if let Some(caller) = callers.remove(&id) {
@@ -153,8 +159,9 @@ impl Caller<'_> {
     pub(in crate::client) fn stop_waiting(&self) {
         let State { queues, last_position, .. } = &mut *self.queues.state();
         *last_position = last_position.wrapping_add(1);
-        let queue = queues.get_mut(self.slots);
-        if let Some(queue) = queue.filter(|queue| queue.callers.contains_key(&self.position)) {
+
+        let Some(queue) = queues.get_mut(self.slots) else { return };
+        if queue.callers.contains_key(&self.position) {
             queue.impatient.entry(self.position).or_insert(*last_position);
             queue.changed.notify_one();
         }

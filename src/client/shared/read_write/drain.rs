@@ -10,29 +10,53 @@ use crate::{
     types::AcquireError,
 };
 
-/// The slots that have not been drained, and the reason.
-type Remainder = (BTreeSet<usize>, Option<AcquireError>);
+/// The result of trying each slot without waiting.
+struct Remainder {
+    undrained: BTreeSet<usize>,
+    /// The latest reason why a slot could not be drained.
+    failure: Option<AcquireError>,
+}
 
 impl Locker {
+    /// Passes through the free slots first, and then waits up to `wait` for the others.
     pub(super) async fn drain(&self, slots: &Slots, wait: Duration) -> Result<(), AcquireError> {
-        let (called, cancel) = (self.clock.now(), CancellationToken::new());
+        let called = self.clock.now();
+        let cancel = CancellationToken::new();
         let _cancel_on_drop = cancel.clone().drop_guard();
-        let (locker, owned) = (self.clone(), slots.clone());
+
+        let locker = self.clone();
+        let all_slots = slots.clone();
         // In the background, so that a writer that is not being polled keeps no share of the limit.
         let first_pass = self.background.spawn(async move {
-            let pass = cancel.run_until_cancelled(locker.drain_free_slots(&owned, wait.is_zero()));
+            let is_final = wait.is_zero();
+            let pass = cancel.run_until_cancelled(locker.drain_free_slots(&all_slots, is_final));
             locker.background.until_closing(pass).await.flatten()
         });
-        let (held, error) =
-            first_pass.await.ok().flatten().ok_or_else(|| self.background.stop_reason())?;
+        let Ok(Some(Remainder { undrained, failure })) = first_pass.await else {
+            return Err(self.background.stop_reason());
+        };
+
         let left = wait.saturating_sub(self.clock.now().since(called));
-        let drained = if let Some(error) = error.filter(|_| left.is_zero()) {
-            Err(error)
-        } else {
-            let passes = try_join_all(held.into_iter().map(|slot| self.pass(slots, slot, left)));
-            self.background.until_closing(passes).await.ok_or(AcquireError::ShutDown)?.map(drop)
+        let drained = match failure {
+            Some(error) if left.is_zero() => Err(error),
+            _ => self.wait_for_readers(slots, undrained, left).await,
         };
         drained.map_err(|error| error.held_because(|| self.readers(slots).to_owned()))
+    }
+
+    async fn wait_for_readers(
+        &self,
+        slots: &Slots,
+        undrained: BTreeSet<usize>,
+        wait: Duration,
+    ) -> Result<(), AcquireError> {
+        if !undrained.is_empty() {
+            let lock = slots.name.as_str();
+            tracing::debug!(lock, slots = undrained.len(), "writer is waiting for read slots");
+        }
+        let passes = try_join_all(undrained.into_iter().map(|slot| self.pass(slots, slot, wait)));
+        self.background.until_closing(passes).await.ok_or(AcquireError::ShutDown)??;
+        Ok(())
     }
 
     /// Tries each slot without waiting. Stops at the first outage, or at the first reader if `is_final`.
@@ -42,17 +66,22 @@ impl Locker {
             (slot, self.pass(slots, slot, Duration::ZERO).await)
         };
         let mut attempts: FuturesUnordered<_> = slots.all().map(attempt).collect();
-        let (mut left, mut failure) = (slots.all().collect::<BTreeSet<_>>(), None);
+
+        let mut undrained: BTreeSet<_> = slots.all().collect();
+        let mut failure = None;
         while let Some((slot, result)) = attempts.next().await {
             match result {
-                Ok(()) => drop(left.remove(&slot)),
-                Err(error) if is_final || !error.is_contended() => return (left, Some(error)),
+                Ok(()) => drop(undrained.remove(&slot)),
+                Err(error) if is_final || !error.is_contended() => {
+                    return Remainder { undrained, failure: Some(error) };
+                }
                 Err(error) => failure = Some(error),
             }
         }
-        (left, failure)
+        Remainder { undrained, failure }
     }
 
+    /// Acquires and releases a slot, which proves that its reader has left.
     async fn pass(&self, slots: &Slots, slot: usize, wait: Duration) -> Result<(), AcquireError> {
         slots.acquire(&*self.backend, slot, wait).await?.lease.release().await.ok();
         Ok(())

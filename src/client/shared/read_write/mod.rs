@@ -25,6 +25,7 @@ use crate::{
         locker::Locker,
         slots::Slots,
     },
+    runtime::{Clock, Moment},
     types::{AcquireError, LockParams, OptionsError, resource::check_stem},
 };
 
@@ -35,6 +36,35 @@ const READER_GATE_TTL: Duration = Duration::from_secs(3);
 /// A reader whose timeout has elapsed checks at this interval that other readers are still entering.
 const READER_STEP: Duration = Duration::from_secs(1);
 const MAX_READER_STEPS: u32 = 5;
+
+/// The lock that a caller keeps after its step behind the gate.
+enum Keep<G> {
+    /// A reader keeps its slot, and releases the gate.
+    Slot(G),
+    /// A writer keeps the gate.
+    Gate,
+}
+
+/// The wait timeout that all steps of one call share.
+struct WaitTimeout {
+    clock: Clock,
+    called: Moment,
+    limit: Duration,
+}
+
+impl WaitTimeout {
+    fn start(clock: Clock, limit: Duration) -> Self {
+        Self { clock, called: clock.now(), limit }
+    }
+
+    fn elapsed(&self) -> Duration {
+        self.clock.now().since(self.called)
+    }
+
+    fn left(&self) -> Duration {
+        self.limit.saturating_sub(self.elapsed())
+    }
+}
 
 impl Locker {
     /// Acquires the read/write lock `name` for reading, waiting for any earlier writers.
@@ -80,11 +110,14 @@ impl Locker {
     /// # }
     /// ```
     pub async fn read(&self, name: &str) -> Result<LockGuard, AcquireError> {
-        let (slots, params) = (&self.read_slots(name)?, self.default_params()?);
+        let slots = &self.read_slots(name)?;
+        let params = self.default_params()?;
         let locker = self.acquiring("the read lock", name);
+
         let take_slot = async |wait: Duration| {
             let full = || format!("it already has {READ_SLOTS} readers, which is the limit");
-            locker.take_slot(slots, wait).await.map(Some).map_err(|error| error.held_because(full))
+            let slot = locker.take_slot(slots, wait).await;
+            slot.map(Keep::Slot).map_err(|error| error.held_because(full))
         };
         locker.behind_gate(name, params.shortened_to(READER_GATE_TTL), take_slot).await
     }
@@ -128,7 +161,7 @@ impl Locker {
     /// ```
     pub async fn write(&self, name: &str) -> Result<FencedGuard, AcquireError> {
         let slots = &self.read_slots(name)?;
-        let drain = |wait: Duration| self.drain(slots, wait).map_ok(|()| None);
+        let drain = |wait: Duration| self.drain(slots, wait).map_ok(|()| Keep::Gate);
         self.acquiring("the write lock", name).behind_gate(name, None, drain).await
     }
 
@@ -141,51 +174,64 @@ impl Locker {
     /// else the gate, and starts over if that guard is no longer valid.
     ///
     /// `step` receives the remainder of the wait timeout. The first hold uses `brief`, if set.
-    async fn behind_gate<G: Guard, F: Future<Output = Result<Option<G>, AcquireError>>>(
+    async fn behind_gate<G: Guard, F: Future<Output = Result<Keep<G>, AcquireError>>>(
         &self,
         name: &str,
         mut brief: Option<LockParams>,
         step: impl Fn(Duration) -> F,
     ) -> Result<G, AcquireError> {
-        let (params, called) = (self.default_params()?, self.clock.now());
-        let waited = || self.clock.now().since(called);
-        let left = || params.wait.saturating_sub(waited());
-        let explain = |error: AcquireError| self.explain(error.waited(waited()), name);
+        let defaults = self.default_params()?;
+        let timeout = WaitTimeout::start(self.clock, defaults.wait);
+        let explain = |error: AcquireError| self.explain(error.waited(timeout.elapsed()), name);
         let gate_name = format!("{name}#write");
+
         loop {
-            let params = LockParams { wait: left(), ..brief.take().unwrap_or(params) };
-            let gate: G = match self.take_gate(&gate_name, params).await {
-                // Only writers have a token.
-                Err(error) if error.is_contended() && !G::IS_FENCED => {
-                    let patient = LockParams { wait: Duration::MAX, ..params };
-                    tokio::select! {
-                        biased;
-                        () = self.until_readers_stop_entering(&gate_name) => Err(error),
-                        gate = self.take_gate(&gate_name, patient) => gate,
-                    }
-                }
-                gate => gate,
-            }
-            .map_err(explain)?;
-            let result = gate.borrow().run(Box::pin(step(left()))).await.ok();
-            let guard = match result.transpose().map_err(explain)? {
-                Some(Some(slot)) => {
+            let params = LockParams { wait: timeout.left(), ..brief.take().unwrap_or(defaults) };
+            let gate: G = self.wait_for_gate(&gate_name, params).await.map_err(explain)?;
+
+            let result = gate.borrow().run(Box::pin(step(timeout.left()))).await;
+            let guard = match result {
+                Ok(Ok(Keep::Slot(slot))) => {
                     gate.into().release().await.ok();
                     slot
                 }
-                Some(None) => {
+                Ok(Ok(Keep::Gate)) => {
                     gate.borrow().refresh(&params).await;
                     gate
                 }
-                // The gate is lost, which is permanent.
-                None => gate,
+                Ok(Err(error)) => return Err(explain(error)),
+                // The gate is lost, which is permanent, so it fails the check below.
+                Err(_) => gate,
             };
+
             if !guard.borrow().is_lost() {
                 return Ok(guard);
             }
-            if left().is_zero() {
-                return Err(explain(self.expired(guard.borrow(), &params, waited())));
+            if timeout.left().is_zero() {
+                return Err(explain(self.expired(guard.borrow(), &params, timeout.elapsed())));
             }
+            tracing::debug!(lock = name, "restarting a read/write acquisition after a loss");
+        }
+    }
+
+    /// Acquires the gate. A reader waits beyond its timeout while other readers are entering.
+    async fn wait_for_gate<G: Guard>(
+        &self,
+        gate: &str,
+        params: LockParams,
+    ) -> Result<G, AcquireError> {
+        // Only writers have a token.
+        let is_reader = !G::IS_FENCED;
+        let refusal = match self.take_gate(gate, params).await {
+            Err(error) if error.is_contended() && is_reader => error,
+            result => return result,
+        };
+
+        let unlimited = LockParams { wait: Duration::MAX, ..params };
+        tokio::select! {
+            biased;
+            () = self.until_readers_stop_entering(gate) => Err(refusal),
+            result = self.take_gate(gate, unlimited) => result,
         }
     }
 
@@ -201,9 +247,11 @@ impl Locker {
             let is_writer =
                 holder.as_ref().is_some_and(|holder| holder.remaining > READER_GATE_TTL);
             let owner = holder.map(|holder| holder.owner);
-            if is_writer || owner.is_some() && owner == previous {
+            let is_unchanged = owner.is_some() && owner == previous;
+            if is_writer || is_unchanged {
                 return;
             }
+
             previous = owner;
             sleep(READER_STEP).await;
         }

@@ -14,7 +14,7 @@
 //! A search takes one read per node for every 64 permits, and is repeated at least once a second.
 //! The client queues for two permits per waiter, and for more every 200 ms.
 
-use std::{collections::VecDeque, time::Duration};
+use std::{collections::VecDeque, ops::ControlFlow, time::Duration};
 
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use tokio::{
@@ -65,6 +65,7 @@ impl Window {
         Self { slots, step: MIN_STEP, spare: 0, widen_at, allowance: MIN_STEP }
     }
 
+    /// Returns how many requests to add to the `pending` ones, and deducts them from the allowance.
     fn add(&mut self, waiters: usize, pending: usize) -> usize {
         let wanted = waiters.saturating_mul(REQUESTS_PER_WAITER).saturating_add(self.spare);
         let added = wanted.min(self.slots).saturating_sub(pending).min(self.allowance);
@@ -75,7 +76,8 @@ impl Window {
     fn widen(&mut self) {
         self.step = self.step.saturating_mul(2).min(MAX_STEP);
         self.spare = self.spare.saturating_add(self.step).min(self.slots);
-        (self.allowance, self.widen_at) = (self.step, due_after(WIDEN_AFTER));
+        self.allowance = self.step;
+        self.widen_at = due_after(WIDEN_AFTER);
     }
 
     fn granted(&mut self) {
@@ -83,9 +85,13 @@ impl Window {
     }
 }
 
+/// A request that has completed.
 enum Event {
+    /// The search has tried this slot without waiting.
     Tried(usize, Result<Grant, AcquireError>),
+    /// The search has read all slots.
     Read(Result<Vec<Occupancy>, AcquireError>),
+    /// The wait in this slot's queue has ended.
     Dequeued(usize, Result<Grant, AcquireError>),
 }
 
@@ -145,8 +151,11 @@ struct State<'a> {
 impl<'a> State<'a> {
     fn new(locker: &'a Locker, slots: &'a Slots, turns: &'a Semaphore) -> Self {
         let order = slots.shuffled(locker.random.bits());
-        let (mut guesses, held) = (order.clone(), locker.semaphores.last_held(slots));
+        let held = locker.semaphores.last_held(slots);
+        // A search starts at the end, so the slots that were held are tried last.
+        let mut guesses = order.clone();
         guesses.sort_by_key(|slot| !held.contains(slot));
+
         Self {
             locker,
             slots,
@@ -166,16 +175,20 @@ impl<'a> State<'a> {
         }
     }
 
-    /// Returns after removing the empty queue.
+    /// Sends requests and handles their results until no caller is left, and removes the queue.
     async fn serve(mut self) {
         while let Some(demand) = self.locker.semaphores.demand_or_remove(self.slots) {
-            if self.search(&demand) {
+            self.start_search_if_due(&demand);
+            self.try_candidates(demand.callers);
+            if self.advance_search().is_break() {
+                // The search has failed and may have refused callers, so the demand is outdated.
                 continue;
             }
             self.queue(demand.waiting);
             self.issue_turns(demand.callers);
+
             let widen_at = self.window.as_ref().map(|window| window.widen_at);
-            let (search_at, is_retry, locker) = (self.search_at, self.is_retry, self.locker);
+            let Self { search_at, is_retry, locker, .. } = self;
             let search_due = async move {
                 sleep_until(search_at).await;
                 if is_retry {
@@ -188,53 +201,83 @@ impl<'a> State<'a> {
                 () = demand.changed.notified() => {}
                 () = search_due, if self.search.is_none() => self.is_retry = false,
                 () = sleep_until(widen_at.unwrap_or(self.search_at)), if widen_at.is_some() => {
-                    self.window.iter_mut().for_each(Window::widen);
+                    if let Some(window) = &mut self.window {
+                        window.widen();
+                    }
                 }
             }
         }
     }
 
-    /// Sends the search's next requests. Returns whether it has failed instead.
-    fn search(&mut self, demand: &Demand) -> bool {
-        let Self { locker, slots, .. } = *self;
+    fn start_search_if_due(&mut self, demand: &Demand) {
         if demand.has_newcomers {
             self.search_at = self.search_at.min(due_after(PAUSE_AFTER_ARRIVAL));
             self.is_retry = false;
         }
-        let is_due =
-            demand.callers > demand.waiting || (!self.is_retry && Instant::now() >= self.search_at);
+
+        // A caller that does not wait needs a search now, even during a pause.
+        let has_impatient_caller = demand.callers > demand.waiting;
+        let is_due = has_impatient_caller || self.is_pause_over();
         if self.search.is_none() && is_due {
             self.search = Some(Search::new(demand.position, std::mem::take(&mut self.guesses)));
         }
-        let limit = demand.callers.min(locker.backend.max_fan_out()).min(self.max_attempts);
+    }
+
+    fn is_pause_over(&self) -> bool {
+        !self.is_retry && Instant::now() >= self.search_at
+    }
+
+    /// Tries the search's next slots, with at most one attempt in flight for each caller.
+    fn try_candidates(&mut self, callers: usize) {
+        let limit = callers.min(self.locker.backend.max_fan_out()).min(self.max_attempts);
         while self.searching < limit {
-            let Some(slot) = self.search.as_mut().and_then(Search::candidate) else { break };
-            if locker.context.held.contains(&slots.lock_name(slot)) {
-                self.search.iter_mut().for_each(|search| search.skip(slot));
+            let Some(search) = &mut self.search else { break };
+            let Some(slot) = search.candidate() else { break };
+            if self.locker.context.held.contains(&self.slots.lock_name(slot)) {
+                search.skip(slot);
             } else {
                 self.try_slot(slot);
             }
         }
-        let Some(search) = self.search.as_ref().filter(|_| self.searching == 0) else {
-            return false;
-        };
+    }
+
+    /// Takes the next step of a search that has no request in flight. Breaks if the search fails.
+    fn advance_search(&mut self) -> ControlFlow<()> {
+        let Some(search) = &self.search else { return ControlFlow::Continue(()) };
+        if self.searching > 0 {
+            return ControlFlow::Continue(());
+        }
+
         match search.next(self.refusal.as_ref()) {
             Next::Read => {
                 self.searching = 1;
-                self.requests.push(slots.read(&*locker.backend).map(Event::Read).boxed());
+                let read = self.slots.read(&*self.locker.backend);
+                self.requests.push(read.map(Event::Read).boxed());
             }
             Next::TryAny => self.try_slot(1),
             Next::Fail(error) => {
-                locker.semaphores.refuse(slots, search.position, &error);
-                self.is_retry = !error.is_contended();
-                self.refusal = Some(error).filter(AcquireError::is_contended);
-                (self.search, self.search_at) = (None, due_after(self.pause));
-                self.pause = self.pause.saturating_mul(2).min(MAX_PAUSE);
-                self.window.get_or_insert_with(|| Window::new(slots.all().count()));
-                return true;
+                self.fail_search(search.position, error);
+                return ControlFlow::Break(());
             }
         }
-        false
+        ControlFlow::Continue(())
+    }
+
+    /// Refuses the callers that had stopped waiting by `position`, and lets the others queue for
+    /// slots until the next search.
+    fn fail_search(&mut self, position: u64, error: AcquireError) {
+        let permits = self.slots.all().count();
+        if error.is_contended() && self.refusal.is_none() {
+            tracing::debug!(lock = self.slots.name.as_str(), permits, "semaphore is full");
+        }
+        self.locker.semaphores.refuse(self.slots, position, &error);
+        self.is_retry = !error.is_contended();
+        self.refusal = error.is_contended().then_some(error);
+
+        self.search = None;
+        self.search_at = due_after(self.pause);
+        self.pause = self.pause.saturating_mul(2).min(MAX_PAUSE);
+        self.window.get_or_insert_with(|| Window::new(permits));
     }
 
     fn try_slot(&mut self, slot: usize) {
@@ -243,14 +286,20 @@ impl<'a> State<'a> {
         self.requests.push(attempt.map(move |result| Event::Tried(slot, result)).boxed());
     }
 
+    /// Adjusts the number of turns to that of the callers. A turn in use cannot be withdrawn.
     fn issue_turns(&mut self, callers: usize) {
         self.turns.add_permits(callers.saturating_sub(self.issued));
         let withdrawn = self.turns.forget_permits(self.issued.saturating_sub(callers));
         self.issued = self.issued.max(callers).saturating_sub(withdrawn);
     }
 
+    /// Joins the queues of as many further slots as the window allows.
     fn queue(&mut self, waiters: usize) {
-        let Some(window) = self.window.as_mut().filter(|_| waiters > 0) else { return };
+        let Some(window) = &mut self.window else { return };
+        if waiters == 0 {
+            return;
+        }
+
         let queued = window.slots.saturating_sub(self.idle.len());
         for slot in self.idle.drain(..window.add(waiters, queued)) {
             let request = self.slots.wait_for(&*self.locker.backend, slot, self.turns);
@@ -259,35 +308,49 @@ impl<'a> State<'a> {
     }
 
     fn handle(&mut self, event: Event) {
-        let (slots, queues) = (self.slots, &self.locker.semaphores);
-        if !matches!(event, Event::Dequeued(..)) {
+        let is_from_search = matches!(event, Event::Tried(..) | Event::Read(_));
+        if is_from_search {
             self.searching = self.searching.saturating_sub(1);
         }
-        match (event, &mut self.search) {
-            (Event::Dequeued(slot, result), _) => {
+
+        match event {
+            Event::Dequeued(slot, result) => {
                 self.idle.push_back(slot);
                 self.issued = self.issued.saturating_sub(1);
-                self.window.iter_mut().for_each(Window::granted);
-                queues.deliver(slots, result);
+                if let Some(window) = &mut self.window {
+                    window.granted();
+                }
+                self.locker.semaphores.deliver(self.slots, result);
             }
-            (Event::Tried(_, Ok(grant)), _) => {
+            Event::Tried(_, Ok(grant)) => {
                 self.pause = MIN_PAUSE;
                 self.max_attempts = self.max_attempts.saturating_add(1).min(MAX_ATTEMPTS);
-                queues.deliver(slots, Ok(grant));
+                self.locker.semaphores.deliver(self.slots, Ok(grant));
             }
-            (Event::Tried(slot, Err(error)), Some(search)) => search.refused(slot, error),
-            (Event::Read(Err(error)), Some(search)) => search.failed(error),
-            (Event::Read(Ok(occupancy)), Some(search)) => {
-                let of = |slot: &usize| occupancy.get(slot.saturating_sub(1)).copied();
-                let (held, mut others): (Vec<_>, Vec<_>) = slots
-                    .shuffled(self.locker.random.bits())
-                    .into_iter()
-                    .partition(|slot| of(slot) == Some(Occupancy::Held));
-                others.sort_by_key(|slot| of(slot) == Some(Occupancy::Free));
-                search.read(others);
-                queues.set_last_held(slots, held);
+            Event::Tried(slot, Err(error)) => {
+                if let Some(search) = &mut self.search {
+                    search.refused(slot, error);
+                }
             }
-            (Event::Tried(..) | Event::Read(_), None) => {}
+            Event::Read(result) => self.handle_read(result),
         }
+    }
+
+    /// Gives the search the slots that are not held, in a random order that prefers the free ones.
+    fn handle_read(&mut self, result: Result<Vec<Occupancy>, AcquireError>) {
+        let Some(search) = &mut self.search else { return };
+        let occupancy = match result {
+            Ok(occupancy) => occupancy,
+            Err(error) => return search.failed(error),
+        };
+
+        let occupancy_of = |slot: &usize| occupancy.get(slot.saturating_sub(1)).copied();
+        let order = self.slots.shuffled(self.locker.random.bits());
+        let (held, mut candidates): (Vec<_>, Vec<_>) =
+            order.into_iter().partition(|slot| occupancy_of(slot) == Some(Occupancy::Held));
+        candidates.sort_by_key(|slot| occupancy_of(slot) == Some(Occupancy::Free));
+
+        search.read(candidates);
+        self.locker.semaphores.set_last_held(self.slots, held);
     }
 }

@@ -98,6 +98,7 @@ impl Locker {
         self.guarded(&slots.name, Box::pin(self.wait_for_slot(slots, wait))).await
     }
 
+    /// Joins the client's queue for the semaphore, and waits for the dispatcher's result.
     async fn wait_for_slot(&self, slots: &Slots, wait: Duration) -> Result<Grant, AcquireError> {
         let called = self.clock.now();
         loop {
@@ -106,22 +107,25 @@ impl Locker {
             if is_first {
                 drop(self.background.spawn(Dispatcher::new(self.clone(), slots.clone()).run()));
             }
-            let result = tokio::select! {
+
+            let received = tokio::select! {
                 biased;
                 result = &mut granted => result,
                 () = sleep(left) => {
+                    // One more search decides between a grant and a refusal.
                     entry.stop_waiting();
                     granted.await
                 }
             };
-            match result
-                .map_err(|_| self.backend.closed().unwrap_or(self.background.stop_reason()))?
-            {
+            let Ok(result) = received else {
+                return Err(self.backend.closed().unwrap_or(self.background.stop_reason()));
+            };
+
+            match result {
                 // The grant expired before this task was polled.
                 Ok(grant) if grant.lease.remaining().is_zero() => {}
-                result => {
-                    return result.map_err(|error| error.waited(self.clock.now().since(called)));
-                }
+                Ok(grant) => return Ok(grant),
+                Err(error) => return Err(error.waited(self.clock.now().since(called))),
             }
         }
     }

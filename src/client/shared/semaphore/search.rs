@@ -58,13 +58,16 @@ impl Search {
     /// Takes the slots that a read did not find held, best last.
     pub(super) fn read(&mut self, mut slots: Vec<usize>) {
         slots.retain(|slot| !self.refused.contains(slot));
-        (self.is_over, self.candidates) = (slots.is_empty(), slots);
+        self.is_over = slots.is_empty();
+        self.candidates = slots;
     }
 
     /// Decides how to continue once no candidate is left and no attempt is in flight.
     pub(super) fn next(&self, earlier: Option<&AcquireError>) -> Next {
+        if !self.is_over {
+            return Next::Read;
+        }
         match self.error.as_ref().or(earlier) {
-            _ if !self.is_over => Next::Read,
             Some(error) => Next::Fail(error.clone()),
             None => Next::TryAny,
         }

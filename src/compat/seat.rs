@@ -75,8 +75,10 @@ impl OwnerId {
     #[deprecated(note = "owner IDs now start with a timestamp instead of a seat")]
     #[must_use]
     pub fn on_seat(self, seat: Seat) -> Self {
-        let [a, b, c] = seat.digits().map(u128::from);
-        Self::of_bits(self.bits() & !(0xfff << SEAT_AT) | (a << 8 | b << 4 | c) << SEAT_AT)
+        let [hundreds, tens, ones] = seat.digits().map(u128::from);
+        let digits = hundreds << 8 | tens << 4 | ones;
+        let rest = self.bits() & !(0xfff << SEAT_AT);
+        Self::of_bits(digits << SEAT_AT | rest)
     }
 
     /// Returns the seat encoded in this ID, taking each hexadecimal digit modulo 10.

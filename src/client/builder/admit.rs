@@ -45,7 +45,9 @@ impl LockerBuilder {
             return Err(ConnectError::NoRuntime.into());
         }
         self.check_key_prefix().map_err(ConnectError::from)?;
-        let (ttl, identity) = (self.defaults.ttl, identity::of_process());
+        let ttl = self.defaults.ttl;
+        let identity = identity::of_process();
+
         #[cfg(feature = "sim")]
         if let Some(client) = self.sim.take() {
             let nodes = client.nodes(self.connection.timeout);
@@ -53,6 +55,7 @@ impl LockerBuilder {
             let fleet = self.fleet(&nodes, &identity);
             return prepare(nodes, fleet, ttl, environment.clock, environment.random).await;
         }
+
         match select_backend(&self.servers).map_err(ConnectError::from)? {
             BackendKind::Redis => {
                 let nodes = self.redis_nodes()?;

@@ -25,23 +25,23 @@ impl LockerBuilder {
         if self.servers.is_empty() {
             return Err(ConnectError::NoNodes);
         }
+
         #[cfg(feature = "rustls")]
-        let tls = self
-            .connection
-            .tls
-            .as_ref()
-            .map(crate::types::tls::TlsOptions::for_etcd)
-            .transpose()?;
+        let tls = match &self.connection.tls {
+            Some(tls) => Some(tls.for_etcd()?),
+            None => None,
+        };
         let defaults = Endpoint::default_options(self.connection.timeout);
-        let parse = |url: &str| {
+
+        let mut endpoints = Vec::new();
+        for url in super::scheme::urls(&self.servers) {
             let endpoint = Endpoint::parse(url, options.unwrap_or(&defaults).clone())?;
             #[cfg(feature = "rustls")]
-            if options.is_none() {
-                return Ok(endpoint.with_tls(tls.clone())?);
-            }
-            Ok(endpoint)
-        };
-        super::scheme::urls(&self.servers).map(parse).collect()
+            let endpoint =
+                if options.is_none() { endpoint.with_tls(tls.clone())? } else { endpoint };
+            endpoints.push(endpoint);
+        }
+        Ok(endpoints)
     }
 
     pub(super) fn start_etcd(&self, endpoints: Vec<Endpoint>, environment: Environment) -> Locker {

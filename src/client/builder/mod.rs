@@ -377,7 +377,8 @@ impl LockerBuilder {
     ///
     /// Overrides an earlier call to [`existing_fleet`](Self::existing_fleet).
     pub fn new_fleet(mut self) -> Self {
-        (self.new_fleet, self.existing_fleet) = (true, false);
+        self.new_fleet = true;
+        self.existing_fleet = false;
         self
     }
 
@@ -393,7 +394,8 @@ impl LockerBuilder {
     ///
     #[doc = include_str!("existing_fleet.md")]
     pub fn existing_fleet(mut self) -> Self {
-        (self.new_fleet, self.existing_fleet) = (false, true);
+        self.new_fleet = false;
+        self.existing_fleet = true;
         self
     }
 

@@ -49,6 +49,7 @@ impl LockerBuilder {
             ttl: self.defaults.ttl.max(self.max_ttl.unwrap_or_default()),
             recorded: Duration::ZERO,
         };
+
         let backend = PostgresBackend::start(
             connector(url)?,
             self.listen_url.as_deref().map(connector).transpose()?,
@@ -69,10 +70,12 @@ impl LockerBuilder {
             );
         }
         self.reject_redis_options("PostgreSQL")?;
+
         if let Some(second) = urls(&self.servers).nth(1) {
             let reason = "PostgreSQL takes one URL; list a primary and its standbys as postgres://a,b/database".to_owned();
             return Err(invalid_url(second, reason).into());
         }
+
         // An index entry holds about 2,700 bytes.
         check_count("the length of key_prefix", self.prefix_or_default().len().max(1), MAX_LEN)?;
         urls(&self.servers).next().ok_or(ConnectError::NoNodes)
@@ -90,6 +93,7 @@ impl LockerBuilder {
         let tls = Tls::new(ssl, &variables, self.connection.tls.clone());
         #[cfg(not(feature = "rustls"))]
         let tls = Tls::new(ssl, &variables);
+
         Ok(Connector {
             hosts,
             tls: tls.map_err(|reason| ConfigError::Tls { reason })?,

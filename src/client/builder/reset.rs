@@ -48,9 +48,10 @@ impl LockerBuilder {
         }
         self.check_key_prefix()?;
         if !matches!(select_backend(&self.servers)?, BackendKind::Redis) {
-            let (name, backend) = ("a fleet reset", "backends other than Redis");
-            return Err(OptionsError::Unsupported { name, backend }.into());
+            let backend = "backends other than Redis";
+            return Err(OptionsError::Unsupported { name: "a fleet reset", backend }.into());
         }
+
         let nodes = self.redis_nodes()?;
         Ok(NodeList { fleet: self.fleet(&nodes, &identity::of_process()), nodes })
     }

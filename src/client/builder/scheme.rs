@@ -52,7 +52,9 @@ pub(super) fn select_backend(servers: &[Server]) -> Result<BackendKind, ConfigEr
 fn backend_of(url: &str) -> Result<BackendKind, &'static str> {
     // sqlx also writes `sqlite:path`.
     let short = url.split_once(':').filter(|(scheme, _)| *scheme == "sqlite");
-    match split_scheme(url).or(short).unwrap_or_default().0.to_ascii_lowercase().as_str() {
+    let (scheme, _) = split_scheme(url).or(short).unwrap_or_default();
+
+    match scheme.to_ascii_lowercase().as_str() {
         #[cfg(feature = "etcd")]
         "etcd" | "etcds" => Ok(BackendKind::Etcd),
         #[cfg(not(feature = "etcd"))]

@@ -46,6 +46,7 @@ impl LockerBuilder {
         }
         let url = &self.take_store_url()?;
         let invalid = |reason: &str| invalid_url(url, reason);
+
         Ok(match builtin {
             Builtin::Memory if split_scheme(url).is_some_and(|(_, rest)| !rest.is_empty()) => {
                 let reason = "nothing may follow memory://; to share locks between clients, pass clones of one MemoryStore to store()";
@@ -54,7 +55,8 @@ impl LockerBuilder {
             Builtin::Memory => Box::new(store::MemoryStore::new()),
             #[cfg(feature = "sqlite")]
             Builtin::Sqlite => {
-                Box::new(store::SqliteStore::open(store::sqlite::url::parse(url).map_err(invalid)?))
+                let path = store::sqlite::url::parse(url).map_err(invalid)?;
+                Box::new(store::SqliteStore::open(path))
             }
             #[cfg(feature = "mysql")]
             Builtin::MySql => {
@@ -89,6 +91,7 @@ impl LockerBuilder {
             self.ignore_data_loss_options();
         }
         self.check_store_options()?;
+
         let environment = self.store_environment(profile.locality, runtime)?;
         let settings = Settings {
             profile,
@@ -105,7 +108,9 @@ impl LockerBuilder {
     /// Lets tests reuse production settings. A store in this process loses its data only together
     /// with its holders.
     fn ignore_data_loss_options(&mut self) {
-        (self.existing_fleet, self.trust_durability, self.allow_eviction) = (false, false, false);
+        self.existing_fleet = false;
+        self.trust_durability = false;
+        self.allow_eviction = false;
     }
 
     fn check_store_options(&self) -> Result<(), OptionsError> {
@@ -122,6 +127,7 @@ impl LockerBuilder {
         if let Some((name, _)) = options.into_iter().find(|(_, is_set)| *is_set) {
             return Err(OptionsError::Unsupported { name, backend });
         }
+
         let len = self.prefix_or_default().len().max(1);
         check_count("the length of key_prefix", len, MAX_PREFIX_LEN)
     }
@@ -137,6 +143,7 @@ impl LockerBuilder {
             let identity = self.identity.take().unwrap_or(environment.identity);
             return Ok(Environment { identity, ..environment });
         }
+
         if matches!(self.placement, Placement::Auto) && locality != Locality::Private {
             self.placement = Placement::Runtime(runtime.clone());
         }

@@ -41,7 +41,7 @@ impl HeldLocks {
 
     pub(in crate::client) fn contains(&self, name: &str) -> bool {
         let (locks, key) = self.locate(name);
-        let lease: Option<Arc<dyn Lease>> = locks.get(&key).and_then(Weak::upgrade);
+        let lease = locks.get(&key).and_then(Weak::upgrade);
         drop(locks);
         lease.is_some_and(|lease| lease.name() == name && !lease.remaining().is_zero())
     }

@@ -48,8 +48,10 @@ impl GuardContext {
 
     /// Merges `options` with the defaults and validates the result.
     pub(super) fn params(&self, options: &LockOptions) -> Result<LockParams, OptionsError> {
-        let validated = self.default_params.filter(|_| *options == LockOptions::new());
-        validated.map_or_else(|| self.defaults.params(*options), Ok)
+        match self.default_params {
+            Some(validated) if *options == LockOptions::new() => Ok(validated),
+            _ => self.defaults.params(*options),
+        }
     }
 
     /// Returns the action and the name for the message of an error about `lock`.
@@ -122,7 +124,9 @@ impl Guard for LockGuard {
         lease.loss().granted(lease.name());
         let span = tracing::debug_span!("hold", lock = lease.name());
         context.held.insert(&lease);
-        Self { lease, context, span: (!span.is_disabled()).then(|| Box::new(span)), token: None }
+
+        let span = if span.is_disabled() { None } else { Some(Box::new(span)) };
+        Self { lease, context, span, token: None }
     }
 }
 
@@ -313,6 +317,7 @@ impl LockGuard {
         } else {
             Err(ExtendError::Inconclusive { remaining: self.remaining(), nodes: self.no_runtime() })
         };
+
         if let Err(
             ExtendError::Lost { nodes: Some(nodes) } | ExtendError::Inconclusive { nodes, .. },
         ) = &mut result
@@ -361,6 +366,7 @@ impl LockGuard {
         let hold = self.span.as_deref().and_then(Span::id);
         let span = tracing::debug_span!(parent: hold, "release", lock = self.resource());
         self.lease.loss().end_guard();
+
         let mut result = if is_in_runtime() {
             self.lease.release().instrument(span).await
         } else if self.is_lost() {
@@ -368,6 +374,7 @@ impl LockGuard {
         } else {
             Err(ReleaseError::Unconfirmed { nodes: self.no_runtime() })
         };
+
         if let Err(ReleaseError::Lost { nodes } | ReleaseError::Unconfirmed { nodes }) = &mut result
         {
             let (action, name) = self.context.describe("confirm the release of", self.resource());

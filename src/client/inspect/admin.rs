@@ -196,12 +196,14 @@ impl Locker {
         check_name(name)?;
         self.wait_for_startup().await?;
         self.backend.check_force_release(name, holder)?;
+
         let started = self.clock.now();
         let nodes = self.backend.force_release(name, holder).await;
         let quorum = self.backend.quorum_size();
         if nodes.failed() < quorum {
             return Ok(nodes);
         }
+
         self.check_open()?;
         let waited = self.clock.now().since(started);
         let attempt = FailedAttempt { quorum, nodes, attempts: 1, waited };
@@ -355,6 +357,8 @@ impl Locker {
         if check_runtime().is_ok() {
             return self.backend.diagnose().await;
         }
+
+        // The caller has no runtime, so the check runs on the client's.
         let this = self.clone();
         self.background
             .spawn(async move { this.backend.diagnose().await })

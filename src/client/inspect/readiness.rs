@@ -93,44 +93,49 @@ impl Locker {
     pub async fn wait_until_ready(&self) -> Result<(), AcquireError> {
         check_runtime()?;
         let quorum = self.backend.quorum_size();
-        let (started, mut events) = (self.clock.now(), self.node_events());
+        let started = self.clock.now();
+        let mut events = self.node_events();
         let mut deadline = due_after(GRACE);
         let mut quarantine_found: Option<Instant> = None;
+
         loop {
             if let Some(closed) = self.backend.closed() {
                 return Err(closed);
             }
+
             let nodes = self.nodes();
             match Readiness::of_quorum(&nodes, quorum) {
                 Readiness::Ready => return Ok(()),
                 // The deadline must stop growing, because a node that keeps losing data keeps
                 // restarting its quarantine.
                 Readiness::QuarantinedUntil(end) => {
-                    if quarantine_found.get_or_insert_with(Instant::now).elapsed() < MAY_GROW_FOR {
+                    let found_at = quarantine_found.get_or_insert_with(Instant::now);
+                    if found_at.elapsed() < MAY_GROW_FOR {
                         deadline = deadline.max(end.checked_add(GRACE).unwrap_or(end));
                     }
                 }
                 Readiness::Joining | Readiness::Unavailable => {}
             }
+
             if Instant::now() >= deadline {
-                let report = |NodeStatus { node, state, .. }| NodeReport {
-                    node,
-                    outcome: state
-                        .grant_failure()
-                        .map_or(NodeOutcome::Pending, NodeOutcome::Failed),
-                };
-                let mut nodes = NodeReports::new(nodes.into_iter().map(report).collect());
-                nodes.context.ignores_node_timeout = !self.backend.uses_node_timeout();
+                let nodes = self.readiness_reports(nodes);
                 let waited = self.clock.now().since(started);
-                return Err(AcquireError::NoQuorum(FailedAttempt {
-                    quorum,
-                    nodes,
-                    attempts: 1,
-                    waited,
-                }));
+                let attempt = FailedAttempt { quorum, nodes, attempts: 1, waited };
+                return Err(AcquireError::NoQuorum(attempt));
             }
             timeout_at(deadline, events.next()).await.ok();
         }
+    }
+
+    /// Reports why each node cannot vote. A node that can vote appears as pending.
+    fn readiness_reports(&self, nodes: Vec<NodeStatus>) -> NodeReports {
+        let reports = nodes.into_iter().map(|NodeStatus { node, state, .. }| {
+            let outcome = state.grant_failure().map_or(NodeOutcome::Pending, NodeOutcome::Failed);
+            NodeReport { node, outcome }
+        });
+        let mut reports = NodeReports::new(reports.collect());
+        reports.context.ignores_node_timeout = !self.backend.uses_node_timeout();
+        reports
     }
 
     fn readiness(&self) -> Readiness {
@@ -143,6 +148,7 @@ impl Locker {
         match self.readiness() {
             Readiness::Ready | Readiness::Unavailable => Ok(false),
             Readiness::Joining | Readiness::QuarantinedUntil(_) => {
+                tracing::debug!("waiting for a quorum of nodes to be admitted");
                 self.wait_until_ready().await.map(|()| true)
             }
         }

@@ -1,6 +1,6 @@
 //! Follows the holder of a lock by polling.
 
-use std::{mem, time::Duration};
+use std::time::Duration;
 
 use futures::{Stream, StreamExt, stream};
 use tokio::time::timeout;
@@ -61,6 +61,7 @@ impl Locker {
             expires: self.clock.now(),
             reread_at: self.clock.now(),
         };
+
         let changes = stream::unfold(watch, |mut watch: Watch| async move {
             match watch.next_change().await {
                 Ok(holder) => Some((holder, watch)),
@@ -112,10 +113,15 @@ impl Watch {
         loop {
             let change = self.locker.backend.subscribe(&[RecordKind::Lock], &self.name).await;
             let (sent, polled) = self.locker.lock_poller.next(&self.name).await?;
-            match polled.filter(|polled| self.has_reported && polled.owner == self.owner) {
-                Some(PolledLock { remaining: Some(left), .. }) => self.record_expiry(sent, left),
-                Some(_) if sent < self.reread_at => {}
-                Some(_) | None => return Ok(()),
+            let Some(PolledLock { owner, remaining, .. }) = polled else { return Ok(()) };
+            if !self.has_reported || owner != self.owner {
+                return Ok(());
+            }
+
+            match remaining {
+                Some(left) => self.record_expiry(sent, left),
+                None if sent >= self.reread_at => return Ok(()),
+                None => {}
             }
             if let Some(change) = change {
                 wait_for(&self.locker, change).await;
@@ -123,13 +129,16 @@ impl Watch {
         }
     }
 
+    /// Returns the holder once it differs from the one that was reported last.
     async fn next_change(&mut self) -> Result<Option<Holder>, AcquireError> {
         check_runtime()?;
         let mut is_first_read = !self.has_reported;
         loop {
-            if !mem::take(&mut is_first_read) {
+            if !is_first_read {
                 self.while_confirmed().await?;
             }
+            is_first_read = false;
+
             let sent = self.locker.clock.now();
             let read = self.locker.holder(&self.name).await;
             let may_be_held = self.locker.clock.now() < self.expires;
@@ -142,12 +151,15 @@ impl Watch {
                     self.pause().await;
                     continue;
                 }
+                // The outage has outlasted the lock of the last holder.
                 Err(_) => None,
             };
+
             self.record_expiry(sent, holder.as_ref().map_or(Duration::ZERO, Holder::remaining));
             let owner = holder.as_ref().map(|holder| &holder.owner);
             if !self.has_reported || owner != self.owner.as_ref() {
-                (self.has_reported, self.owner) = (true, owner.cloned());
+                self.has_reported = true;
+                self.owner = owner.cloned();
                 return Ok(holder);
             }
         }

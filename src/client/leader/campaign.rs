@@ -56,7 +56,10 @@ impl Locker {
         let unlimited = LockOptions::new().wait_timeout(Duration::MAX).max_hold(Duration::MAX);
         let locker = self.with_options(unlimited);
         check_name(name).and(locker.default_params()).map_err(AcquireError::from)?;
-        self.backend.closed().map_or(Ok(()), Err)?;
+        if let Some(error) = self.backend.closed() {
+            return Err(error.into());
+        }
+
         let campaign = Arc::new(Campaign {
             locker,
             name: name.to_owned(),
@@ -130,7 +133,10 @@ impl Election {
             if token != known {
                 return Ok(token);
             }
-            ended.map_or(Ok(()), Err)?;
+            if let Some(reason) = ended {
+                return Err(reason);
+            }
+
             match term {
                 None => notified.await,
                 // Uses a timer of the caller's runtime, because the client's runtime may be blocked.
@@ -213,7 +219,7 @@ impl Campaign {
     fn publish(&self, term: Option<Term>) {
         let mut state = self.state.lock();
         // A handle may have resigned on another thread since the grant.
-        state.term = term.filter(|_| state.ended.is_none());
+        state.term = if state.ended.is_none() { term } else { None };
         drop(state);
         self.changed.notify_waiters();
     }
@@ -232,12 +238,14 @@ impl Campaign {
                 () = self.stop.cancelled() => return Ok(()),
                 won = self.locker.win_election::<FencedGuard>(&self.name) => won?,
             };
+
             self.publish(Some(Term { token: guard.token(), lease: guard.lease() }));
             let is_lost = tokio::select! {
                 biased;
                 () = guard.lost() => true,
                 () = self.stop.cancelled() => false,
             };
+
             self.publish(None);
             step_down(&hold, guard.into(), is_lost).await;
         }

@@ -104,9 +104,9 @@ impl Locker {
         name: &str,
     ) -> Result<(G, Hold), AcquireError> {
         self.warn_about_max_hold(name);
-        let options: LockOptions =
-            LockOptions::new().wait_timeout(self.context.defaults.election_wait);
+        let options = LockOptions::new().wait_timeout(self.context.defaults.election_wait);
         let guard: G = self.acquire_as(name, &options).await?;
+
         let fenced: &FencedGuard = guard.borrow();
         tracing::info!(name, token = %fenced.token(), "became leader");
         let hold = Hold::new(self, fenced.lease());
@@ -116,8 +116,8 @@ impl Locker {
 
     fn warn_about_max_hold(&self, name: &str) {
         let defaults = &self.context.defaults;
-        let is_inherited = |limit: &Duration| defaults.inherits_max_hold && *limit != Duration::MAX;
-        if let Some(max_hold) = defaults.max_hold.filter(is_inherited) {
+        let Some(max_hold) = defaults.max_hold else { return };
+        if defaults.inherits_max_hold && max_hold != Duration::MAX {
             self.max_hold_warning.call_once(|| {
                 tracing::warn!(
                     name,
@@ -134,12 +134,16 @@ impl Locker {
 pub(crate) async fn step_down(hold: &Hold, guard: LockGuard, was_cancelled: bool) {
     let name = hold.lease.name();
     // A slow release must not make an earlier expiry look like the end of `max_hold`.
-    let cause = was_cancelled.then(|| hold.loss_cause());
+    let mut cause = was_cancelled.then(|| hold.loss_cause());
     let is_lost = guard.release().await.is_err_and(|error| error.is_lost());
-    let cause = cause.or_else(|| is_lost.then(|| hold.loss_cause()));
-    if let Some(cause) = cause.filter(|_| !hold.lease.loss().has_stepped_down()) {
-        tracing::warn!(name, cause, "lost leadership");
-    } else {
-        tracing::info!(name, "resigned leadership");
+    if is_lost && cause.is_none() {
+        cause = Some(hold.loss_cause());
+    }
+
+    match cause {
+        Some(cause) if !hold.lease.loss().has_stepped_down() => {
+            tracing::warn!(name, cause, "lost leadership");
+        }
+        _ => tracing::info!(name, "resigned leadership"),
     }
 }

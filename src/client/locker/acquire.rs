@@ -200,12 +200,14 @@ impl Locker {
         acquire: Pending<'_, Grant>,
     ) -> Result<G, AcquireError> {
         check_runtime()?;
+
         let waiting = Waiting::new(name);
         let span = tracing::debug_span!("acquire", lock = name);
         let acquire = self.startup.before(&*self.backend, acquire);
         let grant = self.background.until_closing(acquire).instrument(span).await;
         let grant = grant.unwrap_or(Err(AcquireError::ShutDown));
         waiting.ended(&grant);
+
         let grant = grant.map_err(|mut error: AcquireError| {
             if let AcquireError::Contended(attempt) = &mut error {
                 attempt.nodes.context.is_held_locally = self.context.held.contains(name);

@@ -91,7 +91,9 @@ impl Background {
     pub(super) async fn shut_down(self: &Arc<Self>, backend: &Arc<dyn Backend>) -> Drained {
         self.closing.cancel();
         self.tasks.close();
-        let (this, backend) = (Arc::clone(self), Arc::clone(backend));
+
+        let this = Arc::clone(self);
+        let backend = Arc::clone(backend);
         let is_busy = !self.tasks.is_empty();
         let shut_down = async move {
             if is_busy {
@@ -103,11 +105,15 @@ impl Background {
         }
         .boxed()
         .shared();
+
         if !is_in_runtime() {
             return self.spawn_untracked(shut_down).await.unwrap_or_default();
         }
-        if let Some(spawner) = self.spawner().as_ref().filter(|_| is_busy) {
-            spawner.spawn(shut_down.clone().map(drop));
+        // A task also polls the shutdown, in case the caller is cancelled during the drain.
+        if is_busy {
+            if let Some(spawner) = &*self.spawner() {
+                spawner.spawn(shut_down.clone().map(drop));
+            }
         }
         shut_down.await
     }

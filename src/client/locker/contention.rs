@@ -67,7 +67,8 @@ impl Locker {
             if own.is_empty() && !self.backend.can_split_votes() {
                 return Ok(Tried::Held);
             }
-            match self.blocker(name, &own).await {
+            let blocker = self.blocker(name, &own).await;
+            match blocker {
                 Blocker::OtherOwner => return Ok(Tried::Held),
                 Blocker::Rivals => return Ok(Tried::Tied),
                 Blocker::Unknown | Blocker::OwnAttempt => {}
@@ -77,6 +78,7 @@ impl Locker {
             if left.is_zero() {
                 return Err(as_outage(refusal).waited(self.clock.now().since(called)));
             }
+            tracing::debug!(lock = name, ?blocker, "no other holder confirmed; retrying");
             refusals = refusals.saturating_add(1);
             let pause = sleep(RECHECK.random_delay(refusals, &self.random).min(left));
             self.background.until_closing(pause).await;
@@ -96,6 +98,7 @@ impl Locker {
         refusal
     }
 
+    /// Reads the lock after a refusal. `own` lists the client's abandoned attempts.
     async fn blocker(&self, name: &str, own: &[OwnerId]) -> Blocker {
         if let Ok(Some(holder)) = self.backend.holder(name).await {
             // Another task's attempt may have failed at first, and then succeeded with the same owner ID.
@@ -117,6 +120,7 @@ impl Locker {
     }
 }
 
+/// Turns a refusal that the client's own attempt may have caused into `NoQuorum`.
 fn as_outage(refusal: AcquireError) -> AcquireError {
     let AcquireError::Contended(mut attempt) = refusal else { return refusal };
     for node in &mut attempt.nodes.reports {

@@ -22,7 +22,9 @@ impl Hold {
     /// [lent](crate::client::guard::LockGuard::lend) from now on.
     pub(in crate::client) fn new(locker: &Locker, lease: Arc<dyn Lease>) -> Self {
         lease.loss().set_lent(true);
-        let (clock, params) = (locker.clock, locker.default_params().ok());
+
+        let clock = locker.clock;
+        let params = locker.default_params().ok();
         let limit = params.and_then(|params| {
             // `max_hold` may count from before the grant, but not from before the validity does.
             let used = params.ttl.saturating_sub(lease.remaining());

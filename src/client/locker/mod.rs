@@ -130,12 +130,14 @@ impl Locker {
         metrics::describe();
         let Environment { spawner, clock, random, identity, .. } = environment;
         let background = Arc::new(Background::new(spawner));
+
         let jobs = Poller::new(&backend, &background, clock, POLL_INTERVAL, |backend, names| {
             backend.poll_jobs(names)
         });
         let locks = Poller::new(&backend, &background, clock, WATCH_INTERVAL, |backend, names| {
             backend.poll_locks(names)
         });
+
         Self {
             drains: Arc::new(Semaphore::new(backend.max_fan_out())),
             job_poller: Arc::new(jobs),

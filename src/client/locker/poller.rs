@@ -55,7 +55,8 @@ impl<T: Clone + Send + 'static> Poller<T> {
         interval: Duration,
         read: Read<T>,
     ) -> Self {
-        let (backend, background) = (Arc::clone(backend), Arc::clone(background));
+        let backend = Arc::clone(backend);
+        let background = Arc::clone(background);
         Self { backend, background, clock, interval, read, latest: Mutex::default() }
     }
 
@@ -66,6 +67,7 @@ impl<T: Clone + Send + 'static> Poller<T> {
         receiver.await.map_err(|_| self.background.stop_reason())
     }
 
+    /// Subscribes to the round that has yet to read, or else starts a new one.
     fn join(&self, name: &str, sender: oneshot::Sender<Reading<T>>) -> Arc<Round<T>> {
         let mut latest = self.latest.lock();
         if let Some(round) = latest.upgrade() {
@@ -74,17 +76,21 @@ impl<T: Clone + Send + 'static> Poller<T> {
                 return Arc::clone(&round);
             }
         }
-        let subscribers = Arc::new(Mutex::new(Some([(name.to_owned(), vec![sender])].into())));
+
+        let first = BTreeMap::from([(name.to_owned(), vec![sender])]);
+        let subscribers = Arc::new(Mutex::new(Some(first)));
         let stop = self.start(Intake(Arc::clone(&subscribers)));
         let round = Arc::new(Round { subscribers, _stop: stop });
         *latest = Arc::downgrade(&round);
         round
     }
 
+    /// Spawns the task of a round. Dropping the guard stops it.
     fn start(&self, intake: Intake<T>) -> DropGuard {
         let Self { clock, interval, read, .. } = *self;
         let backend = Arc::clone(&self.backend);
         let stop = self.background.closing.child_token();
+
         let round = async move {
             sleep(interval).await;
             let (names, senders): (Vec<_>, Vec<_>) = intake.close().into_iter().unzip();
@@ -95,6 +101,7 @@ impl<T: Clone + Send + 'static> Poller<T> {
                 }
             }
         };
+
         let guard = stop.clone().drop_guard();
         drop(self.background.spawn_untracked(async move { stop.run_until_cancelled(round).await }));
         guard

@@ -128,8 +128,11 @@ impl LockGuard {
     /// ```
     pub async fn run<F: Future>(&self, work: F) -> Result<F::Output, RunError> {
         let output = while_valid(&*self.lease(), pin!(work)).await;
-        // The last poll may have blocked beyond the validity.
-        output.filter(|_| !self.is_lost()).ok_or(RunError::Lost)
+        match output {
+            // The last poll may have blocked beyond the validity.
+            Some(output) if !self.is_lost() => Ok(output),
+            _ => Err(RunError::Lost),
+        }
     }
 }
 
@@ -223,6 +226,7 @@ impl Locker {
     ) -> Result<Option<T>, E> {
         let params = self.default_params().map_err(|error| RunError::Acquire(error.into()))?;
         let deadline = self.clock.now().plus(params.wait);
+
         for _ in 0..=TIE_BREAKS {
             let tried =
                 self.acquire_unless_held(name, deadline).await.map_err(RunError::Acquire)?;
@@ -242,9 +246,14 @@ impl Locker {
     ) -> Result<T, E> {
         let ended = while_held(&guard.lend(), pin!(body(&guard))).await;
         let has_expired = guard.is_lost();
-        // Otherwise, dropping the guard releases the lock.
-        let was_gone =
-            self.awaits_release() && guard.release().await.is_err_and(|error| error.is_lost());
+
+        let was_gone = if self.awaits_release() {
+            guard.release().await.is_err_and(|error| error.is_lost())
+        } else {
+            // Dropping the guard releases the lock.
+            false
+        };
+
         let value = ended.ok_or(RunError::Lost)??;
         if has_expired || was_gone {
             return Err(RunError::Lost.into());
@@ -259,9 +268,13 @@ impl Locker {
 
     /// A node's backlog does not count while a quorum of the others keeps up.
     fn has_backlog(&self) -> bool {
-        let (nodes, limit) = (self.backend.nodes(), self.backend.max_fan_out().saturating_mul(2));
+        let nodes = self.backend.nodes();
+        let limit = self.backend.max_fan_out().saturating_mul(2);
+        if nodes.iter().all(|node| node.pending_releases() < limit) {
+            return false;
+        }
+
         let keeping_up = nodes.iter().filter(|node| node.pending_releases() < limit);
-        keeping_up.clone().count() < nodes.len()
-            && keeping_up.filter(|node| node.is_voting()).count() < self.backend.quorum_size()
+        keeping_up.filter(|node| node.is_voting()).count() < self.backend.quorum_size()
     }
 }

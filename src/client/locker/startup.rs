@@ -81,19 +81,28 @@ impl Startup {
         })
     }
 
+    /// Waits for a quorum until the connect timeout, or until too many nodes have failed.
     async fn wait_for_nodes(&self, backend: &dyn Backend) {
-        let (now, nodes, quorum) = (self.clock.now(), backend.nodes(), backend.quorum_size());
+        let now = self.clock.now();
+        let nodes = backend.nodes();
+        let quorum = backend.quorum_size();
         if is_ready(backend) || now >= self.deadline.plus(MAX_BOOTSTRAP) {
             return;
         }
+
+        tracing::debug!("waiting for the client's first connections");
         let mut events = NodeEvents::new(nodes.iter().copied());
         let usable = || nodes.iter().filter(|node| !has_failed(&node.status().state)).count();
+        let too_many_failed =
+            async { while usable() >= quorum && events.next().await.is_some() {} };
         tokio::select! {
             biased;
-            () = async { while usable() >= quorum && events.next().await.is_some() {} } => {}
+            () = too_many_failed => {}
             _ = backend.connected(self.deadline.since(now)) => {}
         }
+
         if self.awaits_lookup(backend) {
+            tracing::debug!("extending the wait for connections because of a slow lookup");
             let left = self.deadline.plus(LOOKUP_TIMEOUT).since(self.clock.now());
             backend.connected(left).await.ok();
         }

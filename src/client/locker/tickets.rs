@@ -8,16 +8,17 @@
 //!    token, except that it never takes a free lock and needs the nodes that confirmed step 1.
 //! 3. An attempt that fails swaps back, so that it can be repeated. A guard never does.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use tokio::time::sleep;
 
 use super::Locker;
 use crate::{
+    backend::interface::Grant,
     client::guard::{Guard, LockGuard, fenced_guard::FencedGuard},
-    runtime::{Backoff, is_in_runtime},
+    runtime::{Backoff, Moment, is_in_runtime},
     types::{
-        AcquireError, DetachError, OptionsError, OwnerId, ResumeError, Ticket, millis,
+        AcquireError, DetachError, LockParams, OptionsError, OwnerId, ResumeError, Ticket,
         ticket::MAX_KEEP_FOR,
     },
 };
@@ -67,6 +68,7 @@ impl LockGuard {
         if !is_in_runtime() {
             return Err(DetachError::Unconfirmed(self.no_runtime()));
         }
+
         let lease = self.lease();
         lease.loss().end_guard();
         lease.detach(keep_for).await
@@ -110,43 +112,51 @@ impl Locker {
     pub async fn resume(&self, ticket: &Ticket) -> Result<FencedGuard, ResumeError> {
         let params = self.default_params().map_err(AcquireError::from)?;
         self.wait_for_startup().await?;
-        let (called, mut attempts) = (self.clock.now(), 0_u32);
-        let resume = async {
-            loop {
-                attempts = attempts.saturating_add(1);
-                let owner = ticket.id.attempt(OwnerId::of_bits(self.random.bits()));
-                let left =
-                    ticket.expires_ms.saturating_sub(self.unix_ms()).min(millis(MAX_KEEP_FOR));
-                let resumed =
-                    self.backend.resume(ticket, owner, Duration::from_millis(left), &params).await;
-                let Err(ResumeError::Acquire(error)) = resumed else { return resumed };
-                let waited = self.clock.now().since(called);
-                if waited >= params.wait || !error.is_retryable() {
-                    let rival = || "another client has presented the same ticket".to_owned();
-                    return Err(error
-                        .waited(waited)
-                        .held_because(rival)
-                        .context("resume", &ticket.name)
-                        .into());
-                }
-                sleep(
-                    RETRY
-                        .random_delay(attempts, &self.random)
-                        .min(params.wait.saturating_sub(waited)),
-                )
-                .await;
-                if !error.is_contended() {
-                    self.before_retry(called.plus(params.wait).since(self.clock.now())).await;
-                }
-            }
-        };
+
+        let resume = self.resume_with_retries(ticket, &params, self.clock.now());
         let grant = self.background.until_closing(resume).await.ok_or(AcquireError::ShutDown)??;
-        Ok(FencedGuard::new(grant, std::sync::Arc::clone(&self.context)))
+        Ok(FencedGuard::new(grant, Arc::clone(&self.context)))
+    }
+
+    /// Retries outages and contention until the wait timeout, each time with a new owner ID.
+    async fn resume_with_retries(
+        &self,
+        ticket: &Ticket,
+        params: &LockParams,
+        called: Moment,
+    ) -> Result<Grant, ResumeError> {
+        let mut attempts = 0_u32;
+        loop {
+            attempts = attempts.saturating_add(1);
+            let owner = ticket.id.attempt(OwnerId::of_bits(self.random.bits()));
+            let left_ms = ticket.expires_ms.saturating_sub(self.unix_ms());
+            let left = Duration::from_millis(left_ms).min(MAX_KEEP_FOR);
+            let error = match self.backend.resume(ticket, owner, left, params).await {
+                Err(ResumeError::Acquire(error)) => error,
+                result => return result,
+            };
+
+            let waited = self.clock.now().since(called);
+            if waited >= params.wait || !error.is_retryable() {
+                let error = error
+                    .waited(waited)
+                    .held_because(|| "another client has presented the same ticket".to_owned())
+                    .context("resume", &ticket.name);
+                return Err(error.into());
+            }
+
+            let delay = RETRY.random_delay(attempts, &self.random);
+            sleep(delay.min(params.wait.saturating_sub(waited))).await;
+            if !error.is_contended() {
+                self.before_retry(called.plus(params.wait).since(self.clock.now())).await;
+            }
+        }
     }
 }
 
 fn check_keep_for(keep_for: Duration) -> Result<(), OptionsError> {
-    let (name, least) = ("keep_for", Duration::from_millis(1));
+    let name = "keep_for";
+    let least = Duration::from_millis(1);
     if keep_for < least {
         Err(OptionsError::TooShort { name, least })
     } else if keep_for > MAX_KEEP_FOR {

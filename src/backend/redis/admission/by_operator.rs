@@ -55,9 +55,13 @@ impl Fleet {
         command: OwnerId,
         clearing: u64,
     ) -> Result<Option<Marker>, Refusal> {
-        let marker = self.next_marker(index, view, at)?.filter(|marker| marker.id == announced);
-        let marker = marker.filter(|marker| marker.is_announced_by(command));
-        let Some((marker, observed)) = marker.zip(view.reachable(index)) else { return Ok(None) };
+        let Some(marker) = self.next_marker(index, view, at)? else { return Ok(None) };
+        let is_still_announced = marker.id == announced && marker.is_announced_by(command);
+        if !is_still_announced {
+            return Ok(None);
+        }
+        let Some(observed) = view.reachable(index) else { return Ok(None) };
+
         let floor = match marker.state {
             MarkState::Admitted => marker.floor,
             MarkState::Waiting => Node { fleet: self, view, at, index, observed }.floor(at.now),

@@ -8,10 +8,11 @@ impl Fleet {
     pub(super) fn note_ttls(&self, view: &mut FleetView) {
         for index in 0..view.nodes.len() {
             let Some(Some(observed)) = view.nodes.get(index) else { continue };
-            let marker = self.marker_of(observed).filter(|_| !observed.is_outdated);
+            let marker = if observed.is_outdated { None } else { self.marker_of(observed) };
             let cleared = marker.and_then(Marker::ttls_cleared).unwrap_or(0);
             let admitted = marker.filter(|marker| marker.state == MarkState::Admitted);
             let longest_ms = admitted.map_or(0, Marker::longest);
+
             // A line that was there at the first inspection may predate the other nodes' records.
             let node = view.ttls.recorded.entry(index).or_insert(Recorded { cleared, longest_ms });
             if cleared > node.cleared {
@@ -29,7 +30,10 @@ impl FleetView {
     /// one counts again from its next inspection.
     fn clear_ttls(&mut self, cleared: u64) {
         self.requested_ms = self.ttls.default_ms.max(self.ttls.longest_held());
-        for (index, node) in self.ttls.recorded.iter_mut().filter(|(_, n)| n.cleared < cleared) {
+        for (index, node) in &mut self.ttls.recorded {
+            if node.cleared >= cleared {
+                continue;
+            }
             node.longest_ms = 0;
             if let Some(Some(observed)) = self.nodes.get_mut(*index) {
                 observed.is_outdated = true;

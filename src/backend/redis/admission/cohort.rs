@@ -6,7 +6,8 @@
 //! Nodes with the marker line `initial` and the same floor have lost no job records, and copy none
 //! to each other.
 
-use crate::backend::redis::protocol::Marker;
+use super::Observation;
+use crate::backend::redis::protocol::{MarkState, Marker};
 use crate::types::fencing_token::{FLOORS_PER_MS, FLOORS_SINCE_MS};
 
 /// When and how a node was admitted.
@@ -22,6 +23,15 @@ impl AdmissionRecord {
     /// Whether both nodes started with the same job records, and neither has lost any since.
     pub(crate) fn is_shared_with(self, other: Self) -> bool {
         self.is_initial && self == other
+    }
+}
+
+impl Observation {
+    /// Returns the admission of the node's current server process, if it has one.
+    pub(super) fn admission(&self) -> Option<AdmissionRecord> {
+        let marker = self.marker.as_ref()?;
+        let is_admitted = marker.state == MarkState::Admitted && marker.run_id == self.info.run_id;
+        is_admitted.then(|| marker.admission())
     }
 }
 

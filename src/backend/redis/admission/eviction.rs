@@ -26,7 +26,10 @@ impl Marker {
 
     /// Returns the time by which this marker's quarantine exceeds the longest TTL.
     pub(crate) fn unmirrored_for(&self) -> Duration {
-        Duration::from_millis(self.unmirrored_for_ms().filter(|_| self.is_protected()).unwrap_or(0))
+        match self.unmirrored_for_ms() {
+            Some(delay_ms) if self.is_protected() => Duration::from_millis(delay_ms),
+            _ => Duration::ZERO,
+        }
     }
 
     /// Records how the node is protected from now on. No earlier lock may be valid once it votes.
@@ -71,20 +74,30 @@ impl Node<'_> {
         if self.observed.has_lost_mirror(marker) {
             return Some(self.begin_quarantine(Some(marker)));
         }
-        // A client that only inspects has no locks to mirror.
-        let is_safe =
-            marker.is_protected() && (info.mirror.is_some() || self.fleet.keys.is_read_only);
+
+        // A changed eviction count is harmless if all locks are mirrored, including this client's. A
+        // client that only inspects has no locks to mirror.
+        let mirrors_own_locks = info.mirror.is_some() || self.fleet.keys.is_read_only;
+        let is_safe = marker.is_protected() && mirrors_own_locks;
         if marker.evicted != info.evicted && !is_safe && !self.fleet.allows_eviction {
             // Earlier releases record no count under `noeviction`.
             let is_unchanged = info.evicted == Some(0) || info.forbids_eviction();
-            return Some(if marker.evicted.is_none() && is_unchanged {
-                write(Marker { evicted: info.evicted, ..marker.clone() })
-            } else {
-                self.begin_quarantine(Some(marker))
-            });
+            if marker.evicted.is_none() && is_unchanged {
+                return Some(write(Marker { evicted: info.evicted, ..marker.clone() }));
+            }
+            return Some(self.begin_quarantine(Some(marker)));
         }
-        let lacks_line = marker.state == MarkState::Admitted && marker.mirror_id().is_none();
-        let mirror_id = info.mirror.as_deref().filter(|_| lacks_line)?;
+
+        self.record_mirror(marker)
+    }
+
+    /// Returns the write that adds the node's mirror to an admitted marker that lacks it.
+    fn record_mirror(self, marker: &Marker) -> Option<Verdict> {
+        let mirror_id = self.observed.info.mirror.as_deref()?;
+        if marker.state != MarkState::Admitted || marker.mirror_id().is_some() {
+            return None;
+        }
+
         // The new ID makes the other clients inspect the node before their next vote.
         let renewed = Marker { id: self.at.new_id.clone(), ..marker.clone() };
         Some(write(renewed.with_mirror_id(Some(mirror_id)).continuing(marker)))
@@ -98,26 +111,46 @@ impl Node<'_> {
 
     /// Completes the `waiting` marker that replaces `old`.
     pub(super) fn with_eviction_lines(self, waiting: Marker, old: Option<&Marker>) -> Marker {
-        let Self { fleet, index, observed, .. } = self;
-        let has_restarted =
-            old.map_or(!observed.info.had_marker, |_| !fleet.is_of_process(index, observed));
-        let may_be_unmirrored = !has_restarted
-            && old.map_or(observed.has_evicted(), |old| {
-                !old.is_protected() || !old.unmirrored_for().is_zero()
-            });
+        let mut marker = waiting.without_quarantine_lines().with_protection(&self.observed.info);
+        if marker.evicted.is_some() {
+            marker = marker.with_cause(self.quarantine_cause(old));
+        }
+
+        let needs_delay = marker.is_protected() && self.may_have_unmirrored_locks(old);
+        marker.with_unmirrored_for_ms(needs_delay.then(|| millis(UNMIRRORED_FOR)))
+    }
+
+    /// Whether the server process is not the one that had the previous marker.
+    fn has_restarted(self, old: Option<&Marker>) -> bool {
+        match old {
+            Some(_) => !self.fleet.is_of_process(self.index, self.observed),
+            None => !self.observed.info.had_marker,
+        }
+    }
+
+    /// Whether clients that do not mirror may still be renewing locks on the node.
+    fn may_have_unmirrored_locks(self, old: Option<&Marker>) -> bool {
+        if self.has_restarted(old) {
+            return false;
+        }
+        match old {
+            Some(old) => !old.is_protected() || !old.unmirrored_for().is_zero(),
+            None => self.observed.has_evicted(),
+        }
+    }
+
+    fn quarantine_cause(self, old: Option<&Marker>) -> Cause {
+        let observed = self.observed;
+        if self.has_restarted(old) {
+            return Cause::DataLoss;
+        }
+        if old.is_some_and(|old| !observed.has_lost_mirror(old)) {
+            return Cause::KeysEvicted;
+        }
+
+        // The marker or the mirror has vanished from a running server.
         let evicts_all =
             observed.info.eviction.as_ref().is_none_or(|policy| policy.starts_with("allkeys"));
-        let cause = match old {
-            _ if has_restarted => Cause::DataLoss,
-            Some(old) if !observed.has_lost_mirror(old) => Cause::KeysEvicted,
-            _ if evicts_all && observed.has_evicted() => Cause::StateEvicted,
-            _ => Cause::DataLoss,
-        };
-        let mut marker = waiting.without_quarantine_lines().with_protection(&observed.info);
-        if marker.evicted.is_some() {
-            marker = marker.with_cause(cause);
-        }
-        let delay = (may_be_unmirrored && marker.is_protected()).then(|| millis(UNMIRRORED_FOR));
-        marker.with_unmirrored_for_ms(delay)
+        if evicts_all && observed.has_evicted() { Cause::StateEvicted } else { Cause::DataLoss }
     }
 }

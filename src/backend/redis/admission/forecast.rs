@@ -24,11 +24,13 @@ impl Fleet {
             Outlook::Unused(observed) => observed,
         };
 
+        // An unused node bootstraps only if all the others are unused too.
         let mut state = self.bootstrap_forecast(index, view, observed);
         for (other, is_unreachable) in view.unreachable.iter().enumerate() {
             match self.outlook(other, view, at) {
                 Outlook::Unused(_) => {}
                 Outlook::Decided(NodeState::Joining) if !is_unreachable => {
+                    // The other node has yet to be inspected.
                     state = NodeState::Joining;
                 }
                 Outlook::Decided(_) => {
@@ -36,22 +38,20 @@ impl Fleet {
                         "it is empty, and the other nodes do not confirm that the fleet is new";
                     let longest = Duration::from_millis(self.longest(view));
                     let ttl = longest.max(self.predecessor_ttl(view).unwrap_or_default());
-                    return self.quarantine_forecast(
-                        why,
-                        ttl,
-                        observed,
-                        self.own_marker(index, observed),
-                    );
+                    let begun = self.own_marker(index, observed);
+                    return self.quarantine_forecast(why, ttl, observed, begun);
                 }
             }
         }
         state
     }
 
+    /// Predicts a node's state from the marker that it would have after an ordinary client's next step.
     fn outlook<'a>(&self, index: usize, view: &'a FleetView, at: &At) -> Outlook<'a> {
         let Some(observed) = view.reachable(index) else {
             return Outlook::Decided(NodeState::Joining);
         };
+
         // This client does not store the time that it has waited, so other clients cannot count it.
         let at = &At { now: observed.since, ..at.clone() };
         let next = match self.verdict(index, view, at) {
@@ -64,20 +64,21 @@ impl Fleet {
                 observed.marker.clone()
             }
         };
-        Outlook::Decided(match next {
-            None => NodeState::Joining,
-            Some(marker) if marker.state == MarkState::Admitted => NodeState::Voting,
-            Some(marker) if marker.max_ttl_ms == 0 && !self.is_existing => {
-                return Outlook::Unused(observed);
-            }
-            Some(marker) => {
-                let why = Node { fleet: self, view, at, index, observed }.why(&marker).to_string();
-                let ttl_ms = marker.max_ttl_ms.max(view.ttls.longest_recorded());
-                let ttl = Duration::from_millis(ttl_ms).saturating_add(marker.unmirrored_for());
-                let begun = if marker.id == at.new_id { None } else { Some(&marker) };
-                self.quarantine_forecast(&why, ttl, observed, begun)
-            }
-        })
+
+        let Some(marker) = next else { return Outlook::Decided(NodeState::Joining) };
+        if marker.state == MarkState::Admitted {
+            return Outlook::Decided(NodeState::Voting);
+        }
+        if marker.max_ttl_ms == 0 && !self.is_existing {
+            return Outlook::Unused(observed);
+        }
+
+        let why = Node { fleet: self, view, at, index, observed }.why(&marker).to_string();
+        let ttl_ms = marker.max_ttl_ms.max(view.ttls.longest_recorded());
+        let ttl = Duration::from_millis(ttl_ms).saturating_add(marker.unmirrored_for());
+        // A marker with the new ID exists only in this forecast, so its quarantine has not begun.
+        let begun = if marker.id == at.new_id { None } else { Some(&marker) };
+        Outlook::Decided(self.quarantine_forecast(&why, ttl, observed, begun))
     }
 
     fn own_marker<'a>(&self, index: usize, observed: &'a Observation) -> Option<&'a Marker> {
@@ -102,6 +103,8 @@ impl Fleet {
         self.quarantine_forecast(&QuarantineReason::YoungServer.to_string(), ttl, observed, begun)
     }
 
+    /// Returns the state of a node that must wait out `ttl`.
+    ///
     /// `begun` is the waiting marker, if the node already has it.
     fn quarantine_forecast(
         &self,

@@ -53,6 +53,7 @@ impl FleetTime {
             let estimate = slot.unwrap_or_else(|| self.median.load(Ordering::Relaxed));
             *slot = Some(estimate.max(ahead(unix_ms, received)).min(ahead(unix_ms, sent)));
         }
+
         let mut known: Vec<i64> = all.iter().flatten().copied().collect();
         known.sort_unstable();
         if let Some(median) = known.get(known.len().saturating_sub(1) / 2) {
@@ -65,13 +66,19 @@ impl FleetTime {
         let nanos = nanos(now).saturating_add(self.median.load(Ordering::Relaxed));
         let parts = u128::try_from(nanos).unwrap_or(0).saturating_mul(PARTS.into());
         let time = u64::try_from(parts.div_euclid(NANOS.into())).unwrap_or(u64::MAX);
-        let next = |last: u64| {
-            let is_late = last >= time && last.saturating_sub(time) < MAX_BACKWARD_STEP;
-            Some(if is_late { last.saturating_add(1) } else { time })
-        };
-        let last = self.last.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next);
-        last.ok().and_then(next).unwrap_or(time)
+
+        let (Ok(last) | Err(last)) =
+            self.last.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |last| {
+                Some(next_timestamp(last, time))
+            });
+        next_timestamp(last, time)
     }
+}
+
+/// Returns the timestamp that follows `last` when the clock reads `time`.
+fn next_timestamp(last: u64, time: u64) -> u64 {
+    let is_slightly_behind = last >= time && last.saturating_sub(time) < MAX_BACKWARD_STEP;
+    if is_slightly_behind { last.saturating_add(1) } else { time }
 }
 
 #[cfg(test)]

@@ -75,35 +75,37 @@ impl Node<'_> {
             && self.view.ttls.longest_recorded() == 0
     }
 
+    /// Returns the most specific reason for the quarantine under this waiting marker.
     pub(super) fn why(self, marker: &Marker) -> QuarantineReason {
-        // Earlier releases record no cause, and replace a marker that relies on the mirror.
-        let is_unmirrored = self.observed.has_evicted() || marker.mirror_id().is_some();
-        let cause = marker.cause().or(is_unmirrored.then_some(Cause::KeysEvicted));
         let is_bootstrap = marker.max_ttl_ms == 0 && self.view.known.is_none();
         let awaits_predecessor = if is_bootstrap {
             self.fleet.predecessor_ttl(self.view).is_some()
         } else {
             marker.is_young() && marker.max_ttl_ms <= millis(DEFAULT_TTL)
         };
-
         if awaits_predecessor {
-            QuarantineReason::YoungServer
-        } else if is_bootstrap {
-            QuarantineReason::NewFleet
-        } else if cause == Some(Cause::StateEvicted) {
-            QuarantineReason::StateEvicted
-        } else if cause == Some(Cause::KeysEvicted) && marker.is_protected() {
-            QuarantineReason::FirstEviction
-        } else if cause == Some(Cause::KeysEvicted) && self.observed.info.forbids_eviction() {
-            QuarantineReason::CountChanged
-        } else if cause == Some(Cause::KeysEvicted) {
-            QuarantineReason::Evicts
-        } else if marker.max_ttl_ms > millis(LONG_QUARANTINE) {
-            QuarantineReason::LongTtl
-        } else if self.may_be_first_use() {
-            QuarantineReason::FirstUseOrDataLoss
-        } else {
-            QuarantineReason::PossibleDataLoss
+            return QuarantineReason::YoungServer;
+        }
+        if is_bootstrap {
+            return QuarantineReason::NewFleet;
+        }
+
+        // Earlier releases record no cause, and replace a marker that relies on the mirror.
+        let is_unmirrored = self.observed.has_evicted() || marker.mirror_id().is_some();
+        let assumed_cause = if is_unmirrored { Cause::KeysEvicted } else { Cause::DataLoss };
+
+        match marker.cause().unwrap_or(assumed_cause) {
+            Cause::StateEvicted => QuarantineReason::StateEvicted,
+            Cause::KeysEvicted if marker.is_protected() => QuarantineReason::FirstEviction,
+            Cause::KeysEvicted if self.observed.info.forbids_eviction() => {
+                QuarantineReason::CountChanged
+            }
+            Cause::KeysEvicted => QuarantineReason::Evicts,
+            Cause::DataLoss if marker.max_ttl_ms > millis(LONG_QUARANTINE) => {
+                QuarantineReason::LongTtl
+            }
+            Cause::DataLoss if self.may_be_first_use() => QuarantineReason::FirstUseOrDataLoss,
+            Cause::DataLoss => QuarantineReason::PossibleDataLoss,
         }
     }
 }

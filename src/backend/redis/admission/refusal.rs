@@ -51,6 +51,7 @@ pub(crate) fn check_server(info: &Inspection, keys: &FleetKeys) -> Result<(), Re
         }
         Server::Redis(..) | Server::Valkey(..) => {}
     }
+
     if info.is_cluster {
         return Err(Refusal::Cluster);
     }
@@ -58,7 +59,8 @@ pub(crate) fn check_server(info: &Inspection, keys: &FleetKeys) -> Result<(), Re
         return Err(Refusal::Replica);
     }
     if !info.forbidden.is_empty() {
-        let (commands, key) = (info.forbidden.join(", "), keys.marker.as_str().to_owned());
+        let commands = info.forbidden.join(", ");
+        let key = keys.marker.as_str().to_owned();
         return Err(Refusal::Forbidden { commands, key });
     }
     Ok(())
@@ -77,12 +79,14 @@ impl Fleet {
         }
         let info = &observed.info;
         check_server(info, &self.keys)?;
-        let earlier = view.nodes.iter().zip(&self.names).take(index);
-        for (observed, name) in earlier {
-            if observed.as_ref().is_some_and(|s| s.is_reachable && s.info.run_id == info.run_id) {
+
+        // Of two names for one server, the later one is refused.
+        for (earlier, name) in self.names.iter().enumerate().take(index) {
+            if view.reachable(earlier).is_some_and(|other| other.info.run_id == info.run_id) {
                 return Err(Refusal::SameServer(name.clone()));
             }
         }
+
         if info.max.is_none() {
             return Err(Refusal::NoNumber(self.keys.max.as_str().to_owned()));
         }
@@ -98,10 +102,13 @@ impl Fleet {
             let Some(Some(observed)) = view.nodes.get(index) else { continue };
             let Some(marker) = &observed.marker else { continue };
             let Some(reset) = marker.resets().max() else { continue };
-            if view.removals.get(&index).is_some_and(|removal| removal.resets().any(|n| n > reset))
-            {
+
+            // A marker from before the removal cannot return the node.
+            let removal = view.removals.get(&index);
+            if removal.is_some_and(|removal| removal.resets().any(|n| n > reset)) {
                 continue;
             }
+
             match self.check_marker(index, view, observed) {
                 // The address may lead to an unrelated server only for a moment.
                 Err(Refusal::OtherMembers(members))
@@ -112,6 +119,7 @@ impl Fleet {
         }
     }
 
+    /// Checks that the marker key is empty, or holds a marker that this fleet may use or replace.
     fn check_marker(
         &self,
         index: usize,
@@ -119,15 +127,19 @@ impl Fleet {
         observed: &Observation,
     ) -> Result<(), Refusal> {
         let Some(marker) = &observed.marker else {
-            let is_there = observed.info.marker.is_some();
-            let refusal = || Refusal::NoMarker(self.keys.marker.as_str().to_owned());
-            return if is_there { Err(refusal()) } else { Ok(()) };
+            return match observed.info.marker {
+                Some(_) => Err(Refusal::NoMarker(self.keys.marker.as_str().to_owned())),
+                None => Ok(()),
+            };
         };
+        if self.marker_of(observed).is_some() {
+            return Ok(());
+        }
+
         // A new fleet may take over another fleet's node, but never takes one back. Otherwise two
         // fleets would keep overwriting each other's markers.
         let had_own = view.had_own.get(index) == Some(&true);
-        let is_ours = self.marker_of(observed).is_some() || self.is_new && !had_own;
-        if is_ours { Ok(()) } else { Err(foreign(marker)) }
+        if self.is_new && !had_own { Ok(()) } else { Err(foreign(marker)) }
     }
 }
 

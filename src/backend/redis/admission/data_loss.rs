@@ -1,0 +1,38 @@
+//! Names the event that may have cost a node its locks, for the log. No verdict depends on this.
+
+use super::Observation;
+use crate::backend::redis::protocol::MarkState;
+
+impl Observation {
+    /// Returns the sign of data loss that is new since the previous observation, if any.
+    pub(super) fn sign_of_data_loss(&self, before: Option<&Self>) -> Option<&'static str> {
+        let Some(before) = before else {
+            let is_stale = self.marker.as_ref()?.run_id != self.info.run_id;
+            return is_stale
+                .then_some("restart or failover: the marker names another server process");
+        };
+
+        if let (Some(then), Some(now)) = (&before.info.reign, &self.info.reign) {
+            if !then.continues_in(now) {
+                return Some("failover: the master has a new epoch");
+            }
+        }
+        if before.info.run_id != self.info.run_id {
+            return Some("restart or replacement: the server has a new run_id");
+        }
+        if self.info.is_loading {
+            return None;
+        }
+
+        let old = before.marker.as_ref()?;
+        let Some(new) = &self.marker else {
+            return Some("flush or eviction: the marker vanished without a restart");
+        };
+        let was_voting =
+            old.state == MarkState::Admitted && old.run_id == new.run_id && old.reign == new.reign;
+        if was_voting && new.state == MarkState::Waiting {
+            return Some("flush, eviction or fleet reset: a quarantine began without a restart");
+        }
+        None
+    }
+}

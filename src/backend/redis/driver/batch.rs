@@ -69,13 +69,16 @@ impl Outbox {
         marker_id: Option<&'a Arc<AdmissionEpoch>>,
     ) -> Option<Command<'a>> {
         let max_count = max_count.min(self.0.len());
-        if let Some(marker_id) = marker_id.filter(|_| max_count > 1) {
-            let batched =
-                self.0.iter().take(max_count).take_while(|queued| queued.may_join(marker_id));
-            let batched = batched.count();
-            if batched > 1 {
-                return Some(Command::Batch(grouped(self.0.drain(..batched).collect()), marker_id));
+        match marker_id {
+            Some(marker_id) if max_count > 1 => {
+                let candidates = self.0.iter().take(max_count);
+                let count = candidates.take_while(|queued| queued.may_join(marker_id)).count();
+                if count > 1 {
+                    let batch = self.0.drain(..count).collect();
+                    return Some(Command::Batch(grouped(batch), marker_id));
+                }
             }
+            _ => {}
         }
         self.0.pop_front().map(Command::Single)
     }
@@ -86,12 +89,15 @@ impl Outbox {
 fn grouped(mut batch: Vec<Queued>) -> Vec<Queued> {
     let mut rest: &mut [Queued] = &mut batch;
     while !rest.is_empty() {
+        // A segment ends before the first operation on a lock that it has released.
         let mut released: HashSet<Option<&Key>> = HashSet::with_capacity(rest.len());
         let independent = rest.iter().take_while(|queued| {
             let key = queued.operation.key();
             if queued.is_release() { released.insert(key) } else { !released.contains(&key) }
         });
         let length = independent.count();
+
+        // The sort is stable, and moves the releases to the end of the segment.
         let (segment, later) = rest.split_at_mut(length);
         segment.sort_by_key(Queued::is_release);
         rest = later;

@@ -1,4 +1,11 @@
 //! A driver's connection or connection attempt.
+//!
+//! | State | Lock requests | Next state |
+//! |---|---|---|
+//! | Connecting | Deferred | Open, or down if the attempt fails |
+//! | Connecting, but [down](Outage::is_down) | Failed | Open once an attempt succeeds |
+//! | Open | Sent | Unresponsive if a reply is overdue; connecting if the connection is lost |
+//! | Open, but unresponsive | Failed, except for renewals | Open if a probe returns; otherwise connecting |
 
 use std::{sync::Arc, time::Duration};
 
@@ -13,14 +20,20 @@ use crate::{
 pub(super) enum Connection<L> {
     Connecting {
         attempt: BoxFuture<'static, Result<L, NodeFailure>>,
-        /// Why there is no connection.
-        cause: NodeFailure,
+        outage: Outage,
     },
     Open {
         link: L,
         /// When to send the next probe. Set only while the node is unresponsive.
         probe_again: Option<Instant>,
     },
+}
+
+/// Why there is no connection.
+pub(super) struct Outage {
+    pub(super) cause: NodeFailure,
+    /// Whether the last attempt to connect has failed.
+    pub(super) is_down: bool,
 }
 
 pub(super) enum Change<L> {
@@ -34,14 +47,14 @@ impl<L: Link> Connection<L> {
         node: &Arc<N>,
         stale: Vec<LinkId>,
         delay: Duration,
-        cause: NodeFailure,
+        outage: Outage,
     ) -> Self {
         let node = Arc::clone(node);
         let attempt = Box::pin(async move {
             sleep(delay).await;
             node.connect(&stale).await
         });
-        Self::Connecting { attempt, cause }
+        Self::Connecting { attempt, outage }
     }
 
     /// Waits for the attempt to finish, or for an event on the open connection. Cancel safe.
@@ -55,10 +68,14 @@ impl<L: Link> Connection<L> {
     /// Returns why requests cannot be sent, or `None` if they can.
     pub(super) fn unavailable(&self) -> Option<NodeFailure> {
         match self {
-            Self::Connecting { cause, .. } => Some(cause.clone()),
+            Self::Connecting { outage, .. } => Some(outage.cause.clone()),
             Self::Open { probe_again: Some(_), .. } => Some(NodeFailure::Unresponsive),
             Self::Open { probe_again: None, .. } => None,
         }
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        matches!(self, Self::Open { .. })
     }
 
     pub(super) fn probe_again_at(&self) -> Option<Instant> {

@@ -23,14 +23,14 @@ struct State {
     replies: Vec<Reply>,
     reader: Option<Waker>,
     /// How many successful replies the reader is waiting for.
-    scope: usize,
+    wanted: usize,
 }
 
 impl State {
     fn is_ready(&self) -> bool {
         let is_success =
             |reply: &Reply| matches!(reply.outcome, Ok(Answer::Done | Answer::Counted(_)));
-        self.replies.len() >= self.scope || !self.replies.iter().all(is_success)
+        self.replies.len() >= self.wanted || !self.replies.iter().all(is_success)
     }
 }
 
@@ -95,6 +95,7 @@ impl Inbox {
             state.replies.reserve_exact(1);
         }
         state.replies.push(reply);
+
         let reader = if state.is_ready() { state.reader.take() } else { None };
         drop(state);
         if let Some(reader) = reader {
@@ -107,10 +108,10 @@ impl Inbox {
         mem::take(&mut self.state().replies)
     }
 
-    /// Waits for `scope` replies, or for any that is not a success. Cancel safe.
+    /// Waits for `wanted` replies, or for any that is not a success. Cancel safe.
     ///
     /// If the task is woken for another reason, such as a timeout, this also returns fewer replies.
-    pub(crate) async fn wait(&self, scope: usize) -> Vec<Reply> {
+    pub(crate) async fn wait(&self, wanted: usize) -> Vec<Reply> {
         // A reader that always finds replies must not starve other tasks.
         tokio::task::consume_budget().await;
         poll_fn(|context| {
@@ -119,8 +120,10 @@ impl Inbox {
                 state.reader = None;
                 return Poll::Ready(mem::take(&mut state.replies));
             }
-            state.replies.reserve_exact(scope);
-            (state.reader, state.scope) = (Some(context.waker().clone()), scope);
+
+            state.replies.reserve_exact(wanted);
+            state.reader = Some(context.waker().clone());
+            state.wanted = wanted;
             Poll::Pending
         })
         .await

@@ -50,8 +50,14 @@ pub(super) struct PendingReleases {
 
 impl PendingReleases {
     pub(super) fn new(count: Arc<AtomicUsize>) -> Self {
-        let (entries, to_send, to_retry) = Default::default();
-        Self { entries, to_send, to_retry, missed: 0, is_rejecting: false, count }
+        Self {
+            entries: ByOwner::default(),
+            to_send: VecDeque::new(),
+            to_retry: VecDeque::new(),
+            missed: 0,
+            is_rejecting: false,
+            count,
+        }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -72,8 +78,8 @@ impl PendingReleases {
             }
             return;
         }
-        let pending_count = PendingRelease { release, reply_to, on_the_wire: false, missed: false };
-        self.entries.insert(owner, pending_count);
+        let entry = PendingRelease { release, reply_to, on_the_wire: false, missed: false };
+        self.entries.insert(owner, entry);
         self.to_send.push_back(owner);
         self.count.store(self.entries.len(), Ordering::Relaxed);
     }
@@ -95,17 +101,19 @@ impl PendingReleases {
 
     /// Removes a completed release and delivers its outcome.
     pub(super) fn settle(&mut self, owner: OwnerId, outcome: Outcome) {
-        if let Some(entry) = self.entries.remove(owner) {
-            self.is_rejecting = false;
-            self.missed = self.missed.saturating_sub(usize::from(entry.missed));
-            self.count.store(self.entries.len(), Ordering::Relaxed);
-            if entry.missed {
-                // The node accepts releases again.
-                self.to_send.append(&mut self.to_retry);
-            }
-            if let Some(reply_to) = entry.reply_to {
-                reply_to.send(outcome);
-            }
+        let Some(entry) = self.entries.remove(owner) else { return };
+        self.is_rejecting = false;
+        self.count.store(self.entries.len(), Ordering::Relaxed);
+
+        if entry.missed {
+            self.missed = self.missed.saturating_sub(1);
+            // The node accepts releases again.
+            self.to_send.append(&mut self.to_retry);
+        }
+        debug_assert!(self.missed <= self.entries.len(), "a completed release still blocks votes");
+
+        if let Some(reply_to) = entry.reply_to {
+            reply_to.send(outcome);
         }
     }
 
@@ -131,8 +139,10 @@ impl PendingReleases {
         self.unanswered(owner, failure);
         self.is_rejecting = true;
         if let Some(entry) = self.entries.get_mut(&owner) {
-            self.missed = self.missed.saturating_add(usize::from(!entry.missed));
-            entry.missed = true;
+            if !entry.missed {
+                entry.missed = true;
+                self.missed = self.missed.saturating_add(1);
+            }
             self.to_retry.push_back(owner);
         }
     }
@@ -148,10 +158,16 @@ impl PendingReleases {
         let idle = self.entries.iter().filter(|(_, entry)| !entry.on_the_wire);
         let mut idle: Vec<_> = idle.map(|(owner, _)| *owner).collect();
         idle.sort_unstable();
-        let is_deferred = |owner: &OwnerId| {
-            self.is_rejecting && self.entries.get(owner).is_some_and(|entry| entry.missed)
-        };
-        (self.to_retry, self.to_send) = idle.into_iter().partition(is_deferred);
+
+        self.to_retry = VecDeque::new();
+        self.to_send = VecDeque::new();
+        for owner in idle {
+            if self.is_rejecting && self.entries.get(&owner).is_some_and(|entry| entry.missed) {
+                self.to_retry.push_back(owner);
+            } else {
+                self.to_send.push_back(owner);
+            }
+        }
         self.retry_one();
     }
 

@@ -36,6 +36,7 @@ impl Tickets {
         let Operation::Resume { owner, epoch: lineage, .. } = &mut operation else {
             return Ok(operation);
         };
+
         if self.is_mirror_denied {
             // Another client would restore the detached lock, and the ticket would resume again.
             let reason = format!(
@@ -44,6 +45,7 @@ impl Tickets {
             );
             return Err(NodeFailure::Unfit { reason });
         }
+
         if self.lineage != Some(*lineage) {
             // A snapshot can revive a used ticket, so this presents one that was never issued. The
             // node reports it as missing, unless the marker ID is outdated.

@@ -51,9 +51,14 @@ impl Queue {
         requested: Moment,
         reply_to: &ReplyTo,
     ) {
-        let reply_to = reply_to.clone();
-        let (is_in_doubt, is_queued) = (number > 1, false);
-        self.0.insert(owner, Waiting { number, is_in_doubt, is_queued, requested, reply_to });
+        let waiting = Waiting {
+            number,
+            is_in_doubt: number > 1,
+            is_queued: false,
+            requested,
+            reply_to: reply_to.clone(),
+        };
+        self.0.insert(owner, waiting);
     }
 
     /// Records the outcome of a request, unless the owner has sent a later one.
@@ -92,7 +97,10 @@ impl Queue {
         drift: ClockDrift,
     ) -> Option<HandOff> {
         let HandedOver { owner, number, waited, token } = lock;
-        self.0.get(&owner).filter(|waiting| waiting.number == number)?;
+        if self.0.get(&owner)?.number != number {
+            return None;
+        }
+
         let Waiting { requested, reply_to, .. } = self.0.remove(owner)?;
         let later = waited.saturating_sub(drift.over(waited));
         let answer = token.map_or(Answer::Done, Answer::Counted);
@@ -105,7 +113,9 @@ impl Queue {
         let all = self.0.take_sorted();
         let mut owners = Vec::new();
         for (owner, Waiting { reply_to, is_in_doubt, .. }) in all {
-            owners.extend(is_in_doubt.then_some(owner));
+            if is_in_doubt {
+                owners.push(owner);
+            }
             reply_to.send(Err(failure.clone()));
         }
         owners.into_iter()

@@ -32,8 +32,8 @@ impl Warnings {
     }
 
     fn warn_of_eviction(&mut self, info: &Inspection) {
-        let problem = info.eviction_problem(info.mirror.is_some());
-        if let Some(problem) = problem.filter(|_| !self.warned_of_eviction) {
+        let Some(problem) = info.eviction_problem(info.mirror.is_some()) else { return };
+        if !self.warned_of_eviction {
             self.warned_of_eviction = true;
             tracing::warn!(
                 run_id = %info.run_id,

@@ -17,21 +17,45 @@ use tokio::time::Instant;
 use super::{PROBE, RECONNECT, REPLY_TIMEOUT, Worker};
 use crate::{
     backend::redis::{
-        driver::{connection::Connection, pause::Pause},
-        protocol::{Link, Node},
+        driver::{
+            connection::{Change, Connection, Outage},
+            pause::Pause,
+        },
+        protocol::{Link, LinkEvent, Node},
     },
     runtime::due_after,
     types::NodeFailure,
 };
 
 impl<N: Node> Worker<N> {
+    pub(super) fn connection_changed(&mut self, change: Change<N::Link>) {
+        match change {
+            Change::Connected(Ok(link)) => self.connected(link),
+            Change::Connected(Err(failure)) => self.connect_failed(failure),
+            Change::LinkEvent(LinkEvent::Closed(cause)) => self.lose_link(&cause),
+            Change::LinkEvent(LinkEvent::HandedOver(lock)) => self.handed_over(lock),
+        }
+    }
+
+    fn connect_failed(&mut self, cause: NodeFailure) {
+        // A node that stays down fails several attempts per second.
+        if self.is_opening() {
+            tracing::debug!(node = %self.node.name(), %cause, "connection attempt failed");
+        } else {
+            tracing::trace!(node = %self.node.name(), %cause, "connection attempt failed again");
+        }
+        self.not_connected(cause);
+    }
+
     pub(super) fn connected(&mut self, link: N::Link) {
+        debug_assert!(self.calls.is_empty(), "a call has outlived its connection");
+        tracing::debug!(node = %self.node.name(), failures = self.failures, "connected");
+
         if link.has_ended_stale() {
             self.in_doubt.clear();
         }
         self.admission.inspect(&link, REPLY_TIMEOUT);
         self.connection = Connection::Open { link, probe_again: None };
-        self.is_down = false;
         self.pause = Pause::default();
         self.stale.clear();
         self.resume();
@@ -47,7 +71,13 @@ impl<N: Node> Worker<N> {
         }
     }
 
+    /// Resends the pending releases on a new or recovered connection.
     fn resume(&mut self) {
+        let releases = self.pending_releases.len();
+        if releases > 0 {
+            tracing::debug!(node = %self.node.name(), releases, "votes wait for pending releases");
+        }
+
         self.pending_releases.start_catch_up();
         self.publish_state();
         self.send_releases();
@@ -57,7 +87,7 @@ impl<N: Node> Worker<N> {
         let now = Instant::now();
         let inspection_deadline = self.admission.overdue_at(self.common.unresponsive_after);
         if self.calls.is_overdue(now) {
-            self.suspect();
+            self.suspect("a release, renewal or probe is overdue");
         } else if inspection_deadline.is_some_and(|until| until <= now) {
             // An inspection takes several round trips, so only a probe can show that the node is
             // unresponsive.
@@ -67,8 +97,9 @@ impl<N: Node> Worker<N> {
     }
 
     /// Marks the node unresponsive, which suspends votes and releases until a probe succeeds.
-    pub(super) fn suspect(&mut self) {
+    pub(super) fn suspect(&mut self, cause: &str) {
         if self.connection.unavailable().is_none() {
+            tracing::debug!(node = %self.node.name(), cause, "probing an unresponsive node");
             self.probe_again();
             self.publish_state();
         }
@@ -112,6 +143,8 @@ impl<N: Node> Worker<N> {
     /// Stops using the open connection, and returns it.
     fn disconnect(&mut self, cause: &str) -> Option<Connection<N::Link>> {
         let Connection::Open { link, .. } = &self.connection else { return None };
+        tracing::debug!(node = %self.node.name(), cause, "connection lost");
+
         self.stale.push(link.id().clone());
         let failure = NodeFailure::Disconnected { cause: cause.to_owned() };
         self.in_doubt.extend(self.queued.end(&failure));
@@ -123,15 +156,21 @@ impl<N: Node> Worker<N> {
     pub(super) fn not_connected(&mut self, cause: NodeFailure) -> Connection<N::Link> {
         self.admission.disconnected();
         self.failures = self.failures.saturating_add(1);
+
         // Reconnect immediately the first time: the server may only have closed an idle connection.
         let delay = match self.failures {
             1 => Duration::ZERO,
             failures => RECONNECT.random_delay(failures, &self.common.random),
         };
-        if self.is_down {
+
+        // Deferred requests outlast a lost connection, but not a failed attempt to replace it.
+        let is_down = !self.connection.is_open();
+        if is_down {
             self.fail_deferred(&cause);
         }
-        let attempt = Connection::attempt(&self.node, self.stale.clone(), delay, cause);
+
+        let outage = Outage { cause, is_down };
+        let attempt = Connection::attempt(&self.node, self.stale.clone(), delay, outage);
         let previous = std::mem::replace(&mut self.connection, attempt);
         self.publish_state();
         previous

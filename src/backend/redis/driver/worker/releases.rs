@@ -3,7 +3,7 @@
 use super::{REPLY_TIMEOUT, RETRY_RELEASE, Worker, limits};
 use crate::{
     backend::redis::{
-        driver::{connection::Connection, in_flight::Call},
+        driver::{Release, ReplyTo, connection::Connection, in_flight::Call},
         protocol::{Node, Operation},
     },
     runtime::due_after,
@@ -11,6 +11,29 @@ use crate::{
 };
 
 impl<N: Node> Worker<N> {
+    /// Discards the owner's state on this node, and queues its release.
+    pub(super) fn release(&mut self, release: Release, reply_to: Option<ReplyTo>) {
+        let owner = release.owner;
+        self.cancel_deferred(owner);
+        self.queued.leave(owner);
+        self.in_doubt.remove(&owner);
+        self.admission.reclaims.forget(owner);
+
+        self.pending_releases.insert(release, reply_to);
+        self.send_releases();
+        if let Some(unavailable) = self.connection.unavailable() {
+            self.log_pending_release(owner, &unavailable);
+            self.pending_releases.unanswered(owner, unavailable);
+        }
+    }
+
+    /// Resends one rejected release.
+    pub(super) fn retry_release(&mut self) {
+        self.retry_releases = None;
+        self.pending_releases.retry_one();
+        self.send_releases();
+    }
+
     /// Sends queued releases while the node is available, up to the in-flight limit.
     pub(super) fn send_releases(&mut self) {
         while self.connection.unavailable().is_none()
@@ -25,14 +48,21 @@ impl<N: Node> Worker<N> {
         let Some(release) = self.pending_releases.get(owner) else { return };
         let limits = limits(self.common.release_timeout);
         let key = release.key.clone();
-        let operation =
-            match release.undo_until.map(|until| millis(until.since(self.admission.now()))) {
-                Some(keep_ms @ 1..) => Operation::Undo { key, owner, keep_ms },
-                _ => Operation::Release { key, owner },
-            };
+
+        // An undo becomes a plain release once the detached lock would have expired.
+        let keep_ms = match release.undo_until {
+            Some(until) => millis(until.since(self.admission.now())),
+            None => 0,
+        };
+        let operation = if keep_ms > 0 {
+            Operation::Undo { key, owner, keep_ms }
+        } else {
+            Operation::Release { key, owner }
+        };
         self.send(Call::Release { owner, limits }, operation);
     }
 
+    /// Completes the release, or keeps it pending if it may not have run.
     pub(super) fn release_answered(&mut self, owner: OwnerId, outcome: Outcome) {
         match outcome {
             Err(NodeFailure::NoScript) => {
@@ -42,6 +72,7 @@ impl<N: Node> Worker<N> {
                 }
             }
             Err(failure @ NodeFailure::Rejected { .. }) if !failure.is_key_error() => {
+                self.log_pending_release(owner, &failure);
                 self.retry_releases.get_or_insert_with(|| due_after(RETRY_RELEASE));
                 self.pause.failed(&self.common.random);
                 self.writability.failed(&failure);
@@ -53,16 +84,24 @@ impl<N: Node> Worker<N> {
                 self.pending_releases.settle(owner, Err(NodeFailure::NotAdmitted { why }));
             }
             Err(failure) if !failure.is_key_error() => {
+                self.log_pending_release(owner, &failure);
                 self.pending_releases.unanswered(owner, failure);
             }
-            outcome => {
-                if let (Ok(Answer::PassedOn), Some(release)) =
-                    (&outcome, self.pending_releases.get(owner))
-                {
+            // The node has notified protocol v1 waiters.
+            Ok(Answer::PassedOn) => {
+                if let Some(release) = self.pending_releases.get(owner) {
                     self.common.legacy_yield.note(&release.key);
                 }
                 self.pending_releases.settle(owner, outcome);
             }
+            // The release ran, or failed with an error that only concerns its key.
+            outcome => self.pending_releases.settle(owner, outcome),
         }
+    }
+
+    fn log_pending_release(&self, owner: OwnerId, cause: &NodeFailure) {
+        let Some(release) = self.pending_releases.get(owner) else { return };
+        let lock = release.key.as_str();
+        tracing::debug!(node = %self.node.name(), lock, %cause, "release stays pending");
     }
 }

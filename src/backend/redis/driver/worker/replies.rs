@@ -25,6 +25,7 @@ impl<N: Node> Worker<N> {
         self.publish_state();
     }
 
+    /// Applies an outcome first to the connection, and then to its call.
     pub(super) fn answered(&mut self, call: Call, outcome: Outcome) {
         match &outcome {
             Ok(_) => self.failures = 0,
@@ -35,6 +36,7 @@ impl<N: Node> Worker<N> {
             }
             Err(_) => {}
         }
+
         let timed_out = matches!(outcome, Err(NodeFailure::Timeout { .. }));
         match call {
             Call::LockRequest(request) => self.request_completed(*request, outcome),
@@ -48,6 +50,8 @@ impl<N: Node> Worker<N> {
             // A matching reply proves that all earlier commands have executed.
             Call::Probe { .. } => self.mark_responsive(),
         }
+
+        // A completed release makes room for the next one.
         self.send_releases();
     }
 
@@ -83,7 +87,8 @@ impl<N: Node> Worker<N> {
                     request.answer(Err(failure.clone()));
                 }
                 Call::LockRequest(request) => {
-                    self.deferred.push(LockRequest { may_have_run: true, ..*request });
+                    let request = LockRequest { may_have_run: true, ..*request };
+                    self.defer(request, "the connection was lost before the reply");
                 }
                 Call::Release { owner, .. } => {
                     self.pending_releases.unanswered(owner, failure.clone());

@@ -11,39 +11,50 @@ impl<N: Node> Worker<N> {
     /// new connection's first inspection, is in progress.
     pub(super) fn is_opening(&self) -> bool {
         match &self.connection {
-            Connection::Connecting { .. } => !self.is_down,
+            Connection::Connecting { outage, .. } => !outage.is_down,
             Connection::Open { .. } => self.admission.awaits_inspection(),
         }
     }
 
     pub(super) fn state(&self) -> NodeState {
         match &self.connection {
-            Connection::Connecting { cause, .. } => NodeState::Unreachable { cause: cause.clone() },
-            Connection::Open { probe_again: Some(_), .. } => NodeState::Unresponsive,
-            Connection::Open { .. } => {
-                let node_state = self.admission.node_state();
-                let is_admitted = *node_state == NodeState::Voting;
-                if let Some(unwritable) = self.writability.state().filter(|_| is_admitted) {
-                    return unwritable;
-                }
-                // A missing ACL permission can cause both states, and only the refusal names it.
-                let is_refused = matches!(node_state, NodeState::Refused { .. });
-                if is_refused || self.pending_releases.caught_up() {
-                    node_state.clone()
-                } else {
-                    NodeState::CatchingUp
-                }
+            Connection::Connecting { outage, .. } => {
+                NodeState::Unreachable { cause: outage.cause.clone() }
             }
+            Connection::Open { probe_again: Some(_), .. } => NodeState::Unresponsive,
+            Connection::Open { .. } => self.responsive_state(),
+        }
+    }
+
+    /// Returns the state of a node that is connected and replies in time.
+    fn responsive_state(&self) -> NodeState {
+        let node_state = self.admission.node_state();
+        if *node_state == NodeState::Voting {
+            if let Some(unwritable) = self.writability.state() {
+                return unwritable;
+            }
+        }
+
+        // A missing ACL permission can cause both states, and only the refusal names it.
+        let is_refused = matches!(node_state, NodeState::Refused { .. });
+        if is_refused || self.pending_releases.caught_up() {
+            node_state.clone()
+        } else {
+            NodeState::CatchingUp
         }
     }
 
     pub(super) fn publish_state(&self) {
-        let state = self.state();
+        let mut state = self.state();
         // A quarantine neither begins nor ends while the marker cannot be written.
-        let is_quarantined = matches!(state, NodeState::Quarantined { .. });
-        let state = self.writability.state().filter(|_| is_quarantined).unwrap_or(state);
-        let transient =
-            self.admission.transient().filter(|_| state == *self.admission.node_state());
+        if matches!(state, NodeState::Quarantined { .. }) {
+            state = self.writability.state().unwrap_or(state);
+        }
+
+        let transient = match self.admission.transient() {
+            Some(cause) if state == *self.admission.node_state() => Some(cause),
+            _ => None,
+        };
         self.status_sender.publish_with(
             &state,
             transient,

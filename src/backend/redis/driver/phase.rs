@@ -1,0 +1,51 @@
+//! The states of the [admission](super::admission) state machine.
+
+use std::sync::Arc;
+
+use crate::backend::{
+    redis::{
+        admission::Refusal,
+        protocol::{AdmissionEpoch, Marker},
+    },
+    status::{NodeState, Transient},
+};
+
+/// Whether the node may vote on this connection.
+pub(super) enum Phase {
+    /// The connection's first inspection is pending.
+    Uninspected,
+    /// The node rejected the latest step. Only an inspection leads to the next one.
+    Rejected(NodeState),
+    /// The node is joining, quarantined or refused.
+    Excluded {
+        state: NodeState,
+        /// The cause of `state`, if `connect` waits it out.
+        transient: Option<Transient>,
+    },
+    /// The node is reported as voting, but votes are deferred until its marker is confirmed. A client
+    /// that only inspects gets no further than this.
+    Rechecking,
+    /// The node is admitted.
+    Voting {
+        marker_id: Arc<AdmissionEpoch>,
+        /// The marker to write before the next vote, while a fleet reset watches for running clients.
+        unwatched: Option<Box<Marker>>,
+    },
+}
+
+impl Phase {
+    /// Returns the phase of a node that may not vote, possibly because of a `refusal`.
+    pub(super) fn excluded(state: NodeState, refusal: Option<&Refusal>) -> Self {
+        let transient = matches!(refusal, Some(Refusal::Replica)).then_some(Transient::Replica);
+        Self::Excluded { state, transient }
+    }
+
+    /// Returns the state that is reported for this phase.
+    pub(super) fn node_state(&self) -> &NodeState {
+        match self {
+            Self::Uninspected => &NodeState::Joining,
+            Self::Rejected(state) | Self::Excluded { state, .. } => state,
+            Self::Rechecking | Self::Voting { .. } => &NodeState::Voting,
+        }
+    }
+}

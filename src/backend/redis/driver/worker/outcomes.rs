@@ -1,0 +1,178 @@
+//! Retries a completed lock request, or delivers its outcome.
+
+use super::{REPLY_TIMEOUT, Worker};
+use crate::{
+    backend::redis::{
+        driver::{
+            connection::Connection,
+            in_flight::{Call, LockRequest},
+        },
+        protocol::{HandedOver, Node, Operation},
+    },
+    runtime::due_after,
+    types::{Answer, NodeFailure, Outcome},
+};
+
+impl<N: Node> Worker<N> {
+    /// Updates the node's state from the outcome, and then repeats or finishes the request.
+    pub(super) fn request_completed(&mut self, request: LockRequest, outcome: Outcome) {
+        if self.writability.answered(&request.operation, &outcome) {
+            // The caller may read the state as soon as it has the outcome.
+            self.publish_state();
+        }
+
+        if let Err(failure) = &outcome {
+            let lock = request.key();
+            tracing::trace!(node = %self.node.name(), lock, cause = %failure, "request failed");
+            self.inspect_after_failure(&request, failure);
+            if self.may_retry_refused(&request, failure) {
+                return self.request(request);
+            }
+            if self.may_retry_disconnected(&request, failure) {
+                return self.request(LockRequest { may_have_run: true, ..request });
+            }
+        }
+
+        if let Connection::Open { link, .. } = &self.connection {
+            if outcome == Ok(Answer::Missing) && self.needs_recheck(&request) {
+                self.admission.inspect(link, REPLY_TIMEOUT);
+                let request = LockRequest { is_rechecked: true, ..request };
+                return self.defer(request, "the key is missing, and the marker is unknown");
+            }
+        }
+
+        if let Some(refill) = self.reclaim(&request, &outcome) {
+            let lock = request.key();
+            tracing::debug!(node = %self.node.name(), lock, "reclaiming a key on a quarantined node");
+            // The request keeps its extension, so a retry must qualify for the refill again.
+            return self.send(Call::LockRequest(request.into()), refill);
+        }
+
+        self.finish_request(request, outcome);
+    }
+
+    /// Starts an inspection if the failure suggests that the node has changed since the last one.
+    fn inspect_after_failure(&mut self, request: &LockRequest, failure: &NodeFailure) {
+        let Connection::Open { link, .. } = &self.connection else { return };
+        match (failure, &request.marker_id) {
+            (NodeFailure::NoScript, _) => self.admission.scripts_missing(link, REPLY_TIMEOUT),
+            (NodeFailure::NotAdmitted { .. }, Some(marker_id)) => {
+                self.admission.not_admitted(link, REPLY_TIMEOUT, marker_id);
+            }
+            // An unwritable node is already inspected regularly.
+            (NodeFailure::Rejected { .. }, Some(_)) if !self.writability.is_refusing() => {
+                self.admission.inspect(link, REPLY_TIMEOUT);
+            }
+            _ => {}
+        }
+    }
+
+    /// Whether the node executed nothing, and may accept the request after an inspection.
+    fn may_retry_refused(&self, request: &LockRequest, failure: &NodeFailure) -> bool {
+        if !self.connection.is_open() {
+            return false;
+        }
+        if matches!(failure, NodeFailure::NotAdmitted { .. }) {
+            // Another client may have readmitted the node.
+            return request.marker_id.is_some() && !self.is_superseded(request);
+        }
+        *failure == NodeFailure::NoScript && !self.is_superseded(request)
+    }
+
+    /// Whether the request was lost with its connection, and may be repeated on the next one.
+    fn may_retry_disconnected(&self, request: &LockRequest, failure: &NodeFailure) -> bool {
+        matches!(failure, NodeFailure::Disconnected { .. })
+            && request.may_run_twice()
+            && !self.lifecycle.is_draining()
+            && self.is_opening()
+            && !self.is_superseded(request)
+    }
+
+    /// Whether an extension that found no key must be repeated after an inspection. Without a marker
+    /// ID, as after a rejected inspection, the driver cannot tell a deleted key from one to reclaim.
+    fn needs_recheck(&self, request: &LockRequest) -> bool {
+        let knows_marker =
+            request.marker_id.is_some() && self.admission.holder_marker_id().is_some();
+        request.vote.is_some()
+            && !knows_marker
+            && !request.is_rechecked
+            && !self.is_superseded(request)
+    }
+
+    /// Returns the refill that restores a lost key, if this outcome of an extension allows one.
+    fn reclaim(&mut self, request: &LockRequest, outcome: &Outcome) -> Option<Operation> {
+        let vote = request.vote?;
+        let owner = request.operation.owner()?;
+        if !matches!(outcome, Ok(Answer::Done | Answer::Missing)) {
+            return None;
+        }
+        if self.lifecycle.is_draining() || self.is_superseded(request) {
+            return None;
+        }
+
+        if *outcome == Ok(Answer::Done) {
+            // The node has the key, so a later deletion in this quarantine must stand.
+            self.admission.reclaims.confirm(owner);
+            return None;
+        }
+
+        let marker_id = request.marker_id.as_ref()?;
+        self.admission.reclaims.refill(&request.operation, marker_id, vote, self.admission.now())
+    }
+
+    /// Records and delivers the final outcome of a request.
+    fn finish_request(&mut self, request: LockRequest, mut outcome: Outcome) {
+        if let Err(NodeFailure::Timeout { after }) = &mut outcome {
+            // Report the timeout that the caller configured.
+            *after = request.timeout;
+            if request.timeout >= self.common.unresponsive_after {
+                self.suspect("a request timed out");
+            } else {
+                self.probe_quietly();
+            }
+        }
+
+        if let Some((owner, number)) = request.waits() {
+            self.queued.replied(owner, number, &outcome);
+        }
+        if matches!(
+            outcome,
+            Ok(Answer::Taken { .. } | Answer::Queued { .. } | Answer::Overtaken { .. })
+        ) {
+            self.admission.contended();
+        }
+
+        if needs_confirmation(&request.operation, &outcome) {
+            let LockRequest { deadline, timeout, .. } = request;
+            self.confirmations.deliver(&self.connection, deadline, timeout, |confirmed| {
+                request.answer(confirmed.and(outcome));
+            });
+        } else {
+            request.answer(outcome);
+        }
+    }
+
+    /// Notifies an owner of a hand-off, or of a forced release, which `wake.lua` gives the number 0.
+    pub(super) fn handed_over(&mut self, lock: HandedOver) {
+        if lock.number == 0 {
+            return self.queued.wake(lock.owner);
+        }
+        let hand_off = self.queued.handed_over(lock, self.admission.now(), self.common.drift);
+        if let Some(hand_off) = hand_off {
+            let deadline = due_after(REPLY_TIMEOUT);
+            self.confirmations.deliver(&self.connection, deadline, REPLY_TIMEOUT, |confirmed| {
+                hand_off.notify(confirmed);
+            });
+        }
+    }
+}
+
+/// Whether the outcome only counts if the server is still the master.
+fn needs_confirmation(operation: &Operation, outcome: &Outcome) -> bool {
+    match outcome {
+        Ok(Answer::Done | Answer::Counted(_)) => true,
+        // A deposed master lacks the tickets that its successor has issued.
+        Ok(Answer::Missing) => matches!(operation, Operation::Resume { .. }),
+        _ => false,
+    }
+}

@@ -75,7 +75,8 @@ impl Mirroring {
 
     /// Returns the mirror's key while the client mirrors.
     pub(crate) fn key(&self) -> Option<&Key> {
-        self.keys.get().filter(|_| self.is(Mode::On)).map(|keys| &keys.mirror)
+        let keys = self.keys.get()?;
+        if self.is(Mode::On) { Some(&keys.mirror) } else { None }
     }
 
     /// Whether the mirror would undo this client's deletions.
@@ -85,9 +86,9 @@ impl Mirroring {
 
     /// Whether reading `key` should mirror it. Completion records can be older than the mirror.
     pub(crate) fn adopts(&self, key: &Key) -> bool {
-        let keys = self.keys.get().filter(|keys| !keys.is_read_only);
-        let name = keys.and_then(|keys| key.as_str().strip_prefix(keys.prefix.as_str()));
-        name.is_some_and(|name| name.starts_with("done:"))
+        let Some(keys) = self.keys.get() else { return false };
+        let name = key.as_str().strip_prefix(keys.prefix.as_str());
+        !keys.is_read_only && name.is_some_and(|name| name.starts_with("done:"))
     }
 
     pub(crate) fn set_keys(&self, keys: &FleetKeys) {
@@ -96,7 +97,8 @@ impl Mirroring {
 
     /// Returns the fleet's keys if the node has not been inspected yet.
     pub(crate) fn uninspected(&self) -> Option<&FleetKeys> {
-        self.keys.get().filter(|_| self.is(Mode::Uninspected))
+        let keys = self.keys.get()?;
+        if self.is(Mode::Uninspected) { Some(keys) } else { None }
     }
 
     pub(crate) fn update(&self, keys: &FleetKeys, info: &Inspection) {
@@ -106,7 +108,8 @@ impl Mirroring {
 
     /// As [`update`](Self::update), unless an inspection has finished in the meantime.
     pub(crate) fn assume(&self, keys: &FleetKeys, info: &Inspection) {
-        let (old, new) = (Mode::Uninspected.into(), Mode::of(info, keys).into());
+        let old = Mode::Uninspected.into();
+        let new = Mode::of(info, keys).into();
         self.mode.compare_exchange(old, new, Ordering::AcqRel, Ordering::Acquire).ok();
     }
 }
@@ -184,7 +187,8 @@ impl Inspection {
         self.is_mirror_drained = matches!(words.last(), Some(&("drained" | "unusable")));
         if let [id, max, ..] = &*words {
             self.mirror = Some((*id).to_owned());
-            self.max = self.max.map(|own| own.max(fencing_token::number(max).unwrap_or(0)));
+            let mirrored_max = fencing_token::number(max).unwrap_or(0);
+            self.max = self.max.map(|own| own.max(mirrored_max));
         }
         Some(())
     }
@@ -199,10 +203,13 @@ pub(crate) fn mirror_cursor(cursor: &str) -> Option<&str> {
 ///
 /// The mirror is scanned last, so that it covers the keys that were evicted during the scan.
 pub(crate) fn next_cursor(cursor: &str, next: &str, is_mirrored: bool) -> Option<String> {
-    match (mirror_cursor(cursor).is_some(), next == SCAN_START) {
-        (false, false) => Some(next.to_owned()),
-        (true, false) => Some(format!("{MIRROR_CURSOR}{next}")),
-        (false, true) => is_mirrored.then(|| format!("{MIRROR_CURSOR}{SCAN_START}")),
-        (true, true) => None,
+    let is_in_mirror = mirror_cursor(cursor).is_some();
+    if next != SCAN_START {
+        let prefix = if is_in_mirror { MIRROR_CURSOR } else { "" };
+        Some(format!("{prefix}{next}"))
+    } else if is_mirrored && !is_in_mirror {
+        Some(format!("{MIRROR_CURSOR}{SCAN_START}"))
+    } else {
+        None
     }
 }

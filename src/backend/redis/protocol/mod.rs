@@ -12,6 +12,8 @@ pub(crate) mod admin;
 pub(crate) mod mirror;
 pub(crate) mod raw_keys;
 pub(crate) mod read_keys;
+#[cfg(test)]
+mod lua_constants;
 
 use std::{future::Future, time::Duration};
 

@@ -37,17 +37,13 @@ impl FleetKeys {
 
     fn is_metadata(&self, key: &str) -> bool {
         let parts = key.strip_prefix(self.prefix.as_str()).and_then(|rest| rest.split_once(':'));
-        parts.is_some_and(|(namespace, _)| NAMESPACES.contains(&namespace))
-            || [
-                &self.marker,
-                &self.max,
-                &self.waited,
-                &self.mirror,
-                &self.copied(),
-                &self.copying(),
-            ]
-            .iter()
-            .any(|own| own.as_str() == key)
+        if parts.is_some_and(|(namespace, _)| NAMESPACES.contains(&namespace)) {
+            return true;
+        }
+
+        let fleet_keys =
+            [&self.marker, &self.max, &self.waited, &self.mirror, &self.copied(), &self.copying()];
+        fleet_keys.iter().any(|own| own.as_str() == key)
     }
 }
 
@@ -63,10 +59,13 @@ fn is_in_other_slot(name: &str, prefix: &str) -> bool {
 ///
 /// A bare owner ID does not qualify. Protocol v1 has no raw keys, and redis-py's values have the same format.
 pub(crate) fn is_own_value(value: &str, remaining: Duration) -> bool {
-    let parts = value.strip_prefix('!').unwrap_or(value).split_once('@');
-    remaining != Duration::MAX
-        && parts.is_some_and(|(owner, name)| {
-            OwnerId::parse(owner).is_some_and(|id| id.text().as_str() == owner)
-                && (identity::check(name).is_ok() || name == DETACHED)
-        })
+    if remaining == Duration::MAX {
+        return false;
+    }
+
+    let lock_value = value.strip_prefix('!').unwrap_or(value);
+    let Some((owner, name)) = lock_value.split_once('@') else { return false };
+    let is_owner_id = OwnerId::parse(owner).is_some_and(|id| id.text().as_str() == owner);
+    let is_identity = identity::check(name).is_ok() || name == DETACHED;
+    is_owner_id && is_identity
 }

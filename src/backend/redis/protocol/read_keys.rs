@@ -27,11 +27,16 @@ impl KeyRead {
     /// Returns `None` if the reply is malformed.
     pub(crate) fn parse(&self, reply: &[String]) -> Option<Values> {
         let (count, found) = reply.split_first()?;
-        let mut values = vec![None; count.parse().ok().filter(|count| *count == self.keys.len())?];
+        if count.parse() != Ok(self.keys.len()) {
+            return None;
+        }
+
+        let mut values = vec![None; self.keys.len()];
         for key in found.chunks(3) {
             let [position, pttl, value] = key else { return None };
             let index = position.parse::<usize>().ok()?.checked_sub(1)?;
-            *values.get_mut(index)? = Some(value.clone()).zip(remaining_ttl(pttl.parse().ok()?));
+            let remaining = remaining_ttl(pttl.parse().ok()?);
+            *values.get_mut(index)? = remaining.map(|remaining| (value.clone(), remaining));
         }
         Some(values)
     }

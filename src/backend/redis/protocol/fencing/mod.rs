@@ -34,11 +34,11 @@ use crate::types::{FencingToken, blocking, quorum};
 ///
 /// `grants` has one entry per configured node, which is `None` unless its grant has arrived.
 pub(crate) fn token(grants: &[Option<FencingToken>]) -> Option<FencingToken> {
-    let at_hand = grants.iter().flatten();
-    if at_hand.clone().count() < quorum(grants.len()) {
+    let granted = grants.iter().flatten();
+    if granted.clone().count() < quorum(grants.len()) {
         return None;
     }
-    at_hand.max().copied()
+    granted.max().copied()
 }
 
 /// Returns the indices of the nodes whose counters must be raised to `token`.
@@ -46,9 +46,12 @@ pub(crate) fn token(grants: &[Option<FencingToken>]) -> Option<FencingToken> {
 /// This excludes nodes that have not granted, because their key may not be ours. A node whose late
 /// grant exceeds the token cannot confirm it either.
 pub(crate) fn to_raise(node_tokens: &[Option<FencingToken>], token: FencingToken) -> Vec<usize> {
-    let below =
-        |node_tokens: &Option<FencingToken>| node_tokens.is_some_and(|number| number < token);
-    node_tokens.iter().enumerate().filter(|(_, of)| below(of)).map(|(index, _)| index).collect()
+    node_tokens
+        .iter()
+        .enumerate()
+        .filter(|(_, issued)| issued.is_some_and(|issued| issued < token))
+        .map(|(index, _)| index)
+        .collect()
 }
 
 /// Returns whether a quorum confirms the token.
@@ -70,9 +73,11 @@ pub(crate) fn is_confirmed(node_tokens: &[Option<FencingToken>], token: FencingT
 /// single node has only its own data to rely on.
 pub(crate) fn floor(own: u64, others: &[Option<u64>]) -> Option<u64> {
     let read = others.iter().flatten();
-    let enough =
-        others.is_empty() || read.clone().count() >= blocking(others.len().saturating_add(1));
-    enough.then(|| read.copied().fold(own, u64::max))
+    let fleet_size = others.len().saturating_add(1);
+    if fleet_size > 1 && read.clone().count() < blocking(fleet_size) {
+        return None;
+    }
+    Some(read.copied().fold(own, u64::max))
 }
 
 #[cfg(test)]

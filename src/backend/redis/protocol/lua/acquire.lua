@@ -3,14 +3,17 @@
 -- Replaces a key that a waiter has just taken with the holder's reservation, if there is one. Otherwise a series of
 -- waiters that die before they offer the key could keep it from the holder. Returns whether it was replaced.
 local function install_reservation(lock, queue)
+  local WAITER_TIMEOUT_S = 5
+
   -- The temporary entry '"' sorts between reservations and owner IDs, so that no other entry is popped.
   local time = queue_time(queue)
   if not time or redis.pcall('ZADD', queue, 0, '"') ~= 1 then
     return false
   end
+
   local reservation, seconds, ttl = string.match(redis.pcall('ZPOPMIN', queue)[1] or '', '^(!%S+) (%d+) %d+ (%d+) ')
   redis.call('ZREMRANGEBYLEX', queue, '["', '["')
-  return reservation and time[1] - seconds < 5 and redis.call('SET', lock, reservation, 'PX', ttl)
+  return reservation and time[1] - seconds < WAITER_TIMEOUT_S and redis.call('SET', lock, reservation, 'PX', ttl)
 end
 
 -- Acquires the key. If another owner has it, a waiting owner is queued and any other is refused. A waiter that already
@@ -21,37 +24,57 @@ end
 -- notified; '2 ms': held by another owner, and the client must retry; '8 ms/rival': this owner does not wait, and a
 -- later one has the key. `rival` is the random half of that owner's ID.
 local function acquire(keys, marker, value, ttl, idle, sequence_text, channel)
-  local lock, queue, sequence = keys[1], keys[5], tonumber(sequence_text)
+  local DONE = '1 0 '
+  local TOKEN_PREFIX = '1 '
+  local TAKEN_FORMAT = '2 %.0f '
+  local QUEUED_PREFIX = '7 '
+  local OVERTAKEN_FORMAT = '8 %.0f/%s '
+  local OWNER_ID_LENGTH = 32
+  local HALF_ID_LENGTH = 16
+  local AFTER_OWNER_ID = 33
+  local QUEUE_TTL_MS = 5000
+
+  local lock, queue = keys[1], keys[5]
+  local sequence = tonumber(sequence_text)
+
+  -- 1. Take the key if it is free and not reserved.
   -- pcall: a server whose memory is full can still report that a lock is held.
   local set = redis.pcall('SET', lock, value, 'NX', 'PX', ttl)
   local is_granted = set and set.ok
   if is_granted and sequence > 0 and redis.call('EXISTS', queue) == 1 and install_reservation(lock, queue) then
-    set, is_granted = false, false
+    set = false
+    is_granted = false
   end
   if is_granted and sequence < 2 and idle == '0' then
-    return '1 0 '
+    return DONE
   end
   if set and set.err and redis.call('EXISTS', lock) == 0 then
     fail(set.err)
   end
 
+  -- 2. For a waiter's later request, remove its earlier queue entry and record the sequence number.
   -- Only the first execution of a request may offer the key: the client may already count the vote when a duplicate
   -- runs. Two entries behind the owner's request identify duplicates. '<owner>_<number>' is the highest sequence number
   -- so far, and '<owner>^' shows that one is recorded, because the documented ACL cannot read a sorted set without
   -- changing it. Both are dated 1970, so a hand-off of any protocol version skips them.
-  local may_offer, time = false, (sequence > 1 or sequence == 1 and not is_granted) and queue_time(queue)
+  local needs_queue = sequence > 1 or (sequence == 1 and not is_granted)
+  local time = needs_queue and queue_time(queue)
+  local may_offer = false
   if time and sequence > 1 then
-    local owner, expired = string.sub(value, 1, 32), ' 0 0 0 - 0 0'
+    local owner = string.sub(value, 1, OWNER_ID_LENGTH)
+    local expired = ' 0 0 0 - 0 0'
     local record = string.format('%s_%010.0f', owner, sequence)
     redis.pcall('ZREMRANGEBYLEX', queue, '[' .. owner, '(' .. owner .. '^')
-    may_offer = redis.pcall('ZREMRANGEBYLEX', queue, '[' .. owner .. '_', '(' .. record) == 1
-      or redis.pcall('ZADD', queue, 0, owner .. '^' .. expired) == 1
+    -- The request is new if a lower number was recorded, or none.
+    local had_lower_number = redis.pcall('ZREMRANGEBYLEX', queue, '[' .. owner .. '_', '(' .. record) == 1
+    may_offer = had_lower_number or redis.pcall('ZADD', queue, 0, owner .. '^' .. expired) == 1
     if may_offer then
       redis.pcall('ZADD', queue, 0, record .. expired)
-      redis.call('PEXPIRE', queue, 5000)
+      redis.call('PEXPIRE', queue, QUEUE_TTL_MS)
     end
   end
 
+  -- 3. Grant a duplicate request again.
   local holder = not is_granted and redis.pcall('GET', lock)
   local is_duplicate = holder == value and not may_offer
   if is_duplicate then
@@ -63,40 +86,50 @@ local function acquire(keys, marker, value, ttl, idle, sequence_text, channel)
   end
 
   if not is_granted then
+    -- 4. Refuse an owner that does not wait, and report a holder with a larger, and therefore later, ID.
     if sequence == 0 then
       local left = redis.call('PTTL', lock)
       -- Only values with an '@' begin with a time. Comparing the strings would depend on the server's locale.
-      local rival, at = type(holder) == 'string' and string.match(holder, '^(%x+)@') or '', 1
-      while at < 32 and string.byte(rival, at) == string.byte(value, at) do
+      local rival = type(holder) == 'string' and string.match(holder, '^(%x+)@') or ''
+      local at = 1
+      while at < OWNER_ID_LENGTH and string.byte(rival, at) == string.byte(value, at) do
         at = at + 1
       end
-      if #rival == 32 and string.byte(rival, at) > string.byte(value, at) then
-        return string.format('8 %.0f/%s ', left, string.sub(rival, 17))
+      if #rival == OWNER_ID_LENGTH and string.byte(rival, at) > string.byte(value, at) then
+        return string.format(OVERTAKEN_FORMAT, left, string.sub(rival, HALF_ID_LENGTH + 1))
       end
-      return string.format('2 %.0f ', left)
+      return string.format(TAKEN_FORMAT, left)
     end
-    -- A client without queue permissions falls back to polling.
+
+    -- 5. Queue a waiter. A client without queue permissions falls back to polling.
     local entry = time and table.concat({value, time[1], time[2], ttl, channel, sequence_text, idle}, ' ')
     local is_queued = entry and redis.pcall('ZADD', queue, 0, entry) == 1
     if is_queued then
-      redis.call('PEXPIRE', queue, 5000)
+      redis.call('PEXPIRE', queue, QUEUE_TTL_MS)
     end
     if holder ~= value then
       -- Protocol v1 holders, whose values have no '@', never hand off.
-      local hands_off = sequence == 1 or type(holder) ~= 'string' or string.sub(holder, 33, 33) == '@'
-      local will_notify = is_queued and channel ~= '-' and hands_off
-      return string.format('%d %.0f ', will_notify and 7 or 2, redis.call('PTTL', lock))
+      local hands_off = sequence == 1 or type(holder) ~= 'string'
+        or string.sub(holder, AFTER_OWNER_ID, AFTER_OWNER_ID) == '@'
+      local left = redis.call('PTTL', lock)
+      if is_queued and channel ~= '-' and hands_off then
+        return QUEUED_PREFIX .. string.format('%.0f ', left)
+      end
+      return string.format(TAKEN_FORMAT, left)
     end
+
+    -- 6. The waiter already has the key, so it offers it to the waiters ahead of it.
     local waiter_ttl = hand_off(keys, marker, value, time, true)
     if waiter_ttl then
-      return '7 ' .. waiter_ttl .. ' '
+      return QUEUED_PREFIX .. waiter_ttl .. ' '
     end
     -- The owner keeps the lock, with its full TTL again.
     redis.call('SET', lock, value, 'PX', ttl)
   end
 
+  -- 7. Issue the token of a fenced lock.
   if idle == '0' then
-    return '1 0 '
+    return DONE
   end
   -- Redis does not roll back after an error, so a lock that cannot get a token is deleted here.
   -- A duplicate keeps the key, because the client may already hold the lock.
@@ -107,5 +140,5 @@ local function acquire(keys, marker, value, ttl, idle, sequence_text, channel)
     end
     fail(token)
   end
-  return '1 ' .. token .. ' '
+  return TOKEN_PREFIX .. token .. ' '
 end

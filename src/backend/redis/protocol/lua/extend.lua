@@ -2,19 +2,32 @@
 -- Returns '1 0': still held; '0 0': no key; '2 ms': held by another owner; '3 0': no key, and the marker has changed,
 -- so the key may have been lost rather than deleted.
 local function extend(keys, marker_id, value, ttl)
+  local MISSING = '0 0 '
+  local DONE = '1 0 '
+  local TAKEN_FORMAT = '2 %.0f '
+  local NOT_ADMITTED = '3 0 '
+  local AFTER_OWNER_ID = 33
+  local MARKER_ID_LENGTH = 48
+  local DETACHED = '@detached lock'
+
   local lock, marker_key = keys[1], keys[2]
   local holder = redis.call('GET', lock)
   -- A snapshot can contain the detached lock that this owner has resumed.
-  if not holder or holder ~= value and string.sub(holder, 33) == DETACHED then
-    local marker = marker_id ~= '-' and (redis.pcall('GET', marker_key) or '')
-    return type(marker) == 'string' and string.sub(marker, 1, 48) ~= marker_id and '3 0 ' or '0 0 '
+  if not holder or (holder ~= value and string.sub(holder, AFTER_OWNER_ID) == DETACHED) then
+    if marker_id == '-' then
+      return MISSING
+    end
+    local marker = redis.pcall('GET', marker_key) or ''
+    local has_changed = type(marker) == 'string' and string.sub(marker, 1, MARKER_ID_LENGTH) ~= marker_id
+    return has_changed and NOT_ADMITTED or MISSING
   end
+
   local left = redis.call('PTTL', lock)
   if holder ~= value then
-    return string.format('2 %.0f ', left)
+    return string.format(TAKEN_FORMAT, left)
   end
   if left >= 0 and left < tonumber(ttl) then
     redis.call('PEXPIRE', lock, ttl)
   end
-  return '1 0 '
+  return DONE
 end

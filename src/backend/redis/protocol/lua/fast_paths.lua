@@ -5,7 +5,7 @@
 -- Returns the values of `size` keys. The ACL need not allow MGET; checking that first keeps the ACL log clean.
 local function read_keys(at, size)
   local exists, is_allowed = pcall(redis.acl_check_cmd, 'MGET', KEYS[1])
-  local may_try = exists and is_allowed or not redis.acl_check_cmd
+  local may_try = (exists and is_allowed) or not redis.acl_check_cmd
   local holders = may_try and redis.pcall('MGET', unpack(KEYS, at + 1, at + size))
   if not holders or holders.err then
     holders = {}
@@ -34,39 +34,53 @@ end
 -- As `next_token` for each lock, but accesses the max only twice. Leaves invalid numbers to `acquire`.
 -- A fleet of one node has no second round, so it creates no counter: a missing counter equals the max.
 local function acquire_fenced(at, size, limit, done, ttl, idle)
+  local TOKEN_LINE_PREFIX = '\n1 '
+  local TOKEN_SEPARATOR = ' \n1 '
+  local MAX_TOKEN = 9007199254740991
+
   local floor = tonumber(string.match(marker, '\nfloor: (%d+)', string.find(marker, '\nfloor: ', 1, true)))
   local stored_max = tonumber(redis.pcall('GET', KEYS[2]) or 0)
   local max = stored_max
-  if not max or max < 0 or max % 1 ~= 0 or math.max(max, floor) + limit > 9007199254740991 then
+  if not max or max < 0 or max % 1 ~= 0 or math.max(max, floor) + limit > MAX_TOKEN then
     return 0, ''
   end
-  local first, counters = at + size, {}
-  local existing = redis.pcall('EXISTS', unpack(KEYS, first + 1, first + limit))
-  if existing ~= 0 then
+
+  -- Every counter that exists must be valid. Their keys follow KEYS[first].
+  local first = at + size
+  local counters = {}
+  local unverified = redis.pcall('EXISTS', unpack(KEYS, first + 1, first + limit))
+  if unverified ~= 0 then
     counters = read_keys(first, limit)
     for i = 1, limit do
       local counter = tonumber(counters[i])
       if counter and counter >= 0 and counter <= max and counter % 1 == 0 then
-        existing = existing - 1
+        unverified = unverified - 1
       end
       counters[i] = counter
     end
-    if existing ~= 0 then
+    if unverified ~= 0 then
       return 0, ''
     end
   end
 
-  local count, tokens, format = set_free(at, limit, done, ttl), {}, string.format
+  local count = set_free(at, limit, done, ttl)
   if count == 0 then
     return 0, ''
   end
+
+  local tokens = {}
+  local format = string.format
   -- '%d' is twice as fast, but overflows on a server whose `long` has 32 bits.
   local decimal = format('%d', 2 ^ 52) == '4503599627370496' and '%d' or '%.0f'
   for i = 1, count do
     local last = counters[i] or max
     local token = (last > floor and last or floor) + 1
-    max, tokens[i] = token > max and token or max, format(decimal, token)
+    if token > max then
+      max = token
+    end
+    tokens[i] = format(decimal, token)
   end
+
   if max ~= stored_max then
     redis.call('SET', KEYS[2], format(decimal, max))
   end
@@ -75,40 +89,50 @@ local function acquire_fenced(at, size, limit, done, ttl, idle)
       redis.call('SET', KEYS[first + i], tokens[i] .. '.0', 'PX', idle)
     end
   end
-  return count, '\n1 ' .. table.concat(tokens, ' \n1 ') .. ' '
+  return count, TOKEN_LINE_PREFIX .. table.concat(tokens, TOKEN_SEPARATOR) .. ' '
 end
 
+-- Deletes locks up to the first that its owner does not hold, provided that no lock of the group has a queue.
 local function release_owned(at, size, done)
+  local DONE_LINE = '\n1 0 '
+  local PASSED_ON_LINE = '\n1 1 '
+
   local queues = at + 2 * size
   if has_queues(at, size) then
     return 0, ''
   end
-  local holders, count = read_keys(at, size), 0
+
+  local holders = read_keys(at, size)
+  local count = 0
   while count < size and holders[count + 1] == value_of(done + count + 1) do
     count = count + 1
   end
   if count == 0 or redis.pcall('DEL', unpack(KEYS, at + 1, at + count)) ~= count then
     return 0, ''
   end
+
   local lines = holders -- Reused, because growing a table is slow.
   for i = 1, count do
-    lines[i] = yield_to_v1(KEYS[at + i], KEYS[queues + i], holders[i]) and '\n1 1 ' or '\n1 0 '
+    lines[i] = yield_to_v1(KEYS[at + i], KEYS[queues + i], holders[i]) and PASSED_ON_LINE or DONE_LINE
   end
   return count, table.concat(lines, '', 1, count)
 end
 
 -- Runs the start of any group. An acquisition runs for at most `limit` locks, which defaults to all.
 local function run_uncontended(operation, at, size, done, ttl, idle, sequence, limit)
+  local DONE_LINE = '\n1 0 '
+
   if operation == 'release' then
     return release_owned(at, size, done)
   end
+
   local is_first_request = operation == 'acquire' and is_admitted and tonumber(sequence) < 2
-  if not is_first_request or sequence ~= '0' and has_queues(at, size) then
+  if not is_first_request or (sequence ~= '0' and has_queues(at, size)) then
     return 0, ''
   elseif idle ~= '0' then
     return acquire_fenced(at, size, limit or size, done, ttl, idle)
   end
   local count = set_free(at, limit or size, done, ttl)
-  return count, string.rep('\n1 0 ', count)
+  return count, string.rep(DONE_LINE, count)
 end
 

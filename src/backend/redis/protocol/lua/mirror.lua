@@ -34,13 +34,16 @@ local function write_entry(mirror, key, entry, value, ttl, sequence)
   if entry.value ~= value then
     entry.value, entry.deadline, entry.sequence = value, 0, 0
   end
-  entry.deadline, entry.sequence = math.max(entry.deadline, now_ms() + ttl), math.max(entry.sequence, sequence)
+  entry.deadline = math.max(entry.deadline, now_ms() + ttl)
+  entry.sequence = math.max(entry.sequence, sequence)
   force(mirror, 'HSET', mirror, '=' .. key, string.format('%.0f %.0f ', entry.deadline, entry.sequence) .. value)
 end
 
 -- Returns the next cursor, and the keys of one page's unexpired and expired entries.
 local function scan_entries(mirror, cursor, count)
-  local page, now, unexpired, expired = redis.call('HSCAN', mirror, cursor, 'COUNT', count), now_ms(), {}, {}
+  local page = redis.call('HSCAN', mirror, cursor, 'COUNT', count)
+  local now = now_ms()
+  local unexpired, expired = {}, {}
   for i = 1, #page[2], 2 do
     local deadline = string.match(page[2][i + 1], '^(%d+) ')
     if deadline then

@@ -8,7 +8,12 @@ local stored = redis.call('HMGET', mirror, 'id', 'max')
 local id_line = is_readable and string.find(marker, '\nmirror: ', 1, true)
 local expected_id = id_line and string.match(marker, '\nmirror: (%x+)', id_line)
 if expected_id and expected_id ~= stored[1] then
-  marker, is_admitted, marker_id = '', false, marker_id == '-' and marker_id or '?'
+  marker = ''
+  is_admitted = false
+  -- `extend` reads the marker itself, so it gets an ID that matches none.
+  if marker_id ~= '-' then
+    marker_id = '?'
+  end
 end
 
 -- An `allkeys-*` policy can evict the max, and mark.lua can then recreate it too low.
@@ -17,7 +22,12 @@ if max_copy > (tonumber(redis.pcall('GET', max_key)) or 0) then
   force(mirror, 'SET', max_key, stored[2])
 end
 
+-- As `execute`, but first restores an evicted lock, and afterwards updates its entry.
 local function execute_mirrored(operation, keys, value, a, b, c)
+  local SUCCESS_CODE = '1'
+  local OWNER_ID_LENGTH = 32
+  local SWEEP_SIZE = 32
+
   local lock = keys[1]
   local entry = restore(mirror, lock)
   -- A leading zero marks the requests that this script queues. Other waiters would never delete their entry.
@@ -26,20 +36,29 @@ local function execute_mirrored(operation, keys, value, a, b, c)
       write_entry(mirror, lock, entry, waiter, ttl, tonumber(sequence))
     end
   end
-  -- No request from the holder's time as a waiter may offer a restored vote.
-  local sequence = operation == 'acquire' and tonumber(c) or operation == 'refill' and 2 ^ 32 or 0
-  if operation == 'acquire' and sequence > 0 then
-    -- The queue that identifies duplicates may have been evicted. A first request never offers the vote.
-    c = entry.value == value and sequence <= entry.sequence and '01' or '0' .. c
+
+  local sequence = 0
+  if operation == 'refill' then
+    -- No request from the holder's time as a waiter may offer a restored vote.
+    sequence = 2 ^ 32
+  elseif operation == 'acquire' then
+    sequence = tonumber(c)
+    if sequence > 0 then
+      -- The queue that identifies duplicates may have been evicted. A first request never offers the vote.
+      local is_duplicate = entry.value == value and sequence <= entry.sequence
+      c = is_duplicate and '01' or '0' .. c
+    end
   end
 
   local reply = execute(operation, keys, value, a, b, c)
-  if operation ~= 'release' and operation ~= 'raise' and string.sub(reply, 1, 1) == '1' then
+  if operation ~= 'release' and operation ~= 'raise' and string.sub(reply, 1, 1) == SUCCESS_CODE then
     local is_detached = operation == 'detach' or operation == 'undo'
-    write_entry(mirror, lock, entry, is_detached and redis.call('GET', lock) or value, a, sequence)
+    local new_value = is_detached and redis.call('GET', lock) or value
+    local ttl = a
+    write_entry(mirror, lock, entry, new_value, ttl, sequence)
     -- One grant in 16 examines 32 entries, so the sweep outpaces the grants.
-    if operation == 'acquire' and string.sub(value, 32, 32) == 'f' then
-      sweep(mirror, 32)
+    if operation == 'acquire' and string.sub(value, OWNER_ID_LENGTH, OWNER_ID_LENGTH) == 'f' then
+      sweep(mirror, SWEEP_SIZE)
     end
   else
     drop_if_stale(mirror, lock, entry)
@@ -49,13 +68,20 @@ end
 
 -- Runs a fast path and updates its entries. A lock with an entry may have been evicted, so it is not acquired here.
 local function run_uncontended_mirrored(operation, at, size, done, ttl, idle, sequence)
+  local OWNER_ID_LENGTH = 32
+  local SWEEP_SIZE = 32
+
   if operation ~= 'acquire' and operation ~= 'release' then
     return 0, ''
   end
-  local fields, limit = {}, 0
+
+  local fields = {}
   for i = 1, size do
     fields[i] = '=' .. KEYS[at + i]
   end
+
+  -- The number of leading locks without an entry.
+  local limit = 0
   if operation == 'acquire' then
     local entries = redis.call('HMGET', mirror, unpack(fields))
     while limit < size and not entries[limit + 1] do
@@ -70,15 +96,20 @@ local function run_uncontended_mirrored(operation, at, size, done, ttl, idle, se
   if count > 0 and operation == 'release' then
     redis.call('HDEL', mirror, unpack(fields, 1, count))
   elseif count > 0 then
-    local start, entries, sweeps = string.format('%.0f %s ', now_ms() + ttl, sequence), {}, 0
+    local start = string.format('%.0f %s ', now_ms() + ttl, sequence)
+    local entries = {}
+    local sweeps = 0
     for i = 1, count do
       local value = value_of(done + i)
-      entries[2 * i - 1], entries[2 * i] = fields[i], start .. value
-      sweeps = sweeps + (sub(value, 32, 32) == 'f' and 1 or 0)
+      entries[2 * i - 1] = fields[i]
+      entries[2 * i] = start .. value
+      if sub(value, OWNER_ID_LENGTH, OWNER_ID_LENGTH) == 'f' then
+        sweeps = sweeps + 1
+      end
     end
     redis.call('HSET', mirror, unpack(entries))
     if sweeps > 0 then
-      sweep(mirror, 32 * sweeps)
+      sweep(mirror, SWEEP_SIZE * sweeps)
     end
   end
   return count, lines
@@ -87,6 +118,7 @@ end
 local replies = run_batch(function(...)
   return reply_of(pcall(execute_mirrored, ...))
 end, run_uncontended_mirrored)
+
 local max = redis.pcall('GET', max_key)
 if (tonumber(max) or 0) > max_copy then
   force(mirror, 'HSET', mirror, 'max', max)

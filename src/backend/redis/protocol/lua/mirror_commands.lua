@@ -4,12 +4,13 @@ local commands = {}
 
 -- Moves job records from the mirror back to their keys. Returns whether none is left.
 local function drain(mirror)
-  local prefix, cursor = string.sub(mirror, 1, -#'mirror' - 1), '0'
+  local prefix = string.sub(mirror, 1, -#'mirror' - 1)
+  local cursor = '0'
   for _ = 1, 4 do
     local keys
     cursor, keys = scan_entries(mirror, cursor, 500)
     for _, key in ipairs(keys) do
-      if string.sub(key, #prefix + 1, #prefix + 5) ~= 'lock:' and key ~= prefix .. 'copying' then
+      if string.sub(key, #prefix + 1, #prefix + #'lock:') ~= 'lock:' and key ~= prefix .. 'copying' then
         restore(mirror, key)
         redis.call('HDEL', mirror, '=' .. key)
       end
@@ -35,7 +36,7 @@ local function drop_abandoned_locks(mirror)
     local keys
     cursor, keys = scan_entries(mirror, cursor, 500)
     for _, key in ipairs(keys) do
-      if string.sub(key, #prefix + 1, #prefix + 5) == 'lock:' then
+      if string.sub(key, #prefix + 1, #prefix + #'lock:') == 'lock:' then
         redis.call('HDEL', mirror, '=' .. key)
       end
     end
@@ -59,11 +60,14 @@ function commands.inspect(mirror, _, new_id, mode)
       return 'mirror'
     end
   end
+
   -- Some services forbid TIME in scripts although the ACL allows it.
   if not pcall(now_ms) then
     return 'mirror unusable'
   end
-  local stored, is_drained = redis.call('HMGET', mirror, 'id', 'max'), false
+
+  local stored = redis.call('HMGET', mirror, 'id', 'max')
+  local is_drained = false
   if new_id ~= '' then
     if not stored[1] then
       if not pcall(force, mirror, 'HSET', mirror, 'id', new_id) then

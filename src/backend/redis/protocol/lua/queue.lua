@@ -6,8 +6,10 @@ local function queue_time(queue)
   local exists, may_pop = pcall(redis.acl_check_cmd, 'ZPOPMIN', queue)
   if not redis.acl_check_cmd then
     -- If the command is permitted, it rejects this count as out of range.
-    exists, may_pop = true, string.find(redis.pcall('ZPOPMIN', queue, 'x').err, 'range')
+    exists = true
+    may_pop = string.find(redis.pcall('ZPOPMIN', queue, 'x').err, 'range')
   end
+
   local time = exists and may_pop and redis.pcall('TIME')
   return time and time[1] and redis.pcall('ZREMRANGEBYLEX', queue, '+', '-') == 0 and time
 end
@@ -17,6 +19,9 @@ end
 -- Publishes '<owner ID> <sequence number> <microseconds since that request> <token or 0>' and returns the waiter's TTL.
 -- Returns nil if no waiter took the lock. The key may have been overwritten, so the caller must then set or delete it.
 local function hand_off(keys, marker, value, time, stop_at_self)
+  local OWNER_ID_LENGTH = 32
+  local WAITER_TIMEOUT_S = 5
+
   local lock, queue = keys[1], keys[5]
   local entry = redis.pcall('ZPOPMIN', queue)[1]
   while entry do
@@ -25,22 +30,25 @@ local function hand_off(keys, marker, value, time, stop_at_self)
       string.match(entry, '^(%S+) (%d+) (%d+) (%d+) (.+) (%d+) (%d+)$')
     if waiter ~= value then
       -- A client that has not repeated its request for 5 s is presumed to be paused.
-      local is_eligible, token = waiter and time[1] - seconds < 5, '0'
+      local is_eligible = waiter and time[1] - seconds < WAITER_TIMEOUT_S
       if is_eligible and channel ~= '-' then
         -- Skips a disconnected waiter before the grant is published. A grant that has any receiver must stand.
         local patterns = pattern_subscribers(channel)
         is_eligible = patterns == 0 or redis.pcall('PUBLISH', channel, '') ~= patterns
       end
+
+      local token = '0'
       if is_eligible and idle ~= '0' then
         is_eligible, token = pcall(next_token, keys, marker, idle)
       end
+
       if is_eligible then
         if keys.on_hand_off then
           keys.on_hand_off(waiter, ttl, sequence)
         end
         redis.call('SET', lock, waiter, 'PX', ttl)
         local waited = (time[1] - seconds) * 1000000 + time[2] - micros
-        local grant = string.sub(waiter, 1, 32) .. ' ' .. sequence .. ' ' .. waited .. ' ' .. token
+        local grant = string.sub(waiter, 1, OWNER_ID_LENGTH) .. ' ' .. sequence .. ' ' .. waited .. ' ' .. token
         if channel == '-' or redis.pcall('PUBLISH', channel, grant) ~= 0 then
           return ttl
         end

@@ -3,33 +3,50 @@
 -- Returns '1 0': released; '1 1': released, and protocol v1 waiters were notified; '0 0': no key, or one of
 -- the others; '2 ms': held by another owner; '3 0': no key, but the node has lost its data and granted nothing since.
 local function release(keys, marker_id, value, cached_marker)
+  local MISSING = '0 0 '
+  local DONE = '1 0 '
+  local PASSED_ON = '1 1 '
+  local TAKEN_FORMAT = '2 %.0f '
+  local NOT_ADMITTED = '3 0 '
+  local OWNER_ID_LENGTH = 32
+  local MARKER_ID_LENGTH = 48
+  local STATE_START = 34
+  local WAITING_END = 47
+  local DETACHED = '@detached lock'
+
   local lock, marker_key, queue = keys[1], keys[2], keys[5]
   local holder = redis.call('GET', lock)
   -- EXISTS comes first: after any write, a server whose memory is full lets the rest of the script write as well.
   local has_queue = redis.call('EXISTS', queue) == 1
   if has_queue then
     -- pcall: a client without queue permissions can still release.
-    local owner = string.sub(value, 1, 32)
+    local owner = string.sub(value, 1, OWNER_ID_LENGTH)
     redis.pcall('ZREMRANGEBYLEX', queue, '[' .. owner, '(' .. owner .. '~')
     redis.pcall('ZREMRANGEBYLEX', queue, '[!' .. owner, '(!' .. owner .. '~')
   end
 
-  local reply = '1 0 '
+  local reply = DONE
   if not holder then
-    -- The eviction of an unmirrored lock is detected late, so another client may have held it in the meantime.
     local marker = cached_marker or redis.pcall('GET', marker_key) or ''
-    local is_waiting = type(marker) == 'string' and string.sub(marker, 34, 47) == 'state: waiting'
-    local has_lost_data = marker == '' or is_waiting and not string.find(marker, '\ncause: %x+ evicted keys')
-      and (string.find(marker, '\ncause: ') or not string.find(marker, '\nevicted_keys: [1-9]'))
-    return has_lost_data and '3 0 ' or '0 0 '
-  elseif holder ~= value then
-    if holder ~= '!' .. value and holder ~= string.sub(value, 1, 32) .. DETACHED then
-      return string.format('2 %.0f ', redis.call('PTTL', lock))
+    local has_lost_data = marker == ''
+    if type(marker) == 'string' and string.sub(marker, STATE_START, WAITING_END) == 'state: waiting' then
+      -- The eviction of an unmirrored lock is detected late, so another client may have held it in the meantime.
+      if string.find(marker, '\ncause: ', 1, true) then
+        has_lost_data = not string.find(marker, '\ncause: %x+ evicted keys')
+      else
+        has_lost_data = not string.find(marker, '\nevicted_keys: [1-9]')
+      end
     end
-    reply = '0 0 '
+    return has_lost_data and NOT_ADMITTED or MISSING
+  elseif holder ~= value then
+    if holder ~= '!' .. value and holder ~= string.sub(value, 1, OWNER_ID_LENGTH) .. DETACHED then
+      return string.format(TAKEN_FORMAT, redis.call('PTTL', lock))
+    end
+    -- The key is the owner's reservation or detached lock.
+    reply = MISSING
   elseif yield_to_v1(lock, queue, value) then
     redis.call('DEL', lock)
-    return '1 1 '
+    return PASSED_ON
   end
 
   local time = has_queue and redis.pcall('TIME')
@@ -37,7 +54,7 @@ local function release(keys, marker_id, value, cached_marker)
     local marker = cached_marker or redis.pcall('GET', marker_key)
     -- A hand-off is a vote, so it requires an admitted node. Nothing is popped without one, because `acquire` needs the
     -- remaining entries to identify duplicates.
-    local is_admitted = type(marker) == 'string' and string.sub(marker, 1, 48) == marker_id
+    local is_admitted = type(marker) == 'string' and string.sub(marker, 1, MARKER_ID_LENGTH) == marker_id
     if is_admitted and hand_off(keys, marker, value, time, false) then
       return reply
     end

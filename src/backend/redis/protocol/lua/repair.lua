@@ -3,14 +3,17 @@
 -- Raises the counter to a token that another node granted, so that this node confirms it.
 -- Returns '1 0': raised; '0 0': the owner does not hold the lock, or this node has granted a larger token.
 local function raise(keys, value, token, idle)
+  local MISSING = '0 0 '
+  local DONE = '1 0 '
+
   local lock, counter_key, max_key = keys[1], keys[3], keys[4]
   local max = read_number(max_key) or 0
   local counter = read_number(counter_key) or max
   if redis.call('GET', lock) ~= value or counter > tonumber(token) then
-    return '0 0 '
+    return MISSING
   end
   write_counter(counter_key, max_key, tonumber(token), max, idle)
-  return '1 0 '
+  return DONE
 end
 
 -- Restores a held lock on a node that lost it or did not vote, and raises the counter to `token` ('0' if unfenced).
@@ -18,6 +21,13 @@ end
 -- without a quorum hands the key off to it, and the next refill replaces it. A reservation is never a vote.
 -- Returns '1 0': set; '2 ms': held by another owner.
 local function refill(keys, value, ttl, idle, token)
+  local DONE = '1 0 '
+  local TAKEN_FORMAT = '2 %.0f '
+  local OWNER_ID_LENGTH = 32
+  local AFTER_OWNER_ID = 33
+  local QUEUE_TTL_MS = 5000
+  local DETACHED = '@detached lock'
+
   local lock, counter_key, max_key, queue = keys[1], keys[3], keys[4], keys[5]
   local counter, max
   if idle ~= '0' then
@@ -25,19 +35,23 @@ local function refill(keys, value, ttl, idle, token)
     counter = read_number(counter_key) or max
   end
 
-  local holder, reservation = redis.pcall('GET', lock), '!' .. value
+  local holder = redis.pcall('GET', lock)
+  local reservation = '!' .. value
   if redis.call('EXISTS', queue) == 1 then
     redis.pcall('ZREMRANGEBYLEX', queue, '[' .. reservation, '(' .. reservation .. '~')
   end
   -- While a lock has a holder, a detached lock on any node is a leftover.
-  holder = holder ~= reservation and not (type(holder) == 'string' and string.sub(holder, 33) == DETACHED) and holder
+  if holder == reservation or (type(holder) == 'string' and string.sub(holder, AFTER_OWNER_ID) == DETACHED) then
+    holder = false
+  end
+
   if holder and holder ~= value then
     local time = queue_time(queue)
     local entry = time and table.concat({reservation, time[1], time[2], ttl, '- 0 0'}, ' ')
     if entry and redis.pcall('ZADD', queue, 0, entry) == 1 then
-      redis.call('PEXPIRE', queue, 5000)
+      redis.call('PEXPIRE', queue, QUEUE_TTL_MS)
     end
-    return string.format('2 %.0f ', redis.call('PTTL', lock))
+    return string.format(TAKEN_FORMAT, redis.call('PTTL', lock))
   end
 
   if not holder then
@@ -58,10 +72,10 @@ local function refill(keys, value, ttl, idle, token)
 
   -- No request from the holder's time as a waiter may offer this vote, even if a hand-off has discarded its sequence
   -- number. `acquire` treats every request as a duplicate while this entry stands alone.
-  local owner = string.sub(value, 1, 32)
+  local owner = string.sub(value, 1, OWNER_ID_LENGTH)
   redis.pcall('ZREMRANGEBYLEX', queue, '[' .. owner, '(' .. owner .. '~')
   if redis.pcall('ZADD', queue, 0, owner .. '^ 0 0 0 - 0 0') == 1 then
-    redis.call('PEXPIRE', queue, 5000)
+    redis.call('PEXPIRE', queue, QUEUE_TTL_MS)
   end
-  return '1 0 '
+  return DONE
 end

@@ -5,35 +5,63 @@
 -- Replaces the owner's key with a detached lock whose ID begins with the 32-bit numbers `high` and `low`.
 -- Returns '1 0': detached; '0 0': the owner does not have the key.
 local function detach(keys, value, keep_for, high, low)
-  if redis.call('GET', keys[1]) ~= value then
-    return '0 0 '
+  local MISSING = '0 0 '
+  local DONE = '1 0 '
+  local HALF_ID_LENGTH = 16
+  local DETACHED = '@detached lock'
+
+  local lock = keys[1]
+  if redis.call('GET', lock) ~= value then
+    return MISSING
   end
-  redis.call('SET', keys[1], string.format('%08x%08x', high, low) .. string.rep('0', 16) .. DETACHED, 'PX', keep_for)
-  return '1 0 '
+
+  local ticket = string.format('%08x%08x', high, low)
+  redis.call('SET', lock, ticket .. string.rep('0', HALF_ID_LENGTH) .. DETACHED, 'PX', keep_for)
+  return DONE
 end
 
 -- Replaces a detached lock with the owner's key. A free key is never taken.
 -- Returns '1 token': granted; '2 ms': held by another attempt, which may still undo; '0 0': the ticket has ended here.
 local function resume(keys, marker, value, ttl, idle)
-  local holder, ticket = redis.call('GET', keys[1]) or '', string.sub(value, 1, 16)
-  if holder == value or holder == ticket .. string.rep('0', 16) .. DETACHED then
+  local MISSING = '0 0 '
+  local TOKEN_PREFIX = '1 '
+  local TAKEN_FORMAT = '2 %.0f '
+  local HALF_ID_LENGTH = 16
+  local DETACHED = '@detached lock'
+
+  local lock = keys[1]
+  local holder = redis.call('GET', lock) or ''
+  local ticket = string.sub(value, 1, HALF_ID_LENGTH)
+  if holder == value or holder == ticket .. string.rep('0', HALF_ID_LENGTH) .. DETACHED then
     local token = next_token(keys, marker, idle)
     if holder ~= value then
-      redis.call('SET', keys[1], value, 'PX', ttl)
+      redis.call('SET', lock, value, 'PX', ttl)
     end
-    return '1 ' .. token .. ' '
+    return TOKEN_PREFIX .. token .. ' '
   end
-  return string.sub(holder, 1, 16) == ticket and string.format('2 %.0f ', redis.call('PTTL', keys[1])) or '0 0 '
+
+  if string.sub(holder, 1, HALF_ID_LENGTH) == ticket then
+    return string.format(TAKEN_FORMAT, redis.call('PTTL', lock))
+  end
+  return MISSING
 end
 
 -- Reverts `resume`. Returns '1 0': detached again; '0 0': the owner does not have the key.
 local function undo(keys, value, keep_for)
-  if redis.call('GET', keys[1]) ~= value then
-    return '0 0 '
+  local MISSING = '0 0 '
+  local DONE = '1 0 '
+  local HALF_ID_LENGTH = 16
+  local DETACHED = '@detached lock'
+
+  local lock = keys[1]
+  if redis.call('GET', lock) ~= value then
+    return MISSING
   end
+
   -- After a first write, a server whose memory is full accepts the next.
-  redis.call('DEL', keys[1])
-  redis.call('SET', keys[1], string.sub(value, 1, 16) .. string.rep('0', 16) .. DETACHED, 'PX', keep_for)
-  return '1 0 '
+  redis.call('DEL', lock)
+  local ticket = string.sub(value, 1, HALF_ID_LENGTH)
+  redis.call('SET', lock, ticket .. string.rep('0', HALF_ID_LENGTH) .. DETACHED, 'PX', keep_for)
+  return DONE
 end
 

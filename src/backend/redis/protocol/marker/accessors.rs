@@ -203,7 +203,10 @@ impl Marker {
 
     /// Replaces the line with one that is bound to the current ID, so set a new ID first.
     fn with_bound(self, line: Line, value: Option<&str>) -> Self {
-        let text = value.map_or_else(|| self.id.clone(), |value| format!("{} {value}", self.id));
+        let text = match value {
+            Some(value) => format!("{} {value}", self.id),
+            None => self.id.clone(),
+        };
         self.with(line, Some(text))
     }
 }

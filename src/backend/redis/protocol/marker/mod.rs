@@ -82,11 +82,10 @@ impl FleetKeys {
     #[must_use]
     pub fn with_prefix(prefix: &str) -> Self {
         let key = |name: &str| Key::new(&format!("{prefix}{name}"));
-        let (marker, max, waited) = (key("marker"), key("max"), key("waited"));
         Self {
-            marker,
-            max,
-            waited,
+            marker: key("marker"),
+            max: key("max"),
+            waited: key("waited"),
             mirror: key("mirror"),
             prefix: key(""),
             channels: Key::new(&format!("{prefix}to:").replace(is_lua_space, "_")),
@@ -158,6 +157,10 @@ pub enum MarkState {
 }
 
 impl MarkState {
+    fn parse(word: &str) -> Option<Self> {
+        [Self::Admitted, Self::Waiting].into_iter().find(|state| state.word() == word)
+    }
+
     fn word(self) -> &'static str {
         match self {
             Self::Admitted => "admitted",
@@ -246,24 +249,21 @@ impl Marker {
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let mut lines = text.lines();
+
+        // The required lines have a fixed order.
         let mut next = |line: Line| line.value(lines.next()?);
-        let id = next(Line::Id).filter(|id| id.len() == ID_LEN)?;
-        let (state, run_id, node) = (next(Line::State)?, next(Line::RunId)?, next(Line::Node)?);
-        let (members, max_ttl_ms) = (next(Line::Members)?, next(Line::MaxTtl)?.parse().ok()?);
-        let floor = fencing_token::number(next(Line::Floor)?)?;
-        let state = [MarkState::Admitted, MarkState::Waiting]
-            .into_iter()
-            .find(|known| known.word() == state)?;
         let mut marker = Self {
-            id: id.to_owned(),
-            state,
-            run_id: run_id.to_owned(),
-            node: NodeName::new(node),
-            members: members.to_owned(),
-            max_ttl_ms,
-            floor,
+            id: next(Line::Id).filter(|id| id.len() == ID_LEN)?.to_owned(),
+            state: MarkState::parse(next(Line::State)?)?,
+            run_id: next(Line::RunId)?.to_owned(),
+            node: NodeName::new(next(Line::Node)?),
+            members: next(Line::Members)?.to_owned(),
+            max_ttl_ms: next(Line::MaxTtl)?.parse().ok()?,
+            floor: fencing_token::number(next(Line::Floor)?)?,
             ..Self::blank()
         };
+
+        // The other lines are optional. A failover epoch takes two: `replid2`, and then `failover`.
         let mut replid2 = None;
         for line in lines {
             if let Some(longest) = Line::LongestTtl.number(line) {
@@ -318,12 +318,14 @@ impl fmt::Display for Marker {
         f.write_str(&self.id)?;
         let mut put =
             |line: Line, value: &dyn fmt::Display| write!(f, "\n{}{value}", line.prefix());
+
         put(Line::State, &self.state.word())?;
         put(Line::RunId, &self.run_id)?;
         put(Line::Node, &self.node)?;
         put(Line::Members, &self.members)?;
         put(Line::MaxTtl, &self.max_ttl_ms)?;
         put(Line::Floor, &self.floor)?;
+
         if let Some(longest) = &self.longest_ttl_ms {
             put(Line::LongestTtl, longest)?;
         }
@@ -356,7 +358,11 @@ pub(crate) mod waited {
     pub(crate) fn read(text: &str, id: &str, run_id: &str) -> Duration {
         let mut words = text.split(' ');
         let is_of_marker = words.next() == Some(id) && words.next() == Some(run_id);
-        let waited = words.next().and_then(|ms| ms.parse().ok()).filter(|_| is_of_marker);
+        if !is_of_marker {
+            return Duration::ZERO;
+        }
+
+        let waited = words.next().and_then(|ms| ms.parse().ok());
         Duration::from_millis(waited.unwrap_or(0))
     }
 }

@@ -1,30 +1,16 @@
 //! The parts of a marker that the Lua scripts parse.
 
-use std::{collections::BTreeSet, fs, path::Path};
+use std::collections::BTreeSet;
 
 use super::*;
-
-/// Returns the name and text of each Lua file under `folder`.
-fn scripts_under(folder: &Path) -> Vec<(String, String)> {
-    let mut scripts = Vec::new();
-    for path in fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()) {
-        if path.is_dir() {
-            scripts.extend(scripts_under(&path));
-        } else if path.extension().is_some_and(|extension| extension == "lua") {
-            let name = path.file_name().unwrap().to_str().unwrap().to_owned();
-            scripts.push((name, fs::read_to_string(&path).unwrap()));
-        }
-    }
-    scripts
-}
+use crate::backend::redis::protocol::lua_constants::lua_files;
 
 /// Returns each call of a string function on `marker`, from its next argument to the end of the
 /// line, with the name of its file.
 fn calls(function: &str) -> Vec<(String, String)> {
     let start = format!("{function}(marker, ");
     let mut calls = Vec::new();
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/backend/redis");
-    for (name, text) in scripts_under(&folder) {
+    for (name, text) in lua_files() {
         let rests = text.lines().flat_map(|line| line.split(&start).skip(1));
         calls.extend(rests.map(|rest| (name.clone(), rest.to_owned())));
     }
@@ -64,14 +50,14 @@ fn scripts_find_the_id_and_state_at_their_offsets() {
     let length = marker.ballot(&keys).mark.len();
     assert_eq!(marker.waiting_marker_id(&keys).mark.len(), length);
 
-    // Lua's offsets start at 1, and include the end.
+    // `lua_constants` checks the values of these offsets.
     let state = format!("{}{}", Line::State.prefix(), MarkState::Waiting.word());
-    let start = marker.to_string().find(&state).unwrap();
-    let of_state = format!("{}, {}) == '{state}'", start + 1, start + state.len());
+    assert!(marker.to_string().starts_with(&marker.waiting_marker_id(&keys).mark));
+    let of_state = format!("STATE_START, WAITING_END) == '{state}'");
     let (of_states, rest): (Vec<_>, Vec<_>) =
         calls("sub").into_iter().partition(|(_, call)| call.starts_with(&of_state));
     assert!(!of_states.is_empty() && !rest.is_empty());
     for (name, call) in rest {
-        assert!(call.starts_with(&format!("1, {length})")), "{name}: {call}");
+        assert!(call.starts_with("1, MARKER_ID_LENGTH)"), "{name}: {call}");
     }
 }

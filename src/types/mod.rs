@@ -12,6 +12,7 @@ pub(crate) mod resource;
 pub(crate) mod identity;
 pub(crate) mod owner_id;
 pub(crate) mod fencing_token;
+pub(crate) mod redis_error;
 pub(crate) mod node;
 pub(crate) mod report;
 pub(crate) mod config_error;
@@ -44,6 +45,7 @@ pub(crate) use self::{
     owner_id::OwnerId,
     raw_key_error::RawKeyError,
     record::Record,
+    redis_error::{ErrorCode, GenericError},
     report::{Drained, NodeOutcome, NodeReport, NodeReports, RecordCopying},
     resource::{Key, Resource, check_name},
     retention::Retention,

@@ -28,7 +28,7 @@ use crate::{
         },
     },
     runtime::Clock,
-    types::{Diagnosis, Key, NodeFailure},
+    types::{Diagnosis, ErrorCode, Key, NodeFailure},
 };
 
 /// The timeout for each command and for connecting. It exceeds the timeout of a discovery query, so
@@ -66,35 +66,74 @@ impl RedisNode {
         Ok((commands, link))
     }
 
+    /// Diagnoses the server over a new connection. The caller fills in the address.
     async fn check(&self, keys: &FleetKeys) -> Result<Diagnosis, NodeFailure> {
         let (commands, link) = self.admin_connection().await?;
+
         let sent_ms = Clock::System.unix_ms();
         let info = commands.send("INFO", &[]).await?.into_string().unwrap_or_default();
+        let master = link.route.master();
+        let server = Inspection::parse(&info, master.map(|master| master.epoch));
         // The server read its clock at some point during the round trip, so take the closest one.
-        let server_ms = Inspection::parse(&info, None).unix_ms.unwrap_or(0);
-        let unix_ms = server_ms.max(sent_ms).min(Clock::System.unix_ms());
-        let needs = if Inspection::parse(&info, None).needs_mirror(keys) { "mirror" } else { "" };
-        let script = [include_str!("lua/permissions.lua"), "1", keys.marker.as_str(), needs];
-        let missing = match commands.send("EVAL", &script).await {
-            Err(failure) if failure.is_forbidden_key() => format!("~{}*", keys.prefix.as_str()),
-            Err(NodeFailure::Rejected { message }) if message.starts_with("NOPERM") => {
-                "+eval".to_owned()
-            }
-            reply => reply?.into_string().unwrap_or_default(),
-        };
-        let master = link.route.master().map(|master| master.address.to_string());
+        let unix_ms = server.unix_ms.unwrap_or(0).max(sent_ms).min(Clock::System.unix_ms());
+
+        let missing = commands.missing_permissions(&server, keys).await?;
+
         // A refused read is already reported as a missing permission or in the node's state.
         let marker = commands.get(&keys.marker).await.ok().flatten();
+        let marker = marker.as_deref().and_then(Marker::parse);
         commands.detect_mirror().await.ok();
-        let recorded_ms = marker.and_then(|text| Some(Marker::parse(&text)?.quarantine_ms()));
-        let recorded_ttl = recorded_ms.map(Duration::from_millis);
         let is_mirrored = self.mirroring.key().is_some();
-        let mut found =
-            Diagnosis { master, recorded_ttl, ..diagnosis(&info, &missing, unix_ms, is_mirrored) };
-        let server = Inspection::parse(&info, link.route.master().map(|master| master.epoch));
-        let refusal = commands.write_refusal(&server, &info, keys).await?;
-        found.problems.extend(refusal.map(|why| format!("{}: {why}", NodeFailure::UNWRITABLE)));
+
+        let mut found = Diagnosis {
+            master: master.map(|master| master.address.to_string()),
+            recorded_ttl: marker.map(|marker| Duration::from_millis(marker.quarantine_ms())),
+            ..diagnosis(&info, &missing, unix_ms, is_mirrored)
+        };
+        if let Some(why) = commands.write_refusal(&server, &info, keys).await? {
+            found.problems.push(format!("{}: {why}", NodeFailure::UNWRITABLE));
+        }
         Ok(found)
+    }
+}
+
+impl Commands {
+    /// Returns the reply of `permissions.lua`, or the permission that the user lacks to run it.
+    async fn missing_permissions(
+        &self,
+        server: &Inspection,
+        keys: &FleetKeys,
+    ) -> Result<String, NodeFailure> {
+        let needs = if server.needs_mirror(keys) { "mirror" } else { "" };
+        let script = [include_str!("lua/permissions.lua"), "1", keys.marker.as_str(), needs];
+        match self.send("EVAL", &script).await {
+            Ok(reply) => Ok(reply.into_string().unwrap_or_default()),
+            Err(failure) if failure.is_forbidden_key() => Ok(format!("~{}*", keys.prefix.as_str())),
+            Err(failure) if failure.error_code() == Some(ErrorCode::NoPerm) => {
+                Ok("+eval".to_owned())
+            }
+            Err(failure) => Err(failure),
+        }
+    }
+
+    /// Reads the page at `cursor`, from the keyspace or from the mirror.
+    async fn scan_page(&self, prefix: &Key, cursor: &str) -> Result<Page, NodeFailure> {
+        let (next, keys) = if let Some(cursor) = mirror_cursor(cursor) {
+            self.scan_mirror(cursor, prefix).await?
+        } else {
+            // This matches a superset, which is filtered below.
+            let pattern = prefix.as_str().replace(['*', '[', ']', '\\'], "?") + "*";
+            let page = self.send("SCAN", &[cursor, "MATCH", &pattern, "COUNT", "1000"]).await?;
+            page.convert().map_err(|_| mismatched_reply())?
+        };
+
+        let names = keys
+            .iter()
+            .filter_map(Value::as_str)
+            .filter_map(|key| key.strip_prefix(prefix.as_str()).map(str::to_owned))
+            .collect();
+        let is_mirrored = self.mirroring.key().is_some();
+        Ok(Page { names, next: next_cursor(cursor, &next, is_mirrored) })
     }
 }
 
@@ -121,6 +160,7 @@ impl Admin for RedisNode {
                 let count = all.clone().count().to_string();
                 let args: Vec<_> =
                     [READ_LOCKS, &count].into_iter().chain(all.map(Key::as_str)).collect();
+
                 let reply = commands.send("EVAL", &args).await?;
                 let lines = reply.as_bytes().ok_or_else(mismatched_reply)?;
                 locks.extend(String::from_utf8_lossy(lines).split('\n').map(parse_lock));
@@ -134,25 +174,17 @@ impl Admin for RedisNode {
         prefix: &'a Key,
         cursor: String,
     ) -> BoxStream<'a, Result<Page, NodeFailure>> {
+        // The state is the connection, which the first page opens, and the cursor of the next page.
         Box::pin(try_unfold((None, Some(cursor)), move |(connection, cursor)| async move {
             let Some(cursor) = cursor else { return Ok(None) };
             let (commands, link) = match connection {
                 Some(connection) => connection,
                 None => self.key_connection().await?,
             };
-            // This matches a superset, which is filtered below.
-            let pattern = prefix.as_str().replace(['*', '[', ']', '\\'], "?") + "*";
-            let (next, keys) = if let Some(cursor) = mirror_cursor(&cursor) {
-                commands.scan_mirror(cursor, prefix).await?
-            } else {
-                let page =
-                    commands.send("SCAN", &[&cursor, "MATCH", &pattern, "COUNT", "1000"]).await?;
-                page.convert().map_err(|_| mismatched_reply())?
-            };
-            let name = |key: &Value| Some(key.as_str()?.strip_prefix(prefix.as_str())?.to_owned());
-            let next = next_cursor(&cursor, &next, self.mirroring.key().is_some());
-            let page = Page { names: keys.iter().filter_map(name).collect(), next: next.clone() };
-            Ok(Some((page, (Some((commands, link)), next))))
+
+            let page = commands.scan_page(prefix, &cursor).await?;
+            let state = (Some((commands, link)), page.next.clone());
+            Ok(Some((page, state)))
         }))
     }
 
@@ -170,6 +202,7 @@ impl Admin for RedisNode {
                 );
                 return Err(NodeFailure::Rejected { message });
             }
+
             let deleted = match (self.mirroring.key(), expected) {
                 (Some(mirror), _) => {
                     let args: Vec<_> = ["delete"].into_iter().chain(expected).collect();
@@ -180,12 +213,15 @@ impl Admin for RedisNode {
                 }
                 (None, None) => commands.send("DEL", &[key.as_str()]).await?,
             };
-            let is_deleted = deleted.as_i64() == Some(1);
-            if let Some(queue) = queue.filter(|_| is_deleted) {
+            if deleted.as_i64() != Some(1) {
+                return Ok(false);
+            }
+
+            if let Some(queue) = queue {
                 // After a failure, the waiter finds the lock free at its next poll.
                 commands.eval(WAKE, queue, &[]).await.ok();
             }
-            Ok(is_deleted)
+            Ok(true)
         })
     }
 
@@ -195,6 +231,7 @@ impl Admin for RedisNode {
                 self.connector.servers().hosts().iter().map(ToString::to_string).collect();
             let address =
                 if self.discovery.is_some() { seeds.join(" ") } else { self.name.to_string() };
+
             match self.check(keys).await {
                 Ok(diagnosis) => Diagnosis { address, ..diagnosis },
                 // A closed handshake has its own advice.
@@ -223,22 +260,36 @@ pub(crate) fn parse_lock(line: &str) -> Option<StoredLock> {
     })
 }
 
+/// Interprets the replies to `INFO` and `permissions.lua`. `unix_ms` is the client's time.
 fn diagnosis(info: &str, missing: &str, unix_ms: u64, is_mirrored: bool) -> Diagnosis {
     let server = Inspection::parse(info, None);
-    let (missing, forbids_time) =
-        missing.strip_suffix("TIME").map_or((missing, false), |rest| (rest.trim_end(), true));
+    let forbids_time = missing.ends_with("TIME");
+    let missing = missing.strip_suffix("TIME").unwrap_or(missing).trim_end();
     let clock_offset = server.unix_ms.map(|ms| Duration::from_millis(ms.abs_diff(unix_ms)));
-    let problems = [
-        (!server.is_master).then(|| "is a replica: use the address of its master".to_owned()),
-        server.eviction_problem(is_mirrored).map(str::to_owned),
-        forbids_time.then(|| TIME_FORBIDDEN.to_owned()),
-        (!missing.is_empty())
-            .then(|| format!("the user lacks permissions: ACL SETUSER … {missing}")),
-        (clock_offset.filter(|offset| *offset > MAX_CLOCK_OFFSET)).map(|offset| {
-            format!("its clock differs from this host's by {offset:.1?}: run NTP on both")
-        }),
-    ];
-    let hides_evictions = server.may_evict && server.evicted.is_none();
+
+    let mut problems = Vec::new();
+    if !server.is_master {
+        problems.push("is a replica: use the address of its master".to_owned());
+    }
+    if let Some(problem) = server.eviction_problem(is_mirrored) {
+        problems.push(problem.to_owned());
+    }
+    if forbids_time {
+        problems.push(TIME_FORBIDDEN.to_owned());
+    }
+    if !missing.is_empty() {
+        problems.push(format!("the user lacks permissions: ACL SETUSER … {missing}"));
+    }
+    if let Some(offset) = clock_offset.filter(|offset| *offset > MAX_CLOCK_OFFSET) {
+        problems
+            .push(format!("its clock differs from this host's by {offset:.1?}: run NTP on both"));
+    }
+
+    let mut warnings = Vec::new();
+    if server.may_evict && server.evicted.is_none() {
+        warnings.push(NO_EVICTION_COUNT.to_owned());
+    }
+
     let version = info_field(info, "valkey_version").or_else(|| info_field(info, "redis_version"));
     Diagnosis {
         version: version.map(str::to_owned),
@@ -246,8 +297,8 @@ fn diagnosis(info: &str, missing: &str, unix_ms: u64, is_mirrored: bool) -> Diag
         append_only: info_field(info, "aof_enabled").map(|enabled| enabled == "1"),
         missing_permissions: missing.split_whitespace().map(str::to_owned).collect(),
         clock_offset,
-        problems: problems.into_iter().flatten().collect(),
-        warnings: Vec::from_iter(hides_evictions.then(|| NO_EVICTION_COUNT.to_owned())),
+        problems,
+        warnings,
         ..Diagnosis::default()
     }
 }

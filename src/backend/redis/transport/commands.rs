@@ -10,11 +10,12 @@ use fred::{clients::Client, types::Value};
 use super::{forbidden::Forbidden, reply::is_transient, socket::request};
 use crate::{
     backend::redis::protocol::mirror::Mirroring,
-    types::{Key, NodeFailure},
+    types::{Key, NodeFailure, NodeName},
 };
 
 /// Sends commands on one connection, each with a timeout.
 pub(super) struct Commands {
+    pub(super) node: NodeName,
     pub(super) client: Client,
     pub(super) timeout: Duration,
     pub(super) forbidden: Arc<Forbidden>,
@@ -22,9 +23,10 @@ pub(super) struct Commands {
     pub(super) mirroring: Arc<Mirroring>,
 }
 
-/// Whether a connection has loaded the scripts that only some servers need.
+/// Which scripts a connection has loaded.
 #[derive(Debug, Default)]
 pub(super) struct Loaded {
+    pub(super) locks: AtomicBool,
     pub(super) usage: AtomicBool,
     pub(super) mirror: AtomicBool,
 }
@@ -49,10 +51,12 @@ impl Commands {
         if self.forbidden.has(command) {
             return Ok(None);
         }
+
         let mut words = command.split(' ');
         let name = words.next().unwrap_or(command);
         let mut all_args: Vec<&str> = words.collect();
         all_args.extend(args);
+
         match self.send(name, &all_args).await {
             Err(NodeFailure::Rejected { message }) if !is_transient(&message) => {
                 if self.forbidden.insert(command) {
@@ -70,6 +74,9 @@ impl Commands {
 
     pub(super) async fn get(&self, key: &Key) -> Result<Option<String>, NodeFailure> {
         let value = self.send("GET", &[key.as_str()]).await?;
-        Ok((!value.is_null()).then(|| value.into_string().unwrap_or_default()))
+        if value.is_null() {
+            return Ok(None);
+        }
+        Ok(Some(value.into_string().unwrap_or_default()))
     }
 }

@@ -109,6 +109,7 @@ impl Kind {
                 .into_iter()
                 .find_map(|(suffix, kind)| Some((scheme.strip_suffix(suffix)?, kind)))
                 .unwrap_or((scheme, Self::Standalone));
+
         match base {
             "redis" | "valkey" => Ok((kind, false)),
             "unix" if kind == Self::Standalone => Ok((Self::Unix, false)),
@@ -141,25 +142,18 @@ fn parse(text: &str) -> Result<Endpoint, String> {
         "no scheme, such as redis://"
     })?;
     let (kind, requires_tls) = Kind::of_scheme(&scheme.to_ascii_lowercase())?;
+
     let url = parse_syntax(kind, rest)?;
     check_tls_parameters(&url, requires_tls)?;
-    let credential = |encoded: &str, name: &str, alias: &str| match (
-        encoded,
-        parameter(&url, name),
-        parameter(&url, alias),
-    ) {
-        ("", value, None) | ("", None, value) => Ok(value),
-        (_, None, None) => decode(encoded).map(Some),
-        _ => Err(format!("the {name} is given twice")),
-    };
     // The value has no effect, because each connection negotiates its protocol.
     if !matches!(parameter(&url, "protocol").as_deref(), None | Some("2" | "3" | "resp2" | "resp3"))
     {
         return Err("the protocol must be resp2, resp3, 2 or 3".into());
     }
+
     let config = Config {
-        username: credential(url.username(), "username", "user")?,
-        password: credential(url.password().unwrap_or_default(), "password", "pass")?,
+        username: credential(&url, url.username(), "username", "user")?,
+        password: credential(&url, url.password().unwrap_or_default(), "password", "pass")?,
         server: servers(kind, &url)?,
         database: database(kind, &url)?,
         ..Config::default()
@@ -169,47 +163,78 @@ fn parse(text: &str) -> Result<Endpoint, String> {
     Ok(Endpoint { config, requires_tls, sentinel_credentials })
 }
 
+/// Returns the user name or password, which is either `encoded` before the host, or a query parameter
+/// called `name` or `alias`.
+fn credential(url: &Url, encoded: &str, name: &str, alias: &str) -> Result<Option<String>, String> {
+    match (encoded, parameter(url, name), parameter(url, alias)) {
+        ("", value, None) | ("", None, value) => Ok(value),
+        (_, None, None) => decode(encoded).map(Some),
+        _ => Err(format!("the {name} is given twice")),
+    }
+}
+
+/// Parses the text after the scheme. It first checks for common mistakes, to explain them.
 fn parse_syntax(kind: Kind, rest: &str) -> Result<Url, String> {
     let (authority, tail) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
     let host = authority.rsplit('@').next().unwrap_or_default();
     let is_socket = kind == Kind::Unix && ["", "localhost"].contains(&host);
+
     if tail.ends_with("#insecure") {
         return Err(INSECURE.into());
     }
-    if tail.contains('#') || tail.contains('@') && !is_socket {
+    let has_stray_at = tail.contains('@') && !is_socket;
+    if tail.contains('#') || has_stray_at {
         return Err(
             "`/`, `?`, `#` and `@` in credentials must be percent-encoded: %2F, %3F, %23, %40"
                 .into(),
         );
     }
-    if kind == Kind::Unix && !(is_socket && tail.starts_with('/')) {
+    let has_socket_path = is_socket && tail.starts_with('/');
+    if kind == Kind::Unix && !has_socket_path {
         return Err("expected an absolute socket path, as in redis+unix:///run/redis.sock".into());
     }
-    if !is_socket && (host.is_empty() || host.starts_with(':')) {
+    let lacks_host = host.is_empty() || host.starts_with(':');
+    if lacks_host && !is_socket {
         return Err("no host".into());
     }
     if host.contains([',', ';', '&', '=']) {
         return Err("invalid host; in a list, each URL needs its own scheme".into());
     }
+
     // The `url` crate rejects credentials without a host.
     let placeholder = if host.is_empty() { "localhost" } else { "" };
     let url = Url::parse(&format!("redis://{authority}{placeholder}{tail}"))
         .map_err(|error| error.to_string())?;
+    check_query(kind, &url)?;
+    Ok(url)
+}
+
+/// Rejects unknown parameters, and a password that a wrong separator has joined to another part.
+fn check_query(kind: Kind, url: &Url) -> Result<(), String> {
     let known = [&COMMON_PARAMETERS, kind.parameters()].concat();
     let accepted = [&*known, &TLS_PARAMETERS, &IGNORED_PARAMETERS].concat();
     if url.query_pairs().any(|(name, _)| !accepted.contains(&&*name)) {
         return Err(format!("unknown query parameter; expected one of {}", known.join(", ")));
     }
+
     // These parts are displayed as the node's name or address.
-    let is_secret = |name: &str| name == "pass" || name.ends_with("assword");
-    let shown = url.query_pairs().filter(|(name, _)| !is_secret(name)).map(|(_, value)| value);
-    let has_secret = |part: String| part.contains("password=") || part.contains("pass=");
-    if shown.chain([url.path().into()]).any(|part| has_secret(part.to_lowercase())) {
+    let is_in_parameter =
+        url.query_pairs().any(|(name, value)| !is_secret(&name) && contains_password(&value));
+    if is_in_parameter || contains_password(url.path()) {
         return Err(
             "the query must start with `?`, and its parameters must be separated by `&`".into()
         );
     }
-    Ok(url)
+    Ok(())
+}
+
+fn is_secret(parameter: &str) -> bool {
+    matches!(parameter, "pass" | "password" | "sentinelPassword")
+}
+
+fn contains_password(part: &str) -> bool {
+    let part = part.to_lowercase();
+    part.contains("password=") || part.contains("pass=")
 }
 
 fn check_tls_parameters(url: &Url, requires_tls: bool) -> Result<(), &'static str> {
@@ -247,12 +272,14 @@ fn decode(text: &str) -> Result<String, String> {
 fn servers(kind: Kind, url: &Url) -> Result<ServerConfig, String> {
     let port = url.port().unwrap_or(if kind == Kind::Sentinel { 26379 } else { 6379 });
     let server = Server::new(url.host_str().unwrap_or_default(), port);
+
     let mut hosts = Vec::new();
     for (_, node) in url.query_pairs().filter(|(name, _)| name == "node") {
         let node = parse_address(&node).filter(|node| !node.host.is_empty());
         hosts.push(node.ok_or("each `node` parameter must be host:port")?);
     }
     hosts.push(server.clone());
+
     Ok(match kind {
         Kind::Standalone => ServerConfig::Centralized { server },
         Kind::Cluster => {
@@ -275,7 +302,8 @@ fn database(kind: Kind, url: &Url) -> Result<Option<u8>, &'static str> {
     let db = parameter(url, "db").unwrap_or_else(|| in_path.to_owned());
     let has_other =
         url.query_pairs().any(|(name, value)| name == "db" && !value.is_empty() && value != db);
-    if has_other || !in_path.is_empty() && in_path != db {
+    let path_differs = !in_path.is_empty() && in_path != db;
+    if has_other || path_differs {
         return Err("the URL names different databases");
     }
 

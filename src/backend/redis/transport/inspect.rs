@@ -7,11 +7,10 @@ use std::{
 };
 
 use fred::types::Value;
-use futures::future::try_join_all;
 
 use super::{
     commands::Commands,
-    reply::mismatched_reply,
+    reply::{escaped_text, mismatched_reply},
     subscription::Subscription,
     write_refusal::{is_out_of_memory, unused_key},
 };
@@ -74,19 +73,23 @@ impl Commands {
             // The server cannot be admitted, so there is no need to read more.
             return Ok(info);
         }
+
         if info.unix_ms.is_none() {
             // Older servers do not report their time in `INFO`.
             info.unix_ms = self.time().await?;
         }
-        let texts = scope.scripts.then(|| Script::WORK.map(|script| script.text_for(&run_id)));
-        let loads = try_join_all(texts.iter().flatten().map(|text| self.load(text)));
+
+        let loads =
+            async { if scope.scripts { self.load_lock_scripts(&run_id).await } else { Ok(()) } };
         // A failed subscription must close the connection, so a failed load may not cancel or mask
         // it.
         let (loaded, subscribed) =
             futures::join!(loads, subscription.ensure(&self, &info, &keys.marker, &channel));
         subscribed.and(loaded)?;
-        let forbidden = self.forbidden(&keys, &run_id).await?.into_iter();
-        let (for_queues, needed) = forbidden.partition::<Vec<_>, _>(|c| FOR_QUEUES.contains(&&**c));
+
+        let forbidden = self.forbidden_commands(&keys, &run_id).await?;
+        let (for_queues, needed): (Vec<_>, Vec<_>) =
+            forbidden.into_iter().partition(|command| FOR_QUEUES.contains(&command.as_str()));
         info.forbidden = needed;
         if scope.scripts && !for_queues.is_empty() {
             let why = "the user lacks ACL permissions for queues; waiters will poll and may be served out of order";
@@ -95,29 +98,10 @@ impl Commands {
         if !info.may_read() {
             return Ok(info);
         }
-        // Read the marker last. If the node loses data during these reads, the marker reveals the
-        // loss or holds the floor of the new admission.
-        let (max, kept, marker) = futures::try_join!(
-            self.get(&keys.max),
-            self.kept(&keys.waited),
-            self.get(&keys.marker)
-        )?;
-        info.max = max.map_or(Some(0), |max| fencing_token::number(&max));
-        if scope.scripts {
-            // The cache may have been flushed.
-            self.loaded.usage.store(false, Ordering::Relaxed);
-            self.loaded.mirror.store(false, Ordering::Relaxed);
-        }
-        if marker.is_none() {
-            info.had_marker = self.had_marker(&keys).await?;
-        } else if !keys.is_read_only {
-            self.record_use(&keys).await?;
-        }
-        if let (Some(kept), Some(marker)) = (kept, marker.as_deref().and_then(Marker::parse)) {
-            info.waited = waited::read(&kept, &marker.id, &run_id);
-        }
-        info.marker = marker;
+
+        self.inspect_metadata(&mut info, &keys, scope).await?;
         self.inspect_mirror(&mut info, &keys).await?;
+
         // A promoted replica can lack recent writes regardless of its persistence settings.
         if scope.durability && info.reign.is_none() {
             // If `CONFIG GET` is refused, treat the node as not durable.
@@ -125,6 +109,45 @@ impl Commands {
             info.is_durable = policy.is_some_and(is_durable);
         }
         Ok(info)
+    }
+
+    /// Reads the fleet's keys into `info`, and checks or records that the server has had a marker.
+    async fn inspect_metadata(
+        &self,
+        info: &mut Inspection,
+        keys: &FleetKeys,
+        scope: InspectionScope,
+    ) -> Result<(), NodeFailure> {
+        // Read the marker last. If the node loses data during these reads, the marker reveals the
+        // loss or holds the floor of the new admission.
+        let (max, progress, marker) = futures::try_join!(
+            self.get(&keys.max),
+            self.quarantine_progress(&keys.waited),
+            self.get(&keys.marker)
+        )?;
+        info.max = match max {
+            Some(max) => fencing_token::number(&max),
+            None => Some(0),
+        };
+
+        if scope.scripts {
+            // The cache may have been flushed.
+            self.loaded.usage.store(false, Ordering::Relaxed);
+            self.loaded.mirror.store(false, Ordering::Relaxed);
+        }
+        if marker.is_none() {
+            info.had_marker = self.had_marker(keys).await?;
+        } else if !keys.is_read_only {
+            self.record_use(keys).await?;
+        }
+
+        if let (Some(progress), Some(marker)) =
+            (progress, marker.as_deref().and_then(Marker::parse))
+        {
+            info.waited = waited::read(&progress, &marker.id, &info.run_id);
+        }
+        info.marker = marker;
+        Ok(())
     }
 
     /// Returns the server's Unix time in milliseconds, or `None` if `TIME` is refused.
@@ -135,24 +158,26 @@ impl Commands {
     }
 
     /// Reads the stored quarantine time. If the read is refused, this client only waits longer.
-    async fn kept(&self, key: &Key) -> Result<Option<String>, NodeFailure> {
+    async fn quarantine_progress(&self, key: &Key) -> Result<Option<String>, NodeFailure> {
         match self.get(key).await {
             Err(NodeFailure::Rejected { .. }) => Ok(None),
-            kept => kept,
+            result => result,
         }
     }
 
     /// Returns whether the server has cached the usage script, or a script that writes markers. The
     /// latter are called with a mismatching marker or `run_id`, so that they write nothing.
     async fn had_marker(&self, keys: &FleetKeys) -> Result<bool, NodeFailure> {
-        let own = digest(&Script::Mark.text_for(keys.prefix.as_str()));
-        let [marker, max] = [&keys.marker, &keys.max].map(Key::as_str);
+        let mark = digest(&Script::Mark.text_for(keys.prefix.as_str()));
+        let marker = keys.marker.as_str();
+        let max = keys.max.as_str();
         let usage = digest(&script::usage(keys.prefix.as_str()));
         let calls: [&[&str]; 3] = [
             &[&usage, "1", marker],
-            &[&own, "2", marker, max, "-", "", "0"],
+            &[&mark, "2", marker, max, "-", "", "0"],
             &[V1_MARK_DIGEST, "2", marker, max, "-", "", "", "0"],
         ];
+
         for call in calls {
             match self.send("EVALSHA", call).await {
                 Err(NodeFailure::NoScript) => {}
@@ -165,7 +190,12 @@ impl Commands {
         Ok(false)
     }
 
-    async fn forbidden(&self, keys: &FleetKeys, run_id: &str) -> Result<Vec<String>, NodeFailure> {
+    /// Returns the commands of the lock scripts that the ACL denies.
+    async fn forbidden_commands(
+        &self,
+        keys: &FleetKeys,
+        run_id: &str,
+    ) -> Result<Vec<String>, NodeFailure> {
         let args = [run_id, keys.marker.as_str()];
         let reply = match self.eval(Script::Rights.text(), &keys.marker, &args).await {
             Err(failure) if failure.is_forbidden_key() => {
@@ -173,6 +203,7 @@ impl Commands {
             }
             reply => reply?,
         };
+
         let reply = reply.into_string().ok_or_else(mismatched_reply)?;
         let response = Response::read(&reply)
             .filter(|response| response.to == run_id && response.code == script::ACL_REPORT);
@@ -186,30 +217,30 @@ impl Commands {
         if let Some(mirror) = self.mirroring.key() {
             return self.read_mirrored(mirror, &key).await;
         }
+
         // Read the TTL first, so that an owner is never reported with its successor's TTL.
         let args = [key.as_str()];
         let (left, lock_value) =
             futures::try_join!(self.send("PTTL", &args), self.send("GET", &args))?;
         let text = if let Value::Bytes(bytes) = &lock_value {
-            // Other lock libraries store random bytes. Escaping keeps their owners distinct.
-            Some(
-                String::from_utf8(bytes.to_vec())
-                    .unwrap_or_else(|_| bytes.escape_ascii().to_string()),
-            )
+            Some(escaped_text(bytes))
         } else {
             lock_value.into_string()
         };
         Ok(text.zip(left.as_i64().and_then(remaining_ttl)))
     }
 
+    /// Replaces the `observed` marker. Returns `false` if the marker has changed.
     pub(super) async fn mark(
         self,
         keys: FleetKeys,
         observed: Option<String>,
         marker: Marker,
     ) -> Result<bool, NodeFailure> {
-        let (text, floor) = (marker.to_string(), marker.floor.to_string());
+        let text = marker.to_string();
+        let floor = marker.floor.to_string();
         let args = [observed.as_deref().unwrap_or_default(), &text, &floor];
+
         // `EVAL` caches the script and writes the marker atomically, which `had_marker` relies on.
         let mark = Script::Mark.text_for(keys.prefix.as_str());
         let start = [&mark, "2", keys.marker.as_str(), keys.max.as_str()];
@@ -222,11 +253,12 @@ impl Commands {
             }
             reply => reply?,
         };
+
         let reply = reply.into_string().ok_or_else(mismatched_reply)?;
         let response = Response::read(&reply).filter(|response| response.to == marker.id);
         match response.map(|response| response.code) {
-            Some(1) => self.record_use(&keys).await.map(|()| true),
-            Some(0) => Ok(false),
+            Some(script::DONE) => self.record_use(&keys).await.map(|()| true),
+            Some(script::MISSING) => Ok(false),
             _ => Err(mismatched_reply()),
         }
     }
@@ -235,7 +267,7 @@ impl Commands {
 /// Returns whether a `CONFIG GET` reply shows that every write is synced to disk.
 fn is_durable(policy: Value) -> bool {
     let policy: BTreeMap<String, String> = policy.convert().unwrap_or_default();
-    let is = |name: &str, scope: &str| policy.get(name).is_some_and(|value| value == scope);
+    let is = |name: &str, expected: &str| policy.get(name).is_some_and(|value| value == expected);
     // With `no-appendfsync-on-rewrite yes`, nothing is synced during a snapshot or rewrite.
     is("appendonly", "yes") && is("appendfsync", "always") && is("no-appendfsync-on-rewrite", "no")
 }

@@ -29,6 +29,7 @@ impl Commands {
     ) -> Result<(), NodeFailure> {
         let new_id = (!keys.is_read_only).then(|| format!("{:032x}", RandomSource::System.bits()));
         self.read_mirror(info, keys, new_id.as_deref()).await?;
+
         if info.mirror.is_some()
             && !keys.is_read_only
             && !self.loaded.mirror.load(Ordering::Relaxed)
@@ -36,6 +37,7 @@ impl Commands {
             self.load(&mirror::batch_script_for(&info.run_id)).await?;
             self.loaded.mirror.store(true, Ordering::Relaxed);
         }
+
         self.mirroring.update(keys, info);
         Ok(())
     }
@@ -73,8 +75,10 @@ impl Commands {
         let Value::Array(reply) = self.on_mirror(&[mirror, key], &[command]).await? else {
             return Err(mismatched_reply());
         };
+
         let [pttl, value] = reply.as_slice() else { return Err(mismatched_reply()) };
-        let (pttl, value) = pttl.as_i64().zip(value.as_bytes()).ok_or_else(mismatched_reply)?;
+        let pttl = pttl.as_i64().ok_or_else(mismatched_reply)?;
+        let value = value.as_bytes().ok_or_else(mismatched_reply)?;
         Ok(remaining_ttl(pttl).map(|left| (String::from_utf8_lossy(value).into_owned(), left)))
     }
 

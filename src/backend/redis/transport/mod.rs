@@ -128,11 +128,20 @@ impl RedisNode {
         options: &ConnectOptions,
         key_prefix: &str,
     ) -> Result<Self, ConfigError> {
-        let standalone = endpoint.standalone_name();
-        let is_deployment = standalone.is_err() && !endpoint.config.server.hosts().is_empty();
-        let name = if !is_deployment {
-            standalone?
-        } else if let ServerConfig::Sentinel { service_name, .. } = &endpoint.config.server {
+        match endpoint.standalone_name() {
+            Ok(name) => Self::new(name, endpoint, options),
+            Err(error) if endpoint.config.server.hosts().is_empty() => Err(error),
+            Err(_) => Self::deployment(endpoint, options, key_prefix),
+        }
+    }
+
+    /// Creates a node that follows the master of a Sentinel or Cluster deployment.
+    fn deployment(
+        endpoint: Endpoint,
+        options: &ConnectOptions,
+        key_prefix: &str,
+    ) -> Result<Self, ConfigError> {
+        let name = if let ServerConfig::Sentinel { service_name, .. } = &endpoint.config.server {
             if options.is_serverless {
                 return Err(NOT_SERVERLESS);
             }
@@ -140,11 +149,11 @@ impl RedisNode {
         } else {
             NodeName::new("cluster")
         };
+
         let node = Self::new(name, endpoint, options)?;
-        let discovery = is_deployment.then(|| {
-            Arc::new(Discovery::new(&node.connector, FleetKeys::with_prefix(key_prefix).marker))
-        });
-        Ok(Self { discovery, ..node })
+        let marker = FleetKeys::with_prefix(key_prefix).marker;
+        let discovery = Discovery::new(node.name.clone(), &node.connector, marker);
+        Ok(Self { discovery: Some(Arc::new(discovery)), ..node })
     }
 
     fn new(
@@ -188,11 +197,13 @@ impl RedisNode {
         })
     }
 
+    /// Finds the master, connects to it, kills the `stale` connections and verifies its identity.
     async fn connect_and_set_up(&self, stale: &[LinkId]) -> Result<RedisLink, NodeFailure> {
         let route = self.route().await?;
-        let address = &route.addresses();
-        let Socket { client, mut task } = self.connector.open(address, Purpose::Data).await?;
+        let addresses = route.addresses();
+        let Socket { client, mut task } = self.connector.open(&addresses, Purpose::Data).await?;
         let commands = Commands {
+            node: self.name.clone(),
             client: client.clone(),
             timeout: self.connector.timeout,
             forbidden: Arc::clone(&self.forbidden),
@@ -200,6 +211,7 @@ impl RedisNode {
             mirroring: Arc::clone(&self.mirroring),
         };
         let subscription = Arc::new(Subscription::new(&commands));
+
         let set_up = async {
             let (id, has_ended_stale) = commands.set_up(stale, self.is_serverless).await?;
             route.verify(&commands, &id.run_id).await?;
@@ -207,17 +219,20 @@ impl RedisNode {
         };
         let (id, has_ended_stale) =
             while_open(&mut task, set_up).await.map_err(|failure| cannot_serve(&failure))?;
+
         let digests = Script::WORK.map(|script| digest(&script.text_for(&id.run_id)));
-        let (first, channel) = (RandomSource::System.bits(), RandomSource::System.bits());
+        let batch_bits = RandomSource::System.bits();
+        let channel_bits = RandomSource::System.bits();
         Ok(RedisLink {
+            node: commands.node,
             id,
             has_ended_stale,
             messages: client.message_rx(),
             client,
             task,
             digests,
-            numbers: AtomicU64::new(u64::try_from(first >> 64).unwrap_or(0)),
-            channel: format!("{:016x}", channel >> 64),
+            numbers: AtomicU64::new(u64::try_from(batch_bits >> 64).unwrap_or(0)),
+            channel: format!("{:016x}", channel_bits >> 64),
             subscription,
             forbidden: Arc::clone(&self.forbidden),
             loaded: commands.loaded,

@@ -13,7 +13,8 @@ use crate::{
         script::{self, Response},
     },
     types::{
-        Answer, Credentials, NodeFailure, Outcome, OwnerId, node::is_migration, record::superseded,
+        Answer, Credentials, ErrorCode, GenericError, NodeFailure, Outcome, OwnerId,
+        record::superseded, redis_error::is_migration,
     },
 };
 
@@ -28,42 +29,48 @@ pub(super) const CLOSED_IN_HANDSHAKE: &str = "the connection was closed during t
 /// as another owner's vote, so the first mismatch closes the connection.
 pub(crate) fn decode(value: &Value, requested: &Operation) -> Outcome {
     let reply = value.as_str();
-    let expected = match requested {
-        Operation::Ping { nonce } => Some(nonce.to_string()),
-        Operation::Exists { keys } => {
-            let digits = reply.as_deref().and_then(|reply| reply.strip_prefix('?'));
-            let digits =
-                digits.filter(|digits| digits.len() == keys.len()).ok_or_else(mismatched_reply)?;
-            let bits =
-                digits.bytes().rev().fold(0, |bits, digit| bits << 1 | u64::from(digit == b'1'));
-            return Ok(Answer::Present(bits));
-        }
-        Operation::UpdateRecord { .. } if reply.as_deref() == Some("stale") => {
-            return Err(superseded());
-        }
+    let reply = reply.as_deref();
+
+    match requested {
+        Operation::Ping { nonce } => expect_reply(reply, &nonce.to_string()),
+        Operation::Exists { keys } => decode_exists(reply, keys.len()),
+        Operation::UpdateRecord { .. } if reply == Some("stale") => Err(superseded()),
         Operation::Remember { .. }
         | Operation::UpdateRecord { .. }
-        | Operation::CopyRecord { .. } => Some("OK".to_owned()),
-        Operation::Acquire { .. }
-        | Operation::Raise { .. }
-        | Operation::Refill { .. }
-        | Operation::Extend { .. }
-        | Operation::Detach { .. }
-        | Operation::Resume { .. }
-        | Operation::Undo { .. }
-        | Operation::Release { .. } => None,
-    };
-    if expected.is_some() {
-        return if reply.as_deref() == expected.as_deref() {
-            Ok(Answer::Done)
-        } else {
-            Err(mismatched_reply())
-        };
+        | Operation::CopyRecord { .. } => expect_reply(reply, "OK"),
+        Operation::Acquire { owner, .. }
+        | Operation::Raise { owner, .. }
+        | Operation::Refill { owner, .. }
+        | Operation::Extend { owner, .. }
+        | Operation::Detach { owner, .. }
+        | Operation::Resume { owner, .. }
+        | Operation::Undo { owner, .. }
+        | Operation::Release { owner, .. } => {
+            // The client's identity follows the owner ID.
+            decode_response(reply, requested, |to| to.starts_with(owner.text().as_str()))
+        }
     }
-    // The client's identity follows the owner ID.
-    let is_ours =
-        |to: &str| requested.owner().is_some_and(|owner| to.starts_with(owner.text().as_str()));
-    decode_response(reply.as_deref(), requested, is_ours)
+}
+
+fn expect_reply(reply: Option<&str>, expected: &str) -> Outcome {
+    if reply == Some(expected) { Ok(Answer::Done) } else { Err(mismatched_reply()) }
+}
+
+/// Decodes the reply of `exists.lua`. The first key becomes the lowest bit.
+fn decode_exists(reply: Option<&str>, key_count: usize) -> Outcome {
+    let digits = reply.and_then(|reply| reply.strip_prefix('?')).ok_or_else(mismatched_reply)?;
+    if digits.len() != key_count {
+        return Err(mismatched_reply());
+    }
+
+    let bits = digits.bytes().rev().fold(0, |bits, digit| bits << 1 | u64::from(digit == b'1'));
+    Ok(Answer::Present(bits))
+}
+
+/// Converts a key's value to text. Other lock libraries store random bytes, and escaping keeps their
+/// owners distinct.
+pub(super) fn escaped_text(value: &[u8]) -> String {
+    String::from_utf8(value.to_vec()).unwrap_or_else(|_| value.escape_ascii().to_string())
 }
 
 /// Parses a hand-off notification published by `queue.lua`.
@@ -75,12 +82,11 @@ pub(crate) fn handed_over(text: &str) -> Option<HandedOver> {
     let waited: i64 = words.next()?.parse().ok()?;
     let waited = Duration::from_micros(u64::try_from(waited).unwrap_or(0));
     let token = words.next()?.parse().ok()?;
-    words.next().is_none().then(|| HandedOver {
-        owner,
-        number,
-        waited,
-        token: script::token(token),
-    })
+
+    if words.next().is_some() {
+        return None;
+    }
+    Some(HandedOver { owner, number, waited, token: script::token(token) })
 }
 
 /// Decodes a script's response, and checks its recipient with `is_ours`.
@@ -91,15 +97,14 @@ fn decode_response(
 ) -> Outcome {
     let response = reply.and_then(Response::read).filter(|response| is_ours(response.to));
     let response = response.ok_or_else(mismatched_reply)?;
+
     match response.code {
         script::FAILED => {
             Err(NodeFailure::Rejected { message: of_script(response.more).to_owned() })
         }
         script::NOT_ADMITTED => Err(not_admitted()),
-        _ => response
-            .answer(requested)
-            .filter(|_| response.more.is_empty())
-            .ok_or_else(mismatched_reply),
+        _ if !response.more.is_empty() => Err(mismatched_reply()),
+        _ => response.answer(requested).ok_or_else(mismatched_reply),
     }
 }
 
@@ -113,6 +118,7 @@ pub(crate) fn decode_batch(
     if lines.next() != Some(&*number.to_string()) {
         return Err(mismatched_reply());
     }
+
     let outcomes: Vec<Outcome> = requested
         .iter()
         .map(|requested| decode_response(lines.next(), requested, str::is_empty))
@@ -129,13 +135,13 @@ pub(crate) fn only_outcome(outcomes: Result<Vec<Outcome>, NodeFailure>) -> Outco
 /// Classifies a failed call. If in doubt, assumes that the operation may have executed.
 pub(crate) fn failed_call(error: &Error, timeout: Duration) -> NodeFailure {
     let details = of_script(error.details());
-    if details.starts_with("NOSCRIPT") {
-        return NodeFailure::NoScript;
-    }
-    if details.starts_with("MOVED") {
+    match ErrorCode::of(details) {
+        Some(ErrorCode::NoScript) => return NodeFailure::NoScript,
         // The slot has moved to another Cluster node.
-        return NodeFailure::Disconnected { cause: details.to_owned() };
+        Some(ErrorCode::Moved) => return NodeFailure::Disconnected { cause: details.to_owned() },
+        _ => {}
     }
+
     #[expect(clippy::wildcard_enum_match_arm, reason = "the variants depend on fred features")]
     match error.kind() {
         ErrorKind::Timeout => NodeFailure::Timeout { after: timeout },
@@ -149,30 +155,26 @@ pub(crate) fn failed_call(error: &Error, timeout: Duration) -> NodeFailure {
 
 /// Whether an error reply reports a temporary server state instead of refusing the command.
 pub(crate) fn is_transient(error: &str) -> bool {
-    const PREFIXES: [&str; 8] = [
-        "BUSY",
-        "LOADING",
-        "MASTERDOWN",
-        "CLUSTERDOWN",
-        "TRYAGAIN",
-        "MISCONF",
-        "OOM",
-        "ERR max number of clients",
-    ];
-    PREFIXES.iter().any(|prefix| error.starts_with(prefix))
+    ErrorCode::of(error).is_some_and(ErrorCode::is_transient)
 }
 
 /// Strips the script location that Redis before 7.0 prepends to a command's error.
 fn of_script(error: &str) -> &str {
-    let is_old = error.starts_with("ERR Error running script") || error.starts_with("@user_script");
+    let has_location = ErrorCode::of(error) == Some(ErrorCode::Generic(GenericError::ScriptFailed))
+        || error.starts_with("@user_script");
+    if !has_location {
+        return error;
+    }
+
     // A refused write, such as `-READONLY` or `-OOM`, has the location twice and keeps its `-`.
-    let after_location = || error.rsplit_once("user_script:")?.1.split_once(": ");
-    after_location().filter(|_| is_old).map_or(error, |(_, error)| error.trim_start_matches('-'))
+    let Some((_, rest)) = error.rsplit_once("user_script:") else { return error };
+    let Some((_line, cause)) = rest.split_once(": ") else { return error };
+    cause.trim_start_matches('-')
 }
 
 /// Appends the remedy to errors that are caused by the server's configuration.
 fn with_advice(error: &str) -> String {
-    let advice = if error.contains("CROSSSLOT") {
+    let advice = if ErrorCode::CrossSlot.appears_in(error) {
         r#"; this server requires all keys in one slot: set key_prefix("{quorumlock}:") in every client"#
     } else if is_migration(error) {
         "; locks cannot be acquired or released until the slot migration finishes"
@@ -190,8 +192,10 @@ pub(super) fn not_connected(
     sent: Option<&Credentials>,
 ) -> NodeFailure {
     let details = error.details();
-    let is_permanent = ["ERR AUTH", "NOPERM", "DB index"].iter().any(|part| details.contains(part));
-    let unfit = |reason: String| NodeFailure::Unfit { reason };
+    let is_permanent = ErrorCode::Generic(GenericError::Auth).appears_in(details)
+        || ErrorCode::NoPerm.appears_in(details)
+        || details.contains("DB index");
+
     #[expect(clippy::wildcard_enum_match_arm, reason = "the variants depend on fred features")]
     match error.kind() {
         ErrorKind::Timeout => timed_out(uses_tls),
@@ -229,6 +233,7 @@ pub(super) fn timed_out(uses_tls: bool) -> NodeFailure {
     unreachable(&format!("the connection attempt timed out{hint}"))
 }
 
+/// Reduces a reply that may echo the credentials to a known, harmless part.
 fn without_password(reply: &str, sent: Option<&Credentials>) -> String {
     const HARMLESS: [&str; 7] = [
         "WRONGPASS invalid username-password pair",
@@ -239,9 +244,13 @@ fn without_password(reply: &str, sent: Option<&Credentials>) -> String {
         "ERR max number of clients",
         "ERR unknown command",
     ];
-    if !sent.is_some_and(|sent| sent.appears_in(reply) || reply.contains("args beginning")) {
+
+    let may_echo =
+        sent.is_some_and(|sent| sent.appears_in(reply) || reply.contains("args beginning"));
+    if !may_echo {
         return reply.to_owned();
     }
+
     let known = HARMLESS.into_iter().find(|part| reply.contains(part));
     let shown = known.unwrap_or("the reply is omitted because it may contain the credentials");
     format!("the server rejected the handshake: {shown}")
@@ -261,9 +270,13 @@ pub(super) fn io_message(details: &str) -> String {
     if let Some((_, message)) = TLS_ERRORS.iter().find(|(name, _)| details.contains(name)) {
         return (*message).to_owned();
     }
-    let inner = ["message: ", "error: "].iter().find_map(|field| details.split_once(field));
-    let inner = inner.and_then(|(_, inner)| inner.strip_suffix(" }"));
-    inner.map_or(details, |inner| inner.trim_matches('"')).to_owned()
+
+    // The message is the last field of the dump.
+    let field = details.split_once("message: ").or_else(|| details.split_once("error: "));
+    match field.and_then(|(_, rest)| rest.strip_suffix(" }")) {
+        Some(message) => message.trim_matches('"').to_owned(),
+        None => details.to_owned(),
+    }
 }
 
 pub(super) fn mismatched_reply() -> NodeFailure {
@@ -272,6 +285,10 @@ pub(super) fn mismatched_reply() -> NodeFailure {
 
 fn not_admitted() -> NodeFailure {
     NodeFailure::NotAdmitted { why: "its marker is missing or has changed".to_owned() }
+}
+
+fn unfit(reason: String) -> NodeFailure {
+    NodeFailure::Unfit { reason }
 }
 
 pub(super) fn unreachable(cause: &str) -> NodeFailure {

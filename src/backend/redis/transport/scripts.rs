@@ -7,6 +7,7 @@
 use std::sync::atomic::Ordering;
 
 use fred::types::Value;
+use futures::future::try_join_all;
 
 use super::{commands::Commands, write_refusal::is_out_of_memory};
 use crate::{
@@ -50,6 +51,7 @@ impl Commands {
             reply => return reply,
         }
 
+        tracing::trace!(node = %self.node, %digest, "loading a script that is not cached");
         match self.script_load(text).await {
             Ok(()) => self.send("EVALSHA", &by_digest).await,
             Err(refusal) if is_out_of_memory(&refusal) => {
@@ -57,6 +59,18 @@ impl Commands {
             }
             Err(failure) => Err(failure),
         }
+    }
+
+    /// Caches the lock scripts. The caller must have checked the server's `run_id`.
+    pub(super) async fn load_lock_scripts(&self, run_id: &str) -> Result<(), NodeFailure> {
+        let texts = Script::WORK.map(|script| script.text_for(run_id));
+        try_join_all(texts.iter().map(|text| self.load(text))).await?;
+
+        let is_reload = self.loaded.locks.swap(true, Ordering::Relaxed);
+        if is_reload {
+            tracing::debug!(node = %self.node, "reloaded the lock scripts");
+        }
+        Ok(())
     }
 
     /// Caches a script, which must write nothing if it runs without keys.

@@ -9,7 +9,7 @@ use crate::{
         LinkId,
         server_info::{identifies_process, info_field, run_id},
     },
-    types::NodeFailure,
+    types::{ErrorCode, NodeFailure},
 };
 
 const NO_RUN_ID: &str = "INFO reports no usable run_id, so restarts and failovers cannot be detected; if this is a \
@@ -25,12 +25,12 @@ impl Commands {
         is_serverless: bool,
     ) -> Result<(LinkId, bool), NodeFailure> {
         let info = self.send("INFO", &["server"]).await?.into_string().unwrap_or_default();
-        if ["redis_mode", "server_mode"]
-            .iter()
-            .any(|mode| info_field(&info, mode) == Some("sentinel"))
-        {
+        let is_sentinel = info_field(&info, "redis_mode") == Some("sentinel")
+            || info_field(&info, "server_mode") == Some("sentinel");
+        if is_sentinel {
             return Err(NodeFailure::Unfit { reason: IS_SENTINEL.to_owned() });
         }
+
         let run_id = run_id(&info).to_owned();
         if is_serverless {
             // Client IDs are only unique within one process, so `CLIENT KILL` could hit another
@@ -40,6 +40,7 @@ impl Commands {
         if !identifies_process(&run_id) {
             return Err(NodeFailure::Unfit { reason: NO_RUN_ID.to_owned() });
         }
+
         let client_id = self.send_optional("CLIENT ID", &[]).await?;
         let mut has_ended_stale = true;
         for old in stale.iter().filter(|old| old.run_id == run_id) {
@@ -59,14 +60,17 @@ impl Commands {
 
 /// Classifies a setup failure as permanent or retryable.
 pub(super) fn cannot_serve(failure: &NodeFailure) -> NodeFailure {
-    if matches!(failure, NodeFailure::Unreachable { cause } | NodeFailure::Disconnected { cause } if is_closed(cause))
-    {
-        return unreachable(CLOSED_IN_HANDSHAKE);
+    if let NodeFailure::Unreachable { cause } | NodeFailure::Disconnected { cause } = failure {
+        if is_closed(cause) {
+            return unreachable(CLOSED_IN_HANDSHAKE);
+        }
     }
     if let NodeFailure::Unreachable { .. } = failure {
         return failure.clone();
     }
+
     let reason = failure.to_string();
-    let is_permanent = matches!(failure, NodeFailure::Unfit { .. }) || reason.contains("NOPERM");
+    let is_permanent =
+        matches!(failure, NodeFailure::Unfit { .. }) || ErrorCode::NoPerm.appears_in(&reason);
     if is_permanent { NodeFailure::Unfit { reason } } else { unreachable(&reason) }
 }

@@ -61,6 +61,7 @@ impl Socket {
             },
             ..PerformanceConfig::default()
         };
+
         let client = Client::new(config, Some(performance), Some(connection), None);
         let mut task = AbortOnDropHandle::new(client.connect());
         while !client.is_connected() {
@@ -83,6 +84,7 @@ impl Socket {
             reply = self.client.hello(RespVersion::RESP3, None, None) => reply,
         };
         let Err(error) = reply else { return Ok(self) };
+
         let is_refused = matches!(failed_call(&error, UNBOUNDED), NodeFailure::Rejected { .. });
         if is_refused && !is_transient(error.details()) { Ok(self) } else { Err(error) }
     }
@@ -104,7 +106,10 @@ pub(super) async fn while_open<T>(
 }
 
 async fn closed(task: &mut Task) -> Error {
-    task.await.ok().and_then(Result::err).unwrap_or_else(|| Error::new(ErrorKind::IO, CLOSED))
+    match task.await {
+        Ok(Err(error)) => error,
+        Ok(Ok(())) | Err(_) => Error::new(ErrorKind::IO, CLOSED),
+    }
 }
 
 /// Sends a command with text arguments.

@@ -75,27 +75,36 @@ impl Subscription {
         if is_postponed || matches!(state, State::Active | State::Unavailable) {
             return Ok(());
         }
-        let is_allowed = match commands.eval(MAY_SUBSCRIBE, marker, &[channel]).await {
+
+        let reply = match commands.eval(MAY_SUBSCRIBE, marker, &[channel]).await {
             // The inspection reports this missing permission.
             Err(failure) if failure.is_forbidden_key() => return Ok(()),
             reply => reply?,
         };
-        if is_allowed.as_i64().ok_or_else(mismatched_reply)? == 1 {
-            // Counted in advance, because this future is dropped when the connection closes.
-            let failures = &commands.forbidden.failed_subscriptions;
-            if failures.fetch_add(1, Ordering::Relaxed) >= MAX_FAILURES {
-                failures.store(0, Ordering::Relaxed);
-                warn_of_polling(channel, "SUBSCRIBE failed repeatedly");
-                *self.state() = State::Unavailable;
-                return Ok(());
+        let is_allowed = reply.as_i64().ok_or_else(mismatched_reply)? == 1;
+        if !is_allowed {
+            if state == State::Untried {
+                warn_of_polling(
+                    channel,
+                    "no permission for SUBSCRIBE, PUBLISH, PING or the channel",
+                );
+                *self.state() = State::Denied;
             }
-            subscribe(commands, channel).await?;
-            failures.store(0, Ordering::Relaxed);
-            *self.state() = State::Active;
-        } else if state == State::Untried {
-            warn_of_polling(channel, "no permission for SUBSCRIBE, PUBLISH, PING or the channel");
-            *self.state() = State::Denied;
+            return Ok(());
         }
+
+        // Counted in advance, because this future is dropped when the connection closes.
+        let failures = &commands.forbidden.failed_subscriptions;
+        if failures.fetch_add(1, Ordering::Relaxed) >= MAX_FAILURES {
+            failures.store(0, Ordering::Relaxed);
+            warn_of_polling(channel, "SUBSCRIBE failed repeatedly");
+            *self.state() = State::Unavailable;
+            return Ok(());
+        }
+
+        subscribe(commands, channel).await?;
+        failures.store(0, Ordering::Relaxed);
+        *self.state() = State::Active;
         Ok(())
     }
 
@@ -115,6 +124,8 @@ async fn subscribe(commands: &Commands, channel: &str) -> Result<(), NodeFailure
         Ok(_) => mismatched_reply(),
         Err(failure) => failure,
     };
+
+    // Record the failure for the next connection.
     if write_refusal::explain(&failure).is_some() {
         commands.forbidden.insert(POSTPONED);
     }

@@ -8,7 +8,7 @@
 use super::{commands::Commands, reply::is_transient};
 use crate::{
     backend::redis::protocol::{FleetKeys, Inspection, server_info::info_field},
-    types::{Key, NodeFailure, node::is_migration},
+    types::{Key, NodeFailure, redis_error::is_migration},
 };
 
 const OUT_OF_MEMORY: &str = "OOM command not allowed";
@@ -31,8 +31,12 @@ const REFUSALS: [(&str, &str); 3] = [
 pub(crate) fn explain(failure: &NodeFailure) -> Option<&'static str> {
     let NodeFailure::Rejected { message } = failure else { return None };
     // Redis before 7.0 prefixes the errors of a script.
-    let refusal = REFUSALS.into_iter().find(|(text, _)| message.contains(text));
-    refusal.map(|(_, why)| why).or(is_migration(message).then_some(MIGRATING))
+    for (text, why) in REFUSALS {
+        if message.contains(text) {
+            return Some(why);
+        }
+    }
+    is_migration(message).then_some(MIGRATING)
 }
 
 pub(super) fn is_out_of_memory(failure: &NodeFailure) -> bool {
@@ -65,6 +69,7 @@ impl Commands {
         if !is_usable || !may_refuse(info) || self.forbidden.has("SET") {
             return Ok(None);
         }
+
         match self.eval(include_str!("lua/probe_write.lua"), &unused_key(keys), &[]).await {
             Ok(_) => Ok(None),
             Err(ref failure @ NodeFailure::Rejected { ref message }) => {

@@ -30,7 +30,7 @@ use self::{
 use super::{connector::Connector, reply::unreachable};
 use crate::{
     runtime::{Mutex, MutexGuard},
-    types::{Key, NodeFailure},
+    types::{Key, NodeFailure, NodeName},
 };
 use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 
@@ -71,6 +71,18 @@ struct State {
     hedge_delay: Duration,
 }
 
+impl State {
+    /// Adapts the hedge delay to a successful round, and closes the connections to former peers.
+    fn finish_round(&mut self, round: u64, started: Instant) {
+        // A single shard is confirmed without its slow replicas, so they get the longest delay.
+        let is_single_shard = self.peers.evidence(round).shards() == 1;
+        let min = if is_single_shard { MAX_HEDGE_DELAY } else { MIN_HEDGE_DELAY };
+        self.hedge_delay = started.elapsed().saturating_mul(2).clamp(min, MAX_HEDGE_DELAY);
+
+        self.idle.retain(|address, _| self.peers.contains(address));
+    }
+}
+
 impl Shared {
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock()
@@ -80,30 +92,34 @@ impl Shared {
         let idle = self.state().idle.get_mut(&address).and_then(Vec::pop);
         let addresses = || self.state().peers.addresses(&address);
         let reply = self.querier.query(&address, addresses, idle).await;
+
         let mut state = self.state();
-        let report = reply.map(|(connection, report)| {
-            state.idle.entry(address.clone()).or_default().push(connection);
-            report
-        });
-        if report.is_err() {
-            // The address may have moved, and each stale connection would cost another timeout.
-            state.idle.remove(&address);
-        }
-        state.peers.record(&address, round, report.map_err(|failure| failure.to_string()));
+        let report = match reply {
+            Ok((connection, report)) => {
+                state.idle.entry(address.clone()).or_default().push(connection);
+                Ok(report)
+            }
+            Err(failure) => {
+                // The address may have moved, and each stale connection would cost another timeout.
+                state.idle.remove(&address);
+                Err(failure.to_string())
+            }
+        };
+        state.peers.record(&address, round, report);
         drop(state);
         self.replied.notify_waiters();
     }
 }
 
 impl Discovery {
-    pub(super) fn new(connector: &Arc<Connector>, marker: Key) -> Self {
+    pub(super) fn new(node: NodeName, connector: &Arc<Connector>, marker: Key) -> Self {
         let querier = Querier {
             connector: Arc::clone(connector),
             slot: redis_keyslot(marker.as_str().as_bytes()),
             // Shorter than the connection attempt, so that its error can list the peers' replies.
             timeout: QUERY_TIMEOUT.min(connector.timeout.mul_f64(0.75)),
         };
-        let peers = Peers::new(connector.servers().hosts());
+        let peers = Peers::new(node, connector.servers().hosts());
         let state = State { peers, idle: BTreeMap::new(), hedge_delay: MAX_HEDGE_DELAY };
         let shared = Shared { querier, state: Mutex::new(state), replied: Notify::new() };
         Self { marker, shared: Arc::new(shared), queries: Mutex::default() }
@@ -117,10 +133,13 @@ impl Discovery {
     /// must follow.
     pub(super) async fn locate(&self) -> Result<Master, NodeFailure> {
         let candidate = |peers: &mut Peers, round: u64| {
-            peers.decide(round).map(|master| peers.with_working_address(master)).or_else(|| {
-                let evidence = peers.evidence(round);
-                evidence.find(|master| evidence.confirms(master)).cloned()
-            })
+            if let Some(master) = peers.decide(round) {
+                return Some(peers.with_working_address(master));
+            }
+
+            // The smaller quorum suffices if `verify` finds that another client has adopted the master.
+            let evidence = peers.evidence(round);
+            evidence.find(|master| evidence.confirms(master)).cloned()
         };
         self.round(candidate).await.map_err(|cause| unreachable(&cause))
     }
@@ -145,19 +164,24 @@ impl Discovery {
     pub(super) async fn verify(&self, master: &Master, id: &str) -> Result<(), NodeFailure> {
         let identified = |peers: &mut Peers, round: u64| {
             let current = peers.decide(round)?;
-            let is_ours = (peers.evidence(round).supporters(master))
+            let is_ours = peers
+                .evidence(round)
+                .supporters(master)
                 .any(|report| report.expected_id.as_ref().is_none_or(|expected| expected == id));
             Some((current, is_ours))
         };
-        let cause = match self.round(identified).await {
-            Ok((current, _)) if current != *master => moved(&current),
-            Ok((_, true)) => return Ok(()),
-            Ok(_) => {
-                format!("the server at {} is not the master that its peers know", master.address)
-            }
-            Err(cause) => cause,
-        };
-        Err(unreachable(&cause))
+        let (current, is_ours) =
+            self.round(identified).await.map_err(|cause| unreachable(&cause))?;
+
+        if current != *master {
+            return Err(unreachable(&moved(&current)));
+        }
+        if !is_ours {
+            let cause =
+                format!("the server at {} is not the master that its peers know", master.address);
+            return Err(unreachable(&cause));
+        }
+        Ok(())
     }
 
     /// Confirms that this is still the master, using only requests sent from now on.
@@ -180,27 +204,24 @@ impl Discovery {
             (Scope::All, SLOW_CONNECT),
             (Scope::All, self.shared.querier.timeout),
         ];
+
         for (scope, limit) in stages {
             let decided = timeout(limit, self.collect(round, scope, &decide)).await;
-            let State { peers, idle, hedge_delay } = &mut *self.shared.state();
+            let mut state = self.shared.state();
             match decided {
                 Ok(Some(value)) => {
-                    // A single shard is confirmed without its slow replicas, so they get the
-                    // longest delay.
-                    let is_single = peers.evidence(round).shards() == 1;
-                    let min = if is_single { MAX_HEDGE_DELAY } else { MIN_HEDGE_DELAY };
-                    *hedge_delay = started.elapsed().saturating_mul(2).clamp(min, MAX_HEDGE_DELAY);
-                    idle.retain(|address, _| peers.contains(address));
+                    state.finish_round(round, started);
                     return Ok(value);
                 }
                 Ok(None) => {}
-                Err(_) => peers.mark_slow(round),
+                Err(_elapsed) => state.peers.mark_slow(round),
             }
         }
         Err(self.shared.state().peers.explain(round))
     }
 
-    /// Returns `None` if all peers in `scope` have replied without a decision.
+    /// Queries the peers in `scope`, and calls `decide` after each reply. Returns `None` if all have
+    /// replied without a decision.
     async fn collect<T>(
         &self,
         round: u64,
@@ -208,6 +229,7 @@ impl Discovery {
         decide: &impl Fn(&mut Peers, u64) -> Option<T>,
     ) -> Option<T> {
         loop {
+            // Created before the state is read, so that no reply is missed.
             let replied = self.shared.replied.notified();
             let requests = {
                 let peers = &mut self.shared.state().peers;
@@ -220,6 +242,7 @@ impl Discovery {
                 }
                 peers.dispatch(round, &pending, Instant::now())
             };
+
             self.send(requests);
             replied.await;
         }

@@ -27,6 +27,7 @@ use super::{
     report::{Master, Report},
     resolve::Evidence,
 };
+use crate::types::NodeName;
 
 /// Peers that are not needed for a quorum are queried at most this often, to keep their state
 /// current.
@@ -57,6 +58,10 @@ impl Peer {
         self.reply.as_ref()?.as_ref().ok()
     }
 
+    fn is_refresh_due(&self, now: Instant) -> bool {
+        self.sent_at.is_none_or(|sent| now.duration_since(sent) >= REFRESH)
+    }
+
     fn is_responsive(&self) -> bool {
         !self.is_slow && !matches!(self.reply, Some(Err(_)))
     }
@@ -71,6 +76,7 @@ pub(super) enum Scope {
 }
 
 pub(super) struct Peers {
+    node: NodeName,
     by_address: BTreeMap<Server, Peer>,
     members: BTreeSet<String>,
     adopted: Option<Master>,
@@ -81,10 +87,19 @@ pub(super) struct Peers {
 }
 
 impl Peers {
-    pub(super) fn new(seeds: Vec<Server>) -> Self {
-        let seed = |address: Server| (address, Peer { is_seed: true, ..Peer::default() });
-        let by_address: BTreeMap<Server, Peer> = seeds.into_iter().map(seed).collect();
-        Self { by_address, members: BTreeSet::new(), adopted: None, round: 0, has_changed: false }
+    pub(super) fn new(node: NodeName, seeds: Vec<Server>) -> Self {
+        let by_address = seeds
+            .into_iter()
+            .map(|address| (address, Peer { is_seed: true, ..Peer::default() }))
+            .collect();
+        Self {
+            node,
+            by_address,
+            members: BTreeSet::new(),
+            adopted: None,
+            round: 0,
+            has_changed: false,
+        }
     }
 
     pub(super) fn begin_round(&mut self) -> u64 {
@@ -118,17 +133,20 @@ impl Peers {
         pending.map(|(address, _)| address.clone()).collect()
     }
 
+    /// Chooses a quorum of responsive voters, and adds the replicas if those cannot decide alone.
     fn minimal(&self) -> Vec<(&Server, &Peer)> {
         let evidence = self.evidence(self.round);
-        let voters: BTreeMap<&str, (&Server, &Peer)> = (self.by_address.iter())
-            .filter_map(|(address, peer)| {
-                let report = self.member_report(peer)?;
-                (report.is_voter && peer.is_responsive())
-                    .then_some((&*report.sender, (address, peer)))
-            })
-            .collect();
-        let mut chosen: Vec<(&Server, &Peer)> =
-            voters.into_values().take(evidence.quorum()).collect();
+
+        // Several addresses can lead to one peer, so the key is its ID.
+        let mut voters = BTreeMap::new();
+        for (address, peer) in &self.by_address {
+            let Some(report) = self.member_report(peer) else { continue };
+            if report.is_voter && peer.is_responsive() {
+                voters.insert(&report.sender, (address, peer));
+            }
+        }
+
+        let mut chosen: Vec<_> = voters.into_values().take(evidence.quorum()).collect();
         if chosen.len() < evidence.quorum() || evidence.shards() == 1 {
             chosen.extend(self.responsive_replicas());
         }
@@ -152,12 +170,12 @@ impl Peers {
     ) -> Vec<(Server, u64)> {
         let mut requests = Vec::new();
         for (address, peer) in &mut self.by_address {
-            let is_due = || peer.sent_at.is_none_or(|sent| now.duration_since(sent) >= REFRESH);
-            if peer.sent < round
-                && peer.in_flight < MAX_IN_FLIGHT
-                && (is_due() || pending.contains(address))
-            {
-                (peer.sent, peer.sent_at) = (self.round, Some(now));
+            if peer.sent >= round || peer.in_flight >= MAX_IN_FLIGHT {
+                continue;
+            }
+            if peer.is_refresh_due(now) || pending.contains(address) {
+                peer.sent = self.round;
+                peer.sent_at = Some(now);
                 peer.in_flight = peer.in_flight.saturating_add(1);
                 requests.push((address.clone(), self.round));
             }
@@ -173,23 +191,30 @@ impl Peers {
         }
     }
 
+    /// Stores a peer's reply unless it is outdated, and adds the members and addresses that it reveals.
     pub(super) fn record(&mut self, address: &Server, round: u64, reply: Result<Report, String>) {
         let Some(peer) = self.by_address.get_mut(address) else { return };
         peer.in_flight = peer.in_flight.saturating_sub(1);
         if round <= peer.replied {
             return;
         }
+
         if let Ok(report) = &reply {
             peer.id = Some(report.sender.clone());
         }
         self.has_changed |= peer.reply.as_ref() != Some(&reply);
-        (peer.replied, peer.reply, peer.is_slow) = (round, Some(reply), false);
+        peer.replied = round;
+        peer.reply = Some(reply);
+        peer.is_slow = false;
+
+        // A new member's report can qualify further peers.
         while let Some(id) =
             self.by_address.values().find_map(|peer| self.new_member(peer)).cloned()
         {
             self.members.insert(id);
             self.has_changed = true;
         }
+
         if self.has_changed {
             for address in self.listed_addresses() {
                 self.by_address.entry(address).or_default();
@@ -224,18 +249,22 @@ impl Peers {
 
     /// Returns the master once this round has adopted or confirmed it.
     pub(super) fn decide(&mut self, round: u64) -> Option<Master> {
-        let (evidence, adopted) = (self.evidence(round), self.adopted.as_ref());
+        let evidence = self.evidence(round);
+        let adopted = self.adopted.as_ref();
+
         // With one shard, only the replicas can reveal a failover.
         if evidence.shards() == 1
             && self.responsive_replicas().any(|(_, peer)| peer.replied < round)
         {
             return None;
         }
+
         let master = evidence
             .find(|master| evidence.adopts(master, adopted))
             .or_else(|| adopted.filter(|master| evidence.confirms(master)))?
             .clone();
         self.adopt(master.clone());
+
         // Prune only when there is a quorum, because the client needs the known addresses to
         // reconnect after an outage.
         if std::mem::take(&mut self.has_changed) {
@@ -249,13 +278,13 @@ impl Peers {
     pub(super) fn with_working_address(&self, master: Master) -> Master {
         let is_master =
             |report: &Report| report.is_voter && master.node_id.as_ref() == Some(&report.sender);
-        let working = (self.by_address.iter())
+        let working = self.by_address.iter()
             .filter(|(_, peer)| peer.is_responsive() && peer.report().is_some_and(is_master))
-            // A seed may be a load balancer.
+            // Prefer the announced address, and then any but a seed, which may be a load balancer.
             .min_by_key(|(address, peer)| (**address != master.address, peer.is_seed));
-        Master {
-            address: working.map_or(&master.address, |(address, _)| address).clone(),
-            ..master
+        match working {
+            Some((address, _)) => Master { address: address.clone(), ..master },
+            None => master,
         }
     }
 
@@ -263,23 +292,36 @@ impl Peers {
     /// because any server that replies for a seed becomes a member.
     pub(super) fn addresses(&self, address: &Server) -> Vec<Server> {
         let peer = self.by_address.get(address).filter(|peer| !peer.is_seed);
-        [address].into_iter().chain(peer.and_then(|peer| peer.fallback.as_ref())).cloned().collect()
+        let fallback = peer.and_then(|peer| peer.fallback.as_ref());
+        [address].into_iter().chain(fallback).cloned().collect()
     }
 
     pub(super) fn adopt(&mut self, master: Master) {
+        if let Some(previous) = self.adopted.as_ref().filter(|previous| **previous != master) {
+            tracing::debug!(
+                node = %self.node,
+                master = %master.address,
+                epoch = master.epoch,
+                previous = %previous.address,
+                previous_epoch = previous.epoch,
+                "discovered a new master or failover epoch"
+            );
+        }
         self.adopted = Some(master);
     }
 
     /// Drops the addresses and IDs that no member lists or uses.
     fn prune(&mut self) {
-        let (addresses, mut ids) = (self.listed_addresses(), self.listed_ids());
+        let addresses = self.listed_addresses();
+        let mut ids = self.listed_ids();
         self.by_address.retain(|address, peer| {
             // A sentinel does not list itself, and lists no other just after a reset.
-            let is_live_sentinel = (peer.report()).is_some_and(|report| {
+            let is_live_sentinel = peer.report().is_some_and(|report| {
                 report.cluster.is_none() && self.members.contains(&report.sender)
             });
             peer.is_seed || is_live_sentinel || addresses.contains(address)
         });
+
         ids.extend(self.by_address.values().filter_map(|peer| peer.id.clone()));
         self.members.retain(|id| ids.contains(id));
     }
@@ -290,7 +332,9 @@ impl Peers {
 
     /// Explains why this round found no master.
     pub(super) fn explain(&self, round: u64) -> String {
-        let replies: Vec<String> = (self.by_address.iter())
+        let replies: Vec<String> = self
+            .by_address
+            .iter()
             .map(|(address, peer)| match (&peer.reply, self.member_report(peer)) {
                 (Some(Err(error)), _) => format!("{address}: {error}"),
                 _ if peer.replied < round => format!("{address}: no reply"),
@@ -300,16 +344,21 @@ impl Peers {
                 (_, None) => format!("{address} is not a known member of this deployment"),
             })
             .collect();
+        let replies = replies.join("; ");
+
         let evidence = self.evidence(round);
         let senders: BTreeSet<&String> =
             evidence.fresh.iter().map(|report| &report.sender).collect();
-        let (quorum, replies) = (evidence.quorum(), replies.join("; "));
-        let advice = if evidence.shards() == 0 && (1..quorum).contains(&senders.len()) {
+        let quorum = evidence.quorum();
+        let is_sentinel = evidence.shards() == 0;
+        let too_few_replied = (1..quorum).contains(&senders.len());
+        let advice = if is_sentinel && too_few_replied {
             "; if the unreachable sentinels are permanently gone, run SENTINEL RESET on each remaining one in turn \
              (during a network partition, that can allow two holders)"
         } else {
             ""
         };
+
         format!("no quorum on the current master, {quorum} must agree ({replies}){advice}")
     }
 }

@@ -24,7 +24,7 @@ use crate::{
             socket::{Purpose, Socket, UNBOUNDED, request, while_open},
         },
     },
-    types::NodeFailure,
+    types::{ErrorCode, GenericError, NodeFailure},
 };
 
 pub(super) struct Querier {
@@ -65,6 +65,7 @@ impl Querier {
             let socket = Box::pin(self.connector.open(&addresses(), Purpose::Discovery)).await?;
             self.query_over(PeerConnection { socket, roster: None }, address).await
         };
+
         timeout(self.timeout, query).await.unwrap_or_else(|_| {
             let slow_lookup =
                 self.connector.slow_lookup(std::slice::from_ref(address), self.timeout);
@@ -84,17 +85,18 @@ impl Querier {
                     .await
                     .map_err(|failure| explain(failure, service_name));
             }
+
             let nodes: String = read(client, "CLUSTER", &["NODES"]).await?;
             Report::of_cluster(&nodes, self.slot, address, self.connector.uses_tls())
                 .ok_or_else(|| unreachable("CLUSTER NODES lists no master for the locks' slot"))
         };
-        let report: Report = while_open(task, Box::pin(report)).await?;
+        let report = while_open(task, Box::pin(report)).await?;
         Ok((connection, report))
     }
 }
 
 fn explain(failure: NodeFailure, service: &str) -> NodeFailure {
-    if !failure.is_rejection("ERR No such master") {
+    if failure.error_code() != Some(ErrorCode::Generic(GenericError::NoSuchMaster)) {
         return failure;
     }
     let reason = format!(
@@ -103,12 +105,13 @@ fn explain(failure: NodeFailure, service: &str) -> NodeFailure {
     NodeFailure::Unfit { reason }
 }
 
+/// Reads a sentinel's view of the master, and refreshes the `cached` roster if it is outdated.
 async fn query_sentinel(
     client: &Client,
     service: &str,
     cached: &mut Option<Roster>,
 ) -> Result<Report, NodeFailure> {
-    let master: [&str; 2] = ["MASTER", service];
+    let master = ["MASTER", service];
     // Sentinels can move without changing their number, so the list also expires.
     let roster = async {
         match cached.take().filter(|roster| roster.read_at.elapsed() < REFRESH) {
@@ -121,23 +124,26 @@ async fn query_sentinel(
     if fields.get("num-other-sentinels") != Some(&roster.others.len().to_string()) {
         roster = read_roster(client, service).await?;
     }
-    let mut report: Option<Report> = Report::of_sentinel(&roster.run_id, &fields, None);
+
+    let mut report = Report::of_sentinel(&roster.run_id, &fields, None);
     if report.is_none() {
+        // During a failover, only this command returns the new address.
         let (host, port): (String, u16) =
             read(client, "SENTINEL", &["GET-MASTER-ADDR-BY-NAME", service]).await?;
         let fields: Fields = read(client, "SENTINEL", &master).await?;
         report = Report::of_sentinel(&roster.run_id, &fields, Some(Server::new(host, port)));
     }
-    let report: Report = report.ok_or_else(|| unreachable("the sentinel reports no master"))?;
+
+    let report = report.ok_or_else(|| unreachable("the sentinel reports no master"))?;
     Ok(Report { peers: cached.insert(roster).others.clone(), ..report })
 }
 
 async fn read_roster(client: &Client, service: &str) -> Result<Roster, NodeFailure> {
-    let list: [&str; 2] = ["SENTINELS", service];
+    let list = ["SENTINELS", service];
     let (info, others): (String, Value) =
         futures::try_join!(read(client, "INFO", &["server"]), read(client, "SENTINEL", &list))?;
-    let run_id: &str =
-        info_field(&info, "run_id").ok_or_else(|| unreachable("INFO has no run_id"))?;
+
+    let run_id = info_field(&info, "run_id").ok_or_else(|| unreachable("INFO has no run_id"))?;
     let others =
         others.into_array().into_iter().filter_map(|other| address_in(&other.convert().ok()?));
     Ok(Roster { run_id: run_id.to_owned(), others: others.collect(), read_at: Instant::now() })

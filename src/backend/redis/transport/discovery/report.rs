@@ -19,8 +19,10 @@ pub(crate) struct Master {
 /// has moved.
 impl PartialEq for Master {
     fn eq(&self, other: &Self) -> bool {
-        (self.epoch, &self.node_id) == (other.epoch, &other.node_id)
-            && (self.node_id.is_some() || self.address == other.address)
+        if self.epoch != other.epoch || self.node_id != other.node_id {
+            return false;
+        }
+        self.node_id.is_some() || self.address == other.address
     }
 }
 
@@ -72,28 +74,28 @@ impl Report {
         fields: &Fields,
         current: Option<Server>,
     ) -> Option<Self> {
-        let (flags, listed) = (fields.get("flags")?, address_in(fields)?);
+        let flags = fields.get("flags")?;
+        let listed = address_in(fields)?;
         let address = match current {
+            Some(current) => current,
             None if flags.contains("failover_in_progress") => return None,
-            current => current.unwrap_or_else(|| listed.clone()),
+            None => listed.clone(),
         };
+
         // A sentinel accepts any process that replies to its pings, but takes up to 10 s to read
         // the new `run_id`.
         let is_unresponsive = flags.contains("_down")
             || flags.contains("disconnected")
             || fields.get("last-ping-sent").is_some_and(|pending_ms| pending_ms != "0");
+        let expected_id =
+            if is_unresponsive && address == listed { fields.get("runid").cloned() } else { None };
+
+        let epoch = fields.get("config-epoch")?.parse().ok()?;
         let others: usize = fields.get("num-other-sentinels")?.parse().ok()?;
         Some(Self {
             sender: sender.to_owned(),
-            expected_id: fields
-                .get("runid")
-                .filter(|_| is_unresponsive && address == listed)
-                .cloned(),
-            master: Master {
-                address,
-                epoch: fields.get("config-epoch")?.parse().ok()?,
-                node_id: None,
-            },
+            expected_id,
+            master: Master { address, epoch, node_id: None },
             is_voter: true,
             // Dead sentinels stay in the count, because they cannot be distinguished from
             // partitioned ones.
@@ -113,33 +115,50 @@ impl Report {
     ) -> Option<Self> {
         let nodes: Vec<ClusterNode<'_>> =
             reply.lines().map(ClusterNode::parse).collect::<Option<_>>()?;
-        let masters = || nodes.iter().filter(|node| node.serves_slots());
-        let sender: &ClusterNode<'_> = nodes.iter().find(|node| node.has_flag("myself"))?;
-        let owner: &ClusterNode<'_> = masters().find(|node| node.serves(slot))?;
-        let address = |node: &ClusterNode<'_>| node.address(queried, uses_tls);
-        let replicas: BTreeMap<String, Server> =
-            (nodes.iter().filter(|node| node.master_id == owner.id))
-                .map(|node| Some((node.id.to_owned(), address(node)?)))
-                .collect::<Option<_>>()?;
-        let peers = masters().filter_map(address).chain(replicas.values().cloned());
-        let fallbacks = (nodes.iter())
-            .filter_map(|node| address(node).zip(node.address(queried, !uses_tls)))
-            .filter(|(address, fallback)| address != fallback);
-        let (shards, node_id): (usize, Option<String>) =
-            (masters().count(), Some(owner.id.to_owned()));
+        let masters = nodes.iter().filter(|node| node.serves_slots());
+        let sender = nodes.iter().find(|node| node.has_flag("myself"))?;
+        let owner = masters.clone().find(|node| node.serves(slot))?;
+
+        let shards = masters.clone().count();
+        // The lock master only votes for itself if there is no other shard.
+        let may_vote = sender.id != owner.id || shards == 1;
+
+        // Certificates rarely list IP addresses, so host names come first with TLS.
+        let mut replicas = BTreeMap::new();
+        let mut fallbacks = BTreeMap::new();
+        for node in &nodes {
+            if node.master_id == owner.id {
+                replicas.insert(node.id.to_owned(), node.address(queried, uses_tls)?);
+            }
+            if let Some((address, fallback)) = node.distinct_addresses(queried, uses_tls) {
+                fallbacks.insert(address, fallback);
+            }
+        }
+
+        // Nodes with an unknown address are listed with port 0.
+        let peers = masters
+            .filter_map(|node| node.address(queried, uses_tls))
+            .chain(replicas.values().cloned())
+            .filter(|peer| peer.port != 0)
+            .collect();
+
+        let node_id = Some(owner.id.to_owned());
         Some(Self {
             sender: sender.id.to_owned(),
             expected_id: node_id.clone(),
-            master: Master { address: address(owner)?, epoch: owner.epoch, node_id },
-            is_voter: sender.serves_slots() && (sender.id != owner.id || shards == 1),
+            master: Master {
+                address: owner.address(queried, uses_tls)?,
+                epoch: owner.epoch,
+                node_id,
+            },
+            is_voter: sender.serves_slots() && may_vote,
             quorum: shards.div_ceil(2),
-            // Nodes with an unknown address are listed with port 0.
-            peers: peers.filter(|peer| peer.port != 0).collect(),
+            peers,
             cluster: Some(Topology {
                 ids: nodes.iter().map(|node| node.id.to_owned()).collect(),
                 shards,
                 replicas,
-                fallbacks: fallbacks.collect(),
+                fallbacks,
             }),
         })
     }
@@ -189,6 +208,13 @@ impl<'a> ClusterNode<'a> {
             first.parse().is_ok_and(|first: u16| first <= slot)
                 && last.parse().is_ok_and(|last: u16| slot <= last)
         })
+    }
+
+    /// Returns the preferred address and the other one, if they differ.
+    fn distinct_addresses(&self, queried: &Server, prefers_name: bool) -> Option<(Server, Server)> {
+        let preferred = self.address(queried, prefers_name)?;
+        let other = self.address(queried, !prefers_name)?;
+        if preferred == other { None } else { Some((preferred, other)) }
     }
 
     fn address(&self, queried: &Server, prefers_name: bool) -> Option<Server> {

@@ -63,8 +63,10 @@ impl<'a> Evidence<'a> {
 
     /// Whether a client whose master is `current` may adopt this one.
     pub(super) fn adopts(&self, master: &Master, current: Option<&Master>) -> bool {
+        if self.shards() == 1 && self.is_superseded(master, current) {
+            return false;
+        }
         self.votes(master) >= self.quorum()
-            && !(self.shards() == 1 && self.is_superseded(master, current))
     }
 
     /// Whether a later master of the same Cluster is known. With one shard, a deposed master would

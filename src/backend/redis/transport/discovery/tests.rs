@@ -6,6 +6,7 @@ use super::{
     peers::Peers,
     report::{Fields, Report},
 };
+use crate::types::NodeName;
 
 fn at(port: u16) -> Server {
     Server::new("h", port)
@@ -66,9 +67,13 @@ fn fail(peers: &mut Peers, port: u16) {
 }
 
 fn sentinels() -> Peers {
-    let mut peers = Peers::new(vec![at(1)]);
+    let mut peers = seeded_with(vec![at(1)]);
     assert_eq!(round(&mut peers, [(1, sentinel("a", 10, 0)), (2, sentinel("b", 10, 0))]), Some(10));
     peers
+}
+
+fn seeded_with(seeds: Vec<Server>) -> Peers {
+    Peers::new(NodeName::new("node"), seeds)
 }
 
 #[test]
@@ -121,7 +126,7 @@ fn sentinel_report_during_a_failover_needs_the_current_address() {
 
 #[test]
 fn cluster_master_is_adopted_by_other_masters_and_confirmed_with_its_replicas() {
-    let mut peers = Peers::new(vec![at(1), at(5)]);
+    let mut peers = seeded_with(vec![at(1), at(5)]);
     let from = |port: u16| cluster(THREE_SHARDS, port);
     assert_eq!(round(&mut peers, [1, 2, 4, 5].map(from)), None, "not adopted yet");
     assert_eq!(round(&mut peers, [2, 3].map(from)), Some(1));
@@ -133,7 +138,7 @@ fn cluster_master_is_adopted_by_other_masters_and_confirmed_with_its_replicas() 
 
 #[test]
 fn foreign_cluster_nodes_do_not_count() {
-    let mut peers = Peers::new(vec![at(1)]);
+    let mut peers = seeded_with(vec![at(1)]);
     assert_eq!(round(&mut peers, [1, 2, 3].map(|port| cluster(THREE_SHARDS, port))), Some(1));
     let foreign = THREE_SHARDS.replace('n', "x");
     assert_eq!(round(&mut peers, [2, 3].map(|port| cluster(&foreign, port))), None);
@@ -141,7 +146,7 @@ fn foreign_cluster_nodes_do_not_count() {
 
 #[test]
 fn single_shard_follows_its_promoted_replica_and_never_returns() {
-    let mut peers = Peers::new(vec![at(1)]);
+    let mut peers = seeded_with(vec![at(1)]);
     assert_eq!(round(&mut peers, [cluster(ONE_SHARD, 1)]), None, "the replica is awaited");
     fail(&mut peers, 4);
     assert_eq!(round(&mut peers, [cluster(ONE_SHARD, 1)]), Some(1));
@@ -168,7 +173,7 @@ fn cluster_address_is_the_host_name_with_tls_and_the_queried_host_if_unknown() {
 
 #[test]
 fn only_members_add_a_fallback_address_and_never_to_a_seed() {
-    let mut peers = Peers::new(vec![at(1)]);
+    let mut peers = seeded_with(vec![at(1)]);
     round(&mut peers, [cluster(THREE_SHARDS, 1)]);
     let foreign = THREE_SHARDS.replace("n3 h:3@0", "x3 h:3@0,foreign");
     round(&mut peers, [cluster(&foreign, 3)]);
@@ -176,14 +181,14 @@ fn only_members_add_a_fallback_address_and_never_to_a_seed() {
     assert_eq!(peers.addresses(&at(2)), [at(2), Server::new("two", 2)]);
     assert_eq!(peers.addresses(&at(3)), [at(3)]);
 
-    let mut peers = Peers::new(vec![at(2)]);
+    let mut peers = seeded_with(vec![at(2)]);
     round(&mut peers, [cluster(THREE_SHARDS, 2)]);
     assert_eq!(peers.addresses(&at(2)), [at(2)]);
 }
 
 #[test]
 fn moved_single_shard_master_is_reached_where_it_replies() {
-    let mut peers = Peers::new(vec![at(9)]);
+    let mut peers = seeded_with(vec![at(9)]);
     let (_, stale) = cluster(ONE_SHARD, 1);
     round(&mut peers, [(9, stale.clone()), cluster(ONE_SHARD, 4)]);
     let master = peers.with_working_address(stale.master.clone());

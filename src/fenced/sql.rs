@@ -25,7 +25,10 @@ RETURNING fence;
 
 /// Converts a token to a parameter, unless it is too large to store.
 pub(super) fn parameter(token: FencingToken) -> Option<i64> {
-    i64::try_from(token).ok().filter(|_| token <= FencingToken::MAX)
+    if token > FencingToken::MAX {
+        return None;
+    }
+    i64::try_from(token).ok()
 }
 
 /// Compares a token with the fence that the database returned for it.

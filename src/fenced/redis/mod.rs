@@ -54,7 +54,13 @@ use fred::{
 };
 
 use super::StaleToken;
-use crate::types::FencingToken;
+use crate::types::{ErrorCode, FencingToken};
+
+// The reply codes of the fenced scripts.
+const ACCEPTED: i64 = 1;
+const STALE: i64 = 0;
+const BAD_FENCE: i64 = -1;
+const WRONG_TYPE: i64 = -2;
 
 /// A Redis key that stores the greatest token seen for a resource.
 ///
@@ -192,13 +198,17 @@ impl Fence {
         if keys.contains(&self.key()) {
             return Err(WriteError::IsFence { key: self.key.clone() });
         }
-        let mut request = vec![keys.len().saturating_add(1).to_string().into(), self.key().into()];
+
+        // The fence precedes the caller's keys, and the token precedes the caller's arguments.
+        let key_count = keys.len().saturating_add(1);
+        let mut request = vec![key_count.to_string().into(), self.key().into()];
         request.extend(keys.iter().map(|key| Value::from(*key)));
         request.push(token.to_string().into());
         request.extend(args);
+
         let reply = match send(client, "EVALSHA", script.digest(), request.clone()).await {
             // `NOSCRIPT` means that nothing was executed, so resending is safe.
-            Err(error) if error.details().starts_with("NOSCRIPT") => {
+            Err(error) if ErrorCode::of(error.details()) == Some(ErrorCode::NoScript) => {
                 send(client, "EVAL", script.text(), request).await
             }
             sent => sent,
@@ -216,18 +226,19 @@ impl Fence {
         let Value::Array(items) = reply else { return Err(WriteError::Unreadable) };
         let mut items = items.into_iter();
         let code = items.next();
-        let what = items.next().unwrap_or(Value::Null);
-        let text = what.as_string().unwrap_or_default();
+        let payload = items.next().unwrap_or(Value::Null);
+        let text = payload.as_string().unwrap_or_default();
+
         match code {
-            Some(Value::Integer(1)) => Ok(what),
-            Some(Value::Integer(0)) => {
+            Some(Value::Integer(ACCEPTED)) => Ok(payload),
+            Some(Value::Integer(STALE)) => {
                 let newest = text.parse().map_err(|_| WriteError::Unreadable)?;
                 Err(StaleToken { presented, newest: FencingToken::new(newest) }.into())
             }
-            Some(Value::Integer(-1)) => {
+            Some(Value::Integer(BAD_FENCE)) => {
                 Err(WriteError::BadFence { key: self.key.clone(), found: text })
             }
-            Some(Value::Integer(-2)) => {
+            Some(Value::Integer(WRONG_TYPE)) => {
                 let key = keys.first().copied().unwrap_or_default().to_owned();
                 Err(WriteError::WrongType { key, found: text })
             }

@@ -55,8 +55,8 @@ impl FencedScript {
     /// Wraps the Lua source `lua` in a fencing token check.
     #[must_use]
     pub fn new(lua: &str) -> Self {
-        let (begin, end) =
-            (include_str!("lua/custom_begin.lua"), include_str!("lua/custom_end.lua"));
+        let begin = include_str!("lua/custom_begin.lua");
+        let end = include_str!("lua/custom_end.lua");
         Self::of([COMPARE, begin, lua, end])
     }
 

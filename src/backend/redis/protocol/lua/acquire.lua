@@ -91,11 +91,12 @@ local function acquire(keys, marker, value, ttl, idle, sequence_text, channel)
       local left = redis.call('PTTL', lock)
       -- Only values with an '@' begin with a time. Comparing the strings would depend on the server's locale.
       local rival = type(holder) == 'string' and string.match(holder, '^(%x+)@') or ''
+      local byte = string.byte
       local at = 1
-      while at < OWNER_ID_LENGTH and string.byte(rival, at) == string.byte(value, at) do
+      while at < OWNER_ID_LENGTH and byte(rival, at) == byte(value, at) do
         at = at + 1
       end
-      if #rival == OWNER_ID_LENGTH and string.byte(rival, at) > string.byte(value, at) then
+      if #rival == OWNER_ID_LENGTH and byte(rival, at) > byte(value, at) then
         return string.format(OVERTAKEN_FORMAT, left, string.sub(rival, HALF_ID_LENGTH + 1))
       end
       return string.format(TAKEN_FORMAT, left)

@@ -31,8 +31,10 @@ local function release(keys, marker_id, value, cached_marker)
     local has_lost_data = marker == ''
     if type(marker) == 'string' and string.sub(marker, STATE_START, WAITING_END) == 'state: waiting' then
       -- The eviction of an unmirrored lock is detected late, so another client may have held it in the meantime.
-      if string.find(marker, '\ncause: ', 1, true) then
-        has_lost_data = not string.find(marker, '\ncause: %x+ evicted keys')
+      if string.find(marker, '\ncause: %x+ evicted keys') then
+        has_lost_data = false
+      elseif string.find(marker, '\ncause: ') then
+        has_lost_data = true
       else
         has_lost_data = not string.find(marker, '\nevicted_keys: [1-9]')
       end

@@ -2,28 +2,31 @@
 -- KEYS: the `keys` of lock.lua.
 -- ARGV: the value, ttl, idle, the sequence number, the channel, '1' if the fleet has only this node, and the marker ID.
 -- Returns the operation's reply, or '3 0 ' if the node is not admitted, followed by the value.
-local DONE = '1 0 '
-local TOKEN_PREFIX = '1 '
 local NOT_ADMITTED = '3 0 '
 local MARKER_ID_LENGTH = 48
-local MAX_TOKEN = 9007199254740991
 
 local keys, args, redis = KEYS, ARGV, redis
-local lock, marker_key, counter_key, queue = keys[1], keys[2], keys[3], keys[5]
-local value, ttl, idle, sequence, marker_id = args[1], args[2], args[3], args[4], args[7]
-
+local marker_key = keys[2]
+local value, marker_id = args[1], args[7]
 local marker = redis.call('GET', marker_key) or ''
 if string.sub(marker, 1, MARKER_ID_LENGTH) ~= marker_id then
   return NOT_ADMITTED .. value
 end
+
+local lock, counter_key, queue = keys[1], keys[3], keys[5]
+local ttl, idle, sequence = args[2], args[3], args[4]
 
 -- The shortcut for a first request and a free lock without a queue or a counter. It leaves all errors to `acquire`.
 if (sequence == '1' or sequence == '0') and redis.pcall('EXISTS', counter_key, queue) == 0 then
   local created = redis.pcall('SET', lock, value, 'NX', 'PX', ttl)
   if created and created.ok then
     if idle == '0' then
+      local DONE = '1 0 '
       return DONE .. value
     end
+
+    local TOKEN_PREFIX = '1 '
+    local MAX_TOKEN = 9007199254740991
 
     local max_key = keys[4]
     local floor = tonumber(string.match(marker, '\nfloor: (%d+)', string.find(marker, '\nfloor: ', 1, true)))

@@ -50,17 +50,19 @@ pub(crate) async fn acquire(
     is_fenced: bool,
     params: &LockParams,
 ) -> Result<Granted, AcquireError> {
-    let (called, since) = (quorum.clock.now(), quorum.registry.time());
+    let called = quorum.clock.now();
+    let since = quorum.registry.time();
     quorum.registry.warn_of_long_ttl(params.ttl);
     if params.wait.is_zero() {
         return Box::pin(try_acquire(quorum, key, is_fenced, params, since)).await;
     }
 
+    // Only a limited number of this client's tasks wait on the nodes for one lock.
     let queue_entry = quorum.throttle.waiters.enter(key);
     let _turn = if params.may_queue {
         quorum.legacy_yield.wait(key).await;
         let turn = queue_entry.turn_within(params.wait).await;
-        Some(turn.ok_or_else(|| locally_contended(quorum, called))?)
+        Some(turn.ok_or_else(|| locally_contended(quorum, key, called))?)
     } else {
         None
     };
@@ -87,15 +89,20 @@ async fn repeat(
         if params.may_queue && quorum.has_raw_keys() {
             quorum.cooldowns.wait(key, attempts == 1, end).await;
         }
+
         // A failed attempt keeps its permit through the backoff, which limits the rate of retries
         // during an overload.
-        let mut permit = quorum.permit(request, end).await;
+        let mut permit = quorum.permit(key, request, end).await;
         if permit.is_none() && matches!(request, Request::Poll) {
-            return Err(quorum.closed().unwrap_or_else(|| locally_contended(quorum, called)));
+            // The wait has ended, and the previous attempt found the lock held.
+            return Err(quorum.closed().unwrap_or_else(|| locally_contended(quorum, key, called)));
         }
+
+        // Make one attempt. Its large future is boxed, so that tasks in the local queue stay small.
         let result = if permit.is_none() || quorum.is_futile() {
-            Err(quorum.closed().unwrap_or_else(|| overloaded(quorum, called)))
+            Err(quorum.closed().unwrap_or_else(|| overloaded(quorum, key, called)))
         } else if !params.may_queue {
+            // This caller waits for an outage to end, but not for a holder.
             let node_timeout = node_timeout.min(left).max(params.node_timeout);
             let once = LockParams { wait: Duration::ZERO, node_timeout, ..*params };
             Box::pin(try_acquire(quorum, key, is_fenced, &once, since)).await
@@ -103,48 +110,62 @@ async fn repeat(
             let limit = node_timeout.min(end.saturating_duration_since(Instant::now()));
             Box::pin(poll(quorum, key, is_fenced, params, since, limit)).await
         } else {
-            let wait =
-                (Instant::now() < end).then_some(Wait { end, node_timeout, permit: &mut permit });
-            // Box this large future, so that tasks in the local queue do not pay for its size.
-            Box::pin(attempt(
-                quorum,
-                key,
-                is_fenced,
-                params,
-                since,
-                wait.map_or(Mode::Once, Mode::Wait),
-            ))
-            .await
+            let mode = if Instant::now() < end {
+                Mode::Wait(Wait { end, node_timeout, permit: &mut permit })
+            } else {
+                Mode::Once
+            };
+            Box::pin(attempt(quorum, key, is_fenced, params, since, mode)).await
         };
         let mut error = match result {
             Ok(granted) => {
-                quorum.has_warned.store(false, Ordering::Relaxed);
+                note_success(quorum, key, attempts);
                 return Ok(granted);
             }
             Err(error) => error,
         };
+
+        // The error describes the whole acquisition, in case this attempt is the last.
         let waited = quorum.clock.now().since(called);
         if let Some(attempt) = error.attempt_mut() {
-            (attempt.attempts, attempt.waited) = (attempts, waited);
+            attempt.attempts = attempts;
+            attempt.waited = waited;
             node_timeout = next_timeout(node_timeout, params.ttl, &attempt.nodes);
         }
         let left = params.wait.saturating_sub(waited);
-        if left.is_zero() || !error.is_retryable() {
-            return Err(error);
-        }
-        if !params.may_queue && !is_outage(&error, quorum.drivers.len()) {
+        if left.is_zero() || !may_retry(&error, params, quorum.drivers.len()) {
             return Err(error);
         }
         warn_of_outage(quorum, &error, waited);
-        let is_polling = quorum.has_raw_keys() && error.is_contended();
-        // A waiter for a held lock must not delay the acquisition of other locks while it sleeps.
-        permit.take_if(|_| is_polling);
-        request = if is_polling { Request::Poll } else { Request::First };
-        let backoff = if is_polling { RAW_POLL } else { RETRY };
+
+        let backoff = if quorum.has_raw_keys() && error.is_contended() {
+            // A waiter for a held lock must not delay the acquisition of other locks while it sleeps.
+            permit = None;
+            request = Request::Poll;
+            RAW_POLL
+        } else {
+            request = Request::First;
+            RETRY
+        };
         sleep(backoff.random_delay(attempts, &quorum.random).min(left)).await;
         drop(permit);
-        wait_until_writable(quorum, &error, called, end).await;
+        wait_until_writable(quorum, key, &error, called, end).await;
     }
+}
+
+fn note_success(quorum: &Quorum, key: &Key, attempts: u32) {
+    quorum.has_warned.store(false, Ordering::Relaxed);
+    if attempts > 1 {
+        tracing::debug!(lock = key.as_str(), attempts, "acquired after retries");
+    }
+}
+
+/// Whether another attempt may follow. A caller that may not queue only retries during an outage.
+fn may_retry(error: &AcquireError, params: &LockParams, nodes: usize) -> bool {
+    if !error.is_retryable() {
+        return false;
+    }
+    params.may_queue || is_outage(error, nodes)
 }
 
 /// Whether the attempt failed because of the nodes, rather than the contents of the lock's keys.
@@ -153,8 +174,19 @@ fn is_outage(error: &AcquireError, nodes: usize) -> bool {
 }
 
 /// Sends nothing, because the drivers' inspections detect the recovery once for all waiters.
-async fn wait_until_writable(quorum: &Quorum, error: &AcquireError, called: Moment, end: Instant) {
+async fn wait_until_writable(
+    quorum: &Quorum,
+    key: &Key,
+    error: &AcquireError,
+    called: Moment,
+    end: Instant,
+) {
+    let mut has_logged = false;
     while Instant::now() < end && is_still_unwritable(quorum, error) {
+        if !has_logged {
+            has_logged = true;
+            tracing::debug!(lock = key.as_str(), "waiting for the nodes to accept writes");
+        }
         warn_of_outage(quorum, error, quorum.clock.now().since(called));
         let left = end.saturating_duration_since(Instant::now());
         sleep(RETRY.random_delay(u32::MAX, &quorum.random).min(left)).await;
@@ -176,9 +208,8 @@ fn is_still_unwritable(quorum: &Quorum, error: &AcquireError) -> bool {
 
 /// Logs one warning for each period without a quorum of voting nodes.
 fn warn_of_outage(quorum: &Quorum, error: &AcquireError, waited: Duration) {
-    let too_few_vote = matches!(error, AcquireError::NoQuorum(_)) && waited >= WARN_AFTER;
-    let has_changed = || too_few_vote && !quorum.has_warned.swap(true, Ordering::Relaxed);
-    if let Some(attempt) = error.attempt().filter(|_| has_changed()) {
+    let AcquireError::NoQuorum(attempt) = error else { return };
+    if waited >= WARN_AFTER && !quorum.has_warned.swap(true, Ordering::Relaxed) {
         tracing::warn!("cannot acquire locks because too few nodes are voting {attempt}");
     }
 }
@@ -207,7 +238,7 @@ async fn try_acquire(
     let queue_entry = quorum.throttle.tries.enter(key);
     let result = match queue_entry.try_turn() {
         Some(_turn) => attempt(quorum, key, is_fenced, params, since, Mode::Once).await,
-        None => Err(locally_contended(quorum, quorum.clock.now())),
+        None => Err(locally_contended(quorum, key, quorum.clock.now())),
     };
     if result.is_err() {
         // The attempt may have failed without I/O. A caller that retries in a loop must not starve
@@ -218,7 +249,8 @@ async fn try_acquire(
 }
 
 /// The error for a caller whose wait ended in a local queue, before its request was sent.
-fn locally_contended(quorum: &Quorum, called: Moment) -> AcquireError {
+fn locally_contended(quorum: &Quorum, key: &Key, called: Moment) -> AcquireError {
+    tracing::debug!(lock = key.as_str(), "attempt not sent: too many local callers");
     let not_asked = vec![NodeOutcome::Failed(NodeFailure::NotAsked); quorum.drivers.len()];
     AcquireError::Contended(FailedAttempt {
         attempts: 0,
@@ -227,11 +259,13 @@ fn locally_contended(quorum: &Quorum, called: Moment) -> AcquireError {
 }
 
 /// The error for an attempt that was throttled.
-fn overloaded(quorum: &Quorum, called: Moment) -> AcquireError {
+fn overloaded(quorum: &Quorum, key: &Key, called: Moment) -> AcquireError {
     let outcome = |driver: &NodeDriver| {
         let NodeStatus { state, in_flight, .. } = driver.view().status();
         NodeOutcome::Failed(state.grant_failure().unwrap_or(NodeFailure::Overloaded { in_flight }))
     };
     let outcomes: Vec<NodeOutcome> = quorum.drivers.iter().map(outcome).collect();
-    AcquireError::NoQuorum(quorum.failed_attempt(&outcomes, called))
+    let attempt = quorum.failed_attempt(&outcomes, called);
+    tracing::debug!(lock = key.as_str(), nodes = %attempt.nodes, "attempt not sent: throttled");
+    AcquireError::NoQuorum(attempt)
 }

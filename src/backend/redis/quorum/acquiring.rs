@@ -15,6 +15,9 @@ type Requests = ByOwner<(Release, u64)>;
 #[derive(Debug, Default)]
 pub(crate) struct Acquiring(Mutex<Requests>);
 
+/// The [bits](node_bit) of every node.
+pub(super) const ALL_NODES: u64 = u64::MAX;
+
 /// In a fleet of over 64 nodes, some share a bit, which only causes needless releases.
 pub(super) fn node_bit(index: usize) -> u64 {
     1_u64.rotate_left(u32::try_from(index).unwrap_or(0))
@@ -27,8 +30,11 @@ impl Acquiring {
 
     /// Records that the owner may have a key or queue entry on these nodes.
     pub(super) fn insert(&self, owner: OwnerId, key: &Key, nodes: u64, undo_until: Option<Moment>) {
-        let release = || Release { key: key.clone(), owner, undo_until };
-        self.by_owner().entry(owner).or_insert_with(|| (release(), 0)).1 |= nodes;
+        let mut by_owner = self.by_owner();
+        let (_, requested) = by_owner
+            .entry(owner)
+            .or_insert_with(|| (Release { key: key.clone(), owner, undo_until }, 0));
+        *requested |= nodes;
     }
 
     pub(crate) fn remove(&self, owner: OwnerId) {

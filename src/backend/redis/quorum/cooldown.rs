@@ -46,6 +46,7 @@ impl Cooldowns {
         let delay = if is_new_waiter { NEW_WAITER_DELAY } else { Duration::ZERO };
         let end = self.state().ends.get(key).and_then(|end| end.checked_add(delay));
         if let Some(end) = end.filter(|end| *end > Instant::now()) {
+            tracing::trace!(lock = key.as_str(), "waiting for the cooldown of a raw key");
             sleep_until(end.min(deadline)).await;
         }
     }

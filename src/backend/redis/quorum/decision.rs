@@ -25,6 +25,7 @@ pub(crate) async fn decide(claim: &mut Claim, limit: Duration) -> Decision {
     if let Ok(decision) = timeout(limit, decided).await {
         return decision;
     }
+
     // Drivers enforce the timeout too, but not if they are overloaded or their runtime is stalled.
     votes.give_up(&NodeFailure::Timeout { after: limit });
     Tally::of(votes.outcomes()).decision().unwrap_or(Decision::NoQuorum)

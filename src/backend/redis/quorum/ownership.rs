@@ -43,12 +43,18 @@ pub(super) fn after_renewal<'a>(
     if verdict != Verdict::Gone {
         return Some(verdict);
     }
-    let lost_state =
-        |(node, outcome): (usize, &NodeOutcome)| lacks_key(outcome) && is_rejoining(node);
-    let lost_state: Vec<bool> = outcomes.clone().enumerate().map(lost_state).collect();
+
+    // The lock is gone if the restarted nodes alone rule out a quorum.
+    let lost_state: Vec<bool> = outcomes
+        .clone()
+        .enumerate()
+        .map(|(node, outcome)| lacks_key(outcome) && is_rejoining(node))
+        .collect();
     if lost_state.iter().filter(|lost| **lost).count() >= blocking(lost_state.len()) {
         return Some(Verdict::Gone);
     }
+
+    // Otherwise the remaining nodes decide.
     let others =
         outcomes.zip(lost_state).map(|(outcome, lost)| if lost { &UNKNOWN } else { outcome });
     Tally::of(others).verdict()
@@ -70,12 +76,22 @@ pub(super) fn after_release(
     };
     let is_contradicted = voters().any(|(node, outcome)| lacks_key(outcome) && !is_rejoining(node));
     let awaits_voter = voters().any(|(_, outcome)| *outcome == PENDING);
-    let evidence = outcomes.iter().zip(origins).map(|(outcome, origin)| match origin {
-        _ if !outcome.is_done() || *origin == Origin::Vote => outcome,
-        _ if is_contradicted => &MISSING,
-        _ if awaits_voter => &PENDING,
-        Origin::Vote | Origin::PromptHandOff => outcome,
-        Origin::Late => &UNKNOWN,
+
+    let evidence = outcomes.iter().zip(origins).map(|(outcome, origin)| {
+        let was_handed_off = outcome.is_done() && *origin != Origin::Vote;
+        if !was_handed_off {
+            return outcome;
+        }
+
+        if is_contradicted {
+            &MISSING
+        } else if awaits_voter {
+            &PENDING
+        } else if *origin == Origin::Late {
+            &UNKNOWN
+        } else {
+            outcome
+        }
     });
     after_renewal(evidence, is_rejoining)
 }

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use super::{
     Quorum,
-    claim::Claim,
+    claim::{Claim, IfHeld},
     decision::decide,
     retry::{RetrySchedule, disconnected_nodes},
     tally::{Decision, Tally},
@@ -46,34 +46,44 @@ pub(super) async fn queue<'q>(
 ) -> Decision {
     let Wait { end, node_timeout, permit } = wait;
     let patient = &LockParams { node_timeout, ..*params };
-    let (mut schedule, mut timer) = (RetrySchedule::new(params, claim.owner()), Timer::default());
-    claim.send(0..claim.votes.len(), patient, true);
+    let mut schedule = RetrySchedule::new(params, claim.owner());
+    let mut timer = Timer::default();
+    let mut was_refused = false;
+
+    claim.send(0..claim.votes.len(), patient, IfHeld::Queue);
     loop {
-        if let Some(decision) = Tally::of(claim.votes.outcomes()).waiter_decision() {
+        let tally = Tally::of(claim.votes.outcomes());
+        if let Some(decision) = tally.waiter_decision() {
+            if was_refused && decision == Decision::Granted {
+                log_votes(claim, "granted after waiting");
+            }
             return decision;
         }
-        // That node will never vote for this owner ID. The next attempt has a new ID and the same
-        // queue position.
-        if claim.votes.is_in_doubt() {
+        if must_start_over(claim, &schedule) {
             return Decision::Contended;
         }
-        // Releasing the votes lets one of the other waiters win.
-        if schedule.is_deadlocked(&claim.votes) {
-            return Decision::Contended;
+        if !was_refused && tally.decision().is_some() {
+            was_refused = true;
+            log_votes(claim, "waiting for another owner to release the lock");
         }
-        permit.take_if(|_| !claim.votes.awaits_replies());
+
+        // Sleep until a reply or hand-off arrives, or a retry is due. Only requests need a permit.
+        if permit.is_some() && !claim.votes.awaits_replies() {
+            *permit = None;
+        }
         let (due, again) = schedule.next(&claim.votes);
+        let (key, votes) = claim.key_and_votes();
         let may_poll = async {
             timer.until(Some((due.min(end), ()))).await;
             if permit.is_none() {
-                *permit = quorum.permit(Request::Poll, end).await;
+                *permit = quorum.permit(key, Request::Poll, end).await;
             }
         };
         tokio::select! {
             biased;
-            took = claim.votes.next(|| quorum.clock.now()) => {
+            took = votes.next(|| quorum.clock.now()) => {
                 schedule.answered_after(took);
-                claim.send(disconnected_nodes(&claim.votes), patient, true);
+                claim.send(disconnected_nodes(&claim.votes), patient, IfHeld::Queue);
             }
             () = may_poll => {
                 // A driver that ends with its runtime never replies to the requests in flight.
@@ -81,18 +91,47 @@ pub(super) async fn queue<'q>(
                     break;
                 }
                 schedule.record_retry(again);
-                claim.send(again.indices(&claim.votes), patient, true);
+                claim.send(again.indices(&claim.votes), patient, IfHeld::Queue);
             }
         }
     }
+
     if permit.is_none() {
         return Decision::Contended;
     }
-    // Votes are refreshed without being offered. Elsewhere the request must replace the queue
-    // entry, or the key could be handed to this owner a second time after another client has held
-    // the lock.
-    let queued = claim.votes.indices(|outcome| !outcome.is_done());
-    claim.send(claim.votes.indices(NodeOutcome::is_done), params, false);
-    claim.send(queued, params, true);
+    send_last_request(claim, params);
     Box::pin(decide(claim, params.node_timeout)).await
+}
+
+/// Whether the attempt should give way to the next, which has a new ID and the same queue position.
+fn must_start_over(claim: &Claim, schedule: &RetrySchedule) -> bool {
+    // That node will never vote for this owner ID.
+    if claim.votes.is_in_doubt() {
+        tracing::debug!(lock = claim.key().as_str(), "a lost connection left the attempt in doubt");
+        return true;
+    }
+
+    // Releasing the votes lets one of the other waiters win.
+    if schedule.is_deadlocked(&claim.votes) {
+        tracing::debug!(lock = claim.key().as_str(), "votes stay split on nodes without queues");
+        return true;
+    }
+    false
+}
+
+/// Refreshes the votes without offering them. Elsewhere the request must replace the queue entry, or
+/// the key could be handed to this owner a second time after another client has held the lock.
+fn send_last_request(claim: &mut Claim, params: &LockParams) {
+    let queued = claim.votes.indices(|outcome| !outcome.is_done());
+    let granted = claim.votes.indices(NodeOutcome::is_done);
+    claim.send(granted, params, IfHeld::Refuse);
+    claim.send(queued, params, IfHeld::Queue);
+}
+
+fn log_votes(claim: &Claim, message: &'static str) {
+    tracing::debug!(
+        lock = claim.key().as_str(),
+        nodes = %claim.quorum().reports(claim.votes.outcomes()),
+        "{message}"
+    );
 }

@@ -35,7 +35,7 @@ use crate::{
         redis::driver::{Inbox, Reply, ReplyTo},
     },
     runtime::{Clock, Moment, Mutex, MutexGuard},
-    types::{Answer, NodeOutcome},
+    types::{Answer, NodeOutcome, Outcome},
 };
 
 /// How often the clock is polled while locks are held. Unlike timers, the clock includes time
@@ -170,11 +170,13 @@ impl Shared {
             lease.abandon();
             return;
         }
+
         // Evaluate under the schedule's mutex, so that a concurrent release finds and removes the
         // entry.
         let Some(due) = due(lease) else { return };
         schedule.due.insert((due, id), Arc::clone(lease));
         lease.set_scheduled(Some(due));
+
         if schedule.next_poll.is_none_or(|next_poll| due < next_poll) {
             schedule.next_poll = Some(due);
             self.wake.notify_one();
@@ -213,6 +215,56 @@ struct Round {
 }
 
 impl Round {
+    fn new(lease: SharedLease, id: u64, started: Moment) -> Self {
+        let outcomes = vec![NodeOutcome::Pending; lease.nodes()];
+        Self {
+            lease,
+            id,
+            started,
+            outcomes,
+            missing: Vec::new(),
+            rejoining: Vec::new(),
+            judged: false,
+        }
+    }
+
+    /// Records one node's reply, here and in the lease.
+    fn record_reply(&mut self, index: usize, outcome: Outcome) {
+        self.lease.renewal_answered(index, &outcome, self.started);
+        if outcome == Ok(Answer::Missing) {
+            self.missing.push(index);
+        }
+        if outcome != Ok(Answer::Done) && self.lease.is_rejoining(index) {
+            self.rejoining.push(index);
+        }
+        if let Some(slot) = self.outcomes.get_mut(index) {
+            *slot = outcome.into();
+        }
+    }
+
+    /// Returns the verdict once, as soon as the replies decide the round.
+    fn take_verdict(&mut self) -> Option<Verdict> {
+        if self.judged {
+            return None;
+        }
+        let verdict =
+            ownership::after_renewal(&self.outcomes, |node| self.rejoining.contains(&node));
+        self.judged = verdict.is_some();
+        verdict
+    }
+
+    fn log_overdue_nodes(&self) {
+        for (index, outcome) in self.outcomes.iter().enumerate() {
+            if *outcome == NodeOutcome::Pending {
+                tracing::debug!(
+                    lock = self.lease.key().as_str(),
+                    node = %self.lease.quorum().node_name(index),
+                    "no reply to a renewal within the node timeout"
+                );
+            }
+        }
+    }
+
     /// Restores the key on the nodes that reported it missing.
     fn repair(&mut self, inbox: &Arc<Inbox>) {
         for index in mem::take(&mut self.missing) {
@@ -266,12 +318,14 @@ impl Task {
         let _polling = shared.polling.lock();
         let now = self.shared.clock.now();
         self.time_out_rounds(now);
+
         loop {
             let due = shared.schedule().take_due(now);
             let Some((id, lease)) = due else { break };
             if lease.expire() {
                 continue;
             }
+            // A lease is first due shortly after its grant, only to free the late replies.
             if lease.settle() {
                 shared.put(id, &lease);
             } else {
@@ -279,18 +333,34 @@ impl Task {
             }
         }
         self.start_queued_renewals();
-        let mut schedule = shared.schedule();
+
+        self.plan_next_poll(now)
+    }
+
+    /// Returns when to poll again, and records that time in the schedule.
+    fn plan_next_poll(&mut self, now: Moment) -> Next {
+        let mut schedule = self.shared.schedule();
         if schedule.closed {
             return Next::Over;
         }
-        let first = schedule.due.keys().next().into_iter().chain(self.timeouts.first()).min();
-        let next = first.map(|(due, _)| due.since(now).min(POLL_INTERVAL));
-        // While locks are being acquired, keep polling, so that each new one need not wake this task.
-        let last_id = shared.last_id.load(Ordering::Relaxed);
-        let is_busy = mem::replace(&mut self.last_seen_id, last_id) != last_id;
-        let next = next.or(is_busy.then_some(POLL_INTERVAL));
-        schedule.next_poll = next.map(|wait| now.plus(wait));
-        next.map_or(Next::WhenWoken, Next::After)
+
+        let last_id = self.shared.last_id.load(Ordering::Relaxed);
+        let has_new_leases = last_id != self.last_seen_id;
+        self.last_seen_id = last_id;
+
+        let first_lease = schedule.due.keys().next();
+        let earliest = first_lease.into_iter().chain(self.timeouts.first()).min();
+        let wait = match earliest {
+            Some((due, _)) => due.since(now).min(POLL_INTERVAL),
+            // While locks are being acquired, keep polling, so that each new one need not wake this task.
+            None if has_new_leases => POLL_INTERVAL,
+            None => {
+                schedule.next_poll = None;
+                return Next::WhenWoken;
+            }
+        };
+        schedule.next_poll = Some(now.plus(wait));
+        Next::After(wait)
     }
 
     /// Marks locks as at risk, and schedules a retry, when their renewal is undecided after the
@@ -299,6 +369,7 @@ impl Task {
         while let Some(&(_, number)) = self.timeouts.first().filter(|(at, _)| *at <= now) {
             self.timeouts.pop_first();
             if let Some(round) = self.rounds.get_mut(&number) {
+                round.log_overdue_nodes();
                 round.lease.judge(Verdict::Unknown, round.started, *round.lease.params);
                 self.renewing.remove(&round.id);
                 self.shared.put(round.id, &round.lease);
@@ -308,9 +379,9 @@ impl Task {
     }
 
     fn renew(&mut self, id: u64, lease: &SharedLease) {
-        if let Some(end) = lease.end().filter(|_| lease.params.renew_every.is_some()) {
+        if let Some(end) = lease.end() {
             // Do not start a second renewal until the first is decided or times out.
-            if self.renewing.insert(id) {
+            if lease.params.renew_every.is_some() && self.renewing.insert(id) {
                 self.waiting.insert((end, id), Arc::clone(lease));
             }
         }
@@ -329,48 +400,40 @@ impl Task {
                 self.renewing.remove(&id);
                 continue;
             };
-            let outcomes = vec![NodeOutcome::Pending; lease.nodes()];
-            let (missing, rejoining): (Vec<usize>, Vec<usize>) = Default::default();
-            let judged = false;
-            let sent = Round { lease, id, started, outcomes, missing, rejoining, judged };
+
+            let sent = Round::new(lease, id, started);
             self.timeouts.insert((sent.timeout(), round));
             self.rounds.insert(round, sent);
             self.last_round = round;
         }
+
+        if !self.waiting.is_empty() {
+            tracing::trace!(count = self.waiting.len(), "renewals deferred by max_in_flight");
+        }
     }
 
+    /// Records a node's reply, and applies the verdict if that reply decides its round.
     fn answered(&mut self, reply: Reply) {
         let Some(round) = self.rounds.get_mut(&reply.round) else { return };
-        round.lease.renewal_answered(reply.index, &reply.outcome, round.started);
-        if reply.outcome == Ok(Answer::Missing) {
-            round.missing.push(reply.index);
-        }
-        if reply.outcome != Ok(Answer::Done) && round.lease.is_rejoining(reply.index) {
-            round.rejoining.push(reply.index);
-        }
-        if let Some(slot) = round.outcomes.get_mut(reply.index) {
-            *slot = reply.outcome.into();
-        }
-        let tally = Tally::of(&round.outcomes);
-        if !round.judged {
-            let is_rejoining = |node: usize| round.rejoining.contains(&node);
-            if let Some(verdict) = ownership::after_renewal(&round.outcomes, is_rejoining) {
-                round.judged = true;
-                let is_in_time = self.timeouts.remove(&(round.timeout(), reply.round));
-                if is_in_time {
-                    self.renewing.remove(&round.id);
-                }
-                // A late failure adds nothing, and a retry may have succeeded since.
-                if is_in_time || verdict != Verdict::Unknown {
-                    round.lease.judge(verdict, round.started, *round.lease.params);
-                    self.shared.put(round.id, &round.lease);
-                }
+        round.record_reply(reply.index, reply.outcome);
+
+        if let Some(verdict) = round.take_verdict() {
+            let is_in_time = self.timeouts.remove(&(round.timeout(), reply.round));
+            if is_in_time {
+                self.renewing.remove(&round.id);
+            }
+            // A late failure adds nothing, and a retry may have succeeded since.
+            if is_in_time || verdict != Verdict::Unknown {
+                round.lease.judge(verdict, round.started, *round.lease.params);
+                self.shared.put(round.id, &round.lease);
             }
         }
+
+        // An earlier repair could set the keys of a lock that turns out to be lost.
         if round.judged {
             round.repair(&self.inbox);
         }
-        if tally.is_complete() {
+        if Tally::of(&round.outcomes).is_complete() {
             self.rounds.remove(&reply.round);
         }
     }

@@ -30,19 +30,17 @@ pub(super) async fn swap(
     params: &LockParams,
     resumption: Resumption<'_>,
 ) -> Decision {
+    // Read the TTLs of the detached lock before the swap replaces it.
     let requested = claim.now();
     let drivers = claim.quorum().drivers.iter();
     let reads: Vec<_> = drivers.map(|driver| driver.holder(resumption.key.clone())).collect();
 
     claim.resume(resumption.owner, resumption.until, resumption.lineages, params);
     let decision = decide(claim, params.node_timeout).await;
+
     // The remaining replies may show that the ticket has ended. A vote would block its rivals.
-    let is_open = |claim: &Claim| {
-        claim.votes.outcomes().any(|outcome| *outcome == NodeOutcome::Pending)
-            && !claim.votes.outcomes().any(NodeOutcome::is_done)
-    };
     let remaining = async {
-        while is_open(claim) {
+        while is_pending_without_vote(claim) {
             claim.votes.next(Moment::default).await;
         }
     };
@@ -51,12 +49,19 @@ pub(super) async fn swap(
     // The ticket's date is too early if clients disagree on the nodes' time, as after a clock step.
     // An undo must not shorten the TTL that the nodes reported before the swap.
     let detached = TicketId::of(resumption.owner).owner().text();
-    let keys = reads.into_iter().filter_map(|read| read.now_or_never()?.ok()?.ok()?);
-    let ttls = keys.filter(|(value, _)| value.starts_with(detached.as_str())).map(|(_, ttl)| ttl);
+    let ttls = reads.into_iter().filter_map(|read| match read.now_or_never() {
+        Some(Ok(Ok(Some((value, ttl))))) if value.starts_with(detached.as_str()) => Some(ttl),
+        _ => None,
+    });
     if let Some(ttl) = ttls.min() {
         claim.postpone_undo_expiry(requested.plus(ttl.min(MAX_KEEP_FOR)));
     }
     decision
+}
+
+fn is_pending_without_vote(claim: &Claim) -> bool {
+    claim.votes.outcomes().any(|outcome| *outcome == NodeOutcome::Pending)
+        && !claim.votes.outcomes().any(NodeOutcome::is_done)
 }
 
 /// Whether a failed attempt shows that no quorum can ever return the detached lock.
@@ -77,10 +82,14 @@ impl Quorum {
         let mut nodes: Vec<_> =
             self.drivers.iter().map(|driver| driver.name().as_str()).zip(lineages).collect();
         nodes.sort_unstable();
+
         let keys = self.registry.keys();
         let mut parts = vec!["redis", keys.prefix.as_str(), keys.queue_namespace()];
         // Clients may know a single server under different names.
-        parts.extend(nodes.iter().map(|(name, _)| *name).filter(|_| nodes.len() > 1));
+        if nodes.len() > 1 {
+            parts.extend(nodes.iter().map(|(name, _)| *name));
+        }
+
         Origin {
             deployment: fingerprint(&parts),
             generations: nodes.into_iter().map(|(_, lineage)| lineage).collect(),
@@ -90,8 +99,12 @@ impl Quorum {
     /// Returns a ticket's lineages in the order of the drivers, unless it is from another fleet.
     pub(crate) fn lineages(&self, origin: &Origin) -> Option<Vec<Option<u64>>> {
         let own = self.origin(vec![None; self.drivers.len()]);
-        (own.deployment == origin.deployment && own.generations.len() == origin.generations.len())
-            .then_some(())?;
+        if own.deployment != origin.deployment || own.generations.len() != origin.generations.len()
+        {
+            return None;
+        }
+
+        // The ticket lists the nodes in the order of their names.
         let rank =
             |name: &str| self.drivers.iter().filter(|driver| driver.name().as_str() < name).count();
         self.drivers

@@ -49,15 +49,20 @@ impl Again {
 
 #[derive(Debug)]
 pub(super) struct RetrySchedule {
+    /// The longest interval between polls.
     longest: Duration,
     /// A jitter factor in percent, so that waiters that started together do not poll in lockstep.
     spread: u32,
+    /// When the latest poll was sent.
     requested: Instant,
     /// The number of polls of nodes that cannot notify the waiter.
     polls: u32,
+    /// Whether a node has refused the waiter without queueing it.
     must_poll: bool,
+    /// When the next offer is due.
     offer: Option<Instant>,
     offers: u32,
+    /// The highest latency so far.
     slowest: Duration,
 }
 
@@ -83,26 +88,43 @@ impl RetrySchedule {
 
     /// Returns the time and targets of the next retry.
     pub(crate) fn next(&mut self, votes: &Votes) -> (Instant, Again) {
+        self.schedule_offer(votes);
+        self.must_poll = votes
+            .outcomes()
+            .any(|outcome| matches!(outcome, NodeOutcome::Answered(Answer::Taken { .. })));
+
+        let interval = self.poll_interval().min(self.free_after(votes));
+        let poll_at = self.requested.checked_add(interval).unwrap_or(self.requested);
+        match self.offer {
+            Some(offer_at) if offer_at < poll_at => (offer_at, Again::Offer),
+            _ => (poll_at, Again::Others),
+        }
+    }
+
+    /// Keeps an offer scheduled while the votes are split. Its delay doubles with each offer.
+    fn schedule_offer(&mut self, votes: &Votes) {
         let is_held_by_other = |outcome: &NodeOutcome| {
             matches!(outcome, NodeOutcome::Answered(Answer::Queued { .. } | Answer::Taken { .. }))
         };
         let is_split =
             votes.outcomes().any(NodeOutcome::is_done) && votes.outcomes().any(is_held_by_other);
-        self.offer = is_split.then(|| {
+
+        if !is_split {
+            self.offer = None;
+        } else if self.offer.is_none() {
             let keep = self.slowest.saturating_mul(1 << self.offers.min(16)).min(MAX_KEEP);
-            self.offer.unwrap_or_else(|| due_after(keep))
-        });
-        let must_poll =
-            |outcome: &NodeOutcome| matches!(outcome, NodeOutcome::Answered(Answer::Taken { .. }));
-        let mut every = self.longest;
-        self.must_poll = votes.outcomes().any(must_poll);
-        if self.must_poll {
-            every = POLL_BACKOFF.delay(self.polls.saturating_add(1), 50).min(every);
+            self.offer = Some(due_after(keep));
         }
-        let every = every.saturating_mul(self.spread).checked_div(100).unwrap_or(every);
-        let every = every.min(self.free_after(votes));
-        let others = (self.requested.checked_add(every).unwrap_or(self.requested), Again::Others);
-        self.offer.filter(|offer| *offer < others.0).map_or(others, |offer| (offer, Again::Offer))
+    }
+
+    /// Returns the time between requests to the nodes that have not granted, with jitter.
+    fn poll_interval(&self) -> Duration {
+        let interval = if self.must_poll {
+            POLL_BACKOFF.delay(self.polls.saturating_add(1), 50).min(self.longest)
+        } else {
+            self.longest
+        };
+        interval.saturating_mul(self.spread).checked_div(100).unwrap_or(interval)
     }
 
     /// Returns the time until a quorum of keys expires without renewal. Expiry triggers no
@@ -119,6 +141,7 @@ impl RetrySchedule {
         all.sort_unstable();
         let index = quorum(all.len()).saturating_sub(1);
         let free_after = all.get(index).copied().unwrap_or(Duration::MAX);
+
         // Add 2 ms in case the node's clock lags, and up to 20 ms of jitter.
         let later = 102_u32.saturating_sub(self.spread);
         free_after.saturating_add(Duration::from_millis(later.into()))

@@ -11,7 +11,7 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use crate::{backend::local_queue::LocalQueues, runtime::due_after};
+use crate::{backend::local_queue::LocalQueues, runtime::due_after, types::Key};
 
 /// The bounds of the interval at which a queued waiter checks whether the nodes are idle.
 const MIN_RECHECK: Duration = Duration::from_millis(20);
@@ -66,6 +66,7 @@ impl Throttle {
     /// therefore proceeds without a slot if `in_flight` shows that the nodes are nearly idle.
     pub(super) async fn permit(
         &self,
+        key: &Key,
         request: Request,
         end: Instant,
         in_flight: impl Fn() -> usize,
@@ -78,11 +79,13 @@ impl Throttle {
             return Some(Permit { _slot: Some(slot) });
         }
         // Boxed, because every acquisition would otherwise pay for the size of this future.
-        Box::pin(self.wait_for_permit(slots, end, in_flight)).await
+        Box::pin(self.wait_for_permit(key, slots, end, in_flight)).await
     }
 
+    /// Waits for a slot, and checks at growing intervals whether the nodes have become idle.
     async fn wait_for_permit<'a>(
         &self,
+        key: &Key,
         slots: &'a Semaphore,
         end: Instant,
         in_flight: impl Fn() -> usize,
@@ -95,6 +98,10 @@ impl Throttle {
             }
             if Instant::now() >= end {
                 return None;
+            }
+
+            if recheck == MIN_RECHECK {
+                tracing::debug!(lock = key.as_str(), "request deferred by max_in_flight");
             }
             if let Ok(slot) = timeout_at(due_after(recheck).min(end), &mut queued).await {
                 return Some(Permit { _slot: slot.ok() });

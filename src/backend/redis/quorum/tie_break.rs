@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    claim::Claim,
+    claim::{Claim, IfHeld},
     decision::decide,
     tally::{Decision, Tally, quorum},
 };
@@ -36,13 +36,17 @@ pub(super) async fn break_tie(claim: &mut Claim, params: &LockParams, end: Insta
         if !may_win_tie(claim.votes.outcomes(), &rivals) {
             break;
         }
+
         if round > 0 {
             sleep(TIE_BREAK.random_delay(round, &claim.quorum().random).min(left())).await;
         }
         if left().is_zero() {
             break;
         }
-        claim.send(claim.votes.indices(|outcome| rival(outcome).is_some()), params, false);
+
+        tracing::debug!(lock = claim.key().as_str(), round, "retrying to break a tie");
+        let overtaken = claim.votes.indices(|outcome| rival(outcome).is_some());
+        claim.send(overtaken, params, IfHeld::Refuse);
         if decide(claim, left()).await == Decision::Granted {
             return true;
         }
@@ -73,10 +77,18 @@ fn may_win_tie<'a>(
     let rivals = rivals.iter().flatten().copied();
     let quorum = quorum(outcomes.clone().count());
     let has_won = |rival: u64| rivals.clone().filter(|other| *other == rival).count() >= quorum;
-    let is_earlier = |outcome| matches!(outcome, &NodeOutcome::Answered(Answer::Taken { .. }));
-    !rivals.clone().any(has_won)
-        && !outcomes.clone().any(is_earlier)
-        && Tally::of(outcomes).waiter_decision() != Some(Decision::NoQuorum)
+    if rivals.clone().any(has_won) {
+        return false;
+    }
+
+    let has_earlier_owner = outcomes
+        .clone()
+        .any(|outcome| matches!(outcome, NodeOutcome::Answered(Answer::Taken { .. })));
+    if has_earlier_owner {
+        return false;
+    }
+
+    Tally::of(outcomes).waiter_decision() != Some(Decision::NoQuorum)
 }
 
 #[cfg(test)]

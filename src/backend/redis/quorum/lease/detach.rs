@@ -2,17 +2,19 @@
 
 use std::time::Duration;
 
-use super::{End, Lease};
+use super::Lease;
 use crate::{
     backend::redis::{
-        driver::NodeDriver,
         protocol::Operation,
         quorum::{
+            Quorum,
+            acquiring::ALL_NODES,
             ownership::after_renewal,
             round::Round,
             tally::{Tally, Verdict},
         },
     },
+    runtime::Moment,
     types::{
         Answer, DetachError, Key, NodeFailure, NodeOutcome, OwnerId, Ticket, TicketId, blocking,
         millis,
@@ -40,7 +42,59 @@ impl Drop for Cleanup<'_> {
     }
 }
 
+/// The votes that a lease had when it ended.
+struct FinalVotes<'a> {
+    quorum: &'a Quorum,
+    owner: OwnerId,
+    /// When each node's vote expires.
+    until: Vec<Moment>,
+}
+
+impl FinalVotes<'_> {
+    /// A key that is not a counted vote may have arrived after another client held the lock.
+    fn is_counted(&self, index: usize) -> bool {
+        self.until.get(index).is_some_and(|until| self.quorum.clock.now() < *until)
+    }
+
+    /// Sends the swap to the nodes whose vote counts.
+    fn swap(&self, key: &Key, id: TicketId, keep_for: Duration, timeout: Duration) -> Round {
+        let initial = self.quorum.drivers.iter().enumerate().map(|(index, driver)| {
+            if self.is_counted(index) {
+                return NodeOutcome::Pending;
+            }
+            let failure = driver.view().status().state.grant_failure();
+            NodeOutcome::Failed(failure.unwrap_or(NodeFailure::NotAsked))
+        });
+
+        Round::start(initial.collect(), |reply_to| {
+            if let Some(driver) = self.quorum.drivers.get(reply_to.index) {
+                let swap = Operation::Detach {
+                    key: key.clone(),
+                    owner: self.owner,
+                    ticket: id.owner(),
+                    keep_ms: millis(keep_for),
+                    epoch: 0,
+                };
+                driver.request(swap, timeout, reply_to);
+            }
+        })
+    }
+
+    /// Returns the lineage of each node that has confirmed the swap and whose vote still counts.
+    ///
+    /// The swap has checked the marker, so the lineage is no older than the swap. A later one is
+    /// as good, because no other owner can have had the node while the vote counts.
+    fn confirmed_lineages(&self, outcomes: &[NodeOutcome]) -> Vec<Option<u64>> {
+        let lineages = outcomes.iter().enumerate().map(|(index, outcome)| {
+            let lineage = self.quorum.registry.lineage(index)?;
+            (outcome.is_done() && self.is_counted(index)).then_some(lineage)
+        });
+        lineages.collect()
+    }
+}
+
 impl Lease {
+    /// Swaps the lease's keys for a detached lock, and returns its ticket if a quorum confirms.
     pub(crate) async fn detach(
         &self,
         key: &Key,
@@ -50,93 +104,67 @@ impl Lease {
         if self.gather_votes().await == Some(Verdict::Gone) {
             return Err(DetachError::Lost);
         }
+
         let quorum = self.quorum();
         let id = TicketId::new(OwnerId::of_bits(quorum.random.bits()));
         let expires_ms = quorum.registry.server_unix_ms().saturating_add(millis(keep_for));
-        let (owner, votes) = {
-            let mut state = self.state();
-            if state.end.is_some() || state.claim.now() >= state.valid_until {
-                return Err(DetachError::Lost);
-            }
-            state.end = Some(Box::new(End { lost: false, releasing: None }));
-            state.claim.votes.take();
-            let votes = &state.claim.votes;
-            (
-                state.claim.owner(),
-                (0..votes.len()).map(|index| votes.until(index)).collect::<Vec<_>>(),
-            )
-        };
-        quorum.acquiring.insert(id.owner(), key, u64::MAX, None);
+        let votes = self.end_for_detach(&quorum)?;
 
-        // A key that is not a counted vote may have arrived after another client held the lock.
-        let is_counted =
-            |index: usize| votes.get(index).is_some_and(|until| quorum.clock.now() < *until);
-        let is_unlisted = (0..votes.len()).map(is_counted).collect();
+        // From here on, a shutdown, failure or cancellation releases the detached lock.
+        quorum.acquiring.insert(id.owner(), key, ALL_NODES, None);
+        let is_unlisted = (0..quorum.drivers.len()).map(|index| votes.is_counted(index)).collect();
         let mut cleanup = Cleanup { lease: self, key, id, is_unlisted };
-        let initial = |(index, driver): (usize, &NodeDriver)| {
-            let failure = || driver.view().status().state.grant_failure();
-            if is_counted(index) {
-                NodeOutcome::Pending
-            } else {
-                NodeOutcome::Failed(failure().unwrap_or(NodeFailure::NotAsked))
-            }
-        };
-        let mut round =
-            Round::start(quorum.drivers.iter().enumerate().map(initial).collect(), |reply_to| {
-                if let Some(driver) = quorum.drivers.get(reply_to.index) {
-                    let (key, ticket, keep_ms) = (key.clone(), id.owner(), millis(keep_for));
-                    let swap = Operation::Detach { key, owner, ticket, keep_ms, epoch: 0 };
-                    driver.request(swap, self.params.node_timeout, reply_to);
-                }
-            });
+
+        let mut round = votes.swap(key, id, keep_for, self.params.node_timeout);
         round.decided(self.params.node_timeout, all_replied).await;
 
-        // The swap has checked the marker, so the lineage is no older than the swap. A later one is
-        // as good, because no other owner can have had the node while the vote counts.
         let outcomes = round.outcomes();
-        let lineage = |(index, outcome): (usize, &NodeOutcome)| {
-            quorum.registry.lineage(index).filter(|_| outcome.is_done() && is_counted(index))
-        };
-        let lineages: Vec<_> = outcomes.iter().enumerate().map(lineage).collect();
-        let is_issued =
-            lineages.iter().flatten().count() >= quorum.size() && quorum.closed().is_none();
-        if is_issued {
-            for (is_unlisted, lineage) in cleanup.is_unlisted.iter_mut().zip(&lineages) {
-                *is_unlisted &= lineage.is_none();
-            }
-            return Ok(Ticket {
-                name: name.to_owned(),
-                id,
-                expires_ms,
-                origin: quorum.origin(lineages),
-            });
+        let lineages = votes.confirmed_lineages(outcomes);
+        let confirmations = lineages.iter().flatten().count();
+        if confirmations < quorum.size() || quorum.closed().is_some() {
+            tracing::debug!(lock = key.as_str(), nodes = %quorum.reports(outcomes), "detach failed");
+            return Err(swap_error(&quorum, outcomes));
         }
-        let missing =
-            outcomes.iter().filter(|outcome| **outcome == NodeOutcome::Answered(Answer::Missing));
-        Err(if missing.count() >= blocking(outcomes.len()) {
-            DetachError::Lost
-        } else {
-            DetachError::Unconfirmed(quorum.reports(outcomes))
-        })
+
+        // The nodes that the ticket lists keep the detached lock.
+        for (is_unlisted, lineage) in cleanup.is_unlisted.iter_mut().zip(&lineages) {
+            if lineage.is_some() {
+                *is_unlisted = false;
+            }
+        }
+        Ok(Ticket { name: name.to_owned(), id, expires_ms, origin: quorum.origin(lineages) })
+    }
+
+    /// Ends a valid lease without releasing its keys.
+    fn end_for_detach<'a>(&self, quorum: &'a Quorum) -> Result<FinalVotes<'a>, DetachError> {
+        let mut state = self.state();
+        if !state.is_valid() {
+            return Err(DetachError::Lost);
+        }
+        state.start_detaching();
+
+        let votes = &mut state.claim.votes;
+        votes.take();
+        let until = (0..votes.len()).map(|index| votes.until(index)).collect();
+        Ok(FinalVotes { quorum, owner: state.claim.owner(), until })
     }
 
     /// Renews the key on every node that replies in time, so that the ticket can list them all.
     async fn gather_votes(&self) -> Option<Verdict> {
-        let (mut round, started) = {
-            let mut state = self.state();
-            let started = state.claim.now();
-            if state.end.is_some() || started >= state.valid_until {
-                return None;
-            }
-            (state.claim.extend(&self.params), started)
-        };
+        let (mut round, started) = self.start_extension(&self.params)?;
         round.decided(self.params.node_timeout, all_replied).await;
-        let mut state = self.state();
-        for (index, outcome) in round.outcomes().iter().enumerate() {
-            state.note_renewal(index, outcome, started, *self.params);
-        }
-        drop(state);
+        self.note_extension(&mut round, started, *self.params);
         after_renewal(round.outcomes(), |node| self.is_rejoining(node))
+    }
+}
+
+fn swap_error(quorum: &Quorum, outcomes: &[NodeOutcome]) -> DetachError {
+    let missing =
+        outcomes.iter().filter(|outcome| **outcome == NodeOutcome::Answered(Answer::Missing));
+    if missing.count() >= blocking(outcomes.len()) {
+        DetachError::Lost
+    } else {
+        DetachError::Unconfirmed(quorum.reports(outcomes))
     }
 }
 

@@ -1,5 +1,17 @@
 //! The lifecycle of a granted lock: validity, renewal, loss and release.
 //!
+//! A lease starts in the [`Phase`] `Held`, and *ends* when it leaves that phase.
+//!
+//! | From | Event | To |
+//! |---|---|---|
+//! | `Held` | A quorum [confirms a renewal](Lease::judge) in time | `Held` |
+//! | `Held` | A renewal [finds the key on too few nodes](Lease::judge) | `Lost`, which keeps its keys |
+//! | `Held` | The validity [expires](Lease::expire), or the client [shuts down](Lease::abandon) | `Lost`, then `Released` |
+//! | `Held` | The holder [detaches](Lease::detach) the lock | `Detaching` |
+//! | `Held`, `Lost` | The holder [releases](Lease::release_in_background) the lock or drops its guard | `Released` |
+//! | `Detaching` | The swap succeeds, fails or is cancelled | `Released` |
+//! | `Lost`, `Detaching` | The validity expires, or the client shuts down | `Released` |
+//!
 //! The guard and the watchdog share the lease. Requests are queued under its mutex, and the drivers
 //! preserve their order, so a renewal cannot follow the release.
 //!
@@ -11,12 +23,15 @@
 //!    stay until the validity ends or the guard is dropped, because the holder may rely on the
 //!    validity reported earlier.
 //! 4. A loss is signalled before the keys are released, because another thread sends the requests.
+//!    The exception is an expiry that the holder's own release detects.
 
+mod state;
 mod detach;
 
 use std::{mem, sync::Arc, time::Duration};
 
-use super::{Quorum, attempt::Granted, claim::Claim, ownership, round::Round, tally::Verdict};
+use self::state::{Phase, State};
+use super::{Quorum, attempt::Granted, ownership, round::Round, tally::Verdict};
 use crate::{
     backend::{
         loss::{Expiring, LossSignal},
@@ -25,7 +40,7 @@ use crate::{
     },
     runtime::{Moment, Mutex, MutexGuard},
     types::{
-        ExtendError, LockParams, NodeOutcome, NodeReports, Outcome, OwnerId, ReleaseError,
+        ExtendError, Key, LockParams, NodeOutcome, NodeReports, Outcome, OwnerId, ReleaseError,
         validity::{valid_for, valid_until},
     },
 };
@@ -35,27 +50,6 @@ pub(crate) struct Lease {
     pub(crate) params: Arc<LockParams>,
     pub(crate) loss: LossSignal,
     state: Mutex<State>,
-}
-
-#[derive(Debug)]
-struct State {
-    claim: Claim,
-    valid_until: Moment,
-    /// When `max_hold` is reached.
-    hold_until: Moment,
-    /// Whether the replies that arrived after the grant have been processed.
-    is_settled: bool,
-    /// The lease's time in the watchdog's schedule.
-    scheduled: Option<Moment>,
-    /// Boxed to keep held leases small.
-    end: Option<Box<End>>,
-}
-
-#[derive(Debug)]
-struct End {
-    lost: bool,
-    /// The release round, until a caller awaits it. `None` while the keys stay (invariant 3).
-    releasing: Option<Round>,
 }
 
 /// The result of a renewal.
@@ -90,11 +84,7 @@ impl Expiring for Lease {
     /// Returns the remaining validity, or zero once the lease has ended.
     fn remaining(&self) -> Duration {
         let state = self.state();
-        if state.end.is_some() {
-            Duration::ZERO
-        } else {
-            state.valid_until.since(state.claim.now())
-        }
+        if state.is_held() { state.valid_until.since(state.claim.now()) } else { Duration::ZERO }
     }
 
     fn loss(&self) -> &LossSignal {
@@ -107,14 +97,16 @@ impl Lease {
         let Granted { mut claim, started, valid_until, .. } = granted;
         claim.hold_ttl(params.ttl);
         let hold_until = params.max_hold.map_or(Moment::NEVER, |max_hold| started.plus(max_hold));
-        let valid_until = valid_until.min(hold_until);
-        let (is_settled, scheduled, end) = Default::default();
-        let state = State { claim, valid_until, hold_until, is_settled, scheduled, end };
+        let state = State::held(claim, valid_until, hold_until);
         Self { params, loss: LossSignal::default(), state: Mutex::new(state) }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock()
+    }
+
+    pub(super) fn key(&self) -> Key {
+        self.state().claim.key().clone()
     }
 
     pub(crate) fn owner(&self) -> OwnerId {
@@ -137,35 +129,48 @@ impl Lease {
     /// Returns the end of the validity, even if the lock was lost early; `None` once released.
     pub(crate) fn end(&self) -> Option<Moment> {
         let state = self.state();
-        (!state.claim.is_released()).then_some(state.valid_until)
+        if state.is_released() { None } else { Some(state.valid_until) }
     }
 
     /// Returns when the watchdog must next process the lease; `None` once released.
     pub(crate) fn due(&self) -> Option<Moment> {
         let state = self.state();
         let end = state.valid_until;
-        if state.end.is_some() {
-            return (!state.claim.is_released()).then_some(end);
+        match state.phase() {
+            Phase::Held => {}
+            Phase::Lost | Phase::Detaching => return Some(end),
+            Phase::Released { .. } => return None,
         }
+
+        // Even without renewal, the watchdog must settle the lease and detect its expiry.
         let now = state.claim.now();
         let latest = if state.is_settled { end } else { end.min(now.plus(SETTLED_AFTER)) };
-        let may_be_renewed = end < state.hold_until;
-        let Some(renew_every) = self.params.renew_every.filter(|_| may_be_renewed) else {
-            return Some(latest);
-        };
-        let due = if self.loss.is_at_risk() {
+
+        match self.params.renew_every {
+            Some(renew_every) if end < state.hold_until => {
+                let due = self.next_renewal(renew_every, now, end);
+                Some(due.min(latest))
+            }
+            _ => Some(latest),
+        }
+    }
+
+    /// Returns when to renew a lock whose validity lasts until `end`.
+    fn next_renewal(&self, renew_every: Duration, now: Moment, end: Moment) -> Moment {
+        if self.loss.is_at_risk() {
             // Retry more often as expiry approaches, but never in a tight loop.
-            let left = end.since(now);
-            let soon = left.checked_div(4).unwrap_or_default().min(renew_every);
-            now.plus(soon.max(self.params.node_timeout.min(MIN_RETRY_DELAY)))
-        } else {
-            // The interval counts from the start of the current validity period.
-            let whole = valid_for(self.params.ttl, self.params.drift);
-            let due = end.before(whole.saturating_sub(renew_every));
-            // Rounding batches the renewals of locks of similar age.
-            due.rounded_down(SLICE.min(renew_every.checked_div(8).unwrap_or_default())).max(now)
-        };
-        Some(due.min(latest))
+            let delay = end.since(now).checked_div(4).unwrap_or_default().min(renew_every);
+            let min_delay = self.params.node_timeout.min(MIN_RETRY_DELAY);
+            return now.plus(delay.max(min_delay));
+        }
+
+        // The interval counts from the start of the current validity period.
+        let validity = valid_for(self.params.ttl, self.params.drift);
+        let due = end.before(validity.saturating_sub(renew_every));
+
+        // Rounding batches the renewals of locks of similar age.
+        let slice = SLICE.min(renew_every.checked_div(8).unwrap_or_default());
+        due.rounded_down(slice).max(now)
     }
 
     /// Sets the lease's time in the watchdog's schedule, and returns the previous one.
@@ -177,21 +182,19 @@ impl Lease {
     /// the first call only.
     pub(super) fn settle(&self) -> bool {
         let mut state = self.state();
-        let settles = !mem::replace(&mut state.is_settled, true);
-        if settles {
-            state.claim.votes.settle();
+        if state.is_settled {
+            return false;
         }
-        settles
+        state.is_settled = true;
+        state.claim.votes.settle();
+        true
     }
 
     /// Sends a renewal to all nodes and returns its start time, or `None` if the lease has ended.
     /// The watchdog must pass each reply to [`renewal_answered`](Self::renewal_answered).
     pub(crate) fn renew(&self, reply_to: impl Fn(usize) -> ReplyTo) -> Option<Moment> {
         let mut state = self.state();
-        let started = state.claim.now();
-        if state.end.is_some() || started >= state.valid_until {
-            return None;
-        }
+        let started = state.now_if_valid()?;
         let until = state.valid_until;
         for index in 0..state.claim.quorum().drivers.len() {
             state.claim.renew(&self.params, until, reply_to(index));
@@ -208,7 +211,12 @@ impl Lease {
     /// the next renewal.
     pub(crate) fn repair(&self, reply_to: ReplyTo) {
         let mut state = self.state();
-        if state.end.is_none() && state.claim.now() < state.valid_until {
+        if state.is_valid() {
+            tracing::debug!(
+                lock = state.claim.key().as_str(),
+                node = %state.claim.quorum().node_name(reply_to.index),
+                "repairing a missing key"
+            );
             let until = state.valid_until;
             state.claim.renew(&self.params, until, reply_to);
         }
@@ -227,22 +235,32 @@ impl Lease {
     pub(crate) fn judge(&self, verdict: Verdict, started: Moment, params: LockParams) -> Renewed {
         let mut state = self.state();
         let now = state.claim.now();
-        if state.end.is_some() {
+        if !state.is_held() {
             return Renewed::Lost;
         }
+
         let renewed = judge_renewal(verdict, started, now, state.valid_until, params);
         match renewed {
             Renewed::Until(until) => {
-                state.valid_until = until.min(state.hold_until);
+                if self.loss.is_at_risk() {
+                    tracing::debug!(lock = state.claim.key().as_str(), "lock no longer at risk");
+                }
+                state.extend_validity(until);
                 self.loss.renewed();
             }
+            // Invariant 3: the keys stay until the validity ends.
             Renewed::Lost if now < state.valid_until => {
-                state.end = Some(Box::new(End { lost: true, releasing: None }));
+                state.lose(Reason::Gone);
                 drop(state);
                 self.loss.notify(Reason::Gone);
             }
             Renewed::Lost => self.lose_and_release(state, Reason::Expired),
-            Renewed::Inconclusive { .. } => {
+            Renewed::Inconclusive { remaining } => {
+                tracing::debug!(
+                    lock = state.claim.key().as_str(),
+                    ?remaining,
+                    "lock at risk: no quorum confirmed its renewal"
+                );
                 drop(state);
                 self.loss.warn();
             }
@@ -254,8 +272,8 @@ impl Lease {
     /// has ended, now or earlier.
     pub(crate) fn expire(&self) -> bool {
         let state = self.state();
-        if state.claim.now() < state.valid_until {
-            return state.end.is_some();
+        if !state.has_expired() {
+            return !state.is_held();
         }
         self.lose_and_release(state, Reason::Expired);
         true
@@ -268,26 +286,38 @@ impl Lease {
     }
 
     fn lose_and_release(&self, mut state: MutexGuard<'_, State>, reason: Reason) {
-        let lost =
-            state.end.get_or_insert_with(|| Box::new(End { lost: true, releasing: None })).lost;
+        if state.is_held() {
+            state.lose(reason);
+        }
+        let is_lost = state.is_lost();
         drop(state);
-        if lost {
+
+        if is_lost {
             self.loss.notify(reason);
         }
-        self.state().end_lease(true);
+        debug_assert!(
+            !is_lost || self.loss.reason().is_some(),
+            "invariant 4: signal the loss first"
+        );
+        self.state().release_keys();
     }
 
     /// Releases the lock without waiting for replies.
     pub(crate) fn release_in_background(&self) {
         let mut state = self.state();
-        if state.claim.is_released() {
+        if state.is_released() {
             return;
         }
-        let lost = state.claim.now() >= state.valid_until;
-        let ends_now = state.end_lease(lost);
+
+        let expired_unnoticed = state.has_expired() && state.is_held();
+        if expired_unnoticed {
+            state.lose(Reason::Expired);
+        }
+        state.release_keys();
         drop(state);
+
         // Other tasks may be waiting for the loss signal.
-        if lost && ends_now {
+        if expired_unnoticed {
             self.loss.notify(Reason::Expired);
         }
     }
@@ -295,29 +325,34 @@ impl Lease {
     /// Releases the lock and waits for a majority to confirm that it was still held.
     pub(crate) async fn release(&self) -> Result<(), ReleaseError> {
         self.release_in_background();
-        let (lost, releasing) = {
+        let (was_lost, round) = {
             let mut state = self.state();
-            state.end.as_mut().map_or((true, None), |end| (end.lost, end.releasing.take()))
+            (state.is_lost(), state.take_release_round())
         };
-        let Some(mut round) = releasing else {
+        let Some(mut round) = round else {
             return Err(ReleaseError::Lost { nodes: self.reports() });
         };
+
         let origins = self.state().claim.origins();
         let decide = |outcomes: &[NodeOutcome]| {
             ownership::after_release(outcomes, &origins, |node| self.is_rejoining(node))
         };
         let verdict = round.decided(self.params.node_timeout, decide).await;
-        let nodes = |round: &mut Round| self.state().claim.quorum().reports(round.outcomes());
-        match verdict.unwrap_or(Verdict::Unknown) {
-            Verdict::Ours if !lost => Ok(()),
-            Verdict::Unknown if !lost => {
-                Err(ReleaseError::Unconfirmed { nodes: nodes(&mut round) })
+
+        let error = match verdict.unwrap_or(Verdict::Unknown) {
+            Verdict::Ours if !was_lost => return Ok(()),
+            Verdict::Unknown if !was_lost => {
+                ReleaseError::Unconfirmed { nodes: self.reports_of(&mut round) }
             }
             Verdict::Ours | Verdict::Gone | Verdict::Unknown => {
                 self.loss.notify(Reason::Gone);
-                Err(ReleaseError::Lost { nodes: nodes(&mut round) })
+                ReleaseError::Lost { nodes: self.reports_of(&mut round) }
             }
+        };
+        if !was_lost {
+            tracing::debug!(lock = self.key().as_str(), cause = %error, "release failed");
         }
+        Err(error)
     }
 
     /// Extends the lock to `params.ttl` in a single round.
@@ -325,26 +360,18 @@ impl Lease {
         if self.expire() {
             return Err(ExtendError::Lost { nodes: None });
         }
-        let (mut round, started) = {
-            let mut state = self.state();
-            let started = state.claim.now();
-            if state.end.is_some() || started >= state.valid_until {
-                return Err(ExtendError::Lost { nodes: None });
-            }
-            (state.claim.extend(&params), started)
+        let Some((mut round, started)) = self.start_extension(&params) else {
+            return Err(ExtendError::Lost { nodes: None });
         };
+
         let decide = |outcomes: &[NodeOutcome]| {
             ownership::after_renewal(outcomes, |node| self.is_rejoining(node))
         };
         let verdict = round.decided(params.node_timeout, decide).await;
-        {
-            let mut state = self.state();
-            for (index, outcome) in round.outcomes().iter().enumerate() {
-                state.note_renewal(index, outcome, started, params);
-            }
-        }
+        self.note_extension(&mut round, started, params);
+
         let renewed = self.judge(verdict.unwrap_or(Verdict::Unknown), started, params);
-        let nodes = self.state().claim.quorum().reports(round.outcomes());
+        let nodes = self.reports_of(&mut round);
         match renewed {
             Renewed::Until(_) => Ok(()),
             Renewed::Lost => Err(ExtendError::Lost { nodes: Some(nodes) }),
@@ -353,33 +380,24 @@ impl Lease {
             }
         }
     }
-}
 
-impl State {
-    /// Records a node's reply to a renewal sent at `started`. A failure leaves its vote unchanged.
-    fn note_renewal(
-        &mut self,
-        index: usize,
-        outcome: &NodeOutcome,
-        started: Moment,
-        params: LockParams,
-    ) {
-        if let NodeOutcome::Answered(_) = outcome {
-            let until = outcome.is_done().then(|| valid_until(started, params.ttl, params.drift));
-            self.claim.renewed(index, until);
-        } else if matches!(outcome, NodeOutcome::Failed(failure) if !failure.may_have_run()) {
-            self.claim.votes.renewal_not_sent(index);
+    /// Sends an extension to all nodes if the lease is valid. Returns its round and start time.
+    fn start_extension(&self, params: &LockParams) -> Option<(Round, Moment)> {
+        let mut state = self.state();
+        let started = state.now_if_valid()?;
+        Some((state.claim.extend(params), started))
+    }
+
+    /// Records the replies to an extension that was sent at `started`.
+    fn note_extension(&self, round: &mut Round, started: Moment, params: LockParams) {
+        let mut state = self.state();
+        for (index, outcome) in round.outcomes().iter().enumerate() {
+            state.note_renewal(index, outcome, started, params);
         }
     }
 
-    /// Ends the lease and releases its keys. Returns `false` if it had already ended.
-    fn end_lease(&mut self, lost: bool) -> bool {
-        let ends_now = self.end.is_none();
-        let end = self.end.get_or_insert_with(|| Box::new(End { lost, releasing: None }));
-        if !self.claim.is_released() {
-            end.releasing = Some(self.claim.release());
-        }
-        ends_now
+    fn reports_of(&self, round: &mut Round) -> NodeReports {
+        self.state().claim.quorum().reports(round.outcomes())
     }
 }
 

@@ -16,9 +16,11 @@ impl RedisBackend {
         &self,
         key: &str,
     ) -> Result<Option<Duration>, AcquireError> {
-        let (started, key) = (self.quorum.clock.now(), self.key(RecordKind::Completion, key));
+        let started = self.quorum.clock.now();
+        let key = self.key(RecordKind::Completion, key);
         let after = self.node_timeout;
         let read = |driver: &NodeDriver| timeout(after, driver.holder(key.clone()));
+
         let mut longest: Option<Duration> = None;
         let mut outcomes = Vec::new();
         for reply in join_all(self.quorum.drivers.iter().map(read)).await {
@@ -31,6 +33,8 @@ impl RedisBackend {
                 Ok(Err(_)) | Err(_) => NodeOutcome::Failed(NodeFailure::Timeout { after }),
             });
         }
+
+        // One copy proves the completion, but its absence takes a quorum.
         if longest.is_none() && self.quorum.reports(&outcomes).done() < self.quorum.size() {
             return Err(AcquireError::NoQuorum(self.quorum.failed_attempt(&outcomes, started)));
         }

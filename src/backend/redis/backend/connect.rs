@@ -24,11 +24,13 @@ pub(crate) fn check_members<'a>(
         2 => tracing::warn!("two nodes cannot tolerate a failure; use three or five"),
         _ => {}
     }
+
     // The marker stores all names on one comma-separated line.
     let is_ambiguous = |name: &str| name.contains(|c: char| c == ',' || c.is_control());
     if let Some(node) = names.clone().find(|node| is_ambiguous(node.as_str())) {
         return Err(ConnectError::Name { node: node.clone() });
     }
+
     for (index, node) in names.clone().enumerate() {
         if names.clone().take(index).any(|earlier| earlier == node) {
             return Err(ConnectError::Duplicate { node: node.clone() });
@@ -56,26 +58,16 @@ pub(crate) async fn wait_for_quorum(
 ) -> Result<(), ConnectError> {
     let started = Instant::now();
     let end = due_after(limit.saturating_add(ERROR_GRACE));
-    let latest = end.checked_add(MAX_YOUNG_SERVER_WAIT).unwrap_or(end);
+    let end_for_young = end.checked_add(MAX_YOUNG_SERVER_WAIT).unwrap_or(end);
     let mut settled_at = None;
     let mut awaits_young = false;
     let mut events = NodeEvents::new(nodes.iter().copied());
+
     loop {
         let (observed, causes): (Vec<_>, Vec<_>) =
             nodes.iter().map(|node| node.status_and_cause()).unzip();
-        let mut replica: Option<ConnectError> = None;
-        for (NodeStatus { node, state, .. }, cause) in observed.iter().zip(&causes) {
-            if let NodeState::Unreachable { cause: NodeFailure::Unfit { reason } } = state {
-                return Err(ConnectError::Unfit { node: node.clone(), reason: reason.clone() });
-            }
-            if let NodeState::Refused { why } = state {
-                let unfit = ConnectError::Unfit { node: node.clone(), reason: why.clone() };
-                if *cause != Some(Transient::Replica) {
-                    return Err(unfit);
-                }
-                replica = Some(unfit);
-            }
-        }
+        let replica_error = check_fitness(&observed, &causes)?;
+
         let settled = observed.iter().filter(|status| is_settled(&status.state)).count();
         let voting = observed.iter().filter(|status| status.state == NodeState::Voting).count();
         let quorum = majority::quorum(observed.len());
@@ -86,34 +78,71 @@ pub(crate) async fn wait_for_quorum(
             }
         }
 
-        let deadline = if settled < quorum || replica.is_some() {
+        // Decide how long to wait for the next change of state.
+        let deadline = if settled < quorum || replica_error.is_some() {
             end
-        } else if awaits_young && voting < quorum && any_votes_by(&observed, latest) {
+        } else if awaits_young && voting < quorum && any_votes_by(&observed, end_for_young) {
             // Programs call `try_acquire` as soon as they have connected to new servers. The reason
             // for the quarantine changes if another client ends the bootstrap.
-            latest
+            end_for_young
         } else if any_votes_by(&observed, due_after(SOON)) || needs_joining_nodes(&observed, voting)
         {
+            // More votes are about to become available.
             end
         } else if settled == observed.len() {
             return Ok(());
         } else {
+            // A quorum is ready, so the other nodes only get a grace period.
             let since = *settled_at.get_or_insert_with(Instant::now);
             since.checked_add(grace(&observed, voting)).unwrap_or(since)
         };
+
         let Ok(Some(_)) = timeout_at(deadline, events.next()).await else {
-            if let Some(unfit) = replica {
-                return Err(unfit);
-            }
-            let connected = observed.iter().filter(|status| is_connected(&status.state)).count();
-            if connected >= quorum {
-                return Ok(());
-            }
-            let nodes = unconnected(observed);
-            let waited = started.elapsed().min(limit);
-            return Err(ConnectError::NoQuorum { connected, quorum, waited, nodes });
+            return match replica_error {
+                Some(error) => Err(error),
+                None => check_connected(observed, started, limit),
+            };
         };
     }
+}
+
+/// Fails if a node is unfit. During a failover, an address can briefly lead to a replica, so that
+/// error is returned in `Ok`, to be reported at the timeout.
+fn check_fitness(
+    observed: &[NodeStatus],
+    causes: &[Option<Transient>],
+) -> Result<Option<ConnectError>, ConnectError> {
+    let mut replica_error = None;
+    for (NodeStatus { node, state, .. }, cause) in observed.iter().zip(causes) {
+        if let NodeState::Unreachable { cause: NodeFailure::Unfit { reason } } = state {
+            return Err(ConnectError::Unfit { node: node.clone(), reason: reason.clone() });
+        }
+        if let NodeState::Refused { why } = state {
+            let unfit = ConnectError::Unfit { node: node.clone(), reason: why.clone() };
+            if *cause != Some(Transient::Replica) {
+                return Err(unfit);
+            }
+            replica_error = Some(unfit);
+        }
+    }
+    Ok(replica_error)
+}
+
+/// Fails unless a quorum is connected when the wait ends.
+fn check_connected(
+    observed: Vec<NodeStatus>,
+    started: Instant,
+    limit: Duration,
+) -> Result<(), ConnectError> {
+    let quorum = majority::quorum(observed.len());
+    let connected = observed.iter().filter(|status| is_connected(&status.state)).count();
+    if connected >= quorum {
+        return Ok(());
+    }
+
+    let nodes = unconnected(observed);
+    let waited = started.elapsed().min(limit);
+    Err(ConnectError::NoQuorum { connected, quorum, waited, nodes })
 }
 
 /// Whether a quorum only lacks nodes that have replied, and are being inspected.

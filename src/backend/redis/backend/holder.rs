@@ -9,7 +9,6 @@ use crate::{
     backend::{
         interface::PolledLock,
         redis::{
-            driver::NodeDriver,
             protocol::{
                 admin::{Admin, StoredLock},
                 raw_keys::is_own_value,
@@ -63,9 +62,11 @@ fn is_free(responses: &[Response], nodes: usize) -> bool {
 fn decide(responses: &[Response], nodes: usize) -> Option<Holder> {
     let (value, mut left) =
         keys_by_owner(responses).into_iter().find(|(_, left)| left.len() >= quorum(nodes))?;
+
     // The lock lasts until fewer than a quorum of its keys remain.
     left.sort_unstable_by(|a, b| b.cmp(a));
     let remaining = left.get(quorum(nodes).saturating_sub(1)).copied()?;
+
     let identity = value.split_once('@').map_or("", |(_, identity)| identity);
     Some(Holder {
         owner: value.to_owned(),
@@ -89,43 +90,49 @@ fn with_age(holder: Holder, quorum: &Quorum) -> Holder {
     Holder { requested_ago, ..holder }
 }
 
+/// Describes a node's response for an error report.
+fn answer(response: &Response) -> Answer {
+    match response {
+        None => Answer::Missing,
+        Some((_, left)) if *left == Duration::MAX => Answer::Taken { remaining: None },
+        Some((_, left)) => Answer::Taken { remaining: Some(*left) },
+    }
+}
+
 /// Reads the lock's key on all nodes, and waits up to `limit` for enough replies.
 pub(crate) async fn holder(
     quorum: &Quorum,
     key: &Key,
     limit: Duration,
 ) -> Result<Option<Holder>, AcquireError> {
-    let send = |(index, driver): (usize, &NodeDriver)| {
-        driver.holder(key.clone()).map(move |response| (index, response))
-    };
-    let mut answers: FuturesUnordered<_> = quorum.drivers.iter().enumerate().map(send).collect();
-    let unresponsive = NodeOutcome::Failed(NodeFailure::Timeout { after: limit });
-    let (started, nodes) = (quorum.clock.now(), quorum.drivers.len());
-    let (mut responses, mut outcomes) = (Vec::new(), vec![unresponsive; nodes]);
-    let decided = async {
-        while let Some((index, answer)) = answers.next().await {
-            let (Ok(read), Some(outcome)) = (answer, outcomes.get_mut(index)) else {
-                continue;
-            };
-            let response = match as_lock(read, quorum.has_raw_keys()) {
-                Ok(response) => response,
-                Err(failure) => {
-                    *outcome = NodeOutcome::Failed(failure);
-                    continue;
+    let mut reads = FuturesUnordered::new();
+    for (index, driver) in quorum.drivers.iter().enumerate() {
+        reads.push(driver.holder(key.clone()).map(move |reply| (index, reply)));
+    }
+
+    let started = quorum.clock.now();
+    let nodes = quorum.drivers.len();
+    let mut responses = Vec::new();
+    let mut outcomes = vec![NodeOutcome::Failed(NodeFailure::Timeout { after: limit }); nodes];
+    let find_holder = async {
+        while let Some((index, reply)) = reads.next().await {
+            let Ok(read) = reply else { continue };
+            let Some(outcome) = outcomes.get_mut(index) else { continue };
+            match as_lock(read, quorum.has_raw_keys()) {
+                Ok(response) => {
+                    *outcome = NodeOutcome::Answered(answer(&response));
+                    responses.push(response);
+                    if let Some(holder) = decide(&responses, nodes) {
+                        return Some(with_age(holder, quorum));
+                    }
                 }
-            };
-            let taken = |(_, left): &(_, Duration)| Answer::Taken {
-                remaining: (*left != Duration::MAX).then_some(*left),
-            };
-            *outcome = NodeOutcome::Answered(response.as_ref().map_or(Answer::Missing, taken));
-            responses.push(response);
-            if let Some(holder) = decide(&responses, nodes) {
-                return Some(with_age(holder, quorum));
+                Err(failure) => *outcome = NodeOutcome::Failed(failure),
             }
         }
         None
     };
-    let holder = timeout(limit, decided).await.unwrap_or(None);
+    let holder = timeout(limit, find_holder).await.unwrap_or(None);
+
     if holder.is_some() || is_free(&responses, nodes) {
         return Ok(holder);
     }
@@ -168,15 +175,38 @@ impl Listed {
     }
 
     fn record(&mut self, stored: Option<StoredLock>, is_raw: bool) {
-        self.responses.push(stored.and_then(|StoredLock { value, remaining, waiters }| {
-            if is_raw {
-                return as_lock(Ok(Some((value?, remaining))), true).ok()?;
+        let response = match stored {
+            None => None,
+            Some(StoredLock { value: None, .. }) if is_raw => None,
+            Some(StoredLock { value: Some(value), remaining, .. }) if is_raw => {
+                as_lock(Ok(Some((value, remaining))), is_raw).unwrap_or(None)
             }
-            self.waiters = self.waiters.max(waiters);
-            // Any key blocks the lock, whatever its type or TTL.
-            Some((value.unwrap_or_default(), remaining))
-        }));
+            // Without raw keys, any key blocks the lock, whatever its type or TTL.
+            Some(StoredLock { value, remaining, waiters }) => {
+                self.waiters = self.waiters.max(waiters);
+                Some((value.unwrap_or_default(), remaining))
+            }
+        };
+        self.responses.push(response);
     }
+}
+
+/// Returns each lock's holder, or `None` while the replies leave any of them undetermined.
+fn determine_holders(
+    quorum: &Quorum,
+    locks: &[Listed],
+    nodes: usize,
+) -> Option<Vec<Option<Holder>>> {
+    let mut holders = Vec::new();
+    for lock in locks {
+        let holder = match decide(&lock.responses, nodes) {
+            Some(holder) => Some(Holder { waiters: lock.waiters, ..with_age(holder, quorum) }),
+            None if is_free(&lock.responses, nodes) => lock.leftover(),
+            None => return None,
+        };
+        holders.push(holder);
+    }
+    Some(holders)
 }
 
 /// Reads many locks and their queues on all nodes, until every holder is determined.
@@ -185,32 +215,29 @@ pub(crate) async fn holders(
     admins: &[Arc<dyn Admin>],
     keys: &[[Key; 2]],
 ) -> Result<Vec<Option<Holder>>, AcquireError> {
-    let (started, nodes) = (quorum.clock.now(), admins.len());
+    let started = quorum.clock.now();
+    let nodes = admins.len();
     let mut outcomes = vec![NodeOutcome::Answered(Answer::Done); nodes];
     let mut locks = vec![Listed::default(); keys.len()];
     let mut reads = FuturesUnordered::new();
     for (index, node) in admins.iter().enumerate() {
         reads.push(node.read_locks(keys).map(move |read| (index, read)));
     }
-    let mut patience = None;
+
+    let mut leftover_deadline = None;
     loop {
-        let determine = |lock: &Listed| match decide(&lock.responses, nodes) {
-            Some(holder) => {
-                Some(Some(Holder { waiters: lock.waiters, ..with_age(holder, quorum) }))
-            }
-            None => is_free(&lock.responses, nodes).then(|| lock.leftover()),
-        };
-        let read = match locks.iter().map(determine).collect() {
+        let read = match determine_holders(quorum, &locks, nodes) {
             None => reads.next().await,
             // A slower node may have a leftover.
             Some(holders) => {
-                let end = *patience.get_or_insert_with(|| due_after(LEFTOVER_TIMEOUT));
+                let end = *leftover_deadline.get_or_insert_with(|| due_after(LEFTOVER_TIMEOUT));
                 let Ok(Some(read)) = timeout_at(end, reads.next()).await else {
                     return Ok(holders);
                 };
                 Some(read)
             }
         };
+
         match read {
             Some((_, Ok(stored))) => {
                 for (lock, stored) in locks.iter_mut().zip(stored) {

@@ -17,7 +17,7 @@ use std::{
 
 use futures::future::{BoxFuture, join_all, try_join_all};
 use tokio::{
-    sync::{Semaphore, SemaphorePermit},
+    sync::Semaphore,
     task::{AbortHandle, JoinHandle},
 };
 
@@ -84,21 +84,27 @@ impl RedisBackend {
         let Environment { spawner, clock, random, .. } = environment;
         let LockParams { ttl, node_timeout, drift, .. } = defaults;
         let needs_persistence = nodes.len() == 1 && !fleet.is_existing;
+
         let legacy_yield = Arc::default();
         let common = Common::new(max_in_flight, node_timeout, drift, &legacy_yield, random);
         let registry = Arc::new(NodeRegistry::new(fleet, millis(ttl), *clock, random.clone()));
         for node in &nodes {
             node.set_keys(registry.keys());
         }
+
+        // Each node has a driver task, and one more task renews all locks.
         let nodes: Vec<Arc<N>> = nodes.into_iter().map(Arc::new).collect();
-        let (drivers, mut tasks): (Vec<NodeDriver>, Vec<JoinHandle<()>>) =
-            (nodes.iter().enumerate())
-                .map(|(index, node)| {
-                    NodeDriver::start(Arc::clone(node), &common, &registry, index, spawner)
-                })
-                .unzip();
+        let mut drivers = Vec::with_capacity(nodes.len());
+        let mut tasks = Vec::new();
+        for (index, node) in nodes.iter().enumerate() {
+            let (driver, task) =
+                NodeDriver::start(Arc::clone(node), &common, &registry, index, spawner);
+            drivers.push(driver);
+            tasks.push(task);
+        }
         let (watchdog, renewals) = Watchdog::new(*clock, max_in_flight.div_ceil(2));
         tasks.push(spawner.spawn(renewals));
+
         let quorum =
             Quorum::new(drivers, *clock, random.clone(), registry, legacy_yield, max_in_flight);
         let backend = Arc::new(Self {
@@ -111,8 +117,11 @@ impl RedisBackend {
             node_timeout,
             needs_persistence,
         });
+
+        // With several nodes, a further task copies job records to those that restart.
         if backend.admins.len() > 1 && !backend.quorum.registry.inspect_only() {
-            let (locks, quorum) = (Arc::<Self>::downgrade(&backend), Arc::clone(&backend.quorum));
+            let locks = Arc::<Self>::downgrade(&backend);
+            let quorum = Arc::clone(&backend.quorum);
             let restorer =
                 Restorer::new(locks, quorum, backend.admins.clone(), defaults, max_in_flight);
             let task = spawner.spawn(restorer.run(NodeEvents::new(backend.nodes().into_iter())));
@@ -123,7 +132,9 @@ impl RedisBackend {
     }
 
     fn stop_restorer(&self) {
-        self.restorer.get().into_iter().for_each(AbortHandle::abort);
+        if let Some(restorer) = self.restorer.get() {
+            restorer.abort();
+        }
     }
 
     fn hold(&self, granted: Granted, params: &LockParams, resource: Resource) -> Grant {
@@ -144,6 +155,7 @@ impl RedisBackend {
         Arc::new(HeldLock { watched, resource, raw_since })
     }
 
+    /// Returns the parameters for a lease, shared with the previous lease if they are equal.
     fn shared(&self, params: &LockParams) -> Arc<LockParams> {
         let params = LockParams { wait: Duration::ZERO, may_queue: true, ..*params };
         let mut last = self.last_params.lock();
@@ -158,7 +170,8 @@ impl RedisBackend {
     }
 
     fn copies(&self, kind: RecordKind, name: &str) -> Copies {
-        let (quorum, key) = (Arc::clone(&self.quorum), self.key(kind, name));
+        let quorum = Arc::clone(&self.quorum);
+        let key = self.key(kind, name);
         Copies { quorum, kind, key, timeout: self.node_timeout }
     }
 
@@ -224,21 +237,30 @@ impl Backend for RedisBackend {
         turns: &'a Semaphore,
     ) -> Pending<'a, Grant> {
         let is_queued = !self.quorum.has_raw_keys() && !self.quorum.registry.inspect_only();
-        let Some(brief) = params.shortened_to(HAND_OFF_TTL).filter(|_| is_queued) else {
-            return self.acquire(name, params, false);
+        let brief = match params.shortened_to(HAND_OFF_TTL) {
+            Some(brief) if is_queued => brief,
+            _ => return self.acquire(name, params, false),
         };
+
         Box::pin(async move {
+            // Wait with a brief TTL, so that a hand-off to a paused waiter soon expires.
             let resource = self.resource(name)?;
             let granted = acquire(&self.quorum, resource.lock_key(), false, &brief).await?;
             let lease = Lease::new(granted, self.shared(params));
+
+            // Extend the slot to its full TTL. Only a success uses up the turn.
             let turn = turns.acquire().await;
             if lease.extend(*params).await.is_ok() {
-                turn.into_iter().for_each(SemaphorePermit::forget);
-                let (token, was_raised) = (FencingToken::new(0), false);
-                return Ok(Grant { lease: self.watch(lease, resource), token, was_raised });
+                if let Ok(turn) = turn {
+                    turn.forget();
+                }
+                let lease = self.watch(lease, resource);
+                return Ok(Grant { lease, token: FencingToken::new(0), was_raised: false });
             }
+
             // The nodes may be too slow for the brief TTL.
-            drop((lease, turn));
+            drop(lease);
+            drop(turn);
             self.acquire(name, params, false).await
         })
     }
@@ -320,12 +342,14 @@ impl Backend for RedisBackend {
             self.quorum.is_shut_down.store(true, Ordering::Relaxed);
             self.stop_restorer();
             self.watchdog.close();
+
             let drivers = &self.quorum.drivers;
             self.quorum.acquiring.release_all(drivers);
             let pending = join_all(drivers.iter().map(NodeDriver::shut_down)).await;
             let tasks = mem::take(&mut *self.tasks.lock());
             join_all(tasks).await;
             self.admins.iter().for_each(|node| node.disconnect());
+
             let names = drivers.iter().map(|driver| driver.name().clone());
             Drained { unanswered: names.zip(pending).filter(|(_, pending)| *pending > 0).collect() }
         })
@@ -337,8 +361,11 @@ impl Backend for RedisBackend {
             if is_raw && prefix.is_empty() {
                 return Err(OptionsError::from(RawKeyError::FilterRequired).into());
             }
-            let (started, start) = (self.quorum.clock.now(), self.key(kind, prefix));
+
+            let started = self.quorum.clock.now();
+            let start = self.key(kind, prefix);
             let scans = join_all(self.admins.iter().map(|node| node.scan(&start))).await;
+
             // A key that is on one quorum is on at least one node of every quorum.
             if scans.iter().flatten().count() >= self.quorum.size() {
                 let suffixes = scans.into_iter().flatten().flatten();
@@ -347,6 +374,7 @@ impl Backend for RedisBackend {
                     |name: &String| kind != RecordKind::Lock || self.resource(name).is_ok();
                 return Ok(names.filter(is_valid).collect());
             }
+
             let outcomes: Vec<NodeOutcome> =
                 scans.into_iter().map(|scan| scan.map(|_| Answer::Done).into()).collect();
             Err(AcquireError::NoQuorum(self.quorum.failed_attempt(&outcomes, started)))
@@ -366,7 +394,8 @@ impl Backend for RedisBackend {
         name: &'a str,
         holder: &'a Holder,
     ) -> BoxFuture<'a, NodeReports> {
-        let (key, queue) = (self.key(RecordKind::Lock, name), self.queue(name));
+        let key = self.key(RecordKind::Lock, name);
+        let queue = self.queue(name);
         Box::pin(self.delete(key, Some(&holder.owner), Some(queue)))
     }
 
@@ -378,7 +407,9 @@ impl Backend for RedisBackend {
             if nodes.failed() == 0 {
                 return Ok(nodes.done() > 0);
             }
-            let (quorum, waited) = (self.admins.len(), self.quorum.clock.now().since(started));
+
+            let quorum = self.admins.len();
+            let waited = self.quorum.clock.now().since(started);
             Err(AcquireError::NoQuorum(FailedAttempt { quorum, nodes, attempts: 1, waited }))
         })
     }
@@ -405,12 +436,15 @@ impl Backend for RedisBackend {
             if self.quorum.registry.inspect_only() {
                 return Err(READ_ONLY.into());
             }
-            let (started, keys) = (self.quorum.clock.now(), self.quorum.registry.keys());
+
+            let started = self.quorum.clock.now();
+            let keys = self.quorum.registry.keys();
             let value = record.encode(keys.called.as_str());
             let written =
                 self.copies(kind, name).write(value, kind.state_ttl(), Some(record.revision)).await;
             written.map_err(|nodes| {
-                let (quorum, waited) = (self.quorum.size(), self.quorum.clock.now().since(started));
+                let quorum = self.quorum.size();
+                let waited = self.quorum.clock.now().since(started);
                 AcquireError::NoQuorum(FailedAttempt { quorum, nodes, attempts: 1, waited })
             })
         })

@@ -29,6 +29,8 @@ impl Quorum {
                 driver.request(Operation::Exists { keys: keys.into() }, limit, reply_to);
             }
         });
+
+        // Wait until every lock's state is known, or all nodes have replied.
         let is_final = |outcomes: &[NodeOutcome]| {
             let is_known = !judge(outcomes, keys.len()).contains(&Occupancy::Unknown);
             (is_known || Tally::of(outcomes).is_complete()).then_some(())
@@ -38,13 +40,15 @@ impl Quorum {
         if bitmaps(outcomes).count() >= self.size() {
             return Ok(judge(outcomes, keys.len()));
         }
+
+        if let Some(closed) = self.closed() {
+            return Err(closed);
+        }
         let timed_out = NodeOutcome::Failed(NodeFailure::Timeout { after: limit });
         let outcomes = outcomes
             .iter()
             .map(|outcome| if *outcome == NodeOutcome::Pending { &timed_out } else { outcome });
-        Err(self
-            .closed()
-            .unwrap_or_else(|| AcquireError::NoQuorum(self.failed_attempt(outcomes, started))))
+        Err(AcquireError::NoQuorum(self.failed_attempt(outcomes, started)))
     }
 }
 
@@ -55,9 +59,11 @@ fn bitmaps(outcomes: &[NodeOutcome]) -> impl Iterator<Item = u64> {
 }
 
 fn judge(outcomes: &[NodeOutcome], keys: usize) -> Vec<Occupancy> {
-    let (nodes, replies) = (outcomes.len(), bitmaps(outcomes).count());
+    let nodes = outcomes.len();
+    let replies = bitmaps(outcomes).count();
+
     let of_key = |index: usize| {
-        let present = bitmaps(outcomes).filter(|bits| bits >> index & 1 == 1).count();
+        let present = bitmaps(outcomes).filter(|bits| (bits >> index) & 1 == 1).count();
         if replies.saturating_sub(present) >= quorum(nodes) {
             Occupancy::Free
         } else if present >= blocking(nodes) && replies >= quorum(nodes) {

@@ -23,16 +23,16 @@ use crate::{
 /// A script blocks the server, which reads this many keys in a few milliseconds.
 const BATCH_SIZE: usize = 750;
 
+fn newest_record(copies: Values) -> Option<Record> {
+    copies.into_iter().flatten().map(|(value, _)| Record::parse(&value, Duration::MAX)).max()
+}
+
 impl Quorum {
     pub(crate) async fn poll_jobs(&self, names: &[String], limit: Duration) -> Vec<Option<States>> {
         let keys = state_keys(names, |kind, name| self.registry.keys().key(kind, name));
-        let newest = |copies: Values| {
-            let records = copies.into_iter().flatten();
-            Some(records.map(|(value, _)| Record::parse(&value, Duration::MAX)).max())
-        };
         let read = |keys: &[Key]| {
             let read = self.read_keys(KeyRead { keys: keys.to_vec(), with_ttl: false }, limit);
-            read.map(move |keys| Some(keys?.into_iter().map(newest).collect()))
+            read.map(move |by_key| Some(by_key?.into_iter().map(newest_record).map(Some).collect()))
         };
         by_job(read_in_batches(&keys, BATCH_SIZE, read).await)
     }
@@ -45,8 +45,8 @@ impl Quorum {
         let key = |name: &String| self.registry.keys().key(RecordKind::Lock, name);
         let read = |names: &[String]| {
             let read = KeyRead { keys: names.iter().map(key).collect(), with_ttl: true };
-            self.read_keys(read, limit).map(move |keys| {
-                Some(keys?.into_iter().map(|replies| polled(self, replies)).collect())
+            self.read_keys(read, limit).map(move |by_key| {
+                Some(by_key?.into_iter().map(|replies| polled(self, replies)).collect())
             })
         };
         read_in_batches(names, BATCH_SIZE, read).await
@@ -59,21 +59,28 @@ impl Quorum {
         for (index, driver) in self.drivers.iter().enumerate() {
             pending.push(driver.read_keys(read.clone()).map(move |reply| (index, reply)));
         }
-        let (soon, late) = (due_after(limit), due_after(limit.max(MAX_WAIT)));
+
+        let soon = due_after(limit);
+        let late = due_after(limit.max(MAX_WAIT));
         let since_ms = self.registry.server_unix_ms();
         let mut has_replied = vec![false; self.drivers.len()];
         let mut by_key = vec![Values::new(); read.keys.len()];
         loop {
             let is_enough = proves_absence(&has_replied, &self.registry.admissions(), since_ms);
-            let next = timeout_at(if is_enough { soon } else { late }, pending.next());
-            let Ok(Some((index, reply))) = next.await else { break };
-            if let (Ok(Ok(values)), Some(has_replied)) = (reply, has_replied.get_mut(index)) {
+            let deadline = if is_enough { soon } else { late };
+            let Ok(Some((index, reply))) = timeout_at(deadline, pending.next()).await else {
+                break;
+            };
+            let Ok(Ok(values)) = reply else { continue };
+
+            if let Some(has_replied) = has_replied.get_mut(index) {
                 *has_replied = true;
-                for (replies, value) in by_key.iter_mut().zip(values) {
-                    replies.push(value);
-                }
+            }
+            for (replies, value) in by_key.iter_mut().zip(values) {
+                replies.push(value);
             }
         }
+
         let replies = has_replied.into_iter().filter(|has_replied| *has_replied).count();
         (replies >= self.size()).then_some(by_key)
     }

@@ -26,10 +26,16 @@ impl RedisBackend {
         if self.quorum.registry.inspect_only() {
             return Err(AcquireError::from(INSPECT_ONLY).into());
         }
+
         let resource = self.resource(&ticket.name).map_err(AcquireError::from)?;
-        let (key, until) = (resource.lock_key(), self.quorum.clock.now().plus(left));
+        let key = resource.lock_key();
+        let until = self.quorum.clock.now().plus(left);
         let mode = Mode::Resume(Resumption { key, owner, lineages, until });
-        match attempt(&self.quorum, key, true, params, 0, mode).await {
+        let is_fenced = true;
+        // The attempt never queues, so it needs no queue position.
+        let since = 0;
+
+        match attempt(&self.quorum, key, is_fenced, params, since, mode).await {
             Ok(mut granted) => {
                 granted.claim.keep();
                 self.quorum.end_ticket(key, ticket.id, lineages);

@@ -34,6 +34,15 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// The value and remaining TTL of a key, if it exists.
 type Stored = Option<(String, Duration)>;
 
+/// The copy of a record that counts.
+struct Found {
+    record: Record,
+    /// The stored form of `record`.
+    value: String,
+    /// Each node's copy, or `None` if the node did not reply.
+    replies: Vec<Option<Stored>>,
+}
+
 /// The copies of one record. Only state records may be accessed without the job's lock.
 pub(crate) struct Copies {
     pub(crate) quorum: Arc<Quorum>,
@@ -51,15 +60,25 @@ impl Copies {
         lock: &Key,
         max_age: Duration,
     ) -> Result<Option<Record>, AcquireError> {
-        let (replies, newest) = self.newest(max_age).await?;
-        let Some((record, value)) = newest else { return Ok(None) };
+        let Some(Found { record, value, replies }) = self.find(max_age).await? else {
+            return Ok(None);
+        };
+
+        // A node can restart with an old snapshot. No revision written since this read is replaced.
         if self.kind.is_state() {
-            // A node can restart with an old snapshot. No revision written since this read is replaced.
-            let (key, text, ttl_ms) = (self.key.clone(), value.clone(), millis(record.remaining));
-            let revision = record.revision.saturating_add(1);
-            let is_outdated = |index: usize| matches!(replies.get(index), Some(Some(Some((stored, _)))) if *stored != value);
-            drop(self.send(&Operation::UpdateRecord { key, text, ttl_ms, revision }, is_outdated));
+            let update = Operation::UpdateRecord {
+                key: self.key.clone(),
+                text: value.clone(),
+                ttl_ms: millis(record.remaining),
+                revision: record.revision.saturating_add(1),
+            };
+            let is_outdated = |index: usize| match replies.get(index) {
+                Some(Some(Some((stored, _)))) => *stored != value,
+                _ => false,
+            };
+            drop(self.send(&update, is_outdated));
         }
+
         // A late or repaired copy of a first attempt could outlive the completion record.
         if RecordKind::COPIED.contains(&self.kind) {
             let copy = Operation::CopyRecord {
@@ -71,45 +90,50 @@ impl Copies {
                 // The key has at most a full TTL now, so it exceeds this only while the lease is valid.
                 margin_ms: millis(lease.params.ttl.saturating_sub(lease.remaining())),
             };
+            let lacks_record = |index: usize| replies.get(index) == Some(&Some(None));
             // The drivers send this before the lock's release, so there is no need to wait.
-            drop(self.send(&copy, |index| replies.get(index) == Some(&Some(None))));
+            drop(self.send(&copy, lacks_record));
         }
         Ok(Some(record))
     }
 
     /// Reads the record without repairing it.
     pub(crate) async fn peek(self) -> Result<Option<Record>, AcquireError> {
-        Ok(self.newest(Duration::ZERO).await?.1.map(|(record, _)| record))
+        Ok(self.find(Duration::ZERO).await?.map(|found| found.record))
     }
 
-    /// Returns each node's reply, and the copy that counts with its value.
-    async fn newest(
-        &self,
-        max_age: Duration,
-    ) -> Result<(Vec<Option<Stored>>, Option<(Record, String)>), AcquireError> {
+    /// Reads all nodes. Fails if too few reply to establish the record or its absence.
+    async fn find(&self, max_age: Duration) -> Result<Option<Found>, AcquireError> {
         let started = self.quorum.clock.now();
         let reads = self.collect(started, max_age).await;
         let replies: Vec<_> = reads.iter().map(|read| read.clone().ok()).collect();
+        let has_quorum = replies.iter().flatten().count() >= self.quorum.size();
+        let found = self.select_copy(replies);
+
+        // A copy of a state record can be outdated, but a quorum includes the latest one.
+        let one_copy_suffices = found.is_some() && !self.kind.is_state();
+        if one_copy_suffices || has_quorum {
+            return Ok(found);
+        }
+
+        let outcomes: Vec<NodeOutcome> =
+            reads.into_iter().map(|read| read.map(|_| Answer::Missing).into()).collect();
+        Err(AcquireError::NoQuorum(self.quorum.failed_attempt(&outcomes, started)))
+    }
+
+    /// Selects the newest copy, or the oldest one of a first attempt.
+    fn select_copy(&self, replies: Vec<Option<Stored>>) -> Option<Found> {
         let copies = replies
             .iter()
             .flatten()
             .flatten()
             .map(|(value, ttl)| (Record::parse(value, *ttl), value.clone()));
+
         // A released client restarts the revisions, and the next write must exceed every copy.
-        let revision = copies.clone().map(|(record, _)| record.revision).max().unwrap_or(0);
-        let newest =
-            if self.kind == RecordKind::FirstAttempt { copies.min() } else { copies.max() };
-        let newest = newest.map(|(record, value)| (Record { revision, ..record }, value));
-        // A copy of a state record can be outdated, but a quorum includes the latest one.
-        if newest.is_some() && !self.kind.is_state() {
-            return Ok((replies, newest));
-        }
-        if replies.iter().flatten().count() >= self.quorum.size() {
-            return Ok((replies, newest));
-        }
-        let outcomes: Vec<NodeOutcome> =
-            reads.into_iter().map(|read| read.map(|_| Answer::Missing).into()).collect();
-        Err(AcquireError::NoQuorum(self.quorum.failed_attempt(&outcomes, started)))
+        let revision = copies.clone().map(|(record, _)| record.revision).max()?;
+        let (record, value) =
+            if self.kind == RecordKind::FirstAttempt { copies.min()? } else { copies.max()? };
+        Some(Found { record: Record { revision, ..record }, value, replies })
     }
 
     /// Reads every node, and retries those that fail until the replies are conclusive.
@@ -122,21 +146,20 @@ impl Copies {
         let since_ms = registry.server_unix_ms().saturating_sub(millis(max_age));
         let mut replies = vec![Err(NodeFailure::Timeout { after: MAX_WAIT }); drivers.len()];
         let mut limit = self.timeout;
+
         loop {
+            let unanswered = replies.iter_mut().zip(drivers).filter(|(reply, _)| reply.is_err());
             let mut reads = Vec::new();
-            for (reply, driver) in
-                replies.iter_mut().zip(drivers).filter(|(reply, _)| reply.is_err())
-            {
+            for (reply, driver) in unanswered {
                 let read = timeout(limit, driver.holder(self.key.clone()));
                 reads.push(async move {
                     if let Ok(Ok(result)) = read.await {
-                        // Every record has a TTL.
-                        *reply =
-                            result.map(|stored| stored.filter(|(_, left)| *left != Duration::MAX));
+                        *reply = result.map(if_expiring);
                     }
                 });
             }
             join_all(reads).await;
+
             let has_replied: Vec<bool> = replies.iter().map(Result::is_ok).collect();
             let left = MAX_WAIT.saturating_sub(clock.now().since(started));
             let is_found = !self.kind.is_state() && replies.iter().flatten().any(Option::is_some);
@@ -146,6 +169,7 @@ impl Copies {
             {
                 return replies;
             }
+
             sleep(RETRY_DELAY).await;
             limit = limit.saturating_mul(2).min(left);
         }
@@ -158,21 +182,18 @@ impl Copies {
         ttl: Duration,
         revision: Option<u64>,
     ) -> Result<(), NodeReports> {
-        let (key, ttl_ms) = (self.key.clone(), millis(ttl));
+        let key = self.key.clone();
+        let ttl_ms = millis(ttl);
         let operation = match revision {
             Some(revision) => Operation::UpdateRecord { key, text, ttl_ms, revision },
             None => Operation::Remember { key, text, ttl_ms },
         };
         let mut round = self.send(&operation, |_| true);
-        let confirmed_by = |needed: usize| {
-            move |outcomes: &[NodeOutcome]| {
-                let done = outcomes.iter().filter(|outcome| outcome.is_done()).count();
-                (done >= needed || Tally::of(outcomes).is_complete()).then_some(())
-            }
-        };
+
         // Every copy helps, but only a quorum is worth more than a node timeout.
         timeout(self.timeout, round.decided(Duration::MAX, confirmed_by(usize::MAX))).await.ok();
         round.decided(MAX_WAIT, confirmed_by(self.quorum.size())).await;
+
         let nodes = self.quorum.reports(round.outcomes());
         if nodes.done() < self.quorum.size() { Err(nodes) } else { Ok(()) }
     }
@@ -201,14 +222,28 @@ impl Quorum {
         key: &Key,
         limit: Duration,
     ) -> Result<Option<Record>, ()> {
-        let read = timeout(limit, self.drivers.get(index).ok_or(())?.holder(key.clone()));
-        match read.await.map_err(drop)?.map_err(drop)? {
-            Ok(stored) => {
-                let stored = stored.filter(|(_, left)| *left != Duration::MAX);
-                Ok(stored.map(|(value, left)| Record::parse(&value, left)))
-            }
-            Err(failure) => failure.is_rejection("WRONGTYPE").then_some(None).ok_or(()),
+        let driver = self.drivers.get(index).ok_or(())?;
+        let Ok(Ok(reply)) = timeout(limit, driver.holder(key.clone())).await else {
+            return Err(());
+        };
+        match reply {
+            Ok(stored) => Ok(if_expiring(stored).map(|(value, left)| Record::parse(&value, left))),
+            Err(failure) if failure.is_rejection("WRONGTYPE") => Ok(None),
+            Err(_) => Err(()),
         }
+    }
+}
+
+/// Ignores a key without a TTL, because every record has one.
+fn if_expiring(stored: Stored) -> Stored {
+    stored.filter(|(_, left)| *left != Duration::MAX)
+}
+
+/// Decides a round once `needed` nodes have confirmed it, or all have replied.
+fn confirmed_by(needed: usize) -> impl Fn(&[NodeOutcome]) -> Option<()> {
+    move |outcomes| {
+        let done = outcomes.iter().filter(|outcome| outcome.is_done()).count();
+        (done >= needed || Tally::of(outcomes).is_complete()).then_some(())
     }
 }
 
@@ -221,20 +256,26 @@ pub(crate) fn proves_absence(
     admissions: &[Option<AdmissionRecord>],
     since_ms: u64,
 ) -> bool {
-    let nodes = |wanted: bool| {
-        admissions
-            .iter()
-            .zip(replied)
-            .filter(move |(_, replied)| **replied == wanted)
-            .map(|(admission, _)| *admission)
-    };
+    let nodes = admissions.iter().copied().zip(replied.iter().copied());
+    let responsive = nodes.clone().filter_map(|(node, has_replied)| has_replied.then_some(node));
+    let unresponsive = nodes.filter_map(|(node, has_replied)| (!has_replied).then_some(node));
+
+    let missing_replies = unresponsive.clone().count();
+    if missing_replies == 0 {
+        return true;
+    }
+    if responsive.clone().count() <= missing_replies {
+        return false;
+    }
+
+    // Every quorum that stored a record must include an intact node that has replied.
     let is_intact = |node: &AdmissionRecord| {
         node.unix_ms <= since_ms
-            || nodes(false).all(|other| other.is_some_and(|other| node.is_shared_with(other)))
+            || unresponsive
+                .clone()
+                .all(|other| other.is_some_and(|other| node.is_shared_with(other)))
     };
-    nodes(false).next().is_none()
-        || nodes(true).count() > nodes(false).count()
-            && nodes(true).flatten().filter(is_intact).count() >= blocking(replied.len())
+    responsive.flatten().filter(is_intact).count() >= blocking(replied.len())
 }
 
 #[cfg(test)]

@@ -60,7 +60,10 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Once the progress expires, the node is scanned again.
 const PROGRESS_TTL: Duration = Duration::from_secs(400 * 24 * 3600);
 
-type RecordName = (RecordKind, String);
+struct RecordName {
+    kind: RecordKind,
+    name: String,
+}
 
 /// Acquires locks by key, including keys that no lock name maps to.
 pub(crate) trait Locks: Send + Sync {
@@ -106,17 +109,20 @@ impl Restorer {
 
     /// Runs until the node drivers stop.
     pub(crate) async fn run(self, mut events: NodeEvents) {
-        let (mut finished, mut attempts) = (Vec::new(), 0_u32);
+        let mut finished = Vec::new();
+        let mut attempts = 0_u32;
         while self.quorum.closed().is_none() {
             let nodes = instances(&self.quorum);
-            if Transfer::plan(&nodes).is_empty() || nodes.iter().all(|node| finished.contains(node))
-            {
+            let is_idle = Transfer::plan(&nodes).is_empty()
+                || nodes.iter().all(|node| finished.contains(node));
+            if is_idle {
                 attempts = 0;
                 if let Ok(None) = timeout(RECHECK_INTERVAL, events.next()).await {
                     return;
                 }
                 continue;
             }
+
             // The first delay lets nodes that return together share a scan.
             attempts = attempts.saturating_add(1);
             sleep(RETRY.random_delay(attempts, &self.quorum.random)).await;
@@ -133,40 +139,64 @@ impl Restorer {
         if self.unfinished(nodes).await?.is_empty() {
             return Some(());
         }
+
         let resource = Resource::new(self.quorum.registry.keys().copying(), "copying").ok()?;
         let Grant { lease, .. } = self.locks.upgrade()?.lock(resource, &self.params).await.ok()?;
+        tracing::debug!("copying job records to readmitted nodes");
+
         // The previous holder may have advanced in the meantime.
         let mut scans = self.unfinished(nodes).await?;
         let may_continue = || !lease.remaining().is_zero() && instances(&self.quorum) == nodes;
+
+        // Repeat the scans that failed or left records missing.
         for round in 1..u32::MAX {
             for mut scan in mem::take(&mut scans) {
-                match self.scan(&mut scan, &may_continue).await {
-                    Ok(true) => self.store(&scan.transfer, &Stage::Done),
-                    Err(error)
-                        if error.is_rejection("NOPERM") || error.is_rejection("ERR unknown") =>
-                    {
-                        self.store(&scan.transfer, &Stage::Denied);
-                        if !self.has_warned.swap(true, Ordering::Relaxed) {
-                            tracing::warn!(%error, "cannot copy job records to restarted nodes; grant the +scan permission");
-                        }
-                    }
-                    Ok(false) | Err(_) => scans.push(scan),
+                let result = self.scan(&mut scan, &may_continue).await;
+                match self.final_stage(&scan.transfer, result) {
+                    Some(stage) => self.store(&scan.transfer, &stage),
+                    None => scans.push(scan),
                 }
             }
             if scans.is_empty() {
                 break;
             }
             sleep(RETRY.random_delay(round, &self.quorum.random)).await;
-            may_continue().then_some(())?;
+            if !may_continue() {
+                return None;
+            }
         }
+
         // A write of the progress can fail, so only a stored result counts.
         let stages = stages(&self.quorum, &Transfer::plan(nodes)).await;
         stages.iter().all(|stage| matches!(stage, Some(Stage::Done | Stage::Denied))).then_some(())
     }
 
-    /// Returns `None` if a node does not reply.
+    /// Logs the result of a [scan](Self::scan). Returns `None` if the scan must be repeated.
+    fn final_stage(&self, transfer: &Transfer, result: Result<bool, NodeFailure>) -> Option<Stage> {
+        let node = self.quorum.node_name(transfer.source.index);
+        match result {
+            Ok(true) => {
+                tracing::debug!(%node, "copied the job records of a node");
+                Some(Stage::Done)
+            }
+            Ok(false) => None,
+            Err(error) if error.is_rejection("NOPERM") || error.is_rejection("ERR unknown") => {
+                if !self.has_warned.swap(true, Ordering::Relaxed) {
+                    tracing::warn!(%error, "cannot copy job records to restarted nodes; grant the +scan permission");
+                }
+                Some(Stage::Denied)
+            }
+            Err(cause) => {
+                tracing::debug!(%node, %cause, "scan for job records failed");
+                None
+            }
+        }
+    }
+
+    /// Returns the scans that remain, or `None` if a node does not reply.
     async fn unfinished(&self, nodes: &[Instance]) -> Option<Vec<Scan>> {
-        let (transfers, mut scans) = (Transfer::plan(nodes), Vec::new());
+        let transfers = Transfer::plan(nodes);
+        let mut scans = Vec::new();
         let stages = stages(&self.quorum, &transfers).await;
         for (transfer, stage) in transfers.into_iter().zip(stages) {
             let cursor = match stage? {
@@ -187,6 +217,7 @@ impl Restorer {
         may_continue: &(impl Fn() -> bool + Sync),
     ) -> Result<bool, NodeFailure> {
         *missing = self.copy(transfer, mem::take(missing)).await;
+
         if let Some((admin, from)) = self.admins.get(transfer.source.index).zip(cursor.clone()) {
             let mut pages = admin.pages(&self.quorum.registry.keys().prefix, from);
             while cursor.is_some() && may_continue() {
@@ -195,8 +226,12 @@ impl Restorer {
                 let records = names.iter().filter_map(|name| record_name(name)).collect();
                 missing.extend(self.copy(transfer, records).await);
                 *cursor = next;
-                if let Some(cursor) = cursor.clone().filter(|_| missing.is_empty()) {
-                    self.store(transfer, &Stage::At(cursor));
+
+                // The stored cursor must not pass a record that is still missing.
+                if missing.is_empty() {
+                    if let Some(cursor) = cursor {
+                        self.store(transfer, &Stage::At(cursor.clone()));
+                    }
                 }
             }
         }
@@ -207,34 +242,48 @@ impl Restorer {
     async fn copy(&self, transfer: &Transfer, records: Vec<RecordName>) -> Vec<RecordName> {
         let mut jobs: BTreeMap<String, Vec<RecordName>> = BTreeMap::new();
         for record in self.missing(transfer, records).await {
-            jobs.entry(lock_of(&record.1).to_owned()).or_default().push(record);
+            jobs.entry(lock_of(&record.name).to_owned()).or_default().push(record);
         }
         let repairs = stream::iter(jobs).map(|(job, records)| self.repair(job, records));
-        self.missing(transfer, repairs.buffer_unordered(self.concurrency).concat().await).await
+        let attempted = repairs.buffer_unordered(self.concurrency).concat().await;
+        self.missing(transfer, attempted).await
     }
 
     /// Returns the records that the source may have and a target may lack, or have in an older revision.
     async fn missing(&self, transfer: &Transfer, records: Vec<RecordName>) -> Vec<RecordName> {
         let check = |record: RecordName| async move {
-            let key = self.quorum.registry.keys().key(record.0, &record.1);
-            let version = |copy: Record| {
-                record.0.is_state().then_some((copy.unix_ms, copy.starts, copy.revision))
-            };
-            let read = |node: &Instance| {
-                self.quorum
-                    .read_copy(node.index, &key, REQUEST_TIMEOUT)
-                    .map_ok(|copy| copy.map(version))
-            };
-            let (source, targets) =
-                tokio::join!(read(&transfer.source), join_all(transfer.targets.iter().map(read)));
-            let is_copied = targets.iter().all(|target| match (target, &source) {
-                (Ok(target), Ok(source)) => target >= source,
-                (Ok(target), Err(())) => target.is_some() && !record.0.is_state(),
-                (Err(()), _) => false,
-            });
-            Vec::from_iter((source != Ok(None) && !is_copied).then_some(record))
+            if self.may_be_missing(transfer, &record).await { vec![record] } else { Vec::new() }
         };
         stream::iter(records).map(check).buffer_unordered(self.concurrency).concat().await
+    }
+
+    /// Compares the source's copy of one record with those of the targets.
+    async fn may_be_missing(&self, transfer: &Transfer, record: &RecordName) -> bool {
+        let key = self.quorum.registry.keys().key(record.kind, &record.name);
+        let is_state = record.kind.is_state();
+
+        // Only state records have versions. For the others, all copies compare as equal.
+        let version = |copy: Record| is_state.then_some((copy.unix_ms, copy.starts, copy.revision));
+        let read_version = |node: &Instance| {
+            self.quorum
+                .read_copy(node.index, &key, REQUEST_TIMEOUT)
+                .map_ok(|copy| copy.map(version))
+        };
+        let (source, targets) = tokio::join!(
+            read_version(&transfer.source),
+            join_all(transfer.targets.iter().map(read_version))
+        );
+        if source == Ok(None) {
+            return false;
+        }
+
+        let is_copied = targets.iter().all(|target| match (target, &source) {
+            (Ok(target), Ok(source)) => target >= source,
+            // Without a reply from the source, a state record may be outdated.
+            (Ok(target), Err(())) => target.is_some() && !is_state,
+            (Err(()), _) => false,
+        });
+        !is_copied
     }
 
     /// Reads one job's records under its lock, if that is free. Returns the records to check again.
@@ -245,18 +294,22 @@ impl Restorer {
         let Ok(Grant { lease, .. }) = locks.lock(resource, &self.params).await else {
             return records;
         };
+
         for batch in records.chunks(READS_PER_JOB) {
             if lease.remaining().is_zero() {
                 break;
             }
-            join_all(batch.iter().map(|(kind, key)| lease.read(*kind, key, Duration::ZERO))).await;
+            let reads =
+                batch.iter().map(|record| lease.read(record.kind, &record.name, Duration::ZERO));
+            join_all(reads).await;
         }
         records
     }
 
     /// Writes the progress without waiting for the reply.
     fn store(&self, transfer: &Transfer, stage: &Stage) {
-        let (key, index) = (self.quorum.registry.keys().copied(), transfer.source.index);
+        let key = self.quorum.registry.keys().copied();
+        let index = transfer.source.index;
         let write =
             Operation::Remember { key, text: transfer.encode(stage), ttl_ms: millis(PROGRESS_TTL) };
         if let Some(driver) = self.quorum.drivers.get(index) {
@@ -267,10 +320,12 @@ impl Restorer {
 
 /// Reports whether every node has the records of all others.
 pub(crate) async fn record_copying(quorum: &Quorum) -> RecordCopying {
-    let (nodes, count) = (instances(quorum), quorum.drivers.len());
+    let nodes = instances(quorum);
+    let count = quorum.drivers.len();
     if count == 1 {
         return RecordCopying::NotNeeded;
     }
+
     let is_unused = |(index, driver): (usize, &NodeDriver)| {
         driver.view().is_voting() && quorum.registry.marker_text(index).is_none()
     };
@@ -283,7 +338,9 @@ pub(crate) async fn record_copying(quorum: &Quorum) -> RecordCopying {
 /// Returns the voting nodes.
 fn instances(quorum: &Quorum) -> Vec<Instance> {
     let instance = |(index, admission): (usize, Option<AdmissionRecord>)| {
-        quorum.drivers.get(index).filter(|driver| driver.view().is_voting())?;
+        if !quorum.drivers.get(index)?.view().is_voting() {
+            return None;
+        }
         let Marker { id, run_id, .. } = Marker::parse(&quorum.registry.marker_text(index)?)?;
         Some(Instance { index, id: digest(&(id + &run_id)), admission: admission? })
     };
@@ -295,7 +352,7 @@ async fn stages(quorum: &Quorum, transfers: &[Transfer]) -> Vec<Option<Stage>> {
     let key = &quorum.registry.keys().copied();
     join_all(transfers.iter().map(|transfer| async move {
         let read = quorum.drivers.get(transfer.source.index)?.holder(key.clone());
-        let stored = timeout(REQUEST_TIMEOUT, read).await.ok()?.ok()?.ok()?;
+        let Ok(Ok(Ok(stored))) = timeout(REQUEST_TIMEOUT, read).await else { return None };
         Some(transfer.stage(stored.as_ref().map(|(text, _)| text.as_str())))
     }))
     .await
@@ -304,6 +361,6 @@ async fn stages(quorum: &Quorum, transfers: &[Transfer]) -> Vec<Option<Stage>> {
 /// Parses a key without its prefix, if it is a record that must be copied.
 fn record_name(key: &str) -> Option<RecordName> {
     let (namespace, name) = key.split_once(':')?;
-    let mut kinds = RecordKind::COPIED.into_iter();
-    Some((kinds.find(|kind| kind.namespace() == namespace)?, name.to_owned()))
+    let kind = RecordKind::COPIED.into_iter().find(|kind| kind.namespace() == namespace)?;
+    Some(RecordName { kind, name: name.to_owned() })
 }

@@ -51,6 +51,22 @@ struct Nodes<N> {
 /// The connections to the reachable nodes, with their indexes.
 type Servers<'a, N> = Vec<(usize, Server<'a, N>)>;
 
+/// The result of step 1.
+struct Checked {
+    /// The unreachable nodes, each with the cause.
+    unreachable: Vec<(NodeName, String)>,
+    /// How long unmirrored locks may still be renewed.
+    unmirrored_for: Duration,
+}
+
+/// The result of step 2.
+struct Announced {
+    /// The index of each reachable node, and the ID of its marker.
+    marker_ids: Vec<(usize, String)>,
+    /// How long unmirrored locks may still be renewed.
+    unmirrored_for: Duration,
+}
+
 /// Checks the nodes without writing to them. `ttl` is the longest TTL that is still in use.
 pub(crate) async fn prepare<N: Node + Admin>(
     all: Vec<N>,
@@ -61,69 +77,84 @@ pub(crate) async fn prepare<N: Node + Admin>(
 ) -> Result<FleetAdmission, AdmitError> {
     // Holders only report TTLs above the default.
     let ttl = Duration::from_millis(millis(ttl)).max(DEFAULT_TTL);
-    let drift = fleet.drift;
-    let wait = move |extra| {
-        ttl.saturating_add(extra).saturating_add(drift.over(ttl.saturating_add(extra)))
-    };
     let fleet = Fleet { is_new: false, is_existing: true, makes_wait: true, ..fleet };
     let command = OwnerId::drawn_from(&random);
     let nodes = Nodes { all, fleet, ttl, clock, random, command };
-    let (unreachable, extra) = nodes.check().await?;
+
+    let Checked { unreachable, unmirrored_for } = nodes.check().await?;
+    let wait = nodes.wait(unmirrored_for);
     let apply = Box::pin(async move {
-        let (announced, extra) = nodes.announce().await?;
-        sleep(wait(extra)).await;
-        nodes.admit(announced).await
+        let announced = nodes.announce().await?;
+        sleep(nodes.wait(announced.unmirrored_for)).await;
+        nodes.admit(announced.marker_ids).await
     });
-    Ok(FleetAdmission { unreachable, wait: wait(extra), apply })
+    Ok(FleetAdmission { unreachable, wait, apply })
 }
 
 impl<N: Node + Admin> Nodes<N> {
-    /// Returns the unreachable nodes and the time for which unmirrored locks may still be renewed, or
-    /// an error if the nodes cannot be admitted.
-    async fn check(&self) -> Result<(Vec<(NodeName, String)>, Duration), AdmitError> {
+    /// Returns the time after which every lost lock with an ordinary TTL has expired.
+    fn wait(&self, unmirrored_for: Duration) -> Duration {
+        let longest = self.ttl.saturating_add(unmirrored_for);
+        longest.saturating_add(self.fleet.drift.over(longest))
+    }
+
+    /// Fails if the nodes cannot be admitted.
+    async fn check(&self) -> Result<Checked, AdmitError> {
         let (servers, unreachable) = self.connect().await?;
         let (view, at) = self.inspect(&servers).await?;
-        let mut extra = Duration::ZERO;
+
+        let mut unmirrored_for = Duration::ZERO;
         for (index, server) in &servers {
             let marker = self.fleet.announcement(*index, &view, &at, self.command);
-            let marker = marker.map_err(|refusal| failed(server.node, refusal))?;
-            extra = extra.max(marker.as_ref().map(Marker::unmirrored_for).unwrap_or_default());
+            if let Some(marker) = marker.map_err(|refusal| failed(server.node, refusal))? {
+                unmirrored_for = unmirrored_for.max(marker.unmirrored_for());
+            }
         }
+
         if view.nodes.iter().flatten().all(|observed| observed.marker.is_none()) {
             return Err(AdmitError::NoFleet);
         }
         self.check_locks(&servers).await?;
-        Ok((unreachable, extra))
+        Ok(Checked { unreachable, unmirrored_for })
     }
 
-    /// Returns the index of each reachable node and the ID of its marker, and the time for which
-    /// unmirrored locks may still be renewed.
-    async fn announce(&self) -> Result<(Vec<(usize, String)>, Duration), AdmitError> {
+    /// Announces the wait in the marker of each reachable node.
+    async fn announce(&self) -> Result<Announced, AdmitError> {
         let (servers, _) = self.connect().await?;
-        let (mut announced, mut extra) = (Vec::new(), Duration::ZERO);
+
+        let mut marker_ids = Vec::new();
+        let mut unmirrored_for = Duration::ZERO;
         for (index, server) in &servers {
             let announcement = |view: &FleetView, at: &At| {
                 let marker = self.fleet.announcement(*index, view, at, self.command);
                 Ok(marker.map_err(|refusal| failed(server.node, refusal))?)
             };
             let marker = self.replace(&servers, *index, server, announcement).await?;
-            extra = extra.max(marker.unmirrored_for());
-            announced.push((*index, marker.id));
+            unmirrored_for = unmirrored_for.max(marker.unmirrored_for());
+            marker_ids.push((*index, marker.id));
         }
-        Ok((announced, extra))
+        Ok(Announced { marker_ids, unmirrored_for })
     }
 
+    /// Admits the `announced` nodes, which must still have the markers with these IDs.
     async fn admit(&self, announced: Vec<(usize, String)>) -> Result<(), AdmitError> {
         let (servers, _) = self.connect().await?;
         self.check_locks(&servers).await?;
         let (view, at) = self.inspect(&servers).await?;
         let clearing = self.fleet.next_clearing(&view, at.unix_ms);
+
+        // Check every node before admitting any.
         let mut admissions = Vec::new();
         for (index, id) in announced {
-            let node = self.all.get(index).map_or_else(|| NodeName::new(""), |n| n.name().clone());
+            let node = match self.all.get(index) {
+                Some(node) => node.name().clone(),
+                None => NodeName::new(""),
+            };
             let Some((_, server)) = servers.iter().find(|(other, _)| *other == index) else {
                 return Err(AdmitError::Changed { node });
             };
+
+            // Computes the node's new marker from an inspection, both now and when it is written.
             let admission = move |view: &FleetView, at: &At| -> Result<_, AdmitError> {
                 self.check_holders(view)?;
                 let marker =
@@ -134,6 +165,7 @@ impl<N: Node + Admin> Nodes<N> {
             admission(&view, &at)?.ok_or(AdmitError::Changed { node })?;
             admissions.push((index, server, admission));
         }
+
         for (index, server, admission) in admissions {
             self.replace(&servers, index, server, admission).await?;
         }
@@ -164,7 +196,9 @@ impl<N: Node + Admin> Nodes<N> {
     async fn connect(&self) -> Result<(Servers<'_, N>, Vec<(NodeName, String)>), AdmitError> {
         let connections = self.all.iter().map(|node| Server::connect(node, &self.fleet.keys));
         let results = self.all.iter().zip(join_all(connections).await);
-        let (mut servers, mut unreachable) = (Vec::new(), Vec::new());
+
+        let mut servers = Vec::new();
+        let mut unreachable = Vec::new();
         for (index, (node, connected)) in results.enumerate() {
             let may_skip =
                 self.all.len().saturating_sub(unreachable.len()) > quorum(self.all.len());
@@ -180,12 +214,14 @@ impl<N: Node + Admin> Nodes<N> {
     }
 
     async fn inspect(&self, servers: &Servers<'_, N>) -> Result<(FleetView, At), AdmitError> {
-        let (now, unix_ms) = (self.clock.now(), self.clock.unix_ms());
+        let now = self.clock.now();
+        let unix_ms = self.clock.unix_ms();
         let mut view = FleetView {
             nodes: vec![None; self.all.len()],
             requested_ms: millis(self.ttl),
             ..FleetView::default()
         };
+
         let infos = join_all(servers.iter().map(|(_, server)| server.inspect())).await;
         for ((index, _), info) in servers.iter().zip(infos) {
             if let Some(node) = view.nodes.get_mut(*index) {
@@ -204,10 +240,10 @@ impl<N: Node + Admin> Nodes<N> {
                 Err(cause) => return Err(failed(server.node, cause).into()),
             };
             let locks = server.read_named(RecordKind::Lock, &names).await?;
-            if let Some(lock) = locks
+            let long_lock = locks
                 .into_iter()
-                .find(|lock| lock.remaining > self.ttl && !lock.value.ends_with(DETACHED))
-            {
+                .find(|lock| lock.remaining > self.ttl && !lock.value.ends_with(DETACHED));
+            if let Some(lock) = long_lock {
                 return Err(AdmitError::Held { lock: Some(lock.name), ttl: lock.remaining });
             }
         }

@@ -40,6 +40,7 @@ impl Survey {
                 Membership::Retired(_) => {}
             }
         }
+
         match self.old_nodes().next() {
             Some(node) if self.old_nodes().all(|old| old.info.marker.is_none()) => {
                 Err(ResetError::NoFleet { node: node.name.clone() })
@@ -60,7 +61,8 @@ impl Survey {
     }
 
     fn refuse_retired(&self, retired: &Surveyed, successors: Option<&str>) -> ResetError {
-        let (node, successors) = (retired.name.clone(), successors.map(str::to_owned));
+        let node = retired.name.clone();
+        let successors = successors.map(str::to_owned);
         // An old list with a retired node is outdated, so deleting a marker would be bad advice.
         if self.old_nodes().filter_map(|old| marker(&old.info)).any(|old| is_retired(&old)) {
             return ResetError::Retired { node, successors };
@@ -87,6 +89,7 @@ impl Survey {
         if !members.split(',').all(|member| listed.split(',').any(|name| name == member)) {
             return Err(ResetError::UnlistedNodes { members: members.to_owned() });
         }
+
         // A minority may have lost its data. A quorum could be voting in another database.
         match members.split(',').find(|member| self.is_empty(member)) {
             Some(node) if is_quorum(members, |member| self.is_empty(member)) => {
@@ -115,17 +118,20 @@ impl Survey {
             // The operator takes the retired list for the current one.
             return false;
         }
+
+        // The current fleet may take the node back if it descends from the reset that retired it.
         let descends = |old: Marker| old.resets().any(|n| n == number);
         if node.is_new && self.old_nodes().filter_map(|old| marker(&old.info)).any(descends) {
             return true;
         }
-        match successors {
-            Some(successors) => self.covers_successors(node, successors, number),
-            // Every reset marks its new nodes, so neither empty nor retired servers are the current
-            // fleet.
-            None => (self.nodes.iter().filter(|other| other.is_new || node.is_new))
-                .any(|other| marker(&other.info).is_some_and(|marker| !is_retired(&marker))),
+
+        if let Some(successors) = successors {
+            return self.covers_successors(node, successors, number);
         }
+
+        // Every reset marks its new nodes, so neither empty nor retired servers are the current fleet.
+        let mut candidates = self.nodes.iter().filter(|other| other.is_new || node.is_new);
+        candidates.any(|other| marker(&other.info).is_some_and(|marker| !is_retired(&marker)))
     }
 
     /// Whether the lists contain the successors that the reset `number` recorded on `retired`.
@@ -133,26 +139,39 @@ impl Survey {
         let own_prefix = quoted_prefix(retired);
         let (successors, prefix) =
             recorded.split_once(WITH_PREFIX).unwrap_or((recorded, &own_prefix));
-        // A successor that has been retired since then refers to the next fleet in turn.
-        let is_superseded = |marker: Marker| is_retired(&marker) && marker.floor <= number;
-        let candidates: Vec<_> = (self.nodes.iter())
-            .filter(|node| quoted_prefix(node) == prefix)
-            .filter(|node| !marker(&node.info).is_some_and(is_superseded))
-            .collect();
-        let is_down = |location: &str| {
-            let name = location.rsplit_once('/').map_or(location, |(name, _database)| name);
-            self.is_unreachable(location) || self.is_unreachable(name)
-        };
+        let candidates = self.possible_successors(prefix, number);
+
         let is_listed = |location: &str| {
-            is_down(location) || candidates.iter().any(|node| node.location == location)
+            self.is_down(location) || candidates.iter().any(|node| node.location == location)
         };
+        if !successors.split(',').all(is_listed) {
+            return false;
+        }
+
+        // Only a marker shows whether the successors are still the current fleet.
         let is_marked = |location: &str| {
             candidates.iter().any(|node| node.location == location && node.info.marker.is_some())
         };
-        // Only a marker shows whether the successors are still the current fleet.
         let is_confirmed = successors.split(',').any(is_marked);
-        successors.split(',').all(is_listed)
-            && is_confirmed
-            && !is_quorum(successors, |location| !is_marked(location) && !is_down(location))
+        let has_empty_quorum =
+            is_quorum(successors, |location| !is_marked(location) && !self.is_down(location));
+        is_confirmed && !has_empty_quorum
+    }
+
+    /// Returns the nodes with this quoted key prefix, except those retired up to the reset `number`.
+    fn possible_successors(&self, prefix: &str, number: u64) -> Vec<&Surveyed> {
+        // A successor that has been retired since then refers to the next fleet in turn.
+        let is_superseded = |marker: Marker| is_retired(&marker) && marker.floor <= number;
+        self.nodes
+            .iter()
+            .filter(|node| quoted_prefix(node) == prefix)
+            .filter(|node| !marker(&node.info).is_some_and(is_superseded))
+            .collect()
+    }
+
+    /// Whether the node at a [location](Surveyed::location) is unreachable.
+    fn is_down(&self, location: &str) -> bool {
+        let name = location.rsplit_once('/').map_or(location, |(name, _database)| name);
+        self.is_unreachable(location) || self.is_unreachable(name)
     }
 }

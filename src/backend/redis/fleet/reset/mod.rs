@@ -167,6 +167,7 @@ impl FleetReset {
     ///
     /// After a cancellation or error, clients may refuse the nodes until the reset is repeated.
     pub async fn apply(self) -> Result<usize, ResetError> {
+        // Watch the nodes until the old locks have expired. Any use changes the next survey.
         let (servers, mut watched) = survey(&self.old, &self.new).await?;
         watched.check_unchanged(&self.survey)?;
         let watch = |node: &Surveyed| watched_marker(&node.info, OwnerId::random().to_string());
@@ -174,26 +175,37 @@ impl FleetReset {
         sleep(self.wait()).await;
         let (servers, mut idle) = survey(&self.old, &self.new).await?;
         idle.check_unchanged(&watched)?;
+
+        // Suspend the new nodes, and retire the other old ones.
         let floor = idle.floor(Clock::System.unix_ms());
         let history = idle.history(floor);
         let withdraw = |node: &Surveyed| Some(self.unusable_marker(node, floor, &history));
         replace_markers(&servers, &mut idle, withdraw).await?;
+
         // Only now can no further lock be granted, so only this survey is final.
         let (servers, retired) = survey(&self.old, &self.new).await?;
         let floor = floor.max(retired.floor(Clock::System.unix_ms()));
-        let new_servers = || servers.iter().take(self.new.nodes.len());
-        let mut copied: usize = 0;
-        for kind in RecordKind::COPIED {
-            let records = newest_records(&servers, kind).await?;
-            for server in new_servers() {
-                server.write(kind, &records).await?;
-            }
-            copied = copied.saturating_add(records.len());
-        }
+        let copied = self.copy_records(&servers).await?;
+
+        // Admit the new nodes. `idle` has the markers that suspended them.
         let admit = |node: &Surveyed| {
             node.is_new.then(|| self.admitted_marker(node, floor, &history).into_initial())
         };
         replace_markers(&servers, &mut idle, admit).await?;
+        Ok(copied)
+    }
+
+    /// Writes the newest copy of each job record to the new nodes, which come first in `servers`.
+    /// Returns the number of records.
+    async fn copy_records(&self, servers: &[Server<'_>]) -> Result<usize, ResetError> {
+        let mut copied: usize = 0;
+        for kind in RecordKind::COPIED {
+            let records = newest_records(servers, kind).await?;
+            for server in servers.iter().take(self.new.nodes.len()) {
+                server.write(kind, &records).await?;
+            }
+            copied = copied.saturating_add(records.len());
+        }
         Ok(copied)
     }
 
@@ -262,7 +274,8 @@ async fn survey<'a>(
     old: &'a NodeList,
     new: &'a NodeList,
 ) -> Result<(Vec<Server<'a>>, Survey), ResetError> {
-    let (mut servers, mut survey): (Vec<Server<'a>>, Survey) = Default::default();
+    let mut servers = Vec::new();
+    let mut survey = Survey::default();
     for (list, is_new) in [(new, true), (old, false)] {
         let connections = list.nodes.iter().map(|node| Server::connect(node, &list.fleet.keys));
         for (node, connected) in list.nodes.iter().zip(join_all(connections).await) {
@@ -274,15 +287,23 @@ async fn survey<'a>(
                 }
                 Err(cause) => return Err(failed(node, cause).into()),
             };
+
             let info = server.inspect().await?;
-            let twin = survey.nodes.iter().find(|other| is_new && other.info.run_id == info.run_id);
-            if let Some(Surveyed { name: twin, .. }) = twin {
-                return Err(failed(node, format_args!("it is the same server as {twin}")).into());
+            if is_new {
+                // Under two names, one server would have two votes.
+                let twin = survey.nodes.iter().find(|other| other.info.run_id == info.run_id);
+                if let Some(Surveyed { name: twin, .. }) = twin {
+                    return Err(
+                        failed(node, format_args!("it is the same server as {twin}")).into()
+                    );
+                }
             }
             if let Some(lock) = server.read(RecordKind::Lock).await?.pop() {
                 return Err(ResetError::Held { node: node.name().clone(), lock: lock.name });
             }
-            let (location, keys) = (node.location(), list.fleet.keys.clone());
+
+            let location = node.location();
+            let keys = list.fleet.keys.clone();
             survey.nodes.push(Surveyed { name: node.name().clone(), location, keys, is_new, info });
             servers.push(server);
         }

@@ -101,34 +101,39 @@ impl Survey {
     /// The longest TTL of any lock that a fleet of `old_nodes` nodes may have granted.
     pub(super) fn longest_ttl(&self, old_nodes: usize, max_ttl: Option<Duration>) -> Duration {
         let recorded = self.markers().map(|marker| marker.quarantine_ms()).max();
+
         // Only a quorum is certain to have recorded each TTL.
         let is_unread = |nodes: &str| is_quorum(nodes, |name| !self.has_marker(name));
         let is_unknown = self.unreachable.len() >= quorum(old_nodes)
             || self.markers().any(|marker| recorded_fleet(&marker).is_some_and(is_unread));
-        let unknown: u64 = if is_unknown { V1_MAX_TTL_MS } else { 0 };
-        let longest = recorded.unwrap_or(millis(DEFAULT_TTL)).max(unknown);
+        let assumed = if is_unknown { V1_MAX_TTL_MS } else { 0 };
+
+        let longest = recorded.unwrap_or(millis(DEFAULT_TTL)).max(assumed);
         Duration::from_millis(longest).max(max_ttl.unwrap_or_default())
     }
 
     /// Checks that no client has issued tokens or written a marker since `earlier`.
     pub(super) fn check_unchanged(&self, earlier: &Self) -> Result<(), ResetError> {
-        let states = |survey: &Self| -> BTreeSet<(NodeName, Option<String>, u64)> {
-            let state = |Surveyed { name, info, .. }: &Surveyed| {
-                (name.clone(), info.marker.clone(), largest_token(info))
-            };
-            survey.nodes.iter().map(state).collect()
-        };
-        match states(self).symmetric_difference(&states(earlier)).next() {
+        match self.states().symmetric_difference(&earlier.states()).next() {
             Some((node, ..)) => Err(ResetError::Changed { node: node.clone() }),
             None => Ok(()),
         }
+    }
+
+    /// Returns each node's name, marker and largest token.
+    fn states(&self) -> BTreeSet<(NodeName, Option<String>, u64)> {
+        self.nodes
+            .iter()
+            .map(|node| (node.name.clone(), node.info.marker.clone(), largest_token(&node.info)))
+            .collect()
     }
 
     /// A token floor above every token of the old fleet.
     pub(super) fn floor(&self, unix_ms: u64) -> u64 {
         let infos = || self.nodes.iter().map(|node| &node.info);
         let largest = infos().map(largest_token).fold(0, u64::max);
-        let margin: u64 = if self.unreachable.is_empty() { 1 } else { UNOBSERVED_TOKENS };
+        let margin = if self.unreachable.is_empty() { 1 } else { UNOBSERVED_TOKENS };
+
         // A server that is in both lists has only one clock.
         let servers: BTreeMap<_, _> = infos().map(|info| (&info.run_id, info)).collect();
         let by_clock = by_clock(unix_ms, servers.into_values());

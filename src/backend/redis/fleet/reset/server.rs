@@ -76,7 +76,8 @@ impl<'a, N: Node + Admin> Server<'a, N> {
         if info.is_loading {
             return Err(failed(self.node, "it is still loading its data"));
         }
-        if info.max.is_none() || info.marker.is_some() && marker(&info).is_none() {
+        let has_foreign_marker = info.marker.is_some() && marker(&info).is_none();
+        if info.max.is_none() || has_foreign_marker {
             return Err(failed(self.node, "its marker or max key was not written by quorumlock"));
         }
         Ok(info)
@@ -108,16 +109,15 @@ impl<'a, N: Node + Admin> Server<'a, N> {
         if is_raw && self.keys.check_lock_name(name).is_err() {
             return Ok(None);
         }
+
         let (value, remaining) = match self.link.holder(&self.keys.key(kind, name)).await {
             Ok(Some(stored)) => stored,
             Ok(None) => return Ok(None),
-            Err(cause)
-                if cause.is_rejection("WRONGTYPE") || is_raw && cause.is_rejection("NOPERM") =>
-            {
-                return Ok(None);
-            }
+            Err(cause) if cause.is_rejection("WRONGTYPE") => return Ok(None),
+            Err(cause) if is_raw && cause.is_rejection("NOPERM") => return Ok(None),
             Err(cause) => return Err(cause),
         };
+
         let is_ours =
             if is_raw { is_own_value(&value, remaining) } else { remaining != Duration::MAX };
         Ok(is_ours.then(|| Entry { name: name.to_owned(), value, remaining }))
@@ -127,7 +127,8 @@ impl<'a, N: Node + Admin> Server<'a, N> {
         let marker_id = AdmissionEpoch::none(self.keys);
         for batch in entries.chunks(BATCH) {
             let writes = batch.iter().map(|entry| {
-                let (key, text) = (self.keys.key(kind, &entry.name), entry.value.clone());
+                let key = self.keys.key(kind, &entry.name);
+                let text = entry.value.clone();
                 let ttl_ms = millis(entry.remaining).max(1);
                 let marker_id = &marker_id;
                 async move {

@@ -19,7 +19,7 @@ use crate::{
     },
     runtime::due_after,
     types::{
-        AcquireError, Answer, Holder, Key, NodeFailure, NodeOutcome, OwnerId, quorum,
+        AcquireError, Answer, ErrorCode, Holder, Key, NodeFailure, NodeOutcome, OwnerId, quorum,
         schedule::is_plausible,
     },
 };
@@ -38,7 +38,7 @@ fn as_lock(read: Result<Response, NodeFailure>, is_raw: bool) -> Result<Response
     match read {
         Ok(response) if !is_raw => Ok(response.filter(|(_, left)| *left != Duration::MAX)),
         Ok(Some((value, left))) if !is_own_value(&value, left) => Ok(Some((digest(&value), left))),
-        Err(failure) if is_raw && failure.is_rejection("WRONGTYPE") => Ok(None),
+        Err(failure) if is_raw && failure.error_code() == Some(ErrorCode::WrongType) => Ok(None),
         read => read,
     }
 }

@@ -23,7 +23,8 @@ use crate::{
     },
     runtime::Moment,
     types::{
-        AcquireError, Answer, Key, NodeFailure, NodeOutcome, NodeReports, Record, blocking, millis,
+        AcquireError, Answer, ErrorCode, Key, NodeFailure, NodeOutcome, NodeReports, Record,
+        blocking, millis,
     },
 };
 
@@ -228,7 +229,7 @@ impl Quorum {
         };
         match reply {
             Ok(stored) => Ok(if_expiring(stored).map(|(value, left)| Record::parse(&value, left))),
-            Err(failure) if failure.is_rejection("WRONGTYPE") => Ok(None),
+            Err(failure) if failure.error_code() == Some(ErrorCode::WrongType) => Ok(None),
             Err(_) => Err(()),
         }
     }

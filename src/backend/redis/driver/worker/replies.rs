@@ -8,7 +8,7 @@ use crate::{
         driver::in_flight::{Call, CallEnd, LockRequest},
         protocol::Node,
     },
-    types::{NodeFailure, Outcome},
+    types::{ErrorCode, NodeFailure, Outcome},
 };
 
 impl<N: Node> Worker<N> {
@@ -31,7 +31,9 @@ impl<N: Node> Worker<N> {
             Ok(_) => self.failures = 0,
             Err(NodeFailure::Disconnected { cause }) => self.lose_link(&cause.clone()),
             // After a failover, reconnecting may reach the new master.
-            Err(NodeFailure::Rejected { message }) if message.starts_with("READONLY") => {
+            Err(NodeFailure::Rejected { message })
+                if ErrorCode::of(message) == Some(ErrorCode::ReadOnly) =>
+            {
                 self.lose_link(&message.clone());
             }
             Err(_) => {}

@@ -18,7 +18,7 @@ use crate::{
             transport::RedisNode,
         },
     },
-    types::{NodeFailure, NodeName, millis},
+    types::{ErrorCode, NodeFailure, NodeName, millis},
 };
 
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -113,8 +113,10 @@ impl<'a, N: Node + Admin> Server<'a, N> {
         let (value, remaining) = match self.link.holder(&self.keys.key(kind, name)).await {
             Ok(Some(stored)) => stored,
             Ok(None) => return Ok(None),
-            Err(cause) if cause.is_rejection("WRONGTYPE") => return Ok(None),
-            Err(cause) if is_raw && cause.is_rejection("NOPERM") => return Ok(None),
+            Err(cause) if cause.error_code() == Some(ErrorCode::WrongType) => return Ok(None),
+            Err(cause) if is_raw && cause.error_code() == Some(ErrorCode::NoPerm) => {
+                return Ok(None);
+            }
             Err(cause) => return Err(cause),
         };
 

@@ -44,8 +44,8 @@ use crate::{
     },
     runtime::Backoff,
     types::{
-        DEFAULT_TTL, LockParams, NodeFailure, Record, RecordCopying, Resource, millis,
-        retention::lock_of,
+        DEFAULT_TTL, ErrorCode, GenericError, LockParams, NodeFailure, Record, RecordCopying,
+        Resource, millis, retention::lock_of,
     },
 };
 
@@ -180,7 +180,7 @@ impl Restorer {
                 Some(Stage::Done)
             }
             Ok(false) => None,
-            Err(error) if error.is_rejection("NOPERM") || error.is_rejection("ERR unknown") => {
+            Err(error) if is_denied(&error) => {
                 if !self.has_warned.swap(true, Ordering::Relaxed) {
                     tracing::warn!(%error, "cannot copy job records to restarted nodes; grant the +scan permission");
                 }
@@ -363,4 +363,12 @@ fn record_name(key: &str) -> Option<RecordName> {
     let (namespace, name) = key.split_once(':')?;
     let kind = RecordKind::COPIED.into_iter().find(|kind| kind.namespace() == namespace)?;
     Some(RecordName { kind, name: name.to_owned() })
+}
+
+/// Whether the ACL forbids the command, or the server does not have it.
+fn is_denied(failure: &NodeFailure) -> bool {
+    matches!(
+        failure.error_code(),
+        Some(ErrorCode::NoPerm | ErrorCode::Generic(GenericError::UnknownCommand))
+    )
 }

@@ -102,6 +102,8 @@ impl Session {
         Ok((Some(record), stored.mod_revision()))
     }
 
+    /// Stores a job's pause or trigger. Fails if a different record has the same or a later
+    /// revision, or is written concurrently.
     pub(super) async fn update_request(
         &self,
         kind: RecordKind,
@@ -112,7 +114,8 @@ impl Session {
         let value = record.encode(&self.identity);
         let (stored, key_revision) = self.read_state(kind, name).await?;
 
-        // No key has the revision -1, so the transaction only reads if the record is not newer.
+        // A newer record is written if the key is unchanged since the read. Any other record
+        // expects the key revision -1, which never matches, so that the transaction only reads.
         let is_newer = stored.is_none_or(|stored| stored.revision < record.revision);
         let expected = if is_newer { key_revision } else { -1 };
         let txn = Txn::new()
@@ -136,13 +139,14 @@ impl Session {
         }
     }
 
+    /// Returns the names of this kind that start with `prefix`. Reads them in pages.
     pub(super) async fn list(
         &self,
         kind: RecordKind,
         prefix: &str,
     ) -> Result<BTreeSet<String>, NodeReports> {
         let start = self.keys.starting_with(kind, prefix);
-        // UTF-8 never contains 0xff.
+        // UTF-8 never contains 0xff, so every key with the prefix sorts before `end`.
         let end = [start.as_bytes(), &[0xff]].concat();
         let options =
             GetOptions::new().with_range(end).with_keys_only().with_limit(PAGE_SIZE.into());
@@ -242,6 +246,7 @@ impl Session {
         timeout(RETRY_TIMEOUT, receiver).await.ok()?.ok()?
     }
 
+    /// Inspects one member within its connect timeout. A failure becomes part of the diagnosis.
     async fn diagnose(&self, member: Arc<Member>) -> Diagnosis {
         let address = member.name.to_string();
         let after = member.connect_timeout;
@@ -263,6 +268,8 @@ impl Session {
             None => NodeFailure::Timeout { after },
         };
 
+        // A learner (a non-voting member) is reachable but refuses requests, so it needs other
+        // advice.
         if is_learner(&failure) {
             return Diagnosis {
                 address,
@@ -300,7 +307,7 @@ async fn inspect(member: &Member, write: &Txn, prefix: &str) -> Result<Diagnosis
         status => Some(status?),
     };
 
-    // The quota alarm gets its own explanation.
+    // The quota alarm is left out of the member's errors, because the next check explains it.
     let errors = status.iter().flat_map(StatusResponse::errors);
     let errors = errors.filter(|error| !error.contains(quota::ALARM));
     let mut problems: Vec<String> =
@@ -309,7 +316,8 @@ async fn inspect(member: &Member, write: &Txn, prefix: &str) -> Result<Diagnosis
         problems.push(format!("{}: {}", NodeFailure::UNWRITABLE, quota::EXPLANATION));
     }
 
-    // Without a leader, the write would only time out.
+    // Test the permission to write only on a healthy member. Without a leader, the write would just
+    // time out.
     if problems.is_empty() {
         let write =
             |client: Arc<Client>| async move { client.kv_client().txn(write.clone()).await };

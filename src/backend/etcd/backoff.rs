@@ -60,7 +60,11 @@ impl Backoff {
         Self { members, state: Mutex::default(), recovered: Notify::new() }
     }
 
-    /// Takes the turn for a call that has been failing `since`, or returns when to try again. A recovery resets `since`.
+    /// Takes the next turn, which allows one failing call to retry now. If the turn is not due yet,
+    /// returns the time at which to call this again.
+    ///
+    /// `since` is when the call began to fail. After a later recovery, the call needs no turn, and
+    /// `since` is reset.
     pub(super) fn try_turn(&self, since: &mut Instant) -> Result<(), Instant> {
         let now = Instant::now();
         let mut state = self.state.lock();
@@ -74,7 +78,8 @@ impl Backoff {
         let Turns { first, next } = turns.unwrap_or(Turns { first: now, next: now });
         let percent = RandomSource::System.percent();
 
-        // Older failures yield, so that calls that never succeed cannot starve one that failed once.
+        // Each call is delayed by 1% of the time that it has been failing. The newest failure thus
+        // gets the turn, and calls that never succeed cannot starve one that failed once.
         let yielded = next.duration_since(*since).div_f64(100.0).min(POLL_INTERVAL);
         let due = next.checked_add(yielded).unwrap_or(next);
         if turns.is_some() && now < due {
@@ -83,6 +88,7 @@ impl Backoff {
             return Err(due.checked_add(jitter).unwrap_or(due));
         }
 
+        // This call takes the turn, and schedules the next one.
         let pause = pause(now.duration_since(first), self.members, percent);
         state.turns = Some(Turns { first, next: due_after(pause) });
         drop(state);

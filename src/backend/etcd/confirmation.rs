@@ -128,7 +128,9 @@ fn read_split<'a>(
     })
 }
 
-/// Reads a batch in one transaction. If the server refuses its size, lowers `max_size` and splits it.
+/// Reads a batch in one transaction, and sends each caller the result for its key.
+///
+/// If the server refuses the transaction as too large, lowers `max_size` and retries in halves.
 async fn read_batch(members: &Arc<Members>, max_size: &AtomicUsize, mut batch: Vec<Read>) {
     let limit = batch.iter().map(|read| read.limit).max().unwrap_or_default();
     let get = |read: &Read| TxnOp::get(&*read.key, Some(GetOptions::new().with_keys_only()));

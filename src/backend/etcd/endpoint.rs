@@ -33,9 +33,9 @@ impl Endpoint {
     pub(crate) fn parse(text: &str, mut options: ConnectOptions) -> Result<Self, ConfigError> {
         let invalid =
             |reason: &str| ConfigError::Url { url: redacted(text), reason: reason.to_owned() };
-        let implied = if text.contains("://") { "" } else { "http://" };
-        let url =
-            Url::parse(&format!("{implied}{text}")).map_err(|error| invalid(&error.to_string()))?;
+        let default_scheme = if text.contains("://") { "" } else { "http://" };
+        let url = Url::parse(&format!("{default_scheme}{text}"))
+            .map_err(|error| invalid(&error.to_string()))?;
 
         let scheme = match url.scheme() {
             "http" | "etcd" => "http",
@@ -59,7 +59,8 @@ impl Endpoint {
         }
 
         let name = format!("{host}:{}", url.port_or_known_default().unwrap_or(DEFAULT_PORT));
-        // The built-in refresh runs inside a request, so it would start over whenever that request is cancelled.
+        // `etcd_client` would refresh an expired auth token inside a request, and therefore start
+        // over whenever that request is cancelled.
         let options = options.with_auto_token_refresh(false);
         Ok(Self {
             name: NodeName::new(&name),

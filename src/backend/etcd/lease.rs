@@ -225,6 +225,11 @@ impl Lease {
         outcome
     }
 
+    /// Restarts the lease's TTL, and confirms with a read that the lock lasts for at least `ttl`.
+    /// The keep-alive alone also succeeds on a deposed leader, or after the key was deleted.
+    ///
+    /// Returns when the confirmed keep-alive was sent, or `None` if the lease or its key is gone.
+    /// Retries for up to `limit`.
     async fn keep_alive_as(
         &self,
         class: Class,
@@ -232,7 +237,8 @@ impl Lease {
         limit: Duration,
     ) -> Outcome<Option<Moment>> {
         let end = due_after(limit);
-        // Reads are batched with those of holders, so their retries cannot back off.
+        // A waiter's retries must back off, but its read shares a batch with those of holders,
+        // which never do. A waiter therefore requests no retries for the read.
         let read_limit = if class.backs_off() { Duration::ZERO } else { limit };
         loop {
             // 1. Restart the TTL.
@@ -243,7 +249,8 @@ impl Lease {
                 return Ok(response.with(None));
             };
 
-            // 2. Read the key, and with it the current Raft term.
+            // 2. Read the key, and with it the current Raft term. Until the lease has a key, only
+            // the term matters.
             let (key, revision) = match self.key.get() {
                 Some((key, revision)) => (key, Some(*revision)),
                 None => (&self.pool.probe_key, None),

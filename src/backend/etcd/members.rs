@@ -145,10 +145,12 @@ impl Members {
         }
     }
 
-    /// Waits for capacity, then tries each member once, and again until `limit` has elapsed.
+    /// Sends the request that `call` makes, and returns the first reply or the members' failures.
+    /// Waits for capacity in `class`, then tries each member once, and again until `limit` has
+    /// elapsed.
     ///
-    /// The request runs on the client's runtime, so a caller that is blocked or no longer polled does not hold capacity.
-    /// Dropping the future cancels the request.
+    /// The request runs on the client's runtime, so a caller that is blocked or no longer polled
+    /// does not hold capacity. Dropping the future cancels the request.
     pub(super) async fn call<T, F>(
         self: &Arc<Self>,
         class: Class,
@@ -173,7 +175,8 @@ impl Members {
             };
             members.check_cluster()?;
             let response = members.send(class, slot, end, call).await?;
-            // This reply may be the first from another cluster.
+            // Check again, because this reply may have revealed that its member belongs to another
+            // cluster.
             members.check_cluster().map(|()| response)
         };
         let request = request.in_current_span();
@@ -185,7 +188,8 @@ impl Members {
             }
         });
 
-        // The request's own timeouts never fire on a current-thread runtime that is no longer driven.
+        // The caller needs a timeout too, because those of the request never fire on a
+        // current-thread runtime that is no longer driven.
         let after = queue_timeout.saturating_add(self.round()).saturating_add(RETRY_TIMEOUT);
         match timeout_at(due_after(after), receiver).await {
             Ok(Ok(result)) => result,

@@ -61,7 +61,10 @@ impl Monitor {
         (Self { member, status }, receiver)
     }
 
-    /// Probes by reading `key`, or by sending `empty_write` after a denial.
+    /// Probes the member and publishes its state, until the task is aborted.
+    ///
+    /// A probe reads `key`, or sends `empty_write` after an acquisition was denied. `may_write`
+    /// allows a temporary lease, which tests whether two members share their data.
     pub(super) async fn run(
         self,
         key: String,
@@ -73,13 +76,15 @@ impl Monitor {
         let mut previous = NodeState::Connecting;
         let mut failing_since = None;
         loop {
-            // 1. Probe the member.
+            // 1. Probe the member. `Voting` means that it serves requests, and "full" that it has
+            // the `NOSPACE` alarm.
             let sent = Instant::now();
             let is_still_full = is_full && self.is_full().await == Some(true);
             let probed = if is_still_full {
                 NodeState::Voting
             } else if members.was_denied.load(Ordering::Relaxed) {
                 let probed = self.probe_write(&empty_write, &mut previous).await;
+                // A successful write clears the flag.
                 members.was_denied.fetch_and(probed != NodeState::Voting, Ordering::Relaxed);
                 probed
             } else {
@@ -108,11 +113,13 @@ impl Monitor {
                 (state, _) => state,
             };
             self.status.publish(&state);
+            // Failing calls may succeed in the new state, so they can stop backing off.
             if is_serving && state != previous {
                 members.backoff.recover();
             }
 
-            // 4. Wait for the next probe. Nothing shortens the wait below the minimum.
+            // 4. Wait for the next probe. A failed request to a healthy member or a change in the
+            // cluster conflict shortens the wait, but not below `MIN_INTERVAL`.
             let interval = if state == NodeState::Voting {
                 failing_since = None;
                 IDLE_INTERVAL

@@ -83,6 +83,9 @@ impl Session {
     }
 
     /// Joins the queue, and joins it again whenever the lease ends before the lock is acquired.
+    ///
+    /// A semaphore waits for several slots at once, and passes `brief`. The key then waits under a
+    /// short lease, and moves to a lease of `params` once it is first.
     async fn acquire_until(
         self: &Arc<Self>,
         name: &str,
@@ -92,9 +95,10 @@ impl Session {
     ) -> Result<Claim> {
         self.wait_for_first_probes().await;
 
+        // The client's own waiters for this lock queue locally before they create a key.
         let key = Key::new(name);
         let waiter = self.local_queues.enter(&key);
-        let _turn = if params.queues() {
+        let _local_turn = if params.queues() {
             let contended = |_| {
                 tracing::debug!(lock = name, "timed out in the local queue");
                 AcquireError::Contended(failed_attempt(self.members.report(&NodeFailure::NotAsked)))
@@ -105,12 +109,16 @@ impl Session {
         };
 
         loop {
-            let queued = brief.map_or(params, |brief| brief.params);
-            let mut claim = Box::pin(self.attempt_until_accepted(name, queued, until)).await?;
+            let waiting_params = brief.map_or(params, |brief| brief.params);
+            let mut claim =
+                Box::pin(self.attempt_until_accepted(name, waiting_params, until)).await?;
 
-            // The brief lease is tried only once, because the members may be too slow for it.
+            // A later pass uses the full lease from the start, because the members may be too slow
+            // for the brief one.
             if let Some(Brief { turns, .. }) = brief.take() {
                 if let Some(first) = claim.take() {
+                    // `turns` limits how many slots get a full lease. A successful move uses up its
+                    // permit, and a failed move returns it.
                     let turn = turns.acquire().await;
                     claim = Box::pin(first.move_to_lease(params)).await;
                     if let (Ok(turn), Some(_)) = (turn, &claim) {
@@ -133,7 +141,7 @@ impl Session {
         }
     }
 
-    /// Returns a claim with a renewed lease, whose key does not exist yet.
+    /// Obtains a lease, schedules its renewal, and returns a claim whose key does not exist yet.
     pub(super) async fn new_claim(
         self: &Arc<Self>,
         name: &str,
@@ -144,7 +152,8 @@ impl Session {
         let lease = Lease::grant(&self.leases, params, Class::Grant, limit).await;
         let lease = Arc::new(lease.map_err(unavailable)?);
         let renewal = self.renewals.register(Arc::clone(&lease));
-        // A shutdown only revokes the leases that existed when it began.
+        // Checked after the grant, because a shutdown only revokes the leases that existed when it
+        // began.
         self.renewals.check_open()?;
 
         let queue = self.keys.queue(name);
@@ -162,7 +171,10 @@ impl Session {
         })
     }
 
-    /// Repeats an attempt that the cluster refuses, for example until the client's permissions are restored.
+    /// Repeats an attempt, with backoff, while the cluster fails or refuses it, for example for
+    /// missing permissions. At `until`, returns the last failure.
+    ///
+    /// Returns `None` if the lease ended before the lock was acquired.
     async fn attempt_until_accepted(
         self: &Arc<Self>,
         name: &str,
@@ -209,6 +221,9 @@ impl Session {
     }
 
     /// Creates the claim's key, and waits until it is first. Returns `None` if its lease ends before that.
+    ///
+    /// Fails with `Contended` if another key is still ahead at `until`. `is_retry` means that the
+    /// cluster failed or refused the previous attempt.
     async fn wait_for_turn(
         &self,
         name: &str,
@@ -217,21 +232,22 @@ impl Session {
         is_retry: bool,
     ) -> Result<Option<Claim>> {
         let params = claim.lease.params;
-        let mut earlier = claim.enter(until).await?;
+        let mut predecessor = claim.enter(until).await?;
         if is_retry {
+            // The cluster accepts writes again, so other failing calls can stop backing off.
             self.members.backoff.recover();
         }
         claim.lease.attach(claim.key.clone(), claim.revision);
 
-        let has_queued = earlier.is_some();
+        let has_queued = predecessor.is_some();
         if has_queued {
             tracing::debug!(lock = name, "lock is busy; waiting in its queue");
         }
-        while let Some(Predecessor { key, observed }) = earlier {
+        while let Some(Predecessor { key, observed }) = predecessor {
             // Watch from the next revision, so that no deletion is missed.
             let gone = claim.wait_for_deletion(key.key(), observed.saturating_add(1));
             timeout(until.since(self.clock.now()).min(RECHECK_INTERVAL), gone).await.ok();
-            earlier = claim.read(until).await?;
+            predecessor = claim.read(until).await?;
         }
 
         // A lock without renewal must start with a full TTL, however long it waited.
@@ -278,7 +294,11 @@ impl Claim {
         }
     }
 
-    /// Joins the queue. An acquisition that cannot wait only joins an empty queue.
+    /// Creates the claim's key, and returns the key before it. Returns `None` if the claim is
+    /// first, or if its lease has ended.
+    ///
+    /// An acquisition that cannot wait only joins an empty queue, and otherwise fails with
+    /// `Contended`.
     async fn enter(&mut self, until: Moment) -> Result<Option<Predecessor>> {
         let Session { members, clock, .. } = &*self.session;
         let txn = self.enter_txn();
@@ -288,7 +308,7 @@ impl Claim {
         let response = response.map_err(unavailable)?;
 
         let Some(entered) = &response.value else {
-            // Without the lease there is no key.
+            // etcd did not find the lease, so it has created no key.
             self.lease.end();
             return Ok(None);
         };
@@ -307,6 +327,7 @@ impl Claim {
                 self.revision = own.create_revision();
                 self.read(until).await
             }
+            // The acquisition cannot wait, and `first` holds the lock.
             first => Err(self.contended_error(first, &response).await),
         }
     }
@@ -371,7 +392,10 @@ impl Claim {
         }
     }
 
-    /// Deletes the key, and reports whether the lock was held until then.
+    /// Deletes the key. Succeeds if the lock was held until then.
+    ///
+    /// Fails with `Unconfirmed` if the lock was valid but its deletion is uncertain, and with
+    /// `Lost` if it had expired or its key was gone.
     pub(super) async fn release(&self) -> Result<(), ReleaseError> {
         let was_valid = self.lease.end();
 
@@ -388,7 +412,8 @@ impl Claim {
             Err(nodes) => return Err(ReleaseError::Lost { nodes }),
         };
 
-        // The lease is reused only if no pending request can attach a key to it or revoke it.
+        // The lease becomes a spare for the next lock, unless a pending request could still attach
+        // a key to it or revoke it.
         let existed = response.value.deleted() > 0;
         // A forced release rewrites the key before it revokes the lease.
         let is_force_released = response.value.prev_kvs().iter().any(|key| key.version() > 1);

@@ -46,6 +46,9 @@ pub(super) async fn read(
     Ok(remaining_ms.map(|ms| Record { remaining: Duration::from_millis(ms), ..record }))
 }
 
+/// Stores a record for the job `key`, provided that `claim` still holds the job's lock.
+///
+/// A record that expires gets a lease of its own, so that it outlives the lock.
 pub(super) async fn write(claim: &Claim, key: &str, record: &NewRecord) -> Result<(), NodeReports> {
     let Session { leases, keys, identity, clock, .. } = &*claim.session;
     let with_deadline = |ttl: Duration| {
@@ -59,7 +62,8 @@ pub(super) async fn write(claim: &Claim, key: &str, record: &NewRecord) -> Resul
             (record_ttl(retention, elapsed), identity.clone())
         }
         NewRecord::Completion { retention, elapsed } => {
-            // The record of the first attempt would outlive the completion record, whose TTL is rounded down.
+            // Delete the record of the first attempt. It would outlive the completion record, whose
+            // TTL is rounded down.
             operations.push(TxnOp::delete(keys.record(RecordKind::FirstAttempt, key), None));
             (
                 record_ttl(retention, elapsed),
@@ -67,7 +71,7 @@ pub(super) async fn write(claim: &Claim, key: &str, record: &NewRecord) -> Resul
             )
         }
         NewRecord::Timer { ttl, .. } => (Some(round_up(ttl)), with_deadline(ttl)),
-        // Without a lease, because every occurrence would leave a long one behind.
+        // A history has no TTL, because every run of the job would leave a long lease behind.
         NewRecord::History(ref history) => (None, history.encode(identity)),
     };
 
@@ -83,7 +87,8 @@ pub(super) async fn write(claim: &Claim, key: &str, record: &NewRecord) -> Resul
     }
     let written = as_holder(claim, TxnOp::txn(Txn::new().and_then(operations))).await;
 
-    // A write without a reply may have been applied, and revoking its lease would delete the record.
+    // Dropping the lease revokes it and deletes the record, unless it is detached. Only a refusal
+    // allows that, because a write without a reply may have been applied.
     let was_refused = written.as_ref().is_err_and(|nodes| nodes.iter().any(is_refusal));
     if !was_refused {
         if let Some(lease) = lease {

@@ -33,7 +33,7 @@ use crate::{
 /// The result of one copy of a request.
 struct Finished<'a, T> {
     /// The number of earlier copies.
-    turn: usize,
+    copy_number: usize,
     index: usize,
     member: &'a Member,
     result: Result<T, NodeFailure>,
@@ -55,7 +55,10 @@ enum Event<'a, T> {
 }
 
 impl Members {
-    /// Sends copies of `call` to one member after another, starting with the preferred one.
+    /// Sends copies of `call` to one member after another, starting with the preferred one. Returns
+    /// the first reply, or the failures of the last round.
+    ///
+    /// Rounds are repeated until `end`. `slot` is the request's share of the capacity of `class`.
     pub(super) async fn send<'a, T: Reply, F: Future<Output = Result<T, Error>>>(
         &'a self,
         class: Class,
@@ -65,6 +68,7 @@ impl Members {
     ) -> Outcome<T> {
         let after = copy_timeout(class, end);
         let started = Instant::now();
+        // The deadline for late replies, which can follow `end`.
         let last_reply = end.max(due_after(RETRY_TIMEOUT));
         let mut next_round = due_after(POLL_INTERVAL);
         let mut failing_since = None;
@@ -74,33 +78,36 @@ impl Members {
 
         let first = self.preferred.load(Ordering::Relaxed);
         let rotation = self.all.iter().enumerate().cycle().skip(first);
-        for (turn, (index, member)) in rotation.enumerate() {
+        for (copy_number, (index, member)) in rotation.enumerate() {
             // 1. Send a copy to this member.
             let sent = Instant::now();
             let delay = self.hedge_delay();
             let reply = timeout(after, member.call(&call));
             let permit = Permit::take(&member.in_flight, class.reported_as(), usize::MAX);
             pending.push(async move {
+                // Counts the copy in the member's status while it is in flight.
                 let _permit = permit;
                 let result = reply.await.unwrap_or(Err(NodeFailure::Timeout { after }));
-                Finished { turn, index, member, result }
+                Finished { copy_number, index, member, result }
             });
 
             // 2. Wait up to the hedge delay for its result, or for a reply to an earlier copy.
-            let (member, failure) = match timeout(delay, conclusive(&mut pending, Some(turn))).await
-            {
-                Ok(Some(finished)) => match self.respond(finished, turn) {
-                    Ok(response) => return Ok(response),
-                    Err(failure) => failure,
-                },
-                Ok(None) | Err(_) => (&**member, NodeFailure::Timeout { after: delay }),
-            };
+            let (member, failure) =
+                match timeout(delay, conclusive(&mut pending, Some(copy_number))).await {
+                    Ok(Some(finished)) => match self.respond(finished, copy_number) {
+                        Ok(response) => return Ok(response),
+                        Err(failure) => failure,
+                    },
+                    Ok(None) | Err(_) => (&**member, NodeFailure::Timeout { after: delay }),
+                };
 
-            // 3. Record the failure, and continue with the next member of this round.
+            // 3. Record the failure, and continue with the next member of this round. A final
+            // failure, such as a missing permission, ends the request instead.
             tracing::debug!(node = %member.name, ?class, cause = %failure, "request failed");
             let is_final = is_final(&failure);
-            let is_first_round = turn < self.all.len();
+            let is_first_round = copy_number < self.all.len();
             if !is_final && is_first_round {
+                // Makes the member's monitor probe it early.
                 member.suspected.notify_one();
             }
             if matches!(failure, NodeFailure::Timeout { .. }) {
@@ -124,7 +131,7 @@ impl Members {
             {
                 Next::Round => failed.reports.clear(),
                 Next::Late(finished) => {
-                    return self.respond(finished, turn).map_err(|(member, failure)| {
+                    return self.respond(finished, copy_number).map_err(|(member, failure)| {
                         NodeReports::new(vec![member.report(failure)])
                     });
                 }
@@ -137,23 +144,23 @@ impl Members {
 
     /// Turns a successful copy into the response, and prefers its member from now on.
     ///
-    /// `last_turn` is that of the latest copy.
+    /// `latest_copy` is the number of the copy that was sent last.
     fn respond<'a, T>(
         &self,
-        Finished { turn, index, member, result }: Finished<'a, T>,
-        last_turn: usize,
+        Finished { copy_number, index, member, result }: Finished<'a, T>,
+        latest_copy: usize,
     ) -> Result<Response<T>, (&'a Member, NodeFailure)> {
         let value = result.map_err(|failure| (member, failure))?;
-        if last_turn > 0 {
-            tracing::debug!(node = %member.name, retries = last_turn, "member replied after a retry");
+        if latest_copy > 0 {
+            tracing::debug!(node = %member.name, retries = latest_copy, "member replied after a retry");
         }
 
         self.prefer(index);
         // A success after the first round shows that the cluster has recovered.
-        if turn >= self.all.len() {
+        if copy_number >= self.all.len() {
             self.backoff.recover();
         }
-        Ok(Response { value, node: member.name.clone(), is_repeated: last_turn > 0 })
+        Ok(Response { value, node: member.name.clone(), is_repeated: latest_copy > 0 })
     }
 
     /// Waits until the next round may start. Returns `false` if the time is up first.
@@ -171,7 +178,12 @@ impl Members {
         !class.backs_off() || timeout_at(end, self.backoff.turn(since)).await.is_ok()
     }
 
-    /// Runs [`pause`](Self::pause) while it accepts late replies. If the time is up, waits for them until `last_reply`.
+    /// Waits after a failed round, and returns what follows: another round, the late result of a
+    /// `pending` copy, or the end of the request.
+    ///
+    /// `pause` returns `true` when the next round may start, or `false` if `end` comes first. In
+    /// that case, a request other than a renewal still waits for its pending copies until
+    /// `last_reply`.
     async fn between_rounds<'a, 'm, T>(
         &'a self,
         class: Class,
@@ -190,7 +202,7 @@ impl Members {
 
         match event {
             Event::Late(finished) => Next::Late(finished),
-            // Nothing is in flight, so the capacity is free for the first requests of other calls.
+            // The backoff can be long, so other calls may use this request's slot during the pause.
             Event::NothingInFlight if class.backs_off() => {
                 *slot = None;
                 if !pause.await {
@@ -200,6 +212,7 @@ impl Members {
                 *slot = free;
                 Next::Round
             }
+            // Without backoff, the pause is short, and the request keeps its slot.
             Event::NothingInFlight => {
                 if pause.await {
                     Next::Round
@@ -226,7 +239,8 @@ fn copy_timeout(class: Class, end: Instant) -> Duration {
     }
 }
 
-/// Waits for a reply, a final failure or the failure of the `current` turn. Returns `None` once nothing is in flight.
+/// Waits for a reply, a final failure or the failure of the `current` copy. Returns `None` once
+/// nothing is in flight.
 async fn conclusive<'a, T>(
     pending: &mut (impl Stream<Item = Finished<'a, T>> + Unpin),
     current: Option<usize>,
@@ -234,8 +248,8 @@ async fn conclusive<'a, T>(
     loop {
         let finished = pending.next().await?;
         match &finished.result {
-            // The failure of an earlier turn was already reported as a timeout.
-            Err(failure) if Some(finished.turn) != current && !is_final(failure) => {}
+            // The failure of an earlier copy was already reported as a timeout.
+            Err(failure) if Some(finished.copy_number) != current && !is_final(failure) => {}
             Ok(_) | Err(_) => return Some(finished),
         }
     }

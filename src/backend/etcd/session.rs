@@ -58,6 +58,7 @@ pub(super) struct Session {
 }
 
 impl Session {
+    /// Spawns a monitor for each member, and the renewal scheduler. Does not wait for a connection.
     pub(super) fn start(
         endpoints: Vec<Endpoint>,
         connect_timeout: Duration,
@@ -88,6 +89,7 @@ impl Session {
             nodes.push(status);
         }
 
+        // The scheduler pauses new leases while its renewals are backlogged.
         let throttled = Arc::clone(&members);
         Self {
             renewals: Renewals::start(spawner, Class::Renew.capacity(), move |is_paused: bool| {

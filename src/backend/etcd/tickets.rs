@@ -69,7 +69,8 @@ fn lease_id(id: TicketId) -> i64 {
 }
 
 impl Claim {
-    /// Ends the claim's validity, and swaps its key for that of a new ticket.
+    /// Ends the claim's validity, and swaps its key for a detached lock that lasts for `keep_for`.
+    /// Returns the ticket with which another process can resume the lock.
     pub(super) async fn detach(
         &self,
         name: &str,
@@ -80,9 +81,9 @@ impl Claim {
         let params = LockParams { ttl: round_up(keep_for), renew_every: None, ..self.lease.params };
         let expires_ms = clock.unix_ms().saturating_add(millis(keep_for));
 
-        // Dropping this lease deletes the detached lock.
-        let lease = Lease::grant_as(leases, lease_id(id), params, RETRY_TIMEOUT).await;
-        let lease = lease.map_err(DetachError::Unconfirmed)?;
+        // Any early return drops and thus revokes this lease, which deletes the detached lock.
+        let ticket_lease = Lease::grant_as(leases, lease_id(id), params, RETRY_TIMEOUT).await;
+        let ticket_lease = ticket_lease.map_err(DetachError::Unconfirmed)?;
 
         let after = self.lease.remaining();
         if !self.lease.end() {
@@ -93,7 +94,7 @@ impl Claim {
         let queue = keys.queue(name);
         let key = format!("{queue}{}", id.owner());
         let is_held = Compare::create_revision(&*self.key, CompareOp::Equal, self.revision);
-        let txn = swap(&queue, &[is_held], &key, DETACHED, lease.id);
+        let txn = swap(&queue, &[is_held], &key, DETACHED, ticket_lease.id);
         let swapped = timeout(after, members.txn(Class::Record, RETRY_TIMEOUT, txn))
             .await
             .unwrap_or_else(|_| Err(members.report(&NodeFailure::Timeout { after })));
@@ -102,10 +103,12 @@ impl Claim {
         // An earlier copy of the request may have created the key.
         let is_detached =
             reply.succeeded() || found(&reply).any(|first| first.key() == key.as_bytes());
+        // A shutdown may already be revoking the ticket's lease.
         if !is_detached || self.session.renewals.check_open().is_err() {
             return Err(DetachError::Lost);
         }
-        lease.detach();
+        // From here on, the lease is left to expire instead of being revoked.
+        ticket_lease.detach();
         let origin = self.session.origin(&reply);
         Ok(Ticket { name: name.to_owned(), id, expires_ms, origin })
     }
@@ -146,7 +149,9 @@ impl Session {
         Origin { deployment: self.deployment(), generations: vec![cluster_id] }
     }
 
-    /// Swaps the ticket's key for a key of `owner`.
+    /// Swaps the ticket's key for a key of `owner`, and returns the claim that now holds the lock.
+    ///
+    /// If the call fails or is cancelled, an undo restores the ticket's key in the background.
     pub(super) async fn resume(
         self: &Arc<Self>,
         ticket: &Ticket,
@@ -178,7 +183,8 @@ impl Session {
             || unavailable(self.members.report(&NodeFailure::Timeout { after: params.ttl }));
         let reply = response.value.as_ref().ok_or_else(expired)?;
 
-        // 3. Find the create revision of the new key, which becomes the token.
+        // 3. Find the create revision of the new key, which becomes the token. A refused swap
+        // returns the queue's first key, which shows the reason.
         let first = found(reply).next();
         let is_own = first.as_ref().is_some_and(|first| first.key() == key.as_bytes());
         if !reply.succeeded() && !is_own && !response.is_repeated {
@@ -189,7 +195,9 @@ impl Session {
             _ if reply.succeeded() => created_at(reply, &response)?,
             // An earlier copy of the request created the key.
             Some(own) if is_own => own.create_revision(),
+            // The ticket comes from another cluster.
             _ if ticket.origin != self.origin(reply) => return Err(ResumeError::Foreign),
+            // Another attempt with the same ticket holds the lock, and may still be undone.
             Some(other) if self.stems_from(other, ticket) => {
                 let taken = response.report(Answer::Taken { remaining: Some(params.ttl) });
                 return Err(AcquireError::Contended(failed_attempt(taken)).into());

@@ -41,6 +41,8 @@ struct GivenUp {
 }
 
 impl Session {
+    /// Acquires the lock, waiting for up to `params.wait`. Adds the number of attempts and the time
+    /// waited to an error.
     pub(super) async fn acquire(
         self: &Arc<Self>,
         name: &str,
@@ -70,6 +72,9 @@ impl Session {
     }
 
     /// Makes and counts attempts until one is granted or `params.wait` has elapsed.
+    ///
+    /// After a refusal, the call waits for the lock to change. After a failure of the store, or a
+    /// grant that arrives with no validity left, it backs off.
     async fn wait_for_lease(
         &self,
         name: &str,
@@ -86,6 +91,7 @@ impl Session {
         let local_queues = if params.may_queue { &self.local_queues } else { &self.local_tries };
         let waiter = local_queues.enter(&key);
         let _turn = self.local_turn(name, &waiter, params).await?;
+        // Counts this call among the client's waiters, whose number affects the poll interval.
         let _polling = self.polling.token();
         let mut claim = self.new_claim(name, params.ttl);
         self.claims.after_releases(&claim.0.key).await;
@@ -137,7 +143,9 @@ impl Session {
                 return Err(error);
             }
 
-            // Further rewrites would keep the lock from others without granting it.
+            // `Rewriting` means that the claim's writes take the lock, but their replies are lost
+            // or late. Each retry would block other clients for longer, so the claim is replaced.
+            // Dropping the old one releases the lock.
             if claim.0.lock().await.is_ok_and(|claim| claim.phase == Phase::Rewriting) {
                 tracing::debug!(%node, lock = name, "releasing a lock that was never confirmed");
                 given_up = Some(GivenUp { owner: claim.0.owner, error: error.clone() });
@@ -189,7 +197,11 @@ impl Session {
         }
     }
 
-    /// Runs one attempt for a caller whose wait has `left` to go.
+    /// Makes one attempt to take the lock or join its queue. Fails without one while the client's
+    /// renewals are backlogged.
+    ///
+    /// `left` is the rest of the caller's wait. `gives_way` means that this acquisition has already
+    /// released a lock that it could not confirm.
     async fn attempt(
         &self,
         claim: &ClaimGuard,

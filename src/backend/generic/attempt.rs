@@ -80,7 +80,10 @@ pub(super) struct Request {
 }
 
 impl Request {
-    /// Takes the lock if it is this claim's turn. Starts over if that write conflicts.
+    /// Takes the lock if it is neither held nor reserved for an earlier waiter. Otherwise, returns
+    /// a refusal, and adds a waiting claim to the queue.
+    ///
+    /// Starts over if the write to the lock conflicts, up to `TRIES` times.
     pub(super) async fn attempt(mut self, claim: &mut Claim) -> Result<Attempt, NodeFailure> {
         let store = &self.store;
         let id = queue::id_of(claim.owner);
@@ -93,7 +96,8 @@ impl Request {
             must_join: true,
         };
 
-        // If the lock has an entry after all, the write conflicts, as it would after an outdated read.
+        // If the previous lock name was new, assume that this one has no entry either. A wrong
+        // guess is safe, because the write then conflicts.
         let mut skips_read = store.calls.profile.inserts_first
             && !claim.needs_release()
             && self.was_new_name.load(Ordering::Relaxed);
@@ -117,18 +121,21 @@ impl Request {
             let turn = self.turn(claim, lock.as_ref(), now, ahead);
             let owner = lock.as_ref().and_then(owner_of);
             if owner == Some(claim.owner) {
+                // An earlier write of this claim has applied without a timely reply.
                 claim.phase = Phase::Rewriting;
             }
             refusal =
                 Refusal { turn, lock: self.seen, owner, queue: queue.version, ahead, ..refusal };
 
-            // 3. If it is not ours, a waiter joins the queue.
+            // 3. If it is not ours, a waiter joins the queue. After a conflict, it must join in its
+            // next attempt.
             if turn != Turn::Ours {
                 refusal.must_join = self.waits && !self.join(claim, &queue, &id).await?;
                 break;
             }
 
-            // 4. A waiter that gets no replies would block the lock without using it.
+            // 4. If the client's latest write has failed, a waiter first tests a scratch key. A
+            // write to the lock that gets no reply would block the lock without granting it.
             if let Some(key) = self.scratch_key.take() {
                 let has_waited = self.gives_way || claim.is_queued;
                 if has_waited && claim.phase == Phase::Initial {
@@ -153,7 +160,8 @@ impl Request {
                 claim.withdraw_request(store).await?;
                 queue.remove(store, &claim.queue_key, &removed).await
             };
-            // The lock is not renewed yet, so the release finishes a removal that is slow.
+            // Renewal has not started, so the removal may take only a tenth of the TTL. If it does
+            // not succeed, the claim leaves the queue when it is released.
             if timeout(self.ttl.div_f64(10.0), removal).await == Ok(Ok(())) {
                 claim.is_queued = false;
             }

@@ -162,8 +162,11 @@ impl Calls {
         self.run_with_slot_limit(class, queue_limit, None, operation).await
     }
 
-    /// Like [`run`](Self::run), but frees the slot after `slot_limit`. The operation then continues,
-    /// unless too many others are overdue.
+    /// Runs an operation once its class has a free slot, for which it waits up to `queue_limit`.
+    ///
+    /// An operation that takes longer than `slot_limit` exchanges its slot for an `overdue` permit,
+    /// so that queued operations can start. If no such permit is free, it is cancelled with a
+    /// timeout.
     pub(super) async fn run_with_slot_limit<T: Send + 'static>(
         self: &Arc<Self>,
         class: Class,
@@ -178,9 +181,11 @@ impl Calls {
         let this = Arc::clone(self);
         let (mut sender, receiver) = oneshot::channel();
         self.spawner.spawn(async move {
+            // Counts the operation in the node's status, without limiting it.
             let _counted = Permit::take(&this.in_flight, class.counted_as(), usize::MAX);
             let slot = tokio::select! {
                 biased;
+                // The caller was cancelled before the operation started.
                 () = sender.closed() => return,
                 slot = timeout(queue_limit, this.slot(class)) => slot,
             };
@@ -277,7 +282,8 @@ impl Calls {
     fn failure(&self, error: &StoreError, access: Access) -> NodeFailure {
         let cause = error.to_string();
         match error {
-            // Unlike `Unreachable`, this means that the write may have applied.
+            // A failed write may have applied, which `Disconnected` implies and `Unreachable` rules
+            // out.
             StoreError::Unavailable(_) if access != Access::Read => {
                 NodeFailure::Disconnected { cause }
             }

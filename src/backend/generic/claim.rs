@@ -181,11 +181,16 @@ impl Claim {
         Ok(())
     }
 
-    /// Replaces the claim's entry, or makes its unanswered write conflict. Returns whether it wrote.
+    /// Overwrites the lock with a released entry, or with `undo`, the detached lock to restore.
+    /// This replaces the claim's entry, or makes its unanswered write conflict (invariant 2).
+    ///
+    /// Returns `false` if there was nothing to release.
     async fn free(&mut self, store: &Timed, undo: Option<&Entry>) -> Result<bool, NodeFailure> {
         let Stake::At(mut expected) = self.stake else { return Ok(false) };
+        // An insertion is a write that expects the key to be missing.
         let is_insertion = expected.is_none();
-        // If replies to writes are too slow, only a read reveals the version to replace.
+        // A repeated release starts with the read. If replies to writes keep timing out, it would
+        // otherwise never learn that `expected` is outdated.
         let mut skips_write = self.phase == Phase::Releasing;
         self.phase = Phase::Releasing;
 
@@ -205,8 +210,10 @@ impl Claim {
                 // The claim's unanswered write can still apply.
                 Some(lock) if Some(lock.version) == expected => {}
                 Some(lock) if self.owns(&lock) => expected = Some(lock.version),
-                // An insertion conflicts only while the key exists, so a sweep must not be imminent.
+                // A sweep may soon delete this old, released entry, and a delayed insertion could
+                // then apply. Rewriting the entry postpones that.
                 Some(lock) if is_insertion && is_stale(&lock) => expected = Some(lock.version),
+                // Create the key, so that a delayed insertion conflicts.
                 None if is_insertion => expected = None,
                 Some(_) | None => return Ok(false),
             }
@@ -240,7 +247,9 @@ impl Claim {
         Err(too_many_conflicts())
     }
 
-    /// Writes the lock once, and tracks the outcome in the stake. Returns `None` on a conflict.
+    /// Writes the lock once, if it has the `expected` version. Returns `None` on a conflict.
+    ///
+    /// Keeps `stake` at the version that a release must overwrite.
     async fn write(
         &mut self,
         store: &Timed,
@@ -260,6 +269,7 @@ impl Claim {
                 self.holder = entry.holder;
                 self.promised = sent.plus(ttl);
             }
+            // The outcome is unknown, so the stake stays at `expected`.
             Err(failure) if failure.may_have_run() => {}
             // The write has had no effect.
             Ok(None) | Err(_) => self.stake = earlier,

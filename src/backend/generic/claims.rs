@@ -210,10 +210,12 @@ impl Tracked {
 
     /// Releases the claim in the background. Never blocks, and works outside a runtime.
     pub(super) fn abandon(self: &Arc<Self>) {
+        // Only the call that ends the claim releases it.
         if !self.settle() {
             return;
         }
-        // While an operation uses the claim, it may still write.
+        // Skip an idle claim that has nothing in the store. If the mutex is locked, an operation
+        // may still write, so the release is needed.
         if self.claim.try_lock().is_ok_and(|claim| !claim.needs_release()) {
             return;
         }
@@ -227,6 +229,7 @@ impl Tracked {
             }
         }
 
+        // Register the first try, so that this client's next acquisition of the lock waits for it.
         let finished = CancellationToken::new();
         claims.first_tries.lock().insert((self.key.clone(), self.owner), finished.clone());
         let first = FirstTry { tracked: Arc::clone(self), _finished: finished.drop_guard() };

@@ -35,9 +35,11 @@ impl Lease {
         ttl: Duration,
     ) -> Result<Option<Moment>, NodeFailure> {
         let tracked = Arc::clone(&self.claim.0);
+        // A later release must be retried for as long as the extended entry can last.
         tracked.edit_release(|release| release.ttl = release.ttl.max(ttl));
 
-        // Leaves time to reconnect if the connection was dropped silently.
+        // A store call may take half the remaining validity, which leaves time to reconnect if the
+        // connection was dropped silently.
         let half_validity = self.remaining().div_f64(2.0);
         let calls = &self.claim.0.claims.calls;
         let after = call_timeout(&self.params);
@@ -46,19 +48,21 @@ impl Lease {
 
         let renew = async move {
             let mut claim = tracked.lock().await?;
-            // The release covers the unanswered write, and need not wait longer than for any other.
-            let is_obsolete = async {
+            // A release needs the claim's mutex, so it may interrupt a renewal that has exceeded
+            // the usual call timeout, `after`. The release also cleans up the unanswered write.
+            let yield_to_release = async {
                 sleep(after).await;
                 tracked.releasing.notified().await;
             };
             tokio::select! {
                 biased;
                 renewed = claim.renew(&store, ttl) => renewed,
-                () = is_obsolete => Err(NodeFailure::Timeout { after }),
+                () = yield_to_release => Err(NodeFailure::Timeout { after }),
             }
         };
 
-        // After the usual timeout, the renewal continues without its slot.
+        // After the usual timeout, the renewal continues, but frees its concurrency slot for other
+        // locks.
         let renewed = calls.run_with_slot_limit(class, self.remaining(), Some(after), renew);
         Ok(renewed.await?.map(|written| written.sent))
     }
@@ -73,7 +77,8 @@ impl Deref for Lease {
 }
 
 impl Renewable for Lease {
-    /// A failed renewal stays due, so the scheduler repeats it.
+    /// Makes one attempt to renew the lease, and applies the result to its timer. A failed renewal
+    /// stays due, so the scheduler repeats it.
     async fn renew(&self) {
         let tracked = &self.claim.0;
         let node = tracked.node();
@@ -86,7 +91,8 @@ impl Renewable for Lease {
                     remaining = ?self.remaining(),
                     "renewal failed"
                 );
-                // A refusal, such as a rate limit, shows that the store is connected.
+                // Without a reply, wake the monitor, because a store may reconnect only when it is
+                // probed. A refusal, such as a rate limit, shows that it is still connected.
                 if cause.may_have_run() {
                     tracked.claims.calls.renewal_failed.notify_waiters();
                 }

@@ -50,7 +50,11 @@ pub(super) struct Monitor {
 }
 
 impl Monitor {
+    /// Probes the store and publishes its state, until the task is aborted. The state `Voting`
+    /// means that the store can grant locks.
     pub(super) async fn run(self) {
+        // A store in this process needs no probes. Returning would drop `status`, which signals a
+        // completed shutdown.
         if self.calls.is_in_process() {
             return pending().await;
         }
@@ -66,6 +70,7 @@ impl Monitor {
             self.status.publish(&state);
 
             let is_voting = state == NodeState::Voting;
+            // On a recovery, reset the probes' backoff, and wake the calls that wait to retry.
             if is_voting && !was_voting {
                 streak = Streak::default();
                 self.calls.retries.recovered.notify_waiters();
@@ -76,13 +81,15 @@ impl Monitor {
         }
     }
 
+    /// Waits until a store in this `state` should be probed again. `streak` holds the backoff of
+    /// consecutive probes.
     async fn wait_for_next_probe(&self, state: &NodeState, streak: &mut Streak) {
         let Calls { retries, suspected, renewal_failed, .. } = &*self.calls;
-        let (pause, idle) = probe_intervals(state);
+        let (min_pause, idle) = probe_intervals(state);
 
-        // A working store is probed when it has been idle, or earlier if a call fails.
+        // A working store is probed after a further `idle` interval, or earlier if a call fails.
         if matches!(state, NodeState::Voting | NodeState::Quarantined { .. }) {
-            sleep(pause).await;
+            sleep(min_pause).await;
             let early = async {
                 suspected.notified().await;
                 retries.wait(RetryKind::Probe, streak, Duration::MAX).await;
@@ -103,7 +110,7 @@ impl Monitor {
                 () = renewal_failed.notified() => {}
             }
         };
-        tokio::join!(sleep(pause), due);
+        tokio::join!(sleep(min_pause), due);
     }
 
     /// Returns the state of a store that has passed its probe, which need not have written anything.
@@ -130,6 +137,7 @@ impl Monitor {
     async fn probe(&self) -> NodeState {
         let Probed { is_prepared, clock: mut sample } = *self.probed.borrow();
         let regular = self.calls.timeout;
+        // Until the store has accepted a probe, each one also gets the time to connect.
         let limit = if is_prepared { regular } else { self.connect_timeout.max(regular) };
 
         let sent = self.calls.clock.now();
@@ -183,15 +191,17 @@ pub(super) fn unix_ms(health: &Health) -> Option<u64> {
     health.time?.duration_since(SystemTime::UNIX_EPOCH).ok().map(millis)
 }
 
-/// Sweeps when no client has done so for a minute. The first check is immediate, because some stores
-/// only ever have short-lived clients. For the same reason, a shutdown waits for `running`.
+/// Periodically deletes expired entries, unless another client has just done so.
+///
+/// Some stores only ever have short-lived clients. The first check is therefore immediate, and
+/// `running` tracks each sweep so that a shutdown can wait for it.
 pub(super) async fn sweep(
     calls: Arc<Calls>,
     keys: Keys,
     mut node: StatusReceiver,
     running: TaskTracker,
 ) {
-    // A full store is unwritable until it is swept.
+    // An unwritable store is swept too, because it may be full of expired entries.
     let may_sweep =
         |state: &NodeState| matches!(state, NodeState::Voting | NodeState::Unwritable { .. });
 
@@ -199,7 +209,7 @@ pub(super) async fn sweep(
         let started = calls.clock.now();
         match running.track_future(sweep_if_due(&calls, &keys)).await {
             Ok(()) => {}
-            // The sweep has a backlog.
+            // The sweep ran out of time, so entries may remain. Continue without a pause.
             Err(NodeFailure::Timeout { after: SCAN_TIMEOUT }) => continue,
             Err(error) => {
                 tracing::warn!(node = calls.profile.name, %error, "cannot delete expired entries");

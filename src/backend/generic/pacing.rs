@@ -53,7 +53,8 @@ impl Pacing {
         })
     }
 
-    /// Waits until the next attempt is worthwhile, but no longer than `left`.
+    /// Waits after a `refusal` until the lock changes, its TTL or reservation ends, or the next
+    /// read is due. Waits no longer than `left`.
     pub(super) async fn wait(
         &mut self,
         session: &Session,
@@ -64,11 +65,13 @@ impl Pacing {
     ) {
         let calls = &session.calls;
         let now = calls.clock.now();
-        // A store whose notifications always fire must not cause a busy loop.
+        // A notification was spurious if the attempt after it found no change.
         let is_spurious = mem::take(&mut self.was_notified) && self.is_unchanged(&refusal);
         self.record(refusal, now);
 
-        // A write that conflicted is repeated at the next poll, whether or not the lock changes.
+        // Two cases ignore notifications and sleep until the next poll. A write that conflicted
+        // must be repeated even if the lock does not change, and spurious notifications would cause
+        // a busy loop.
         let poll = turn::poll_interval(refusal.ahead, now.since(self.moved), session.polling.len());
         let must_poll = refusal.must_join || is_spurious;
         let until_turn = match refusal.turn {
@@ -76,7 +79,8 @@ impl Pacing {
             Turn::Held(_) | Turn::Reserved(_) | Turn::Ours => return sleep(poll.min(left)).await,
         };
 
-        // The queue matters only while the lock is free.
+        // The queue is watched only while the lock is free but reserved for an earlier waiter,
+        // which may leave.
         let queue_changed = async {
             match refusal.turn {
                 Turn::Reserved(_) => {

@@ -44,6 +44,9 @@ impl Session {
     }
 
     /// Returns one read for each name: `None` if it failed, and `Some(None)` if there is no entry.
+    ///
+    /// Many names are read with one listing of their common prefix, unless a recent listing
+    /// returned too many other entries.
     async fn poll_entries(
         &self,
         kind: RecordKind,
@@ -69,7 +72,8 @@ impl Session {
         let mut reads = Vec::new();
         for batch in names.chunks(MAX_SINGLE_READS) {
             let results = join_all(batch.iter().map(|name| self.read_entry(kind, name))).await;
-            // The store is down, and the remaining reads would only add to its load.
+            // If a whole batch fails, assume that the store is down. More reads would only add to
+            // its load.
             if results.iter().all(Option::is_none) {
                 break;
             }
@@ -84,9 +88,11 @@ impl Session {
         self.run(Class::Acquire, |store| async move { store.get(&key).await }).await.ok()
     }
 
-    /// Subscribes to the next change of the entries. Returns `None` if the caller must poll.
+    /// Returns a future that resolves when an entry of `name`, of any of these `kinds`, may have
+    /// changed.
     ///
-    /// Only a store in this process cannot lose a notification.
+    /// Returns `None` if the caller must poll. That includes every store outside this process,
+    /// because its notifications can be lost.
     pub(super) async fn subscribe(&self, kinds: &[RecordKind], name: &str) -> Option<Change> {
         if !(self.calls.is_in_process() && self.calls.profile.has_notifications) {
             return None;
@@ -94,7 +100,8 @@ impl Session {
 
         let mut changes = Vec::new();
         if !self.reports_changes(name) {
-            // The signal for a change of any key stands in for `changed`.
+            // The store does not implement `changed` for single keys, so use its signal for a
+            // change of any key.
             let signal = self.calls.profile.changes.as_ref()?;
             changes.push(signal.upgrade()?.next().boxed());
         }

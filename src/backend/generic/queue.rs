@@ -59,6 +59,9 @@ impl Queue {
     }
 
     /// Adds a waiter to this version of the queue, or refreshes it. Returns `false` on a conflict.
+    ///
+    /// `is_starved` means that the waiter's writes keep conflicting. After another conflict, it
+    /// leaves its ID in the second entry, as a request to be added.
     pub(super) async fn join(
         &self,
         store: &Timed,
@@ -67,6 +70,8 @@ impl Queue {
         is_starved: bool,
     ) -> Result<bool, NodeFailure> {
         let mut ids: Vec<&str> = self.ids().collect();
+        // If the waiter is already queued or the queue is full, a write is only needed to keep an
+        // old queue from expiring.
         if !self.is_stale && !can_add(&ids, id) {
             return Ok(true);
         }

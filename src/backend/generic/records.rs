@@ -42,6 +42,7 @@ impl Session {
         (!remaining.is_zero()).then_some(Record { remaining, ..record })
     }
 
+    /// Stores a record for the job `name`, provided that `lease` still holds the job's lock.
     /// Returns `false` if the lock is lost.
     pub(super) async fn write_record(
         &self,
@@ -49,6 +50,7 @@ impl Session {
         name: &str,
         record: &NewRecord,
     ) -> Result<bool, NodeFailure> {
+        // A record that has already expired needs no write.
         let Some(entry) = self.record_entry(record) else { return Ok(true) };
         let key = self.keys.of(record.kind(), name);
         let store = self.calls.timed(call_timeout(&lease.params));

@@ -110,7 +110,7 @@ impl Session {
             Arc::new(Calls::new(store, profile, &status, in_flight, node_timeout, environment));
         let claims = Arc::new(Claims::new(Arc::clone(&calls), random.clone(), pending));
 
-        // A store in this process is never probed.
+        // A store may be called once it has accepted a probe. A store in this process needs none.
         let is_prepared = calls.is_in_process();
         if is_prepared {
             status.publish(&NodeState::Voting);
@@ -139,6 +139,7 @@ impl Session {
             tasks.push(spawner.spawn(sweep));
         }
 
+        // The scheduler sets this flag while renewals are late, and acquisition attempts then fail.
         let is_backlogged = Arc::<AtomicBool>::default();
         let flag = Arc::clone(&is_backlogged);
         let pause_grants = move |is_late| flag.store(is_late, Ordering::Relaxed);
@@ -218,11 +219,17 @@ impl Session {
         self.calls.run(class, limit, operation(self.calls.timed(limit))).await
     }
 
+    /// Ends all leases, releases their locks and closes the store, within about `DRAIN_TIMEOUT`.
+    /// Reports how many releases remain unconfirmed.
+    ///
+    /// Later calls wait for the same shutdown.
     pub(super) async fn shut_down(self: &Arc<Self>) -> Drained {
         self.shutdown.call_once(|| {
             // Holders must see the loss before their locks are released.
             self.renewals.shut_down();
             self.claims.abandon_all();
+            // Make the releases skip their backoff. Closing the two trackers lets `wait` return
+            // once they are empty.
             self.claims.closing.cancel();
             self.claims.releases.close();
             self.sweeps.close();
@@ -239,6 +246,7 @@ impl Session {
             });
         });
 
+        // The task's last step aborts the monitor, which ends this wait.
         wait_for_shutdown(slice::from_ref(&self.node)).await;
         let pending = self.claims.pending_releases.load(Ordering::Relaxed);
         let mut unanswered = Vec::new();

@@ -44,6 +44,8 @@ struct Request {
 
 impl Session {
     /// Ends the lease, and swaps its entry for a detached lock within the remaining validity.
+    ///
+    /// Returns the ticket with which another process can resume the lock during `keep_for`.
     pub(super) async fn detach(
         &self,
         lease: &Lease,
@@ -52,6 +54,7 @@ impl Session {
     ) -> Result<Ticket, DetachError> {
         let id = TicketId::new(OwnerId::of_bits(self.claims.random.bits()));
         let now = self.calls.clock.now();
+        // The remaining validity is the timeout of the swap.
         let after = lease.remaining();
         if !lease.end() {
             return Err(DetachError::Lost);
@@ -67,9 +70,11 @@ impl Session {
                 return Ok(None);
             };
 
-            // Only a read reveals the generation.
+            // The ticket needs the store's generation (`epoch`), which changes whenever the store
+            // may have lost writes. Only a read returns it.
             let lock = store.get(&claim.key).await?;
-            // After the validity, lost writes could hide a holder in between.
+            // The read counts only within the validity. After that, another client may have held
+            // the lock, and the store may have lost that client's writes.
             let is_timely = store.calls.clock.now() < now.plus(after);
             match lock {
                 Some(lock) if is_timely && lock.version == written.version => Ok(Some(lock.epoch)),
@@ -83,7 +88,8 @@ impl Session {
             .map_err(|failure| DetachError::Unconfirmed(self.calls.report(Err(failure))))?
             .ok_or(DetachError::Lost)?;
 
-        // A shutdown may have begun to release the detached lock.
+        // End the claim without a release. If it has already ended, a shutdown may be releasing the
+        // detached lock.
         if !lease.claim.0.settle() {
             return Err(DetachError::Lost);
         }
@@ -96,6 +102,8 @@ impl Session {
     }
 
     /// Makes one attempt to swap the ticket's detached lock for a lock of `owner`.
+    ///
+    /// `left` is the ticket's remaining lifetime, which the detached lock keeps if it is restored.
     pub(super) async fn resume(
         &self,
         ticket: &Ticket,
@@ -164,7 +172,10 @@ impl Request {
         owner_of(lock).map(TicketId::of) == Some(self.id)
     }
 
-    /// Takes the detached lock in one round of the loop, and confirms its generation in the next.
+    /// Replaces the ticket's detached lock with a lock of `claim`.
+    ///
+    /// A success takes two passes of the loop. The first writes the lock. The second reads it back,
+    /// to confirm that the store's generation (`epoch`) is still that of the ticket.
     async fn attempt(self, claim: &mut Claim) -> Result<Resumed, NodeFailure> {
         let store = &self.store;
         let mut taken: Option<Written> = None;
@@ -182,13 +193,18 @@ impl Request {
                 Some(written) if lock.epoch == self.generation => {
                     return Ok(Resumed::Granted(written));
                 }
+                // The ticket is unused and valid.
                 None if is_detached && is_current => {
                     taken = claim.take(store, Some(lock.version), &self.identity, self.ttl).await?;
                 }
+                // Another attempt with the same ticket holds the lock, and may still restore the
+                // detached one.
                 None if !is_detached && !lock.remaining().is_zero() => {
                     return Ok(Resumed::Rival(lock.remaining().max(lock.blocks_for)));
                 }
-                // The entry would block the lock uselessly, or a late undo could revive the ticket.
+                // The entry has expired or the generation has changed, so the ticket is void. Free
+                // the entry, so that it neither blocks the lock nor lets a late undo revive the
+                // ticket.
                 Some(_) | None => {
                     if vacate(store, &claim.key, &claim.queue_key, Some(lock.version)).await? {
                         return Ok(Resumed::Gone);

@@ -7,6 +7,9 @@ use crate::{
     types::{Answer, ExtendError, LockParams, NodeFailure, NodeReports, Outcome, ReleaseError},
 };
 
+/// Extends or ends the lease according to `reply`. Fails with `Lost` if the lease has ended, and
+/// with `Inconclusive` if the request failed but validity remains.
+///
 /// `reply` contains the time before the request was sent, or `None` if the lease is gone.
 pub(crate) fn extension(
     lease: &LeaseTimer,

@@ -207,7 +207,8 @@ impl<L: Renewable> Scheduler<L> {
                 next_scan = next_scan.min(due_after(interval));
             }
 
-            // A lease has one renewal at a time, which is late after a quarter of the TTL.
+            // A lease is due only if no renewal of it is running. It is late once it has been due
+            // for a quarter of its TTL.
             renewal.take_if(|task| task.is_finished());
             if let (None, Some(overdue)) = (renewal, lease.overdue()) {
                 is_late |= overdue.saturating_mul(4) > lease.params.ttl;

@@ -73,16 +73,19 @@ impl Label {
         self.is_unsettled.store(is_unsettled, Ordering::Relaxed);
     }
 
-    /// Terminates the waiting transactions with this label. If there are any, also terminates the old ones of other
-    /// clients of the same role, because those clients may have exited.
+    /// Terminates the transactions with this label that wait for a standby. If there are any, also
+    /// terminates the old ones of other clients of the same role, because those clients may have
+    /// exited.
     ///
-    /// Fails with `NotAdmitted` if the role may not terminate them. The queue must then send nothing else.
+    /// Fails with `NotAdmitted` if the role may not terminate them. The caller must then send no
+    /// more transactions with this label, because each could leave another backend waiting.
     pub(super) async fn terminate_waits(
         &self,
         connection: &mut Connection,
         terminations: &Terminations,
     ) -> Result<(), NodeFailure> {
-        // Backends belong to the login role, which may differ from the default role.
+        // Switch to the login role, which owns the backends. The session may default to another
+        // role.
         let as_login = "SET LOCAL ROLE NONE";
         let waiting = "pg_stat_activity WHERE wait_event = 'SyncRep'";
         let is_own = format!("strpos(query, '{}') > 0", self.comment);

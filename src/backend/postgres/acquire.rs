@@ -61,6 +61,8 @@ struct Position {
 }
 
 impl Session {
+    /// Acquires the lock, waiting for up to `params.wait`. Adds the number of attempts and the time
+    /// waited to an error.
     pub(super) async fn acquire(
         self: &Arc<Self>,
         name: &str,
@@ -100,9 +102,11 @@ impl Session {
         let key = Key::new(name);
         let waiter = self.local_queues.enter(&key);
         let _turn = self.local_turn(&waiter, name, params).await?;
+        // Counts this call among the client's waiters, which poll less often as their number grows.
         let _polling = self.polling.token();
 
         let mut claim = self.new_claim(name);
+        // The attempts that may have taken the lock on the server without returning a usable grant.
         let mut wasted = 0;
         let mut position = Position { ahead: 0, since: clock.now() };
         loop {
@@ -146,16 +150,20 @@ impl Session {
                 Err(failure) => self.pool.unavailable(failure),
             };
             if !error.is_contended() {
+                // The failed attempt may hold the lock. Record its owner ID, so that it is not
+                // mistaken for another holder.
                 self.claims.abandoned.record(&claim.lock.to_string(), claim.owner, params.ttl);
             } else if !params.may_queue {
                 return Err(error);
             }
 
-            // 3. Wait for a wake-up or the next poll. After a failure, also wait for the client's pause.
+            // 3. Wait for a wake-up or the next poll. After a failure, also wait for the client's
+            // shared backoff.
             let left = deadline.since(clock.now());
             if !left.is_zero() && error.is_retryable() {
                 if wasted >= MAX_WASTED && self.has_accepted_schema() {
-                    // Releases the lease, and goes to the end of the queue.
+                    // More unusable grants would keep blocking other clients. Dropping the old
+                    // claim releases its lease, and the new one queues last.
                     tracing::debug!(lock = name, wasted, "releasing unusable grants");
                     claim = self.new_claim(name);
                     wasted = 0;
@@ -289,6 +297,8 @@ impl Session {
         }
     }
 
+    /// Calls `quorumlock.acquire` and parses its reply. If the lock is busy, the call also takes or
+    /// refreshes a waiter's queue position.
     async fn request_grant(
         &self,
         claim: &Claim,
@@ -297,6 +307,7 @@ impl Session {
         self.check_schema().await?;
 
         let Claim { lock, owner, .. } = claim;
+        // The channel on which a release notifies this waiter.
         let channel = match &self.listener {
             Some(listener) => format!("'{}'", listener.channel),
             None => "NULL".to_owned(),

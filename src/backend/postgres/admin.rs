@@ -56,7 +56,10 @@ impl Session {
         Ok(self.rows(Call::for_lock(&lock, sql)).await?.first().map(parse_holder))
     }
 
-    /// Each page is one statement. It uses the connection of its locks, so that it follows their pending releases.
+    /// Returns the holder of each lock, in the order of `names`.
+    ///
+    /// The pool sends the calls for one lock through one queue. The reads are grouped by that
+    /// queue, so that they run after the client's pending releases of those locks.
     pub(super) async fn holders(
         &self,
         names: &[String],
@@ -79,6 +82,8 @@ impl Session {
             );
 
             for row in self.rows(Call::new(sql).after(first)).await? {
+                // The column after `HOLDER_COLUMNS` is the lock's index in the page. A free lock
+                // has no row.
                 let index = text(&row, 4).parse::<usize>().ok();
                 if let Some((_, holder)) = index.and_then(|index| page.get_mut(index)) {
                     **holder = Some(parse_holder(&row));
@@ -88,6 +93,7 @@ impl Session {
         Ok(all)
     }
 
+    /// Returns the unexpired names of this kind that start with `prefix`. Reads them in pages.
     pub(super) async fn list(
         &self,
         kind: RecordKind,
@@ -100,7 +106,8 @@ impl Session {
         let mut names = BTreeSet::new();
         loop {
             let after = self.key(kind, names.last().map_or("", String::as_str));
-            // UTF-8 never contains 0xff.
+            // UTF-8 never contains 0xff, so `BETWEEN` matches exactly the keys that begin with
+            // `start`.
             let sql = format!(
                 "SELECT encode(substr(name, length({directory}) + 1), 'hex') FROM quorumlock.{table}
                 WHERE name > {after} AND name BETWEEN {start} AND {start} || decode('ff', 'hex') AND expires_at > now()
@@ -200,11 +207,14 @@ impl Session {
         diagnosis
     }
 
+    /// Adds the problems and warnings about the server's configuration, the schema and current
+    /// activity. After an error, the findings so far remain in `diagnosis`.
     async fn add_findings(&self, diagnosis: &mut Diagnosis) -> Result<(), NodeFailure> {
         let survey = schema::survey(&self.pool).await?;
         let is_installed = survey.revision.is_some();
 
-        // A role that cannot read the schema still gets the findings about the server, so this error is returned last.
+        // An error in `has_settings` is returned only at the end, so that a role that cannot read
+        // the schema still gets the findings about the server.
         let has_settings =
             if is_installed { schema::check_version(&self.pool).await } else { Ok(false) };
         let trusts_durability = if has_settings == Ok(true) {
@@ -230,7 +240,11 @@ impl Session {
         if is_installed { schema::check_privileges(&self.pool).await } else { Ok(()) }
     }
 
-    /// Adds the findings that need the statistics views, to which an administrator may have revoked access.
+    /// Adds the findings about replication and open transactions. `trusts_durability` is the
+    /// schema's `trust_durability` setting.
+    ///
+    /// The checks read the statistics views. If the role may not do so (`Unfit`), adds a warning
+    /// instead of failing.
     async fn add_activity_findings(
         &self,
         diagnosis: &mut Diagnosis,

@@ -78,11 +78,14 @@ impl Request {
         Ok(self.remaining().await?.min(self.ttl))
     }
 
+    /// Shortens the quarantine to at most `self.ttl`, and waits for its end.
     async fn apply(self) -> Result<(), AdmitError> {
+        // The state may have changed since `prepare` checked it.
         self.check().await?;
 
-        // The review starts a pending countdown, and holds its lock until the commit.
-        // The operator has not ruled out shorter TTLs, so an unused schema counts as a replacement.
+        // `review` starts the countdown of a pending quarantine, and holds an advisory lock until
+        // the commit. Its argument `true` means that locks may predate a new schema, because the
+        // operator has only ruled out longer TTLs.
         let ms = ttl_ms(self.ttl);
         self.value(format!(
             "DO $$ BEGIN
@@ -95,7 +98,8 @@ impl Request {
         .await?;
 
         sleep(self.remaining().await?.min(self.ttl)).await;
-        // A client with a longer TTL has lengthened the quarantine again, or another one has begun.
+        // The quarantine should now be over. If more than a second remains, a client with a longer
+        // TTL has lengthened it again, or another quarantine has begun.
         let left = self.remaining().await?;
         if left > Duration::from_secs(1) {
             return Err(AdmitError::Changed { node: self.pool.name.clone() });

@@ -109,7 +109,11 @@ impl Claims {
         self.by_owner().range(owners).for_each(|(_, entry)| entry.turn.notify_one());
     }
 
-    /// Queues a release immediately. The future retries it until it is confirmed.
+    /// Queues a release immediately. The future retries it until it is confirmed or the pool has
+    /// shut down.
+    ///
+    /// With `undo_until`, the claim is an attempt to resume a ticket. The release then restores the
+    /// detached lock, which expires at that Unix time.
     fn release_with_retries(
         self: &Arc<Self>,
         lock: &Bytea,
@@ -140,7 +144,8 @@ impl Claims {
                     tracing::debug!(node = %this.pool.name, lock = &*lock.0, %cause, "release deferred");
                 }
 
-                // The first retry keeps its position ahead of a retried acquisition of the same lock.
+                // Early in an outage, the first retry skips the backoff, so that it stays ahead of
+                // a retried acquisition of the same lock.
                 let is_immediate = failures == 0 && this.pool.pause.is_brief();
                 if !is_immediate {
                     sleep(RELEASE_BACKOFF.random_delay(failures, &RandomSource::System)).await;

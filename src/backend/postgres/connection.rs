@@ -40,10 +40,10 @@ impl Connection {
         self.transact_with("", statements, |_| ()).await
     }
 
-    /// Like [`transact`](Self::transact), and passes the payloads of notifications to `notify` in the meantime.
+    /// Runs the statements in one transaction, and returns the rows of each. Passes the payloads of
+    /// notifications to `notify` in the meantime.
     ///
-    /// `label` is an SQL comment. It comes early, because `pg_stat_activity` truncates queries, and stands alone, because
-    /// `pg_stat_statements` would otherwise keep an entry for each label.
+    /// `label` is an SQL comment that identifies the transaction in `pg_stat_activity`.
     pub(super) async fn transact_with(
         &mut self,
         label: &str,
@@ -59,10 +59,15 @@ impl Connection {
             "SET LOCAL synchronous_commit = off",
         ];
         let mut parts = [prefix, statements].concat();
+        // The label comes early, because `pg_stat_activity` truncates queries. It is an empty
+        // statement of its own, because `pg_stat_statements` would otherwise keep an entry for each
+        // label.
         parts.insert(1, label);
         let query = parts.join(";");
         let response = self.exchange(&query, notify).await?;
 
+        // Group the rows by statement. The label produces no result, so only those of the prefix
+        // are skipped.
         let mut results = Vec::new();
         let mut rows = Vec::new();
         for message in response {
@@ -84,7 +89,8 @@ impl Connection {
         query: &str,
         notify: impl Fn(&str),
     ) -> Result<Vec<SimpleQueryMessage>, NodeFailure> {
-        // Replaces the stream's waker, so that queueing the query does not wake this task.
+        // Handle the messages that have already arrived. `now_or_never` also leaves a no-op waker
+        // in the stream, so that queueing the query does not wake this task.
         while let Some(message) = self.messages.next().now_or_never() {
             check_message(message, &notify)?;
         }
@@ -97,7 +103,8 @@ impl Connection {
                 if let Some(result) = response.as_mut().now_or_never() {
                     return Poll::Ready(result);
                 }
-                // The stream has this task's waker, whether it waits for the socket or for channel capacity.
+                // The poll below has registered this task's waker, so the stream wakes the task
+                // once the socket or the channel is ready.
                 if is_io_pending {
                     return Poll::Pending;
                 }

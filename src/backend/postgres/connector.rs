@@ -85,7 +85,11 @@ impl Connector {
         }
     }
 
-    /// Tries the hosts in order, starting with the latest primary. An attempt continues while later hosts are tried.
+    /// Returns a connection to the first host that proves writable. Falls back to a read-only
+    /// primary if `accepts_read_only` is set.
+    ///
+    /// Tries the hosts in order, starting with the latest primary. After `NEXT_HOST_DELAY` without
+    /// a result, the next host is tried concurrently.
     async fn find_primary(&self) -> Result<Connection, NodeFailure> {
         let first = self.primary.load(Ordering::Relaxed);
         let mut untried = self.hosts.iter().enumerate().cycle().skip(first).take(self.hosts.len());
@@ -126,6 +130,10 @@ impl Connector {
         Ok(connection)
     }
 
+    /// Connects and logs in to one host, with credentials from the callback if there is one.
+    ///
+    /// If all of the host's IP addresses fail, reports one of their errors, with the password
+    /// removed.
     async fn open_host(&self, host: &Host) -> Result<Opened, NodeFailure> {
         let mut config = host.config.clone();
         config.ssl_mode(if host.is_socket() { SslMode::Disable } else { self.tls.mode });
@@ -146,6 +154,7 @@ impl Connector {
                 let opened = dial(&self.resolver, name, port, connect).await;
                 opened.map_err(|cause| NodeFailure::Unreachable { cause })?
             }
+            // A Unix socket or a configured IP address needs no DNS lookup.
             None => self.open_any(vec![config.clone()]).await,
         };
 

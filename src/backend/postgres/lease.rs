@@ -62,7 +62,8 @@ impl Lease {
     ) -> Result<Extension, NodeFailure> {
         let mut delay = ROW_LOCKED_DELAY;
         loop {
-            // Leaves time to reconnect if the connection was dropped silently.
+            // The other half of the validity leaves time to reconnect if the connection was dropped
+            // silently.
             let limit = self.remaining().div_f64(2.0).clamp(MIN_RENEWAL_TIMEOUT, cap);
             let call = self.call("extend", &ttl_ms(ttl).to_string()).reserved().timeout(limit);
             let reply = self.pool().call(call).await?;

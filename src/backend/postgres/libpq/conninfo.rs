@@ -66,6 +66,7 @@ fn split_url(scheme: &str, rest: &str) -> Result<Vec<Parameter>, String> {
     let rest = escape_question_marks(rest);
     let (rest, query) = rest.split_once('?').unwrap_or((&rest, ""));
     let (authority, database) = rest.split_once('/').unwrap_or((rest, ""));
+    // An unescaped `/` in a password would put the rest of that password into the database name.
     if database.contains('@') {
         return Err(format!("the database name contains '@'; {ESCAPE}"));
     }
@@ -82,17 +83,23 @@ fn split_url(scheme: &str, rest: &str) -> Result<Vec<Parameter>, String> {
     let has = |key: &str, value: &str| {
         parameters.iter().any(|it| it.key == key && it.value.ends_with(value.as_bytes()))
     };
+    // JDBC's scheme is `jdbc:postgresql`.
     let is_jdbc = scheme.contains(':');
     if is_jdbc && has("ssl", "true") && !has("sslfactory", "NonValidatingFactory") {
+        // Inserted first, so that an explicit `sslmode` overrides it.
         parameters.insert(0, Parameter::new("sslmode", "verify-full"));
     }
     Ok(parameters)
 }
 
 /// Splits `key=value&key=value`.
+///
+/// A key that may be part of an unescaped password gets `advice`, which errors show instead of the
+/// key.
 fn split_query(scheme: &str, query: &str) -> Vec<Parameter> {
     let mut parameters = Vec::new();
     let mut hosts = Vec::new();
+    // An `@` suggests that the query began at a `?` inside the password.
     let mut advice = query.contains('@').then_some(ESCAPE);
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
         let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
@@ -108,7 +115,8 @@ fn split_query(scheme: &str, query: &str) -> Vec<Parameter> {
         parameters.push(parameter);
     }
 
-    // SQLAlchemy lists hosts as `host=a:5432&host=b:5433`.
+    // SQLAlchemy, whose scheme is `postgresql+driver`, lists hosts as `host=a:5432&host=b:5433`.
+    // Only the last `host` would count, so a combined list is appended to override them.
     let has_ports = hosts.iter().any(|host| !host.contains('/') && host.matches(':').count() == 1);
     let is_sqlalchemy = scheme.contains('+');
     if has_ports {

@@ -60,7 +60,7 @@ impl Listener {
         let mut direct = self.connector.open().await?;
         let sql = format!("LISTEN quorumlock_{}", self.channel);
         loop {
-            // Repeated as a ping while the connection is idle.
+            // Subscribe. `LISTEN` is idempotent, so the same statements also serve as the ping.
             let statements = [&sql, "SHOW transaction_read_only"];
             let ping = direct.transact_with("", &statements, |payload| claims.wake(payload));
             let results = timeout(REQUEST_TIMEOUT, ping)
@@ -75,6 +75,7 @@ impl Listener {
             }
 
             self.is_connected.store(true, Ordering::Relaxed);
+            // Deliver notifications until the connection has been idle for `PING_INTERVAL`.
             while let Ok(payload) = timeout(PING_INTERVAL, direct.notification()).await {
                 let closed = || NodeFailure::Unreachable { cause: "connection closed".to_owned() };
                 claims.wake(&payload.ok_or_else(closed)?);

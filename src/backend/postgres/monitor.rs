@@ -56,11 +56,13 @@ pub(super) struct Monitor {
 }
 
 impl Monitor {
+    /// Probes the server in an endless loop, and publishes the node's state after each probe.
     pub(super) async fn run(mut self) {
         let mut state = NodeState::Connecting;
         let mut has_failed = false;
         loop {
-            // A renewal that waits for a standby blocks the probe, so another connection checks for that.
+            // The probe shares a connection with renewals, so it hangs while a renewal's commit waits for a
+            // standby. `stall` detects that case on another connection.
             let pool = Arc::clone(&self.pool);
             let can_renew = !self.inspect_only;
             let result = tokio::select! {
@@ -82,10 +84,12 @@ impl Monitor {
             };
             self.status.publish(&state);
             if has_recovered {
+                // Wake the calls that are backing off because of the outage.
                 self.pool.pause.end();
             }
 
-            // The minimum interval overlaps with the client's pause. Only the idle time ends early on a suspicion.
+            // Wait for `minimum`, or for the backoff after a failure if that is longer. Then wait for `idle`,
+            // unless a call suspects that the server's state has changed.
             let (minimum, idle) = probe_intervals(&state);
             let minimum_elapsed = sleep(minimum);
             if has_failed {
@@ -96,9 +100,11 @@ impl Monitor {
         }
     }
 
-    /// Reads the server's clock and quarantine. Outside a quarantine, also checks that writes can commit.
+    /// Returns the node's state. Reads the server's clock and quarantine, and checks that writes can commit
+    /// unless the server is quarantined.
     async fn probe(&mut self, previous: &NodeState) -> Result<NodeState, NodeFailure> {
-        // The revision is taken, so that the schema is checked again if the query below fails.
+        // Reuse the cached schema revision, unless it is outdated and an upgrade is due. The cache stays
+        // empty until the query below succeeds, so that the schema is checked again after a failure.
         let is_upgrade_due = self.next_upgrade <= Instant::now();
         let known =
             self.revision.take().filter(|known| *known == Revision::Current || !is_upgrade_due);
@@ -110,13 +116,14 @@ impl Monitor {
             },
         };
 
-        // The reply is `<Unix ms> <remaining ms> <cause> <longest TTL in ms>`.
+        // The reply is `<Unix ms> <ms of quarantine left> <its cause> <longest TTL in ms>`.
         let probe = self.expectation.probe(revision, !self.inspect_only);
         let call = Call::new(format!("SELECT {UNIX_MS} || ' ' || {probe}"));
         let reply = self.pool.call(call.reserved().timeout(PROBE_TIMEOUT)).await?;
         let left = Duration::from_millis(reply.number(1)?);
         let longest = Duration::from_millis(reply.number(3)?);
 
+        // A slow reply measures the server's clock poorly, so it only counts as the first sample.
         let received = self.pool.clock.now();
         if self.server_clock.borrow().is_none() || received.since(reply.sent) < TOLERANCE {
             self.server_clock.send_replace(Some((reply.number(0)?, received)));
@@ -154,7 +161,10 @@ impl Monitor {
         Ok(())
     }
 
-    /// Installs or upgrades the schema as far as this client may. Breaks if there is no schema to probe.
+    /// Installs or upgrades the schema as far as this client may, and returns `Continue` with its revision.
+    ///
+    /// An inspect-only client installs nothing. If the schema is missing, it gets `Break` with the state to
+    /// report: `Voting` if its role could install the schema, and `Unwritable` otherwise.
     async fn prepare_schema(&mut self) -> Result<ControlFlow<NodeState, Revision>, NodeFailure> {
         let pool = &*self.pool;
         let survey = schema::survey(pool).await?;
@@ -183,7 +193,8 @@ impl Monitor {
             revision = None;
         }
 
-        // Another client, possibly of an earlier release, may have installed or upgraded it.
+        // After an installation or upgrade, read the revision again. Another client, possibly of an earlier
+        // release, may have changed the schema first.
         let revision = match revision {
             Some(revision) => revision,
             None => schema::survey(pool).await?.revision.unwrap_or(Revision::Current),

@@ -32,17 +32,22 @@ pub(super) struct Refusal {
     pub(super) is_misconfigured: bool,
 }
 
-/// Fails on a standby. Also fails if sessions are read-only by default, unless `accepts_read_only`.
+/// Opens a connection, and reports whether its sessions are read-only by default.
+///
+/// Such a server is an error unless `accepts_read_only` is set. A standby is always an error.
 pub(super) async fn open(
     mut config: Config,
     tls: &Tls,
     accepts_read_only: bool,
 ) -> Result<Opened, Refusal> {
-    // Either check also consumes login warnings, which would otherwise fail the first transaction.
+    // The server is checked either by tokio-postgres, as requested here, or by `check_read_only` below. Both
+    // queries also consume login warnings, which would otherwise fail the first transaction.
     if !accepts_read_only {
         config.target_session_attrs(TargetSessionAttrs::ReadWrite);
     }
 
+    // Record whether a TLS handshake starts. If none does, a retry without TLS would only repeat the first
+    // attempt.
     let has_started = Arc::new(AtomicBool::new(false));
     let handshake =
         || Observed { inner: tls.clone().handshake, has_started: Arc::clone(&has_started) };

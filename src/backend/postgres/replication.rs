@@ -89,13 +89,19 @@ impl Replication {
         Self::read_with(pool, Call::reserved).await
     }
 
-    /// `route` selects the connection.
+    /// Reads which standbys a commit requires, which replication clients are connected, and whether commits
+    /// are stalled. `route` assigns the query to one of the pool's connections.
     async fn read_with(pool: &Pool, route: fn(Call) -> Call) -> Result<Self, NodeFailure> {
         let limit = pool.connector.node_timeout.max(REQUEST_TIMEOUT);
         let stall_ms = millis(limit.saturating_sub(STALL_MARGIN));
 
-        // The start of a query bounds its wait closely only if the query itself is short.
-        // A hidden `state` is NULL. Only logical replication connects to a database.
+        // The query returns one row per replication client, or a single row if there is none. Its columns:
+        // 0:    `synchronous_standby_names`, in hex.
+        // 1:    Whether a commit has waited `stall_ms` for a standby. Only this library's labelled queries
+        //       count, because they are so short that their age approximates the wait.
+        // 2, 3: The client's process ID and name.
+        // 4:    Whether it can confirm commits. This is assumed if `state` is hidden from the role (NULL).
+        // 5:    Whether it is a physical standby. Only logical replication connects to a database.
         let sql = format!(
             "SELECT encode(convert_to(names, 'UTF8'), 'hex'),
                 names <> '' AND EXISTS (SELECT FROM pg_stat_activity WHERE wait_event = 'SyncRep'
@@ -108,7 +114,8 @@ impl Replication {
         );
         let rows = pool.call(route(Call::new(sql))).await?.rows;
 
-        // Every row repeats the setting and whether a commit is stalled, followed by one client.
+        // Columns 0 and 1 are the same in every row. A wait that this client has recently terminated no
+        // longer appears there, but also counts as a stall.
         let first = |column| rows.first().map_or("", |row| text(row, column));
         Ok(Self {
             required: Requirement::parse(&from_hex(first(0))),
@@ -184,7 +191,8 @@ impl Client {
 }
 
 impl Requirement {
-    /// Parses `a, b` or `[FIRST | ANY] 2 (a, "b")`. The server has validated the syntax.
+    /// Parses `synchronous_standby_names`, which has the form `a, b` or `[FIRST | ANY] 2 (a, "b")`. The
+    /// server has validated the syntax.
     fn parse(setting: &str) -> Self {
         let mut count = None;
         let mut names = Vec::<String>::new();

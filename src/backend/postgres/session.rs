@@ -55,6 +55,10 @@ pub(super) struct Session {
 }
 
 impl Session {
+    /// Starts the connection pool and the background tasks, without waiting for a connection.
+    ///
+    /// `direct` opens the connection for release notifications. An `inspect_only` client neither listens for
+    /// them nor deletes expired rows.
     pub(super) fn start(
         connector: Connector,
         direct: Option<Connector>,
@@ -96,7 +100,8 @@ impl Session {
         Self {
             pool,
             claims,
-            // One batch queues while another is in flight. Grants use other connections, so they need no pause.
+            // The limit lets one batch of renewals queue while another is in flight. The callback is empty:
+            // acquisitions use other connections, so they need not pause for renewals.
             renewals: Renewals::start(spawner, MAX_RENEWAL_BATCH.saturating_mul(2), |_| ()),
             listener,
             local_queues: LocalQueues::of_waiters(),

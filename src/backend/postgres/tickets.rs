@@ -25,7 +25,7 @@ const NEEDS_UPGRADE: OptionsError = OptionsError::Unsupported {
 };
 
 impl Session {
-    /// Ends the lease, and transfers its row to a new ticket's owner ID.
+    /// Ends the lease, and transfers its row to the owner ID of a new ticket, which expires after `keep_for`.
     pub(super) async fn detach(
         &self,
         lease: &Lease,
@@ -33,12 +33,13 @@ impl Session {
         keep_for: Duration,
     ) -> Result<Ticket, DetachError> {
         let id = TicketId::new(OwnerId::random());
+        // The call below times out when the lease's validity would have ended.
         let after = lease.remaining();
         if !lease.end() {
             return Err(DetachError::Lost);
         }
 
-        // Dropping this claim releases the detached lock.
+        // On failure or cancellation, dropping this claim releases the detached lock.
         let detached = self.claims.begin_claim_as(lease.claim.lock.clone(), id.owner(), None);
         let call = lease.call("detach", &format!("'{}', {}", id.owner(), ttl_ms(keep_for)));
         let reply = timeout(after, self.pool.call(call))
@@ -51,6 +52,7 @@ impl Session {
             reply => reply.map_err(unconfirmed)?,
         };
         match reply.word(0) {
+            // The transfer only counts if the client has not shut down meanwhile.
             "detached" if self.renewals.check_open().is_ok() => {}
             "quarantined" => {
                 return Err(unconfirmed(NodeFailure::NotAdmitted {
@@ -60,6 +62,8 @@ impl Session {
             _ => return Err(DetachError::Lost),
         }
 
+        // The reply identifies the database and its latest quarantine. `resume` requires both to be
+        // unchanged.
         let hex_word = |index: usize| {
             u64::from_str_radix(reply.word(index), 16).map_err(|_| unconfirmed(reply.unexpected()))
         };
@@ -98,7 +102,7 @@ impl Session {
         let unavailable = |failure| self.pool.unavailable(failure);
         self.check_schema().await.map_err(unavailable)?;
 
-        // Dropping this claim undoes the transfer.
+        // Unless the claim is settled or becomes a lease, dropping it returns the lock to the ticket.
         let lock = self.key(RecordKind::Lock, &ticket.name);
         let undo_until = self.now_ms().saturating_add(millis(left));
         let claim = self.claims.begin_claim_as(lock.clone(), owner, Some(undo_until));
@@ -110,7 +114,7 @@ impl Session {
         );
         let call = Call::for_lock(&lock, sql).timeout(request_timeout(params));
         let reply = match self.pool.call(call).await {
-            // No ticket can come from such a database.
+            // The schema predates tickets, so this database cannot have issued one.
             Err(failure) if self.lacks_tickets(&failure).await => {
                 claim.settle();
                 return Err(ResumeError::Foreign);
@@ -118,7 +122,7 @@ impl Session {
             reply => reply.map_err(unavailable)?,
         };
 
-        // If the only copy of the call was refused, there is nothing to undo.
+        // A refusal leaves nothing to undo, unless the call was a retry whose first attempt may have run.
         if reply.word(0) != "granted" && !reply.is_repeated {
             claim.settle();
         }

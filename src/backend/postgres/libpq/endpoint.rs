@@ -29,11 +29,12 @@ pub(crate) struct Host {
 }
 
 impl Endpoint {
+    /// Parses a connection string. The environment `variables` supply the parameters that it omits.
     pub(crate) fn parse(text: &str, variables: Variables<'_>) -> Result<Self, String> {
         let settings = Settings::new(&conninfo::split(text)?, variables)?;
         let config = settings.config()?;
 
-        // An unset list has one empty entry.
+        // The three lists are parallel, with one entry per host. An unset list equals `[""]`.
         let mut names = settings.list("host");
         let ips = settings.list("hostaddr");
         let ports = settings.list("port");
@@ -51,6 +52,7 @@ impl Endpoint {
             hosts.push(Host::new(name, port, config.clone())?);
         }
 
+        // A host with a `hostaddr` entry is reached at that IP address, without a DNS lookup.
         if has_ips && ips.len() != hosts.len() {
             return Err("the numbers of hosts and hostaddr values differ".to_owned());
         }

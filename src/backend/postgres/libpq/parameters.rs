@@ -74,12 +74,16 @@ pub(super) struct Settings {
 }
 
 impl Settings {
+    /// Applies the connection string's `parameters`, and then fills the unset ones from the environment
+    /// `variables`.
     pub(crate) fn new(parameters: &[Parameter], variables: Variables<'_>) -> Result<Self, String> {
         let mut settings = Self::default();
         for parameter in parameters {
             settings.apply(parameter)?;
         }
 
+        // If the string names a host, a stray variable such as `PGPORT` must not redirect the client to other
+        // locks.
         let has_host = settings.is_set("host") || settings.is_set("hostaddr");
         let server_variables: &[_] = if has_host { &[] } else { &SERVER_VARIABLES };
         for (name, key) in VARIABLES.iter().chain(server_variables) {
@@ -91,7 +95,8 @@ impl Settings {
             let selects_server = *key == "service" && !has_host;
             match settings.apply(&Parameter::new(key, value)) {
                 Ok(()) => {}
-                // The variable may be meant for another program.
+                // An unsupported variable may be meant for another program. It is only an error if ignoring
+                // it could lead to the wrong server.
                 Err(reason) if contains(UNSUPPORTED, key) && !selects_server => {
                     tracing::warn!(%reason, "{name} is ignored");
                 }
@@ -137,7 +142,7 @@ impl Settings {
         let ssl = &mut self.ssl;
 
         match (key, &*text.to_ascii_lowercase()) {
-            // TLS settings.
+            // TLS settings. `raise` sets a minimum for the mode.
             ("sslmode", mode) => ssl.mode = Some(Mode::parse(mode)?),
             ("sslrootcert", _) => ssl.root_cert = path(),
             ("sslcert", _) => ssl.cert = path(),

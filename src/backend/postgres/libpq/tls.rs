@@ -199,7 +199,8 @@ impl Tls {
         Ok(Self { mode: SslMode::Disable, handshake: Handshake })
     }
 
-    /// `options` take the place of the environment variables.
+    /// Builds the TLS configuration from the connection string's `params`, combined with the application's
+    /// `options` if there are any, and with the environment `variables` otherwise.
     #[cfg(feature = "rustls")]
     pub(crate) fn new(
         mut params: SslParams,

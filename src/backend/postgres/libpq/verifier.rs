@@ -132,6 +132,8 @@ struct Verifier {
 }
 
 impl ServerCertVerifier for Verifier {
+    /// Accepts a certificate that chains to the system's roots, or to the user's PEM bundle. If no roots are
+    /// configured, accepts any certificate.
     fn verify_server_cert(
         &self,
         leaf: &CertificateDer<'_>,
@@ -155,7 +157,7 @@ impl ServerCertVerifier for Verifier {
             Err(_) => {}
         }
 
-        // 2. The bundle, by the rules of rustls. This is not enough for roots from the environment.
+        // 2. The bundle, by the rules of rustls. Roots inherited from the environment must also pass step 3.
         let issuers = [intermediates, &roots.bundle].concat();
         let strict = strictly(&roots.private, &issuers, roots.checks_name);
         if strict.is_ok() && !roots.is_inherited {
@@ -171,6 +173,7 @@ impl ServerCertVerifier for Verifier {
                 Err(detailed) => detailed,
             });
         }
+        // libpq would now check the revocation list. This client cannot, so it refuses the certificate.
         if roots.has_crl {
             return Err(Error::General(UNCHECKED_CRL.to_owned()));
         }

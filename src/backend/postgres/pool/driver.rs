@@ -240,9 +240,10 @@ impl Driver {
         taken
     }
 
-    /// Runs `batch` as one transaction. Returns a time before it was sent, and the rows of each call.
+    /// Runs `batch` as one transaction, connecting first if necessary. Returns a time before the transaction
+    /// was sent, and the rows of each call.
     ///
-    /// Removes the requests from `batch` that it has already answered.
+    /// Requests that are answered early, because they time out, are removed from `batch`.
     async fn execute(
         &mut self,
         batch: &mut Vec<Request>,
@@ -259,10 +260,13 @@ impl Driver {
         let limits = Limits::new(batch, &self.queued);
         let sent = self.clock.now();
         if !is_probe(batch) {
+            // From now on, the server may have a transaction with this queue's label that a cleanup must
+            // terminate.
             self.label.set_unsettled(true);
         }
 
-        // The transaction works on copies, because the replacement below borrows the driver.
+        // A pending cleanup runs first: it terminates this queue's abandoned transactions that still wait for
+        // a standby. The future uses copies of the fields, because `replace_when_overdue` borrows the driver.
         let label = self.label.clone();
         let terminations = Arc::clone(&self.terminations);
         let mut cleanup = self.cleanup;
@@ -288,6 +292,7 @@ impl Driver {
             "invariant 6: the cleanup comes first"
         );
 
+        // Keep the connection, unless the server may still be running the transaction on it.
         match &results {
             Err(failure) if is_in_doubt(failure) => {
                 let role = self.role.name();

@@ -158,7 +158,7 @@ pub(super) struct Pool {
 }
 
 impl Pool {
-    /// Each connection is opened by its first call.
+    /// Spawns a driver task for each of the four queues. A driver opens its connection for its first call.
     pub(super) fn start(connector: Connector, clock: Clock) -> Self {
         let connector = Arc::new(connector);
         let suspected = Arc::default();

@@ -41,9 +41,13 @@ impl Fleet {
         Ok(marker.map(|marker| marker.with_announcement(view.requested_ms, command)))
     }
 
-    /// Returns the marker that admits the node with no TTL above `view.requested_ms`, or `None` if the
-    /// node may have lost data since it received the marker with the ID `announced`, or another
-    /// command has replaced the announcement of this `command`.
+    /// Returns the marker with which `fleet admit` admits a node after its wait. The marker lowers the
+    /// longest recorded TTL to `view.requested_ms`, and stores `clearing`, the sequence number of this
+    /// command.
+    ///
+    /// Before the wait, the command announced its ID, `command`, in the marker with the ID `announced`.
+    /// Returns `None` if either ID has changed: the node may have lost data, or another command has taken
+    /// over.
     ///
     /// The nodes in `view` must have been inspected at `at.now`, after the wait.
     pub(crate) fn cleared_marker(
@@ -62,6 +66,7 @@ impl Fleet {
         }
         let Some(observed) = view.reachable(index) else { return Ok(None) };
 
+        // A quarantined node may have lost its counters, so it needs a new floor for fencing tokens.
         let floor = match marker.state {
             MarkState::Admitted => marker.floor,
             MarkState::Waiting => Node { fleet: self, view, at, index, observed }.floor(at.now),

@@ -20,6 +20,7 @@ impl Observation {
         if before.info.run_id != self.info.run_id {
             return Some("restart or replacement: the server has a new run_id");
         }
+        // The remaining signs are in the marker, which is not read while the server loads its data.
         if self.info.is_loading {
             return None;
         }

@@ -47,12 +47,15 @@ impl Fleet {
     }
 
     /// Predicts a node's state from the marker that it would have after an ordinary client's next step.
+    ///
+    /// Returns `Unused` if that marker belongs to a bootstrap, whose result depends on the other nodes.
     fn outlook<'a>(&self, index: usize, view: &'a FleetView, at: &At) -> Outlook<'a> {
         let Some(observed) = view.reachable(index) else {
             return Outlook::Decided(NodeState::Joining);
         };
 
-        // This client does not store the time that it has waited, so other clients cannot count it.
+        // Judge the node as of the start of this client's wait. This client does not store the time that it
+        // has waited since, so an ordinary client could not count that time.
         let at = &At { now: observed.since, ..at.clone() };
         let next = match self.verdict(index, view, at) {
             Verdict::Refused(refusal) => {
@@ -69,6 +72,7 @@ impl Fleet {
         if marker.state == MarkState::Admitted {
             return Outlook::Decided(NodeState::Voting);
         }
+        // A waiting marker without a TTL to wait out belongs to a bootstrap.
         if marker.max_ttl_ms == 0 && !self.is_existing {
             return Outlook::Unused(observed);
         }
@@ -121,6 +125,8 @@ impl Fleet {
             return NodeState::Voting;
         }
 
+        // The quarantine only advances without a connected client if the node has a usable clock, and its
+        // marker records the start time.
         let seconds = ttl.saturating_sub(elapsed).as_secs_f64().ceil().max(1.0);
         let why = if observed.info.process_time_ms().is_none() {
             format!("{why}; a locking client must stay connected for about {seconds} s")

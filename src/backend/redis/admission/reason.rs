@@ -77,6 +77,8 @@ impl Node<'_> {
 
     /// Returns the most specific reason for the quarantine under this waiting marker.
     pub(super) fn why(self, marker: &Marker) -> QuarantineReason {
+        // A bootstrap is the first admission of a fleet that looks new. If a server has only just started,
+        // the node also waits out the locks that the server's predecessor may have granted.
         let is_bootstrap = marker.max_ttl_ms == 0 && self.view.known.is_none();
         let awaits_predecessor = if is_bootstrap {
             self.fleet.predecessor_ttl(self.view).is_some()
@@ -90,7 +92,9 @@ impl Node<'_> {
             return QuarantineReason::NewFleet;
         }
 
-        // Earlier releases record no cause, and replace a marker that relies on the mirror.
+        // Markers from earlier releases record no cause. Assume eviction if the server has evicted keys, or
+        // if the marker names a mirror (the hash that backs up evictable locks), because those releases
+        // replace such markers.
         let is_unmirrored = self.observed.has_evicted() || marker.mirror_id().is_some();
         let assumed_cause = if is_unmirrored { Cause::KeysEvicted } else { Cause::DataLoss };
 

@@ -12,6 +12,8 @@ use crate::{
 };
 
 impl RedisBackend {
+    /// Reads a job's completion record on all nodes, and returns the longest remaining TTL of its copies.
+    /// Returns `None` if a quorum replies and no copy is found.
     pub(super) async fn longest_completion_ttl(
         &self,
         key: &str,
@@ -19,6 +21,7 @@ impl RedisBackend {
         let started = self.quorum.clock.now();
         let key = self.key(RecordKind::Completion, key);
         let after = self.node_timeout;
+        // `holder` reads the value and TTL of any key, not only of a lock.
         let read = |driver: &NodeDriver| timeout(after, driver.holder(key.clone()));
 
         let mut longest: Option<Duration> = None;
@@ -30,6 +33,7 @@ impl RedisBackend {
                     NodeOutcome::Answered(Answer::Done)
                 }
                 Ok(Ok(Err(failure))) => NodeOutcome::Failed(failure),
+                // The driver dropped the request, or the timeout elapsed.
                 Ok(Err(_)) | Err(_) => NodeOutcome::Failed(NodeFailure::Timeout { after }),
             });
         }

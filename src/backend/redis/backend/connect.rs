@@ -52,6 +52,9 @@ const MAX_YOUNG_SERVER_WAIT: Duration = Duration::from_secs(12);
 const ERROR_GRACE: Duration = Duration::from_millis(50);
 
 /// Waits until all nodes are connected, or a quorum has been connected for [`GRACE`].
+///
+/// Fails if a node is unfit, or no quorum connects within `limit`. The wait can exceed `limit` if the quorum
+/// depends on a *young* server, which is quarantined because it has just started without data.
 pub(crate) async fn wait_for_quorum(
     nodes: Vec<&StatusReceiver>,
     limit: Duration,
@@ -66,8 +69,11 @@ pub(crate) async fn wait_for_quorum(
     loop {
         let (observed, causes): (Vec<_>, Vec<_>) =
             nodes.iter().map(|node| node.status_and_cause()).unzip();
+        // During a failover, an address can briefly lead to a replica, so that error is only returned at the
+        // deadline.
         let replica_error = check_fitness(&observed, &causes)?;
 
+        // A settled node is connected and inspected, but does not necessarily vote.
         let settled = observed.iter().filter(|status| is_settled(&status.state)).count();
         let voting = observed.iter().filter(|status| status.state == NodeState::Voting).count();
         let quorum = majority::quorum(observed.len());
@@ -82,8 +88,8 @@ pub(crate) async fn wait_for_quorum(
         let deadline = if settled < quorum || replica_error.is_some() {
             end
         } else if awaits_young && voting < quorum && any_votes_by(&observed, end_for_young) {
-            // Programs call `try_acquire` as soon as they have connected to new servers. The reason
-            // for the quarantine changes if another client ends the bootstrap.
+            // Wait out the young server's quarantine, or a `try_acquire` right after connecting would fail.
+            // `awaits_young` stays set, because another client can change the quarantine's reported reason.
             end_for_young
         } else if any_votes_by(&observed, due_after(SOON)) || needs_joining_nodes(&observed, voting)
         {

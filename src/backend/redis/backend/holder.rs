@@ -99,7 +99,8 @@ fn answer(response: &Response) -> Answer {
     }
 }
 
-/// Reads the lock's key on all nodes, and waits up to `limit` for enough replies.
+/// Returns the owner that has the lock's key on a quorum of nodes, or `None` if no owner can have a quorum.
+/// Fails if the replies that arrive within `limit` prove neither.
 pub(crate) async fn holder(
     quorum: &Quorum,
     key: &Key,
@@ -113,6 +114,7 @@ pub(crate) async fn holder(
     let started = quorum.clock.now();
     let nodes = quorum.drivers.len();
     let mut responses = Vec::new();
+    // The outcomes are only for the error, where a node without a reply appears as timed out.
     let mut outcomes = vec![NodeOutcome::Failed(NodeFailure::Timeout { after: limit }); nodes];
     let find_holder = async {
         while let Some((index, reply)) = reads.next().await {

@@ -73,7 +73,7 @@ pub(crate) struct RedisBackend {
 }
 
 impl RedisBackend {
-    /// Starts connecting in the background.
+    /// Creates the backend and spawns its tasks, which connect to the nodes in the background.
     pub(crate) fn start<N: Node + Admin>(
         nodes: Vec<N>,
         fleet: Fleet,
@@ -83,6 +83,7 @@ impl RedisBackend {
     ) -> Arc<Self> {
         let Environment { spawner, clock, random, .. } = environment;
         let LockParams { ttl, node_timeout, drift, .. } = defaults;
+        // A single node that restarts empty would be mistaken for a new fleet.
         let needs_persistence = nodes.len() == 1 && !fleet.is_existing;
 
         let legacy_yield = Arc::default();
@@ -230,12 +231,21 @@ impl Backend for RedisBackend {
         })
     }
 
+    /// Waits for the lock `name`, which is one slot of a distributed semaphore.
+    ///
+    /// A release hands the slot to the next queued waiter, even if that waiter's process is paused. The
+    /// waiter therefore requests a brief TTL, and extends it to the full TTL once it has the slot.
+    ///
+    /// A client can queue for more slots than it needs. `turns` has one permit, or *turn*, for each of its
+    /// waiting callers, so that it extends only one slot per caller.
     fn acquire_slot<'a>(
         &'a self,
         name: &'a str,
         params: &'a LockParams,
         turns: &'a Semaphore,
     ) -> Pending<'a, Grant> {
+        // An ordinary acquisition suffices if this client never queues on the nodes, or the TTL cannot be
+        // shortened.
         let is_queued = !self.quorum.has_raw_keys() && !self.quorum.registry.inspect_only();
         let brief = match params.shortened_to(HAND_OFF_TTL) {
             Some(brief) if is_queued => brief,
@@ -248,7 +258,8 @@ impl Backend for RedisBackend {
             let granted = acquire(&self.quorum, resource.lock_key(), false, &brief).await?;
             let lease = Lease::new(granted, self.shared(params));
 
-            // Extend the slot to its full TTL. Only a success uses up the turn.
+            // Extend the slot to its full TTL. A success serves one caller, so its turn is not returned to
+            // `turns`.
             let turn = turns.acquire().await;
             if lease.extend(*params).await.is_ok() {
                 if let Ok(turn) = turn {
@@ -258,7 +269,8 @@ impl Backend for RedisBackend {
                 return Ok(Grant { lease, token: FencingToken::new(0), was_raised: false });
             }
 
-            // The nodes may be too slow for the brief TTL.
+            // The extension failed, perhaps because the nodes are too slow for the brief TTL. Release the
+            // slot, and wait for it again with the full TTL.
             drop(lease);
             drop(turn);
             self.acquire(name, params, false).await
@@ -355,9 +367,12 @@ impl Backend for RedisBackend {
         })
     }
 
+    /// Scans all nodes for the records of this `kind`, and returns the names that start with `prefix`. Fails
+    /// unless a quorum of the scans succeeds.
     fn list<'a>(&'a self, kind: RecordKind, prefix: &'a str) -> Pending<'a, BTreeSet<String>> {
         Box::pin(async move {
             let is_raw = kind == RecordKind::Lock && self.quorum.has_raw_keys();
+            // Raw lock keys have no namespace, so an empty prefix would match every key on the server.
             if is_raw && prefix.is_empty() {
                 return Err(OptionsError::from(RawKeyError::FilterRequired).into());
             }
@@ -366,7 +381,8 @@ impl Backend for RedisBackend {
             let start = self.key(kind, prefix);
             let scans = join_all(self.admins.iter().map(|node| node.scan(&start))).await;
 
-            // A key that is on one quorum is on at least one node of every quorum.
+            // Any two quorums share a node, so a quorum of successful scans finds every key that a quorum
+            // stores.
             if scans.iter().flatten().count() >= self.quorum.size() {
                 let suffixes = scans.into_iter().flatten().flatten();
                 let names = suffixes.map(|suffix| format!("{prefix}{suffix}"));

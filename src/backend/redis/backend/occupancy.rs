@@ -17,7 +17,8 @@ use crate::{
 pub(crate) const MAX_KEYS: usize = 64;
 
 impl Quorum {
-    /// Reads up to [`MAX_KEYS`] locks. Fails unless a quorum replies.
+    /// Returns whether each of up to [`MAX_KEYS`] locks is free, held or undecided, in the order of `keys`.
+    /// Fails unless a quorum replies within `limit`.
     pub(crate) async fn occupancy(
         &self,
         keys: &[Key],
@@ -37,6 +38,7 @@ impl Quorum {
         };
         round.decided(limit, is_final).await;
         let outcomes = round.outcomes();
+        // Each successful reply is a bitmap of the keys that exist on that node.
         if bitmaps(outcomes).count() >= self.size() {
             return Ok(judge(outcomes, keys.len()));
         }

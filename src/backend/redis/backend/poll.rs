@@ -52,8 +52,10 @@ impl Quorum {
         read_in_batches(names, BATCH_SIZE, read).await
     }
 
-    /// Returns the nodes' replies for each key, if a quorum replies. A node that takes longer than
-    /// `limit` is only awaited while the others may lack a record.
+    /// Reads the keys on all nodes, and returns the replies grouped by key, or `None` without a quorum.
+    ///
+    /// Slow nodes are normally awaited for `limit`. The wait extends to `MAX_WAIT` while a record could exist
+    /// only on the nodes that have not replied.
     async fn read_keys(&self, read: KeyRead, limit: Duration) -> Option<Vec<Values>> {
         let mut pending = FuturesUnordered::new();
         for (index, driver) in self.drivers.iter().enumerate() {

@@ -15,6 +15,7 @@ use crate::{
 };
 
 impl RedisBackend {
+    /// Transfers the ticket's detached lock, which expires after `left`, to `owner`.
     pub(super) async fn resume_ticket(
         &self,
         ticket: &Ticket,
@@ -22,6 +23,8 @@ impl RedisBackend {
         left: Duration,
         params: &LockParams,
     ) -> Result<Grant, ResumeError> {
+        // For each node that stored it, the ticket names a lineage: a period in which that node lost no data.
+        // The ticket is only valid there while that period lasts.
         let lineages = &self.quorum.lineages(&ticket.origin).ok_or(ResumeError::Foreign)?;
         if self.quorum.registry.inspect_only() {
             return Err(AcquireError::from(INSPECT_ONLY).into());
@@ -37,6 +40,8 @@ impl RedisBackend {
 
         match attempt(&self.quorum, key, is_fenced, params, since, mode).await {
             Ok(mut granted) => {
+                // The ticket is used up. A release must no longer revive it, and its remaining keys are
+                // deleted.
                 granted.claim.keep();
                 self.quorum.end_ticket(key, ticket.id, lineages);
                 Ok(self.hold(granted, params, resource))

@@ -136,11 +136,15 @@ impl<N: Node + Admin> Nodes<N> {
         Ok(Announced { marker_ids, unmirrored_for })
     }
 
-    /// Admits the `announced` nodes, which must still have the markers with these IDs.
+    /// Repeats the check for long locks after the wait, and admits the nodes (step 4).
+    ///
+    /// `announced` has each node's index and the ID of its marker in step 2. Fails if a node no longer has
+    /// that marker.
     async fn admit(&self, announced: Vec<(usize, String)>) -> Result<(), AdmitError> {
         let (servers, _) = self.connect().await?;
         self.check_locks(&servers).await?;
         let (view, at) = self.inspect(&servers).await?;
+        // The new markers store this number, which orders this command after every earlier `fleet admit`.
         let clearing = self.fleet.next_clearing(&view, at.unix_ms);
 
         // Check every node before admitting any.
@@ -161,7 +165,7 @@ impl<N: Node + Admin> Nodes<N> {
                     self.fleet.cleared_marker(index, view, at, &id, self.command, clearing);
                 Ok(marker.map_err(|refusal| failed(server.node, refusal))?)
             };
-            // An objection that was erased on one node also concerns the others.
+            // A changed marker may have lost a holder's report of a long TTL, so no node may be admitted.
             admission(&view, &at)?.ok_or(AdmitError::Changed { node })?;
             admissions.push((index, server, admission));
         }

@@ -51,6 +51,7 @@ pub(crate) async fn acquire(
     params: &LockParams,
 ) -> Result<Granted, AcquireError> {
     let called = quorum.clock.now();
+    // The same instant on the nodes' clocks, which determines the caller's position in their queues.
     let since = quorum.registry.time();
     quorum.registry.warn_of_long_ttl(params.ttl);
     if params.wait.is_zero() {
@@ -60,6 +61,7 @@ pub(crate) async fn acquire(
     // Only a limited number of this client's tasks wait on the nodes for one lock.
     let queue_entry = quorum.throttle.waiters.enter(key);
     let _turn = if params.may_queue {
+        // Protocol v1 waiters do not queue, so they may need a head start after this client's release.
         quorum.legacy_yield.wait(key).await;
         let turn = queue_entry.turn_within(params.wait).await;
         Some(turn.ok_or_else(|| locally_contended(quorum, key, called))?)
@@ -70,7 +72,10 @@ pub(crate) async fn acquire(
     repeat(quorum, key, is_fenced, params, called, since).await
 }
 
-/// Repeats attempts until `params.wait` after `called`. `since` is that time on the nodes' clocks.
+/// Repeats attempts, with a backoff, until one succeeds, an error is final, or `params.wait` has elapsed.
+///
+/// `called` is the start of the acquisition on the client's clock, and `since` is the same time on the nodes'
+/// clocks.
 async fn repeat(
     quorum: &Arc<Quorum>,
     key: &Key,
@@ -87,11 +92,14 @@ async fn repeat(
         let left = params.wait.saturating_sub(quorum.clock.now().since(called));
         let end = due_after(left);
         if params.may_queue && quorum.has_raw_keys() {
+            // Leave a key that this client has just released free for a while, for other libraries' polling
+            // clients.
             quorum.cooldowns.wait(key, attempts == 1, end).await;
         }
 
-        // A failed attempt keeps its permit through the backoff, which limits the rate of retries
-        // during an overload.
+        // Permits limit this client's concurrent requests; `None` means that none became free in time. A
+        // failed attempt keeps its permit through the backoff, which limits the rate of retries during an
+        // overload.
         let mut permit = quorum.permit(key, request, end).await;
         if permit.is_none() && matches!(request, Request::Poll) {
             // The wait has ended, and the previous attempt found the lock held.
@@ -110,6 +118,7 @@ async fn repeat(
             let limit = node_timeout.min(end.saturating_duration_since(Instant::now()));
             Box::pin(poll(quorum, key, is_fenced, params, since, limit)).await
         } else {
+            // Queue on the nodes for the rest of the wait, if any remains.
             let mode = if Instant::now() < end {
                 Mode::Wait(Wait { end, node_timeout, permit: &mut permit })
             } else {

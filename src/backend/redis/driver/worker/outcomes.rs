@@ -17,7 +17,8 @@ impl<N: Node> Worker<N> {
     /// Updates the node's state from the outcome, and then repeats or finishes the request.
     pub(super) fn request_completed(&mut self, request: LockRequest, outcome: Outcome) {
         if self.writability.answered(&request.operation, &outcome) {
-            // The caller may read the state as soon as it has the outcome.
+            // The node has started or stopped refusing writes. Publish that first, because the caller may
+            // read the state as soon as it has the outcome.
             self.publish_state();
         }
 
@@ -33,6 +34,8 @@ impl<N: Node> Worker<N> {
             }
         }
 
+        // A renewal that finds no key needs the node's marker to distinguish a deletion from data loss. If
+        // the marker is unknown, inspect the node and repeat the renewal once.
         if let Connection::Open { link, .. } = &self.connection {
             if outcome == Ok(Answer::Missing) && self.needs_recheck(&request) {
                 self.admission.inspect(link, REPLY_TIMEOUT);
@@ -41,10 +44,11 @@ impl<N: Node> Worker<N> {
             }
         }
 
+        // If a quarantined node has lost the holder's key, send a refill, which sets the key again.
         if let Some(refill) = self.reclaim(&request, &outcome) {
             let lock = request.key();
             tracing::debug!(node = %self.node.name(), lock, "reclaiming a key on a quarantined node");
-            // The request keeps its extension, so a retry must qualify for the refill again.
+            // `request.operation` remains the renewal, so a retry only refills if `reclaim` allows it again.
             return self.send(Call::LockRequest(request.into()), refill);
         }
 
@@ -125,6 +129,7 @@ impl<N: Node> Worker<N> {
         if let Err(NodeFailure::Timeout { after }) = &mut outcome {
             // Report the timeout that the caller configured.
             *after = request.timeout;
+            // Both branches probe the node, but only a long timeout marks it as unresponsive.
             if request.timeout >= self.common.unresponsive_after {
                 self.suspect("a request timed out");
             } else {
@@ -139,9 +144,13 @@ impl<N: Node> Worker<N> {
             outcome,
             Ok(Answer::Taken { .. } | Answer::Queued { .. } | Answer::Overtaken { .. })
         ) {
+            // With Sentinel or Cluster, inspect the node sooner, so that waiters do not stay queued on a
+            // deposed master.
             self.admission.contended();
         }
 
+        // With Sentinel or Cluster, a success only counts once the server's peers confirm that it is still
+        // the master.
         if needs_confirmation(&request.operation, &outcome) {
             let LockRequest { deadline, timeout, .. } = request;
             self.confirmations.deliver(&self.connection, deadline, timeout, |confirmed| {

@@ -65,12 +65,14 @@ impl<N: Node> Worker<N> {
     /// Completes the release, or keeps it pending if it may not have run.
     pub(super) fn release_answered(&mut self, owner: OwnerId, outcome: Outcome) {
         match outcome {
+            // The release is sent again once the scripts are reloaded.
             Err(NodeFailure::NoScript) => {
                 self.pending_releases.requeue(owner);
                 if let Connection::Open { link, .. } = &self.connection {
                     self.admission.scripts_missing(link, REPLY_TIMEOUT);
                 }
             }
+            // The server rejected the release for a reason other than its key. Retry after a backoff.
             Err(failure @ NodeFailure::Rejected { .. }) if !failure.is_key_error() => {
                 self.log_pending_release(owner, &failure);
                 self.retry_releases.get_or_insert_with(|| due_after(RETRY_RELEASE));
@@ -83,11 +85,14 @@ impl<N: Node> Worker<N> {
                 let why = "it has lost its data in a restart, flush or failover".to_owned();
                 self.pending_releases.settle(owner, Err(NodeFailure::NotAdmitted { why }));
             }
+            // No reply arrived, as after a timeout. The caller receives the failure, and the release stays
+            // pending.
             Err(failure) if !failure.is_key_error() => {
                 self.log_pending_release(owner, &failure);
                 self.pending_releases.unanswered(owner, failure);
             }
-            // The node has notified protocol v1 waiters.
+            // The release ran and notified protocol v1 waiters. They do not queue, so this client briefly
+            // leaves the lock free for them.
             Ok(Answer::PassedOn) => {
                 if let Some(release) = self.pending_releases.get(owner) {
                     self.common.legacy_yield.note(&release.key);

@@ -25,7 +25,8 @@ impl<N: Node> Worker<N> {
         self.publish_state();
     }
 
-    /// Applies an outcome first to the connection, and then to its call.
+    /// Handles the outcome of a call: completes the call, and replaces the connection if the outcome shows
+    /// that it is unusable.
     pub(super) fn answered(&mut self, call: Call, outcome: Outcome) {
         match &outcome {
             Ok(_) => self.failures = 0,

@@ -19,7 +19,8 @@ impl<N: Node> Worker<N> {
         }
     }
 
-    /// Advances the admission state machine.
+    /// Handles a finished admission `step`, such as an inspection or a marker write, and starts the next one.
+    /// A timeout or disconnection replaces the connection instead.
     pub(super) fn proceed(&mut self, step: Step) {
         let Connection::Open { link, .. } = &self.connection else { return };
         match step {
@@ -47,7 +48,7 @@ impl<N: Node> Worker<N> {
                     self.send_releases();
                 }
             }
-            // No inspection became due during the write.
+            // The write of the elapsed quarantine time has finished, and the next inspection is not yet due.
             Step::Kept if self.admission.next_inspection().is_some() => {}
             Step::FleetChanged => self.admission.fleet_changed(link, REPLY_TIMEOUT),
             Step::Marked(Ok(Some(marker))) => {

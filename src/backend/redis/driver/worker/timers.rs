@@ -20,7 +20,8 @@ pub(super) enum Due {
 impl<N: Node> Worker<N> {
     /// Returns the earliest timer event and its time.
     pub(super) fn next_due(&self) -> Option<(Instant, Due)> {
-        // Neither a shutdown nor a deferred request, such as a renewal, waits for the pause.
+        // The pause is a backoff that delays release retries and inspections on a failing node. It is skipped
+        // during a shutdown, and while a deferred request, such as a renewal, is waiting.
         let is_urgent = self.lifecycle.is_draining() || !self.deferred.is_empty();
         let pause = if is_urgent { None } else { self.pause.until() };
 

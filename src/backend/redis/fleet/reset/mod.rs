@@ -167,7 +167,8 @@ impl FleetReset {
     ///
     /// After a cancellation or error, clients may refuse the nodes until the reset is repeated.
     pub async fn apply(self) -> Result<usize, ResetError> {
-        // Watch the nodes until the old locks have expired. Any use changes the next survey.
+        // Survey the nodes before and after the wait for the old locks. A difference shows that a client is
+        // still running.
         let (servers, mut watched) = survey(&self.old, &self.new).await?;
         watched.check_unchanged(&self.survey)?;
         let watch = |node: &Surveyed| watched_marker(&node.info, OwnerId::random().to_string());
@@ -182,12 +183,12 @@ impl FleetReset {
         let withdraw = |node: &Surveyed| Some(self.unusable_marker(node, floor, &history));
         replace_markers(&servers, &mut idle, withdraw).await?;
 
-        // Only now can no further lock be granted, so only this survey is final.
+        // The nodes could issue fencing tokens until they were suspended, so read the token floor again.
         let (servers, retired) = survey(&self.old, &self.new).await?;
         let floor = floor.max(retired.floor(Clock::System.unix_ms()));
         let copied = self.copy_records(&servers).await?;
 
-        // Admit the new nodes. `idle` has the markers that suspended them.
+        // Admit the new nodes, by replacing the suspending markers that `replace_markers` recorded in `idle`.
         let admit = |node: &Surveyed| {
             node.is_new.then(|| self.admitted_marker(node, floor, &history).into_initial())
         };
@@ -269,7 +270,10 @@ async fn replace_markers(
     Ok(())
 }
 
-/// Inspects the new nodes and then the old ones, and fails if any has a lock.
+/// Inspects the new nodes and then the old ones. Returns their connections and their state, in the same
+/// order.
+///
+/// Fails if any node has a lock. An old node may be unreachable, but a new one may not.
 async fn survey<'a>(
     old: &'a NodeList,
     new: &'a NodeList,

@@ -94,13 +94,16 @@ impl FinalVotes<'_> {
 }
 
 impl Lease {
-    /// Swaps the lease's keys for a detached lock, and returns its ticket if a quorum confirms.
+    /// Ends the lease, and transfers its keys to the owner ID of a new ticket, which expires after
+    /// `keep_for`. Returns the ticket if a quorum confirms the swap. The ticket lists the nodes that
+    /// confirmed.
     pub(crate) async fn detach(
         &self,
         key: &Key,
         name: &str,
         keep_for: Duration,
     ) -> Result<Ticket, DetachError> {
+        // Renew first, so that the ticket can list as many nodes as possible.
         if self.gather_votes().await == Some(Verdict::Gone) {
             return Err(DetachError::Lost);
         }
@@ -110,7 +113,8 @@ impl Lease {
         let expires_ms = quorum.registry.server_unix_ms().saturating_add(millis(keep_for));
         let votes = self.end_for_detach(&quorum)?;
 
-        // From here on, a shutdown, failure or cancellation releases the detached lock.
+        // From here on, a shutdown, failure or cancellation releases the detached lock. Dropping `cleanup`
+        // releases it on the *unlisted* nodes, which at first are all the nodes whose votes count.
         quorum.acquiring.insert(id.owner(), key, ALL_NODES, None);
         let is_unlisted = (0..quorum.drivers.len()).map(|index| votes.is_counted(index)).collect();
         let mut cleanup = Cleanup { lease: self, key, id, is_unlisted };
@@ -119,6 +123,7 @@ impl Lease {
         round.decided(self.params.node_timeout, all_replied).await;
 
         let outcomes = round.outcomes();
+        // Each node that confirmed has a lineage, which identifies the period since it last lost data.
         let lineages = votes.confirmed_lineages(outcomes);
         let confirmations = lineages.iter().flatten().count();
         if confirmations < quorum.size() || quorum.closed().is_some() {

@@ -35,7 +35,11 @@ impl StatusSender {
         self.publish_with(to, None, replicas, false);
     }
 
-    /// With `is_opening`, requests are queued instead of rejected, because the node should be available shortly.
+    /// Publishes a new snapshot if anything has changed. Only a change of state is counted and
+    /// logged.
+    ///
+    /// `transient` is a cause of the state that `connect` waits out. With `is_opening`, requests
+    /// are queued instead of rejected, because the node should be available shortly.
     pub(crate) fn publish_with(
         &self,
         to: &NodeState,

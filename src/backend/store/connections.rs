@@ -106,12 +106,13 @@ impl<DB: Database> Connections<DB> {
             Err(error) => error,
         };
 
-        // A server at its connection limit still serves the existing connections, so they are kept,
-        // and the call waits for one.
+        // A server at its connection limit still serves the existing connections, so wait for one
+        // of them. The loan is marked healthy, because dropping it would otherwise close the idle ones.
         loan.is_healthy = true;
         drop(loan);
         let is_refused = matches!(error, Error::Database(_));
         loop {
+            // Read before `reuse`, so that a connection that is returned in between is not missed.
             let is_any_in_use = private.is_in_use();
             match private.reuse(generation).await {
                 Some(checkout) => return Ok(checkout),

@@ -69,9 +69,11 @@ pub trait Store: Send + Sync + 'static {
 
     /// Deletes the expired entries under `prefix`, and optionally other expired entries.
     ///
-    /// Rules 2 and 3 apply: an entry that is rewritten meanwhile must stay. One client calls this each
-    /// minute, and again at once if it is dropped after 50 s. The default lists all entries, so
-    /// override it if the store can find the expired ones directly.
+    /// Rules 2 and 3 of the contract apply: an entry that is rewritten meanwhile must stay. One client
+    /// calls this each minute. It cancels a call after 50 s, and then calls again at once.
+    ///
+    /// The default lists all entries, so override it if the store can find the expired ones
+    /// directly.
     fn sweep(&self, prefix: &str) -> impl Future<Output = Result<()>> + Send {
         async move {
             let mut expired = self.list(prefix).await?;
@@ -85,7 +87,8 @@ pub trait Store: Send + Sync + 'static {
                 }
                 let results = join_all(deletions).await;
 
-                // The error of a single key does not stop the sweep.
+                // Stop only if a whole batch of several keys fails, so that one key cannot block
+                // the sweep.
                 let is_failing = results.len() > 1 && results.iter().all(Result::is_err);
                 if first_error.is_none() {
                     first_error = results.into_iter().find_map(Result::err);

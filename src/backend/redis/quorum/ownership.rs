@@ -60,12 +60,13 @@ pub(super) fn after_renewal<'a>(
     Tally::of(others).verdict()
 }
 
-/// The verdict on a release.
+/// Returns whether the replies to a release show that the lock was still held.
 ///
-/// A holder stays queued on the nodes that refused it. If a clock jump lets another client in, that
-/// client's release hands those nodes to the holder. A handed-off key therefore only stands in for
-/// a voter that is unavailable, and never for one that has lost the key while it could grant the
-/// lock.
+/// `origins` separates the *voters*, which granted or renewed the lock, from the nodes that *handed
+/// off* the key afterwards because the holder was still in their queue. A handed-off key is weaker
+/// evidence: after a clock jump, another client may have held and released the lock first. Such a
+/// key can therefore replace an unavailable voter, but never a voter that lost the key while it
+/// could grant the lock.
 pub(super) fn after_release(
     outcomes: &[NodeOutcome],
     origins: &[Origin],
@@ -74,16 +75,18 @@ pub(super) fn after_release(
     let voters = || {
         outcomes.iter().enumerate().filter(|(node, _)| origins.get(*node) == Some(&Origin::Vote))
     };
-    let is_contradicted = voters().any(|(node, outcome)| lacks_key(outcome) && !is_rejoining(node));
+    let has_voter_lost_key =
+        voters().any(|(node, outcome)| lacks_key(outcome) && !is_rejoining(node));
     let awaits_voter = voters().any(|(_, outcome)| *outcome == PENDING);
 
+    // Discount the handed-off keys that prove nothing, and then count as for a renewal.
     let evidence = outcomes.iter().zip(origins).map(|(outcome, origin)| {
         let was_handed_off = outcome.is_done() && *origin != Origin::Vote;
         if !was_handed_off {
             return outcome;
         }
 
-        if is_contradicted {
+        if has_voter_lost_key {
             &MISSING
         } else if awaits_voter {
             &PENDING

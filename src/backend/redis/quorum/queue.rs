@@ -37,7 +37,10 @@ pub(crate) struct Wait<'a, 'q> {
     pub(super) permit: &'a mut Option<Permit<'q>>,
 }
 
-/// Waits in the nodes' queues until the wait ends, and then sends one last request.
+/// Waits in the nodes' queues until a quorum grants the lock or too few nodes are available. At
+/// `wait.end`, one last request decides.
+///
+/// Also returns `Contended` before then if the caller must start over with a new attempt.
 pub(super) async fn queue<'q>(
     quorum: &'q Quorum,
     claim: &mut Claim,
@@ -45,12 +48,12 @@ pub(super) async fn queue<'q>(
     wait: Wait<'_, 'q>,
 ) -> Decision {
     let Wait { end, node_timeout, permit } = wait;
-    let patient = &LockParams { node_timeout, ..*params };
+    let waiting_params = &LockParams { node_timeout, ..*params };
     let mut schedule = RetrySchedule::new(params, claim.owner());
     let mut timer = Timer::default();
     let mut was_refused = false;
 
-    claim.send(0..claim.votes.len(), patient, IfHeld::Queue);
+    claim.send(0..claim.votes.len(), waiting_params, IfHeld::Queue);
     loop {
         let tally = Tally::of(claim.votes.outcomes());
         if let Some(decision) = tally.waiter_decision() {
@@ -67,11 +70,13 @@ pub(super) async fn queue<'q>(
             log_votes(claim, "waiting for another owner to release the lock");
         }
 
-        // Sleep until a reply or hand-off arrives, or a retry is due. Only requests need a permit.
+        // The throttle's permit limits the requests in flight, so an idle waiter returns it.
         if permit.is_some() && !claim.votes.awaits_replies() {
             *permit = None;
         }
-        let (due, again) = schedule.next(&claim.votes);
+
+        // Sleep until a reply or hand-off arrives, or a retry is due and has a permit.
+        let (due, targets) = schedule.next(&claim.votes);
         let (key, votes) = claim.key_and_votes();
         let may_poll = async {
             timer.until(Some((due.min(end), ()))).await;
@@ -83,19 +88,21 @@ pub(super) async fn queue<'q>(
             biased;
             took = votes.next(|| quorum.clock.now()) => {
                 schedule.answered_after(took);
-                claim.send(disconnected_nodes(&claim.votes), patient, IfHeld::Queue);
+                // A lost connection cannot deliver a hand-off, so queue again on those nodes.
+                claim.send(disconnected_nodes(&claim.votes), waiting_params, IfHeld::Queue);
             }
             () = may_poll => {
-                // A driver that ends with its runtime never replies to the requests in flight.
+                // Also stop if the client has closed, because its drivers may never reply.
                 if Instant::now() >= end || quorum.closed().is_some() {
                     break;
                 }
-                schedule.record_retry(again);
-                claim.send(again.indices(&claim.votes), patient, IfHeld::Queue);
+                schedule.record_retry(targets);
+                claim.send(targets.indices(&claim.votes), waiting_params, IfHeld::Queue);
             }
         }
     }
 
+    // The last request needs a permit too, and the throttle has issued none in time.
     if permit.is_none() {
         return Decision::Contended;
     }

@@ -24,7 +24,13 @@ pub(crate) struct Resumption<'a> {
     pub(crate) until: Moment,
 }
 
-/// Requests the key from the nodes that the ticket lists.
+/// Replaces the ticket's ID with the new owner ID on the nodes that the ticket lists, and returns
+/// whether a quorum did so. Each node that swaps the ID counts as a vote.
+///
+/// A failed attempt without any vote waits up to one more node timeout for the remaining replies.
+///
+/// If the attempt fails, releasing `claim` *undoes* the swap by restoring the detached lock. This
+/// function also sets when that restored lock would expire.
 pub(super) async fn swap(
     claim: &mut Claim,
     params: &LockParams,
@@ -38,16 +44,19 @@ pub(super) async fn swap(
     claim.resume(resumption.owner, resumption.until, resumption.lineages, params);
     let decision = decide(claim, params.node_timeout).await;
 
-    // The remaining replies may show that the ticket has ended. A vote would block its rivals.
-    let remaining = async {
+    // Late replies can prove that the ticket is no longer valid, so wait for them. Stop as soon as
+    // this attempt has a vote: until it is undone, no other client can resume on that node.
+    let late_replies = async {
         while is_pending_without_vote(claim) {
-            claim.votes.next(Moment::default).await;
+            // `next` only needs a clock for the latency that it returns.
+            let no_clock = Moment::default;
+            claim.votes.next(no_clock).await;
         }
     };
-    timeout(params.node_timeout, remaining).await.ok();
+    timeout(params.node_timeout, late_replies).await.ok();
 
-    // The ticket's date is too early if clients disagree on the nodes' time, as after a clock step.
-    // An undo must not shorten the TTL that the nodes reported before the swap.
+    // An undo must not shorten the detached lock's TTL. `resumption.until` can be too early, as
+    // after a clock step, so postpone it to the earliest expiry that the nodes have reported.
     let detached = TicketId::of(resumption.owner).owner().text();
     let ttls = reads.into_iter().filter_map(|read| match read.now_or_never() {
         Some(Ok(Ok(Some((value, ttl))))) if value.starts_with(detached.as_str()) => Some(ttl),

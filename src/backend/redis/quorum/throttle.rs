@@ -82,7 +82,10 @@ impl Throttle {
         Box::pin(self.wait_for_permit(key, slots, end, in_flight)).await
     }
 
-    /// Waits for a slot, and checks at growing intervals whether the nodes have become idle.
+    /// Waits for one of the `slots`. Returns `None` if `end` comes first.
+    ///
+    /// Futures that are no longer polled can occupy every slot. This therefore checks at growing
+    /// intervals whether the nodes are nearly idle, and if so returns a permit without a slot.
     async fn wait_for_permit<'a>(
         &self,
         key: &Key,
@@ -100,7 +103,8 @@ impl Throttle {
                 return None;
             }
 
-            if recheck == MIN_RECHECK {
+            let is_first_wait = recheck == MIN_RECHECK;
+            if is_first_wait {
                 tracing::debug!(lock = key.as_str(), "request deferred by max_in_flight");
             }
             if let Ok(slot) = timeout_at(due_after(recheck).min(end), &mut queued).await {

@@ -30,6 +30,7 @@ const TIE_BREAK: Backoff =
 pub(super) async fn break_tie(claim: &mut Claim, params: &LockParams, end: Instant) -> bool {
     let left = || end.saturating_duration_since(Instant::now());
     let mut round = 0_u32;
+    // For each node, the rival that last had its key. A rival is a caller that started later.
     let mut rivals = vec![None; claim.votes.len()];
     loop {
         note_rivals(&mut rivals, claim.votes.outcomes());

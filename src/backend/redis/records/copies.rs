@@ -53,8 +53,11 @@ pub(crate) struct Copies {
 }
 
 impl Copies {
-    /// Returns the record if any node has it, and repairs it on the nodes that lack it and have
-    /// the holder's `lock` key.
+    /// Returns the record if any node has it, and repairs outdated and missing copies in the
+    /// background.
+    ///
+    /// `lease` and `lock` are the job's lock and its key. `max_age` is the age of the oldest record
+    /// that the read should find.
     pub(crate) async fn read(
         self,
         lease: &Lease,
@@ -65,7 +68,9 @@ impl Copies {
             return Ok(None);
         };
 
-        // A node can restart with an old snapshot. No revision written since this read is replaced.
+        // State records (history, pause and trigger) change, so a node that restarts from a
+        // snapshot can have an outdated copy. Overwrite it. The node only replaces revisions below
+        // `revision`, which protects any write since this read.
         if self.kind.is_state() {
             let update = Operation::UpdateRecord {
                 key: self.key.clone(),
@@ -80,7 +85,8 @@ impl Copies {
             drop(self.send(&update, is_outdated));
         }
 
-        // A late or repaired copy of a first attempt could outlive the completion record.
+        // Copy the record to the nodes that lack it. The record of a job's first attempt is
+        // excluded, because a late copy of it could outlive the completion record.
         if RecordKind::COPIED.contains(&self.kind) {
             let copy = Operation::CopyRecord {
                 key: self.key.clone(),
@@ -88,7 +94,8 @@ impl Copies {
                 ttl_ms: millis(record.remaining),
                 lock: lock.clone(),
                 owner: lease.owner(),
-                // The key has at most a full TTL now, so it exceeds this only while the lease is valid.
+                // A node only accepts the copy while the lock key's TTL exceeds this margin. The
+                // key has at most a full TTL now, so that is only true while the lease is valid.
                 margin_ms: millis(lease.params.ttl.saturating_sub(lease.remaining())),
             };
             let lacks_record = |index: usize| replies.get(index) == Some(&Some(None));
@@ -137,7 +144,10 @@ impl Copies {
         Some(Found { record: Record { revision, ..record }, value, replies })
     }
 
-    /// Reads every node, and retries those that fail until the replies are conclusive.
+    /// Returns each node's copy of the record, or its failure.
+    ///
+    /// Retries the failed nodes until a copy is found, the replies cover every record written
+    /// within `max_age`, or `MAX_WAIT` has passed since `started`.
     async fn collect(
         &self,
         started: Moment,
@@ -163,6 +173,7 @@ impl Copies {
 
             let has_replied: Vec<bool> = replies.iter().map(Result::is_ok).collect();
             let left = MAX_WAIT.saturating_sub(clock.now().since(started));
+            // One copy of a state record is not enough, because another node may have a newer one.
             let is_found = !self.kind.is_state() && replies.iter().flatten().any(Option::is_some);
             if is_found
                 || left.is_zero()
@@ -248,10 +259,12 @@ fn confirmed_by(needed: usize) -> impl Fn(&[NodeOutcome]) -> Option<()> {
     }
 }
 
-/// Whether the nodes that `replied` would have any record written since `since_ms`.
+/// Whether at least one of the nodes that `replied` would have any record written since `since_ms`,
+/// so that the read need not wait for the others.
 ///
-/// A node has lost nothing relevant if it was admitted before then, or together with all nodes that
-/// have not replied, as in a bootstrap.
+/// A node is admitted again after each data loss. It is therefore *intact* if its latest admission
+/// was no later than `since_ms`. It also counts as intact if it was admitted together with all
+/// unresponsive nodes, as in a bootstrap, because they then have no older data.
 pub(crate) fn proves_absence(
     replied: &[bool],
     admissions: &[Option<AdmissionRecord>],

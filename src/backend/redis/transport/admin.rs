@@ -74,7 +74,8 @@ impl RedisNode {
         let info = commands.send("INFO", &[]).await?.into_string().unwrap_or_default();
         let master = link.route.master();
         let server = Inspection::parse(&info, master.map(|master| master.epoch));
-        // The server read its clock at some point during the round trip, so take the closest one.
+        // Latency must not count as clock offset. As the client's time, take the moment of the
+        // round trip that is closest to the server's reading.
         let unix_ms = server.unix_ms.unwrap_or(0).max(sent_ms).min(Clock::System.unix_ms());
 
         let missing = commands.missing_permissions(&server, keys).await?;
@@ -188,6 +189,11 @@ impl Admin for RedisNode {
         }))
     }
 
+    /// Deletes `key` unless it differs from `expected`, and then wakes the first waiter in `queue`.
+    /// Returns whether the key was deleted.
+    ///
+    /// A server that can evict restores missing keys from a hash, the mirror, so the key is deleted
+    /// there too.
     fn delete<'a>(
         &'a self,
         key: &'a Key,
@@ -260,9 +266,11 @@ pub(crate) fn parse_lock(line: &str) -> Option<StoredLock> {
     })
 }
 
-/// Interprets the replies to `INFO` and `permissions.lua`. `unix_ms` is the client's time.
+/// Derives a server's problems and warnings from its reply to `INFO`, and from the `missing`
+/// permissions that `permissions.lua` lists. `unix_ms` is the client's time.
 fn diagnosis(info: &str, missing: &str, unix_ms: u64, is_mirrored: bool) -> Diagnosis {
     let server = Inspection::parse(info, None);
+    // A final `TIME` is not an ACL permission: the server forbids that command in scripts.
     let forbids_time = missing.ends_with("TIME");
     let missing = missing.strip_suffix("TIME").unwrap_or(missing).trim_end();
     let clock_offset = server.unix_ms.map(|ms| Duration::from_millis(ms.abs_diff(unix_ms)));

@@ -134,6 +134,8 @@ impl Kind {
     }
 }
 
+/// Parses a node's URL into its connection settings.
+///
 /// Errors never quote the input: in a malformed URL, any part may belong to the password.
 fn parse(text: &str) -> Result<Endpoint, String> {
     let (scheme, rest) = split_scheme(text).ok_or(if text.contains("://") {
@@ -182,6 +184,7 @@ fn parse_syntax(kind: Kind, rest: &str) -> Result<Url, String> {
     if tail.ends_with("#insecure") {
         return Err(INSECURE.into());
     }
+    // An unencoded `/`, `?` or `#` in a password ends the authority early, leaving `@` in the tail.
     let has_stray_at = tail.contains('@') && !is_socket;
     if tail.contains('#') || has_stray_at {
         return Err(
@@ -269,6 +272,8 @@ fn decode(text: &str) -> Result<String, String> {
     Ok(decoded.map_err(|_| "percent-encoded text must be valid UTF-8")?.into_owned())
 }
 
+/// Returns the addresses to connect to. For Sentinel and Cluster, these are the URL's `node`
+/// parameters followed by its host.
 fn servers(kind: Kind, url: &Url) -> Result<ServerConfig, String> {
     let port = url.port().unwrap_or(if kind == Kind::Sentinel { 26379 } else { 6379 });
     let server = Server::new(url.host_str().unwrap_or_default(), port);

@@ -54,8 +54,11 @@ impl Commands {
         }
     }
 
-    /// Completes the inspection that [`health`](Self::health) began. `run_id` is the process that
-    /// accepted the connection.
+    /// Adds the missing permissions, marker, mirror and durability to the `info` that
+    /// [`health`](Self::health) returned. Also loads the scripts if `scope` includes them, and
+    /// subscribes to hand-off notifications on `channel`.
+    ///
+    /// `run_id` is the process that accepted the connection.
     pub(super) async fn inspect(
         self,
         mut info: Inspection,
@@ -70,7 +73,8 @@ impl Commands {
             return Err(NodeFailure::Disconnected { cause });
         }
         if info.is_loading || info.is_cluster {
-            // The server cannot be admitted, so there is no need to read more.
+            // Neither a loading server nor a Cluster node that was addressed as a standalone server
+            // can be admitted, so there is no need to read more.
             return Ok(info);
         }
 
@@ -87,6 +91,7 @@ impl Commands {
             futures::join!(loads, subscription.ensure(&self, &info, &keys.marker, &channel));
         subscribed.and(loaded)?;
 
+        // Locks work without the commands for queues, so those only cause a warning.
         let forbidden = self.forbidden_commands(&keys, &run_id).await?;
         let (for_queues, needed): (Vec<_>, Vec<_>) =
             forbidden.into_iter().partition(|command| FOR_QUEUES.contains(&command.as_str()));
@@ -102,7 +107,8 @@ impl Commands {
         self.inspect_metadata(&mut info, &keys, scope).await?;
         self.inspect_mirror(&mut info, &keys).await?;
 
-        // A promoted replica can lack recent writes regardless of its persistence settings.
+        // Only a standalone server, which has no failover epoch (`reign`), can be durable. A
+        // promoted replica can lack recent writes regardless of its persistence settings.
         if scope.durability && info.reign.is_none() {
             // If `CONFIG GET` is refused, treat the node as not durable.
             let policy = self.send_optional("CONFIG GET", &["*append*"]).await?;
@@ -111,7 +117,10 @@ impl Commands {
         Ok(info)
     }
 
-    /// Reads the fleet's keys into `info`, and checks or records that the server has had a marker.
+    /// Reads the marker, the upper bound on tokens (`max`) and the elapsed quarantine into `info`.
+    ///
+    /// The script cache survives a flush of the keys, so it records that the server has had a
+    /// marker. If the marker is missing, that record distinguishes a flushed server from a new one.
     async fn inspect_metadata(
         &self,
         info: &mut Inspection,
@@ -131,7 +140,7 @@ impl Commands {
         };
 
         if scope.scripts {
-            // The cache may have been flushed.
+            // The script cache may have been flushed, so load these scripts again when needed.
             self.loaded.usage.store(false, Ordering::Relaxed);
             self.loaded.mirror.store(false, Ordering::Relaxed);
         }
@@ -230,7 +239,8 @@ impl Commands {
         Ok(text.zip(left.as_i64().and_then(remaining_ttl)))
     }
 
-    /// Replaces the `observed` marker. Returns `false` if the marker has changed.
+    /// Writes `marker` by compare-and-set. Returns `false` if the stored marker is no longer the
+    /// `observed` one.
     pub(super) async fn mark(
         self,
         keys: FleetKeys,
@@ -245,7 +255,8 @@ impl Commands {
         let mark = Script::Mark.text_for(keys.prefix.as_str());
         let start = [&mark, "2", keys.marker.as_str(), keys.max.as_str()];
         let reply = match self.send("EVAL", &[&start[..], &args].concat()).await {
-            // Holders cannot renew without a marker. The refused call has cached the script.
+            // Holders cannot renew without a marker, so use a variant that runs on a full server.
+            // The refused call has still cached the script for `had_marker`.
             Err(failure) if is_out_of_memory(&failure) => {
                 let unused = unused_key(&keys);
                 let keys = [&keys.marker, &keys.max, &unused];

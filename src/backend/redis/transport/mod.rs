@@ -220,7 +220,9 @@ impl RedisNode {
         let (id, has_ended_stale) =
             while_open(&mut task, set_up).await.map_err(|failure| cannot_serve(&failure))?;
 
+        // The scripts embed the `run_id`, so these digests fail with `NOSCRIPT` after a restart.
         let digests = Script::WORK.map(|script| digest(&script.text_for(&id.run_id)));
+        // The first batch number and the notification channel are random for each connection.
         let batch_bits = RandomSource::System.bits();
         let channel_bits = RandomSource::System.bits();
         Ok(RedisLink {

@@ -184,8 +184,10 @@ fn with_advice(error: &str) -> String {
     format!("{error}{advice}")
 }
 
-/// Classifies a failed connection attempt. `sent` holds the credentials, which an error reply may
-/// echo.
+/// Classifies a failed connection attempt: *unfit* if the configuration must change, and
+/// *unreachable* if a retry may succeed.
+///
+/// `sent` holds the credentials, so that a password that the server echoes can be removed.
 pub(super) fn not_connected(
     error: &Error,
     uses_tls: bool,

@@ -32,7 +32,7 @@ impl Commands {
         self.eval_on(text, &[key], args).await
     }
 
-    /// As [`eval`](Self::eval), with any number of keys.
+    /// Runs the script `text` by its digest, and loads it if the server has not cached it.
     pub(super) async fn eval_on(
         &self,
         text: &str,

@@ -19,6 +19,9 @@ const IS_SENTINEL: &str = "it is a sentinel, not a data server; use redis-sentin
 impl Commands {
     /// Identifies this connection and kills the `stale` ones. Also returns whether all of them are
     /// known to be closed.
+    ///
+    /// `stale` lists the client's earlier connections, whose delayed commands could otherwise still
+    /// run. Fails with `Unfit` for a sentinel, or if a required `run_id` is missing.
     pub(super) async fn set_up(
         &self,
         stale: &[LinkId],

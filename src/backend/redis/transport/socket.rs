@@ -69,7 +69,7 @@ impl Socket {
                 biased;
                 error = closed(&mut task) => return Err(error),
                 // fred checks the state before it subscribes to the event, so it can miss the
-                // event.
+                // event. The timeout makes this loop check the state again.
                 _ = tokio::time::timeout(POLL_INTERVAL, client.wait_for_connect()) => {}
             }
         }

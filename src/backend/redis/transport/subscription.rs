@@ -93,7 +93,8 @@ impl Subscription {
             return Ok(());
         }
 
-        // Counted in advance, because this future is dropped when the connection closes.
+        // Count the attempt as failed until it succeeds. A proxy may refuse by closing the
+        // connection, which drops this future before it could count the failure.
         let failures = &commands.forbidden.failed_subscriptions;
         if failures.fetch_add(1, Ordering::Relaxed) >= MAX_FAILURES {
             failures.store(0, Ordering::Relaxed);

@@ -69,7 +69,8 @@ impl Request {
             return Err(self.changed());
         }
 
-        // A lock that was granted since the first check relies on the record of its TTL.
+        // A lock with a long TTL may have been granted since the first check. If so, record its TTL
+        // again before failing, so that the next quarantine covers it.
         let rechecked = self.check_locks().await;
         if let Err(AdmitError::Held { ttl, .. }) = rechecked {
             self.record(ttl).await?;

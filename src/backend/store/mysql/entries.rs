@@ -22,6 +22,9 @@ use crate::backend::store::{
 const TRIES: usize = 8;
 
 /// Writes an entry at the `expected` version. Returns the new version, or `None` on a conflict.
+///
+/// The statement also checks the state row, which detects restarts and failovers. If it writes
+/// nothing, this function finds the cause, and either returns it or updates that row and retries.
 pub(super) async fn write(
     connection: &mut MySqlConnection,
     role: &Role,
@@ -97,7 +100,11 @@ fn write_statement<'q>(
     }
 }
 
-/// With writable `notes`, also starts to time an entry from before the clock was set back.
+/// Reads the entry at `key`, provided that the server's role is acceptable.
+///
+/// If the server's clock was set back, an entry can be dated in the future. Its age then counts
+/// from when a client first noted this *lead*. `notes` controls whether this call may write that
+/// note.
 pub(super) async fn get(
     connection: &mut MySqlConnection,
     role: &Role,

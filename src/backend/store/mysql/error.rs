@@ -41,6 +41,8 @@ pub(super) fn number(error: &Error) -> Option<u16> {
     Some(error.as_database_error()?.try_downcast_ref::<MySqlDatabaseError>()?.number())
 }
 
+/// Classifies a failed statement: *rejected* if the configuration must change, *unwritable* if the
+/// server refuses writes for now, and otherwise *unavailable*.
 pub(super) fn of_statement(error: Error) -> StoreError {
     let message = error.as_database_error().map_or("", |error| error.message());
     match number(&error) {

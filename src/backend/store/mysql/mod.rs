@@ -189,7 +189,8 @@ impl MySqlStore {
             return Err(error::of_statement(error));
         }
 
-        // A new connection already shows where the route leads.
+        // `route` detects a connection that a proxy has left on a server that it no longer selects.
+        // A new connection needs no such check.
         let route = (!checkout.is_new()).then_some(&self.route);
         let result = match self.role.recheck(checkout.connection()).await {
             Ok(Ok(())) => statements(checkout.connection(), &self.role, route, &context).await,
@@ -197,7 +198,8 @@ impl MySqlStore {
             Err(error) => Err(error),
         };
 
-        // The application gets its connection back only with its own settings.
+        // A connection only returns to the application's pool once its session settings are
+        // restored.
         if let Checkout::Shared(borrowed) = &mut checkout {
             let has_replied = matches!(result, Ok(_) | Err(Error::Database(_)));
             if has_replied {

@@ -61,7 +61,9 @@ impl Monitor {
         }
     }
 
-    /// Returns the server's health, or its reason to refuse a lock. Each step restarts the timeout.
+    /// Returns the server's health, or its reason to refuse a lock.
+    ///
+    /// Each step notifies `probe.progress`, which restarts the caller's timeout.
     pub(super) async fn probe(
         &self,
         connection: &mut MySqlConnection,
@@ -81,7 +83,7 @@ impl Monitor {
         probe.progress.notify_one();
         let now = Clock::System.now();
         let if_missing = self.if_missing(now);
-        // Overlapping probes can set both flags.
+        // A stall forces the full check, even if an overlapping probe has set `is_checked`.
         let is_checked =
             self.is_checked.load(Ordering::Relaxed) && !self.is_stalled.load(Ordering::Relaxed);
         let created = if is_checked {
@@ -93,6 +95,7 @@ impl Monitor {
             }
             match state::check_tables(connection).await? {
                 Some(created) => created,
+                // A table is missing. A read-only probe only checks that it could be created.
                 None if probe.is_read_only => {
                     connection.execute(sql::CREATE_CHECK).await?;
                     return Ok(Ok(health));
@@ -102,6 +105,7 @@ impl Monitor {
                     connection.execute(SCHEMA).await?;
                     state::created(connection).await?
                 }
+                // The tables existed recently. Creating them could break a restore in progress.
                 None => return Ok(Err(state::missing())),
             }
         };

@@ -83,6 +83,9 @@ struct StateRow {
 ///
 /// Each step reads the row, and runs the next statement that it needs. `route` is needed unless the
 /// connection is new.
+///
+/// The row is *current* if it names this server and the server has not restarted since. Otherwise
+/// the server *adopts* the row, which starts a quarantine.
 pub(super) async fn synchronize(
     connection: &mut MySqlConnection,
     mut route: Option<&Route>,
@@ -107,6 +110,8 @@ pub(super) async fn synchronize(
         }
 
         let statement = if let Some(row) = row {
+            // If the clock was set back, the quarantine starts in the future (it has a lead). The
+            // elapsed part then counts from when a client first noted that.
             let elapsed = match row.lead() {
                 Some(lead) => lead::age(connection, &lead, notes).await?,
                 None => Duration::ZERO,
@@ -200,13 +205,14 @@ impl StateRow {
         Duration::from_millis(unsigned(left_ms)).saturating_sub(elapsed)
     }
 
-    /// Returns `None` if the row is up to date.
+    /// Returns the next statement that brings the row up to date, or `None` if none is needed.
+    /// `quarantine` is the rest of the quarantine.
     fn next_statement(&self, update: Update, quarantine: Duration) -> Option<Statement<'static>> {
         if let Some(created) = self.restored_at(update) {
             return Some(sqlx::query(sql::NOTE_RESTORE).bind(created).bind(created));
         }
 
-        // Adoption starts the quarantine, which needs the longer of the old and the new TTL.
+        // `ADOPT` starts a quarantine as long as the recorded TTL, so record a longer TTL first.
         if self.longest_ms < update.ttl_ms() {
             return Some(update.record_ttl());
         }
@@ -214,14 +220,17 @@ impl StateRow {
             return Some(sqlx::query(sql::ADOPT));
         }
 
+        // The record of the TTL expires, and must outlast a lock that is granted now.
         if !self.covers_ttl {
             return Some(update.record_ttl());
         }
+        // The row's serial must stay close to the server's counter, or the gap looks like a
+        // restart.
         if self.must_advance {
             return Some(sqlx::query(sql::ADVANCE));
         }
 
-        // An elapsed quarantine must not return when the clock is set back.
+        // Mark an elapsed quarantine as ended, so that it cannot return when the clock is set back.
         match self.unsettled {
             Some(generation) if quarantine.is_zero() => {
                 Some(sqlx::query(sql::SETTLE).bind(generation))

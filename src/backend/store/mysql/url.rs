@@ -31,7 +31,7 @@ pub(crate) fn parse(text: &str) -> Result<MySqlStore, String> {
         return Err("the database is missing, as in mysql://user:password@host/app".to_owned());
     }
 
-    // The name of an unknown parameter may be part of a password.
+    // The error omits the name of the unknown parameter, which may be part of a password.
     if url.query_pairs().any(|(name, _)| !PARAMETERS.split(' ').any(|known| known == name)) {
         return Err(
             "unknown parameter; use ssl-mode, ssl-ca, ssl-cert, ssl-key, socket or allow-replica"
@@ -46,7 +46,7 @@ pub(crate) fn parse(text: &str) -> Result<MySqlStore, String> {
         fs::metadata(&*path).map_err(|error| format!("cannot read the file in {name}: {error}"))?;
     }
 
-    // sqlx would ignore the CA.
+    // A CA without an `ssl-mode` enables verification, because sqlx's default mode would ignore it.
     let must_verify = value("sslca").is_some() && value("sslmode").is_none();
     let options =
         if must_verify { options.ssl_mode(MySqlSslMode::VerifyIdentity) } else { options };

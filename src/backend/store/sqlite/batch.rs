@@ -47,9 +47,11 @@ struct Write {
 pub(super) struct Batches(Mutex<Vec<Write>>);
 
 impl Batches {
-    /// Queues a write. The next caller whose turn it is sends the queued writes.
-    ///
+    /// Writes an entry at the `expected` version. Returns the new version, or `None` on a conflict.
     /// With a `marker`, the write also conflicts unless the table has that marker.
+    ///
+    /// The write is queued first. The caller that next gets the *turn*, the mutex that orders this
+    /// client's statements, sends the queued writes of all callers.
     pub(super) async fn put(
         &self,
         database: &Database,
@@ -81,6 +83,7 @@ impl Batches {
             }
 
             let mut writes = self.take();
+            // The wait for a locked database is timed for the oldest write in the batch.
             turn.requested = writes.first().map_or(requested, |oldest| oldest.requested);
             let rows = turn.fetch(|| statement(&writes)).await;
             if rows.is_ok() {

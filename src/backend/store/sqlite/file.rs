@@ -133,16 +133,21 @@ impl Database {
         Ok(())
     }
 
-    /// Returns the ID of the file at `path`, so that connections follow the path to a new file.
+    /// Returns the ID (on Unix, the inode) of the file at `path`, and records when it changes.
+    ///
+    /// An open connection keeps using a deleted or replaced file, so it must not be reused once the
+    /// ID has changed.
     fn identify(&self) -> sqlx::Result<u64> {
         let metadata = self.location.metadata();
         let mut known = self.file.lock();
-        let is_hidden = metadata.as_ref().is_err_and(|error| error.kind() != ErrorKind::NotFound);
+        let is_inaccessible =
+            metadata.as_ref().is_err_and(|error| error.kind() != ErrorKind::NotFound);
         let id = metadata.as_ref().map_or(0, file_id);
 
         match *known {
-            // The application's connections still work after it has dropped its privileges.
-            _ if is_hidden && matches!(self.connections, Connections::Shared(_)) => {}
+            // Not a replacement: the application may have dropped its privileges, and its pool's
+            // connections still work.
+            _ if is_inaccessible && matches!(self.connections, Connections::Shared(_)) => {}
             // The file was deleted or replaced.
             Some(old) if old.id != id => {
                 *known = Some(KnownFile { id, replaced: Some(Clock::System.now()) });
@@ -217,7 +222,8 @@ impl Turn<'_> {
         let Self { database, pace, requested } = self;
         let now = || Clock::System.now();
         let mut pause = pace.not_before.since(now());
-        // Queued statements share one wait, because a wait for each would add up to a timeout.
+        // If an earlier statement has given up on the locked database, the time spent queued behind
+        // it counts towards `BUSY_LIMIT`. A full wait for each would exceed the client's timeout.
         let waiting_since = if pace.is_locked { *requested } else { now() };
         let deadline = waiting_since.plus(BUSY_LIMIT);
 
@@ -231,7 +237,8 @@ impl Turn<'_> {
             let is_busy = has(&rows, Cause::Busy);
             if !is_busy || now() >= deadline {
                 pace.is_locked |= is_busy;
-                // On a slow disk, other processes need a gap in which they can take the lock.
+                // Delay the next statement by a sixteenth of this one's duration. On a slow disk,
+                // other processes need that gap to lock the database.
                 pace.not_before = now().plus(now().since(started).div_f64(16.0));
                 return rows;
             }

@@ -266,11 +266,14 @@ impl Store for SqliteStore {
         }
     }
 
+    /// Checks that the file is writable and not quarantined, and reports on its settings. Creates a
+    /// missing file or table, unless the probe is read-only.
     async fn probe(&self, probe: &Probe) -> Result<Health> {
         self.quarantine.cover(probe.longest_ttl);
         let prepared = self.prepare(probe).await;
         if probe.is_read_only && has(&prepared, Cause::Denied) && self.get("").await.is_ok() {
-            // A user who may only read can still inspect.
+            // Writes are denied, but a test read works. Report the error as `unwritable`, so that
+            // this user can still inspect locks.
             return classify(prepared).map(|_| Health::default()).map_err(StoreError::unwritable);
         }
 

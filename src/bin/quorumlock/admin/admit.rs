@@ -19,6 +19,8 @@ use crate::{
 /// The library never waits out a shorter TTL.
 const MIN_TTL: Duration = Duration::from_secs(10);
 
+/// Lowers the nodes' recorded TTL to `admit.ttl`, and admits them once locks with that TTL have
+/// expired. The operator must confirm that no lock has a longer TTL, or pass `--yes`.
 pub(crate) async fn admit(fleet: &Fleet, admit: Admit) -> Result<End, Failure> {
     let ttl = admit.ttl.max(MIN_TTL);
     let plan = fleet.builder()?.ttl(ttl).prepare_admit().await.map_err(|error| failure(&error))?;

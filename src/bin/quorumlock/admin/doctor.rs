@@ -30,7 +30,7 @@ struct Survey {
     ready: Result<bool, Failure>,
 }
 
-/// Fails if too few servers vote.
+/// Prints the state of each node and of the job records. Fails if too few servers vote.
 pub(crate) async fn status(fleet: &Fleet, format: Format) -> Result<End, Failure> {
     let observer = fleet.observe();
     let Survey { nodes, ready } = survey(fleet, observer.as_ref()).await;
@@ -105,6 +105,8 @@ fn is_transient(node: &NodeStatus) -> bool {
     matches!(node.state, NodeState::Connecting | NodeState::Joining | NodeState::CatchingUp)
 }
 
+/// Prints each server's diagnosis, followed by advice. Exits with 1 unless locks can be acquired
+/// and every node votes and has no problem. Warnings do not affect the exit code.
 pub(crate) async fn doctor(fleet: &Fleet, format: Format) -> Result<End, Failure> {
     let observer = fleet.observe();
     let diagnose = async { Some(observer.as_ref()?.diagnose().await) };

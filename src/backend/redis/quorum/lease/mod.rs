@@ -231,7 +231,8 @@ impl Lease {
             .is_some_and(|driver| driver.view().is_rejoining())
     }
 
-    /// Applies the verdict on a renewal that was sent at `started`.
+    /// Applies the nodes' verdict on a renewal that was sent at `started`: extends the validity,
+    /// ends the lease as lost, or warns the holder that the lock is at risk. Returns which it was.
     pub(crate) fn judge(&self, verdict: Verdict, started: Moment, params: LockParams) -> Renewed {
         let mut state = self.state();
         let now = state.claim.now();
@@ -329,6 +330,7 @@ impl Lease {
             let mut state = self.state();
             (state.is_lost(), state.take_release_round())
         };
+        // Only the first caller gets the replies to the release.
         let Some(mut round) = round else {
             return Err(ReleaseError::Lost { nodes: self.reports() });
         };
@@ -339,6 +341,7 @@ impl Lease {
         };
         let verdict = round.decided(self.params.node_timeout, decide).await;
 
+        // A lease that was already lost is reported as lost, even if the nodes still had its key.
         let error = match verdict.unwrap_or(Verdict::Unknown) {
             Verdict::Ours if !was_lost => return Ok(()),
             Verdict::Unknown if !was_lost => {

@@ -107,8 +107,10 @@ impl Restorer {
         Self { locks, quorum, admins, params, concurrency, has_warned: AtomicBool::new(false) }
     }
 
-    /// Runs until the node drivers stop.
+    /// Copies the records whenever a new node instance needs them, and retries with backoff. Runs
+    /// until the node drivers stop.
     pub(crate) async fn run(self, mut events: NodeEvents) {
+        // The node instances that the latest successful `restore` covered.
         let mut finished = Vec::new();
         let mut attempts = 0_u32;
         while self.quorum.closed().is_none() {
@@ -129,12 +131,16 @@ impl Restorer {
             if instances(&self.quorum) == nodes && self.restore(&nodes).await.is_some() {
                 finished = nodes;
             } else if instances(&self.quorum) != nodes {
+                // The nodes have changed, so the backoff starts over.
                 attempts = 0;
             }
         }
     }
 
-    /// Returns `Some` once this client has nothing left to do for these nodes.
+    /// Acquires the copying lock and runs the unfinished scans (steps 2 to 5).
+    ///
+    /// Returns `Some` once this client has nothing left to do for these nodes, and `None` if the
+    /// caller must retry.
     async fn restore(&self, nodes: &[Instance]) -> Option<()> {
         if self.unfinished(nodes).await?.is_empty() {
             return Some(());
@@ -257,7 +263,8 @@ impl Restorer {
         stream::iter(records).map(check).buffer_unordered(self.concurrency).concat().await
     }
 
-    /// Compares the source's copy of one record with those of the targets.
+    /// Whether a target may lack the source's copy of `record`, or have an older version. A target
+    /// that does not reply counts as lacking it.
     async fn may_be_missing(&self, transfer: &Transfer, record: &RecordName) -> bool {
         let key = self.quorum.registry.keys().key(record.kind, &record.name);
         let is_state = record.kind.is_state();
@@ -278,6 +285,7 @@ impl Restorer {
         }
 
         let is_copied = targets.iter().all(|target| match (target, &source) {
+            // A missing copy is `None`, which is less than every version.
             (Ok(target), Ok(source)) => target >= source,
             // Without a reply from the source, a state record may be outdated.
             (Ok(target), Err(())) => target.is_some() && !is_state,

@@ -350,6 +350,7 @@ impl Peers {
         let senders: BTreeSet<&String> =
             evidence.fresh.iter().map(|report| &report.sender).collect();
         let quorum = evidence.quorum();
+        // Only Cluster nodes report shards.
         let is_sentinel = evidence.shards() == 0;
         let too_few_replied = (1..quorum).contains(&senders.len());
         let advice = if is_sentinel && too_few_replied {

@@ -105,14 +105,17 @@ fn explain(failure: NodeFailure, service: &str) -> NodeFailure {
     NodeFailure::Unfit { reason }
 }
 
-/// Reads a sentinel's view of the master, and refreshes the `cached` roster if it is outdated.
+/// Reads a sentinel's view of the master named `service`.
+///
+/// The report includes the *roster*: the sentinel's ID and its list of other sentinels. The roster
+/// is reused from `cached` until it expires or the number of sentinels changes.
 async fn query_sentinel(
     client: &Client,
     service: &str,
     cached: &mut Option<Roster>,
 ) -> Result<Report, NodeFailure> {
     let master = ["MASTER", service];
-    // Sentinels can move without changing their number, so the list also expires.
+    // The expiry detects sentinels that have moved, which leaves their number unchanged.
     let roster = async {
         match cached.take().filter(|roster| roster.read_at.elapsed() < REFRESH) {
             Some(roster) => Ok(roster),

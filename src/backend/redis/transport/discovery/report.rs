@@ -82,8 +82,9 @@ impl Report {
             None => listed.clone(),
         };
 
-        // A sentinel accepts any process that replies to its pings, but takes up to 10 s to read
-        // the new `run_id`.
+        // Require the listed `run_id` only while the master is unresponsive. Otherwise it may be
+        // outdated: a sentinel accepts any process that replies to its pings, but takes up to 10 s
+        // to read the new ID.
         let is_unresponsive = flags.contains("_down")
             || flags.contains("disconnected")
             || fields.get("last-ping-sent").is_some_and(|pending_ms| pending_ms != "0");
@@ -120,10 +121,12 @@ impl Report {
         let owner = masters.clone().find(|node| node.serves(slot))?;
 
         let shards = masters.clone().count();
-        // The lock master only votes for itself if there is no other shard.
+        // The slot's owner may only confirm itself as master if there is no other shard.
         let may_vote = sender.id != owner.id || shards == 1;
 
-        // Certificates rarely list IP addresses, so host names come first with TLS.
+        // Collect the owner's replicas, and a fallback address for each node that has two. With
+        // TLS, the host name is the preferred address, because certificates rarely list IP
+        // addresses.
         let mut replicas = BTreeMap::new();
         let mut fallbacks = BTreeMap::new();
         for node in &nodes {
@@ -152,6 +155,7 @@ impl Report {
                 node_id,
             },
             is_voter: sender.serves_slots() && may_vote,
+            // Half of the shards, rounded up, is a majority of the masters other than the owner.
             quorum: shards.div_ceil(2),
             peers,
             cluster: Some(Topology {

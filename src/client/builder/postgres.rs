@@ -81,6 +81,8 @@ impl LockerBuilder {
         urls(&self.servers).next().ok_or(ConnectError::NoNodes)
     }
 
+    /// Combines `url`, the process's environment variables and the builder's options into the
+    /// settings for opening connections. Does not connect.
     pub(super) fn postgres_connector(
         &self,
         url: &str,

@@ -48,9 +48,10 @@ pub(super) fn select_backend(servers: &[Server]) -> Result<BackendKind, ConfigEr
     Ok(selected.unwrap_or(BackendKind::Redis))
 }
 
+/// Returns the backend for the URL's scheme, or a message that names the missing Cargo feature.
 #[allow(clippy::unnecessary_wraps, reason = "fails only if a backend's feature is disabled")]
 fn backend_of(url: &str) -> Result<BackendKind, &'static str> {
-    // sqlx also writes `sqlite:path`.
+    // Like sqlx, accept `sqlite:path` without the slashes.
     let short = url.split_once(':').filter(|(scheme, _)| *scheme == "sqlite");
     let (scheme, _) = split_scheme(url).or(short).unwrap_or_default();
 

@@ -106,8 +106,8 @@ impl Locker {
             let nodes = self.nodes();
             match Readiness::of_quorum(&nodes, quorum) {
                 Readiness::Ready => return Ok(()),
-                // The deadline must stop growing, because a node that keeps losing data keeps
-                // restarting its quarantine.
+                // Extend the deadline past the quarantine's end, but only during `MAY_GROW_FOR`. A
+                // node that keeps losing data would otherwise prolong the wait forever.
                 Readiness::QuarantinedUntil(end) => {
                     let found_at = quarantine_found.get_or_insert_with(Instant::now);
                     if found_at.elapsed() < MAY_GROW_FOR {

@@ -134,6 +134,7 @@ impl Watch {
         check_runtime()?;
         let mut is_first_read = !self.has_reported;
         loop {
+            // Wait until the client's shared polling no longer confirms the last reported holder.
             if !is_first_read {
                 self.while_confirmed().await?;
             }
@@ -147,6 +148,8 @@ impl Watch {
                 Ok(None) if may_be_held && self.may_have_lost_keys() => continue,
                 Ok(holder) => holder,
                 Err(error) if !error.is_retryable() => return Err(error),
+                // A failed read is no change if the last holder's lock may still be valid, or if no
+                // holder was known.
                 Err(_) if may_be_held || self.owner.is_none() => {
                     self.pause().await;
                     continue;

@@ -35,7 +35,8 @@ impl Locker {
     ) -> Result<(), Unconfirmed> {
         let clock = self.clock;
         let finished = clock.now();
-        // A server may keep renewing the lock but reject the record, for example when it is full.
+        // A failed write is retried while the lock is valid. The retries also need a time limit,
+        // because a full server may keep renewing the lock but reject the record.
         let ttl = self.default_params().map_or(Duration::ZERO, |params| params.ttl);
         let limit = guard.remaining().max(ttl);
 
@@ -61,6 +62,7 @@ impl Locker {
             written.map_err(Unconfirmed::Record)?;
             match released {
                 Err(error) if error.is_lost() => Err(Unconfirmed::Ownership(error)),
+                // Any other failure of the release leaves the job completed and recorded.
                 Ok(()) | Err(_) => Ok(()),
             }
         };

@@ -270,7 +270,8 @@ impl Locker {
         let (retention, since_first_attempt) =
             first_attempt(&*lease, retention, self.clock.now().since(started)).await;
         let began = self.clock.now();
-        // The lock may have expired since its grant, and calling `body` may already start the job.
+        // The `async` block defers the call of `body` until `while_held` has checked the lock. The
+        // lock may have expired since its grant, and the call alone may start the job.
         let ended = while_held(&lease, pin!(async { body(&mut guard).await })).await;
         let result = match ended {
             Some(result) => result.map_err(OnceError::Body),
@@ -294,7 +295,8 @@ impl Locker {
         }
     }
 
-    /// Returns the lock in `Once::Ran` if this call should run the job.
+    /// Acquires the job's lock and reads its completion record, retrying outages until the call's
+    /// deadline. Here, `Once::Ran` means that the caller should run the job, and carries the lock.
     async fn claim_job<G: Guard + From<FencedGuard>>(
         &self,
         name: &str,
@@ -303,7 +305,8 @@ impl Locker {
     ) -> Result<Once<G>, AcquireError> {
         loop {
             let Some(guard) = self.acquire_for_job::<G>(name, call.deadline).await? else {
-                // The holder may only be reading the record of a finished job.
+                // Another caller holds the lock, but may only be reading the record of a finished
+                // job. `Duration::MAX` means a key without a TTL, which is not a completion record.
                 return match self.backend.completion_ttl(name).await {
                     Ok(Some(ttl)) if ttl != Duration::MAX => Ok(Once::AlreadyRan),
                     Ok(_) | Err(_) => Ok(Once::Running),

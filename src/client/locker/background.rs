@@ -87,7 +87,8 @@ impl Background {
         .await
     }
 
-    /// Lets the tasks finish, then shuts the backend down. Continues if the caller is cancelled.
+    /// Waits up to `DRAIN_TIMEOUT` for the tasks, then shuts the backend down, which releases all
+    /// locks. Continues if the caller is cancelled.
     pub(super) async fn shut_down(self: &Arc<Self>, backend: &Arc<dyn Backend>) -> Drained {
         self.closing.cancel();
         self.tasks.close();
@@ -99,17 +100,22 @@ impl Background {
             if is_busy {
                 timeout(DRAIN_TIMEOUT, this.tasks.wait()).await.ok();
             }
-            // Not earlier, because another job may finish while its lock is still valid.
+            // Drop the spawner so that the I/O thread can exit. It is kept during the wait above,
+            // because a job that finishes in that time spawns a task to record its completion.
             this.spawner().take();
             backend.shutdown().await
         }
         .boxed()
         .shared();
 
+        // The shutdown uses tokio timers. If the caller has no runtime, the client's runtime runs
+        // it.
         if !is_in_runtime() {
             return self.spawn_untracked(shut_down).await.unwrap_or_default();
         }
-        // A task also polls the shutdown, in case the caller is cancelled during the drain.
+
+        // Otherwise, the caller runs it. The caller could be cancelled while it waits for the tasks,
+        // so a spawned task polls the same shared future. The steps still run only once.
         if is_busy {
             if let Some(spawner) = &*self.spawner() {
                 spawner.spawn(shut_down.clone().map(drop));

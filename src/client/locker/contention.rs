@@ -64,6 +64,8 @@ impl Locker {
             };
 
             let own = self.backend.abandoned_owners(name);
+            // Only another holder can have caused the refusal, unless this client has abandoned an
+            // attempt or votes can be split. In those cases, read the lock to find the cause.
             if own.is_empty() && !self.backend.can_split_votes() {
                 return Ok(Tried::Held);
             }

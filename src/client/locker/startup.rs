@@ -86,6 +86,8 @@ impl Startup {
         let now = self.clock.now();
         let nodes = backend.nodes();
         let quorum = backend.quorum_size();
+        // A first call that comes long after the client's creation does not wait: a missing quorum
+        // is then an ordinary outage.
         if is_ready(backend) || now >= self.deadline.plus(MAX_BOOTSTRAP) {
             return;
         }

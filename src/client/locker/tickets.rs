@@ -118,7 +118,8 @@ impl Locker {
         Ok(FencedGuard::new(grant, Arc::clone(&self.context)))
     }
 
-    /// Retries outages and contention until the wait timeout, each time with a new owner ID.
+    /// Exchanges the ticket for a grant of its lock. Retries outages and contention until the wait
+    /// timeout, which counts from `called`. Each attempt uses a new owner ID.
     async fn resume_with_retries(
         &self,
         ticket: &Ticket,
@@ -129,6 +130,7 @@ impl Locker {
         loop {
             attempts = attempts.saturating_add(1);
             let owner = ticket.id.attempt(OwnerId::of_bits(self.random.bits()));
+            // A failed attempt restores the ticket for the rest of its lifetime.
             let left_ms = ticket.expires_ms.saturating_sub(self.unix_ms());
             let left = Duration::from_millis(left_ms).min(MAX_KEEP_FOR);
             let error = match self.backend.resume(ticket, owner, left, params).await {

@@ -123,6 +123,8 @@ async fn shutdown_releases_locks_and_fails_waiters(cx: &Context) {
     assert_acquirable(&b, "theirs").await;
 }
 
+/// Client `a` queues for locks that `b` holds, and stops polling those calls. `b` then releases all
+/// but one of the locks. The shutdown of `a` must leave neither a lock nor a queue entry behind.
 async fn shutdown_releases_acquisitions_that_are_no_longer_polled(cx: &Context) {
     let (a, b) = cx.long_ttl_pair().await;
     let blockers = (

@@ -94,7 +94,7 @@ async fn overview(locker: &Locker) -> Result<End, Failure> {
     let has_others = others.as_ref().is_ok_and(|others| !others.is_empty());
     let jobs = match jobs {
         Ok(jobs) => jobs,
-        // A quarantine does not hide the records that the servers have kept.
+        // During a quarantine, the completion records are still printed without the scheduled jobs.
         Err(failure) if has_others && quarantine(locker).is_some() => {
             note(&failure.why);
             Vec::new()
@@ -205,6 +205,8 @@ fn timestamp(time: SystemTime, as_json: bool) -> Option<String> {
     Some(formatted.to_string())
 }
 
+/// Applies an operator's request, such as a pause, to a job, and prints whether it changed
+/// anything.
 async fn control(
     fleet: &Fleet,
     name: &str,
@@ -215,6 +217,7 @@ async fn control(
     let result = control.apply(&locker, name).await;
 
     let shown = printable(name);
+    // During a quarantine, the request may have been stored under a name that is not a job.
     if let (Ok(_), Some(cause)) = (&result, quarantine(&locker)) {
         if !matches!(locker.job(name).await, Ok(Some(_))) {
             note(&format!("stored the request, but cannot check that {shown} is a job: {cause}"));
@@ -231,9 +234,10 @@ async fn control(
     Ok(End::Exited(0))
 }
 
+/// Removes a scheduled job, waiting up to `wait` for its lock. Exits with 1 if the job is unknown.
 async fn remove(fleet: &Fleet, name: &str, wait: Duration, as_json: bool) -> Result<End, Failure> {
     let locker = fleet.connect_with(|builder| fleet.for_admin(builder).wait(wait)).await?;
-    // The acquisition reports an outage.
+    // If the client does not become ready, the next call fails and reports the outage.
     locker.wait_until_ready().await.ok();
     let removed = locker.remove_job(name).await;
     locker.shutdown().await;

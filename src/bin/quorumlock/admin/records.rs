@@ -54,6 +54,8 @@ pub(super) async fn rows(
     Ok(rows)
 }
 
+/// Deletes a job's completion record so that the job can run again, waiting up to `wait` for its
+/// lock. Exits with 1 if there is no record.
 pub(super) async fn reset(
     fleet: &Fleet,
     key: &str,
@@ -61,7 +63,7 @@ pub(super) async fn reset(
     as_json: bool,
 ) -> Result<End, Failure> {
     let locker = fleet.connect_with(|builder| fleet.for_admin(builder).wait_timeout(wait)).await?;
-    // The acquisition reports an outage.
+    // If the client does not become ready, the next call fails and reports the outage.
     locker.wait_until_ready().await.ok();
     let deleted = locker.reset_completion(key).await;
     locker.shutdown().await;

@@ -14,6 +14,10 @@ use crate::{
     settings::{config::explain, servers::Fleet},
 };
 
+/// Moves a deployment to the nodes of `new`, once the operator has confirmed that all clients are
+/// stopped. Waits for the old locks to expire, and copies the job records.
+///
+/// The old nodes come from `--from` or `--from-config`, and default to the new ones.
 pub(crate) async fn reset(new: &Fleet, reset: Reset) -> Result<End, Failure> {
     let old = match (&reset.from, &reset.from_config) {
         (Some(urls), _) => new.with_nodes(urls),

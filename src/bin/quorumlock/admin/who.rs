@@ -96,11 +96,14 @@ pub(crate) fn failure(action: &str, error: &AcquireError) -> Failure {
     Failure::new(end, &printable(&why))
 }
 
+/// Forces the release of a lock after the operator's confirmation. Exits with 1 if the lock is not
+/// held or the operator declines.
 pub(crate) async fn free(fleet: &Fleet, free: Free) -> Result<End, Failure> {
     let locker = fleet.connect().await?;
     let name = printable(&free.name);
 
-    // The lock itself comes first if it is held, and otherwise one of its permits, writer or readers.
+    // `holders` also lists the permits, writer and readers under this name. If the lock with
+    // exactly this name is held, it comes first.
     let Some((held, holder)) = holders(&locker, &free.name).await?.into_iter().next() else {
         note(&format!("{name} is not held"));
         warn_of_reclaims(&locker);

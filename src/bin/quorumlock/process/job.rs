@@ -30,7 +30,8 @@ pub(crate) struct Job {
 }
 
 impl Job {
-    /// Starts the command. `scheduled_at` is the time of a cron occurrence, in Unix seconds.
+    /// Starts a watcher process, which runs the command and terminates it before `lock` expires.
+    /// `scheduled_at` is the time of a cron occurrence, in Unix seconds.
     pub(crate) fn start(
         task: &Task,
         lock: &LockGuard,
@@ -100,6 +101,7 @@ impl Job {
                     self.watched.send(Request::Lost);
                 }
                 received = signals.receive() => self.handle(received),
+                // Wakes the loop for the two polls below.
                 () = sleep(clock::POLL_INTERVAL.min(part(self.ttl, 20))) => {}
             }
             self.poll_lock(lock);
@@ -111,7 +113,8 @@ impl Job {
         if end == End::MaxHold {
             note("terminated the command because it ran for longer than --max-hold");
         }
-        // The command survived any earlier signals, so they do not stop `lead` or `cron`.
+        // The command was ended by the loss of the lock, so it survived any signals that were
+        // forwarded earlier. Those signals must not stop `lead` or `cron` now.
         if end == End::Lost && !self.is_stopping {
             signals.dismiss_received();
         }

@@ -75,7 +75,8 @@ pub(crate) async fn watch(arguments: Watch) -> io::Result<End> {
                 is_orphaned = request.is_none();
                 watcher.handle(request.unwrap_or(Request::Lost));
             }
-            // The caller's shell cannot resume a group that it did not create.
+            // Undo Ctrl-Z, because the user's shell cannot resume a process group that it did not
+            // create.
             Some(()) = async { ctrl_z.as_mut()?.recv().await } => {
                 watcher.scope.signal(Signal::CONT, Daemons::Spared);
             }
@@ -83,9 +84,10 @@ pub(crate) async fn watch(arguments: Watch) -> io::Result<End> {
             () = sleep(pause) => {}
         }
 
+        // Warn once if job control has stopped the parent, which then cannot renew the lock.
         if !was_suspended && watcher.scope.is_suspended() {
             was_suspended = true;
-            // The parent cannot print, and this thread must not block.
+            // Printing can block, and this thread must remain able to terminate the command.
             thread::Builder::new().spawn(|| note(SUSPENDED)).ok();
         }
     }

@@ -103,12 +103,16 @@ impl Runner<'_> {
         }
     }
 
-    /// Runs the command once. The scheduler logs the error.
+    /// Runs the command for the scheduled time `at`. Returns the cause of a failure, which the
+    /// scheduler logs.
     async fn run(&self, lock: &FencedGuard, at: SystemTime) -> Result<(), String> {
+        // `between_runs` holds the state's mutex while no command runs. This makes it unlock.
         self.due.notify_one();
         let State { signals, job: slot } = &mut *self.state.lock().await;
 
         let at = at.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
+        // The job is stored in the shared state, because a lost lock cancels this future while the
+        // command is still running.
         let end = match Job::start(self.task, lock, Some(lock.token()), Some(at)) {
             Ok(job) => slot.insert(job.with_drain(self.drain)).ended(Some(lock), signals).await,
             Err(end) => end,

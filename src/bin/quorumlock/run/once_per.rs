@@ -36,7 +36,8 @@ impl Session<'_> {
             let is_unavailable = matches!(end, Err(Failure { end: End::NoQuorum, .. }));
             let is_held = matches!(end, Err(Failure { end: End::Held(_), .. }));
 
-            // A busy SQLite file has its own deadline, so even `-n` retries.
+            // Retry if the attempt failed on a busy SQLite file. These retries have their own
+            // deadline, so they also happen with `-n`, which does not wait for the lock.
             let busy_file = async { is_unavailable && wait.retries_busy_file(&self.locker).await };
             tokio::select! {
                 biased;
@@ -73,7 +74,9 @@ impl Session<'_> {
         // Outlives the body, which a lost lock cancels while the command is still running.
         let mut started_job = None;
 
-        // Signals interrupt the wait until the body starts, and are then forwarded to the command.
+        // Until the command starts, `interrupted` owns the signals and can abort the attempt.
+        // `body` then drops `waiting`, which ends `interrupted`, and takes over the signals to
+        // forward them to the command.
         let (waiting, wait_ended) = oneshot::channel::<()>();
         let shared_signals = Mutex::new(&mut *signals);
         let interrupted = async {
@@ -104,10 +107,12 @@ impl Session<'_> {
         let end = self.once_outcome(result, period).await?;
         if end == End::Lost {
             if let Some(job) = &mut started_job {
+                // Without a lock, `ended` terminates the command and waits for it to exit.
                 job.ended(None, &mut self.signals).await;
             }
             note(&terminated(&self.task.name));
         }
+        // On a busy SQLite file, the release may still be pending.
         released_late(&self.locker, &mut self.signals).await;
         Ok(end)
     }

@@ -39,6 +39,7 @@ impl Outage {
             *self = Self::default();
             return was_reported.then(|| "available again".to_owned());
         }
+        // The first poll of an outage reports nothing, because the node may reconnect immediately.
         if !self.has_begun {
             self.has_begun = true;
             return None;
@@ -50,7 +51,8 @@ impl Outage {
             return None;
         }
 
-        // The text of a quarantine includes a countdown.
+        // Each cause is reported once. A quarantine's full text includes a countdown, which would
+        // make it a new cause at every poll.
         let cause = if let NodeState::Quarantined { why, .. } = state {
             why.clone()
         } else {

@@ -46,21 +46,24 @@ impl Fleet {
     /// Loads the configuration. The command line overrides the environment, which overrides the
     /// file. An empty value counts as unset.
     pub(crate) fn find(given: args::Servers) -> Result<Self, Failure> {
-        let own = env::home_dir().unwrap_or_default().join(".config/quorumlock.toml");
-        let usual = [own, PathBuf::from("/etc/quorumlock.toml")];
+        let user_file = env::home_dir().unwrap_or_default().join(".config/quorumlock.toml");
+        let default_files = [user_file, PathBuf::from("/etc/quorumlock.toml")];
         let named = given.config.filter(|file| !file.is_empty()).map(PathBuf::from);
-        let file = named.as_ref().or_else(|| usual.iter().find(|file| file.exists()));
+        let file = named.as_ref().or_else(|| default_files.iter().find(|file| file.exists()));
         let from_file = match file {
             Some(file) => Self::from_file(file)?,
             None => Self::default(),
         };
 
+        // `given.nodes` comes from the command line or `QUORUMLOCK_NODES`. If it repeats the file's
+        // nodes, the file is used, because `with_nodes` discards the nodes' names.
         let list = given.nodes.join(",");
         let fleet = from_file.with_nodes(&list);
         if fleet.nodes.is_empty() || fleet.nodes == from_file.nodes {
             return if from_file.nodes.is_empty() { Err(invalid(NO_NODES)) } else { Ok(from_file) };
         }
 
+        // A user who names a config file may not expect the environment to override its nodes.
         if let Some(file) = named {
             let is_from_environment = env::var("QUORUMLOCK_NODES") == Ok(list);
             if is_from_environment && !from_file.nodes.is_empty() {
@@ -92,6 +95,7 @@ impl Fleet {
         Self { nodes: node_list::parse(urls), names: Vec::new(), ..self.clone() }
     }
 
+    /// Returns a builder with these nodes, credentials and options, without connecting.
     pub(crate) fn builder(&self) -> Result<LockerBuilder, Failure> {
         let Self { nodes, names, password, config, .. } = self;
         if let Some(reason) = nodes.iter().find_map(|url| node_list::why_unshared(url)) {

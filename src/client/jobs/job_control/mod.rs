@@ -109,7 +109,8 @@ impl Locker {
         Ok(job)
     }
 
-    /// Returns `None` if the job is not registered.
+    /// Derives a job's status from its records, without taking its lock. Returns `None` if the job
+    /// is not registered.
     async fn job_status(&self, name: &str) -> Result<Option<JobStatus>, AcquireError> {
         let (history, pause, trigger) = tokio::try_join!(
             self.read_history(name),
@@ -137,13 +138,13 @@ impl Locker {
         let retry = self.next_retry(name, &history, pause).await;
         let now = self.unix_ms();
         let deployment = history.deployment(now);
-        let next = retry.or(deployment.map(|own| own.next));
+        let next = retry.or(deployment.map(|deployment| deployment.next));
         // A schedule without a further occurrence stores `u64::MAX`.
         let next = if pause.is_open() || next == Some(u64::MAX) { None } else { next };
 
         Ok(Some(JobStatus {
             name: name.to_owned(),
-            schedule: deployment.map(|own| own.text.clone()),
+            schedule: deployment.map(|deployment| deployment.text.clone()),
             next_run: next.map(system_time),
             is_paused: pause.is_open(),
             is_triggered: trigger.is_pending(now),
@@ -339,7 +340,10 @@ impl Locker {
         Ok(removal.existed)
     }
 
-    /// Supersedes a job's records, because a deleted record could return from an outdated copy.
+    /// Withdraws a job's trigger, ends its pause and marks its history as removed.
+    ///
+    /// The records are overwritten instead of deleted, because a deleted record could be restored
+    /// from a node's outdated copy.
     async fn remove_records(&self, lease: &dyn Lease) -> Result<Removal, AcquireError> {
         let name = lease.name();
         let (history, pause, trigger) = tokio::try_join!(
@@ -358,7 +362,8 @@ impl Locker {
         let was_registered = History::of_registered_job(history.clone()).is_some();
 
         self.update_trigger(name, trigger.withdraw(now)).await?;
-        // No time before a resumption is due, so running replicas treat the job as new.
+        // Record a resumption even if the job is not paused. Replicas that still schedule the job
+        // ignore all occurrences before a resumption, and so treat the job as new.
         let resumed = pause.close(now).stamped(now);
         self.write_request(RecordKind::Pause, name, resumed).await?;
 

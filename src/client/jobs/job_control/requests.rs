@@ -25,6 +25,7 @@ const SPREAD_TIME: Duration = POLL_INTERVAL.saturating_add(Duration::from_secs(1
 const UNCONFIRMED: &str = "confirm that the pause has ended; repeat the call for the job";
 
 impl Locker {
+    /// Pauses the job if `state` is `Open`, and otherwise resumes it. Retries a failed write.
     /// Returns whether the state changed, and the record that was written.
     pub(super) async fn set_pause(
         &self,
@@ -120,8 +121,9 @@ impl Locker {
                 }
             }
 
-            // A replica may have taken the request. Its next read spreads the withdrawal from a
-            // minority, after which a retry would succeed although the job runs.
+            // A withdrawal is not retried if a node refused it as outdated, because a replica may
+            // have started the requested run. That replica's next read copies the withdrawal from a
+            // minority to the other nodes, so a retry would succeed although the job runs.
             let may_be_taken = update.is_withdrawn() && stale_refusals(&error) > 0;
             if may_be_taken || writes >= MAX_WRITES {
                 return Err(error);

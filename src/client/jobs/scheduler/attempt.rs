@@ -31,7 +31,9 @@ use crate::{
 };
 
 impl Scheduler<'_> {
-    /// Returns whether the run succeeded. `failures` counts this replica's earlier attempts.
+    /// Runs `job` until it returns or its lock is lost, and returns whether it succeeded. The
+    /// outcome is only stored if the job returns. `failures` counts this replica's earlier
+    /// attempts.
     pub(super) async fn attempt<E: Display>(
         &self,
         mut run: Run,

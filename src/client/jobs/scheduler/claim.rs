@@ -27,8 +27,10 @@ struct Records {
 }
 
 impl Scheduler<'_> {
-    /// Returns a run if this replica should start one before the next occurrence is due.
-    /// Unless `may_attempt` is set, that can only be a requested run.
+    /// Waits for the job's lock, and returns the run that this replica should start, if any.
+    /// Retries temporary errors until the next occurrence is due.
+    ///
+    /// If `may_attempt` is false, only an operator's request can start a run.
     pub(super) async fn claim(
         &mut self,
         occurrence: Occurrence,
@@ -52,6 +54,7 @@ impl Scheduler<'_> {
             }
 
             match claimed {
+                // The lock was lost while the run was being chosen, so acquire it again.
                 Ok(Some(ref run)) if run.guard.is_lost() => {}
                 Ok(run) => return Ok(run),
                 Err(error) if !error.is_retryable() => return Err(error),
@@ -88,7 +91,10 @@ impl Scheduler<'_> {
         })
     }
 
-    /// Decides what to start, and updates the records accordingly.
+    /// Chooses between running the scheduled `occurrence`, an extra run that an operator has
+    /// requested, and no run. Stores the choice in the job's history.
+    ///
+    /// If `may_attempt` is false, only an operator's request can start a run.
     async fn choose_run(
         &mut self,
         guard: FencedGuard,
@@ -110,7 +116,8 @@ impl Scheduler<'_> {
             history.restore_latest(handled, at);
         }
 
-        // 2. Decide on the scheduled occurrence.
+        // 2. Decide on the scheduled occurrence. It only counts if it is not older than the
+        // schedule's registration and the job's last resumption.
         let earliest = since.max(self.resumed_at(pause, now).await);
         if is_completed {
             self.completed = Some(at);
@@ -134,7 +141,8 @@ impl Scheduler<'_> {
             None => Decision::Ignore,
         };
 
-        // 4. Store the decision. With a limit on attempts, a run starts only once it is counted.
+        // 4. Store the decision. A failed write prevents the run only if `total_attempts` is set,
+        // because that limit relies on the history to count every attempt.
         let skipped = self.apply(decision, &mut history, earliest, at, now);
         if decision == Decision::Start && self.schedule.total_attempts.is_none() {
             self.store_or_warn(&*lease, &mut history).await;

@@ -232,6 +232,8 @@ struct Run {
 }
 
 impl<'a> Scheduler<'a> {
+    /// Validates the name, the schedule and the client's default options, and creates the
+    /// scheduler.
     fn new(locker: &'a Locker, name: &'a str, schedule: Schedule) -> Result<Self, AcquireError> {
         check_job_name(name)?;
         schedule.check()?;
@@ -315,7 +317,8 @@ impl<'a> Scheduler<'a> {
         }
     }
 
-    /// Returns true when the records need attention, and false when the next occurrence is due.
+    /// Waits until the next occurrence is due, and returns false. Returns true earlier if this
+    /// replica must claim the job, to serve a requested run or to register its schedule again.
     async fn wait_for_work(&self, occurrence: &mut Occurrence) -> Result<bool, AcquireError> {
         let own = self.schedule.to_string();
         // Another schedule, an operator or a loss of data can remove this one from the history.
@@ -328,7 +331,7 @@ impl<'a> Scheduler<'a> {
             if now >= occurrence.next {
                 return Ok(false);
             }
-            // The clock was far ahead and has been corrected.
+            // An occurrence far in the future came from a clock that has since been corrected.
             if !is_plausible(occurrence.at, now) {
                 *occurrence = self.schedule.current(now);
             }

@@ -53,10 +53,12 @@ impl Monitor {
     /// Publishes each read of the records, and rewrites those that the servers have rolled back.
     async fn run(&self) -> Infallible {
         loop {
-            // Precedes the read, so that no change can fall between the two.
+            // Subscribe before reading, so that no change after the read is missed.
             let change = self.locker.backend.subscribe(&RecordKind::STATES, &self.name).await;
             let polled = next_poll(&self.locker, &self.name).await;
 
+            // If this replica remembers a newer record than the stored one, the servers have lost
+            // an update.
             let stored_pause = polled.pause;
             let stored_trigger = polled.trigger;
             let pause = self.latest_pause(stored_pause);

@@ -170,10 +170,12 @@ impl Locker {
         Slots::new(&format!("{name}#read"), READ_SLOTS, self.default_params()?)
     }
 
-    /// Runs `step` within one uninterrupted hold of the gate. Returns the slot that `step` took, or
-    /// else the gate, and starts over if that guard is no longer valid.
+    /// Acquires the gate and runs `step` under it: a reader takes a slot, and a writer drains the
+    /// slots. Returns the reader's slot or the writer's gate. Starts over if the gate is lost
+    /// during `step`, or if the guard to return is no longer valid.
     ///
-    /// `step` receives the remainder of the wait timeout. The first hold uses `brief`, if set.
+    /// `step` receives the remainder of the wait timeout. `brief` gives a reader's gate a shorter
+    /// TTL, and only applies to the first attempt.
     async fn behind_gate<G: Guard, F: Future<Output = Result<Keep<G>, AcquireError>>>(
         &self,
         name: &str,

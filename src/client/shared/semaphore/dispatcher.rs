@@ -152,7 +152,8 @@ impl<'a> State<'a> {
     fn new(locker: &'a Locker, slots: &'a Slots, turns: &'a Semaphore) -> Self {
         let order = slots.shuffled(locker.random.bits());
         let held = locker.semaphores.last_held(slots);
-        // A search starts at the end, so the slots that were held are tried last.
+        // A search takes its guesses from the end of the list. The slots that were last seen held
+        // are sorted to the front, so that they are tried last.
         let mut guesses = order.clone();
         guesses.sort_by_key(|slot| !held.contains(slot));
 
@@ -175,7 +176,8 @@ impl<'a> State<'a> {
         }
     }
 
-    /// Sends requests and handles their results until no caller is left, and removes the queue.
+    /// Requests slots and delivers the results to the client's callers. Once no caller is left,
+    /// removes their local queue and returns.
     async fn serve(mut self) {
         while let Some(demand) = self.locker.semaphores.demand_or_remove(self.slots) {
             self.start_search_if_due(&demand);
@@ -187,6 +189,8 @@ impl<'a> State<'a> {
             self.queue(demand.waiting);
             self.issue_turns(demand.callers);
 
+            // Wait for a reply, a change in the callers, the next search, or the time to widen the
+            // window, which limits how many slots the client queues for.
             let widen_at = self.window.as_ref().map(|window| window.widen_at);
             let Self { search_at, is_retry, locker, .. } = self;
             let search_due = async move {
@@ -200,6 +204,7 @@ impl<'a> State<'a> {
                 Some(event) = self.requests.next() => self.handle(event),
                 () = demand.changed.notified() => {}
                 () = search_due, if self.search.is_none() => self.is_retry = false,
+                // `select!` also evaluates a disabled branch, so `search_at` is only a placeholder.
                 () = sleep_until(widen_at.unwrap_or(self.search_at)), if widen_at.is_some() => {
                     if let Some(window) = &mut self.window {
                         window.widen();
@@ -307,6 +312,8 @@ impl<'a> State<'a> {
         }
     }
 
+    /// Handles a completed request. A grant, or any result of waiting in a slot's queue, is
+    /// delivered to the callers. The other results update the search.
     fn handle(&mut self, event: Event) {
         let is_from_search = matches!(event, Event::Tried(..) | Event::Read(_));
         if is_from_search {
@@ -323,6 +330,7 @@ impl<'a> State<'a> {
                 self.locker.semaphores.deliver(self.slots, result);
             }
             Event::Tried(_, Ok(grant)) => {
+                // More slots may be free, so search sooner and with more concurrent attempts.
                 self.pause = MIN_PAUSE;
                 self.max_attempts = self.max_attempts.saturating_add(1).min(MAX_ATTEMPTS);
                 self.locker.semaphores.deliver(self.slots, Ok(grant));

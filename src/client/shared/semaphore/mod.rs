@@ -98,7 +98,9 @@ impl Locker {
         self.guarded(&slots.name, Box::pin(self.wait_for_slot(slots, wait))).await
     }
 
-    /// Joins the client's queue for the semaphore, and waits for the dispatcher's result.
+    /// Joins the client's local queue for the semaphore, and waits for a slot, which is the lock
+    /// behind one permit. The first caller spawns the dispatcher, a task that acquires slots for
+    /// the whole queue.
     async fn wait_for_slot(&self, slots: &Slots, wait: Duration) -> Result<Grant, AcquireError> {
         let called = self.clock.now();
         loop {
@@ -122,7 +124,7 @@ impl Locker {
             };
 
             match result {
-                // The grant expired before this task was polled.
+                // The grant expired before this task was polled, so queue again.
                 Ok(grant) if grant.lease.remaining().is_zero() => {}
                 Ok(grant) => return Ok(grant),
                 Err(error) => return Err(error.waited(self.clock.now().since(called))),

@@ -9,14 +9,16 @@ pub(super) const MAX_OBSERVATION_DELAY: Duration = Duration::from_secs(6);
 
 /// Returns the times of the losses that no fault explains.
 ///
-/// `interruptions` are the outages of clients and the stalls of this process.
+/// A loss is explained if, in a window around it, a node's fault began or the `interruptions` add
+/// up to a long stall. Interruptions are the outages of clients and the stalls of this process.
 pub(super) fn unexplained(
     losses: &[Duration],
     faults: &[NodeFault],
     interruptions: Vec<Range<Duration>>,
     ttl: Duration,
 ) -> Vec<Duration> {
-    // A holder survives a stall of half the TTL, but the probes only observe a part of it.
+    // A holder survives a stall of half the TTL. The threshold is lower, because the probes only
+    // observe a part of each stall.
     let long_stall = ttl.div_f64(4.0);
     let interruptions = merge(interruptions);
 

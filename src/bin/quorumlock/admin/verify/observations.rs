@@ -60,8 +60,9 @@ pub(super) struct Observations {
 }
 
 impl Observations {
-    /// Records a grant that was still valid when it was observed. Returns the description of the
-    /// first violation of each kind.
+    /// Records a grant that was still valid when it was observed, and checks it for token order and
+    /// mutual exclusion. Returns a description only if this is the test's first violation of that
+    /// rule.
     pub(super) fn granted(
         &mut self,
         lock: &str,
@@ -128,7 +129,8 @@ impl Observations {
         }
         let state = self.nodes.record(index, &status.state, now)?;
 
-        // The advice after the semicolon is for applications.
+        // A state's text can end with advice for applications, after a semicolon. The event omits
+        // it.
         let text = status.state.to_string();
         let summary = text.split("; ").next().unwrap_or_default();
         let mut description = format!("node {index} ({}): {summary}", status.node);

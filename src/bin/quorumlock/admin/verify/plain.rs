@@ -28,13 +28,15 @@ const MAX_DURATION: Duration = Duration::from_secs(24 * 3600);
 
 const PACE: Pace = Pace { poll: Duration::from_millis(200), turn: Duration::from_millis(50) };
 
+/// Lets clients contend for plain locks until `--duration` has passed or a signal arrives. Prints
+/// the report, and returns the verdict's exit status.
 pub(super) async fn verify(fleet: &Fleet, verify: &Verify) -> Result<End, Failure> {
     if verify.duration.is_zero() || verify.duration > MAX_DURATION {
         let why = "--duration must be greater than zero and at most 1d";
         return Err(Failure::new(End::Usage, why));
     }
 
-    // The workload starts the remaining client itself.
+    // `--clients` includes `first` and one client that the workload starts, so the range skips two.
     let options = |builder: LockerBuilder| builder.ttl(verify.ttl);
     let first = fleet.connect_with(options).await?;
     let mut clients =
@@ -47,7 +49,7 @@ pub(super) async fn verify(fleet: &Fleet, verify: &Verify) -> Result<End, Failur
     let workload = Workload::new(&observer, &prefix, PACE);
     announce(verify.duration);
     tokio::select! {
-        // The observer must record a stall that lasts until the end.
+        // The observer is polled first, so that it records a stall that outlasts the test.
         biased;
         () = observer.run(&first) => {}
         () = sleep(verify.duration) => {}

@@ -104,7 +104,7 @@ impl<'a> Workload<'a> {
 
     /// Waits until a new client can lock, requests each held lock once, and then contends for [`LIFETIME`].
     async fn run_new(&self, locker: &Locker) -> Result<(), AcquireError> {
-        // The client stays through a quarantine, because some only elapse while it is connected.
+        // Retry with the same client, because some quarantines only elapse while it is connected.
         let name = format!("{}:probe-{}", self.prefix, OwnerId::random());
         while let Err(error) = locker.try_acquire(&name).await {
             if !error.is_retryable() {
@@ -119,6 +119,7 @@ impl<'a> Workload<'a> {
         }
         self.observer.seen.borrow_mut().new_client_outage = None;
 
+        // If this client has reached a different master, it is granted locks that are still held.
         for name in self.held_locks() {
             let result = locker.try_acquire_fenced(&name).await;
             self.hold(result, Duration::ZERO, Duration::ZERO).await?;

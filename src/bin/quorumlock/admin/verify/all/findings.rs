@@ -35,7 +35,8 @@ const FEATURES: [(Recipe, &str); 9] = [
     (Recipe::Triggers, "triggered jobs"),
 ];
 
-/// Whether no restart, failover or outage may break the rule.
+/// Whether the checker's findings for this rule are violations even during a restart, failover or
+/// outage.
 fn is_unconditional(rule: Rule) -> bool {
     match rule {
         Rule::Exclusion
@@ -46,14 +47,14 @@ fn is_unconditional(rule: Rule) -> bool {
         | Rule::WorkEndsWithGuard
         | Rule::WorkIsNotSkipped
         | Rule::Readiness => true,
-        // The incidents.
+        // The guarantees allow a fault to break these rules. `INCIDENTS` names them for the report.
         Rule::JobRunsOnce
         | Rule::TriggerRunsOnce
         | Rule::PausedJobDoesNotRun
         | Rule::TicketSurvives
         | Rule::TicketStaysEnded
         | Rule::ElectionHasLeader
-        // The observations cover these, as they do without `--all`.
+        // The verdict judges these from the clients' observations, as it does without `--all`.
         | Rule::HolderSurvives
         | Rule::FreeLockIsGranted
         | Rule::NoPermanentError

@@ -70,15 +70,20 @@ pub(super) async fn verify(fleet: &Fleet, verify: &Verify) -> Result<End, Failur
     ended
 }
 
-/// Runs both workloads until the test ends, then cleans up and reports.
+/// Runs two workloads concurrently until `--duration` has passed or a signal arrives, then cleans
+/// up and reports.
+///
+/// `chaos::run_until` exercises the recipes and records a history for the checker. `Workload`
+/// contends for plain locks, as it does without `--all`.
 async fn test(fleet: &Fleet, verify: &Verify, operator: &Locker) -> Result<End, Failure> {
     let plot = verify.plot.as_deref().map(create_plot).transpose()?;
+    // The builders are created in advance, because the launcher's closure cannot return an error.
     let builders: Result<Vec<_>, _> = (0..verify.clients).map(|_| fleet.builder()).collect();
     let builders = RefCell::new(builders?);
     let prefix = scratch_prefix(operator).await;
     let plan = plan(verify, &prefix);
     let profile = Profile::new("quorumlock verify", operator.nodes().len(), verify.ttl);
-    // A closed terminal must not leave the jobs behind.
+    // SIGHUP also ends the test, so that closing the terminal still removes the test's jobs.
     let mut signals = Signals::listen()?.with_hangup()?;
 
     let observer = Rc::new(Observer::new(operator));
@@ -91,7 +96,7 @@ async fn test(fleet: &Fleet, verify: &Verify, operator: &Locker) -> Result<End, 
     let stopped = Notify::new();
     let end_of_test = async {
         tokio::select! {
-            // The observer must record a stall that lasts until the end.
+            // The observer is polled first, so that it records a stall that outlasts the test.
             biased;
             () = observer.run(operator) => {}
             () = sleep(verify.duration) => {}
@@ -147,8 +152,8 @@ fn conclude(
     elapsed: Duration,
     plot: Option<(&Path, File)>,
 ) -> Result<End, Failure> {
-    // A fault can precede its observation. The checker allows for that, but the report and the plot
-    // show the observed times.
+    // A fault begins some time before it is observed, so the checker receives backdated faults. The
+    // report and the plot show the observed times.
     let all = chaos::check(&with_observed(history, seen, elapsed, MAX_OBSERVATION_DELAY));
     let history = with_observed(history, seen, elapsed, Duration::ZERO);
     let findings = Findings { history: &history, all };

@@ -97,6 +97,9 @@ async fn rule_1_listing_is_complete<S: Store>(cx: &Subject<S>) {
     assert_eq!(listed.into_iter().map(|(key, _)| key).collect::<BTreeSet<_>>(), keys);
 }
 
+/// A write or deletion applies only at the key's current version, even if the key was deleted and
+/// recreated. `put` expects `None` for a new key, and returns the new version or `None` on a
+/// conflict.
 async fn rule_2_writes_need_the_expected_version<S: Store>(cx: &Subject<S>) {
     let store = cx.store().await;
     let key = cx.key("conditional");
@@ -265,9 +268,13 @@ async fn rule_6_entries_survive_for_their_ttl<S: Store>(cx: &Subject<S>) {
     }
 }
 
+/// Distinct keys stay distinct in reads and prefix listings, and entries are returned unchanged.
 async fn rule_7_keys_and_values_are_preserved<S: Store>(cx: &Subject<S>) {
     let store = cx.store().await;
     let prefix = cx.key("keys/");
+
+    // The two long keys have the maximum of 2,048 bytes, and differ only in the last one. A store
+    // could confuse the short ones through collation, escaping, path handling or wildcards.
     let long = "x".repeat(2_047 - prefix.len());
     let short = "a|A|á|a |a/|a//|a/b|a%2Fb|a\\|a'|a\0|a\0b|a\r\n|.|..|%|_|*|😀|😁".split('|');
     let names: Vec<String> =
@@ -285,10 +292,11 @@ async fn rule_7_keys_and_values_are_preserved<S: Store>(cx: &Subject<S>) {
         assert_eq!(listed, matches.collect(), "the keys that start with {name:?}");
     }
 
+    // These entries have large values, characters that need escaping, and TTLs that a store could
+    // cap or round.
     let largest = Entry::new(None, 36_500 * 24 * HOUR, "'\"\\\n😀".repeat(4_096));
-    let shortest = Entry::new(None, TTL + Duration::from_millis(1), "");
-    for (name, entry) in [("1", largest), ("2", shortest), ("3", lock(&"é'\\".repeat(64), LIMIT))]
-    {
+    let precise = Entry::new(None, TTL + Duration::from_millis(1), "");
+    for (name, entry) in [("1", largest), ("2", precise), ("3", lock(&"é'\\".repeat(64), LIMIT))] {
         write(&store, &cx.key(name), None, &entry).await;
         assert!(read(&store, &cx.key(name)).await.entry == entry, "entry {name} has changed");
     }
@@ -317,14 +325,18 @@ async fn rule_9_dropped_calls_block_nothing<S: Store>(cx: &Subject<S>) {
     }
 }
 
+/// Even if a disruption loses a held lock, the store accepts no new holder until that lock's TTL
+/// has passed. A store that has lost data must also report a new generation.
 async fn rule_6_lost_locks_stay_blocked<S: Store>(cx: &Subject<S>) {
-    // Longer than the default, so that a quarantine of a fixed length fails.
     let store = cx.store().await;
     let key = cx.key("lost");
+
+    // The probe announces a TTL above the default, so that a quarantine of a fixed length fails.
     let ttl = 14 * SECOND;
     let probe = Probe { prefix: cx.prefix.clone(), longest_ttl: ttl, ..Probe::default() };
     store.probe(&probe).await.unwrap();
 
+    // This record outlives the case, so its absence will show that the disruption lost data.
     let marker = cx.key("marker");
     let called = Instant::now();
     let version = write(&store, &key, None, &lock("a", ttl)).await;
@@ -332,23 +344,24 @@ async fn rule_6_lost_locks_stay_blocked<S: Store>(cx: &Subject<S>) {
     let generation = read(&store, &key).await.epoch;
     cx.disrupt().await;
 
-    let take = async || {
+    // Act as a second client, which retries until the store accepts it as the holder.
+    let try_acquire = async || {
         let stored = store.get(&key).await?;
         if stored.as_ref().is_some_and(is_held) {
             return Ok(None);
         }
         store.put(&key, stored.map(|stored| stored.version), &lock("b", ttl)).await
     };
-    let next = loop {
+    let next_version = loop {
         store.probe(&probe).await.ok();
-        if let Ok(Some(next)) = take().await {
-            break next;
+        if let Ok(Some(next_version)) = try_acquire().await {
+            break next_version;
         }
         sleep(10 * POLL).await;
     };
 
     assert!(called.elapsed() >= ttl, "a new holder was accepted after {:?}", called.elapsed());
-    assert!(next > version, "version {next} followed {version}");
+    assert!(next_version > version, "version {next_version} followed {version}");
 
     let is_lost = store.get(&marker).await.unwrap().is_none();
     assert!(
@@ -357,6 +370,8 @@ async fn rule_6_lost_locks_stay_blocked<S: Store>(cx: &Subject<S>) {
     );
 }
 
+/// A write that a disruption interrupts may fail or hang, but must not report a conflict
+/// (`Ok(None)`), because it may have applied.
 async fn rule_8_unknown_outcome_is_no_conflict<S: Store>(cx: &Subject<S>) {
     let store = cx.store().await;
     let is_over = Cell::new(false);
@@ -381,6 +396,7 @@ async fn rule_8_unknown_outcome_is_no_conflict<S: Store>(cx: &Subject<S>) {
     };
 
     join(writes, disrupt).await;
-    // Later cases must not start in a quarantine.
+
+    // Wait until the store grants locks again, so that later cases do not start in a quarantine.
     cx.store().await;
 }

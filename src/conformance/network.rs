@@ -92,7 +92,10 @@ impl<S: Store> Connection<S> {
         reply
     }
 
-    /// `send` creates one attempt of the write.
+    /// Performs a write under the current fault, and returns the result that the client sees.
+    ///
+    /// `send` creates one copy of the write. Partitions and refusals are left to `call`, which
+    /// wraps this method.
     async fn write<T, F>(&self, send: impl Fn(Arc<S>) -> F) -> Result<T>
     where
         T: Send + 'static,
@@ -100,7 +103,7 @@ impl<S: Store> Connection<S> {
     {
         let fault = self.fault();
         let send = || send(Arc::clone(&self.store));
-        let lost = || Err(StoreError::unavailable("the test has dropped the reply"));
+        let lost_reply = || Err(StoreError::unavailable("the test has dropped the reply"));
 
         // These faults deliver a copy of the write after a delay, unless the connection closes first.
         if let Some(Fault::LateWrite(delay) | Fault::DuplicatedWrite(delay)) = fault {
@@ -114,10 +117,10 @@ impl<S: Store> Connection<S> {
         }
 
         match fault {
-            Some(Fault::LateWrite(_)) => lost(),
-            Some(Fault::LostReply) => send().await.and_then(|_| lost()),
+            Some(Fault::LateWrite(_)) => lost_reply(),
+            Some(Fault::LostReply) => send().await.and_then(|_| lost_reply()),
             Some(Fault::InterruptedWrite(limit)) => {
-                timeout(limit, send()).await.unwrap_or_else(|_| lost())
+                timeout(limit, send()).await.unwrap_or_else(|_| lost_reply())
             }
             Some(Fault::SlowReply(delay)) => {
                 let reply = send().await;

@@ -40,38 +40,41 @@ const NETWORK_FAULTS: [&str; 6] = [
     "interrupted writes",
 ];
 
-/// Runs schedules until one fails or `duration` has passed.
+/// Runs schedules with consecutive seeds until one fails or `duration` has passed. A schedule is
+/// one run of a random workload under random faults, whose history is then checked for violations.
 pub(super) async fn run<S: Store>(
     suite: &Suite<S>,
     duration: Duration,
 ) -> Result<(), Vec<Failure>> {
     let duration = number("CHAOS_SECONDS")?.map_or(duration, Duration::from_secs);
     let mut seed = match number("CHAOS_SEED")?.or(suite.chaos_seed) {
-        // Leaves room for the following seeds.
+        // The bound keeps `seed += 1` from overflowing.
         Some(seed) => seed % (1 << 62),
-        // Even seeds include the disruption.
+        // Start at a random even seed, because those always include the suite's disruption.
         None => u64::try_from(OwnerId::random().bits() >> 100).unwrap() * 2,
     };
     outrun_system_clock().await;
 
     let started = Instant::now();
     let mut total = Summary::default();
-    let mut repeats = 0;
+    let mut starved_runs = 0;
     loop {
         let (history, faults) = Schedule::new(suite, seed).run().await;
         let findings = chaos::check(&history);
         let mut failures = violations(&history, &findings);
         failures.extend(save(&history).err());
 
+        // Stalled clients excuse violations, so a pass without enough CPU time proves little.
+        // Repeat the same seed.
         if failures.is_empty() && chaos::is_starved(&history) {
-            repeats += 1;
-            if repeats < MAX_STARVED {
+            starved_runs += 1;
+            if starved_runs < MAX_STARVED {
                 continue;
             }
             let message = format!("seed {seed} is inconclusive: the clients were starved of CPU");
             return Err(vec![Failure { case: "chaos", message }]);
         }
-        repeats = 0;
+        starved_runs = 0;
 
         total.add(&Summary::new(&history, &faults, &findings));
         if !failures.is_empty() || started.elapsed() >= duration {
@@ -213,6 +216,9 @@ impl<'a, S: Store> Schedule<'a, S> {
         None
     }
 
+    /// Injects the network fault `name` for the stage's duration, for one client or for all.
+    /// Records it in the history with its effects, which determine the violations that the checker
+    /// excuses.
     async fn disturb_network(&self, name: &str, stage: &Stage<'_>) {
         use Effect::{Latency, Reordering, Stall};
         let dice = stage.dice;
@@ -227,13 +233,16 @@ impl<'a, S: Store> Schedule<'a, S> {
                 let limit = dice.any_scale_up_to(Duration::from_millis(50));
                 (Fault::InterruptedWrite(limit), &[Stall, Reordering][..])
             }
-            // A renewal may take half of the remaining validity.
+            // The remaining name is "slow replies". A short delay still lets renewals succeed, but
+            // a longer one can make them time out, and so counts as a stall.
             _ if delay < ttl / 5 => (Fault::SlowReply(delay), &[Latency][..]),
             _ => (Fault::SlowReply(delay), &[Stall][..]),
         };
 
         let victim = dice.chance(60).then_some(stage.victim);
         let begin = if victim.is_some() { Stage::begin_for_victim } else { Stage::begin };
+
+        // The store counts as node 0. The recorded fault lasts until this guard is dropped.
         let injected = begin(stage, &[0], effects);
         self.network.fault.send_replace(Some((fault, victim)));
         stage.wait().await;
@@ -243,6 +252,7 @@ impl<'a, S: Store> Schedule<'a, S> {
         if let Fault::SlowReply(_) = fault {
             sleep(delay).await;
         } else if let Fault::LateWrite(_) | Fault::DuplicatedWrite(_) = fault {
+            // New calls work again, so reordering is the only remaining effect.
             drop(injected);
             let _under_way = begin(stage, &[0], &[Reordering]);
             sleep(delay).await;

@@ -25,26 +25,32 @@ const MIN_WRITES: u32 = 40;
 /// One round of a thread, on its own connection and the shared state. Returns whether it wrote.
 pub(super) type Step<S, T> = for<'a> fn(&'a S, &'a T) -> BoxFuture<'a, bool>;
 
-/// Repeats each step on a separate thread, for at least [`MIN_DURATION`] and [`MIN_WRITES`].
+/// Repeats each step on a separate thread, with the store connection that it is paired with.
+///
+/// Returns once the steps have made [`MIN_WRITES`] writes in total and, unless the store is
+/// simulated, [`MIN_DURATION`] of real time has passed.
 pub(super) async fn race<S, T>(steps: Vec<(S, Step<S, T>)>, state: &Arc<T>)
 where
     S: Send + Sync + 'static,
     T: Send + Sync + 'static,
 {
     let writes = Arc::new(AtomicU32::new(0));
+
+    // Stops the threads if a step panics or this future is dropped.
     let stop = CancellationToken::new();
     let _stop_on_drop = stop.clone().drop_guard();
 
-    // Paused time does not advance during a blocking task.
-    let started = Instant::now();
-    let really_started = time::Instant::now();
+    // Detect whether tokio's clock is paused: only then does a blocking task take no time on it.
+    let tokio_start = Instant::now();
+    let real_start = time::Instant::now();
     spawn_blocking(|| ()).await.unwrap();
-    let is_paused = started.elapsed().is_zero();
+    let is_paused = tokio_start.elapsed().is_zero();
 
-    // A store that advances paused time is simulated, and its timers already interleave the calls.
-    let is_due = move || {
-        let is_simulated = is_paused && !started.elapsed().is_zero();
-        is_simulated || really_started.elapsed() >= MIN_DURATION
+    // If the paused clock advances, the store is a simulation that waits on timers. Those already
+    // interleave the calls, so the race needs no minimum duration.
+    let has_run_long_enough = move || {
+        let is_simulated = is_paused && !tokio_start.elapsed().is_zero();
+        is_simulated || real_start.elapsed() >= MIN_DURATION
     };
 
     let threads = steps.into_iter().map(|(store, step)| {
@@ -52,11 +58,15 @@ where
         let writes = Arc::clone(&writes);
         let stop = stop.clone();
         poll_on_threads(Box::pin(async move {
-            while !stop.is_cancelled() && (writes.load(SeqCst) < MIN_WRITES || !is_due()) {
+            while !stop.is_cancelled()
+                && (writes.load(SeqCst) < MIN_WRITES || !has_run_long_enough())
+            {
                 let has_written = step(&store, &state).await;
                 writes.fetch_add(has_written.into(), SeqCst);
-                // A reader that never awaits would keep paused time, and so the writer, from advancing.
-                if !has_written && really_started.elapsed() >= MIN_DURATION {
+
+                // A paused clock only advances while all threads wait. A reader that never awaits
+                // must therefore sleep, or a writer's timer would never fire.
+                if !has_written && real_start.elapsed() >= MIN_DURATION {
                     sleep(Duration::from_millis(1)).await;
                 }
             }

@@ -19,8 +19,11 @@ pub(crate) struct KeepAlive {
     _receiver: watch::Receiver<()>,
 }
 
-/// Starts the thread. It stops when every [`KeepAlive`] is dropped, or when `parent` shuts down.
+/// Starts the thread, and blocks until it can return the handle of the thread's runtime.
+///
+/// The thread stops when every [`KeepAlive`] is dropped, or when `parent` shuts down.
 pub(crate) fn start(parent: &Handle) -> io::Result<(Handle, KeepAlive)> {
+    // These two channels carry no messages. Closing either one stops the thread.
     let (keep_alives, receiver) = watch::channel(());
     let (stop, stop_requested) = oneshot::channel::<Infallible>();
     // Carries the runtime's handle, and then disconnects when the thread ends.
@@ -43,11 +46,14 @@ pub(crate) fn start(parent: &Handle) -> io::Result<(Handle, KeepAlive)> {
                 _ = stop_requested => {}
             }
         });
-        // Does not wait for DNS lookups.
+
+        // Dropping the runtime instead would wait for blocking DNS lookups.
         runtime.shutdown_background();
     })?;
 
     let runtime = lifetime.recv().map_err(io::Error::other)??;
+
+    // When `parent` shuts down, it drops this task, which drops `stop` and waits for the thread.
     #[expect(clippy::disallowed_methods, reason = "the task ends with the thread")]
     parent.spawn(StopOnDrop { stop: Some(stop), lifetime }.until_stopped());
     Ok((runtime, KeepAlive { _receiver: receiver }))

@@ -55,7 +55,8 @@ impl LookupTimer {
         if self.is_slow() { self.host.as_deref().map(too_slow) } else { None }
     }
 
-    /// Returns `None` after `limit`, plus the [extra time](Self::extra_time).
+    /// Awaits `call`, or returns `None` if it takes longer than `limit`. While DNS lookups of the
+    /// host are slow, the limit is extended by the [extra time](Self::extra_time).
     pub(crate) async fn timeout<F: Future>(&self, limit: Duration, call: F) -> Option<F::Output> {
         let mut call = pin!(call);
         if self.host.is_none() {
@@ -67,7 +68,8 @@ impl LookupTimer {
             return Some(output);
         }
 
-        // The call is overdue. Its deadline is recomputed at intervals, because the lookup can become slow.
+        // The call is overdue, so time a lookup in the background. The loop recomputes the deadline
+        // at intervals, because that lookup takes a while to prove slow.
         self.measure();
         loop {
             let left = limit.saturating_add(self.extra_time()).saturating_sub(started.elapsed());
@@ -77,7 +79,9 @@ impl LookupTimer {
             if let Ok(output) = timeout(left.min(OVERDUE), &mut call).await {
                 return Some(output);
             }
-            // Once the name servers have recovered, a new attempt is quicker than a stuck one.
+
+            // Measure again, so that the extra time ends when the name servers recover. A retry by
+            // the caller is then quicker than waiting for this call.
             if self.is_slow() {
                 self.measure();
             }

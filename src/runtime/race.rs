@@ -10,10 +10,13 @@ const MAX_DELAY: Duration = Duration::from_millis(250);
 /// The last attempt starts within this time, however many there are.
 const MAX_SPREAD: Duration = Duration::from_secs(1);
 
-/// Returns the first success and drops the other attempts. Each attempt starts when an earlier one
-/// fails or after a delay, and all of them start within half of `limit`, which the caller enforces.
+/// Runs `attempts` with staggered starts, returns the first success, and drops the other attempts.
 ///
-/// Fails with all errors in the order of the attempts, or with only the first one that `is_final`.
+/// Each attempt starts when an earlier one fails, or after a delay. `limit` is the caller's
+/// timeout. It is not enforced here, but all attempts start within its first half.
+///
+/// An error that satisfies `is_final` ends the race, and is returned alone. Otherwise, if all
+/// attempts fail, their errors are returned in the order of `attempts`.
 pub(crate) async fn first_success<T, E>(
     attempts: Vec<impl Future<Output = Result<T, E>>>,
     limit: Duration,

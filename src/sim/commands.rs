@@ -33,7 +33,8 @@ pub(super) struct Context<'a> {
 }
 
 impl Context<'_> {
-    /// Executes a command, given as its name and arguments.
+    /// Executes a command, given as its name and arguments. Only the forms that the client and its
+    /// scripts use are modelled. For example, all scores in a sorted set are 0.
     pub(super) fn execute(&mut self, command: &[&str]) -> CommandResult {
         self.check_allowed(command)?;
 
@@ -102,6 +103,8 @@ impl Context<'_> {
         if is_spared { Ok(()) } else { Err(error.clone()) }
     }
 
+    /// Executes a hash command, treating a missing key as an empty hash. This is the fallback of
+    /// `execute`, so it also rejects the commands that the simulator does not model.
     fn execute_on_hash(&mut self, command: &[&str]) -> CommandResult {
         let unknown = || format!("ERR the simulator does not model {command:?}");
         let [name, key, ref arguments @ ..] = *command else { return Err(unknown()) };
@@ -117,7 +120,8 @@ impl Context<'_> {
                 let values = fields.iter().map(|field| text_or_nil(hash.get(*field).cloned()));
                 Ok(Value::List(values.collect()))
             }
-            // Like a small hash on a real server, it is returned in one page.
+            // Returns all fields in one page with the final cursor 0, as Redis does for a small
+            // hash.
             ("HSCAN", _) => {
                 let all = hash.iter().flat_map(|(field, value)| [field.clone(), value.clone()]);
                 let page = Value::List(all.map(Value::Text).collect());

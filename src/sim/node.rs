@@ -44,8 +44,12 @@ impl Node for SimNode {
         &self.name
     }
 
+    /// Opens a connection, and requests that the server close this client's `stale` connections.
     async fn connect(&self, stale: &[LinkId]) -> Result<SimLink, NodeFailure> {
         let no_answer = |cause: &str| NodeFailure::Unreachable { cause: cause.to_owned() };
+
+        // With Sentinel or Cluster, the peers report which server is the master. A standalone node
+        // has no peers, so `master` is `None`.
         let located = timeout(self.connect_timeout, query_peers(&self.world, self.client)).await;
         let master = located.map_err(|_| no_answer("the peers did not reply"))?;
         let node = master.map_or(self.node, |master| master.node);
@@ -54,7 +58,7 @@ impl Node for SimNode {
             self.world.connect(self.client, node, stale);
         // Closes the connection if this future fails or is cancelled.
         let open = OpenConnection { world: self.world.clone(), id };
-        let (id, has_ended_stale) = match timeout(self.connect_timeout, answer).await {
+        let (link_id, has_ended_stale) = match timeout(self.connect_timeout, answer).await {
             Ok(Ok(hello)) => hello?,
             Ok(Err(_)) => return Err(no_answer("the connection was closed")),
             Err(_) => return Err(no_answer("the connection attempt timed out")),
@@ -62,7 +66,7 @@ impl Node for SimNode {
 
         let max_batch = self.world.with(|state| state.max_batch);
         Ok(SimLink {
-            id,
+            id: link_id,
             client: self.client,
             master,
             has_ended_stale,
@@ -150,6 +154,9 @@ impl Link for SimLink {
         async move { answer_to(world.send(connection, batched, PendingReply::Batch)).await }
     }
 
+    /// Inspects the server, and waits up to `limit` for its reply. With Sentinel or Cluster, the
+    /// peers must then confirm that it is still the master, and the result includes the failover
+    /// epoch.
     fn look(
         &self,
         keys: &FleetKeys,
@@ -159,23 +166,29 @@ impl Link for SimLink {
         let world = self.open.world.clone();
         let connection = self.open.id;
         let inspect = Request::Inspect { keys: keys.clone(), scope };
+
+        // Replication IDs are not simulated, so `replid2` is always zero.
         let reign = self
             .master
             .map(|master| FailoverEpoch { failover: master.epoch, replid2: "0".repeat(40) });
-        let confirmed = self.confirmed();
+        let confirmation = self.confirmed();
         let mirroring = Arc::clone(&self.mirroring);
         let keys = keys.clone();
 
         async move {
             let info =
                 answer_in(limit, world.send(connection, inspect, PendingReply::Inspect)).await?;
+
+            // The reply determines whether the client must mirror its locks to survive eviction.
             mirroring.update(&keys, &info);
-            if let Some(confirmed) = confirmed {
-                confirmed.await?;
+            if let Some(confirmation) = confirmation {
+                confirmation.await?;
             }
 
-            // Like the real transport, which does not read the persistence settings of a deployment.
-            Ok(Inspection { is_durable: info.is_durable && reign.is_none(), reign, ..info })
+            // Only a standalone server counts as durable, because the real transport does not read
+            // the persistence settings with Sentinel or Cluster.
+            let is_standalone = reign.is_none();
+            Ok(Inspection { is_durable: info.is_durable && is_standalone, reign, ..info })
         }
     }
 

@@ -115,7 +115,8 @@ impl Context<'_> {
     /// Executes an encoded command or script, and returns its reply as text.
     fn send(&mut self, command: &str, arguments: &[Resp]) -> Result<String, NodeFailure> {
         if let Some(error) = &self.master.error {
-            // A full server only rejects the individual writes.
+            // An injected error rejects the whole request, except that a server that is out of
+            // memory still runs it and only rejects individual writes.
             if !self.master.fails_with("OOM") {
                 return Err(NodeFailure::Rejected { message: error.clone() });
             }
@@ -135,6 +136,7 @@ impl Context<'_> {
             }),
         };
 
+        // Classify an error reply as the real transport does.
         reply.map_err(|error| {
             reply::failed_call(&Error::new(ErrorKind::Unknown, error), Duration::ZERO)
         })

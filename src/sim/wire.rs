@@ -109,7 +109,11 @@ pub(super) enum Answer {
 }
 
 impl PendingReply {
-    /// Completes the request. It fails if the reply belongs to a different request.
+    /// Passes `answer` to the caller that awaits this request, or fails the request if the answer
+    /// belongs to another one.
+    ///
+    /// `is_in_step` is whether their sequence numbers match. Replies are assigned to requests by
+    /// order, so the numbers differ once a message was lost.
     fn answer(self, is_in_step: bool, answer: Answer) {
         match (self, answer) {
             (Self::Call(requested), Answer::Call(outcome)) if is_in_step => {
@@ -141,6 +145,9 @@ impl PendingReply {
         }
     }
 
+    /// Fails the request with a connection error: `Unreachable` for the handshake, and
+    /// `Disconnected` afterwards. Each variant needs its own arm, because the senders' types
+    /// differ.
     pub(super) fn fail(self, cause: &str) {
         let cause = cause.to_owned();
         match self {

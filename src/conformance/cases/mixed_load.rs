@@ -25,15 +25,18 @@ fn without_waiting(locker: &Locker) -> Locker {
     locker.with_options(LockOptions::new().wait_timeout(Duration::ZERO))
 }
 
+/// A released permit can be handed to a waiter that is frozen. Another client must then get the
+/// permit without waiting for that waiter's long TTL.
 async fn frozen_waiter_blocks_no_permit_for_its_ttl(cx: &Context) {
-    // The simulator's own tests pause a client.
+    // This case needs real time. The simulator has its own tests that pause a client.
     if cx.has_virtual_time {
         return;
     }
     let (a, b) = cx.long_ttl_pair().await;
     let held = a.permit("pool", 1).await.unwrap();
 
-    // The waiter has its own runtime, which `freeze` blocks until the end of the case.
+    // The waiter has its own thread and runtime. `freeze` blocks that thread until `_thaw` is
+    // dropped at the end of the case.
     let builder = cx.builder().ttl(LONG_TTL);
     let (freeze, frozen) = tokio::sync::oneshot::channel::<()>();
     let (_thaw, thawed) = mpsc::channel::<()>();
@@ -48,6 +51,7 @@ async fn frozen_waiter_blocks_no_permit_for_its_ttl(cx: &Context) {
         });
     });
 
+    // Freeze the waiter once it has queued for `pool#1`, the lock of the only permit.
     let waiters = async || a.holders_of(["pool#1"]).await.ok()?.pop()?.1.waiters();
     eventually("the waiter", async || waiters().await.is_some_and(|count| count > 0)).await;
     freeze.send(()).unwrap();
@@ -57,7 +61,7 @@ async fn frozen_waiter_blocks_no_permit_for_its_ttl(cx: &Context) {
     let permit = timeout(LIMIT, b.permit("pool", 1)).await.unwrap().unwrap();
     assert!(permit.remaining() > LONG_TTL / 2, "{permit:?}");
 
-    // Outlasts the brief TTL with which it waited.
+    // On some backends, `b` waited with a brief TTL. Its permit must outlast that TTL.
     tokio::time::sleep(4 * SECOND).await;
     permit.release().await.unwrap();
 }

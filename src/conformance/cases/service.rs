@@ -86,6 +86,8 @@ async fn lazy_client_waits_for_its_first_connections(cx: &Context) {
     assert_contended(&lazy(), "leader").await;
 }
 
+/// On a thread without a tokio runtime, calls that need one fail instead of panicking. A lock whose
+/// `release` failed there must still become free.
 async fn calls_outside_a_runtime_do_not_panic(cx: &Context) {
     let (a, b) = cx.long_ttl_pair().await;
     let mut guard = a.acquire("x").await.unwrap();
@@ -109,6 +111,8 @@ async fn calls_outside_a_runtime_do_not_panic(cx: &Context) {
         assert_eq!(a.diagnose().await.len(), a.nodes().len());
         assert!(guard.extend(TTL).await.unwrap_err().to_string().contains("tokio runtime"));
         assert!(guard.release().await.unwrap_err().to_string().contains("tokio runtime"));
+
+        // A shutdown still cancels the work under a guard.
         let (work, _) = futures::join!(other.run(std::future::pending::<()>()), a.shutdown());
         assert_eq!(work, Err(RunError::Lost));
     };

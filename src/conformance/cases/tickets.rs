@@ -30,25 +30,30 @@ async fn detached_lock_outlives_its_client_and_precedes_waiters(cx: &Context) {
     let sender = cx.client().await;
     let (receiver, other) = cx.long_ttl_pair().await;
     let guard = sender.acquire_fenced("lock").await.unwrap();
-    let first = guard.token();
+    let sender_token = guard.token();
     let mut waiter = pin!(other.acquire_fenced("lock"));
     assert_waits(&mut waiter).await;
+
+    // The detached lock stays held for longer than a TTL after the sender has shut down.
     let text = guard.detach(24 * HOUR).await.unwrap().to_string();
     sender.shutdown().await;
     assert!(timeout(TTL + SECOND, &mut waiter).await.is_err());
     let holder = other.holder("lock").await.unwrap().unwrap();
     assert!(holder.is_detached() && holder.remaining() > 23 * HOUR, "{holder:?}");
 
+    // The receiver gets the lock first, although the waiter requested it earlier.
     let ticket = text.parse().unwrap();
     let guard = receiver.resume(&ticket).await.unwrap();
     assert_eq!(guard.resource(), "lock");
     assert_waits(&mut waiter).await;
-    let second = guard.token();
+    let receiver_token = guard.token();
     guard.release().await.unwrap();
-    let last = waiter.await.unwrap();
-    assert!(first < second && second < last.token());
+    let waiter_guard = waiter.await.unwrap();
+    assert!(sender_token < receiver_token && receiver_token < waiter_guard.token());
+
+    // The used ticket is invalid, whether the lock is held or free.
     assert_eq!(receiver.resume(&ticket).await.unwrap_err(), ResumeError::Gone);
-    last.release().await.unwrap();
+    waiter_guard.release().await.unwrap();
     assert_eq!(receiver.resume(&ticket).await.unwrap_err(), ResumeError::Gone);
 }
 

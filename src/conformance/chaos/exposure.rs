@@ -11,6 +11,7 @@ use super::{
 
 /// Counts the holds during which another client requested the same lock.
 pub(super) fn contended_grants(history: &History) -> u64 {
+    // Per lock, the client and the period of each acquisition that was granted or refused.
     let mut requests = BTreeMap::<String, Vec<_>>::new();
     for entry in &history.entries {
         if let Event::Granted { lock, since, .. } = &entry.event {

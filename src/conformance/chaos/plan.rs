@@ -108,9 +108,9 @@ impl Plan {
     /// Returns the plan of a seed. Three in five have the default setting, and the rest one of `settings`.
     pub fn draw(seed: u64, settings: &[Setting]) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
-        let other = settings.get(rng.random_range(0..settings.len().max(1))).copied();
-        let setting = match other {
-            Some(other) if rng.random_ratio(2, 5) => other,
+        let candidate = settings.get(rng.random_range(0..settings.len().max(1))).copied();
+        let setting = match candidate {
+            Some(candidate) if rng.random_ratio(2, 5) => candidate,
             _ => Setting::Default,
         };
         let ttl = Duration::from_secs(if setting == Setting::LongTtl {
@@ -121,11 +121,14 @@ impl Plan {
             10
         });
 
-        // A few recipes reach states that all of them together would crowd out.
+        // Each recipe is included with this probability. It is usually low, because a small
+        // workload reaches states that all recipes together would crowd out.
         let percent = [15, 15, 30, 30, 50, 100][rng.random_range(0..6)];
-        let certain = Recipe::ALL[rng.random_range(1..Recipe::ALL.len())];
+
+        // Every plan has `Probe`, which is at index 0, and at least one other recipe.
+        let guaranteed = Recipe::ALL[rng.random_range(1..Recipe::ALL.len())];
         let recipes = Recipe::ALL.into_iter().filter(|recipe| {
-            rng.random_ratio(percent, 100) || [Recipe::Probe, certain].contains(recipe)
+            rng.random_ratio(percent, 100) || [Recipe::Probe, guaranteed].contains(recipe)
         });
 
         Self {

@@ -162,32 +162,37 @@ struct Nemesis<'a> {
 }
 
 impl Nemesis<'_> {
-    /// Injects a subset of the faults. Half of the seeds inject one at a time with long rests, so
-    /// that little is excused. The others overlap the layers.
+    /// Injects a random subset of `faults` for the length of the plan.
     ///
-    /// Two faults come first, and rotate with the seed, so that consecutive seeds soon reach all.
+    /// Half of the seeds inject one fault at a time with long rests, so that the checker can excuse
+    /// few violations. The others inject server, network and client faults concurrently.
     async fn run(&self, faults: &[(&'static str, Layer)]) {
         let dice = Dice::new(!self.plan.seed);
-        let percent = dice.pick(&[5, 15, 40]);
-        let turn = usize::try_from(self.plan.seed % (1 << 30)).unwrap() * 2;
-        let rotated = faults.iter().cycle().skip(turn % faults.len().max(1));
+        let enabled_percent = dice.pick(&[5, 15, 40]);
+
+        // Two faults are always enabled and run first. Each seed takes the next two in the list, so
+        // that consecutive seeds soon cover all faults.
+        let offset = usize::try_from(self.plan.seed % (1 << 30)).unwrap() * 2;
+        let rotated = faults.iter().cycle().skip(offset % faults.len().max(1));
         let first: Vec<_> = rotated.take(2).map(|(name, _)| *name).collect();
 
         let mut enabled = faults.to_vec();
-        enabled.retain(|(name, _)| dice.chance(percent) || first.contains(name));
+        enabled.retain(|(name, _)| dice.chance(enabled_percent) || first.contains(name));
         self.clients.wait_for_first_locks().await;
 
         let is_one_at_a_time = dice.chance(50);
         if is_one_at_a_time {
             let names = enabled.iter().map(|(name, _)| *name).collect();
-            self.run_layer(names, &first, dice.fork(), &[30, 120, 160]).await;
+            let rests_in_ttl_percent = &[30, 120, 160];
+            self.run_layer(names, &first, dice.fork(), rests_in_ttl_percent).await;
             return;
         }
 
         let runs = [Layer::Server, Layer::Network, Layer::Client].map(|layer| {
             let of_layer = enabled.iter().filter(|(_, other)| *other == layer);
             let names = of_layer.map(|(name, _)| *name).collect();
-            self.run_layer(names, &first, dice.fork(), &[0, 10, 50, 120])
+            let rests_in_ttl_percent = &[0, 10, 50, 120];
+            self.run_layer(names, &first, dice.fork(), rests_in_ttl_percent)
         });
         join_all(runs).await;
     }
@@ -217,6 +222,9 @@ impl Nemesis<'_> {
         }
     }
 
+    /// Injects the fault that `stage` names. Faults of a client are handled here, and all others by
+    /// the deployment. The history records a fault for as long as its guard, such as `_fault`,
+    /// lives.
     async fn inject(&self, stage: &Stage<'_>) {
         let clients = self.clients;
         let victim = stage.victim;
@@ -227,6 +235,7 @@ impl Nemesis<'_> {
                 let _fault = stage.begin_for_victim(&stage.all_nodes(), &[Effect::Stall]);
                 process.set_paused(true);
 
+                // If the paused client holds a file lock, it stalls all other clients too.
                 let is_blocked = self.deployment.is_blocked().await;
                 let _all = is_blocked.then(|| stage.begin(&stage.all_nodes(), &[Effect::Stall]));
                 stage.wait().await;
@@ -240,7 +249,8 @@ impl Nemesis<'_> {
                 let _fault = stage.begin_for_victim(&[], &[]);
                 clients.stop_and_replace(victim).await;
             }
-            // The client records this fault, because only it knows when the command runs.
+            // The client releases a lock by force. It records this fault itself, because the
+            // command runs asynchronously.
             FREE => clients.send(victim, Command::Free),
             name => self.deployment.inject(name, stage).await,
         }

@@ -69,7 +69,8 @@ pub struct Summary {
 }
 
 impl Summary {
-    /// Summarizes a schedule that could have drawn `faults`.
+    /// Summarizes one schedule. `faults` names all faults that it could have injected, so that the
+    /// unused ones appear with a count of zero.
     pub fn new(history: &History, faults: &[&str], findings: &[Finding]) -> Self {
         let faults = faults.iter().map(|name| ((*name).to_owned(), 0)).collect();
         let mut summary = Self { schedules: 1, time: history.end(), faults, ..Self::default() };

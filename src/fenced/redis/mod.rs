@@ -184,6 +184,8 @@ impl Fence {
         self.eval(client, script, keys, args, token).await
     }
 
+    /// Runs `script`, which checks `token` against this fence before it writes, and returns its
+    /// result. Sends the script's text only if the server has not cached it.
     async fn eval<C: ClientLike>(
         &self,
         client: &C,
@@ -216,7 +218,8 @@ impl Fence {
         self.decode(reply?, keys, token)
     }
 
-    /// Decodes a reply. `script.rs` documents the reply codes.
+    /// Converts a fenced script's reply, `[code, payload]`, to its result or error. `keys` and the
+    /// `presented` token come from the request, and only serve to describe an error.
     fn decode(
         &self,
         reply: Value,
@@ -239,6 +242,7 @@ impl Fence {
                 Err(WriteError::BadFence { key: self.key.clone(), found: text })
             }
             Some(Value::Integer(WRONG_TYPE)) => {
+                // Only `set` and `hset` return this code, and they write a single key.
                 let key = keys.first().copied().unwrap_or_default().to_owned();
                 Err(WriteError::WrongType { key, found: text })
             }

@@ -43,7 +43,8 @@ impl History {
         if is_removed { None } else { Some(history) }
     }
 
-    /// Applies one detail. Returns `None`, and changes nothing, if it is malformed.
+    /// Stores one detail from the module's table in `self`, and ignores unknown names. Returns
+    /// `None`, and changes nothing, if the value is malformed.
     fn parse_field(&mut self, name: &str, value: &str) -> Option<()> {
         // Most values consist of two numbers and an optional text.
         let mut words = value.splitn(3, ' ');
@@ -64,6 +65,7 @@ impl History {
                 let (outcome, host) = rest?.split_once(' ')?;
                 self.run = Some(JobRun {
                     started: system_time(first?),
+                    // A missing duration is stored as `-`, which parses as `None`.
                     duration: second.map(Duration::from_millis),
                     outcome: JobOutcome::parse(outcome),
                     host: Some(host.to_owned()),
@@ -87,6 +89,8 @@ impl History {
         }
     }
 
+    /// Returns the details from the module's table as URL-encoded pairs. Spaces separate the parts
+    /// of a value.
     fn encode_details(&self) -> String {
         let mut details = Serializer::new(String::new());
         for Deployment { text, since, next } in &self.schedules {

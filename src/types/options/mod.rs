@@ -255,6 +255,9 @@ impl Defaults {
         if ttl > self.max_ttl {
             return Err(OptionsError::TtlTooLong { ttl, max_ttl: self.max_ttl });
         }
+
+        // `validity` is `None` if the given delay and the drift allowance use up the TTL. A lock
+        // must be valid at once, after the slowest permitted reply, and when its renewal is due.
         if validity(ttl, Duration::ZERO, drift).is_none() {
             return Err(OptionsError::TtlTooShort { ttl, drift: drift.over(ttl) });
         }
@@ -286,7 +289,8 @@ impl Defaults {
             return Err(OptionsError::Zero { name: "max_hold" });
         }
 
-        // A counter only has to outlive the confirmation of its token.
+        // A lock's fencing counter expires when unused. It only has to last until the acquisition
+        // has stored its token on a quorum, which takes up to two round trips.
         let default_idle_ttl = MIN_FENCE_IDLE_TTL.max(node_timeout.saturating_mul(2));
         let idle_ms = millis(self.fence_idle_ttl.unwrap_or(default_idle_ttl));
         if idle_ms == 0 {

@@ -29,7 +29,10 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
     findings
 }
 
-/// Finds a violation that a single entry shows.
+/// Finds a violation that a single entry shows: a permanent error, skipped work, a crash, or
+/// requests or locks that remain after the calls have ended.
+///
+/// A violation that the manual permits is still returned, with the excuse that `unless` attaches.
 fn check_entry(facts: &Facts<'_>, entry: &Entry) -> Option<Finding> {
     let client = entry.client;
     let period = (entry.at.saturating_sub(facts.ttl), entry.at);
@@ -38,6 +41,7 @@ fn check_entry(facts: &Facts<'_>, entry: &Entry) -> Option<Finding> {
     if let Event::Returned { outcome: Outcome::Rejected(error), .. }
     | Event::Exited { error: Some(error) } = &entry.event
     {
+        // The ACL of version 0.1.2 does not permit `resume`.
         let is_resume = matches!(entry.event, Event::Returned { call: Call::Resume, .. });
         let lacks_permission = is_resume && facts.history.plan.setting == Setting::OldAcl;
         let excuse = lacks_permission.then_some(Excuse::OldAcl);
@@ -49,6 +53,8 @@ fn check_entry(facts: &Facts<'_>, entry: &Entry) -> Option<Finding> {
         entry.event
     {
         let text = format!("client {client} skipped its work on a name that no other call used");
+
+        // A client of version 0.1.4 can mistake its own retried attempt for another holder.
         let excuse = facts.faults.released_retries(Some(client), period);
         return Some(finding(Rule::WorkIsNotSkipped, text).unless(excuse));
     }

@@ -12,29 +12,40 @@ use super::{
     faults::Period,
 };
 
+/// Returns the violations of all holds, where a hold is one client's use of one guard: expired
+/// grants, forbidden overlaps, tokens that do not increase, work that outlives its guard, and
+/// releases that succeed despite another holder.
+///
+/// `facts.holds` must be sorted by start time, because each hold is compared with earlier ones.
 pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
 
     // Per lock, the holds that have not ended, and the latest one with a token.
-    let mut open: BTreeMap<&str, Vec<&Hold<'_>>> = BTreeMap::new();
-    let mut fenced: BTreeMap<&str, &Hold<'_>> = BTreeMap::new();
+    let mut active: BTreeMap<&str, Vec<&Hold<'_>>> = BTreeMap::new();
+    let mut latest_fenced: BTreeMap<&str, &Hold<'_>> = BTreeMap::new();
     for hold in &facts.holds {
-        if hold.until == hold.from {
+        // `until` is the end of the guard's validity. A guard that was never valid overlaps
+        // nothing.
+        let was_granted_expired = hold.until == hold.from;
+        if was_granted_expired {
             findings.extend(expired_grant(facts, hold));
             continue;
         }
 
-        let others = open.entry(hold.lock).or_default();
+        // A client relies on its guard during `from..to`, which a release can end before `until`.
+        let others = active.entry(hold.lock).or_default();
         others.retain(|other| other.to > hold.from);
         findings.extend(overlap(facts, others, hold));
         others.push(hold);
 
         if hold.token.is_some() {
-            let previous = fenced.insert(hold.lock, hold);
+            let previous = latest_fenced.insert(hold.lock, hold);
             findings.extend(previous.and_then(|previous| stale_token(facts, previous, hold)));
         }
     }
 
+    // Check how the holds ended: `Outlived` reports work that was not cancelled, and `Confirmed` a
+    // release that returned `Ok`.
     for entry in facts.entries() {
         if let Event::Outlived { hold } = entry.event {
             findings.extend(facts.hold(hold).map(|hold| stray_work(hold, entry.at)));
@@ -95,6 +106,8 @@ fn overlap(facts: &Facts<'_>, others: &[&Hold<'_>], hold: &Hold<'_>) -> Option<F
     Some(Finding::new(Rule::Exclusion, period, text).of_lock(hold.lock).unless(excuse))
 }
 
+/// Reports `hold` if its fencing token does not exceed that of `previous`, the same lock's
+/// preceding hold with a token. The finding has an excuse if a fault explains the order.
 fn stale_token(facts: &Facts<'_>, previous: &Hold<'_>, hold: &Hold<'_>) -> Option<Finding> {
     let earlier = previous.token?;
     let later = hold.token?;
@@ -105,14 +118,16 @@ fn stale_token(facts: &Facts<'_>, previous: &Hold<'_>, hold: &Hold<'_>) -> Optio
     let period = (previous.since.min(hold.since), hold.from);
 
     // The earlier token was stored, so only a loss of data since then can lead to a smaller one.
-    let steps = [Effect::ClockSetBack, Effect::ClockJump];
-    let may_be_behind = steps.into_iter().any(|step| faults.any(step, (0, hold.from)));
+    // After a detected loss, tokens restart from the current time, so a clock must be wrong too.
+    let clock_steps = [Effect::ClockSetBack, Effect::ClockJump];
+    let clock_may_be_behind = clock_steps.into_iter().any(|step| faults.any(step, (0, hold.from)));
     let excuse = if faults.any(Effect::UndetectedLoss, period) {
         Some(Excuse::RevertedTokens)
-    } else if may_be_behind && is_token_lost(facts, previous, period) {
+    } else if clock_may_be_behind && is_token_lost(facts, previous, period) {
         Some(Excuse::ClockBehind)
     } else {
         // If the two calls overlap, the guard that was granted first can have been returned last.
+        // That requires a fault that took the lock from its first holder.
         let may_be_swapped = hold.since <= previous.from && earlier != later;
         if may_be_swapped { broken_during(facts, hold.lock, period) } else { None }
     };

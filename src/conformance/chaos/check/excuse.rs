@@ -55,7 +55,8 @@ impl Excuse {
         Self::OldAcl,
     ];
 
-    /// Returns the page in `docs` and its words, which a test compares with the page.
+    /// Returns the path of a page in `docs`, and the quotation from it that permits the violation.
+    /// A test checks that the page contains the quotation.
     pub fn sentence(self) -> (&'static str, &'static str) {
         let guarantees = |words| ("guarantees.md", words);
         let jobs = |words| ("jobs.md", words);

@@ -245,12 +245,14 @@ impl Faults {
     }
 }
 
+/// Returns the period of each injected fault and of each stall that a client observed, sorted by
+/// start time. A fault without a recorded end lasts until the end of the history.
 fn spans(history: &History) -> Vec<Span> {
     let mut spans = Vec::new();
-    let mut indices = BTreeMap::new();
+    let mut index_by_id = BTreeMap::new();
     for entry in &history.entries {
         if let Event::FaultBegan { id, fault } = &entry.event {
-            indices.insert(id, spans.len());
+            index_by_id.insert(id, spans.len());
             spans.push(Span {
                 fault: fault.clone(),
                 recorder: entry.client,
@@ -258,9 +260,11 @@ fn spans(history: &History) -> Vec<Span> {
                 to: history.end(),
             });
         } else if let Event::FaultEnded { id } = &entry.event {
-            let Some(&index) = indices.get(id) else { continue };
+            let Some(&index) = index_by_id.get(id) else { continue };
             spans[index].to = entry.at;
         } else if let Event::Stalled { since } = entry.event {
+            // A stalled client reaches no node. The empty name marks the stall as observed rather
+            // than injected.
             let fault = Fault {
                 name: String::new(),
                 effects: vec![Effect::Stall],
@@ -275,6 +279,8 @@ fn spans(history: &History) -> Vec<Span> {
     spans
 }
 
+/// Returns when each client started (`from`), first acquired a lock in a probe (`ready`), and was
+/// killed or began to stop (`to`). The last two default to the end of the history.
 fn lives(history: &History) -> BTreeMap<ClientId, Life> {
     let end = history.end();
     let mut lives = BTreeMap::new();

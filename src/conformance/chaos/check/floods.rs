@@ -33,10 +33,12 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
         .collect()
 }
 
+/// Reports an outage in which the clients sent too many requests instead of backing off. Only the
+/// part of the outage after `SLOWDOWN` counts.
 fn flood(facts: &Facts<'_>, outage: &Span) -> Option<Finding> {
     let slowed_down = outage.from + SLOWDOWN..outage.to;
     let mut samples = Vec::new();
-    let mut calls = 0;
+    let mut returned_calls = 0;
     for entry in facts.entries().filter(|entry| slowed_down.contains(&entry.at)) {
         if entry.event.is_granted_probe() {
             // The servers still grant locks, so the clients need not slow down.
@@ -45,26 +47,30 @@ fn flood(facts: &Facts<'_>, outage: &Span) -> Option<Finding> {
         if let Event::Requests(total) = entry.event {
             samples.push((entry.at, total));
         } else if let Event::Returned { .. } = entry.event {
-            calls += 1;
+            returned_calls += 1;
         }
     }
 
+    // Each sample is the running total of the requests that the servers have received.
     let [(from, first_total), .., (to, last_total)] = samples[..] else { return None };
     let period = (from, to);
 
-    // Another fault can make the clients reconnect, and resend their requests.
+    // The limit does not apply during another injected stall, which can make the clients reconnect
+    // and resend their requests.
     let mut stalls = facts.faults.during(Effect::Stall, period);
     if stalls.any(|other| other.from != outage.from && !other.is_observed()) {
         return None;
     }
 
     let requests = last_total.saturating_sub(first_total);
-    let limit = request_limit(facts, outage, period, calls)?;
+    let limit = request_limit(facts, outage, period, returned_calls)?;
     if requests <= limit {
         return None;
     }
 
     let text = format!("the failing servers got {requests} requests, and the limit is {limit}");
+
+    // Clients of version 0.1.4 are known to retry too often.
     let excuse = facts.faults.released_retries(None, period);
     Some(Finding::new(Rule::BoundedRequests, period, text).unless(excuse))
 }

@@ -38,18 +38,23 @@ impl Hold<'_> {
     }
 }
 
-/// Returns the holds in the order of their start.
+/// Returns the holds in the order of their start. A hold is one client's use of one guard, from the
+/// grant through its renewals to its end.
 pub(in super::super) fn holds(history: &History) -> Vec<Hold<'_>> {
     let mut holds = Vec::<Hold<'_>>::new();
-    let mut indices = BTreeMap::new();
+    let mut index_by_id = BTreeMap::new();
     for entry in &history.entries {
         let Some(id) = entry.event.hold() else { continue };
         let at = entry.at;
 
         if let Event::Granted { ref lock, mode, token, since, until, .. } = entry.event {
-            // A candidate can wait for minutes, but its grant depends only on recent votes.
+            // An acquisition can wait for minutes, but its grant depends only on recent votes. It
+            // therefore counts as having begun at most two TTLs ago.
             let since = since.max(at.saturating_sub(micros(history.plan.ttl * 2)));
-            indices.insert(id, holds.len());
+
+            // The holder relies on the guard (`to`) until its validity ends (`until`), unless an
+            // `Ended` entry comes first. A killed client writes no such entry.
+            index_by_id.insert(id, holds.len());
             holds.push(Hold {
                 id,
                 lock,
@@ -65,7 +70,7 @@ pub(in super::super) fn holds(history: &History) -> Vec<Hold<'_>> {
             });
         }
 
-        let Some(hold) = indices.get(&id).map(|index| &mut holds[*index]) else { continue };
+        let Some(hold) = index_by_id.get(&id).map(|index| &mut holds[*index]) else { continue };
         if let Event::Renewed { until, .. } = entry.event {
             hold.to = until;
             hold.until = until;

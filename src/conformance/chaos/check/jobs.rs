@@ -20,7 +20,10 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
     [repeats(facts), extra_runs(facts), paused_runs(facts)].concat()
 }
 
-/// Returns why no node that replied had a record. The `missed` nodes missed its write or its read.
+/// Returns an excuse if data loss in `period` can have hidden a job record from a client: either
+/// all nodes lost the record, or the remaining nodes missed its write or its read.
+///
+/// `missed` contains the faults that can have made a node miss that write or read.
 fn lost_records<'a>(
     facts: &'a Facts<'_>,
     period: Period,
@@ -33,7 +36,8 @@ fn lost_records<'a>(
 
     let missed: Vec<_> = missed.collect();
     for loss in faults.during(Effect::LostRecords, period) {
-        // The clients copy the records to a node soon after its quarantine.
+        // The clients copy the records back to a node soon after its quarantine. Another loss
+        // therefore only adds to this one if its outage ended at most one TTL earlier.
         let recent = (loss.from.saturating_sub(facts.ttl).max(period.0), loss.to.min(period.1));
         let other_losses =
             faults.outages(recent).filter(|span| span.fault.has(Effect::LostRecords));
@@ -49,17 +53,18 @@ fn lost_records<'a>(
     None
 }
 
-/// Finds the runs that started after a success of the same occurrence.
+/// Finds the runs that started after a success of the same occurrence. An occurrence is a job's
+/// scheduled time, or 0 for a one-off job.
 fn repeats(facts: &Facts<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
-    let mut occurrences = BTreeMap::new();
+    let mut runs_by_hold = BTreeMap::new();
     // The latest success of each occurrence.
     let mut successes: BTreeMap<(&str, u64), Success<'_>> = BTreeMap::new();
 
     for entry in facts.entries() {
         if let Event::JobStarted { hold, occurrence } = entry.event {
             let Some(hold) = facts.hold(hold) else { continue };
-            occurrences.insert(hold.id, (hold, occurrence));
+            runs_by_hold.insert(hold.id, (hold, occurrence));
             let Some(success) = successes.remove(&(hold.lock, occurrence)) else {
                 continue;
             };
@@ -72,7 +77,9 @@ fn repeats(facts: &Facts<'_>) -> Vec<Finding> {
                 Finding::new(Rule::JobRunsOnce, period, text).of_lock(hold.lock).unless(excuse),
             );
         } else if let Event::JobSucceeded { hold } | Event::JobRecorded { hold } = entry.event {
-            let Some((hold, occurrence)) = occurrences.get(&hold) else { continue };
+            let Some((hold, occurrence)) = runs_by_hold.get(&hold) else { continue };
+
+            // `JobRecorded` follows `JobSucceeded` if the client confirms the completion record.
             let is_recorded = matches!(entry.event, Event::JobRecorded { .. });
             successes.insert((hold.lock, *occurrence), Success { hold, at: entry.at, is_recorded });
         }
@@ -88,13 +95,18 @@ struct Success<'a> {
     is_recorded: bool,
 }
 
+/// Returns the excuse, if any, for `second` repeating an occurrence that `first` had completed: the
+/// completion record was lost, it was never written, or a fault broke the job's lock.
 fn excuse_repeat(facts: &Facts<'_>, first: &Success<'_>, second: &Hold<'_>) -> Option<Excuse> {
     let faults = &facts.faults;
+
+    // The periods in which the first client wrote the record, and the second client read it.
     let recording = (first.hold.ended.min(first.at), first.at + SECOND);
     let reading = (second.since, second.from);
     let between = (recording.0, second.from);
 
-    // A majority stored a confirmed record, so the other nodes only matter if a majority failed since.
+    // Collect the faults that can have made a node miss the read or the write. A confirmed write
+    // reached a majority, so the nodes that missed it only matter if a majority has failed since.
     let failures = faults
         .during(Effect::LostRecords, between)
         .chain(faults.absences(second.client(), reading));
@@ -103,12 +115,15 @@ fn excuse_repeat(facts: &Facts<'_>, first: &Success<'_>, second: &Hold<'_>) -> O
         missed.extend(faults.absences(first.hold.client(), recording));
     }
 
-    let lost = lost_records(facts, between, missed.into_iter());
+    // If the record was stored before the second call began, only its loss excuses the repeat.
+    let loss_excuse = lost_records(facts, between, missed.into_iter());
     let was_recorded_in_time = first.is_recorded && first.at < second.since;
-    if lost.is_some() || was_recorded_in_time {
-        return lost;
+    if loss_excuse.is_some() || was_recorded_in_time {
+        return loss_excuse;
     }
 
+    // The first client may have failed to write the record: it lost the lock, stopped, or had no
+    // quorum.
     let client = first.hold.client();
     let is_interrupted = first.hold.lost.is_some()
         || faults.lives.get(&client).is_none_or(|life| life.to < recording.1)
@@ -117,6 +132,7 @@ fn excuse_repeat(facts: &Facts<'_>, first: &Success<'_>, second: &Hold<'_>) -> O
         return Some(Excuse::NotRecorded);
     }
 
+    // Otherwise, a fault must have let the second run take the lock before the record was written.
     let from = first.hold.since.min(second.since);
     let to = recording.1.min(second.from);
     broken_during(facts, second.lock, (from, to))
@@ -169,17 +185,18 @@ fn runs<'a>(facts: &'a Facts<'a>, recipe: Recipe) -> impl Iterator<Item = &'a Ho
     facts.holds.iter().filter(move |hold| hold.lock == lock)
 }
 
-/// Each run of the job without occurrences needs a trigger that no earlier run has used.
+/// Finds the runs of the trigger-only job that no trigger accounts for. Each run consumes the
+/// oldest unused trigger, which must have been requested before the run started.
 fn extra_runs(facts: &Facts<'_>) -> Vec<Finding> {
     let mut unused_triggers = commands(facts, &[Call::TriggerJob]);
     unused_triggers.retain(|trigger| trigger.may_have_applied(facts));
     let withdrawals = commands(facts, &[Call::CancelTrigger]);
 
     let mut findings = Vec::new();
-    let mut previous_run = 0;
+    let mut previous_run_since = 0;
     for run in runs(facts, Recipe::Triggers) {
-        let period = (previous_run, run.from);
-        previous_run = run.since;
+        let period = (previous_run_since, run.from);
+        previous_run_since = run.since;
 
         // A withdrawal cancels the earlier triggers, unless the run may already have begun.
         let withdrawal = withdrawals.iter().rfind(|command| command.has_applied_before(run.since));
@@ -192,6 +209,8 @@ fn extra_runs(facts: &Facts<'_>) -> Vec<Finding> {
             continue;
         }
 
+        // The run has no trigger. Lost records or a broken lock can have let it reuse an earlier
+        // one.
         let excuse = lost_records(facts, period, facts.faults.outages(period))
             .or(broken_during(facts, run.lock, period));
         let text = format!("{:?} ran {} without a new trigger", run.id, run.lock);
@@ -206,23 +225,28 @@ fn paused_runs(facts: &Facts<'_>) -> Vec<Finding> {
     runs(facts, Recipe::Schedule).filter_map(|run| paused_run(facts, &commands, run)).collect()
 }
 
-/// Reports a run whose latest command was a successful pause.
+/// Reports `run` if it started although the job was paused. `commands` contains the operator's
+/// pause and resume commands, oldest first.
 fn paused_run(facts: &Facts<'_>, commands: &[Command], run: &Hold<'_>) -> Option<Finding> {
     let faults = &facts.faults;
     let latest = commands.iter().rfind(|command| command.from <= run.from)?;
     if latest.call != Call::PauseJob {
         return None;
     }
+
+    // A pause with an unknown result may not have applied.
     let (paused_at, _) = latest.result?;
 
-    // The replica may have read the job's records just before the pause.
+    // Allow a run shortly after the pause, because its client may have read the job's records just
+    // before it. A fault can delay that run further.
     let is_delayed = faults.is_disturbed(run.client(), (paused_at, paused_at + START_DELAY));
     let delay = if is_delayed { facts.ttl } else { START_DELAY };
     if run.from <= paused_at + delay {
         return None;
     }
 
-    // A replica restores a lost pause if it had time to read it first.
+    // A client that has read the pause restores it after a data loss. A lost pause is therefore
+    // only an excuse if the client may have been unable to read it first.
     let reading = (latest.from, paused_at + START_DELAY);
     let has_read =
         faults.is_calm(run.client(), reading) && !faults.any(Effect::LostRecords, reading);

@@ -138,9 +138,10 @@ impl Finding {
         Self { excuse, ..self }
     }
 
-    /// Returns the faults up to the violation, and the latest entries about its lock or client.
+    /// Formats the history up to the violation, one entry per line. It shows all background
+    /// entries, such as faults, and the latest entries about the violation's lock or client.
     pub fn excerpt(&self, history: &History) -> String {
-        const MAX_LINES: usize = 40;
+        const MAX_SUBJECT_LINES: usize = 40;
         let holds = holds(history);
 
         // Goes backwards, so that the limit drops the oldest entries.
@@ -149,7 +150,7 @@ impl Finding {
         for entry in history.entries.iter().rev().filter(|entry| entry.at <= self.to) {
             if is_background(entry) {
                 shown.push(entry);
-            } else if subject_lines < MAX_LINES
+            } else if subject_lines < MAX_SUBJECT_LINES
                 && entry.at >= self.from
                 && self.concerns(entry, &holds)
             {

@@ -106,8 +106,11 @@ fn refusals(facts: &Facts<'_>) -> Vec<Finding> {
 }
 
 /// Reports a series of failed probes that lasted for at least [`MIN_FAILURE`].
+///
+/// A probe tries to acquire a new name, so it should succeed whenever a quorum is usable. `probes`
+/// contains the start and end of the client's consecutive failed probes.
 fn refusal(facts: &Facts<'_>, client: ClientId, probes: &[Period]) -> Option<Finding> {
-    // Each probe starts a window of that length. One window without a fault is a violation.
+    // A window extends from a probe to the end of the first one sent `MIN_FAILURE` or more later.
     let mut windows = Vec::new();
     for &(from, _) in probes {
         if let Some(&(_, to)) = probes.iter().find(|(sent, _)| *sent >= from + MIN_FAILURE) {
@@ -115,11 +118,14 @@ fn refusal(facts: &Facts<'_>, client: ClientId, probes: &[Period]) -> Option<Fin
         }
     }
     let first_window = *windows.first()?;
+
+    // Prefer to report a calm window, in which the client should have had a quorum throughout.
     windows.retain(|window| facts.faults.is_calm(client, *window));
     let calm_window = least_excused(facts, &windows);
     let (from, to) = calm_window.unwrap_or(first_window);
 
-    // A new name has no lock to expire, so a clock can only prolong a quarantine.
+    // Without a calm window, an outage explains the failures. A clock that was set back explains
+    // them only by prolonging a quarantine, because a new name has no lock that must expire.
     let quarantines = facts.faults.during(Effect::Quarantine, (0, to));
     let excuse = if calm_window.is_none() {
         Some(Excuse::Outage)

@@ -27,6 +27,11 @@ struct Disagreement {
     probes: u32,
 }
 
+/// Finds the clients whose `is_ready` contradicted their probes for too long.
+///
+/// A probe tries to acquire a new name, and its *reading* is the result of `is_ready` at that time.
+/// A *disagreement* is a series of probes that all fail while the client is ready, or all succeed
+/// while it is not.
 pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut readings = BTreeMap::new();
@@ -38,7 +43,8 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
             readings.insert(client, is_ready);
         }
 
-        // A server that only refuses new names is neither ready nor unready.
+        // A server may refuse only new names. Any other grant therefore justifies a reading of
+        // `true`, even while the probes fail.
         let claims_readiness = disagreements.get(&client).is_some_and(|open| open.is_ready);
         if claims_readiness && shows_a_grant(&entry.event) {
             disagreements.remove(&client);

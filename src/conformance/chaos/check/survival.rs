@@ -78,11 +78,14 @@ fn is_reclaim_too_slow(facts: &Facts<'_>, hold: &Hold<'_>, recent: Period) -> bo
     facts.ttl < SLOW_RECLAIM && faults.leave_no_quorum(slow_losses)
 }
 
-/// Whether the nodes that failed, and those that did not have the key, leave no quorum.
+/// Whether the holder can have lost its lock because some nodes failed while others lacked its key,
+/// so that no quorum was left. `recent` extends from the last grant or renewal to the loss.
 fn has_too_few_keys(facts: &Facts<'_>, hold: &Hold<'_>, recent: Period) -> bool {
     let faults = &facts.faults;
     let client = hold.client();
 
+    // A node has failed if it lost the key. A long stall also counts, but only if the validity ran
+    // out, because missing replies cannot end a lock earlier.
     let mut failures: Vec<_> = faults.during(Effect::LostLocks, recent).collect();
     if has_expired(facts, hold, recent.1) {
         let stalls = faults.during(Effect::Stall, recent);
@@ -93,17 +96,23 @@ fn has_too_few_keys(facts: &Facts<'_>, hold: &Hold<'_>, recent: Period) -> bool 
         return false;
     }
 
-    // A node gets the key within three renewals once it votes, and any stray vote has expired.
+    // Renewals copy the key to a recovered node within one TTL, so older faults do not count.
     let repair = (recent.0.saturating_sub(facts.ttl), recent.1);
+
+    // A rival that was killed or stalled before the grant can have left its own key on a node,
+    // which keeps the holder's key out. That matters for two TTLs: one to expire, and one for the
+    // repair.
     let stray = (recent.1.saturating_sub(facts.ttl * 2), hold.from);
     let mut lacking = Vec::new();
     if stray.0 < stray.1 {
         if faults.has_killed_rival(client, stray) {
+            // A killed rival can have left its key on any node.
             return true;
         }
         lacking.extend(faults.stalled_rivals(client, stray));
     }
 
+    // A node also lacks the key if it missed the grant or lost the key, and awaits its repair.
     let missed_the_grant = faults.absences(client, (hold.since, hold.from));
     lacking.extend(missed_the_grant.filter(|span| !span.is_observed() && span.to >= repair.0));
     lacking.extend(faults.outages(repair).filter(|span| span.fault.has(Effect::LostLocks)));

@@ -20,11 +20,12 @@ const PROBE_INTERVAL: Micros = 2 * SECOND;
 pub fn timeline(history: &History, findings: &[Finding]) -> String {
     let scale = Scale { end: history.end() };
     let violations: Vec<_> = findings.iter().filter(|finding| finding.excuse.is_none()).collect();
-    let (faults, bands) = faults(history, scale);
+    let (faults, fault_bands) = faults(history, scale);
     let mut rules = Section::new("Violations");
     let mut locks = locks(history, &violations, scale);
     let mut probes = probes(history, scale);
 
+    // Mark each violation in its rule's row, and in the row of its lock or else its client.
     for Finding { rule, to, lock, client, .. } in &violations {
         let x = scale.x(*to);
         rules.row(&format!("{rule:?}")).mark(Mark::Violation, 0, x);
@@ -43,8 +44,9 @@ pub fn timeline(history: &History, findings: &[Finding]) -> String {
         violations.len(),
         if violations.len() == 1 { "" } else { "s" }
     );
-    let clients = history.entries.iter().map(|entry| entry.client).max().unwrap_or_default();
-    svg::document(&title, scale, clients, &bands, &[rules, faults, locks, probes])
+    let highest_client_id =
+        history.entries.iter().map(|entry| entry.client).max().unwrap_or_default();
+    svg::document(&title, scale, highest_client_id, &fault_bands, &[rules, faults, locks, probes])
 }
 
 fn short_name<'a>(history: &History, lock: &'a str) -> &'a str {
@@ -102,14 +104,16 @@ fn recipe_index(history: &History, lock: &str) -> Option<usize> {
     })
 }
 
-/// Returns a row for each lock that is contended or has a violation.
+/// Returns a row for each lock that is contended or has a violation. Its bars show when the lock
+/// was held or detached.
 fn locks(history: &History, violations: &[&Finding], scale: Scale) -> Section {
     let holds = holds(history);
     let violated: BTreeSet<_> = violations.iter().filter_map(|one| one.lock.as_deref()).collect();
     let mut shown: BTreeSet<_> = holds.iter().map(|hold| hold.lock).collect();
     shown.retain(|lock| recipe_index(history, lock).is_some() || violated.contains(lock));
 
-    // The rows follow the order of the recipes, and other locks come last.
+    // `row` creates a row on first use. Create them in the order of the recipes, with other locks
+    // last.
     let mut order = Vec::from_iter(&shown);
     order.sort_by_key(|lock| recipe_index(history, lock).unwrap_or(usize::MAX));
     let mut section = Section::new("Locks");
@@ -125,14 +129,15 @@ fn locks(history: &History, violations: &[&Finding], scale: Scale) -> Section {
     for hold in holds.iter().filter(|hold| shown.contains(hold.lock)) {
         let row = section.row(short_name(history, hold.lock));
         let colour = colour(hold.client());
-        // Readers leave the first lane to the writers.
-        let (first, paint) = match hold.mode {
+
+        // Overlapping holds are stacked in the lanes of a row. Readers leave lane 0 to the writers.
+        let (first_lane, paint) = match hold.mode {
             Mode::Exclusive => (0, Paint::Exclusive(colour)),
             Mode::Read => (1, Paint::Shared(colour)),
             Mode::Permit(_) => (0, Paint::Shared(colour)),
         };
 
-        let lane = row.stack(first, hold.from, hold.to);
+        let lane = row.stack(first_lane, hold.from, hold.to);
         row.lane(lane).paint(scale.pixels(hold.from, hold.to), paint);
         if let Some(lost) = hold.lost {
             row.mark(Mark::Lost, lane, scale.x(lost));
@@ -159,25 +164,28 @@ fn tickets(history: &History) -> Vec<(&str, Micros, Micros)> {
     tickets
 }
 
-/// Returns a row with each client's successful and failed probes.
+/// Returns a row per client that shows when its probes, which acquire new names, succeeded and
+/// failed.
 fn probes(history: &History, scale: Scale) -> Section {
     let mut section = Section::new("New names");
-    let mut successes = BTreeMap::new();
+    let mut last_success = BTreeMap::new();
     for entry in &history.entries {
         let client = entry.client;
         if let Event::Started { .. } = entry.event {
+            // A client gets a row even if it never completes a probe.
             section.row(&client_name(client));
         } else if let Event::Returned { call: Call::Acquire(Recipe::Probe), since, outcome } =
             &entry.event
         {
-            let previous = successes.remove(&client);
+            let previous = last_success.remove(&client);
             if *outcome == Outcome::Ok {
-                // Consecutive successes form one bar.
+                // Consecutive successes form one bar, unless their gap exceeds the probe interval
+                // by more than 10%.
                 let from = previous.filter(|at| at + PROBE_INTERVAL * 11 / 10 >= *since);
                 let pixels = scale.pixels(from.unwrap_or(*since), entry.at);
                 let row = section.row(&client_name(client));
                 row.lane(0).paint(pixels, Paint::Exclusive(colour(client)));
-                successes.insert(client, entry.at);
+                last_success.insert(client, entry.at);
             }
         }
     }

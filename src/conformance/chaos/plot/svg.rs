@@ -35,7 +35,10 @@ pub(super) fn text_width(text: &str) -> usize {
     text.chars().count() * 6 + 6
 }
 
-/// Returns the image. `bands` extends across all sections, and `clients` is the highest ID.
+/// Returns the SVG image: the title, the sections that have rows, the time axis and the legend.
+///
+/// `bands` contains the periods to shade behind all sections, and `clients` is the highest client
+/// ID.
 pub(super) fn document(
     title: &str,
     scale: Scale,
@@ -55,6 +58,7 @@ pub(super) fn document(
     }
     let height = front.legend(clients, bottom + 2 * LINE_HEIGHT) + LINE_HEIGHT;
 
+    // A band is a horizontal line whose stroke, set in the style below, is as high as all sections.
     let mut back = Layer::default();
     back.axis(scale, bottom);
     for (pixels, _) in bands.runs() {
@@ -144,10 +148,12 @@ impl Layer {
         }
     }
 
-    /// Draws two lines from `y`, and returns the position of the second.
+    /// Draws the legend: a line with the clients' colours at `y`, and a line with the symbols below
+    /// it. Returns the `y` of that second line. `clients` is the highest client ID.
     fn legend(&mut self, clients: ClientId, y: usize) -> usize {
         let mut x = MARGIN;
         for client in 1..=clients.min(COLOURS) {
+            // Colours repeat, so the label also names the next client with the same colour.
             let others = if client + COLOURS <= clients {
                 format!(", {}…", client + COLOURS)
             } else {

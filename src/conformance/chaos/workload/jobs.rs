@@ -18,30 +18,37 @@ use crate::{FencedGuard, FencingToken, LockGuard, Once, OnceError, Schedule};
 /// Its next occurrence is in 2069.
 const NEVER: Duration = Duration::from_secs(50 * 365 * 24 * 3600);
 
-/// All clients try the same few names, which change over time.
+/// Calls `Locker::once` for one job, and appends the outcome to the history.
 pub(super) async fn once(client: &Client) {
     let plan = client.plan();
     let since = client.now();
+
+    // The job is named after a random time slot within the last three TTLs. All clients thus try
+    // the same few jobs, some new and some already completed.
     let age = micros(client.dice.up_to(plan.ttl * 3));
-    let number = since.saturating_sub(age) / micros(plan.pause * 4);
-    let name = format!("{}once-{number}", plan.prefix);
-    let run = Cell::new(None);
+    let slot = since.saturating_sub(age) / micros(plan.pause * 4);
+    let name = format!("{}once-{slot}", plan.prefix);
+    let hold_id = Cell::new(None);
 
     let job = async |guard: &mut LockGuard| {
         let token = guard.fencing_token().map(FencingToken::get);
         let hold = Hold::new(client, guard, (&name, Mode::Exclusive), token, since);
-        run.set(Some(hold.id));
-        work(client, hold, 0).await
+        hold_id.set(Some(hold.id));
+        let occurrence = 0;
+        work(client, hold, occurrence).await
     };
 
-    // Exceeds the time in which clients use a name, and any step of a clock.
-    let remember = (plan.ttl * 10).max(Duration::from_secs(600));
+    // The completion record must outlast the name's use and any clock step, or the job could
+    // repeat.
+    let retention = (plan.ttl * 10).max(Duration::from_secs(600));
     let call = async {
-        match client.locker.once(&name, remember, job).await {
-            Ok(Once::Ran(())) => Ok(run.get().map(|hold| Event::JobRecorded { hold })),
+        match client.locker.once(&name, retention, job).await {
+            Ok(Once::Ran(())) => Ok(hold_id.get().map(|hold| Event::JobRecorded { hold })),
             Ok(Once::AlreadyRan) => Err(Outcome::Unchanged),
             Ok(Once::Running) => Err(Outcome::Contended),
             Err(OnceError::Acquire(error)) => Err(error.into()),
+            // `work` sometimes fails on purpose. The lock was acquired, but no completion is
+            // recorded.
             Err(OnceError::Body(_)) => Ok(None),
             Err(_) => Err(Outcome::Lost),
         }

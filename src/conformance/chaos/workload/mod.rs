@@ -78,6 +78,8 @@ pub async fn run(
 
     let (sender, spawned) = unbounded_channel();
     let client = Client::new(locker, role, host, sender);
+
+    // Run the plan's recipes until a closing command arrives: `Stop`, `CleanUp` or `Exit`.
     let mut command = work(&client, &mut commands, spawned).await;
 
     // The recipes have ended, so only the closing commands have an effect.
@@ -109,7 +111,10 @@ fn configure(builder: LockerBuilder, role: &Role) -> LockerBuilder {
     }
 }
 
-/// Runs the recipes, and returns the command that ended them.
+/// Runs the plan's recipes concurrently, along with the work that they send to `spawned`.
+///
+/// `Stop`, `CleanUp` and `Exit` cancel all these tasks, and are returned for the caller to execute.
+/// Returns `None` if `commands` closes.
 async fn work(
     client: &Client,
     commands: &mut UnboundedReceiver<Command>,
@@ -120,7 +125,7 @@ async fn work(
     tasks.push(report_stalls(client).boxed_local());
     tasks.push(report_backlogs(client).boxed_local());
 
-    let last = loop {
+    let closing_command = loop {
         tokio::select! {
             biased;
             command = commands.recv() => match command {
@@ -129,17 +134,18 @@ async fn work(
                 }
                 Some(Command::Free) => tasks.push(operator::free(client).boxed_local()),
                 Some(Command::Recover) => client.start_recovery(),
-                last => break last,
+                closing_command => break closing_command,
             },
             Some(work) = spawned.recv() => {
                 tasks.push(work.run(|event| client.append(event)).boxed_local());
             }
+            // Drives the tasks. The two reporters never finish, so the set is never empty.
             _ = tasks.next() => {}
         }
     };
 
     client.append(Event::Stopping);
-    last
+    closing_command
 }
 
 fn tasks(client: &Client, recipe: Recipe) -> Vec<LocalBoxFuture<'_, ()>> {

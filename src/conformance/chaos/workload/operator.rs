@@ -92,16 +92,18 @@ async fn find_holder(client: &Client) -> Option<(String, Holder)> {
 pub(super) async fn clean_up(client: &Client) {
     let locker = &client.locker;
     let plan = client.plan();
-    let mut locks = Vec::new();
+    let mut leftovers = Vec::new();
 
     let remove = async {
         let mut holders = Vec::new();
-        // Some backends undo cancelled calls in the background, without counting them as pending.
+
+        // Give the locks time to disappear, because some backends undo cancelled calls in the
+        // background without counting them as pending. Detached locks are meant to stay.
         for _ in 0..10 {
             holders = locker.holders_with_prefix(&plan.prefix).await.unwrap_or_default();
             let held = holders.iter().filter(|(_, holder)| !holder.is_detached());
-            locks = held.map(|(name, _)| name.clone()).collect();
-            if locks.is_empty() {
+            leftovers = held.map(|(name, _)| name.clone()).collect();
+            if leftovers.is_empty() {
                 break;
             }
             sleep(plan.ttl / 30).await;
@@ -123,5 +125,5 @@ pub(super) async fn clean_up(client: &Client) {
     };
 
     timeout(Duration::from_secs(30), remove).await.ok();
-    client.append(Event::Leftovers { locks });
+    client.append(Event::Leftovers { locks: leftovers });
 }

@@ -30,11 +30,13 @@ pub(super) async fn issue(client: &Client) {
     }
 }
 
+/// Resumes a ticket after a random delay, holds its lock for a while, and sometimes detaches it
+/// again. Each attempt is appended to the history, in which `id` identifies the ticket.
 pub(super) async fn resume(client: &Client, id: Id, ticket: String) {
     let ticket: Ticket = ticket.parse().expect("a ticket's text must parse");
     client.idle(client.dice.any_scale_up_to(client.plan().ttl * 2)).await;
 
-    // A receiver retries an outage, as the guide's worker does.
+    // Like a real receiver, retry after a failure unless the ticket is gone.
     for _ in 0..3 {
         let since = client.now();
         client.append_at(since, Event::Resuming { ticket: id });

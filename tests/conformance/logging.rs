@@ -23,7 +23,7 @@ pub(crate) async fn check(cx: &Context) {
 
     let ticket = holder.acquire(&name).await.unwrap().detach(HOUR).await.unwrap();
     assert_waits(rival.acquire(&name)).await;
-    logged(&name, "wait").await;
+    logged(&name, "lock is held").await;
 
     let _freed = holder.resume(&ticket).await.unwrap();
     rival.force_release(&name, &rival.holder(&name).await.unwrap().unwrap()).await.unwrap();

@@ -241,7 +241,7 @@ impl Session {
 
         let has_queued = predecessor.is_some();
         if has_queued {
-            tracing::debug!(lock = name, "lock is busy; waiting in its queue");
+            tracing::debug!(lock = name, "lock is held; waiting in its queue");
         }
         while let Some(Predecessor { key, observed }) = predecessor {
             // Watch from the next revision, so that no deletion is missed.
@@ -259,7 +259,7 @@ impl Session {
             return Ok(None);
         }
         if has_queued {
-            tracing::debug!(lock = name, "granted after waiting");
+            tracing::debug!(lock = name, "reached the head of the queue");
         }
         Ok(Some(claim))
     }
@@ -461,7 +461,7 @@ impl Claim {
             if lease == 0 { None } else { Some(ttl.ok().flatten().unwrap_or_default()) };
 
         let lock = self.queue.trim_end_matches('/');
-        tracing::debug!(node = %response.node, lock, ?remaining, "lock is busy");
+        tracing::debug!(node = %response.node, lock, ?remaining, "lock is held");
         AcquireError::Contended(failed_attempt(response.report(Answer::Taken { remaining })))
     }
 }

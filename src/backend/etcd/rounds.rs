@@ -103,9 +103,11 @@ impl Members {
 
             // 3. Record the failure, and continue with the next member of this round. A final
             // failure, such as a missing permission, ends the request instead.
-            tracing::debug!(node = %member.name, ?class, cause = %failure, "request failed");
             let is_final = is_final(&failure);
             let is_first_round = copy_number < self.all.len();
+            if is_final || is_first_round {
+                tracing::debug!(node = %member.name, ?class, cause = %failure, "request failed");
+            }
             if !is_final && is_first_round {
                 // Makes the member's monitor probe it early.
                 member.suspected.notify_one();

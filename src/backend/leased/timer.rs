@@ -112,9 +112,11 @@ impl LeaseTimer {
 
     /// Notifies the holder, and logs the first loss of a held lock.
     pub(crate) fn signal_loss(&self, reason: Reason) {
+        // Taken first, because the notified holder may report the same loss with another reason.
+        let name = self.name.lock().take();
         self.loss.notify(reason);
 
-        let Some(lock) = self.name.lock().take() else { return };
+        let Some(lock) = name else { return };
         let hold_limit = self.state().hold_limit;
         let cause = match reason {
             Reason::Expired if hold_limit.is_some_and(|limit| limit <= self.clock.now()) => {

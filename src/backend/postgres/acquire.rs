@@ -215,10 +215,13 @@ impl Session {
             Ok(Attempt::Granted { .. } | Attempt::TooLong { .. }) => {}
             Ok(Attempt::Busy { remaining, ahead, .. }) => {
                 if attempts == 1 || *ahead != previous.ahead {
-                    tracing::debug!(%node, lock, ahead, ?remaining, "lock is busy");
+                    tracing::debug!(%node, lock, ahead, ?remaining, "lock is held or reserved");
                 } else {
-                    tracing::trace!(%node, lock, ahead, ?remaining, "lock is still busy");
+                    tracing::trace!(%node, lock, ahead, ?remaining, "queue is unchanged");
                 }
+            }
+            Ok(Attempt::Quarantined { .. }) if attempts > 1 => {
+                tracing::trace!(%node, lock, "server is quarantined");
             }
             Ok(Attempt::Quarantined { why }) => {
                 tracing::debug!(%node, lock, cause = %why, "attempt failed");

@@ -13,9 +13,9 @@
 //! | Event | Connection | Cleanup |
 //! |---|---|---|
 //! | A batch or ping starts | Opened, if it was closed | Runs first, if pending |
-//! | Connecting fails | Stays closed; all queued calls fail | Unchanged |
+//! | Connecting fails | Stays closed; after a batch, all queued calls fail | Unchanged |
 //! | The transaction commits or rolls back | Stays open | Done, unless the cleanup itself failed |
-//! | The transaction is in doubt | Closed; all queued calls fail | Pending |
+//! | The transaction is in doubt | Closed; after a batch, all queued calls fail | Pending |
 //! | A renewal or probe is overdue (`Reserved`) | Replaced | Pending |
 //! | The server closes the idle connection | Closed | Unchanged |
 //!

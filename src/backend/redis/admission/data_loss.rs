@@ -14,7 +14,7 @@ impl Observation {
 
         if let (Some(then), Some(now)) = (&before.info.reign, &self.info.reign) {
             if !then.continues_in(now) {
-                return Some("failover: the master has a new epoch");
+                return Some("restart or failover: the master has a new epoch");
             }
         }
         if before.info.run_id != self.info.run_id {

@@ -259,7 +259,7 @@ async fn try_acquire(
 
 /// The error for a caller whose wait ended in a local queue, before its request was sent.
 fn locally_contended(quorum: &Quorum, key: &Key, called: Moment) -> AcquireError {
-    tracing::debug!(lock = key.as_str(), "attempt not sent: too many local callers");
+    tracing::trace!(lock = key.as_str(), "attempt not sent: too many local callers");
     let not_asked = vec![NodeOutcome::Failed(NodeFailure::NotAsked); quorum.drivers.len()];
     AcquireError::Contended(FailedAttempt {
         attempts: 0,

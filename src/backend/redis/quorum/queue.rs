@@ -67,7 +67,7 @@ pub(super) async fn queue<'q>(
         }
         if !was_refused && tally.decision().is_some() {
             was_refused = true;
-            log_votes(claim, "waiting for another owner to release the lock");
+            log_votes(claim, "lock is held; waiting for its release");
         }
 
         // The throttle's permit limits the requests in flight, so an idle waiter returns it.

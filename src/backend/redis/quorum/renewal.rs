@@ -429,7 +429,7 @@ impl Task {
             }
         }
 
-        // An earlier repair could set the keys of a lock that turns out to be lost.
+        // Repairs wait for the verdict or the round's timeout, because the lock may turn out to be lost.
         if round.judged {
             round.repair(&self.inbox);
         }

@@ -37,7 +37,7 @@ pub(crate) struct Servers {
     #[arg(long, value_name = "FILE", global = true, env = "QUORUMLOCK_CONFIG")]
     #[arg(value_hint = clap::ValueHint::FilePath)]
     pub(crate) config: Option<OsString>,
-    /// Log connections, node states, warnings and --once-per skips to stderr; repeat for more detail
+    /// Log connections, node states, warnings and --once-per skips to stderr; -vv logs more
     ///
     /// -vv adds debug events, such as failed attempts and renewals. -vvv adds trace events.
     #[arg(short, long, global = true, action = ArgAction::Count)]

@@ -370,7 +370,7 @@ impl Locker {
         let mut history = History::parse(history);
         history.remove(now);
         self.write_history(lease, &mut history).await?;
-        tracing::debug!(lock = name, "removed the job");
+        tracing::debug!(job = name, "removed the job");
 
         Ok(Removal {
             existed: was_registered || has_request,

@@ -48,7 +48,7 @@ impl Locker {
             let update = stored.update(state, time).stamped(now);
             match self.write_request(RecordKind::Pause, name, update).await {
                 Ok(()) => {
-                    tracing::debug!(lock = name, ?state, has_changed, "updated the job's pause");
+                    tracing::debug!(job = name, ?state, has_changed, "updated the job's pause");
                     return Ok((has_changed, update));
                 }
                 Err(_) if writes < MAX_WRITES => writes = writes.saturating_add(1),
@@ -82,7 +82,7 @@ impl Locker {
         loop {
             let kept = match self.read_request(RecordKind::Pause, name).await {
                 Ok(stored) if stored.precedes(resumed) => {
-                    tracing::debug!(lock = name, "rewriting the job's lost resumption");
+                    tracing::debug!(job = name, "rewriting the job's lost resumption");
                     self.write_request(RecordKind::Pause, name, resumed).await.map(|()| false)
                 }
                 Ok(_) => Ok(is_undisturbed),
@@ -111,7 +111,7 @@ impl Locker {
         let mut writes = 1_u32;
         loop {
             let Err(error) = self.write_request(RecordKind::Trigger, name, update).await else {
-                tracing::debug!(lock = name, state = ?update.state, "updated the job's trigger");
+                tracing::debug!(job = name, state = ?update.state, "updated the job's trigger");
                 return Ok(None);
             };
 

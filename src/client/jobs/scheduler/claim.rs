@@ -205,7 +205,7 @@ impl Scheduler<'_> {
         let Some(TakenTrigger { requested_at, closed }) = self.taken else { return Ok(None) };
 
         self.locker.write_request(RecordKind::Trigger, self.name, closed).await?;
-        tracing::debug!(lock = self.name, requested_at, "took the job's requested run");
+        tracing::debug!(job = self.name, requested_at, "took the job's requested run");
         // The servers may lose the write before the next poll.
         self.monitor.latest_trigger(closed);
         Ok(Some(requested_at))

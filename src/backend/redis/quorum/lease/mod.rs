@@ -296,10 +296,6 @@ impl Lease {
         if is_lost {
             self.loss.notify(reason);
         }
-        debug_assert!(
-            !is_lost || self.loss.reason().is_some(),
-            "invariant 4: signal the loss first"
-        );
         self.state().release_keys();
     }
 

@@ -109,8 +109,8 @@ impl State {
     }
 
     fn log_failed_renewal(&self, index: usize, cause: &NodeOutcome) {
-        // A failure is irrelevant once the holder has released or detached the lock.
-        if self.is_held() || self.is_lost() {
+        // The release of the keys cancels the outstanding renewals, which is no fault of the node.
+        if matches!(self.phase, Phase::Held | Phase::Lost) {
             tracing::debug!(
                 lock = self.claim.key().as_str(),
                 node = %self.claim.quorum().node_name(index),

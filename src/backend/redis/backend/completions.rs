@@ -39,7 +39,8 @@ impl RedisBackend {
         }
 
         // One copy proves the completion, but its absence takes a quorum.
-        if longest.is_none() && self.quorum.reports(&outcomes).done() < self.quorum.size() {
+        if longest.is_none() && self.quorum.reports(&outcomes).done() < self.quorum.majority_size()
+        {
             return Err(AcquireError::NoQuorum(self.quorum.failed_attempt(&outcomes, started)));
         }
         Ok(longest)

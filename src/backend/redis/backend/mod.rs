@@ -342,7 +342,7 @@ impl Backend for RedisBackend {
     }
 
     fn quorum_size(&self) -> usize {
-        self.quorum.size()
+        self.quorum.majority_size()
     }
 
     fn closed(&self) -> Option<AcquireError> {
@@ -383,7 +383,7 @@ impl Backend for RedisBackend {
 
             // Any two quorums share a node, so a quorum of successful scans finds every key that a quorum
             // stores.
-            if scans.iter().flatten().count() >= self.quorum.size() {
+            if scans.iter().flatten().count() >= self.quorum.majority_size() {
                 let suffixes = scans.into_iter().flatten().flatten();
                 let names = suffixes.map(|suffix| format!("{prefix}{suffix}"));
                 let is_valid =
@@ -459,7 +459,7 @@ impl Backend for RedisBackend {
             let written =
                 self.copies(kind, name).write(value, kind.state_ttl(), Some(record.revision)).await;
             written.map_err(|nodes| {
-                let quorum = self.quorum.size();
+                let quorum = self.quorum.majority_size();
                 let waited = self.quorum.clock.now().since(started);
                 AcquireError::NoQuorum(FailedAttempt { quorum, nodes, attempts: 1, waited })
             })

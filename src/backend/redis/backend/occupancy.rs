@@ -39,7 +39,7 @@ impl Quorum {
         round.decided(limit, is_final).await;
         let outcomes = round.outcomes();
         // Each successful reply is a bitmap of the keys that exist on that node.
-        if bitmaps(outcomes).count() >= self.size() {
+        if bitmaps(outcomes).count() >= self.majority_size() {
             return Ok(judge(outcomes, keys.len()));
         }
 

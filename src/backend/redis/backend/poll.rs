@@ -84,6 +84,6 @@ impl Quorum {
         }
 
         let replies = has_replied.into_iter().filter(|has_replied| *has_replied).count();
-        (replies >= self.size()).then_some(by_key)
+        (replies >= self.majority_size()).then_some(by_key)
     }
 }

@@ -211,7 +211,7 @@ fn is_still_unwritable(quorum: &Quorum, error: &AcquireError) -> bool {
             && matches!(node.outcome, NodeOutcome::Failed(NodeFailure::Rejected { .. }))
     });
     still_refuses
-        && states().filter(|state| *state == NodeState::Voting).count() < quorum.size()
+        && states().filter(|state| *state == NodeState::Voting).count() < quorum.majority_size()
         && quorum.closed().is_none()
 }
 

@@ -115,7 +115,7 @@ impl Copies {
         let started = self.quorum.clock.now();
         let reads = self.collect(started, max_age).await;
         let replies: Vec<_> = reads.iter().map(|read| read.clone().ok()).collect();
-        let has_quorum = replies.iter().flatten().count() >= self.quorum.size();
+        let has_quorum = replies.iter().flatten().count() >= self.quorum.majority_size();
         let found = self.select_copy(replies);
 
         // A copy of a state record can be outdated, but a quorum includes the latest one.
@@ -204,10 +204,10 @@ impl Copies {
 
         // Every copy helps, but only a quorum is worth more than a node timeout.
         timeout(self.timeout, round.decided(Duration::MAX, confirmed_by(usize::MAX))).await.ok();
-        round.decided(MAX_WAIT, confirmed_by(self.quorum.size())).await;
+        round.decided(MAX_WAIT, confirmed_by(self.quorum.majority_size())).await;
 
         let nodes = self.quorum.reports(round.outcomes());
-        if nodes.done() < self.quorum.size() { Err(nodes) } else { Ok(()) }
+        if nodes.done() < self.quorum.majority_size() { Err(nodes) } else { Ok(()) }
     }
 
     fn send(&self, operation: &Operation, is_target: impl Fn(usize) -> bool) -> Round {

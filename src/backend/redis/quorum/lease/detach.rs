@@ -126,7 +126,7 @@ impl Lease {
         // Each node that confirmed has a lineage, which identifies the period since it last lost data.
         let lineages = votes.confirmed_lineages(outcomes);
         let confirmations = lineages.iter().flatten().count();
-        if confirmations < quorum.size() || quorum.closed().is_some() {
+        if confirmations < quorum.majority_size() || quorum.closed().is_some() {
             tracing::debug!(lock = key.as_str(), nodes = %quorum.reports(outcomes), "detach failed");
             return Err(swap_error(&quorum, outcomes));
         }

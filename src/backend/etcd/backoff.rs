@@ -63,24 +63,25 @@ impl Backoff {
     /// Takes the next turn, which allows one failing call to retry now. If the turn is not due yet,
     /// returns the time at which to call this again.
     ///
-    /// `since` is when the call began to fail. After a later recovery, the call needs no turn, and
-    /// `since` is reset.
-    pub(super) fn try_turn(&self, since: &mut Instant) -> Result<(), Instant> {
+    /// If the cluster has recovered after `failing_since`, the call may retry without a turn, and
+    /// `failing_since` is reset to the current time.
+    pub(super) fn try_turn(&self, failing_since: &mut Instant) -> Result<(), Instant> {
         let now = Instant::now();
         let mut state = self.state.lock();
-        if state.recovered_at.is_some_and(|at| at > *since) {
-            *since = now;
+        if state.recovered_at.is_some_and(|at| at > *failing_since) {
+            *failing_since = now;
             return Ok(());
         }
 
-        // If no call has taken the next turn for this long, the pause starts to grow anew.
+        // Discard the schedule if its next turn has gone unused for `RETRY_TIMEOUT`. A new schedule
+        // starts with an immediate turn and the shortest pause.
         let turns = state.turns.filter(|turns| now.duration_since(turns.next) < RETRY_TIMEOUT);
         let Turns { first, next } = turns.unwrap_or(Turns { first: now, next: now });
         let percent = RandomSource::System.percent();
 
         // Each call is delayed by 1% of the time that it has been failing. The newest failure thus
         // gets the turn, and calls that never succeed cannot starve one that failed once.
-        let yielded = next.duration_since(*since).div_f64(100.0).min(POLL_INTERVAL);
+        let yielded = next.duration_since(*failing_since).div_f64(100.0).min(POLL_INTERVAL);
         let due = next.checked_add(yielded).unwrap_or(next);
         if turns.is_some() && now < due {
             // The jitter breaks ties.

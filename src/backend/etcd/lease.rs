@@ -213,8 +213,9 @@ impl Lease {
 
     /// Restarts the TTL on the server, and [confirms](super::confirmation) that the lock lasts for at least `ttl`.
     ///
-    /// Returns when the successful request was sent, or `None` if the lease or its key is gone. If the server reports a
-    /// shorter TTL, the validity is extended by that TTL and the call fails.
+    /// Returns the time at which the successful request was sent, or `None` if the lease or its key
+    /// is gone. If the server reports a shorter TTL, the validity is extended by that TTL and the
+    /// call fails.
     pub(super) async fn keep_alive(
         &self,
         ttl: Duration,
@@ -228,8 +229,8 @@ impl Lease {
     /// Restarts the lease's TTL, and confirms with a read that the lock lasts for at least `ttl`.
     /// The keep-alive alone also succeeds on a deposed leader, or after the key was deleted.
     ///
-    /// Returns when the confirmed keep-alive was sent, or `None` if the lease or its key is gone.
-    /// Retries for up to `limit`.
+    /// Returns the time at which the confirmed keep-alive was sent, or `None` if the lease or its
+    /// key is gone. Retries for up to `limit`.
     async fn keep_alive_as(
         &self,
         class: Class,
@@ -237,9 +238,12 @@ impl Lease {
         limit: Duration,
     ) -> Outcome<Option<Moment>> {
         let end = due_after(limit);
-        // A waiter's retries must back off, but its read shares a batch with those of holders,
-        // which never do. A waiter therefore requests no retries for the read.
-        let read_limit = if class.backs_off() { Duration::ZERO } else { limit };
+        // The reader in step 2 retries without backoff. Only a lock's holder may retry that fast,
+        // so a waiter's read gets no retries.
+        let is_waiter = class == Class::Wait;
+        let no_retries = Duration::ZERO;
+        let read_limit = if is_waiter { no_retries } else { limit };
+
         loop {
             // 1. Restart the TTL.
             let response = self.send_keep_alive(class, limit).await?;
@@ -265,7 +269,8 @@ impl Lease {
                     return Ok(read.with(None));
                 }
                 Verdict::Confirmed if left >= ttl => return Ok(response.with(Some(*sent))),
-                // A gRPC proxy that cannot renew the lease replies with the remaining TTL.
+                // A gRPC proxy that cannot renew the lease replies with the remaining TTL. The
+                // renewal fails, but the lock is still valid for that long.
                 Verdict::Confirmed => {
                     self.extended(*sent, LockParams { ttl: left, ..self.params });
                     return Err(response.reject(format!(
@@ -407,13 +412,15 @@ impl LeasePool {
             async move {
                 let options = Some(LeaseGrantOptions::new().with_id(id));
                 let granted = none_if(client.lease_client().grant(seconds, options).await, EXISTS)?;
-                // If the lease exists, any earlier copy of the request may have created it.
+                // `None` means that the lease already exists. Any earlier copy of the request may
+                // have created it, so its validity starts with the first copy.
                 Ok((if granted.is_some() { sent } else { first_sent }, granted))
             }
         };
         let (sent, granted) = self.members.call(class, limit, grant).await?.value;
 
-        // If the server granted a shorter TTL, the validity starts earlier by the difference.
+        // The caller counts the full `ttl` from the returned time. If the server granted less,
+        // backdate that time, so that the validity does not outlast the lease.
         let shortfall = granted.map(|granted| ttl.saturating_sub(from_seconds(granted.ttl())));
         Ok((id, sent.before(shortfall.unwrap_or_default())))
     }

@@ -84,14 +84,15 @@ impl Monitor {
                 NodeState::Voting
             } else if members.was_denied.load(Ordering::Relaxed) {
                 let probed = self.probe_write(&empty_write, &mut previous).await;
-                // A successful write clears the flag.
+                // The flag stays set only if the write failed.
                 members.was_denied.fetch_and(probed != NodeState::Voting, Ordering::Relaxed);
                 probed
             } else {
                 self.probe_read(&key, &mut previous).await
             };
 
-            // 2. If it serves requests, check its cluster and its quota.
+            // 2. If it serves requests, check that it shares its data with the other members, and
+            // whether it is full.
             let is_serving = probed == NodeState::Voting;
             if !is_serving {
                 self.member.cluster_ids.record_failure(&self.member.name);
@@ -101,7 +102,8 @@ impl Monitor {
                 is_full = self.is_full().await.unwrap_or(is_full);
             }
 
-            // 3. Publish the result.
+            // 3. Publish the result. A serving member is still unusable if it is full, or if the
+            // members belong to different clusters (a conflict).
             let conflict = self.member.cluster_ids.conflict();
             let state = match (probed, &conflict) {
                 (NodeState::Voting, Some(conflict)) => {
@@ -125,7 +127,8 @@ impl Monitor {
                 IDLE_INTERVAL
             } else {
                 let since = *failing_since.get_or_insert(sent);
-                // Rejected credentials are retried slowly, because each login costs the server a bcrypt hash.
+                // Each login costs the server a bcrypt hash, so a refused client goes straight to
+                // the longest interval, which other failures reach after `GROWTH`.
                 if matches!(state, NodeState::Refused { .. }) {
                     retry_interval(&members, GROWTH)
                 } else {

@@ -82,7 +82,8 @@ impl Session {
         acquired.map_err(|error| error.waited(self.clock.now().since(called)))
     }
 
-    /// Joins the queue, and joins it again whenever the lease ends before the lock is acquired.
+    /// Waits in the queue, and returns the claim that holds the lock. Rejoins the queue if the
+    /// lease ends during the wait.
     ///
     /// A semaphore waits for several slots at once, and passes `brief`. The key then waits under a
     /// short lease, and moves to a lease of `params` once it is first.
@@ -113,12 +114,13 @@ impl Session {
             let mut claim =
                 Box::pin(self.attempt_until_accepted(name, waiting_params, until)).await?;
 
-            // A later pass uses the full lease from the start, because the members may be too slow
-            // for the brief one.
+            // Only the first iteration uses the brief lease, because the members may be too slow to
+            // keep it alive.
             if let Some(Brief { turns, .. }) = brief.take() {
                 if let Some(first) = claim.take() {
-                    // `turns` limits how many slots get a full lease. A successful move uses up its
-                    // permit, and a failed move returns it.
+                    // The key is first in the queue, so move it to a full lease. `turns` limits how
+                    // many slots get one: a successful move uses up a turn, and a failed move
+                    // returns it.
                     let turn = turns.acquire().await;
                     claim = Box::pin(first.move_to_lease(params)).await;
                     if let (Ok(turn), Some(_)) = (turn, &claim) {
@@ -130,8 +132,9 @@ impl Session {
                 return Ok(claim);
             }
 
-            // Retry briefly past the deadline, because a reused lease may have been revoked. The limit
-            // prevents an endless loop when replies are so slow that every new lease expires.
+            // The lease has ended, or the move failed. Rejoin even shortly after the deadline,
+            // because a lease reused from an earlier lock may have been revoked. The limit prevents
+            // an endless loop when replies are so slow that every new lease expires.
             if self.clock.now() >= until.plus(RETRY_TIMEOUT) {
                 return Err(unavailable(
                     self.members.report(&NodeFailure::Timeout { after: params.ttl }),
@@ -183,7 +186,8 @@ impl Session {
     ) -> Result<Option<Claim>> {
         let mut failing_since = None;
         loop {
-            let attempted = self.attempt(name, params, until, failing_since.is_some()).await;
+            let is_retry = failing_since.is_some();
+            let attempted = self.attempt(name, params, until, is_retry).await;
             let left = until.since(self.clock.now());
             let Err(error @ AcquireError::NoQuorum(_)) = &attempted else { return attempted };
             tracing::debug!(lock = name, cause = %error, "attempt failed");
@@ -247,6 +251,7 @@ impl Session {
             // Watch from the next revision, so that no deletion is missed.
             let gone = claim.wait_for_deletion(key.key(), observed.saturating_add(1));
             timeout(until.since(self.clock.now()).min(RECHECK_INTERVAL), gone).await.ok();
+            // Reread the queue. This fails if a key is still ahead at `until`.
             predecessor = claim.read(until).await?;
         }
 
@@ -315,6 +320,8 @@ impl Claim {
         self.may_reappear = response.is_repeated;
         self.reports = response.report(Answer::Done);
 
+        // A transaction that creates the key also returns its predecessor, if any. Otherwise, it
+        // returns the key that prevented the write.
         let mut found = found(entered);
         if entered.succeeded() {
             self.revision = created_at(entered, &response)?;
@@ -412,10 +419,10 @@ impl Claim {
             Err(nodes) => return Err(ReleaseError::Lost { nodes }),
         };
 
-        // The lease becomes a spare for the next lock, unless a pending request could still attach
-        // a key to it or revoke it.
+        // Keep the lease as a spare for the next lock, except in two cases. A delayed request may
+        // recreate the key under it (`may_reappear`), or a forced release is about to revoke it. A
+        // forced release first rewrites the key, which raises the key's version.
         let existed = response.value.deleted() > 0;
-        // A forced release rewrites the key before it revokes the lease.
         let is_force_released = response.value.prev_kvs().iter().any(|key| key.version() > 1);
         if existed && !self.may_reappear && !is_force_released {
             self.lease.spare();

@@ -75,7 +75,8 @@ pub(super) async fn write(claim: &Claim, key: &str, record: &NewRecord) -> Resul
         NewRecord::History(ref history) => (None, history.encode(identity)),
     };
 
-    // A completion record without a TTL is not stored, but the lock is still checked.
+    // A completion record has no TTL if its lease would last into the next period. That record is
+    // not stored, but the transaction still checks the lock.
     let mut lease = None;
     if let Some(ttl) = ttl {
         let params = LockParams { ttl, renew_every: None, ..claim.lease.params };
@@ -87,8 +88,8 @@ pub(super) async fn write(claim: &Claim, key: &str, record: &NewRecord) -> Resul
     }
     let written = as_holder(claim, TxnOp::txn(Txn::new().and_then(operations))).await;
 
-    // Dropping the lease revokes it and deletes the record, unless it is detached. Only a refusal
-    // allows that, because a write without a reply may have been applied.
+    // Detach the lease, because dropping it would otherwise revoke it and delete the record. A
+    // write without a reply may have stored the record too, so only a refused write skips this.
     let was_refused = written.as_ref().is_err_and(|nodes| nodes.iter().any(is_refusal));
     if !was_refused {
         if let Some(lease) = lease {

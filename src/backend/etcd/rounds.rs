@@ -91,7 +91,8 @@ impl Members {
                 Finished { copy_number, index, member, result }
             });
 
-            // 2. Wait up to the hedge delay for its result, or for a reply to an earlier copy.
+            // 2. Wait up to the hedge delay for its result, or for a reply to an earlier copy. A
+            // slower copy counts as timed out, but stays in `pending` and can still succeed.
             let (member, failure) =
                 match timeout(delay, conclusive(&mut pending, Some(copy_number))).await {
                     Ok(Some(finished)) => match self.respond(finished, copy_number) {
@@ -119,7 +120,8 @@ impl Members {
             if is_final {
                 break;
             }
-            if failed.reports.len() < self.all.len() {
+            let has_untried_members = failed.reports.len() < self.all.len();
+            if has_untried_members {
                 continue;
             }
 

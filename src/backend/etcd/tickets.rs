@@ -163,8 +163,10 @@ impl Session {
         }
         self.wait_for_first_probes().await;
 
-        // 1. Register the undo before the swap is sent. Any early return drops the attempt, which runs it.
-        let claim = self.new_claim(&ticket.name, owner, params, Duration::ZERO).await?;
+        // 1. Register the undo before the swap is sent. Any early return drops `attempt`, which
+        // runs the undo as long as it contains the claim.
+        let no_retries = Duration::ZERO;
+        let claim = self.new_claim(&ticket.name, owner, params, no_retries).await?;
         let key = claim.key.clone();
         let lease = claim.lease.id;
         let Resumption { take, undo } = self.resumption(ticket, &claim);
@@ -202,6 +204,7 @@ impl Session {
                 let taken = response.report(Answer::Taken { remaining: Some(params.ttl) });
                 return Err(AcquireError::Contended(failed_attempt(taken)).into());
             }
+            // The ticket's key no longer holds the lock.
             _ => {
                 self.end_ticket(ticket.id);
                 return Err(ResumeError::Gone);

@@ -100,6 +100,7 @@ impl Session {
 
         let mut pacing = Pacing::new(ready);
         let mut streak = Streak::default();
+        // The latest claim that took the lock without a timely reply, and was therefore released.
         let mut given_up = None;
         loop {
             *attempts = attempts.saturating_add(1);
@@ -197,7 +198,7 @@ impl Session {
         }
     }
 
-    /// Makes one attempt to take the lock or join its queue. Fails without one while the client's
+    /// Makes one attempt to take the lock or join its queue. Fails early while the client's
     /// renewals are backlogged.
     ///
     /// `left` is the rest of the caller's wait. `gives_way` means that this acquisition has already

@@ -87,6 +87,7 @@ impl Request {
     pub(super) async fn attempt(mut self, claim: &mut Claim) -> Result<Attempt, NodeFailure> {
         let store = &self.store;
         let id = queue::id_of(claim.owner);
+        // The result if no try takes the lock. Each try updates it with the state that it read.
         let mut refusal = Refusal {
             turn: Turn::Ours,
             lock: None,
@@ -96,8 +97,8 @@ impl Request {
             must_join: true,
         };
 
-        // If the previous lock name was new, assume that this one has no entry either. A wrong
-        // guess is safe, because the write then conflicts.
+        // If the client's previous acquisition found no entry, guess that this lock has none
+        // either, and skip the first read. A wrong guess is safe, because the write then conflicts.
         let mut skips_read = store.calls.profile.inserts_first
             && !claim.needs_release()
             && self.was_new_name.load(Ordering::Relaxed);
@@ -108,7 +109,8 @@ impl Request {
                 if mem::take(&mut skips_read) { None } else { store.get(&claim.key).await? };
             let now = store.calls.clock.now();
             self.seen = lock.as_ref().map(|lock| Observation::after(self.seen, lock, now));
-            // A lock with waiters is held or was released recently, so it has an entry.
+            // A lock without an entry is neither held nor recently released, so it has no waiters.
+            // Its queue matters only if this claim has joined it.
             let needs_queue = claim.is_queued || lock.is_some();
             let queue = if needs_queue {
                 Queue::read(store, &claim.queue_key).await?
@@ -127,15 +129,17 @@ impl Request {
             refusal =
                 Refusal { turn, lock: self.seen, owner, queue: queue.version, ahead, ..refusal };
 
-            // 3. If it is not ours, a waiter joins the queue. After a conflict, it must join in its
-            // next attempt.
+            // 3. If it is another claim's turn, a waiter joins the queue. If that write conflicts,
+            // `must_join` makes the caller retry without waiting for a release.
             if turn != Turn::Ours {
                 refusal.must_join = self.waits && !self.join(claim, &queue, &id).await?;
                 break;
             }
 
-            // 4. If the client's latest write has failed, a waiter first tests a scratch key. A
-            // write to the lock that gets no reply would block the lock without granting it.
+            // 4. A write to the lock whose reply is lost blocks the lock without granting it. After
+            // a failed write, the client therefore sets `scratch_key`, on which a waiter first
+            // tests that writes get replies. The test is pointless once the claim has written the
+            // lock, which ends the `Initial` phase.
             if let Some(key) = self.scratch_key.take() {
                 let has_waited = self.gives_way || claim.is_queued;
                 if has_waited && claim.phase == Phase::Initial {

@@ -189,8 +189,8 @@ impl Claim {
         let Stake::At(mut expected) = self.stake else { return Ok(false) };
         // An insertion is a write that expects the key to be missing.
         let is_insertion = expected.is_none();
-        // A repeated release starts with the read. If replies to writes keep timing out, it would
-        // otherwise never learn that `expected` is outdated.
+        // Each try writes, and reads the lock after a conflict. A repeated release skips the first
+        // write: if writes keep timing out, it would never reach the read that corrects `expected`.
         let mut skips_write = self.phase == Phase::Releasing;
         self.phase = Phase::Releasing;
 
@@ -207,7 +207,7 @@ impl Claim {
 
             // Find the version for the next write, if the claim has anything left to release.
             match store.get(&self.key).await? {
-                // The claim's unanswered write can still apply.
+                // The version is unchanged, so the release still has to overwrite it.
                 Some(lock) if Some(lock.version) == expected => {}
                 Some(lock) if self.owns(&lock) => expected = Some(lock.version),
                 // A sweep may soon delete this old, released entry, and a delayed insertion could

@@ -28,7 +28,8 @@ pub(super) struct Lease {
 }
 
 impl Lease {
-    /// Keeps the lock for at least `ttl`. Returns when the request was sent, or `None` if the lock is lost.
+    /// Keeps the lock for at least `ttl`. Returns the time at which the request was sent, or `None`
+    /// if the lock is lost.
     pub(super) async fn request_extension(
         &self,
         class: Class,
@@ -38,8 +39,8 @@ impl Lease {
         // A later release must be retried for as long as the extended entry can last.
         tracked.edit_release(|release| release.ttl = release.ttl.max(ttl));
 
-        // A store call may take half the remaining validity, which leaves time to reconnect if the
-        // connection was dropped silently.
+        // Within the bounds below, a store call may take half the remaining validity. That leaves
+        // time to reconnect if the connection was dropped silently.
         let half_validity = self.remaining().div_f64(2.0);
         let calls = &self.claim.0.claims.calls;
         let after = call_timeout(&self.params);

@@ -153,7 +153,8 @@ impl Monitor {
             }
         }
 
-        // A store that only refuses writes or new holders may still be called.
+        // A store that only refuses writes or new holders still serves other calls, so it counts as
+        // prepared too.
         if matches!(reply, Ok(_) | Err(StoreError::Unwritable(_) | StoreError::Quarantined(_))) {
             self.probed.send_replace(Probed { is_prepared: true, clock: sample });
         }

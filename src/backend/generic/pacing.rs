@@ -69,9 +69,9 @@ impl Pacing {
         let is_spurious = mem::take(&mut self.was_notified) && self.is_unchanged(&refusal);
         self.record(refusal, now);
 
-        // Two cases ignore notifications and sleep until the next poll. A write that conflicted
-        // must be repeated even if the lock does not change, and spurious notifications would cause
-        // a busy loop.
+        // Ignore notifications and sleep until the next poll in two cases. A conflicting write to
+        // the queue (`must_join`) or to the lock (`Turn::Ours`) must be repeated even if the lock
+        // does not change. And after a spurious notification, more of them could cause a busy loop.
         let poll = turn::poll_interval(refusal.ahead, now.since(self.moved), session.polling.len());
         let must_poll = refusal.must_join || is_spurious;
         let until_turn = match refusal.turn {

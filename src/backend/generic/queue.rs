@@ -95,7 +95,8 @@ impl Queue {
         if is_starved && !is_queued && can_add(&requested, id) {
             requested.push(id);
         }
-        if requested.len() != requests.ids().count() {
+        let has_changed = requested.len() != requests.ids().count();
+        if has_changed {
             let entry = Entry::new(None, REQUEST_TTL, requested.join(" "));
             store.put(&requests_key, requests.version, &entry).await?;
         }

@@ -59,7 +59,8 @@ impl Session {
 
         let write = async move {
             for _ in 0..TRIES {
-                // Read before the lock is checked, so that a later holder's record makes this conflict.
+                // Read the record's version before checking the lock. If a later holder writes a
+                // record after the check, the version changes and the `put` below conflicts.
                 let expected = store.get(&key).await?.map(|stored| stored.version);
 
                 let lock = store.get(&lease.claim.0.key).await?;

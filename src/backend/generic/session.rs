@@ -103,8 +103,9 @@ impl Session {
         let in_flight = Arc::<InFlight>::default();
         let pending = Arc::<AtomicUsize>::default();
         let name = NodeName::new(&profile.name);
+        let max_in_flight = usize::MAX;
         let (status, node) =
-            StatusSender::new(name, Arc::clone(&in_flight), usize::MAX, Arc::clone(&pending));
+            StatusSender::new(name, Arc::clone(&in_flight), max_in_flight, Arc::clone(&pending));
         let status = Arc::new(status);
         let calls =
             Arc::new(Calls::new(store, profile, &status, in_flight, node_timeout, environment));

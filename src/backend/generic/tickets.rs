@@ -1,4 +1,8 @@
-//! Detaches and resumes locks. A ticket carries the store's generation, so that lost writes cannot revive it.
+//! Passes a lock to another process: `detach` exchanges the lock for a ticket, and `resume`
+//! exchanges the ticket for the lock.
+//!
+//! A ticket carries the store's *generation*, which changes whenever the store may have lost writes.
+//! Lost writes therefore cannot revive a ticket that was already used.
 //!
 //! `resume` compares the generation before and after its write.
 
@@ -62,6 +66,7 @@ impl Session {
 
         let tracked = Arc::clone(&lease.claim.0);
         let ttl = Duration::from_millis(millis(keep_for));
+        // If detaching fails, the claim's release may have to free an entry with this TTL.
         tracked.edit_release(|release| release.ttl = release.ttl.max(ttl));
         let store = self.calls.timed(call_timeout(&lease.params));
         let swap = async move {
@@ -70,8 +75,7 @@ impl Session {
                 return Ok(None);
             };
 
-            // The ticket needs the store's generation (`epoch`), which changes whenever the store
-            // may have lost writes. Only a read returns it.
+            // The ticket needs the store's generation (`epoch`), which only a read returns.
             let lock = store.get(&claim.key).await?;
             // The read counts only within the validity. After that, another client may have held
             // the lock, and the store may have lost that client's writes.
@@ -178,6 +182,7 @@ impl Request {
     /// to confirm that the store's generation (`epoch`) is still that of the ticket.
     async fn attempt(self, claim: &mut Claim) -> Result<Resumed, NodeFailure> {
         let store = &self.store;
+        // The result of this attempt's latest write. It is `None` if that write conflicted.
         let mut taken: Option<Written> = None;
         for _ in 0..TRIES {
             let lock = match store.get(&claim.key).await? {
@@ -189,11 +194,11 @@ impl Request {
             let is_detached = owner_of(&lock) == Some(self.id.owner());
             let own_write = taken.filter(|written| written.version == lock.version);
             match own_write {
-                // The store has lost no writes since the first read.
+                // The entry is this attempt's write, and the store has lost no writes.
                 Some(written) if lock.epoch == self.generation => {
                     return Ok(Resumed::Granted(written));
                 }
-                // The ticket is unused and valid.
+                // The ticket is unused and valid. Write the lock, which the next pass reads back.
                 None if is_detached && is_current => {
                     taken = claim.take(store, Some(lock.version), &self.identity, self.ttl).await?;
                 }

@@ -10,7 +10,8 @@ use crate::{
 /// Extends or ends the lease according to `reply`. Fails with `Lost` if the lease has ended, and
 /// with `Inconclusive` if the request failed but validity remains.
 ///
-/// `reply` contains the time before the request was sent, or `None` if the lease is gone.
+/// If the server extended the lease, `reply` contains the time just before the request was sent.
+/// `Ok(None)` means that the server no longer has the lease.
 pub(crate) fn extension(
     lease: &LeaseTimer,
     params: LockParams,
@@ -30,7 +31,8 @@ pub(crate) fn extension(
     };
 
     // Even a confirmation does not revive a lease that has expired meanwhile.
-    if lease.expire() {
+    let has_ended = lease.expire();
+    if has_ended {
         return Err(ExtendError::Lost { nodes: Some(report(outcome)) });
     }
     match outcome {

@@ -5,8 +5,8 @@
 //! over 100 waiters, poll less often but at least once per second. A release wakes the next waiter
 //! immediately if it belongs to the same client or has a `listen_url`.
 //!
-//! A waiter that may have been granted the lock twice without being able to use it releases the
-//! lock and queues again.
+//! A grant is *wasted* if its reply is lost or arrives after the validity has ended. After two
+//! attempts that may have wasted a grant, a waiter releases the lock and queues again.
 
 use std::{sync::Arc, time::Duration};
 
@@ -90,7 +90,8 @@ impl Session {
         Ok(Grant { lease: Arc::new(HeldLock::new(self, name, lease)), token, was_raised: false })
     }
 
-    /// Requests the lock until it is granted, the wait ends or an error is final.
+    /// Requests the lock until it is granted, the wait ends or an error is final. Counts the
+    /// requests in `attempts`.
     async fn wait_for_lease(
         &self,
         name: &str,
@@ -154,27 +155,29 @@ impl Session {
                 // mistaken for another holder.
                 self.claims.abandoned.record(&claim.lock.to_string(), claim.owner, params.ttl);
             } else if !params.may_queue {
+                // This caller waits only for an outage to end, and not for a held lock.
                 return Err(error);
             }
 
             // 3. Wait for a wake-up or the next poll. After a failure, also wait for the client's
             // shared backoff.
             let left = deadline.since(clock.now());
-            if !left.is_zero() && error.is_retryable() {
-                if wasted >= MAX_WASTED && self.has_accepted_schema() {
-                    // More unusable grants would keep blocking other clients. Dropping the old
-                    // claim releases its lease, and the new one queues last.
-                    tracing::debug!(lock = name, wasted, "releasing unusable grants");
-                    claim = self.new_claim(name);
-                    wasted = 0;
-                }
-                timeout(interval.min(left), claim.turn.notified()).await.ok();
-                if !has_failed || self.may_retry_by(deadline).await {
-                    continue;
-                }
+            if left.is_zero() || !error.is_retryable() {
+                return Err(self.give_up(&claim, error, has_timed_out).await);
             }
-
-            return Err(self.give_up(&claim, error, has_timed_out).await);
+            if wasted >= MAX_WASTED && self.has_accepted_schema() {
+                // More unusable grants would keep blocking other clients. Dropping the old
+                // claim releases its lease, and the new one queues last. A release writes to the
+                // schema, so the client must have accepted that schema.
+                tracing::debug!(lock = name, wasted, "releasing unusable grants");
+                claim = self.new_claim(name);
+                wasted = 0;
+            }
+            timeout(interval.min(left), claim.turn.notified()).await.ok();
+            let may_retry = !has_failed || self.may_retry_by(deadline).await;
+            if !may_retry {
+                return Err(self.give_up(&claim, error, has_timed_out).await);
+            }
         }
     }
 

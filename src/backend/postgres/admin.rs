@@ -213,11 +213,12 @@ impl Session {
         let survey = schema::survey(&self.pool).await?;
         let is_installed = survey.revision.is_some();
 
-        // An error in `has_settings` is returned only at the end, so that a role that cannot read
-        // the schema still gets the findings about the server.
-        let has_settings =
+        // The version check also returns whether the settings row exists. Its error is returned only
+        // at the end, so that a role that cannot read the schema still gets the other findings.
+        let version_check =
             if is_installed { schema::check_version(&self.pool).await } else { Ok(false) };
-        let trusts_durability = if has_settings == Ok(true) {
+        let has_settings = version_check == Ok(true);
+        let trusts_durability = if has_settings {
             let call = Call::new("SELECT trust_durability FROM quorumlock.settings");
             self.pool.call(call).await?.word(0) == "t"
         } else {
@@ -236,7 +237,7 @@ impl Session {
         diagnosis.warnings.extend(survey.warning());
         self.add_activity_findings(diagnosis, trusts_durability).await?;
 
-        has_settings?;
+        version_check?;
         if is_installed { schema::check_privileges(&self.pool).await } else { Ok(()) }
     }
 

@@ -136,6 +136,7 @@ impl Claims {
                     Ok(reply) => return this.confirm_release(&lock, owner, &reply, failures),
                     Err(cause) => cause,
                 };
+                // `owner` may still hold the lock, and must not be mistaken for another holder.
                 this.abandoned.record(&lock.to_string(), owner, RELEASE_TIMEOUT);
                 if cause == NodeFailure::ShutDown {
                     return;

@@ -66,8 +66,8 @@ impl Connection {
         let query = parts.join(";");
         let response = self.exchange(&query, notify).await?;
 
-        // Group the rows by statement. The label produces no result, so only those of the prefix
-        // are skipped.
+        // Group the rows by statement, and skip the results of `prefix`. The label is an empty
+        // statement, so it has no result to skip.
         let mut results = Vec::new();
         let mut rows = Vec::new();
         for message in response {
@@ -82,8 +82,11 @@ impl Connection {
 
     /// Sends a query and performs the I/O until its whole response has arrived.
     ///
-    /// [`Client`] and the message stream communicate through channels, and this task polls both ends. A task that
-    /// wakes itself also wakes an idle worker thread, so the channels are polled with a no-op waker where possible.
+    /// [`Client`] only queues the query on a channel. Polling `self.messages` performs the socket I/O,
+    /// and passes the response back on another channel.
+    ///
+    /// This task polls both ends of the channels, so it would wake itself, which also wakes an idle
+    /// worker thread. `now_or_never` avoids that cost, because it polls with a no-op waker.
     async fn exchange(
         &mut self,
         query: &str,
@@ -103,8 +106,8 @@ impl Connection {
                 if let Some(result) = response.as_mut().now_or_never() {
                     return Poll::Ready(result);
                 }
-                // The poll below has registered this task's waker, so the stream wakes the task
-                // once the socket or the channel is ready.
+                // The previous pass polled the stream with this task's waker, and its I/O did not
+                // complete the response. The stream wakes the task once it can make progress.
                 if is_io_pending {
                     return Poll::Pending;
                 }

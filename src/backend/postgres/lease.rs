@@ -54,7 +54,8 @@ impl Lease {
 
     /// Extends the lease on the server. Retries for as long as another transaction has locked its row.
     ///
-    /// Each request may take half the remaining validity, up to `cap`.
+    /// Each request's timeout is half the remaining validity, but at least `MIN_RENEWAL_TIMEOUT` and
+    /// at most `cap`.
     pub(super) async fn request_extension(
         &self,
         ttl: Duration,

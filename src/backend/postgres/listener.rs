@@ -68,7 +68,8 @@ impl Listener {
                 .map_err(|_| NodeFailure::Timeout { after: REQUEST_TIMEOUT })??;
 
             // A former primary that was only made read-only still accepts LISTEN.
-            if results.iter().flatten().any(|row| row.get(0) == Some("on")) {
+            let is_read_only = results.iter().flatten().any(|row| row.get(0) == Some("on"));
+            if is_read_only {
                 return Err(NodeFailure::Unreachable {
                     cause: "the server is read-only".to_owned(),
                 });

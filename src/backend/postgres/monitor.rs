@@ -88,8 +88,9 @@ impl Monitor {
                 self.pool.pause.end();
             }
 
-            // Wait for `minimum`, or for the backoff after a failure if that is longer. Then wait for `idle`,
-            // unless a call suspects that the server's state has changed.
+            // The pause before the next probe has two parts. The first lasts `minimum`, or until the end of
+            // a failure's backoff if that is later. The second lasts `idle`, but ends early if a call
+            // suspects that the server's state has changed.
             let (minimum, idle) = probe_intervals(&state);
             let minimum_elapsed = sleep(minimum);
             if has_failed {
@@ -116,14 +117,16 @@ impl Monitor {
             },
         };
 
+        // A pending quarantine only counts down once a client has started it.
+        let may_start_countdown = !self.inspect_only;
         // The reply is `<Unix ms> <ms of quarantine left> <its cause> <longest TTL in ms>`.
-        let probe = self.expectation.probe(revision, !self.inspect_only);
+        let probe = self.expectation.probe(revision, may_start_countdown);
         let call = Call::new(format!("SELECT {UNIX_MS} || ' ' || {probe}"));
         let reply = self.pool.call(call.reserved().timeout(PROBE_TIMEOUT)).await?;
         let left = Duration::from_millis(reply.number(1)?);
         let longest = Duration::from_millis(reply.number(3)?);
 
-        // A slow reply measures the server's clock poorly, so it only counts as the first sample.
+        // A slow reply measures the server's clock poorly, so it is used only if there is no sample yet.
         let received = self.pool.clock.now();
         if self.server_clock.borrow().is_none() || received.since(reply.sent) < TOLERANCE {
             self.server_clock.send_replace(Some((reply.number(0)?, received)));
@@ -184,6 +187,7 @@ impl Monitor {
             schema::check_privileges(pool).await?;
         }
 
+        // `None` means unknown: this call has installed the schema, or tries to upgrade it below.
         let mut revision = survey.revision;
         self.next_upgrade = due_after(UPGRADE_INTERVAL);
         if survey.can_upgrade() && !self.inspect_only {

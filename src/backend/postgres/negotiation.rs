@@ -40,8 +40,9 @@ pub(super) async fn open(
     tls: &Tls,
     accepts_read_only: bool,
 ) -> Result<Opened, Refusal> {
-    // The server is checked either by tokio-postgres, as requested here, or by `check_read_only` below. Both
-    // queries also consume login warnings, which would otherwise fail the first transaction.
+    // One query checks whether the server is read-only. With `ReadWrite`, tokio-postgres sends it while
+    // connecting. Otherwise, `check_read_only` sends it below. The query also consumes login warnings, which
+    // would otherwise fail the first transaction.
     if !accepts_read_only {
         config.target_session_attrs(TargetSessionAttrs::ReadWrite);
     }

@@ -224,8 +224,9 @@ impl Requirement {
             previous = next;
         }
 
-        // A plain list requires one of its standbys.
-        Self { count: count.unwrap_or(usize::from(!names.is_empty())), names }
+        // A list without a count requires one standby, and an empty setting requires none.
+        let default_count = usize::from(!names.is_empty());
+        Self { count: count.unwrap_or(default_count), names }
     }
 
     fn lists(&self, client: &Client) -> bool {

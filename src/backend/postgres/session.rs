@@ -71,10 +71,11 @@ impl Session {
         let pool = Arc::new(Pool::start(connector, *clock));
         let claims = Arc::new(Claims::new(Arc::clone(&pool)));
 
+        let max_in_flight = usize::MAX;
         let (status, node) = StatusSender::new(
             pool.name.clone(),
             Arc::clone(&pool.in_flight),
-            usize::MAX,
+            max_in_flight,
             Arc::clone(&claims.pending_releases),
         );
         let (samples, server_clock) = watch::channel::<ClockSample>(None);

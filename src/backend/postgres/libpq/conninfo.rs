@@ -94,8 +94,9 @@ fn split_url(scheme: &str, rest: &str) -> Result<Vec<Parameter>, String> {
 
 /// Splits `key=value&key=value`.
 ///
-/// A key that may be part of an unescaped password gets `advice`, which errors show instead of the
-/// key.
+/// If a password contains an unescaped `?` or `&`, the rest of it is parsed as keys. Each parameter
+/// that could be such a fragment has its `advice` set, so that an error shows a hint about escaping
+/// instead of the key.
 fn split_query(scheme: &str, query: &str) -> Vec<Parameter> {
     let mut parameters = Vec::new();
     let mut hosts = Vec::new();
@@ -117,6 +118,7 @@ fn split_query(scheme: &str, query: &str) -> Vec<Parameter> {
 
     // SQLAlchemy, whose scheme is `postgresql+driver`, lists hosts as `host=a:5432&host=b:5433`.
     // Only the last `host` would count, so a combined list is appended to override them.
+    // Hosts with ports are combined for any scheme, and hosts without ports only for SQLAlchemy.
     let has_ports = hosts.iter().any(|host| !host.contains('/') && host.matches(':').count() == 1);
     let is_sqlalchemy = scheme.contains('+');
     if has_ports {

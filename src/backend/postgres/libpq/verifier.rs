@@ -157,7 +157,8 @@ impl ServerCertVerifier for Verifier {
             Err(_) => {}
         }
 
-        // 2. The bundle, by the rules of rustls. Roots inherited from the environment must also pass step 3.
+        // 2. The bundle, whose roots are in `roots.private`, by the rules of rustls. If the bundle was
+        // inherited from the environment, step 3 decides even after a success here.
         let issuers = [intermediates, &roots.bundle].concat();
         let strict = strictly(&roots.private, &issuers, roots.checks_name);
         if strict.is_ok() && !roots.is_inherited {
@@ -167,7 +168,8 @@ impl ServerCertVerifier for Verifier {
         // 3. The bundle, by the rules of libpq.
         let chain = Chain { intermediates, roots: &roots.bundle, now, algorithms };
         if let Err(error) = chain.verify(leaf, roots.checks_name.then_some(name)) {
-            // rustls has the more detailed errors, unless it refused the certificate's format.
+            // rustls has the more detailed errors, unless it accepted the certificate or refused its
+            // format (`Other`).
             return Err(match strict {
                 Ok(()) | Err(Error::InvalidCertificate(CertificateError::Other(_))) => error.into(),
                 Err(detailed) => detailed,

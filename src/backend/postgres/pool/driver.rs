@@ -278,7 +278,9 @@ impl Driver {
             connection.transact_with(label.as_str(), &statements, |_| ()).await
         };
 
-        // Invariants 5 and 7: on the connection for renewals, a slow transaction races with a new connection.
+        // A renewal must be able to reconnect before its lease expires. Once the transaction is overdue, the
+        // driver for renewals therefore opens a replacement connection, and keeps waiting for the results in
+        // the meantime (invariants 5 and 7).
         let can_interrupt = self.role.is_reserved();
         let (results, replacement) = tokio::select! {
             biased;

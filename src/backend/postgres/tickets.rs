@@ -102,7 +102,8 @@ impl Session {
         let unavailable = |failure| self.pool.unavailable(failure);
         self.check_schema().await.map_err(unavailable)?;
 
-        // Unless the claim is settled or becomes a lease, dropping it returns the lock to the ticket.
+        // On failure or cancellation, dropping `claim` undoes the transfer: it returns the lock to the
+        // ticket. `settle` disables that undo.
         let lock = self.key(RecordKind::Lock, &ticket.name);
         let undo_until = self.now_ms().saturating_add(millis(left));
         let claim = self.claims.begin_claim_as(lock.clone(), owner, Some(undo_until));
@@ -134,7 +135,8 @@ impl Session {
             "too_long" => Err(AcquireError::from(ttl_too_long(params.ttl, number()?)).into()),
             "foreign" => Err(ResumeError::Foreign),
             "gone" => {
-                // Releases whatever the ticket still owns, after any undo.
+                // Dropping a claim queues its cleanup. `claim` first returns the lock to the ticket, if
+                // this call took it. `detached` then releases the lock, if the ticket owns it.
                 let detached = self.claims.begin_claim_as(lock, ticket.id.owner(), None);
                 drop(claim);
                 drop(detached);

@@ -72,7 +72,8 @@ impl Fleet {
             MarkState::Waiting => Node { fleet: self, view, at, index, observed }.floor(at.now),
         };
         let marker = Marker {
-            // Clients must not request a vote with a TTL that only the old marker covered.
+            // A new ID makes clients read the marker again, so that they request no TTL that only the old
+            // marker covered.
             id: at.new_id.clone(),
             state: MarkState::Admitted,
             max_ttl_ms: view.requested_ms.max(V1_MAX_TTL_MS),

@@ -24,7 +24,8 @@ impl Fleet {
             Outlook::Unused(observed) => observed,
         };
 
-        // An unused node bootstraps only if all the others are unused too.
+        // If all nodes are unused, they are admitted together as a new fleet (a bootstrap). If any is used
+        // or unavailable, this node may have lost locks, and gets an ordinary quarantine.
         let mut state = self.bootstrap_forecast(index, view, observed);
         for (other, is_unreachable) in view.unreachable.iter().enumerate() {
             match self.outlook(other, view, at) {

@@ -38,7 +38,7 @@ impl RedisBackend {
             });
         }
 
-        // One copy proves the completion, but its absence takes a quorum.
+        // One copy proves that the job completed. To report that it did not, a quorum must have replied.
         if longest.is_none() && self.quorum.reports(&outcomes).done() < self.quorum.majority_size()
         {
             return Err(AcquireError::NoQuorum(self.quorum.failed_attempt(&outcomes, started)));

@@ -103,6 +103,7 @@ pub(crate) async fn wait_for_quorum(
             since.checked_add(grace(&observed, voting)).unwrap_or(since)
         };
 
+        // Reaching the deadline is not an error in itself: a connected quorum is enough.
         let Ok(Some(_)) = timeout_at(deadline, events.next()).await else {
             return match replica_error {
                 Some(error) => Err(error),

@@ -244,18 +244,20 @@ impl Backend for RedisBackend {
         params: &'a LockParams,
         turns: &'a Semaphore,
     ) -> Pending<'a, Grant> {
+        let is_fenced = false;
+
         // An ordinary acquisition suffices if this client never queues on the nodes, or the TTL cannot be
         // shortened.
         let is_queued = !self.quorum.has_raw_keys() && !self.quorum.registry.inspect_only();
         let brief = match params.shortened_to(HAND_OFF_TTL) {
             Some(brief) if is_queued => brief,
-            _ => return self.acquire(name, params, false),
+            _ => return self.acquire(name, params, is_fenced),
         };
 
         Box::pin(async move {
             // Wait with a brief TTL, so that a hand-off to a paused waiter soon expires.
             let resource = self.resource(name)?;
-            let granted = acquire(&self.quorum, resource.lock_key(), false, &brief).await?;
+            let granted = acquire(&self.quorum, resource.lock_key(), is_fenced, &brief).await?;
             let lease = Lease::new(granted, self.shared(params));
 
             // Extend the slot to its full TTL. A success serves one caller, so its turn is not returned to
@@ -273,7 +275,7 @@ impl Backend for RedisBackend {
             // slot, and wait for it again with the full TTL.
             drop(lease);
             drop(turn);
-            self.acquire(name, params, false).await
+            self.acquire(name, params, is_fenced).await
         })
     }
 

@@ -68,8 +68,9 @@ impl Quorum {
         let mut has_replied = vec![false; self.drivers.len()];
         let mut by_key = vec![Values::new(); read.keys.len()];
         loop {
-            let is_enough = proves_absence(&has_replied, &self.registry.admissions(), since_ms);
-            let deadline = if is_enough { soon } else { late };
+            let covers_all_records =
+                proves_absence(&has_replied, &self.registry.admissions(), since_ms);
+            let deadline = if covers_all_records { soon } else { late };
             let Ok(Some((index, reply))) = timeout_at(deadline, pending.next()).await else {
                 break;
             };

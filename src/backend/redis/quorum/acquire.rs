@@ -106,7 +106,8 @@ async fn repeat(
             return Err(quorum.closed().unwrap_or_else(|| locally_contended(quorum, key, called)));
         }
 
-        // Make one attempt. Its large future is boxed, so that tasks in the local queue stay small.
+        // Make one attempt, unless it has no permit or is futile: the nodes are busy, and too few of them
+        // vote. The attempt's large future is boxed, so that tasks in the local queue stay small.
         let result = if permit.is_none() || quorum.is_futile() {
             Err(quorum.closed().unwrap_or_else(|| overloaded(quorum, key, called)))
         } else if !params.may_queue {
@@ -115,6 +116,7 @@ async fn repeat(
             let once = LockParams { wait: Duration::ZERO, node_timeout, ..*params };
             Box::pin(try_acquire(quorum, key, is_fenced, &once, since)).await
         } else if quorum.has_raw_keys() {
+            // With raw keys, a waiter polls instead of queueing.
             let limit = node_timeout.min(end.saturating_duration_since(Instant::now()));
             Box::pin(poll(quorum, key, is_fenced, params, since, limit)).await
         } else {

@@ -44,7 +44,7 @@ pub(super) fn after_renewal<'a>(
         return Some(verdict);
     }
 
-    // The lock is gone if the restarted nodes alone rule out a quorum.
+    // Too few nodes have the key. That is a loss if the restarted nodes alone rule out a quorum.
     let lost_state: Vec<bool> = outcomes
         .clone()
         .enumerate()
@@ -54,7 +54,7 @@ pub(super) fn after_renewal<'a>(
         return Some(Verdict::Gone);
     }
 
-    // Otherwise the remaining nodes decide.
+    // Otherwise, count again with the restarted nodes' replies treated as unknown.
     let others =
         outcomes.zip(lost_state).map(|(outcome, lost)| if lost { &UNKNOWN } else { outcome });
     Tally::of(others).verdict()
@@ -91,6 +91,7 @@ pub(super) fn after_release(
         } else if awaits_voter {
             &PENDING
         } else if *origin == Origin::Late {
+            // The key arrived so long after the grant that another client may have held the lock first.
             &UNKNOWN
         } else {
             outcome

@@ -65,6 +65,7 @@ pub(super) async fn queue<'q>(
         if must_start_over(claim, &schedule) {
             return Decision::Contended;
         }
+        // Log once, at the point where a caller that does not wait would have failed.
         if !was_refused && tally.decision().is_some() {
             was_refused = true;
             log_votes(claim, "lock is held; waiting for its release");
@@ -78,7 +79,7 @@ pub(super) async fn queue<'q>(
         // Sleep until a reply or hand-off arrives, or a retry is due and has a permit.
         let (due, targets) = schedule.next(&claim.votes);
         let (key, votes) = claim.key_and_votes();
-        let may_poll = async {
+        let retry_ready = async {
             timer.until(Some((due.min(end), ()))).await;
             if permit.is_none() {
                 *permit = quorum.permit(key, Request::Poll, end).await;
@@ -91,7 +92,7 @@ pub(super) async fn queue<'q>(
                 // A lost connection cannot deliver a hand-off, so queue again on those nodes.
                 claim.send(disconnected_nodes(&claim.votes), waiting_params, IfHeld::Queue);
             }
-            () = may_poll => {
+            () = retry_ready => {
                 // Also stop if the client has closed, because its drivers may never reply.
                 if Instant::now() >= end || quorum.closed().is_some() {
                     break;
@@ -102,7 +103,7 @@ pub(super) async fn queue<'q>(
         }
     }
 
-    // The last request needs a permit too, and the throttle has issued none in time.
+    // The wait has ended. Send the last request only if the throttle has issued a permit for it.
     if permit.is_none() {
         return Decision::Contended;
     }

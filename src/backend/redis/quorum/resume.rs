@@ -48,7 +48,7 @@ pub(super) async fn swap(
     // this attempt has a vote: until it is undone, no other client can resume on that node.
     let late_replies = async {
         while is_pending_without_vote(claim) {
-            // `next` only needs a clock for the latency that it returns.
+            // The latency that `next` returns is unused, so it needs no real clock.
             let no_clock = Moment::default;
             claim.votes.next(no_clock).await;
         }

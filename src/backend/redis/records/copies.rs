@@ -94,8 +94,8 @@ impl Copies {
                 ttl_ms: millis(record.remaining),
                 lock: lock.clone(),
                 owner: lease.owner(),
-                // A node only accepts the copy while the lock key's TTL exceeds this margin. The
-                // key has at most a full TTL now, so that is only true while the lease is valid.
+                // A copy must not arrive after the lease's validity ends. By then, the lock key's TTL has
+                // fallen to this margin or below, and the node refuses the copy.
                 margin_ms: millis(lease.params.ttl.saturating_sub(lease.remaining())),
             };
             let lacks_record = |index: usize| replies.get(index) == Some(&Some(None));
@@ -278,7 +278,8 @@ pub(crate) fn proves_absence(
     if missing_replies == 0 {
         return true;
     }
-    if responsive.clone().count() <= missing_replies {
+    let has_majority_replied = responsive.clone().count() > missing_replies;
+    if !has_majority_replied {
         return false;
     }
 
@@ -289,7 +290,8 @@ pub(crate) fn proves_absence(
                 .clone()
                 .all(|other| other.is_some_and(|other| node.is_shared_with(other)))
     };
-    responsive.flatten().filter(is_intact).count() >= blocking(replied.len())
+    let enough_to_overlap_every_quorum = blocking(replied.len());
+    responsive.flatten().filter(is_intact).count() >= enough_to_overlap_every_quorum
 }
 
 #[cfg(test)]

@@ -167,8 +167,8 @@ impl FleetReset {
     ///
     /// After a cancellation or error, clients may refuse the nodes until the reset is repeated.
     pub async fn apply(self) -> Result<usize, ResetError> {
-        // Survey the nodes before and after the wait for the old locks. A difference shows that a client is
-        // still running.
+        // Write markers under which any grant leaves a trace, and wait for the old locks to expire. A
+        // difference between two surveys shows that a client is still running.
         let (servers, mut watched) = survey(&self.old, &self.new).await?;
         watched.check_unchanged(&self.survey)?;
         let watch = |node: &Surveyed| watched_marker(&node.info, OwnerId::random().to_string());

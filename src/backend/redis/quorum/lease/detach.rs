@@ -114,7 +114,8 @@ impl Lease {
         let votes = self.end_for_detach(&quorum)?;
 
         // From here on, a shutdown, failure or cancellation releases the detached lock. Dropping `cleanup`
-        // releases it on the *unlisted* nodes, which at first are all the nodes whose votes count.
+        // releases it on each node that may store it but is not listed in the ticket (`is_unlisted`). Until
+        // the swap succeeds, that is every node with an unexpired vote for this lease.
         quorum.acquiring.insert(id.owner(), key, ALL_NODES, None);
         let is_unlisted = (0..quorum.drivers.len()).map(|index| votes.is_counted(index)).collect();
         let mut cleanup = Cleanup { lease: self, key, id, is_unlisted };

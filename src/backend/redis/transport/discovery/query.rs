@@ -115,7 +115,7 @@ async fn query_sentinel(
     cached: &mut Option<Roster>,
 ) -> Result<Report, NodeFailure> {
     let master = ["MASTER", service];
-    // The expiry detects sentinels that have moved, which leaves their number unchanged.
+    // The cached roster must expire, because a sentinel can move without changing the number of sentinels.
     let roster = async {
         match cached.take().filter(|roster| roster.read_at.elapsed() < REFRESH) {
             Some(roster) => Ok(roster),
@@ -130,7 +130,8 @@ async fn query_sentinel(
 
     let mut report = Report::of_sentinel(&roster.run_id, &fields, None);
     if report.is_none() {
-        // During a failover, only this command returns the new address.
+        // During a failover, `SENTINEL MASTER` still has the old address, so it yields no report. Request
+        // the new address separately.
         let (host, port): (String, u16) =
             read(client, "SENTINEL", &["GET-MASTER-ADDR-BY-NAME", service]).await?;
         let fields: Fields = read(client, "SENTINEL", &master).await?;

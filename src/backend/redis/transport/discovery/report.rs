@@ -82,9 +82,9 @@ impl Report {
             None => listed.clone(),
         };
 
-        // Require the listed `run_id` only while the master is unresponsive. Otherwise it may be
-        // outdated: a sentinel accepts any process that replies to its pings, but takes up to 10 s
-        // to read the new ID.
+        // `expected_id` is the `run_id` that the server at `address` must have. The sentinel's `runid`
+        // field only describes the `listed` address, and is only used while that server is unresponsive. A
+        // responsive server may have restarted, and the sentinel takes up to 10 s to read its new ID.
         let is_unresponsive = flags.contains("_down")
             || flags.contains("disconnected")
             || fields.get("last-ping-sent").is_some_and(|pending_ms| pending_ms != "0");

@@ -106,10 +106,12 @@ impl<DB: Database> Connections<DB> {
             Err(error) => error,
         };
 
-        // A server at its connection limit still serves the existing connections, so wait for one
-        // of them. The loan is marked healthy, because dropping it would otherwise close the idle ones.
+        // Dropping an unhealthy loan would close the idle connections, which may still work.
         loan.is_healthy = true;
         drop(loan);
+
+        // A server at its connection limit refuses new connections but still serves the existing
+        // ones, so wait for one of those.
         let is_refused = matches!(error, Error::Database(_));
         loop {
             // Read before `reuse`, so that a connection that is returned in between is not missed.

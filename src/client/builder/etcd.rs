@@ -13,7 +13,10 @@ use crate::{
 };
 
 impl LockerBuilder {
-    /// Parses the URLs. `options`, if given, replaces the builder's TLS settings.
+    /// Returns an endpoint for each URL. Fails if the builder has an option that etcd does not support.
+    ///
+    /// The endpoints use `options` if given, and otherwise the builder's connect timeout and TLS
+    /// settings. Those TLS settings are validated in either case.
     pub(super) fn etcd_endpoints(
         &self,
         options: Option<&ConnectOptions>,

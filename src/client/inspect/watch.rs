@@ -144,7 +144,8 @@ impl Watch {
             let read = self.locker.holder(&self.name).await;
             let may_be_held = self.locker.clock.now() < self.expires;
             let holder = match read {
-                // A valid lock can be left with a minority of its keys until the holder repairs them.
+                // After nodes lose data, a held lock can read as free until its holder restores the
+                // keys, so read again.
                 Ok(None) if may_be_held && self.may_have_lost_keys() => continue,
                 Ok(holder) => holder,
                 Err(error) if !error.is_retryable() => return Err(error),

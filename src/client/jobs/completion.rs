@@ -22,9 +22,11 @@ pub(in crate::client) enum Unconfirmed {
 }
 
 impl Locker {
-    /// Writes a completion record, then releases the lock. `elapsed` is the time since the job's
-    /// first attempt. The job's `outcome` record is written too, but may fail. Once polled, all
-    /// steps continue even if the future is dropped.
+    /// Writes a completion record, then releases the lock. Once polled, both steps continue even if
+    /// the future is dropped.
+    ///
+    /// `elapsed` is the time since the job's first attempt. `outcome` is a second record to write
+    /// under the lock's name. A failure to write it is ignored.
     pub(super) async fn complete(
         &self,
         guard: LockGuard,

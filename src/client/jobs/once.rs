@@ -243,7 +243,8 @@ impl Locker {
         self.once_after(name, retention, Duration::ZERO, body).await
     }
 
-    /// Runs a job unless it is running or done, for a caller that has stood by for `waited`.
+    /// Runs `body` under the job's lock, unless the job is running or has completed. `waited` is how
+    /// long the caller has already waited for this job in earlier calls.
     async fn once_after<G: Guard + From<FencedGuard>, T, E>(
         &self,
         name: &str,
@@ -260,6 +261,7 @@ impl Locker {
         // 1. Acquire the lock, and check that the job has not completed.
         let claimed = self.claim_job(name, retention, call).await;
         let mut guard: G = match claimed.map_err(OnceError::Acquire)? {
+            // From `claim_job`, `Ran` means that this caller should run the job.
             Once::Ran(guard) => guard,
             Once::AlreadyRan => return Ok(Once::AlreadyRan),
             Once::Running => return Ok(Once::Running),
@@ -267,6 +269,7 @@ impl Locker {
 
         // 2. Run the job. A failure leaves no completion record, so the next call retries.
         let lease = guard.borrow().lend();
+        // A periodic job's period counts from its first attempt, which may be an earlier, failed one.
         let (retention, since_first_attempt) =
             first_attempt(&*lease, retention, self.clock.now().since(started)).await;
         let began = self.clock.now();

@@ -54,9 +54,9 @@ impl Commands {
         }
     }
 
-    /// Adds the missing permissions, marker, mirror and durability to the `info` that
-    /// [`health`](Self::health) returned. Also loads the scripts if `scope` includes them, and
-    /// subscribes to hand-off notifications on `channel`.
+    /// Completes the `info` that [`health`](Self::health) returned: adds the commands that the ACL
+    /// forbids, the marker, the mirror and the server's durability. Also loads the scripts if
+    /// `scope` includes them, and subscribes to hand-off notifications on `channel`.
     ///
     /// `run_id` is the process that accepted the connection.
     pub(super) async fn inspect(
@@ -85,8 +85,8 @@ impl Commands {
 
         let loads =
             async { if scope.scripts { self.load_lock_scripts(&run_id).await } else { Ok(()) } };
-        // A failed subscription must close the connection, so a failed load may not cancel or mask
-        // it.
+        // A failed subscription must close the connection. Both futures therefore run to completion,
+        // and the subscription's error takes precedence.
         let (loaded, subscribed) =
             futures::join!(loads, subscription.ensure(&self, &info, &keys.marker, &channel));
         subscribed.and(loaded)?;
@@ -255,8 +255,9 @@ impl Commands {
         let mark = Script::Mark.text_for(keys.prefix.as_str());
         let start = [&mark, "2", keys.marker.as_str(), keys.max.as_str()];
         let reply = match self.send("EVAL", &[&start[..], &args].concat()).await {
-            // Holders cannot renew without a marker, so use a variant that runs on a full server.
-            // The refused call has still cached the script for `had_marker`.
+            // Holders cannot renew without a marker, so it must be written even if memory is full.
+            // The server only refuses a script's first write, so this variant starts by deleting an
+            // unused key. The refused `EVAL` has still cached its script for `had_marker`.
             Err(failure) if is_out_of_memory(&failure) => {
                 let unused = unused_key(&keys);
                 let keys = [&keys.marker, &keys.max, &unused];

@@ -45,6 +45,7 @@ impl Commands {
         }
 
         let client_id = self.send_optional("CLIENT ID", &[]).await?;
+        // A client ID is only meaningful to the server process that assigned it.
         let mut has_ended_stale = true;
         for old in stale.iter().filter(|old| old.run_id == run_id) {
             has_ended_stale &= self.kill(old).await?;

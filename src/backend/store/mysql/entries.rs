@@ -31,6 +31,7 @@ pub(super) async fn write(
     route: Option<&Route>,
     (key, expected, entry): (&str, Option<u64>, &Entry),
 ) -> sqlx::Result<Result<Option<u64>>> {
+    // Zero for an entry that is not a lock.
     let lock_ttl = if entry.kind() == Kind::Lock { entry.ttl } else { Duration::ZERO };
     for _ in 0..TRIES {
         match write_statement(key, expected, entry, lock_ttl).execute(&mut *connection).await {
@@ -64,14 +65,17 @@ pub(super) async fn write(
             Err(refusal) => return Ok(Err(refusal)),
         };
 
-        // 4. A quarantine may refuse a new holder. A renewal is repeated instead, because another
-        //    client may have made the state row current since it was refused.
+        // 4. The server may be quarantined, which refuses new holders but not renewals. If step 3
+        //    updated the state row, the outdated row may have been the cause instead, so the next
+        //    try decides.
         let is_renewal = previous.is_some_and(|previous| previous.entry.holder == entry.holder);
         let is_new_holder = !lock_ttl.is_zero() && !is_renewal;
         let is_quarantined = !state.quarantine.is_zero();
         if is_new_holder && is_quarantined && !state.was_updated {
             return Ok(Err(StoreError::Quarantined(state.quarantine)));
         }
+
+        // Retry, because step 3 or another client may have updated the state row since the write.
     }
     Ok(Err(StoreError::unwritable(
         "the write kept deadlocking, or reached a different server each time",
@@ -102,9 +106,9 @@ fn write_statement<'q>(
 
 /// Reads the entry at `key`, provided that the server's role is acceptable.
 ///
-/// If the server's clock was set back, an entry can be dated in the future. Its age then counts
-/// from when a client first noted this *lead*. `notes` controls whether this call may write that
-/// note.
+/// If the server's clock was set back, an entry can be dated in the future, which is called a
+/// *lead*. The first client to find a lead stores a note of it, and the entry's age counts from
+/// that note. `notes` controls whether this call may store one.
 pub(super) async fn get(
     connection: &mut MySqlConnection,
     role: &Role,
@@ -114,7 +118,8 @@ pub(super) async fn get(
     let query = |sql: &'static str| sqlx::query(sql).bind(key.as_bytes());
     let mut rows = or_empty(query(sql::GET_CONFIRMED).fetch_all(&mut *connection).await)?;
     if rows.is_empty() {
-        // The state row does not confirm that this server is the primary.
+        // `GET_CONFIRMED` returns no row unless the state row confirms that this server is the
+        // primary. Check the role directly, and then read without that condition.
         if let Err(refusal) = role.check(connection).await? {
             return Ok(Err(refusal));
         }

@@ -166,8 +166,9 @@ impl MySqlStore {
 
     /// Runs statements on one connection. `context` carries the data that they borrow.
     ///
-    /// Their outer error is a failure of the connection or a statement. The inner one is a refusal,
-    /// such as a quarantine or a read-only server.
+    /// `statements` returns nested results, which this function flattens. The outer error is a
+    /// failure of the connection or a statement. The inner one is a refusal, such as a quarantine
+    /// or a read-only server.
     async fn run<C: Send + Sync, T>(
         &self,
         context: C,
@@ -179,7 +180,10 @@ impl MySqlStore {
         ) -> BoxFuture<'c, sqlx::Result<Result<T>>>,
     ) -> Result<T> {
         let call = self.monitor.begin_call();
-        let mut checkout = self.connections.checkout(0).await.map_err(error::of_connection)?;
+        // All MySQL connections belong to one generation.
+        let generation = 0;
+        let mut checkout =
+            self.connections.checkout(generation).await.map_err(error::of_connection)?;
         if let Err(error) = set_up(&mut checkout).await {
             if error::needs_new_connection(&error) {
                 checkout.discard(&self.connections).await;

@@ -81,8 +81,9 @@ struct StateRow {
 
 /// Makes the state row current, and returns it. Returns `None` if it is missing.
 ///
-/// Each step reads the row, and runs the next statement that it needs. `route` is needed unless the
-/// connection is new.
+/// Each step reads the row and runs one statement to update it, until no update is left. Without
+/// `update.ttl`, the row is only read. `route` checks that new connections still reach this server,
+/// and is `None` if this connection is itself new.
 ///
 /// The row is *current* if it names this server and the server has not restarted since. Otherwise
 /// the server *adopts* the row, which starts a quarantine.

@@ -103,12 +103,13 @@ async fn overview(locker: &Locker) -> Result<End, Failure> {
     };
     let others = others?;
 
+    let as_json = false;
     if !jobs.is_empty() {
-        show_jobs(&jobs, false);
+        show_jobs(&jobs, as_json);
         write(if others.is_empty() { "" } else { "\n" });
     }
     if !others.is_empty() {
-        records::show_rows(others, false);
+        records::show_rows(others, as_json);
     } else if jobs.is_empty() {
         note("no job is scheduled or has a completion record");
     }

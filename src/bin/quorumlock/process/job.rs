@@ -113,8 +113,8 @@ impl Job {
         if end == End::MaxHold {
             note("terminated the command because it ran for longer than --max-hold");
         }
-        // The command was ended by the loss of the lock, so it survived any signals that were
-        // forwarded earlier. Those signals must not stop `lead` or `cron` now.
+        // If it took the loss of the lock to end the command, the command survived any signals that
+        // were forwarded to it. Dismiss them, so that they do not stop the `lead` or `cron` loop.
         if end == End::Lost && !self.is_stopping {
             signals.dismiss_received();
         }

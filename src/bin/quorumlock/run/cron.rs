@@ -106,7 +106,7 @@ impl Runner<'_> {
     /// Runs the command for the scheduled time `at`. Returns the cause of a failure, which the
     /// scheduler logs.
     async fn run(&self, lock: &FencedGuard, at: SystemTime) -> Result<(), String> {
-        // `between_runs` holds the state's mutex while no command runs. This makes it unlock.
+        // Notify `between_runs` to unlock `self.state`, which it holds while no command runs.
         self.due.notify_one();
         let State { signals, job: slot } = &mut *self.state.lock().await;
 

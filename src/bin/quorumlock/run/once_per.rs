@@ -71,7 +71,8 @@ impl Session<'_> {
         waited: Duration,
     ) -> Result<End, Failure> {
         let Self { locker, signals, task, .. } = self;
-        // Outlives the body, which a lost lock cancels while the command is still running.
+        // The job is stored outside `body`, because a lost lock cancels `body` while the command is
+        // still running.
         let mut started_job = None;
 
         // Until the command starts, `interrupted` owns the signals and can abort the attempt.

@@ -124,7 +124,8 @@ impl Locker {
         if let Some(run) = last_run.as_mut().filter(|run| run.outcome == JobOutcome::Running) {
             let holder = self.holder(name).await?;
             if holder.map(|holder| holder.identity) != run.host {
-                // The run may have ended after the first read.
+                // The run may also have ended normally since the history was read. In that case,
+                // the history has changed.
                 let Some(again) = self.read_history(name).await? else { return Ok(None) };
                 if again == history {
                     run.outcome = JobOutcome::Interrupted;

@@ -42,8 +42,8 @@ impl Locker {
             let is_change = stored.is_open() != should_pause;
             has_changed |= is_change;
 
-            // An unchanged state is rewritten, because a failed call may have left it on a
-            // minority, and because replicas may remember another one.
+            // Write even if the state is unchanged. A failed call may have stored it on only a
+            // minority of nodes, and the job's replicas may have cached a different state.
             let time = if is_change { now } else { stored.unix_ms };
             let update = stored.update(state, time).stamped(now);
             match self.write_request(RecordKind::Pause, name, update).await {
@@ -99,10 +99,11 @@ impl Locker {
         }
     }
 
-    /// Stores an update of the trigger, or returns the record that has overtaken it.
+    /// Writes `update` to the job's trigger record, retrying a failed write. Returns `None` once it
+    /// is written, or the stored record if that has superseded `update`.
     ///
-    /// A replica may already have acted on a write that failed. Every attempt therefore has the
-    /// same revision, which cannot replace the replica's record.
+    /// A write that reports failure may still have been applied, and a replica may have acted on it.
+    /// Retries therefore keep the revision of `update`, so they cannot overwrite that replica's record.
     pub(super) async fn update_trigger(
         &self,
         name: &str,

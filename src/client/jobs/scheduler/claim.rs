@@ -128,9 +128,11 @@ impl Scheduler<'_> {
             history.decide(&self.schedule, occurrence, earliest, now)
         };
 
-        // 3. Serve a request with the occurrence if that can start, or else with an extra run.
+        // 3. If an operator has requested a run, start an extra run, unless the occurrence is about
+        // to start anyway.
         let decision = match self.take_trigger(trigger, now).await? {
-            // After an extra run, the occurrence would repeat its work, or be too late to start.
+            // The occurrence serves the request. If an extra run came first, the occurrence would
+            // repeat that run's work, or be too late to start.
             Some(_) if decision == Decision::Start => decision,
             Some(requested_at) => {
                 history.begin_run(&self.locker.identity, now);
@@ -157,8 +159,11 @@ impl Scheduler<'_> {
         Ok((decision == Decision::Start).then_some(run))
     }
 
-    /// Enters the decision on the occurrence `at` in the history. Returns the number of
-    /// occurrences since `earliest` that are thereby skipped.
+    /// Applies the decision on the occurrence scheduled for `at`. Only `Start` and `Skip` change
+    /// `history`.
+    ///
+    /// Returns how many occurrences this change skips: those missed since `earliest`, plus this one
+    /// for `Skip`.
     fn apply(
         &self,
         decision: Decision,

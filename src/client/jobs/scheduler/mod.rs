@@ -180,7 +180,8 @@ impl Locker {
             Err(error) = &mut running => return Err(error),
         }
 
-        // A drained scheduler ends with `ShutDown` at its next wait.
+        // With `stopping` cancelled, the scheduler finishes its current run and returns `ShutDown`,
+        // so that error means a successful drain.
         match timeout(limit, running).await {
             Ok(Err(AcquireError::ShutDown)) => {}
             Ok(Err(error)) => return Err(error),
@@ -276,8 +277,9 @@ impl<'a> Scheduler<'a> {
 
             let mut occurrence = self.schedule.current(self.now());
             let mut attempts = 0;
-            // Cleared once this replica is done with the occurrence. Until the next one, it then
-            // only serves requests and keeps its schedule registered.
+            // `may_attempt` is cleared once this replica is done with the occurrence. It then only
+            // claims the job to serve an operator's request or to register its schedule again.
+            // `wait_for_work` returns false when the next occurrence is due.
             let mut may_attempt = true;
             while may_attempt || self.wait_for_work(&mut occurrence).await? {
                 let Some(run) = self.claim(occurrence, may_attempt).await? else {
@@ -289,7 +291,8 @@ impl<'a> Scheduler<'a> {
                 self.taken = None;
                 if run.occurrence.is_none() {
                     // An extra run does not count as an attempt of the occurrence.
-                    self.attempt(run, 0, job.clone()).await?;
+                    let earlier_failures = 0;
+                    self.attempt(run, earlier_failures, job.clone()).await?;
                     continue;
                 }
 
@@ -321,7 +324,8 @@ impl<'a> Scheduler<'a> {
     /// replica must claim the job, to serve a requested run or to register its schedule again.
     async fn wait_for_work(&self, occurrence: &mut Occurrence) -> Result<bool, AcquireError> {
         let own = self.schedule.to_string();
-        // Another schedule, an operator or a loss of data can remove this one from the history.
+        // This replica's schedule can be removed from the history by a replica with a different
+        // schedule, by an operator, or by a loss of data.
         let mut needs_claim = pin!(self.monitor.until(|polled| {
             polled.trigger.is_pending(self.now()) || !polled.history.lists(&own)
         }));

@@ -122,7 +122,9 @@ impl<'a> Workload<'a> {
         // If this client has reached a different master, it is granted locks that are still held.
         for name in self.held_locks() {
             let result = locker.try_acquire_fenced(&name).await;
-            self.hold(result, Duration::ZERO, Duration::ZERO).await?;
+            let hold_for = Duration::ZERO;
+            let pause_after = Duration::ZERO;
+            self.hold(result, hold_for, pause_after).await?;
         }
 
         tokio::select! {

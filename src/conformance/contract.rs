@@ -98,8 +98,8 @@ async fn rule_1_listing_is_complete<S: Store>(cx: &Subject<S>) {
 }
 
 /// A write or deletion applies only at the key's current version, even if the key was deleted and
-/// recreated. `put` expects `None` for a new key, and returns the new version or `None` on a
-/// conflict.
+/// recreated. `put` takes the expected version, or `None` to create the key. It returns the new
+/// version, or `None` on a conflict.
 async fn rule_2_writes_need_the_expected_version<S: Store>(cx: &Subject<S>) {
     let store = cx.store().await;
     let key = cx.key("conditional");
@@ -331,7 +331,8 @@ async fn rule_6_lost_locks_stay_blocked<S: Store>(cx: &Subject<S>) {
     let store = cx.store().await;
     let key = cx.key("lost");
 
-    // The probe announces a TTL above the default, so that a quarantine of a fixed length fails.
+    // `probe` announces the longest TTL in use to the store. This TTL exceeds the default, which
+    // exposes a store whose quarantine has a fixed length.
     let ttl = 14 * SECOND;
     let probe = Probe { prefix: cx.prefix.clone(), longest_ttl: ttl, ..Probe::default() };
     store.probe(&probe).await.unwrap();

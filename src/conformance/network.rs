@@ -110,7 +110,8 @@ impl<S: Store> Connection<S> {
             let write = send();
             let closed = self.closed.clone();
             tokio::spawn(async move {
-                if timeout(delay, closed.cancelled()).await.is_err() {
+                let is_still_open = timeout(delay, closed.cancelled()).await.is_err();
+                if is_still_open {
                     closed.run_until_cancelled(write).await;
                 }
             });

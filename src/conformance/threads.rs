@@ -25,7 +25,8 @@ const MIN_WRITES: u32 = 40;
 /// One round of a thread, on its own connection and the shared state. Returns whether it wrote.
 pub(super) type Step<S, T> = for<'a> fn(&'a S, &'a T) -> BoxFuture<'a, bool>;
 
-/// Repeats each step on a separate thread, with the store connection that it is paired with.
+/// Calls each step in a loop on a separate thread, with the store connection that it is paired
+/// with. A step is a function that uses the store and `state`, and returns whether it wrote.
 ///
 /// Returns once the steps have made [`MIN_WRITES`] writes in total and, unless the store is
 /// simulated, [`MIN_DURATION`] of real time has passed.

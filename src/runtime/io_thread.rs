@@ -23,14 +23,16 @@ pub(crate) struct KeepAlive {
 ///
 /// The thread stops when every [`KeepAlive`] is dropped, or when `parent` shuts down.
 pub(crate) fn start(parent: &Handle) -> io::Result<(Handle, KeepAlive)> {
-    // These two channels carry no messages. Closing either one stops the thread.
+    // These two channels carry no messages. The thread stops when `receiver` and all its clones are
+    // dropped, or when `stop` is dropped.
     let (keep_alives, receiver) = watch::channel(());
     let (stop, stop_requested) = oneshot::channel::<Infallible>();
     // Carries the runtime's handle, and then disconnects when the thread ends.
     let (started, lifetime) = mpsc::channel::<io::Result<Handle>>();
 
     thread::Builder::new().name("quorumlock-io".to_owned()).spawn(move || {
-        // Built here because a runtime cannot be dropped in async code, as it would be if the spawn failed.
+        // The thread builds its own runtime. If the caller built it and the spawn failed, the
+        // runtime would be dropped in async code, which panics.
         let runtime = match Builder::new_current_thread().enable_all().build() {
             Ok(runtime) => runtime,
             Err(error) => {

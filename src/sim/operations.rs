@@ -136,9 +136,10 @@ impl Context<'_> {
             }),
         };
 
-        // Classify an error reply as the real transport does.
+        // Classify an error reply as the real transport does. It is never a timeout.
+        let unused_timeout = Duration::ZERO;
         reply.map_err(|error| {
-            reply::failed_call(&Error::new(ErrorKind::Unknown, error), Duration::ZERO)
+            reply::failed_call(&Error::new(ErrorKind::Unknown, error), unused_timeout)
         })
     }
 

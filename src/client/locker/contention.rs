@@ -64,11 +64,13 @@ impl Locker {
             };
 
             let own = self.backend.abandoned_owners(name);
-            // Only another holder can have caused the refusal, unless this client has abandoned an
-            // attempt or votes can be split. In those cases, read the lock to find the cause.
+            // `own` lists the owner IDs of this client's failed attempts, which may still hold the
+            // lock. Without such attempts or split votes, a refusal proves another holder.
             if own.is_empty() && !self.backend.can_split_votes() {
                 return Ok(Tried::Held);
             }
+
+            // The refusal is ambiguous, so read the lock. Retry if it shows no other caller.
             let blocker = self.blocker(name, &own).await;
             match blocker {
                 Blocker::OtherOwner => return Ok(Tried::Held),

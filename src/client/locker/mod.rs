@@ -121,6 +121,8 @@ impl UnwindSafe for Locker {}
 impl RefUnwindSafe for Locker {}
 
 impl Locker {
+    /// Creates the state that all clones of a client share, including one poller for the records of
+    /// all its jobs and one for all the locks that it watches.
     pub(in crate::client) fn new(
         backend: Arc<dyn Backend>,
         defaults: Defaults,

@@ -81,7 +81,8 @@ impl Startup {
         })
     }
 
-    /// Waits for a quorum until the connect timeout, or until too many nodes have failed.
+    /// Waits until a quorum of nodes is ready, too many nodes have failed, or the connect timeout
+    /// ends at `self.deadline`. A slow DNS lookup extends the deadline by `LOOKUP_TIMEOUT`.
     async fn wait_for_nodes(&self, backend: &dyn Backend) {
         let now = self.clock.now();
         let nodes = backend.nodes();

@@ -130,7 +130,8 @@ impl Locker {
         loop {
             attempts = attempts.saturating_add(1);
             let owner = ticket.id.attempt(OwnerId::of_bits(self.random.bits()));
-            // A failed attempt restores the ticket for the rest of its lifetime.
+            // `left` is the ticket's remaining lifetime. If the attempt fails, the backend restores
+            // the ticket for that long.
             let left_ms = ticket.expires_ms.saturating_sub(self.unix_ms());
             let left = Duration::from_millis(left_ms).min(MAX_KEEP_FOR);
             let error = match self.backend.resume(ticket, owner, left, params).await {
@@ -149,6 +150,7 @@ impl Locker {
 
             let delay = RETRY.random_delay(attempts, &self.random);
             sleep(delay.min(params.wait.saturating_sub(waited))).await;
+            // An outage also requires the backend's own pause between retries.
             if !error.is_contended() {
                 self.before_retry(called.plus(params.wait).since(self.clock.now())).await;
             }

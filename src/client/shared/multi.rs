@@ -233,7 +233,8 @@ impl Locker {
         Ok(names)
     }
 
-    /// Acquires the locks sequentially. `wait` is the total timeout; `None` uses the default.
+    /// Acquires the locks in the order of `names`, and starts over if one is lost before all are
+    /// held. `wait` is the total timeout; `None` uses the default.
     async fn take_all<G: Guard>(
         &self,
         names: &[String],
@@ -253,7 +254,7 @@ impl Locker {
                 join_all(earlier.map(|guard| guard.refresh(&params))).await;
             }
 
-            // An earlier lock may have been lost while waiting for this one.
+            // Go on to the next name, unless a lock was lost during the wait.
             let Some(lost) = all.guards.iter().map(G::borrow).find(|guard| guard.is_lost()) else {
                 continue;
             };

@@ -167,6 +167,7 @@ impl Nemesis<'_> {
     /// Half of the seeds inject one fault at a time with long rests, so that the checker can excuse
     /// few violations. The others inject server, network and client faults concurrently.
     async fn run(&self, faults: &[(&'static str, Layer)]) {
+        // The seed is inverted so that these draws differ from those that chose the plan.
         let dice = Dice::new(!self.plan.seed);
         let enabled_percent = dice.pick(&[5, 15, 40]);
 

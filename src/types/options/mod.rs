@@ -256,8 +256,8 @@ impl Defaults {
             return Err(OptionsError::TtlTooLong { ttl, max_ttl: self.max_ttl });
         }
 
-        // `validity` is `None` if the given delay and the drift allowance use up the TTL. A lock
-        // must be valid at once, after the slowest permitted reply, and when its renewal is due.
+        // `validity(ttl, elapsed, drift)` is `None` if the lock is no longer valid after `elapsed`.
+        // It is checked three times: at zero, after `node_timeout`, and after `renew_every`.
         if validity(ttl, Duration::ZERO, drift).is_none() {
             return Err(OptionsError::TtlTooShort { ttl, drift: drift.over(ttl) });
         }

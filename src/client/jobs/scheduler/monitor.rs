@@ -50,7 +50,8 @@ impl Monitor {
         guard
     }
 
-    /// Publishes each read of the records, and rewrites those that the servers have rolled back.
+    /// Reads the job's records repeatedly, at the pace of the client's poller, and publishes each
+    /// read in `self.polled`. Rewrites a pause or trigger record that the servers have rolled back.
     async fn run(&self) -> Infallible {
         loop {
             // Subscribe before reading, so that no change after the read is missed.
@@ -75,7 +76,8 @@ impl Monitor {
                 let lost = if pause.is_open() { "pause" } else { "resumption" };
                 self.restore(RecordKind::Pause, pause, lost).await;
             } else if let Some(change) = change {
-                // The backend notifies the client of changes, so the next read can wait for one.
+                // The backend supports subscriptions, so postpone the next read until a record
+                // changes or `Self::until` needs a fresh read.
                 tokio::select! {
                     biased;
                     () = change => {}

@@ -202,7 +202,8 @@ impl Locker {
                     gate
                 }
                 Ok(Err(error)) => return Err(explain(error)),
-                // The gate is lost, which is permanent, so it fails the check below.
+                // `run` reports that the gate was lost during `step`. A loss is permanent, so the
+                // `is_lost` check below keeps this guard from being returned.
                 Err(_) => gate,
             };
 

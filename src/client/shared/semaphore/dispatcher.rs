@@ -149,6 +149,8 @@ struct State<'a> {
 }
 
 impl<'a> State<'a> {
+    /// Creates a state whose first search is due at once. That search reads no holders, and instead
+    /// tries `guesses`: the slots in random order.
     fn new(locker: &'a Locker, slots: &'a Slots, turns: &'a Semaphore) -> Self {
         let order = slots.shuffled(locker.random.bits());
         let held = locker.semaphores.last_held(slots);
@@ -186,6 +188,9 @@ impl<'a> State<'a> {
                 // The search has failed and may have refused callers, so the demand is outdated.
                 continue;
             }
+
+            // Queue on the servers for held slots. Accepting a slot from such a queue takes a
+            // turn, and there is one turn per caller.
             self.queue(demand.waiting);
             self.issue_turns(demand.callers);
 
@@ -322,6 +327,7 @@ impl<'a> State<'a> {
 
         match event {
             Event::Dequeued(slot, result) => {
+                // The client has left this slot's queue, and may join it again.
                 self.idle.push_back(slot);
                 self.issued = self.issued.saturating_sub(1);
                 if let Some(window) = &mut self.window {

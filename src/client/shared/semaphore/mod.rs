@@ -114,11 +114,13 @@ impl Locker {
                 biased;
                 result = &mut granted => result,
                 () = sleep(left) => {
-                    // One more search decides between a grant and a refusal.
+                    // The wait has timed out. The dispatcher searches for a free slot once more,
+                    // and then sends this caller a grant or a refusal.
                     entry.stop_waiting();
                     granted.await
                 }
             };
+            // The channel closes without a result if the client has stopped.
             let Ok(result) = received else {
                 return Err(self.backend.closed().unwrap_or(self.background.stop_reason()));
             };

@@ -115,9 +115,10 @@ fn stale_token(facts: &Facts<'_>, previous: &Hold<'_>, hold: &Hold<'_>) -> Optio
         return None;
     }
     let faults = &facts.faults;
-    let period = (previous.since.min(hold.since), hold.from);
+    let first_requested_at = previous.since.min(hold.since);
+    let period = (first_requested_at, hold.from);
 
-    // The earlier token was stored, so only a loss of data since then can lead to a smaller one.
+    // Data loss can explain a token that does not increase. An undetected loss is enough by itself.
     // After a detected loss, tokens restart from the current time, so a clock must be wrong too.
     let clock_steps = [Effect::ClockSetBack, Effect::ClockJump];
     let clock_may_be_behind = clock_steps.into_iter().any(|step| faults.any(step, (0, hold.from)));
@@ -127,8 +128,10 @@ fn stale_token(facts: &Facts<'_>, previous: &Hold<'_>, hold: &Hold<'_>) -> Optio
         Some(Excuse::ClockBehind)
     } else {
         // If the two calls overlap, the guard that was granted first can have been returned last.
-        // That requires a fault that took the lock from its first holder.
-        let may_be_swapped = hold.since <= previous.from && earlier != later;
+        // That requires a fault that took the lock from its first holder, and cannot explain equal
+        // tokens.
+        let calls_overlap = hold.since <= previous.from;
+        let may_be_swapped = calls_overlap && earlier != later;
         if may_be_swapped { broken_during(facts, hold.lock, period) } else { None }
     };
 

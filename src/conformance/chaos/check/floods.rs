@@ -58,7 +58,9 @@ fn flood(facts: &Facts<'_>, outage: &Span) -> Option<Finding> {
     // The limit does not apply during another injected stall, which can make the clients reconnect
     // and resend their requests.
     let mut stalls = facts.faults.during(Effect::Stall, period);
-    if stalls.any(|other| other.from != outage.from && !other.is_observed()) {
+    let has_other_injected_stall =
+        stalls.any(|other| other.from != outage.from && !other.is_observed());
+    if has_other_injected_stall {
         return None;
     }
 

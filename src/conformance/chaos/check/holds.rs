@@ -48,12 +48,12 @@ pub(in super::super) fn holds(history: &History) -> Vec<Hold<'_>> {
         let at = entry.at;
 
         if let Event::Granted { ref lock, mode, token, since, until, .. } = entry.event {
-            // An acquisition can wait for minutes, but its grant depends only on recent votes. It
-            // therefore counts as having begun at most two TTLs ago.
+            // `since` is when the acquisition began. It can wait for minutes, but its grant depends
+            // only on recent votes, so limit `since` to two TTLs before the grant.
             let since = since.max(at.saturating_sub(micros(history.plan.ttl * 2)));
 
-            // The holder relies on the guard (`to`) until its validity ends (`until`), unless an
-            // `Ended` entry comes first. A killed client writes no such entry.
+            // `until` is the end of the guard's validity. Assume that the hold also ends then,
+            // because a killed client writes no `Ended` entry to correct `to` and `ended`.
             index_by_id.insert(id, holds.len());
             holds.push(Hold {
                 id,

@@ -36,8 +36,9 @@ fn lost_records<'a>(
 
     let missed: Vec<_> = missed.collect();
     for loss in faults.during(Effect::LostRecords, period) {
-        // The clients copy the records back to a node soon after its quarantine. Another loss
-        // therefore only adds to this one if its outage ended at most one TTL earlier.
+        // Losses on different nodes add up only if they are close together, because the clients
+        // copy the records back to a node soon after its quarantine. `lost` therefore combines
+        // `loss` with the losses whose outages ended at most one TTL before it.
         let recent = (loss.from.saturating_sub(facts.ttl).max(period.0), loss.to.min(period.1));
         let other_losses =
             faults.outages(recent).filter(|span| span.fault.has(Effect::LostRecords));
@@ -105,8 +106,9 @@ fn excuse_repeat(facts: &Facts<'_>, first: &Success<'_>, second: &Hold<'_>) -> O
     let reading = (second.since, second.from);
     let between = (recording.0, second.from);
 
-    // Collect the faults that can have made a node miss the read or the write. A confirmed write
-    // reached a majority, so the nodes that missed it only matter if a majority has failed since.
+    // Collect the faults that can have made a node miss the read or the write. If the write was
+    // confirmed (`is_recorded`), a majority stored it. The nodes that missed it then only matter if
+    // `failures`, the data losses and absences since the write, leave no quorum.
     let failures = faults
         .during(Effect::LostRecords, between)
         .chain(faults.absences(second.client(), reading));
@@ -115,7 +117,8 @@ fn excuse_repeat(facts: &Facts<'_>, first: &Success<'_>, second: &Hold<'_>) -> O
         missed.extend(faults.absences(first.hold.client(), recording));
     }
 
-    // If the record was stored before the second call began, only its loss excuses the repeat.
+    // A lost record always excuses the repeat. No other excuse applies if the record was stored
+    // before the second call began.
     let loss_excuse = lost_records(facts, between, missed.into_iter());
     let was_recorded_in_time = first.is_recorded && first.at < second.since;
     if loss_excuse.is_some() || was_recorded_in_time {
@@ -204,7 +207,8 @@ fn extra_runs(facts: &Facts<'_>) -> Vec<Finding> {
             unused_triggers.retain(|trigger| trigger.may_apply_after(withdrawal.from));
         }
 
-        if unused_triggers.first().is_some_and(|trigger| trigger.from <= run.from) {
+        let has_trigger = unused_triggers.first().is_some_and(|trigger| trigger.from <= run.from);
+        if has_trigger {
             unused_triggers.remove(0);
             continue;
         }

@@ -110,7 +110,8 @@ fn refusals(facts: &Facts<'_>) -> Vec<Finding> {
 /// A probe tries to acquire a new name, so it should succeed whenever a quorum is usable. `probes`
 /// contains the start and end of the client's consecutive failed probes.
 fn refusal(facts: &Facts<'_>, client: ClientId, probes: &[Period]) -> Option<Finding> {
-    // A window extends from a probe to the end of the first one sent `MIN_FAILURE` or more later.
+    // A window is a stretch of failures that is just long enough to report. It starts with one
+    // probe, and ends with the first probe that was sent at least `MIN_FAILURE` later.
     let mut windows = Vec::new();
     for &(from, _) in probes {
         if let Some(&(_, to)) = probes.iter().find(|(sent, _)| *sent >= from + MIN_FAILURE) {
@@ -124,8 +125,8 @@ fn refusal(facts: &Facts<'_>, client: ClientId, probes: &[Period]) -> Option<Fin
     let calm_window = least_excused(facts, &windows);
     let (from, to) = calm_window.unwrap_or(first_window);
 
-    // Without a calm window, an outage explains the failures. A clock that was set back explains
-    // them only by prolonging a quarantine, because a new name has no lock that must expire.
+    // Without a calm window, an outage explains the failures. In a calm window, the only excuse is
+    // a clock that was set back, and has prolonged earlier quarantines that left no quorum.
     let quarantines = facts.faults.during(Effect::Quarantine, (0, to));
     let excuse = if calm_window.is_none() {
         Some(Excuse::Outage)

@@ -96,15 +96,18 @@ fn has_too_few_keys(facts: &Facts<'_>, hold: &Hold<'_>, recent: Period) -> bool 
         return false;
     }
 
-    // Renewals copy the key to a recovered node within one TTL, so older faults do not count.
+    // Next, collect in `lacking` the faults that can have left a node without the holder's key.
+    // Renewals copy the key to a recovered node within one TTL, so the `repair` period starts one
+    // TTL before `recent`. Nodes that recovered earlier have the key again.
     let repair = (recent.0.saturating_sub(facts.ttl), recent.1);
 
     // A rival that was killed or stalled before the grant can have left its own key on a node,
-    // which keeps the holder's key out. That matters for two TTLs: one to expire, and one for the
-    // repair.
+    // which keeps the holder's key out. That stray key takes one TTL to expire, and the repair
+    // takes another, so only rivals within two TTLs before the loss count.
     let stray = (recent.1.saturating_sub(facts.ttl * 2), hold.from);
     let mut lacking = Vec::new();
-    if stray.0 < stray.1 {
+    let is_grant_recent = stray.0 < stray.1;
+    if is_grant_recent {
         if faults.has_killed_rival(client, stray) {
             // A killed rival can have left its key on any node.
             return true;

@@ -37,12 +37,11 @@ pub(super) fn text_width(text: &str) -> usize {
 
 /// Returns the SVG image: the title, the sections that have rows, the time axis and the legend.
 ///
-/// `bands` contains the periods to shade behind all sections, and `clients` is the highest client
-/// ID.
+/// `bands` contains the periods to shade behind all sections.
 pub(super) fn document(
     title: &str,
     scale: Scale,
-    clients: ClientId,
+    highest_client_id: ClientId,
     bands: &Lane,
     sections: &[Section],
 ) -> String {
@@ -56,7 +55,7 @@ pub(super) fn document(
             bottom += front.row(row, bottom);
         }
     }
-    let height = front.legend(clients, bottom + 2 * LINE_HEIGHT) + LINE_HEIGHT;
+    let height = front.legend(highest_client_id, bottom + 2 * LINE_HEIGHT) + LINE_HEIGHT;
 
     // A band is a horizontal line whose stroke, set in the style below, is as high as all sections.
     let mut back = Layer::default();
@@ -149,18 +148,18 @@ impl Layer {
     }
 
     /// Draws the legend: a line with the clients' colours at `y`, and a line with the symbols below
-    /// it. Returns the `y` of that second line. `clients` is the highest client ID.
-    fn legend(&mut self, clients: ClientId, y: usize) -> usize {
+    /// it. Returns the `y` of that second line.
+    fn legend(&mut self, highest_client_id: ClientId, y: usize) -> usize {
         let mut x = MARGIN;
-        for client in 1..=clients.min(COLOURS) {
+        for client in 1..=highest_client_id.min(COLOURS) {
             // Colours repeat, so the label also names the next client with the same colour.
-            let others = if client + COLOURS <= clients {
+            let others = if client + COLOURS <= highest_client_id {
                 format!(", {}…", client + COLOURS)
             } else {
                 String::new()
             };
             self.bar(&class(Paint::Exclusive(client - 1)), &(x..x + 18), y);
-            x = self.explain(x, y, &format!("client {client}{others}"));
+            x = self.legend_label(x, y, &format!("client {client}{others}"));
         }
 
         let mut x = MARGIN;
@@ -173,17 +172,17 @@ impl Layer {
             (Paint::Fault, "fault"),
         ] {
             self.bar(&class(paint), &(x..x + 18), y);
-            x = self.explain(x, y, text);
+            x = self.legend_label(x, y, text);
         }
         for (mark, text) in [(Mark::Lost, "lost lock"), (Mark::Violation, "violation")] {
             self.mark(mark, x + 11, y);
-            x = self.explain(x, y, text);
+            x = self.legend_label(x, y, text);
         }
         y
     }
 
     /// Labels the symbol at `x`, and returns the position of the next one.
-    fn explain(&mut self, x: usize, y: usize, text: &str) -> usize {
+    fn legend_label(&mut self, x: usize, y: usize, text: &str) -> usize {
         self.text("key", x + 24, y, text);
         x + 40 + text_width(text)
     }

@@ -135,8 +135,9 @@ impl Session {
             "too_long" => Err(AcquireError::from(ttl_too_long(params.ttl, number()?)).into()),
             "foreign" => Err(ResumeError::Foreign),
             "gone" => {
-                // Dropping a claim queues its cleanup. `claim` first returns the lock to the ticket, if
-                // this call took it. `detached` then releases the lock, if the ticket owns it.
+                // A ticket also ends with a new generation, but its row then still blocks other
+                // clients. Dropping `detached` releases that row. If `claim` has something to undo,
+                // that must run first, because it returns the row to the ticket.
                 let detached = self.claims.begin_claim_as(lock, ticket.id.owner(), None);
                 drop(claim);
                 drop(detached);

@@ -122,11 +122,11 @@ impl Locker {
                 }
             }
 
-            // A withdrawal is not retried if a node refused it as outdated, because a replica may
-            // have started the requested run. That replica's next read copies the withdrawal from a
-            // minority to the other nodes, so a retry would succeed although the job runs.
-            let may_be_taken = update.is_withdrawn() && stale_refusals(&error) > 0;
-            if may_be_taken || writes >= MAX_WRITES {
+            // If a node refused a withdrawal as outdated, a replica may have started the run. A
+            // retry could still succeed, because reads copy the partly written withdrawal to the
+            // other nodes. The caller would then wrongly report the run as cancelled.
+            let may_have_started = update.is_withdrawn() && stale_refusals(&error) > 0;
+            if may_have_started || writes >= MAX_WRITES {
                 return Err(error);
             }
             writes = writes.saturating_add(1);

@@ -252,6 +252,7 @@ impl Session {
         let after = member.connect_timeout;
         let txn = self.keys.empty_write();
         let prefix = self.keys.prefix.clone();
+        // Extends the timeout while DNS lookups are slow.
         let lookups = member.lookups.clone();
 
         // The requests must run on the client's runtime. That may be blocked, so both sides have a timeout.
@@ -328,6 +329,7 @@ async fn inspect(member: &Member, write: &Txn, prefix: &str) -> Result<Diagnosis
 
     Ok(Diagnosis {
         address: member.name.to_string(),
+        // Every version gets this warning, because a paused leader can revoke held locks.
         warnings: vec![stall_warning(status.as_ref().map(StatusResponse::version))],
         version: status.map(|status| status.version().to_owned()),
         problems,

@@ -60,7 +60,7 @@ impl Endpoint {
 
         let name = format!("{host}:{}", url.port_or_known_default().unwrap_or(DEFAULT_PORT));
         // `etcd_client` would refresh an expired auth token inside a request, and therefore start
-        // over whenever that request is cancelled.
+        // over whenever that request is cancelled. `Member::call` logs in again instead.
         let options = options.with_auto_token_refresh(false);
         Ok(Self {
             name: NodeName::new(&name),

@@ -73,6 +73,7 @@ impl Monitor {
         may_write: bool,
     ) {
         let mut is_full = false;
+        // The last published state. A probe also publishes and updates it if its reply is overdue.
         let mut previous = NodeState::Connecting;
         let mut failing_since = None;
         loop {
@@ -95,6 +96,7 @@ impl Monitor {
             // whether it is full.
             let is_serving = probed == NodeState::Voting;
             if !is_serving {
+                // Drops the member's cluster ID if another member has since left that cluster.
                 self.member.cluster_ids.record_failure(&self.member.name);
                 is_full = false;
             } else if !is_still_full {

@@ -86,7 +86,8 @@ impl Session {
     /// lease ends during the wait.
     ///
     /// A semaphore waits for several slots at once, and passes `brief`. The key then waits under a
-    /// short lease, and moves to a lease of `params` once it is first.
+    /// short lease, so that a paused waiter blocks each slot for only a few seconds. It moves to a
+    /// lease of `params` once it is first.
     async fn acquire_until(
         self: &Arc<Self>,
         name: &str,
@@ -94,6 +95,7 @@ impl Session {
         mut brief: Option<Brief<'_>>,
         until: Moment,
     ) -> Result<Claim> {
+        // The probes detect members that belong to different clusters.
         self.wait_for_first_probes().await;
 
         // The client's own waiters for this lock queue locally before they create a key.
@@ -170,6 +172,7 @@ impl Session {
             queue,
             key,
             revision: 0,
+            // Until a reply rules it out, assume that a delayed request can recreate the key.
             may_reappear: true,
         })
     }
@@ -248,7 +251,8 @@ impl Session {
             tracing::debug!(lock = name, "lock is held; waiting in its queue");
         }
         while let Some(Predecessor { key, observed }) = predecessor {
-            // Watch from the next revision, so that no deletion is missed.
+            // Watch from the next revision, so that no deletion is missed. The watched member may
+            // be partitioned, so wait for at most `RECHECK_INTERVAL`.
             let gone = claim.wait_for_deletion(key.key(), observed.saturating_add(1));
             timeout(until.since(self.clock.now()).min(RECHECK_INTERVAL), gone).await.ok();
             // Reread the queue. This fails if a key is still ahead at `until`.
@@ -259,6 +263,7 @@ impl Session {
         if has_queued && params.renew_every.is_none() {
             claim.lease.refresh().await;
         }
+        // Start `max_hold`, and exempt the renewals from the backoff.
         claim.lease.hold();
         if claim.lease.remaining().is_zero() {
             return Ok(None);
@@ -309,6 +314,7 @@ impl Claim {
         let txn = self.enter_txn();
         let limit = until.since(clock.now());
         let response = members.txn_or_none(Class::Acquire, limit, txn, NOT_FOUND).await;
+        // If the permission was denied, the monitors start to probe with writes.
         members.record_write(&response);
         let response = response.map_err(unavailable)?;
 
@@ -317,6 +323,7 @@ impl Claim {
             self.lease.end();
             return Ok(None);
         };
+        // If several copies were sent, a delayed one could recreate the key after its release.
         self.may_reappear = response.is_repeated;
         self.reports = response.report(Answer::Done);
 
@@ -411,6 +418,7 @@ impl Claim {
             self.session.members.delete(Class::Release, RETRY_TIMEOUT, self.key.clone()).await;
         if let Err(cause) = &deleted {
             tracing::debug!(lock = self.lease.queue(), %cause, "release failed; deferred to the lease's revocation");
+            // Lets later attempts distinguish the leftover key from another holder's.
             self.session.abandoned.record(&self.queue, self.owner, self.lease.params.ttl);
         }
         let response = match deleted {

@@ -58,9 +58,11 @@ pub(super) async fn write(claim: &Claim, key: &str, record: &NewRecord) -> Resul
 
     let mut operations = Vec::new();
     let (ttl, value) = match *record {
+        // This record may last longer than its retention, so it needs no deadline.
         NewRecord::Completion { retention: retention @ Retention::After(_), elapsed } => {
             (record_ttl(retention, elapsed), identity.clone())
         }
+        // A periodic job's record (`Period` or `Retry`) must end before the next period.
         NewRecord::Completion { retention, elapsed } => {
             // Delete the record of the first attempt. It would outlive the completion record, whose
             // TTL is rounded down.
@@ -75,8 +77,8 @@ pub(super) async fn write(claim: &Claim, key: &str, record: &NewRecord) -> Resul
         NewRecord::History(ref history) => (None, history.encode(identity)),
     };
 
-    // A completion record has no TTL if its lease would last into the next period. That record is
-    // not stored, but the transaction still checks the lock.
+    // Without a `ttl`, a history is stored permanently, but a completion record is skipped: its
+    // lease would last into the next period. The transaction checks the lock in either case.
     let mut lease = None;
     if let Some(ttl) = ttl {
         let params = LockParams { ttl, renew_every: None, ..claim.lease.params };

@@ -97,6 +97,7 @@ impl Session {
             }),
             members,
             leases,
+            // etcd has not refused any number of reads per transaction yet.
             refused_reads: AtomicUsize::new(usize::MAX),
             abandoned: Abandoned::default(),
             local_queues: LocalQueues::of_waiters(),

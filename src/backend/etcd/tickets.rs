@@ -211,7 +211,7 @@ impl Session {
             }
         };
 
-        // 4. If validity remains, cancel the undo and hold the lock.
+        // 4. If validity remains, cancel the undo, hold the lock and revoke the ticket's lease.
         let is_valid = |claim: &mut Claim| !claim.lease.remaining().is_zero();
         let mut claim = attempt.0.take_if(is_valid).ok_or_else(expired)?;
         self.undos.lock().remove(&lease);

@@ -104,9 +104,9 @@ impl Session {
         let mut given_up = None;
         loop {
             *attempts = attempts.saturating_add(1);
-            let gives_way = given_up.is_some();
+            let has_given_up = given_up.is_some();
             let left = deadline.since(clock.now());
-            let attempt = self.attempt(&claim, params, &pacing, gives_way, left).await;
+            let attempt = self.attempt(&claim, params, &pacing, has_given_up, left).await;
 
             let error = match attempt {
                 Ok(Attempt::Granted(Written { version: token, sent })) => {
@@ -125,6 +125,8 @@ impl Session {
                         return Err(self.contended(refusal));
                     }
 
+                    // Report the failure of `given_up`, if any, unless another owner holds the
+                    // lock.
                     let error = self.refusal_error(refusal, given_up.as_ref());
                     let left = deadline.since(clock.now());
                     if left.is_zero() {
@@ -137,7 +139,8 @@ impl Session {
                 Err(failure) => self.attempt_failed(name, failure),
             };
 
-            // The store failed or was too slow, so the next attempt follows a pause.
+            // The store failed or was too slow, so the next attempt follows a pause. Record that
+            // the claim may hold the lock, so that it is not mistaken for another holder.
             claim.0.record_failure();
             let left = deadline.since(clock.now());
             if left.is_zero() || !error.is_retryable() {
@@ -201,14 +204,14 @@ impl Session {
     /// Makes one attempt to take the lock or join its queue. Fails early while the client's
     /// renewals are backlogged.
     ///
-    /// `left` is the rest of the caller's wait. `gives_way` means that this acquisition has already
-    /// released a lock that it could not confirm.
+    /// `left` is the rest of the caller's wait. `has_given_up` means that this acquisition has
+    /// already released a lock that it could not confirm.
     async fn attempt(
         &self,
         claim: &ClaimGuard,
         params: &LockParams,
         pacing: &Pacing,
-        gives_way: bool,
+        has_given_up: bool,
         left: Duration,
     ) -> Result<Attempt, NodeFailure> {
         self.check_prepared().await?;
@@ -227,7 +230,7 @@ impl Session {
             ttl: params.ttl,
             waits: params.may_queue && !left.is_zero(),
             is_starved: pacing.is_starved(self.calls.clock.now()),
-            gives_way,
+            gives_way: has_given_up,
             scratch_key: has_failed_put.then(|| self.keys.scratch(claim.0.owner.bits())),
             seen: pacing.seen(),
             was_new_name: Arc::clone(&self.was_new_name),

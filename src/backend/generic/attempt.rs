@@ -136,10 +136,9 @@ impl Request {
                 break;
             }
 
-            // 4. A write to the lock whose reply is lost blocks the lock without granting it. After
-            // a failed write, the client therefore sets `scratch_key`, on which a waiter first
-            // tests that writes get replies. The test is pointless once the claim has written the
-            // lock, which ends the `Initial` phase.
+            // 4. A write whose reply is lost blocks the lock without granting it. If the client's
+            // latest write failed, a waiter therefore first tests for replies on `scratch_key`.
+            // That is pointless after the `Initial` phase, when the claim has written the lock.
             if let Some(key) = self.scratch_key.take() {
                 let has_waited = self.gives_way || claim.is_queued;
                 if has_waited && claim.phase == Phase::Initial {
@@ -161,6 +160,7 @@ impl Request {
                 removed.extend(queue.ahead_of(&id));
             }
             let removal = async {
+                // A starved waiter may have left a request for other waiters to queue it.
                 claim.withdraw_request(store).await?;
                 queue.remove(store, &claim.queue_key, &removed).await
             };

@@ -71,7 +71,7 @@ impl Queue {
     ) -> Result<bool, NodeFailure> {
         let mut ids: Vec<&str> = self.ids().collect();
         // If the waiter is already queued or the queue is full, a write is only needed to keep an
-        // old queue from expiring.
+        // old queue from expiring. A waiter that does not fit waits without a place.
         if !self.is_stale && !can_add(&ids, id) {
             return Ok(true);
         }

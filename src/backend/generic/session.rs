@@ -241,6 +241,7 @@ impl Session {
                 let deadline = due_after(DRAIN_TIMEOUT);
                 timeout(SWEEP_TIMEOUT, this.sweeps.wait()).await.ok();
                 timeout_at(deadline, this.claims.releases.wait()).await.ok();
+                // Stop the releases that are still pending.
                 this.claims.stopped.cancel();
                 timeout_at(deadline, this.calls.store.close()).await.ok();
                 this.tasks.iter().for_each(AbortOnDropHandle::abort);

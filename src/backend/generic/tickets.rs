@@ -121,8 +121,9 @@ impl Session {
 
         // Until the lock is granted, dropping the claim restores the detached lock.
         let clock = self.calls.clock;
+        let retry = 0;
         let undo = Some(Undo {
-            holder: holder::format(DETACHED, ticket.id.owner(), 0),
+            holder: holder::format(DETACHED, ticket.id.owner(), retry),
             expires: clock.now().plus(left),
         });
         let claim = self.begin_claim(&ticket.name, owner, Release { ttl: params.ttl, undo });
@@ -185,6 +186,7 @@ impl Request {
         // The result of this attempt's latest write. It is `None` if that write conflicted.
         let mut taken: Option<Written> = None;
         for _ in 0..TRIES {
+            // The entry must be the detached lock, or the lock of any attempt to resume it.
             let lock = match store.get(&claim.key).await? {
                 Some(lock) if self.belongs_to_ticket(&lock) => lock,
                 Some(_) | None => return Ok(Resumed::Gone),
@@ -205,6 +207,7 @@ impl Request {
                 // Another attempt with the same ticket holds the lock, and may still restore the
                 // detached one.
                 None if !is_detached && !lock.remaining().is_zero() => {
+                    // `blocks_for` is the estimate of a store whose reported ages lag far behind.
                     return Ok(Resumed::Rival(lock.remaining().max(lock.blocks_for)));
                 }
                 // The entry has expired or the generation has changed, so the ticket is void. Free

@@ -203,6 +203,7 @@ impl<L: Renewable> Scheduler<L> {
             }
 
             let interval = scan_interval(lease, remaining);
+            // A longer interval cannot bring the scan forward, so it needs no clock read.
             if interval < POLL_INTERVAL {
                 next_scan = next_scan.min(due_after(interval));
             }

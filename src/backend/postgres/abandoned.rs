@@ -92,6 +92,7 @@ impl Label {
 
         let find_own = format!("SELECT pid FROM {waiting} AND {is_own}");
         match connection.transact(&[as_login, &find_own]).await {
+            // Termination hides the wait from the check for stalled commits, so record it.
             Ok(results) if results.iter().any(|rows| !rows.is_empty()) => terminations.record(),
             // Locks must keep working for a role that may not read the view.
             Ok(_) | Err(NodeFailure::Unfit { .. }) => return Ok(()),

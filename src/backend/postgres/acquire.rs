@@ -102,6 +102,7 @@ impl Session {
         let deadline = clock.now().plus(params.wait);
         let key = Key::new(name);
         let waiter = self.local_queues.enter(&key);
+        // This permit limits how many of the client's tasks wait on the server for this lock.
         let _turn = self.local_turn(&waiter, name, params).await?;
         // Counts this call among the client's waiters, which poll less often as their number grows.
         let _polling = self.polling.token();
@@ -114,9 +115,10 @@ impl Session {
             // 1. Request the lock. For a waiter, this also takes or refreshes its queue position.
             *attempts = attempts.saturating_add(1);
             let attempt = self.request_grant(&claim, params).await;
-            self.observe(&claim, &attempt);
+            self.record_health(&claim, &attempt);
             self.log_refusal(name, &attempt, *attempts, &position);
             let has_failed = attempt.is_err();
+            // `give_up` looks for the cause of a timeout, such as a stalled commit.
             let has_timed_out = matches!(attempt, Err(NodeFailure::Timeout { .. }));
             wasted = count_wasted(wasted, &attempt);
 
@@ -131,7 +133,8 @@ impl Session {
                     self.validity_used_up(name, params, sent)
                 }
                 Ok(Attempt::Busy { remaining, ahead, is_repeated }) => {
-                    // A single refused request that did not queue leaves nothing to release.
+                    // A single refused request that did not queue leaves nothing to release. With
+                    // `is_repeated`, an earlier copy of the request may have run.
                     if !params.queues() && !is_repeated && *attempts == 1 {
                         claim.settle();
                     }
@@ -289,7 +292,7 @@ impl Session {
     }
 
     /// Records what an attempt reveals about the server's health.
-    fn observe(&self, claim: &Claim, attempt: &Result<Attempt, NodeFailure>) {
+    fn record_health(&self, claim: &Claim, attempt: &Result<Attempt, NodeFailure>) {
         match attempt {
             Ok(Attempt::Granted { .. }) => {
                 self.pool.terminations.clear();

@@ -59,7 +59,8 @@ impl Request {
             return unsupported("only the owner of the schema quorumlock can shorten a quarantine");
         }
 
-        // A held lock with a longer TTL disproves the operator's claim.
+        // A held lock with a longer TTL disproves the operator's claim. The column `ttl_ms` is the
+        // most time that a lease can have left, or NULL if schema revision 1 granted it.
         let held = self
             .value(format!(
                 "SELECT remaining || ' ' || encode(name, 'hex') FROM (
@@ -84,8 +85,8 @@ impl Request {
         self.check().await?;
 
         // `review` starts the countdown of a pending quarantine, and holds an advisory lock until
-        // the commit. Its argument `true` means that locks may predate a new schema, because the
-        // operator has only ruled out longer TTLs.
+        // the commit. With `true`, it treats a new schema as data loss, because locks with a short
+        // TTL may predate it. The `0` reports no additional TTL in use.
         let ms = ttl_ms(self.ttl);
         self.value(format!(
             "DO $$ BEGIN

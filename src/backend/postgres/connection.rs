@@ -56,6 +56,7 @@ impl Connection {
             "SET LOCAL lock_timeout = 1000",
             "SET LOCAL client_min_messages = warning",
             REQUIRE_PRIMARY,
+            // The SQL functions turn this on again for writes that must be durable.
             "SET LOCAL synchronous_commit = off",
         ];
         let mut parts = [prefix, statements].concat();

@@ -112,7 +112,8 @@ impl Connector {
                 Err(_) => continue,
             };
             match result {
-                // A former primary may have been made read-only, so a writable host takes precedence.
+                // `open_host` returns this only with `accepts_read_only`. The host may be a former
+                // primary that was made read-only, so a writable host takes precedence.
                 Ok(Opened { connection, is_read_only: true }) => {
                     read_only.get_or_insert((index, connection));
                 }

@@ -66,6 +66,7 @@ impl Lease {
             // The other half of the validity leaves time to reconnect if the connection was dropped
             // silently.
             let limit = self.remaining().div_f64(2.0).clamp(MIN_RENEWAL_TIMEOUT, cap);
+            // `reserved` selects the connection for renewals.
             let call = self.call("extend", &ttl_ms(ttl).to_string()).reserved().timeout(limit);
             let reply = self.pool().call(call).await?;
 

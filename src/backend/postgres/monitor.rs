@@ -132,6 +132,8 @@ impl Monitor {
             self.server_clock.send_replace(Some((reply.number(0)?, received)));
         }
         self.revision = Some(revision);
+        // The next probe reports the earlier use and its longest TTL to the server, in case the
+        // server loses its data.
         self.expectation = self.expectation.after(left, longest);
 
         if left.is_zero() {
@@ -203,6 +205,7 @@ impl Monitor {
             Some(revision) => revision,
             None => schema::survey(pool).await?.revision.unwrap_or(Revision::Current),
         };
+        // Later revisions recreate a missing settings row in `quorumlock.review`.
         if revision == Revision::First && !has_settings {
             return Err(NodeFailure::Unfit { reason: NO_SETTINGS.to_owned() });
         }

@@ -52,7 +52,7 @@ impl Session {
             reply => reply.map_err(unconfirmed)?,
         };
         match reply.word(0) {
-            // The transfer only counts if the client has not shut down meanwhile.
+            // A shutdown releases all claims, including `detached`, so the client must be open.
             "detached" if self.renewals.check_open().is_ok() => {}
             "quarantined" => {
                 return Err(unconfirmed(NodeFailure::NotAdmitted {

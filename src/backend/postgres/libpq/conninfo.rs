@@ -63,6 +63,7 @@ pub(crate) fn split(text: &str) -> Result<Vec<Parameter>, String> {
 
 /// Splits `user:password@host:port,host:port/database?query`, in which every part is optional.
 fn split_url(scheme: &str, rest: &str) -> Result<Vec<Parameter>, String> {
+    // Escape any `?` in the password, so that it does not start the query.
     let rest = escape_question_marks(rest);
     let (rest, query) = rest.split_once('?').unwrap_or((&rest, ""));
     let (authority, database) = rest.split_once('/').unwrap_or((rest, ""));

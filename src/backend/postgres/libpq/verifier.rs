@@ -175,7 +175,8 @@ impl ServerCertVerifier for Verifier {
                 Err(detailed) => detailed,
             });
         }
-        // libpq would now check the revocation list. This client cannot, so it refuses the certificate.
+        // libpq would now check the revocation list. This client cannot, so it accepts nothing by
+        // the rules of libpq. The rules of rustls in steps 1 and 2 ignore that list.
         if roots.has_crl {
             return Err(Error::General(UNCHECKED_CRL.to_owned()));
         }

@@ -248,12 +248,13 @@ impl Driver {
         &mut self,
         batch: &mut Vec<Request>,
     ) -> Result<(Moment, Vec<Rows>), NodeFailure> {
-        self.check_batch(batch);
+        self.debug_assert_batch(batch);
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
             None => self.connector.open().await?,
         };
 
+        // The statements cannot borrow from `batch`, which changes during the transaction.
         let sql: Vec<Arc<str>> =
             batch.iter().map(|request| Arc::clone(&request.call.sql)).collect();
         let statements: Vec<&str> = sql.iter().map(|sql| &**sql).collect();
@@ -310,7 +311,7 @@ impl Driver {
         Ok((sent, results?))
     }
 
-    fn check_batch(&self, batch: &[Request]) {
+    fn debug_assert_batch(&self, batch: &[Request]) {
         debug_assert!(
             !self.role.is_reserved() || batch.iter().all(|request| request.call.is_reserved),
             "invariant 2: no general call uses the connection for renewals"

@@ -76,12 +76,15 @@ impl Fleet {
             // marker covered.
             id: at.new_id.clone(),
             state: MarkState::Admitted,
+            // After admission, this is the limit for protocol v1 clients. It covers their default.
             max_ttl_ms: view.requested_ms.max(V1_MAX_TTL_MS),
             floor,
             longest_ttl_ms: Some(view.requested_ms),
+            // Only set during a quarantine.
             released_max_ttl_ms: None,
             ..marker.without_quarantine_lines()
         };
+        // Clearing the held TTL also removes the announcement.
         Ok(Some(marker.with_held_ttl_ms(None).with_ttls_cleared(clearing)))
     }
 

@@ -80,6 +80,8 @@ impl Fleet {
 
         let why = Node { fleet: self, view, at, index, observed }.why(&marker).to_string();
         let ttl_ms = marker.max_ttl_ms.max(view.ttls.longest_recorded());
+        // After an eviction, the wait can exceed the TTL, because clients that do not mirror their
+        // locks renew them until their next inspection.
         let ttl = Duration::from_millis(ttl_ms).saturating_add(marker.unmirrored_for());
         // A marker with the new ID exists only in this forecast, so its quarantine has not begun.
         let begun = if marker.id == at.new_id { None } else { Some(&marker) };
@@ -118,6 +120,7 @@ impl Fleet {
         observed: &Observation,
         begun: Option<&Marker>,
     ) -> NodeState {
+        // The stored progress belongs to the node's current marker, so a new one starts at zero.
         let elapsed = match begun {
             Some(_) => stored_progress(&observed.info, begun),
             None => Duration::ZERO,

@@ -83,6 +83,7 @@ impl Node<'_> {
         let awaits_predecessor = if is_bootstrap {
             self.fleet.predecessor_ttl(self.view).is_some()
         } else {
+            // The wait for a predecessor is at most `DEFAULT_TTL`. A longer one has another cause.
             marker.is_young() && marker.max_ttl_ms <= millis(DEFAULT_TTL)
         };
         if awaits_predecessor {
@@ -92,11 +93,11 @@ impl Node<'_> {
             return QuarantineReason::NewFleet;
         }
 
-        // Markers from earlier releases record no cause. Assume eviction if the server has evicted keys, or
-        // if the marker names a mirror (the hash that backs up evictable locks), because those releases
-        // replace such markers.
-        let is_unmirrored = self.observed.has_evicted() || marker.mirror_id().is_some();
-        let assumed_cause = if is_unmirrored { Cause::KeysEvicted } else { Cause::DataLoss };
+        // Markers from earlier releases record no cause. Assume eviction if the server has evicted
+        // keys, or if the marker names a mirror (the hash that backs up evictable locks): those
+        // releases mistake the marker of a mirroring client for a changed eviction count.
+        let suggests_eviction = self.observed.has_evicted() || marker.mirror_id().is_some();
+        let assumed_cause = if suggests_eviction { Cause::KeysEvicted } else { Cause::DataLoss };
 
         match marker.cause().unwrap_or(assumed_cause) {
             Cause::StateEvicted => QuarantineReason::StateEvicted,

@@ -60,6 +60,7 @@ pub(crate) async fn wait_for_quorum(
     limit: Duration,
 ) -> Result<(), ConnectError> {
     let started = Instant::now();
+    // The extra time lets a connection attempt that timed out report its error.
     let end = due_after(limit.saturating_add(ERROR_GRACE));
     let end_for_young = end.checked_add(MAX_YOUNG_SERVER_WAIT).unwrap_or(end);
     let mut settled_at = None;

@@ -86,6 +86,8 @@ impl RedisBackend {
         // A single node that restarts empty would be mistaken for a new fleet.
         let needs_persistence = nodes.len() == 1 && !fleet.is_existing;
 
+        // The drivers record here which lock was released to protocol v1 waiters, so acquisitions can yield
+        // it.
         let legacy_yield = Arc::default();
         let common = Common::new(max_in_flight, node_timeout, drift, &legacy_yield, random);
         let registry = Arc::new(NodeRegistry::new(fleet, millis(ttl), *clock, random.clone()));
@@ -388,6 +390,8 @@ impl Backend for RedisBackend {
             if scans.iter().flatten().count() >= self.quorum.majority_size() {
                 let suffixes = scans.into_iter().flatten().flatten();
                 let names = suffixes.map(|suffix| format!("{prefix}{suffix}"));
+                // With raw keys, the scan can also match keys that are not locks, such as the fleet's
+                // metadata.
                 let is_valid =
                     |name: &String| kind != RecordKind::Lock || self.resource(name).is_ok();
                 return Ok(names.filter(is_valid).collect());

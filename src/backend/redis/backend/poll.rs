@@ -64,6 +64,8 @@ impl Quorum {
 
         let soon = due_after(limit);
         let late = due_after(limit.max(MAX_WAIT));
+        // A node that is admitted after this time may have lost records, so its reply does not prove their
+        // absence.
         let since_ms = self.registry.server_unix_ms();
         let mut has_replied = vec![false; self.drivers.len()];
         let mut by_key = vec![Values::new(); read.keys.len()];

@@ -66,6 +66,7 @@ pub(crate) async fn acquire(
         let turn = queue_entry.turn_within(params.wait).await;
         Some(turn.ok_or_else(|| locally_contended(quorum, key, called))?)
     } else {
+        // This caller waits for an outage to end, but not for a holder.
         None
     };
 
@@ -85,7 +86,9 @@ async fn repeat(
     since: u64,
 ) -> Result<Granted, AcquireError> {
     let mut attempts: u32 = 0;
+    // This grows after an attempt in which a node timed out.
     let mut node_timeout = params.node_timeout;
+    // This selects the pool of permits: new waiters and polling waiters have one each.
     let mut request = Request::First;
     loop {
         attempts = attempts.saturating_add(1);
@@ -93,7 +96,7 @@ async fn repeat(
         let end = due_after(left);
         if params.may_queue && quorum.has_raw_keys() {
             // Leave a key that this client has just released free for a while, for other libraries' polling
-            // clients.
+            // clients. A first attempt waits longer.
             quorum.cooldowns.wait(key, attempts == 1, end).await;
         }
 

@@ -1,7 +1,8 @@
 //! Collects the votes of an [attempt](mod@super::attempt) that waits for a held lock.
 //!
 //! Each node queues the request, and hands its key over when the holder releases it. The waiter repeats its request
-//! from time to time, which keeps its queue entries and its votes from expiring.
+//! from time to time, which keeps its queue entries and its votes from expiring. Repeating it on a node that has
+//! granted *offers* that vote to the first waiter in the queue.
 //!
 //! - If no node queues the waiter, as without the ACL permissions for queues, it releases a
 //!   minority of votes after four offers and starts over.

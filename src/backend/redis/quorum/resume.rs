@@ -56,7 +56,8 @@ pub(super) async fn swap(
     timeout(params.node_timeout, late_replies).await.ok();
 
     // An undo must not shorten the detached lock's TTL. `resumption.until` can be too early, as
-    // after a clock step, so postpone it to the earliest expiry that the nodes have reported.
+    // after a clock step, so postpone it to the earliest expiry that the nodes have reported so far.
+    // The new owner ID starts with the ticket's ID, from which the detached lock's owner ID follows.
     let detached = TicketId::of(resumption.owner).owner().text();
     let ttls = reads.into_iter().filter_map(|read| match read.now_or_never() {
         Some(Ok(Ok(Some((value, ttl))))) if value.starts_with(detached.as_str()) => Some(ttl),

@@ -137,6 +137,7 @@ impl<N: Node> Worker<N> {
             }
         }
 
+        // Record whether a waiter is now in the node's queue. `number` is its request's sequence number.
         if let Some((owner, number)) = request.waits() {
             self.queued.replied(owner, number, &outcome);
         }

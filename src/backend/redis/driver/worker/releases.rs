@@ -76,6 +76,7 @@ impl<N: Node> Worker<N> {
             Err(failure @ NodeFailure::Rejected { .. }) if !failure.is_key_error() => {
                 self.log_pending_release(owner, &failure);
                 self.retry_releases.get_or_insert_with(|| due_after(RETRY_RELEASE));
+                // If the node keeps failing, the pause postpones that retry further.
                 self.pause.failed(&self.common.random);
                 self.writability.failed(&failure);
                 self.pending_releases.rejected(owner, failure);

@@ -40,6 +40,8 @@ impl<N: Node> Worker<N> {
             Err(_) => {}
         }
 
+        // If a release or probe times out, `retire_link` replaces the connection. Unlike `lose_link`, it can
+        // keep the old one open for late replies to renewals.
         let timed_out = matches!(outcome, Err(NodeFailure::Timeout { .. }));
         match call {
             Call::LockRequest(request) => self.request_completed(*request, outcome),
@@ -50,7 +52,8 @@ impl<N: Node> Worker<N> {
                 }
             }
             Call::Probe { .. } if timed_out => self.retire_link(),
-            // A matching reply proves that all earlier commands have executed.
+            // A matching reply proves that all earlier commands have executed. If the connection was lost
+            // above, this does nothing.
             Call::Probe { .. } => self.mark_responsive(),
         }
 

@@ -179,6 +179,7 @@ impl FleetReset {
 
         // Suspend the new nodes, and retire the other old ones.
         let floor = idle.floor(Clock::System.unix_ms());
+        // The markers list the recent resets. The token floor also serves as this reset's number.
         let history = idle.history(floor);
         let withdraw = |node: &Surveyed| Some(self.unusable_marker(node, floor, &history));
         replace_markers(&servers, &mut idle, withdraw).await?;

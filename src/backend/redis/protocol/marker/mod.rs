@@ -268,8 +268,8 @@ impl Marker {
         for line in lines {
             if let Some(longest) = Line::LongestTtl.number(line) {
                 marker.longest_ttl_ms = Some(longest);
-            } else if let Some(released) = Line::V1MaxTtl.number(line) {
-                marker.released_max_ttl_ms = Some(released);
+            } else if let Some(v1_max_ttl) = Line::V1MaxTtl.number(line) {
+                marker.released_max_ttl_ms = Some(v1_max_ttl);
             } else if let Some(evicted) = Line::Evicted.number(line) {
                 marker.evicted = Some(evicted);
             } else if let Some(id) = Line::Replid2.value(line) {
@@ -329,8 +329,8 @@ impl fmt::Display for Marker {
         if let Some(longest) = &self.longest_ttl_ms {
             put(Line::LongestTtl, longest)?;
         }
-        if let Some(released) = &self.released_max_ttl_ms {
-            put(Line::V1MaxTtl, released)?;
+        if let Some(v1_max_ttl) = &self.released_max_ttl_ms {
+            put(Line::V1MaxTtl, v1_max_ttl)?;
         }
         if let Some(evicted) = &self.evicted {
             put(Line::Evicted, evicted)?;

@@ -331,6 +331,7 @@ impl Lease {
             return Err(ReleaseError::Lost { nodes: self.reports() });
         };
 
+        // A key's origin is a vote or a later hand-off, which is weaker evidence of ownership.
         let origins = self.state().claim.origins();
         let decide = |outcomes: &[NodeOutcome]| {
             ownership::after_release(outcomes, &origins, |node| self.is_rejoining(node))

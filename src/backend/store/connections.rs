@@ -92,6 +92,7 @@ impl<DB: Database> Connections<DB> {
         // With slow DNS lookups, the call would time out before another connection is open, so it
         // waits for one that is in use.
         while private.lookups.is_slow() && private.is_in_use() {
+            // Time another lookup in the background, to detect when DNS has recovered.
             private.lookups.measure();
             sleep(IDLE_POLL).await;
             if let Some(checkout) = private.reuse(generation).await {
@@ -99,6 +100,7 @@ impl<DB: Database> Connections<DB> {
             }
         }
 
+        // The loan counts the connection as in use, even while it is being opened.
         let mut loan = private.lend(generation);
         loan.is_new = true;
         let error = match private.options.connect().await {

@@ -79,6 +79,7 @@ impl Copies {
                 revision: record.revision.saturating_add(1),
             };
             let is_outdated = |index: usize| match replies.get(index) {
+                // The node has replied, and has a copy.
                 Some(Some(Some((stored, _)))) => *stored != value,
                 _ => false,
             };
@@ -94,10 +95,12 @@ impl Copies {
                 ttl_ms: millis(record.remaining),
                 lock: lock.clone(),
                 owner: lease.owner(),
-                // A copy must not arrive after the lease's validity ends. By then, the lock key's TTL has
-                // fallen to this margin or below, and the node refuses the copy.
+                // The lock's key can outlive the lease, so a late copy could undo a later holder's
+                // reset. Once the validity ends, the key's TTL is at most this margin, and the node
+                // refuses the copy.
                 margin_ms: millis(lease.params.ttl.saturating_sub(lease.remaining())),
             };
+            // `Some(None)` is a node that has replied without a copy.
             let lacks_record = |index: usize| replies.get(index) == Some(&Some(None));
             // The drivers send this before the lock's release, so there is no need to wait.
             drop(self.send(&copy, lacks_record));
@@ -162,6 +165,7 @@ impl Copies {
             let unanswered = replies.iter_mut().zip(drivers).filter(|(reply, _)| reply.is_err());
             let mut reads = Vec::new();
             for (reply, driver) in unanswered {
+                // `holder` reads the value and TTL of any key. A key without a TTL is not a record.
                 let read = timeout(limit, driver.holder(self.key.clone()));
                 reads.push(async move {
                     if let Ok(Ok(result)) = read.await {
@@ -278,6 +282,7 @@ pub(crate) fn proves_absence(
     if missing_replies == 0 {
         return true;
     }
+    // A read needs a quorum of replies to report an absence, however many nodes are intact.
     let has_majority_replied = responsive.clone().count() > missing_replies;
     if !has_majority_replied {
         return false;

@@ -179,6 +179,7 @@ fn credential(url: &Url, encoded: &str, name: &str, alias: &str) -> Result<Optio
 fn parse_syntax(kind: Kind, rest: &str) -> Result<Url, String> {
     let (authority, tail) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
     let host = authority.rsplit('@').next().unwrap_or_default();
+    // A socket URL has no real host, and its tail starts with a file path, which may contain `@`.
     let is_socket = kind == Kind::Unix && ["", "localhost"].contains(&host);
 
     if tail.ends_with("#insecure") {

@@ -85,13 +85,15 @@ impl Commands {
 
         let loads =
             async { if scope.scripts { self.load_lock_scripts(&run_id).await } else { Ok(()) } };
-        // A failed subscription must close the connection. Both futures therefore run to completion,
-        // and the subscription's error takes precedence.
+        // A failed subscription must close the connection, because fred delivers its error reply to
+        // the next command. Both futures therefore run to completion, and the subscription's error
+        // takes precedence.
         let (loaded, subscribed) =
             futures::join!(loads, subscription.ensure(&self, &info, &keys.marker, &channel));
         subscribed.and(loaded)?;
 
-        // Locks work without the commands for queues, so those only cause a warning.
+        // Locks work without the commands for queues, so those only cause a warning. It is logged
+        // when the scripts are loaded, rather than at every inspection.
         let forbidden = self.forbidden_commands(&keys, &run_id).await?;
         let (for_queues, needed): (Vec<_>, Vec<_>) =
             forbidden.into_iter().partition(|command| FOR_QUEUES.contains(&command.as_str()));
@@ -134,6 +136,7 @@ impl Commands {
             self.quarantine_progress(&keys.waited),
             self.get(&keys.marker)
         )?;
+        // `info.max` is `None` if the stored value is malformed.
         info.max = match max {
             Some(max) => fencing_token::number(&max),
             None => Some(0),

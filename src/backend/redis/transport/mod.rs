@@ -222,7 +222,8 @@ impl RedisNode {
 
         // The scripts embed the `run_id`, so these digests fail with `NOSCRIPT` after a restart.
         let digests = Script::WORK.map(|script| digest(&script.text_for(&id.run_id)));
-        // The first batch number and the notification channel are random for each connection.
+        // Each connection has a random notification channel. Its first batch number is random too,
+        // to detect a proxy that mixes up the replies of different connections.
         let batch_bits = RandomSource::System.bits();
         let channel_bits = RandomSource::System.bits();
         Ok(RedisLink {

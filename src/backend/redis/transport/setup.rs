@@ -36,8 +36,8 @@ impl Commands {
 
         let run_id = run_id(&info).to_owned();
         if is_serverless {
-            // Client IDs are only unique within one process, so `CLIENT KILL` could hit another
-            // client.
+            // The process behind a serverless node can change undetected. Client IDs are only
+            // unique within one process, so `CLIENT KILL` could hit another client.
             return Ok((LinkId { run_id, client_id: None }, stale.is_empty()));
         }
         if !identifies_process(&run_id) {

@@ -62,6 +62,7 @@ impl Socket {
             ..PerformanceConfig::default()
         };
 
+        // `None` is the reconnection policy: fred must not reconnect.
         let client = Client::new(config, Some(performance), Some(connection), None);
         let mut task = AbortOnDropHandle::new(client.connect());
         while !client.is_connected() {

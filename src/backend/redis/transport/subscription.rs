@@ -76,6 +76,7 @@ impl Subscription {
             return Ok(());
         }
 
+        // The script checks the ACL permissions. It ignores `marker`, but `eval` takes a key.
         let reply = match commands.eval(MAY_SUBSCRIBE, marker, &[channel]).await {
             // The inspection reports this missing permission.
             Err(failure) if failure.is_forbidden_key() => return Ok(()),
@@ -98,6 +99,8 @@ impl Subscription {
         let failures = &commands.forbidden.failed_subscriptions;
         if failures.fetch_add(1, Ordering::Relaxed) >= MAX_FAILURES {
             failures.store(0, Ordering::Relaxed);
+            // Only this connection gives up. The node's connections share the count, so the reset
+            // lets the next one try again.
             warn_of_polling(channel, "SUBSCRIBE failed repeatedly");
             *self.state() = State::Unavailable;
             return Ok(());

@@ -58,8 +58,10 @@ impl Request {
     /// Shortens the quarantine to the requested TTL, and waits for its end.
     async fn admit(&self) -> Result<(), AdmitError> {
         self.check_locks().await?;
+        // Recording a TTL probes the server, which starts any quarantine that is due.
         self.record(self.ttl).await?;
 
+        // `SHORTEN` matches no row unless the server is still the confirmed, writable primary.
         let ms = ttl_ms(self.ttl);
         let shorten = self.store.run((), move |connection, _, _, ()| {
             let query = sqlx::query(sql::SHORTEN).bind(ms).bind(ms).bind(ms);
@@ -80,7 +82,8 @@ impl Request {
         let quarantine = self.inspect().await?;
         sleep(quarantine.min(self.ttl)).await;
 
-        // A client with a longer TTL may have lengthened the quarantine again.
+        // A client with a longer TTL may have lengthened the quarantine again. A small remainder
+        // does not imply that, because `SHORTEN` allows slightly more than the TTL.
         let left = self.inspect().await?;
         if left > Duration::from_secs(1) {
             return Err(self.changed());

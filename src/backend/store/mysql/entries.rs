@@ -126,6 +126,8 @@ pub(super) async fn get(
         rows = or_empty(query(sql::GET).fetch_all(&mut *connection).await)?;
     }
 
+    // For an absent entry, `GET` returns no row. `GET_CONFIRMED` returns a row with a null name,
+    // which decodes as `None`.
     let Some(first) = rows.first() else { return Ok(Ok(None)) };
     let Some((row, generation)) = decode(first)? else { return Ok(Ok(None)) };
     let (.., age_ms) = row;

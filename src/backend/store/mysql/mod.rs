@@ -185,6 +185,9 @@ impl MySqlStore {
         let mut checkout =
             self.connections.checkout(generation).await.map_err(error::of_connection)?;
         if let Err(error) = set_up(&mut checkout).await {
+            // A private connection without its settings must not be reused, so both calls close it.
+            // Only `discard` can also remove a borrowed one from the application's pool. If the
+            // server has not replied, dropping `checkout` closes the connection.
             if error::needs_new_connection(&error) {
                 checkout.discard(&self.connections).await;
             } else if matches!(error, Error::Database(_)) {

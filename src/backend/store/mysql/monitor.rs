@@ -78,8 +78,8 @@ impl Monitor {
             refusal => return Ok(refusal),
         };
 
-        // 2. Read when the tables were created. The first probe, and one after a failure, also checks
-        //    for stalled writes, missing privileges and missing tables.
+        // 2. Read when the tables were created, which reveals a restored dump. The first probe, and
+        //    one after a failure, also checks for stalled writes, missing privileges and missing tables.
         probe.progress.notify_one();
         let now = Clock::System.now();
         let if_missing = self.if_missing(now);

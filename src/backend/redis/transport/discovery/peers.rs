@@ -215,6 +215,7 @@ impl Peers {
             self.has_changed = true;
         }
 
+        // Add the peers that the members list. `has_changed` stays set until the next pruning.
         if self.has_changed {
             for address in self.listed_addresses() {
                 self.by_address.entry(address).or_default();

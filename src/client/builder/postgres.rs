@@ -101,6 +101,7 @@ impl LockerBuilder {
             tls: tls.map_err(|reason| ConfigError::Tls { reason })?,
             callback: self.connection.credentials.clone(),
             timeout: self.connection.timeout,
+            // This is only a lower bound on request timeouts, so zero has no effect.
             node_timeout: self.defaults.node_timeout.unwrap_or_default(),
             spawner: environment.spawner.clone(),
             resolver: Arc::clone(&self.connection.resolver),

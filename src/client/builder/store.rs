@@ -41,6 +41,8 @@ impl LockerBuilder {
         &mut self,
         builtin: Builtin,
     ) -> Result<Box<dyn ErasedStore>, ConnectError> {
+        // Tests may reuse production settings with `memory://`, so clear the data loss options
+        // before `take_store_url` rejects them.
         if matches!(builtin, Builtin::Memory) {
             self.ignore_data_loss_options();
         }

@@ -79,7 +79,8 @@ struct StateRow {
     left_ms: i64,
 }
 
-/// Makes the state row current, and returns it. Returns `None` if it is missing.
+/// Makes the state row current, and returns it. Returns `None` if it is missing. The outer error is
+/// a failed query, and the inner one is a refusal to use this server.
 ///
 /// Each step reads the row and runs one statement to update it, until no update is left. Without
 /// `update.ttl`, the row is only read. `route` checks that new connections still reach this server,
@@ -99,7 +100,8 @@ pub(super) async fn synchronize(
     for step in 0..MAX_STEPS {
         let row = text::fetch_optional(connection, &read).await?.map(StateRow::from_columns);
 
-        // Only the server that new connections reach may adopt the row. This is checked once.
+        // Only the server that new connections reach may adopt the row, or two writable Galera
+        // nodes would restart the quarantine in turn. This is checked once.
         if row.as_ref().is_some_and(|row| !row.is_current) {
             if let Some(route) = route.take() {
                 if route.has_left(connection).await? {
@@ -209,6 +211,8 @@ impl StateRow {
     /// Returns the next statement that brings the row up to date, or `None` if none is needed.
     /// `quarantine` is the rest of the quarantine.
     fn next_statement(&self, update: Update, quarantine: Duration) -> Option<Statement<'static>> {
+        // Restoring a dump changes the tables' creation time. `NOTE_RESTORE` records the new time
+        // and clears the row's server, so that a later step adopts the row.
         if let Some(created) = self.restored_at(update) {
             return Some(sqlx::query(sql::NOTE_RESTORE).bind(created).bind(created));
         }
@@ -225,8 +229,8 @@ impl StateRow {
         if !self.covers_ttl {
             return Some(update.record_ttl());
         }
-        // The row's serial must stay close to the server's counter, or the gap looks like a
-        // restart.
+        // A restart is detected as a jump in the server's `UUID_SHORT()` counter, so the row's copy
+        // of that counter must not fall far behind.
         if self.must_advance {
             return Some(sqlx::query(sql::ADVANCE));
         }

@@ -89,6 +89,7 @@ impl Batches {
             if rows.is_ok() {
                 turn.note_write();
             } else if has(&rows, Cause::Busy) {
+                // Only the writes that have waited for `BUSY_LIMIT` fail. The others are retried.
                 self.requeue_recent(&mut writes);
             }
             answer(writes, rows);

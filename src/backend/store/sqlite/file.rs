@@ -145,8 +145,8 @@ impl Database {
         let id = metadata.as_ref().map_or(0, file_id);
 
         match *known {
-            // An inaccessible file does not count as replaced. The application may have dropped its
-            // privileges, in which case its pool's connections still work.
+            // With the application's pool, an inaccessible file does not count as replaced, and
+            // callers ignore the error. Open connections still work after privileges are dropped.
             _ if is_inaccessible && matches!(self.connections, Connections::Shared(_)) => {}
             // The file was deleted or replaced.
             Some(old) if old.id != id => {
@@ -222,9 +222,9 @@ impl Turn<'_> {
         let Self { database, pace, requested } = self;
         let now = || Clock::System.now();
         let mut pause = pace.not_before.since(now());
-        // `pace.is_locked` means that an earlier statement gave up on the locked database. This
-        // statement's time in the queue then counts towards `BUSY_LIMIT`, because a full wait for
-        // each queued statement would exceed the client's timeout.
+        // `pace.is_locked` means that a statement has given up on the locked database since the
+        // last `note_write`. This statement's time in the queue then counts towards `BUSY_LIMIT`,
+        // because a full wait for each queued statement would exceed the client's timeout.
         let waiting_since = if pace.is_locked { *requested } else { now() };
         let deadline = waiting_since.plus(BUSY_LIMIT);
 

@@ -269,11 +269,13 @@ impl Store for SqliteStore {
     /// Checks that the file is writable and not quarantined, and reports on its settings. Creates a
     /// missing file or table, unless the probe is read-only.
     async fn probe(&self, probe: &Probe) -> Result<Health> {
+        // Any later quarantine must outlast this client's locks.
         self.quarantine.cover(probe.longest_ttl);
         let prepared = self.prepare(probe).await;
         if probe.is_read_only && has(&prepared, Cause::Denied) && self.get("").await.is_ok() {
-            // Writes are denied, but a test read works. Report the error as `unwritable`, so that
-            // this user can still inspect locks.
+            // Writes are denied, but a test read works. Report the error in `prepared` as
+            // `unwritable`, so that this user can still inspect locks. `map` only converts the
+            // type.
             return classify(prepared).map(|_| Health::default()).map_err(StoreError::unwritable);
         }
 
@@ -286,6 +288,7 @@ impl Store for SqliteStore {
         if probe.is_read_only {
             self.quarantine.check(&self.database)?;
         } else {
+            // From now on, a read may record in the file that the clock was set back.
             self.has_writer.store(true, Ordering::Relaxed);
             self.quarantine.refresh(&self.database).await?;
         }

@@ -106,6 +106,7 @@ pub(crate) async fn free(fleet: &Fleet, free: Free) -> Result<End, Failure> {
     // exactly this name is held, it comes first.
     let Some((held, holder)) = holders(&locker, &free.name).await?.into_iter().next() else {
         note(&format!("{name} is not held"));
+        // A quarantined node may have lost the key of a holder that is still running.
         warn_of_reclaims(&locker);
         return Ok(End::Exited(1));
     };

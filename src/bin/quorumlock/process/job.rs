@@ -113,8 +113,9 @@ impl Job {
         if end == End::MaxHold {
             note("terminated the command because it ran for longer than --max-hold");
         }
-        // If it took the loss of the lock to end the command, the command survived any signals that
-        // were forwarded to it. Dismiss them, so that they do not stop the `lead` or `cron` loop.
+        // A command can survive a forwarded signal, for example by reloading, and lose its lock
+        // later. That old signal must not stop the `lead` or `cron` loop. `is_stopping` marks the
+        // exceptions, such as SIGTERM.
         if end == End::Lost && !self.is_stopping {
             signals.dismiss_received();
         }

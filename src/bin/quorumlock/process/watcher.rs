@@ -59,6 +59,7 @@ struct Watcher {
 pub(crate) async fn watch(arguments: Watch) -> io::Result<End> {
     let mut ctrl_z = signals::survive_group_signals()?;
     let mut child_exits = unix::signal(SignalKind::child())?;
+    // This process's stdin is a socket, over which the parent passes the command's stdin.
     let (channel, stdin) = Channel::to_parent()?;
 
     let mut watcher = Watcher::new(channel, &arguments);
@@ -67,6 +68,7 @@ pub(crate) async fn watch(arguments: Watch) -> io::Result<End> {
 
     let mut is_orphaned = false;
     let mut was_suspended = false;
+    // `tick` sends any SIGTERM or SIGKILL that is due, and breaks once the run is over.
     while watcher.tick().is_continue() {
         let pause = watcher.pause();
         tokio::select! {
@@ -92,6 +94,7 @@ pub(crate) async fn watch(arguments: Watch) -> io::Result<End> {
         }
     }
 
+    // `end` is unset if the lock was too close to expiry to start the command.
     watcher.channel.send(&Report::Ended(watcher.end.unwrap_or(End::Lost)));
     Ok(End::Exited(0))
 }

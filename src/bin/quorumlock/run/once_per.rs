@@ -30,6 +30,7 @@ impl Session<'_> {
     pub(super) async fn once_per(&mut self, period: Duration, wait: Wait) -> Result<End, Failure> {
         let called = clock::now();
         let mut is_announced = false;
+        // Lets a retry detect that another run has succeeded since `called`.
         let mut waited = Duration::ZERO;
         loop {
             let end = self.once_now(period, wait, waited).await;
@@ -47,6 +48,7 @@ impl Session<'_> {
 
             let is_temporary = is_held || is_unavailable;
             let left = wait.for_lock();
+            // A missing etcd permission (`is_denied`) also appears as `NoQuorum`, but is final.
             if left.is_zero() || is_denied(&self.locker) || !is_temporary {
                 return end;
             }
@@ -63,7 +65,8 @@ impl Session<'_> {
         }
     }
 
-    /// Makes one attempt to run the command. `waited` is the time since the first attempt.
+    /// Makes one attempt to run the command. `waited` is the time since the first attempt. If a run
+    /// has succeeded in that time, the command is skipped even if the period has ended.
     async fn once_now(
         &mut self,
         period: Duration,

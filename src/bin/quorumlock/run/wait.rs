@@ -87,6 +87,8 @@ impl Wait {
     pub(crate) async fn connected(self, fleet: &Fleet, locker: &Locker) -> Result<(), Failure> {
         let mut is_announced = false;
         loop {
+            // The connect timeout does not limit the wait for a slow DNS lookup or for servers that
+            // have just started. The second branch enforces `-w` in those cases.
             let connected = tokio::select! {
                 biased;
                 connected = locker.wait_until_connected(self.for_connect(fleet)) => connected,
@@ -95,6 +97,7 @@ impl Wait {
 
             match connected {
                 Ok(()) => {
+                    // After a short connect timeout, distant servers may still be joining.
                     finish_handshake(locker).await;
                     return Ok(());
                 }

@@ -98,6 +98,7 @@ impl Fleet {
     /// Returns a builder with these nodes, credentials and options, without connecting.
     pub(crate) fn builder(&self) -> Result<LockerBuilder, Failure> {
         let Self { nodes, names, password, config, .. } = self;
+        // Reject URLs whose locks other runs might not see: `memory://` and relative SQLite paths.
         if let Some(reason) = nodes.iter().find_map(|url| node_list::why_unshared(url)) {
             return Err(invalid(reason));
         }
@@ -112,6 +113,7 @@ impl Fleet {
             urls => Locker::builder().named_nodes(names.iter().zip(urls)),
         };
 
+        // Where possible, each new connection rereads `password_file`.
         builder = rotation::apply(builder, nodes, config, password);
         builder = set(builder, config.key_prefix.as_ref(), LockerBuilder::key_prefix);
         builder = set(builder, config.identity.as_ref(), LockerBuilder::identity);

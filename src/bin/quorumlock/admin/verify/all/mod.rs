@@ -94,6 +94,8 @@ async fn test(fleet: &Fleet, verify: &Verify, operator: &Locker) -> Result<End, 
     announce(verify.duration);
     let elapsed = Cell::default();
     let stopped = Notify::new();
+    // Runs the observer and the plain workload. `run_until` polls this future, and stops the
+    // recipes when it resolves.
     let end_of_test = async {
         tokio::select! {
             // The observer is polled first, so that it records a stall that outlasts the test.
@@ -113,6 +115,7 @@ async fn test(fleet: &Fleet, verify: &Verify, operator: &Locker) -> Result<End, 
         (history, is_clean)
     };
 
+    // Once `stopped` is notified, a signal skips the cleanup and the report.
     let (history, is_clean) = tokio::select! {
         ended = Box::pin(run_and_clean_up) => ended,
         aborted = cleanup_aborted(&stopped) => {

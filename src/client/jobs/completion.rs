@@ -46,6 +46,7 @@ impl Locker {
             let lease = guard.lease();
             let completion = async {
                 loop {
+                    // `delay` is how late this write is: the time since the job finished.
                     let delay = clock.now().since(finished);
                     let record =
                         NewRecord::Completion { retention, elapsed: elapsed.saturating_add(delay) };

@@ -290,6 +290,8 @@ impl Locker {
 
         // 3. Record the completion, and release the lock.
         let elapsed = since_first_attempt.saturating_add(self.clock.now().since(began));
+        // A periodic job gets a second record if waiting callers could miss a brief completion
+        // record.
         let success = success_record(retention, elapsed);
         match self.complete(guard.into(), name.to_owned(), retention, elapsed, success).await {
             Ok(()) => Ok(Once::Ran(value)),
@@ -330,6 +332,7 @@ impl Locker {
             }
             tracing::debug!(lock = name, %error, "cannot read the completion record; retrying");
             sleep(RETRY_DELAY).await;
+            // An outage also requires the backend's own pause between retries, if it has one.
             self.before_retry(call.deadline.since(self.clock.now())).await;
         }
     }

@@ -89,6 +89,7 @@ impl Startup {
         let quorum = backend.quorum_size();
         // A first call that comes long after the client's creation does not wait: a missing quorum
         // is then an ordinary outage.
+        // Until then, a server that has just started can still be in its bootstrap.
         if is_ready(backend) || now >= self.deadline.plus(MAX_BOOTSTRAP) {
             return;
         }

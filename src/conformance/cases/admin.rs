@@ -130,6 +130,7 @@ async fn shutdown_releases_acquisitions_that_are_no_longer_polled(cx: &Context) 
     let blockers = (
         b.acquire_all(["lock", "job", "all-2"]).await.unwrap(),
         b.permit("permit", 1).await.unwrap(),
+        // These two locks are named after the call of `a` that they block.
         b.write("read").await.unwrap(),
         b.read("write").await.unwrap(),
     );
@@ -145,6 +146,7 @@ async fn shutdown_releases_acquisitions_that_are_no_longer_polled(cx: &Context) 
         a.write("write").map(drop).boxed_local(),
     ]));
     assert_waits(&mut calls).await;
+    // Also leave a request for a free lock in flight, by polling it only once.
     let mut free = pin!(a.try_acquire("free"));
     // If this thread is preempted, one poll can complete the call.
     let is_pending = (&mut free).now_or_never().is_none();

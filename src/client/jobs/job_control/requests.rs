@@ -40,11 +40,13 @@ impl Locker {
             let stored = self.read_request(RecordKind::Pause, name).await?;
             let now = self.unix_ms();
             let is_change = stored.is_open() != should_pause;
+            // A retry can read this call's own failed write, so keep the earlier result.
             has_changed |= is_change;
 
             // Write even if the state is unchanged. A failed call may have stored it on only a
             // minority of nodes, and the job's replicas may have cached a different state.
             let time = if is_change { now } else { stored.unix_ms };
+            // `time` is when the state last changed. `stamped` only raises the revision to `now`.
             let update = stored.update(state, time).stamped(now);
             match self.write_request(RecordKind::Pause, name, update).await {
                 Ok(()) => {

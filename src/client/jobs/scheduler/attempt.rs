@@ -43,8 +43,11 @@ impl Scheduler<'_> {
         let Self { locker, name, .. } = *self;
         let lease = run.guard.lease();
         let began = locker.clock.now();
+        // `hold` only provides the cause for the log if the lock is lost.
         let hold = Hold::new(locker, run.guard.lease());
 
+        // While the job holds the lock, only this replica can repair the records on restarted
+        // nodes.
         let ended = {
             let body =
                 pin!(job(&run.guard, system_time(run.at)).map_err(|error| format!("{error:#}")));

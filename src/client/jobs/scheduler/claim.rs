@@ -49,6 +49,8 @@ impl Scheduler<'_> {
                 Ok(guard) => self.choose_run(guard, occurrence, may_attempt).await,
                 Err(error) => Err(error),
             };
+            // Only a shutdown discards a chosen run. A drain, which cancels just `stopping`, lets
+            // it start.
             if self.locker.background.closing.is_cancelled() {
                 return Err(AcquireError::ShutDown);
             }
@@ -113,6 +115,7 @@ impl Scheduler<'_> {
         let since = self.register(&mut history, occurrence, now);
         history.reconcile(is_completed.then_some(at), now);
         if let Some(handled) = self.handled {
+            // After a data loss, the occurrences up to `handled` must not count as missed.
             history.restore_latest(handled, at);
         }
 

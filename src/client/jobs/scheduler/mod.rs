@@ -340,6 +340,7 @@ impl<'a> Scheduler<'a> {
                 *occurrence = self.schedule.current(now);
             }
 
+            // Sleep in steps, because the wall clock can jump.
             let limit = self.locker.clock.max_sleep(MAX_SLEEP);
             tokio::select! {
                 biased;

@@ -64,6 +64,7 @@ impl Monitor {
             let stored_trigger = polled.trigger;
             let pause = self.latest_pause(stored_pause);
             let trigger = self.latest_trigger(stored_trigger);
+            // Publish the newer trigger, so that a revived request does not wake the scheduler.
             self.polled.send_replace(Polled { trigger, ..polled });
 
             if trigger != stored_trigger {
@@ -73,6 +74,7 @@ impl Monitor {
                     .await;
             }
             if pause != stored_pause {
+                // The next read is not postponed, so a failed write is retried at the next poll.
                 let lost = if pause.is_open() { "pause" } else { "resumption" };
                 self.restore(RecordKind::Pause, pause, lost).await;
             } else if let Some(change) = change {

@@ -175,7 +175,7 @@ impl Locker {
     /// during `step`, or if the guard to return is no longer valid.
     ///
     /// `step` receives the remainder of the wait timeout. `brief` gives a reader's gate a shorter
-    /// TTL, and only applies to the first attempt.
+    /// TTL, which limits how long a paused reader blocks it. It only applies to the first attempt.
     async fn behind_gate<G: Guard, F: Future<Output = Result<Keep<G>, AcquireError>>>(
         &self,
         name: &str,

@@ -190,7 +190,8 @@ impl<'a> State<'a> {
             }
 
             // Queue on the servers for held slots. Accepting a slot from such a queue takes a
-            // turn, and there is one turn per caller.
+            // turn, and there is one turn per caller. This limits how many slots a paused client
+            // blocks for the full TTL.
             self.queue(demand.waiting);
             self.issue_turns(demand.callers);
 
@@ -201,6 +202,7 @@ impl<'a> State<'a> {
             let search_due = async move {
                 sleep_until(search_at).await;
                 if is_retry {
+                    // The last search failed with an error other than contention.
                     locker.backend.before_retry().await;
                 }
             };
@@ -329,6 +331,7 @@ impl<'a> State<'a> {
             Event::Dequeued(slot, result) => {
                 // The client has left this slot's queue, and may join it again.
                 self.idle.push_back(slot);
+                // A grant from a queue uses up a turn, which `issue_turns` replaces if needed.
                 self.issued = self.issued.saturating_sub(1);
                 if let Some(window) = &mut self.window {
                     window.granted();

@@ -76,6 +76,7 @@ pub(in super::super) fn holds(history: &History) -> Vec<Hold<'_>> {
             hold.until = until;
             hold.promises.push((at, until));
         } else if let Event::Ended { is_lost, .. } = entry.event {
+            // `to` never exceeds the validity, whereas `ended` includes any use after it.
             hold.to = hold.to.min(at);
             hold.ended = at;
             hold.lost = is_lost.then_some(at);

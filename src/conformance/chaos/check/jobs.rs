@@ -66,6 +66,7 @@ fn repeats(facts: &Facts<'_>) -> Vec<Finding> {
         if let Event::JobStarted { hold, occurrence } = entry.event {
             let Some(hold) = facts.hold(hold) else { continue };
             runs_by_hold.insert(hold.id, (hold, occurrence));
+            // Remove the success, so that only the first run after it is reported.
             let Some(success) = successes.remove(&(hold.lock, occurrence)) else {
                 continue;
             };
@@ -102,6 +103,7 @@ fn excuse_repeat(facts: &Facts<'_>, first: &Success<'_>, second: &Hold<'_>) -> O
     let faults = &facts.faults;
 
     // The periods in which the first client wrote the record, and the second client read it.
+    // `first.at` precedes the write, unless it is the time of the write's confirmation.
     let recording = (first.hold.ended.min(first.at), first.at + SECOND);
     let reading = (second.since, second.from);
     let between = (recording.0, second.from);
@@ -112,6 +114,7 @@ fn excuse_repeat(facts: &Facts<'_>, first: &Success<'_>, second: &Hold<'_>) -> O
     let failures = faults
         .during(Effect::LostRecords, between)
         .chain(faults.absences(second.client(), reading));
+    // `delays` are stalls and latency. `absences` also include quarantines.
     let mut missed: Vec<_> = faults.delays(second.client(), reading).collect();
     if !first.is_recorded || faults.leave_no_quorum(failures) {
         missed.extend(faults.absences(first.hold.client(), recording));

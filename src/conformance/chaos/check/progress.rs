@@ -122,6 +122,7 @@ fn refusal(facts: &Facts<'_>, client: ClientId, probes: &[Period]) -> Option<Fin
 
     // Prefer to report a calm window, in which the client should have had a quorum throughout.
     windows.retain(|window| facts.faults.is_calm(client, *window));
+    // Among those, prefer one that no backward step of a clock excuses.
     let calm_window = least_excused(facts, &windows);
     let (from, to) = calm_window.unwrap_or(first_window);
 

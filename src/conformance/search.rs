@@ -53,6 +53,8 @@ pub(super) async fn run<S: Store>(
         // Start at a random even seed, because those always include the suite's disruption.
         None => u64::try_from(OwnerId::random().bits() >> 100).unwrap() * 2,
     };
+
+    // If tokio's clock is paused, advance it: clients only follow it while it is ahead of real time.
     outrun_system_clock().await;
 
     let started = Instant::now();

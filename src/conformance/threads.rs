@@ -66,7 +66,8 @@ where
                 writes.fetch_add(has_written.into(), SeqCst);
 
                 // A paused clock only advances while all threads wait. A reader that never awaits
-                // must therefore sleep, or a writer's timer would never fire.
+                // must therefore sleep, or a writer's timer would never fire. It only sleeps after
+                // `MIN_DURATION`, because advancing the clock makes any store look simulated.
                 if !has_written && real_start.elapsed() >= MIN_DURATION {
                     sleep(Duration::from_millis(1)).await;
                 }

@@ -60,6 +60,7 @@ impl LookupTimer {
     pub(crate) async fn timeout<F: Future>(&self, limit: Duration, call: F) -> Option<F::Output> {
         let mut call = pin!(call);
         if self.host.is_none() {
+            // Without a host name, as for an IP address, there is no lookup to wait for.
             return timeout(limit, call).await.ok();
         }
 

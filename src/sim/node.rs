@@ -171,6 +171,7 @@ impl Link for SimLink {
         let reign = self
             .master
             .map(|master| FailoverEpoch { failover: master.epoch, replid2: "0".repeat(40) });
+        // This future only queries the peers once it is awaited, after the server's reply.
         let confirmation = self.confirmed();
         let mirroring = Arc::clone(&self.mirroring);
         let keys = keys.clone();

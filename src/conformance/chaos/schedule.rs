@@ -173,6 +173,7 @@ impl Nemesis<'_> {
 
         // Two faults are always enabled and run first. Each seed takes the next two in the list, so
         // that consecutive seeds soon cover all faults.
+        // The modulus keeps the offset within a 32-bit `usize`.
         let offset = usize::try_from(self.plan.seed % (1 << 30)).unwrap() * 2;
         let rotated = faults.iter().cycle().skip(offset % faults.len().max(1));
         let first: Vec<_> = rotated.take(2).map(|(name, _)| *name).collect();

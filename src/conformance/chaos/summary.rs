@@ -99,6 +99,8 @@ impl Summary {
         summary.longest_outage = longest_outage(history);
         summary.contended_grants = exposure::contended_grants(history);
         summary.kills = exposure::kills(history);
+
+        // Recovery times are compared across schedules, and other settings can change the TTL.
         if history.plan.setting == Setting::Default {
             summary.longest_recovery = exposure::recovery_time(history);
         }

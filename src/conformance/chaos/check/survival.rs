@@ -80,6 +80,9 @@ fn is_reclaim_too_slow(facts: &Facts<'_>, hold: &Hold<'_>, recent: Period) -> bo
 
 /// Whether the holder can have lost its lock because some nodes failed while others lacked its key,
 /// so that no quorum was left. `recent` extends from the last grant or renewal to the loss.
+///
+/// Only injected faults count. A stall that a client observed itself (`is_observed`) covers all
+/// nodes, so it would always leave no quorum.
 fn has_too_few_keys(facts: &Facts<'_>, hold: &Hold<'_>, recent: Period) -> bool {
     let faults = &facts.faults;
     let client = hold.client();
@@ -92,6 +95,8 @@ fn has_too_few_keys(facts: &Facts<'_>, hold: &Hold<'_>, recent: Period) -> bool 
         let stalls = stalls.filter(|span| !span.is_observed() && span.affects(client));
         failures.extend(stalls.filter(|span| span.to - span.from > facts.ttl / 4));
     }
+
+    // This excuse needs a failed node, and another node that lacks the key.
     if facts.history.profile.nodes == 1 || failures.is_empty() {
         return false;
     }
@@ -119,5 +124,7 @@ fn has_too_few_keys(facts: &Facts<'_>, hold: &Hold<'_>, recent: Period) -> bool 
     let missed_the_grant = faults.absences(client, (hold.since, hold.from));
     lacking.extend(missed_the_grant.filter(|span| !span.is_observed() && span.to >= repair.0));
     lacking.extend(faults.outages(repair).filter(|span| span.fault.has(Effect::LostLocks)));
+
+    // The caller has already checked whether key losses or stalls alone excuse the loss.
     !lacking.is_empty() && faults.leave_no_quorum(lacking.into_iter().chain(failures))
 }

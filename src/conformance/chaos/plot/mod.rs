@@ -110,6 +110,7 @@ fn locks(history: &History, violations: &[&Finding], scale: Scale) -> Section {
     let holds = holds(history);
     let violated: BTreeSet<_> = violations.iter().filter_map(|one| one.lock.as_deref()).collect();
     let mut shown: BTreeSet<_> = holds.iter().map(|hold| hold.lock).collect();
+    // Only the locks for which a recipe's clients contend have a recipe index.
     shown.retain(|lock| recipe_index(history, lock).is_some() || violated.contains(lock));
 
     // `row` creates a row on first use. Create them in the order of the recipes, with other locks

@@ -34,6 +34,7 @@ pub(super) async fn once(client: &Client) {
         let token = guard.fencing_token().map(FencingToken::get);
         let hold = Hold::new(client, guard, (&name, Mode::Exclusive), token, since);
         hold_id.set(Some(hold.id));
+        // Unlike a scheduled job, a one-off job has a single occurrence.
         let occurrence = 0;
         work(client, hold, occurrence).await
     };

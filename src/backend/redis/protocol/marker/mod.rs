@@ -202,7 +202,7 @@ pub struct Marker {
     pub members: String,
     /// During quarantine, the longest TTL in milliseconds of any lock that the node may have lost,
     /// or 0 if none is known. After admission, the fleet's maximum TTL for protocol v1 clients,
-    /// which never decreases.
+    /// which only an operator can lower.
     pub max_ttl_ms: u64,
     /// The node only issues tokens above this value.
     pub floor: u64,

@@ -41,13 +41,11 @@ impl Fleet {
         Ok(marker.map(|marker| marker.with_announcement(view.requested_ms, command)))
     }
 
-    /// Returns the marker with which `fleet admit` admits a node after its wait. The marker lowers the
-    /// longest recorded TTL to `view.requested_ms`, and stores `clearing`, the sequence number of this
-    /// command.
+    /// Returns the marker with which `fleet admit` admits a node after its wait. `clearing` is the sequence
+    /// number of this `command`.
     ///
-    /// Before the wait, the command announced its ID, `command`, in the marker with the ID `announced`.
-    /// Returns `None` if either ID has changed: the node may have lost data, or another command has taken
-    /// over.
+    /// Returns `None` if the marker's ID or announcement has changed during the wait: the node may have lost
+    /// data, or another command has taken over.
     ///
     /// The nodes in `view` must have been inspected at `at.now`, after the wait.
     pub(crate) fn cleared_marker(
@@ -55,12 +53,12 @@ impl Fleet {
         index: usize,
         view: &FleetView,
         at: &At,
-        announced: &str,
+        id_before_wait: &str,
         command: OwnerId,
         clearing: u64,
     ) -> Result<Option<Marker>, Refusal> {
         let Some(marker) = self.next_marker(index, view, at)? else { return Ok(None) };
-        let is_still_announced = marker.id == announced && marker.is_announced_by(command);
+        let is_still_announced = marker.id == id_before_wait && marker.is_announced_by(command);
         if !is_still_announced {
             return Ok(None);
         }
@@ -76,16 +74,10 @@ impl Fleet {
             // marker covered.
             id: at.new_id.clone(),
             state: MarkState::Admitted,
-            // After admission, this is the limit for protocol v1 clients. It covers their default.
-            max_ttl_ms: view.requested_ms.max(V1_MAX_TTL_MS),
             floor,
-            longest_ttl_ms: Some(view.requested_ms),
-            // Only set during a quarantine.
-            released_max_ttl_ms: None,
             ..marker.without_quarantine_lines()
         };
-        // Clearing the held TTL also removes the announcement.
-        Ok(Some(marker.with_held_ttl_ms(None).with_ttls_cleared(clearing)))
+        Ok(Some(with_ttls_lowered_to(marker, view.requested_ms).with_ttls_cleared(clearing)))
     }
 
     /// Returns a number above that of every earlier `fleet admit`. It follows the clock, because the
@@ -95,4 +87,15 @@ impl Fleet {
         let infos = view.nodes.iter().flatten().map(|observed| &observed.info);
         by_clock(unix_ms, infos).max(latest.unwrap_or(0).saturating_add(1))
     }
+}
+
+/// Replaces the TTLs that an admitted marker records with `ttl_ms`.
+fn with_ttls_lowered_to(mut marker: Marker, ttl_ms: u64) -> Marker {
+    marker.longest_ttl_ms = Some(ttl_ms);
+    // After admission, this is the limit for protocol v1 clients. It covers their default.
+    marker.max_ttl_ms = ttl_ms.max(V1_MAX_TTL_MS);
+    // Only set during a quarantine.
+    marker.released_max_ttl_ms = None;
+    // This also removes the announcement.
+    marker.with_held_ttl_ms(None)
 }

@@ -59,59 +59,90 @@ pub(crate) async fn wait_for_quorum(
     nodes: Vec<&StatusReceiver>,
     limit: Duration,
 ) -> Result<(), ConnectError> {
-    let started = Instant::now();
-    // The extra time lets a connection attempt that timed out report its error.
-    let end = due_after(limit.saturating_add(ERROR_GRACE));
-    let end_for_young = end.checked_add(MAX_YOUNG_SERVER_WAIT).unwrap_or(end);
-    let mut settled_at = None;
-    let mut awaits_young = false;
+    let mut wait = QuorumWait::new(limit);
     let mut events = NodeEvents::new(nodes.iter().copied());
 
     loop {
         let (observed, causes): (Vec<_>, Vec<_>) =
             nodes.iter().map(|node| node.status_and_cause()).unzip();
-        // During a failover, an address can briefly lead to a replica, so that error is only returned at the
-        // deadline.
         let replica_error = check_fitness(&observed, &causes)?;
 
-        // A settled node is connected and inspected, but does not necessarily vote.
-        let settled = observed.iter().filter(|status| is_settled(&status.state)).count();
-        let voting = observed.iter().filter(|status| status.state == NodeState::Voting).count();
-        let quorum = majority::quorum(observed.len());
-        if settled >= quorum && !awaits_young {
-            if let Some((node, until)) = blocking_young_server(&observed, &causes) {
-                awaits_young = true;
-                warn_of_young_server(node, until);
-            }
-        }
-
-        // Decide how long to wait for the next change of state.
-        let deadline = if settled < quorum || replica_error.is_some() {
-            end
-        } else if awaits_young && voting < quorum && any_votes_by(&observed, end_for_young) {
-            // Wait out the young server's quarantine, or a `try_acquire` right after connecting would fail.
-            // `awaits_young` stays set, because another client can change the quarantine's reported reason.
-            end_for_young
-        } else if any_votes_by(&observed, due_after(SOON)) || needs_joining_nodes(&observed, voting)
-        {
-            // More votes are about to become available.
-            end
-        } else if settled == observed.len() {
-            return Ok(());
-        } else {
-            // A quorum is ready, so the other nodes only get a grace period.
-            let since = *settled_at.get_or_insert_with(Instant::now);
-            since.checked_add(grace(&observed, voting)).unwrap_or(since)
-        };
+        wait.note_young_server(&observed, &causes);
+        let deadline =
+            if replica_error.is_some() { Some(wait.end) } else { wait.deadline(&observed) };
+        let Some(deadline) = deadline else { return Ok(()) };
 
         // Reaching the deadline is not an error in itself: a connected quorum is enough.
         let Ok(Some(_)) = timeout_at(deadline, events.next()).await else {
             return match replica_error {
                 Some(error) => Err(error),
-                None => check_connected(observed, started, limit),
+                None => check_connected(observed, wait.started, limit),
             };
         };
     }
+}
+
+/// Decides how long [`wait_for_quorum`] waits for the next change of state.
+struct QuorumWait {
+    started: Instant,
+    end: Instant,
+    /// When the [`grace`] period for the remaining nodes began.
+    grace_since: Option<Instant>,
+    /// Whether the quorum has depended on a young server. This stays set, because another client can change
+    /// the quarantine's reported reason.
+    awaits_young: bool,
+}
+
+impl QuorumWait {
+    fn new(limit: Duration) -> Self {
+        let started = Instant::now();
+        let end = due_after(limit.saturating_add(ERROR_GRACE));
+        Self { started, end, grace_since: None, awaits_young: false }
+    }
+
+    fn note_young_server(&mut self, observed: &[NodeStatus], causes: &[Option<Transient>]) {
+        if self.awaits_young || count_settled(observed) < majority::quorum(observed.len()) {
+            return;
+        }
+        if let Some((node, until)) = blocking_young_server(observed, causes) {
+            self.awaits_young = true;
+            warn_of_young_server(node, until);
+        }
+    }
+
+    /// Returns `None` if there is nothing left to wait for.
+    fn deadline(&mut self, observed: &[NodeStatus]) -> Option<Instant> {
+        let settled = count_settled(observed);
+        let voting = observed.iter().filter(|status| status.state == NodeState::Voting).count();
+        let quorum = majority::quorum(observed.len());
+        if settled < quorum {
+            return Some(self.end);
+        }
+
+        // Wait out a young server's quarantine, or a `try_acquire` right after connecting would fail.
+        let end_for_young = self.end.checked_add(MAX_YOUNG_SERVER_WAIT).unwrap_or(self.end);
+        if self.awaits_young && voting < quorum && any_votes_by(observed, end_for_young) {
+            return Some(end_for_young);
+        }
+
+        let expects_more_votes =
+            any_votes_by(observed, due_after(SOON)) || needs_joining_nodes(observed, voting);
+        if expects_more_votes {
+            return Some(self.end);
+        }
+        if settled == observed.len() {
+            return None;
+        }
+
+        // A quorum is ready, so the other nodes only get a grace period.
+        let since = *self.grace_since.get_or_insert_with(Instant::now);
+        Some(since.checked_add(grace(observed, voting)).unwrap_or(since))
+    }
+}
+
+/// Counts the nodes that are connected and inspected, whether or not they vote.
+fn count_settled(observed: &[NodeStatus]) -> usize {
+    observed.iter().filter(|status| is_settled(&status.state)).count()
 }
 
 /// Fails if a node is unfit. During a failover, an address can briefly lead to a replica, so that

@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use futures::future::BoxFuture;
 use tokio::{
     task::yield_now,
     time::{Instant, sleep},
@@ -88,8 +89,7 @@ async fn repeat(
     let mut attempts: u32 = 0;
     // This grows after an attempt in which a node timed out.
     let mut node_timeout = params.node_timeout;
-    // This selects the pool of permits: new waiters and polling waiters have one each.
-    let mut request = Request::First;
+    let mut permit_pool = Request::First;
     loop {
         attempts = attempts.saturating_add(1);
         let left = params.wait.saturating_sub(quorum.clock.now().since(called));
@@ -103,33 +103,23 @@ async fn repeat(
         // Permits limit this client's concurrent requests; `None` means that none became free in time. A
         // failed attempt keeps its permit through the backoff, which limits the rate of retries during an
         // overload.
-        let mut permit = quorum.permit(key, request, end).await;
-        if permit.is_none() && matches!(request, Request::Poll) {
+        let mut permit = quorum.permit(key, permit_pool, end).await;
+        if permit.is_none() && matches!(permit_pool, Request::Poll) {
             // The wait has ended, and the previous attempt found the lock held.
             return Err(quorum.closed().unwrap_or_else(|| locally_contended(quorum, key, called)));
         }
 
-        // Make one attempt, unless it has no permit or is futile: the nodes are busy, and too few of them
-        // vote. The attempt's large future is boxed, so that tasks in the local queue stay small.
+        // An attempt is futile if the nodes are busy, and too few of them vote.
         let result = if permit.is_none() || quorum.is_futile() {
             Err(quorum.closed().unwrap_or_else(|| overloaded(quorum, key, called)))
-        } else if !params.may_queue {
+        } else if params.may_queue {
+            let wait = Wait { end, node_timeout, permit: &mut permit };
+            attempt_as_waiter(quorum, key, is_fenced, params, since, wait).await
+        } else {
             // This caller waits for an outage to end, but not for a holder.
             let node_timeout = node_timeout.min(left).max(params.node_timeout);
             let once = LockParams { wait: Duration::ZERO, node_timeout, ..*params };
             Box::pin(try_acquire(quorum, key, is_fenced, &once, since)).await
-        } else if quorum.has_raw_keys() {
-            // With raw keys, a waiter polls instead of queueing.
-            let limit = node_timeout.min(end.saturating_duration_since(Instant::now()));
-            Box::pin(poll(quorum, key, is_fenced, params, since, limit)).await
-        } else {
-            // Queue on the nodes for the rest of the wait, if any remains.
-            let mode = if Instant::now() < end {
-                Mode::Wait(Wait { end, node_timeout, permit: &mut permit })
-            } else {
-                Mode::Once
-            };
-            Box::pin(attempt(quorum, key, is_fenced, params, since, mode)).await
         };
         let mut error = match result {
             Ok(granted) => {
@@ -155,16 +145,38 @@ async fn repeat(
         let backoff = if quorum.has_raw_keys() && error.is_contended() {
             // A waiter for a held lock must not delay the acquisition of other locks while it sleeps.
             permit = None;
-            request = Request::Poll;
+            permit_pool = Request::Poll;
             RAW_POLL
         } else {
-            request = Request::First;
+            permit_pool = Request::First;
             RETRY
         };
         sleep(backoff.random_delay(attempts, &quorum.random).min(left)).await;
         drop(permit);
         wait_until_writable(quorum, key, &error, called, end).await;
     }
+}
+
+/// Returns one attempt of a caller that waits for the holder. It queues on the nodes for the rest of the
+/// wait, or polls a raw key once.
+///
+/// The large future is boxed, so that tasks in the local queue stay small.
+fn attempt_as_waiter<'a, 'q>(
+    quorum: &'q Arc<Quorum>,
+    key: &'a Key,
+    is_fenced: bool,
+    params: &'a LockParams,
+    since: u64,
+    wait: Wait<'a, 'q>,
+) -> BoxFuture<'a, Result<Granted, AcquireError>> {
+    let must_poll = quorum.has_raw_keys();
+    if must_poll {
+        let limit = wait.node_timeout.min(wait.end.saturating_duration_since(Instant::now()));
+        return Box::pin(poll(quorum, key, is_fenced, params, since, limit));
+    }
+
+    let mode = if Instant::now() < wait.end { Mode::Wait(wait) } else { Mode::Once };
+    Box::pin(attempt(quorum, key, is_fenced, params, since, mode))
 }
 
 fn note_success(quorum: &Quorum, key: &Key, attempts: u32) {

@@ -64,28 +64,15 @@ impl Copies {
         lock: &Key,
         max_age: Duration,
     ) -> Result<Option<Record>, AcquireError> {
-        let Some(Found { record, value, replies }) = self.find(max_age).await? else {
+        let Some(found) = self.find(max_age).await? else {
             return Ok(None);
         };
 
-        // State records (history, pause and trigger) change, so a node that restarts from a
-        // snapshot can have an outdated copy. Overwrite it. The node only replaces revisions below
-        // `revision`, which protects any write since this read.
         if self.kind.is_state() {
-            let update = Operation::UpdateRecord {
-                key: self.key.clone(),
-                text: value.clone(),
-                ttl_ms: millis(record.remaining),
-                revision: record.revision.saturating_add(1),
-            };
-            let is_outdated = |index: usize| match replies.get(index) {
-                // The node has replied, and has a copy.
-                Some(Some(Some((stored, _)))) => *stored != value,
-                _ => false,
-            };
-            drop(self.send(&update, is_outdated));
+            self.update_outdated(&found);
         }
 
+        let Found { record, value, replies } = found;
         // Copy the record to the nodes that lack it. The record of a job's first attempt is
         // excluded, because a late copy of it could outlive the completion record.
         if RecordKind::COPIED.contains(&self.kind) {
@@ -106,6 +93,25 @@ impl Copies {
             drop(self.send(&copy, lacks_record));
         }
         Ok(Some(record))
+    }
+
+    /// Overwrites the outdated copies of a state record (history, pause or trigger), which a node can have
+    /// after a restart from a snapshot.
+    fn update_outdated(&self, found: &Found) {
+        let Found { record, value, replies } = found;
+        // The node only replaces revisions below `revision`, which protects any write since the read.
+        let update = Operation::UpdateRecord {
+            key: self.key.clone(),
+            text: value.clone(),
+            ttl_ms: millis(record.remaining),
+            revision: record.revision.saturating_add(1),
+        };
+        let is_outdated = |index: usize| match replies.get(index) {
+            // The node has replied, and has a copy.
+            Some(Some(Some((stored, _)))) => stored != value,
+            _ => false,
+        };
+        drop(self.send(&update, is_outdated));
     }
 
     /// Reads the record without repairing it.

@@ -92,16 +92,8 @@ impl Commands {
             futures::join!(loads, subscription.ensure(&self, &info, &keys.marker, &channel));
         subscribed.and(loaded)?;
 
-        // Locks work without the commands for queues, so those only cause a warning. It is logged
-        // when the scripts are loaded, rather than at every inspection.
         let forbidden = self.forbidden_commands(&keys, &run_id).await?;
-        let (for_queues, needed): (Vec<_>, Vec<_>) =
-            forbidden.into_iter().partition(|command| FOR_QUEUES.contains(&command.as_str()));
-        info.forbidden = needed;
-        if scope.scripts && !for_queues.is_empty() {
-            let why = "the user lacks ACL permissions for queues; waiters will poll and may be served out of order";
-            tracing::warn!(%run_id, forbidden = for_queues.join(", "), "{why}");
-        }
+        info.forbidden = needed_for_locks(forbidden, scope, &run_id);
         if !info.may_read() {
             return Ok(info);
         }
@@ -277,6 +269,18 @@ impl Commands {
             _ => Err(mismatched_reply()),
         }
     }
+}
+
+/// Returns the `forbidden` commands that locks need. Those for queues only cause a warning, which is logged
+/// when the scripts are loaded, rather than at every inspection.
+fn needed_for_locks(forbidden: Vec<String>, scope: InspectionScope, run_id: &str) -> Vec<String> {
+    let (for_queues, needed): (Vec<_>, Vec<_>) =
+        forbidden.into_iter().partition(|command| FOR_QUEUES.contains(&command.as_str()));
+    if scope.scripts && !for_queues.is_empty() {
+        let why = "the user lacks ACL permissions for queues; waiters will poll and may be served out of order";
+        tracing::warn!(%run_id, forbidden = for_queues.join(", "), "{why}");
+    }
+    needed
 }
 
 /// Returns whether a `CONFIG GET` reply shows that every write is synced to disk.

@@ -94,6 +94,15 @@ impl Subscription {
             return Ok(());
         }
 
+        self.subscribe_or_give_up(commands, channel).await
+    }
+
+    /// Subscribes to `channel`, unless that has failed [`MAX_FAILURES`] times in a row.
+    async fn subscribe_or_give_up(
+        &self,
+        commands: &Commands,
+        channel: &str,
+    ) -> Result<(), NodeFailure> {
         // Count the attempt as failed until it succeeds. A proxy may refuse by closing the
         // connection, which drops this future before it could count the failure.
         let failures = &commands.forbidden.failed_subscriptions;

@@ -295,13 +295,7 @@ async fn survey<'a>(
 
             let info = server.inspect().await?;
             if is_new {
-                // Under two names, one server would have two votes.
-                let twin = survey.nodes.iter().find(|other| other.info.run_id == info.run_id);
-                if let Some(Surveyed { name: twin, .. }) = twin {
-                    return Err(
-                        failed(node, format_args!("it is the same server as {twin}")).into()
-                    );
-                }
+                check_distinct(&info.run_id, &survey.nodes).map_err(|why| failed(node, why))?;
             }
             if let Some(lock) = server.read(RecordKind::Lock).await?.pop() {
                 return Err(ResetError::Held { node: node.name().clone(), lock: lock.name });
@@ -314,6 +308,14 @@ async fn survey<'a>(
         }
     }
     Ok((servers, survey))
+}
+
+/// Fails if the server with this `run_id` is among `others`. Under two names, it would have two votes.
+fn check_distinct(run_id: &str, others: &[Surveyed]) -> Result<(), String> {
+    match others.iter().find(|other| other.info.run_id == run_id) {
+        Some(twin) => Err(format!("it is the same server as {}", twin.name)),
+        None => Ok(()),
+    }
 }
 
 async fn newest_records(

@@ -154,15 +154,8 @@ impl Restorer {
         let mut scans = self.unfinished(nodes).await?;
         let may_continue = || !lease.remaining().is_zero() && instances(&self.quorum) == nodes;
 
-        // Repeat the scans that failed or left records missing.
         for round in 1..u32::MAX {
-            for mut scan in mem::take(&mut scans) {
-                let result = self.scan(&mut scan, &may_continue).await;
-                match self.final_stage(&scan.transfer, result) {
-                    Some(stage) => self.store(&scan.transfer, &stage),
-                    None => scans.push(scan),
-                }
-            }
+            scans = self.run_scans(scans, &may_continue).await;
             if scans.is_empty() {
                 break;
             }
@@ -175,6 +168,23 @@ impl Restorer {
         // A write of the progress can fail, so only a stored result counts.
         let stages = stages(&self.quorum, &Transfer::plan(nodes)).await;
         stages.iter().all(|stage| matches!(stage, Some(Stage::Done | Stage::Denied))).then_some(())
+    }
+
+    /// Runs each scan once. Returns those that failed or left records missing, which must be repeated.
+    async fn run_scans(
+        &self,
+        scans: Vec<Scan>,
+        may_continue: &(impl Fn() -> bool + Sync),
+    ) -> Vec<Scan> {
+        let mut unfinished = Vec::new();
+        for mut scan in scans {
+            let result = self.scan(&mut scan, may_continue).await;
+            match self.final_stage(&scan.transfer, result) {
+                Some(stage) => self.store(&scan.transfer, &stage),
+                None => unfinished.push(scan),
+            }
+        }
+        unfinished
     }
 
     /// Logs the result of a [scan](Self::scan). Returns `None` if the scan must be repeated.

@@ -249,7 +249,7 @@ impl Session {
     /// Inspects one member within its connect timeout. A failure becomes part of the diagnosis.
     async fn diagnose(&self, member: Arc<Member>) -> Diagnosis {
         let address = member.name.to_string();
-        let after = member.connect_timeout;
+        let limit = member.connect_timeout;
         let txn = self.keys.empty_write();
         let prefix = self.keys.prefix.clone();
         // Extends the timeout while DNS lookups are slow.
@@ -259,14 +259,14 @@ impl Session {
         let (sender, receiver) = oneshot::channel();
         self.members.dispatcher.submit(async move {
             let inspection = Box::pin(inspect(&member, &txn, &prefix));
-            let result = member.lookups.timeout(after, inspection).await;
-            sender.send(result.unwrap_or(Err(NodeFailure::Timeout { after }))).ok();
+            let result = member.lookups.timeout(limit, inspection).await;
+            sender.send(result.unwrap_or(Err(NodeFailure::Timeout { after: limit }))).ok();
         });
-        let failure = match lookups.timeout(after, receiver).await {
+        let failure = match lookups.timeout(limit, receiver).await {
             Some(Ok(Ok(diagnosis))) => return diagnosis,
             Some(Ok(Err(failure))) => failure,
             Some(Err(_)) => NodeFailure::ShutDown,
-            None => NodeFailure::Timeout { after },
+            None => NodeFailure::Timeout { after: limit },
         };
 
         // A learner (a non-voting member) is reachable but refuses requests, so it needs other

@@ -25,12 +25,12 @@ const JITTER_PER_PERCENT: Duration = Duration::from_millis(2);
 /// A refused acquisition takes three requests, however few members there are.
 const MIN_REQUESTS: u32 = 3;
 
-/// The pause between two rounds of one request to each member. `percent` is the jitter.
+/// The pause between two rounds of one request to each member.
 ///
 /// It grows quadratically, so that it stays short during a leader election.
-pub(super) fn pause(failing_for: Duration, members: usize, percent: u32) -> Duration {
+pub(super) fn pause(failing_for: Duration, members: usize, jitter_percent: u32) -> Duration {
     let requests = u32::try_from(members).unwrap_or(u32::MAX).max(MIN_REQUESTS);
-    let each = PER_REQUEST.saturating_add(JITTER_PER_PERCENT.saturating_mul(percent));
+    let each = PER_REQUEST.saturating_add(JITTER_PER_PERCENT.saturating_mul(jitter_percent));
     let share = failing_for.min(GROWTH).div_duration_f64(GROWTH);
     each.saturating_mul(requests).mul_f64(share.powi(2)).max(POLL_INTERVAL)
 }
@@ -77,20 +77,20 @@ impl Backoff {
         // starts with an immediate turn and the shortest pause.
         let turns = state.turns.filter(|turns| now.duration_since(turns.next) < RETRY_TIMEOUT);
         let Turns { first, next } = turns.unwrap_or(Turns { first: now, next: now });
-        let percent = RandomSource::System.percent();
+        let jitter_percent = RandomSource::System.percent();
 
         // Each call is delayed by 1% of the time that it has been failing. The newest failure thus
         // gets the turn, and calls that never succeed cannot starve one that failed once.
-        let yielded = next.duration_since(*failing_since).div_f64(100.0).min(POLL_INTERVAL);
-        let due = next.checked_add(yielded).unwrap_or(next);
+        let age_penalty = next.duration_since(*failing_since).div_f64(100.0).min(POLL_INTERVAL);
+        let due = next.checked_add(age_penalty).unwrap_or(next);
         if turns.is_some() && now < due {
             // The jitter breaks ties.
-            let jitter = Duration::from_micros(100).saturating_mul(percent);
+            let jitter = Duration::from_micros(100).saturating_mul(jitter_percent);
             return Err(due.checked_add(jitter).unwrap_or(due));
         }
 
         // This call takes the turn, and schedules the next one.
-        let pause = pause(now.duration_since(first), self.members, percent);
+        let pause = pause(now.duration_since(first), self.members, jitter_percent);
         state.turns = Some(Turns { first, next: due_after(pause) });
         drop(state);
         tracing::debug!(?pause, "retrying; later retries wait for the pause");

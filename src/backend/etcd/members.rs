@@ -191,11 +191,12 @@ impl Members {
         // The caller needs a timeout too, because those of the request never fire on a
         // current-thread runtime that is no longer driven. It allows for a last round of the
         // members, and for the reply to the last copy.
-        let after = queue_timeout.saturating_add(self.round()).saturating_add(RETRY_TIMEOUT);
-        match timeout_at(due_after(after), receiver).await {
+        let caller_timeout =
+            queue_timeout.saturating_add(self.round()).saturating_add(RETRY_TIMEOUT);
+        match timeout_at(due_after(caller_timeout), receiver).await {
             Ok(Ok(result)) => result,
             Ok(Err(_)) => Err(self.report(&NodeFailure::ShutDown)),
-            Err(_) => Err(self.report(&NodeFailure::Timeout { after })),
+            Err(_) => Err(self.report(&NodeFailure::Timeout { after: caller_timeout })),
         }
     }
 

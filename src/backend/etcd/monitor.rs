@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     backoff::{GROWTH, pause},
-    cluster::Reply,
+    cluster::{Conflict, Reply},
     comparison::compare_twins,
     member::Member,
     members::{Class, Members},
@@ -45,6 +45,12 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 pub(super) struct Monitor {
     member: Arc<Member>,
     status: StatusSender,
+    /// The state that was published last.
+    published: NodeState,
+    /// Whether the member serves requests, but has the `NOSPACE` alarm.
+    is_full: bool,
+    /// When the first probe of the current series of failures was sent.
+    failing_since: Option<Instant>,
 }
 
 impl Monitor {
@@ -58,7 +64,14 @@ impl Monitor {
             Class::Renew.capacity(),
             pending_count,
         );
-        (Self { member, status }, receiver)
+        let monitor = Self {
+            member,
+            status,
+            published: NodeState::Connecting,
+            is_full: false,
+            failing_since: None,
+        };
+        (monitor, receiver)
     }
 
     /// Probes the member and publishes its state, until the task is aborted.
@@ -66,109 +79,130 @@ impl Monitor {
     /// A probe reads `key`, or sends `empty_write` after an acquisition was denied. `may_write`
     /// allows a temporary lease, which tests whether two members share their data.
     pub(super) async fn run(
-        self,
+        mut self,
         key: String,
         empty_write: Txn,
         members: Arc<Members>,
         may_write: bool,
     ) {
-        let mut is_full = false;
-        // The last published state. A probe also publishes and updates it if its reply is overdue.
-        let mut previous = NodeState::Connecting;
-        let mut failing_since = None;
         loop {
-            // 1. Probe the member. `Voting` means that it serves requests, and "full" that it has
-            // the `NOSPACE` alarm.
             let sent = Instant::now();
-            let is_still_full = is_full && self.is_full().await == Some(true);
-            let probed = if is_still_full {
-                NodeState::Voting
-            } else if members.was_denied.load(Ordering::Relaxed) {
-                let probed = self.probe_write(&empty_write, &mut previous).await;
-                // The flag stays set only if the write failed.
-                members.was_denied.fetch_and(probed != NodeState::Voting, Ordering::Relaxed);
-                probed
-            } else {
-                self.probe_read(&key, &mut previous).await
-            };
-
-            // 2. If it serves requests, check that it shares its data with the other members, and
-            // whether it is full.
-            let is_serving = probed == NodeState::Voting;
-            if !is_serving {
-                // Drops the member's cluster ID if another member has since left that cluster.
-                self.member.cluster_ids.record_failure(&self.member.name);
-                is_full = false;
-            } else if !is_still_full {
-                compare_twins(&self.member, &members.all, &key, may_write).await;
-                is_full = self.is_full().await.unwrap_or(is_full);
-            }
-
-            // 3. Publish the result. A serving member is still unusable if it is full, or if the
-            // members belong to different clusters (a conflict).
+            let probed = self.inspect(&key, &empty_write, &members, may_write).await;
             let conflict = self.member.cluster_ids.conflict();
-            let state = match (probed, &conflict) {
-                (NodeState::Voting, Some(conflict)) => {
-                    NodeState::Refused { why: conflict.reason.clone() }
-                }
-                (NodeState::Voting, None) if is_full => {
-                    NodeState::Unwritable { why: quota::EXPLANATION.to_owned() }
-                }
-                (state, _) => state,
-            };
-            self.status.publish(&state);
-            // Failing calls may succeed in the new state, so they can stop backing off.
-            if is_serving && state != previous {
-                members.backoff.recover();
-            }
-
-            // 4. Wait for the next probe. A failed request to a healthy member or a change in the
-            // cluster conflict shortens the wait, but not below `MIN_INTERVAL`.
-            let interval = if state == NodeState::Voting {
-                failing_since = None;
-                IDLE_INTERVAL
-            } else {
-                let since = *failing_since.get_or_insert(sent);
-                // Each login costs the server a bcrypt hash, so a refused client goes straight to
-                // the longest interval, which other failures reach after `GROWTH`.
-                if matches!(state, NodeState::Refused { .. }) {
-                    retry_interval(&members, GROWTH)
-                } else {
-                    self.member.reconnect_if_unresponsive(sent);
-                    retry_interval(&members, since.elapsed())
-                }
-            };
-            tokio::select! {
-                () = sleep(interval.saturating_sub(MIN_INTERVAL)) => {}
-                () = self.member.suspected.notified(), if failing_since.is_none() => {}
-                () = self.member.cluster_ids.changed(conflict.as_ref()) => {}
-            }
-            sleep(MIN_INTERVAL).await;
-            previous = state;
+            self.publish(probed, conflict.as_ref(), &members);
+            self.wait_for_next_probe(sent, conflict.as_ref(), &members).await;
         }
     }
 
+    /// Probes the member, and returns `Voting` if it serves requests. In that case, also checks that
+    /// it shares its data with the other members, and whether it is full.
+    async fn inspect(
+        &mut self,
+        key: &str,
+        empty_write: &Txn,
+        members: &Members,
+        may_write: bool,
+    ) -> NodeState {
+        if self.is_full && self.has_quota_alarm().await == Some(true) {
+            return NodeState::Voting;
+        }
+
+        let probed = if members.was_denied.load(Ordering::Relaxed) {
+            self.probe_write(empty_write, members).await
+        } else {
+            self.probe_read(key).await
+        };
+
+        if probed == NodeState::Voting {
+            compare_twins(&self.member, &members.all, key, may_write).await;
+            self.is_full = self.has_quota_alarm().await.unwrap_or(self.is_full);
+        } else {
+            // Drops the member's cluster ID if another member has since left that cluster.
+            self.member.cluster_ids.record_failure(&self.member.name);
+            self.is_full = false;
+        }
+        probed
+    }
+
+    /// Publishes a probe's result. A serving member is still unusable if it is full, or if the
+    /// members belong to different clusters (a conflict).
+    fn publish(&mut self, probed: NodeState, conflict: Option<&Conflict>, members: &Members) {
+        let is_serving = probed == NodeState::Voting;
+        let state = match (probed, conflict) {
+            (NodeState::Voting, Some(conflict)) => {
+                NodeState::Refused { why: conflict.reason.clone() }
+            }
+            (NodeState::Voting, None) if self.is_full => {
+                NodeState::Unwritable { why: quota::EXPLANATION.to_owned() }
+            }
+            (state, _) => state,
+        };
+        self.status.publish(&state);
+
+        // Failing calls may succeed in the new state, so they can stop backing off.
+        if is_serving && state != self.published {
+            members.backoff.recover();
+        }
+        self.published = state;
+    }
+
+    /// Waits after the probe that started at `sent`. A failed request to a healthy member or a change
+    /// in the cluster conflict shortens the wait, but not below `MIN_INTERVAL`.
+    async fn wait_for_next_probe(
+        &mut self,
+        sent: Instant,
+        conflict: Option<&Conflict>,
+        members: &Members,
+    ) {
+        let is_healthy = self.published == NodeState::Voting;
+        let interval = if is_healthy {
+            self.failing_since = None;
+            IDLE_INTERVAL
+        } else {
+            let since = *self.failing_since.get_or_insert(sent);
+            // Each login costs the server a bcrypt hash, so a refused client goes straight to
+            // the longest interval, which other failures reach after `GROWTH`.
+            if matches!(self.published, NodeState::Refused { .. }) {
+                retry_interval(members, GROWTH)
+            } else {
+                self.member.reconnect_if_unresponsive(sent);
+                retry_interval(members, since.elapsed())
+            }
+        };
+
+        tokio::select! {
+            () = sleep(interval.saturating_sub(MIN_INTERVAL)) => {}
+            () = self.member.suspected.notified(), if is_healthy => {}
+            () = self.member.cluster_ids.changed(conflict) => {}
+        }
+        sleep(MIN_INTERVAL).await;
+    }
+
     /// Returns `None` if the member does not reply.
-    async fn is_full(&self) -> Option<bool> {
+    async fn has_quota_alarm(&self) -> Option<bool> {
         let check = Box::pin(quota::is_exceeded(&self.member));
         timeout(self.member.reply_delay(), check).await.ok()?.ok()
     }
 
-    async fn probe_read(&self, key: &str, published: &mut NodeState) -> NodeState {
+    async fn probe_read(&mut self, key: &str) -> NodeState {
         let read = |client: Arc<Client>| async move { client.kv_client().get(key, None).await };
-        self.probe(read, published).await
+        self.probe(read).await
     }
 
-    async fn probe_write(&self, txn: &Txn, published: &mut NodeState) -> NodeState {
+    /// Tests the permission to write. After a success, the monitors probe with reads again.
+    async fn probe_write(&mut self, txn: &Txn, members: &Members) -> NodeState {
         let write = |client: Arc<Client>| async move { client.kv_client().txn(txn.clone()).await };
-        self.probe(write, published).await
+        let probed = self.probe(write).await;
+        if probed == NodeState::Voting {
+            members.was_denied.store(false, Ordering::Relaxed);
+        }
+        probed
     }
 
-    /// Publishes that the member is unresponsive while the reply is overdue, and records that in `published`.
+    /// Publishes that the member is unresponsive while the reply is overdue.
     async fn probe<T: Reply, F: Future<Output = Result<T, Error>>>(
-        &self,
+        &mut self,
         call: impl Fn(Arc<Client>) -> F,
-        published: &mut NodeState,
     ) -> NodeState {
         let limit = self.member.connect_timeout.max(RETRY_TIMEOUT);
         let lookups = &self.member.lookups;
@@ -176,8 +210,8 @@ impl Monitor {
         let reply = if let Ok(reply) = timeout(self.member.reply_delay(), &mut request).await {
             reply
         } else {
-            *published = state_without_reply(lookups);
-            self.status.publish(published);
+            self.published = state_without_reply(lookups);
+            self.status.publish(&self.published);
             request.await
         };
 

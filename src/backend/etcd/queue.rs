@@ -112,24 +112,13 @@ impl Session {
         };
 
         loop {
-            let waiting_params = brief.map_or(params, |brief| brief.params);
-            let mut claim =
-                Box::pin(self.attempt_until_accepted(name, waiting_params, until)).await?;
-
-            // Only the first iteration uses the brief lease, because the members may be too slow to
-            // keep it alive.
-            if let Some(Brief { turns, .. }) = brief.take() {
-                if let Some(first) = claim.take() {
-                    // The key is first in the queue, so move it to a full lease. `turns` limits how
-                    // many slots get one: a successful move uses up a turn, and a failed move
-                    // returns it.
-                    let turn = turns.acquire().await;
-                    claim = Box::pin(first.move_to_lease(params)).await;
-                    if let (Ok(turn), Some(_)) = (turn, &claim) {
-                        turn.forget();
-                    }
+            // The brief lease is used only once, because the members may be too slow to keep it alive.
+            let claim = match brief.take() {
+                Some(brief) => {
+                    Box::pin(self.attempt_with_brief_lease(name, brief, params, until)).await?
                 }
-            }
+                None => Box::pin(self.attempt_until_accepted(name, params, until)).await?,
+            };
             if let Some(claim) = claim {
                 return Ok(claim);
             }
@@ -144,6 +133,29 @@ impl Session {
             }
             tracing::debug!(lock = name, "lease ended while waiting; rejoining the queue");
         }
+    }
+
+    /// Waits under the brief lease until the key is first, and then moves it to a lease of `full`.
+    /// Returns `None` if the brief lease ends or the move fails.
+    async fn attempt_with_brief_lease(
+        self: &Arc<Self>,
+        name: &str,
+        brief: Brief<'_>,
+        full: LockParams,
+        until: Moment,
+    ) -> Result<Option<Claim>> {
+        let Some(first) = self.attempt_until_accepted(name, brief.params, until).await? else {
+            return Ok(None);
+        };
+
+        // `turns` limits how many of a semaphore's slots get a full lease: a successful move uses up
+        // a turn, and a failed move returns it.
+        let turn = brief.turns.acquire().await;
+        let Some(moved) = Box::pin(first.move_to_lease(full)).await else { return Ok(None) };
+        if let Ok(turn) = turn {
+            turn.forget();
+        }
+        Ok(Some(moved))
     }
 
     /// Obtains a lease, schedules its renewal, and returns a claim whose key does not exist yet.

@@ -26,6 +26,14 @@ use crate::{
     },
 };
 
+/// How long etcd stores a record.
+enum Storage {
+    Leased(Duration),
+    Permanent,
+    /// The record is not stored, because its lease would last into the job's next period.
+    Skipped,
+}
+
 pub(super) async fn read(
     claim: &Claim,
     kind: RecordKind,
@@ -50,44 +58,29 @@ pub(super) async fn read(
 ///
 /// A record that expires gets a lease of its own, so that it outlives the lock.
 pub(super) async fn write(claim: &Claim, key: &str, record: &NewRecord) -> Result<(), NodeReports> {
-    let Session { leases, keys, identity, clock, .. } = &*claim.session;
-    let with_deadline = |ttl: Duration| {
-        let deadline = clock.unix_ms().saturating_add(millis(ttl));
-        format!("{identity} {deadline}")
-    };
+    let Session { leases, keys, .. } = &*claim.session;
+    let (storage, value) = encode(&claim.session, record);
 
     let mut operations = Vec::new();
-    let (ttl, value) = match *record {
-        // This record may last longer than its retention, so it needs no deadline.
-        NewRecord::Completion { retention: retention @ Retention::After(_), elapsed } => {
-            (record_ttl(retention, elapsed), identity.clone())
+    if is_periodic_completion(record) {
+        // The record of the first attempt would outlive this one, whose TTL is rounded down.
+        operations.push(TxnOp::delete(keys.record(RecordKind::FirstAttempt, key), None));
+    }
+    let put = |options| TxnOp::put(keys.record(record.kind(), key), value, options);
+    let lease = match storage {
+        Storage::Leased(ttl) => {
+            let params = LockParams { ttl, renew_every: None, ..claim.lease.params };
+            let lease = Lease::grant(leases, params, Class::Record, RETRY_TIMEOUT).await?;
+            operations.push(put(Some(PutOptions::new().with_lease(lease.id))));
+            Some(lease)
         }
-        // A periodic job's record (`Period` or `Retry`) must end before the next period.
-        NewRecord::Completion { retention, elapsed } => {
-            // Delete the record of the first attempt. It would outlive the completion record, whose
-            // TTL is rounded down.
-            operations.push(TxnOp::delete(keys.record(RecordKind::FirstAttempt, key), None));
-            (
-                record_ttl(retention, elapsed),
-                with_deadline(retention.ttl(elapsed).unwrap_or_default()),
-            )
+        Storage::Permanent => {
+            operations.push(put(None));
+            None
         }
-        NewRecord::Timer { ttl, .. } => (Some(round_up(ttl)), with_deadline(ttl)),
-        // A history has no TTL, because every run of the job would leave a long lease behind.
-        NewRecord::History(ref history) => (None, history.encode(identity)),
+        // The transaction still checks the lock.
+        Storage::Skipped => None,
     };
-
-    // Without a `ttl`, a history is stored permanently, but a completion record is skipped: its
-    // lease would last into the next period. The transaction checks the lock in either case.
-    let mut lease = None;
-    if let Some(ttl) = ttl {
-        let params = LockParams { ttl, renew_every: None, ..claim.lease.params };
-        lease = Some(Lease::grant(leases, params, Class::Record, RETRY_TIMEOUT).await?);
-    }
-    if lease.is_some() || record.kind() == RecordKind::History {
-        let options = lease.as_ref().map(|lease| PutOptions::new().with_lease(lease.id));
-        operations.push(TxnOp::put(keys.record(record.kind(), key), value, options));
-    }
     let written = as_holder(claim, TxnOp::txn(Txn::new().and_then(operations))).await;
 
     // Detach the lease, because dropping it would otherwise revoke it and delete the record. A
@@ -99,6 +92,38 @@ pub(super) async fn write(claim: &Claim, key: &str, record: &NewRecord) -> Resul
         }
     }
     written.map(drop)
+}
+
+/// Returns how long to store the record, and its value.
+fn encode(session: &Session, record: &NewRecord) -> (Storage, String) {
+    let Session { identity, clock, .. } = session;
+    let with_deadline = |ttl: Duration| {
+        let deadline = clock.unix_ms().saturating_add(millis(ttl));
+        format!("{identity} {deadline}")
+    };
+
+    match *record {
+        NewRecord::Completion { retention, elapsed } => {
+            let storage = record_ttl(retention, elapsed).map_or(Storage::Skipped, Storage::Leased);
+            // A periodic job's record must end before the next period. Others may outlast their retention.
+            let value = if is_periodic_completion(record) {
+                with_deadline(retention.ttl(elapsed).unwrap_or_default())
+            } else {
+                identity.clone()
+            };
+            (storage, value)
+        }
+        NewRecord::Timer { ttl, .. } => (Storage::Leased(round_up(ttl)), with_deadline(ttl)),
+        // With a TTL, every run of the job would leave a long lease behind.
+        NewRecord::History(ref history) => (Storage::Permanent, history.encode(identity)),
+    }
+}
+
+fn is_periodic_completion(record: &NewRecord) -> bool {
+    match record {
+        NewRecord::Completion { retention, .. } => !matches!(retention, Retention::After(_)),
+        NewRecord::Timer { .. } | NewRecord::History(_) => false,
+    }
 }
 
 fn is_refusal(node: &NodeReport) -> bool {

@@ -66,7 +66,7 @@ impl Members {
         end: Instant,
         call: impl Fn(Arc<Client>) -> F,
     ) -> Outcome<T> {
-        let after = copy_timeout(class, end);
+        let copy_limit = copy_timeout(class, end);
         let started = Instant::now();
         // The deadline for late replies, which can follow `end`.
         let last_reply = end.max(due_after(RETRY_TIMEOUT));
@@ -82,12 +82,12 @@ impl Members {
             // 1. Send a copy to this member.
             let sent = Instant::now();
             let delay = self.hedge_delay();
-            let reply = timeout(after, member.call(&call));
+            let reply = timeout(copy_limit, member.call(&call));
             let permit = Permit::take(&member.in_flight, class.reported_as(), usize::MAX);
             pending.push(async move {
                 // Counts the copy in the member's status while it is in flight.
                 let _permit = permit;
-                let result = reply.await.unwrap_or(Err(NodeFailure::Timeout { after }));
+                let result = reply.await.unwrap_or(Err(NodeFailure::Timeout { after: copy_limit }));
                 Finished { copy_number, index, member, result }
             });
 
@@ -105,17 +105,7 @@ impl Members {
             // 3. Record the failure, and continue with the next member of this round. A final
             // failure, such as a missing permission, ends the request instead.
             let is_final = is_final(&failure);
-            let is_first_round = copy_number < self.all.len();
-            if is_final || is_first_round {
-                tracing::debug!(node = %member.name, ?class, cause = %failure, "request failed");
-            }
-            if !is_final && is_first_round {
-                // Makes the member's monitor probe it early.
-                member.suspected.notify_one();
-            }
-            if matches!(failure, NodeFailure::Timeout { .. }) {
-                member.reconnect_if_unresponsive(sent);
-            }
+            self.handle_failure(member, &failure, class, copy_number, sent);
             failed.reports.push(member.report(failure));
             if is_final {
                 break;
@@ -126,6 +116,7 @@ impl Members {
             }
 
             // 4. Every member has failed. Wait for the next round, or for a late reply.
+            let is_first_round = copy_number < self.all.len();
             if is_first_round && Instant::now() < end && !member.is_closed() {
                 tracing::warn!("no etcd member replied: {failed}");
             }
@@ -144,6 +135,29 @@ impl Members {
             next_round = due_after(POLL_INTERVAL);
         }
         Err(with_total_wait(failed, started.elapsed()))
+    }
+
+    /// Logs a failed copy, and has the member probed or reconnected if the failure calls for it.
+    fn handle_failure(
+        &self,
+        member: &Member,
+        failure: &NodeFailure,
+        class: Class,
+        copy_number: usize,
+        sent: Instant,
+    ) {
+        let is_final = is_final(failure);
+        let is_first_round = copy_number < self.all.len();
+        if is_final || is_first_round {
+            tracing::debug!(node = %member.name, ?class, cause = %failure, "request failed");
+        }
+        if !is_final && is_first_round {
+            // Makes the member's monitor probe it early.
+            member.suspected.notify_one();
+        }
+        if matches!(failure, NodeFailure::Timeout { .. }) {
+            member.reconnect_if_unresponsive(sent);
+        }
     }
 
     /// Turns a successful copy into the response, and prefers its member from now on.

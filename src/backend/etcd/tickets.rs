@@ -19,7 +19,7 @@ use tokio::time::timeout;
 use super::{
     lease::Lease,
     member::NOT_FOUND,
-    members::{Class, found},
+    members::{Class, Response, found},
     queue::{Claim, created_at, sorted_range},
     rounding::round_up,
     session::Session,
@@ -85,7 +85,7 @@ impl Claim {
         let ticket_lease = Lease::grant_as(leases, lease_id(id), params, RETRY_TIMEOUT).await;
         let ticket_lease = ticket_lease.map_err(DetachError::Unconfirmed)?;
 
-        let after = self.lease.remaining();
+        let validity = self.lease.remaining();
         if !self.lease.end() {
             return Err(DetachError::Lost);
         }
@@ -95,9 +95,9 @@ impl Claim {
         let key = format!("{queue}{}", id.owner());
         let is_held = Compare::create_revision(&*self.key, CompareOp::Equal, self.revision);
         let txn = swap(&queue, &[is_held], &key, DETACHED, ticket_lease.id);
-        let swapped = timeout(after, members.txn(Class::Record, RETRY_TIMEOUT, txn))
+        let swapped = timeout(validity, members.txn(Class::Record, RETRY_TIMEOUT, txn))
             .await
-            .unwrap_or_else(|_| Err(members.report(&NodeFailure::Timeout { after })));
+            .unwrap_or_else(|_| Err(members.report(&NodeFailure::Timeout { after: validity })));
         let reply = swapped.map_err(DetachError::Unconfirmed)?.value;
 
         // An earlier copy of the request may have created the key.
@@ -188,27 +188,18 @@ impl Session {
         // 3. Find the create revision of the new key, which becomes the token. A refused swap
         // returns the queue's first key, which shows the reason.
         let first = found(reply).next();
-        let is_own = first.as_ref().is_some_and(|first| first.key() == key.as_bytes());
-        if !reply.succeeded() && !is_own && !response.is_repeated {
-            // The only copy of the swap was refused, so there is nothing to undo.
-            self.undos.lock().remove(&lease);
-        }
-        let revision = match &first {
-            _ if reply.succeeded() => created_at(reply, &response)?,
+        let own = first.as_ref().filter(|first| first.key() == key.as_bytes());
+        let revision = if reply.succeeded() {
+            created_at(reply, &response)?
+        } else if let Some(own) = own {
             // An earlier copy of the request created the key.
-            Some(own) if is_own => own.create_revision(),
-            // The ticket comes from another cluster.
-            _ if ticket.origin != self.origin(reply) => return Err(ResumeError::Foreign),
-            // Another attempt with the same ticket holds the lock, and may still be undone.
-            Some(other) if self.stems_from(other, ticket) => {
-                let taken = response.report(Answer::Taken { remaining: Some(params.ttl) });
-                return Err(AcquireError::Contended(failed_attempt(taken)).into());
+            own.create_revision()
+        } else {
+            if !response.is_repeated {
+                // The only copy of the swap was refused, so there is nothing to undo.
+                self.undos.lock().remove(&lease);
             }
-            // The ticket's key no longer holds the lock.
-            _ => {
-                self.end_ticket(ticket.id);
-                return Err(ResumeError::Gone);
-            }
+            return Err(self.refuse_ticket(ticket, reply, first.as_ref(), &response, params.ttl));
         };
 
         // 4. If validity remains, cancel the undo, hold the lock and revoke the ticket's lease.
@@ -222,6 +213,27 @@ impl Session {
         claim.lease.hold();
         self.end_ticket(ticket.id);
         Ok(claim)
+    }
+
+    /// Returns why a swap was refused, given the queue's `first` key. Ends the ticket if its lock is gone.
+    fn refuse_ticket<T>(
+        &self,
+        ticket: &Ticket,
+        reply: &TxnResponse,
+        first: Option<&KeyValue>,
+        response: &Response<T>,
+        ttl: Duration,
+    ) -> ResumeError {
+        if ticket.origin != self.origin(reply) {
+            return ResumeError::Foreign;
+        }
+        if first.is_some_and(|first| self.stems_from(first, ticket)) {
+            // Another attempt with the same ticket holds the lock, and may still be undone.
+            let taken = response.report(Answer::Taken { remaining: Some(ttl) });
+            return AcquireError::Contended(failed_attempt(taken)).into();
+        }
+        self.end_ticket(ticket.id);
+        ResumeError::Gone
     }
 
     fn resumption(&self, ticket: &Ticket, claim: &Claim) -> Resumption {

@@ -53,6 +53,21 @@ enum Attempt {
     Quarantined { why: String },
 }
 
+/// What an attempt means for the acquisition.
+enum Verdict {
+    Acquired {
+        token: u64,
+        timer: LeaseTimer,
+    },
+    /// Another attempt may follow after `interval`. Otherwise, the acquisition fails with `error`.
+    NotAcquired {
+        error: AcquireError,
+        interval: Duration,
+    },
+    /// The server does not accept the parameters.
+    Invalid(AcquireError),
+}
+
 /// A waiter's position in the server's queue.
 struct Position {
     ahead: u32,
@@ -122,36 +137,14 @@ impl Session {
             let has_timed_out = matches!(attempt, Err(NodeFailure::Timeout { .. }));
             wasted = count_wasted(wasted, &attempt);
 
-            // 2. Return a usable grant. Otherwise, build the error in case this attempt is the last.
-            let mut interval = RECHECK_INTERVAL;
-            let error = match attempt {
-                Ok(Attempt::Granted { token, sent }) => {
-                    let timer = LeaseTimer::new(self.pool.clock, *params, sent);
-                    if !timer.remaining().is_zero() {
-                        return Ok(Lease { claim, token, timer });
-                    }
-                    self.validity_used_up(name, params, sent)
-                }
-                Ok(Attempt::Busy { remaining, ahead, is_repeated }) => {
-                    // A single refused request that did not queue leaves nothing to release. With
-                    // `is_repeated`, an earlier copy of the request may have run.
-                    if !params.queues() && !is_repeated && *attempts == 1 {
-                        claim.settle();
-                    }
-                    if ahead != position.ahead {
-                        position = Position { ahead, since: clock.now() };
-                    }
-                    interval =
-                        self.busy_interval(ahead, clock.now().since(position.since), remaining);
-                    self.pool.contended(remaining)
-                }
-                Ok(Attempt::TooLong { max_ms }) => {
-                    return Err(ttl_too_long(params.ttl, max_ms).into());
-                }
-                Ok(Attempt::Quarantined { why }) => {
-                    self.pool.unavailable(NodeFailure::NotAdmitted { why })
-                }
-                Err(failure) => self.pool.unavailable(failure),
+            // 2. Return a usable grant.
+            if *attempts == 1 && leaves_nothing_to_release(&attempt, params) {
+                claim.settle();
+            }
+            let (error, interval) = match self.judge(name, params, attempt, &mut position) {
+                Verdict::Acquired { token, timer } => return Ok(Lease { claim, token, timer }),
+                Verdict::Invalid(error) => return Err(error),
+                Verdict::NotAcquired { error, interval } => (error, interval),
             };
             if !error.is_contended() {
                 // The failed attempt may hold the lock. Record its owner ID, so that it is not
@@ -181,6 +174,42 @@ impl Session {
             if !may_retry {
                 return Err(self.give_up(&claim, error, has_timed_out).await);
             }
+        }
+    }
+
+    /// Interprets an attempt, and updates the waiter's `position` if the lock is busy.
+    fn judge(
+        &self,
+        name: &str,
+        params: &LockParams,
+        attempt: Result<Attempt, NodeFailure>,
+        position: &mut Position,
+    ) -> Verdict {
+        let clock = self.pool.clock;
+        let failed = |error| Verdict::NotAcquired { error, interval: RECHECK_INTERVAL };
+        match attempt {
+            Ok(Attempt::Granted { token, sent }) => {
+                let timer = LeaseTimer::new(clock, *params, sent);
+                if timer.remaining().is_zero() {
+                    return failed(self.validity_used_up(name, params, sent));
+                }
+                Verdict::Acquired { token, timer }
+            }
+            Ok(Attempt::Busy { remaining, ahead, .. }) => {
+                if ahead != position.ahead {
+                    *position = Position { ahead, since: clock.now() };
+                }
+                let interval =
+                    self.busy_interval(ahead, clock.now().since(position.since), remaining);
+                Verdict::NotAcquired { error: self.pool.contended(remaining), interval }
+            }
+            Ok(Attempt::TooLong { max_ms }) => {
+                Verdict::Invalid(ttl_too_long(params.ttl, max_ms).into())
+            }
+            Ok(Attempt::Quarantined { why }) => {
+                failed(self.pool.unavailable(NodeFailure::NotAdmitted { why }))
+            }
+            Err(failure) => failed(self.pool.unavailable(failure)),
         }
     }
 
@@ -389,6 +418,11 @@ impl Session {
         let mut snapshots = self.node.snapshot.clone();
         timeout(limit, snapshots.wait_for(|snapshot| is_awaited(&snapshot.state))).await.ok();
     }
+}
+
+/// Whether the request was refused without queueing, and no earlier copy of it can have run.
+fn leaves_nothing_to_release(attempt: &Result<Attempt, NodeFailure>, params: &LockParams) -> bool {
+    matches!(attempt, Ok(Attempt::Busy { is_repeated: false, .. })) && !params.queues()
 }
 
 /// Counts the attempts that may have been granted, since the server last refused one. A usable grant ends the wait.

@@ -131,9 +131,9 @@ impl Claims {
 
         async move {
             let mut result = first.await.unwrap_or(Err(NodeFailure::ShutDown));
-            for failures in 0..u32::MAX {
+            for retries in 0..u32::MAX {
                 let cause = match result {
-                    Ok(reply) => return this.confirm_release(&lock, owner, &reply, failures),
+                    Ok(reply) => return this.confirm_release(&lock, owner, &reply, retries),
                     Err(cause) => cause,
                 };
                 // `owner` may still hold the lock, and must not be mistaken for another holder.
@@ -141,21 +141,26 @@ impl Claims {
                 if cause == NodeFailure::ShutDown {
                     return;
                 }
-                if failures == 0 {
+                if retries == 0 {
                     tracing::debug!(node = %this.pool.name, lock = &*lock.0, %cause, "release deferred");
                 }
 
-                // Early in an outage, the first retry skips the backoff, so that it stays ahead of
-                // a retried acquisition of the same lock.
-                let is_immediate = failures == 0 && this.pool.pause.is_brief();
-                if !is_immediate {
-                    sleep(RELEASE_BACKOFF.random_delay(failures, &RandomSource::System)).await;
-                    if urgency == Urgency::Background {
-                        this.pool.pause.before_retry().await;
-                    }
-                }
+                this.wait_before_retry(retries, urgency).await;
                 result = this.pool.call(call.clone()).await;
             }
+        }
+    }
+
+    async fn wait_before_retry(&self, earlier_retries: u32, urgency: Urgency) {
+        // Early in an outage, the first retry skips the backoff, so that it stays ahead of a retried
+        // acquisition of the same lock.
+        if earlier_retries == 0 && self.pool.pause.is_brief() {
+            return;
+        }
+
+        sleep(RELEASE_BACKOFF.random_delay(earlier_retries, &RandomSource::System)).await;
+        if urgency == Urgency::Background {
+            self.pool.pause.before_retry().await;
         }
     }
 

@@ -101,20 +101,18 @@ impl Connection {
 
         let mut response = pin!(self.client.simple_query(query).map_err(|error| classify(&error)));
         poll_fn(|context| {
-            let mut is_io_pending = false;
+            // The first poll queues the query. After that, only polling the stream advances the response.
+            let mut poll_response =
+                || response.as_mut().now_or_never().map_or(Poll::Pending, Poll::Ready);
             loop {
-                // The first poll queues the query. After that, only polling the stream advances the response.
-                if let Some(result) = response.as_mut().now_or_never() {
+                if let Poll::Ready(result) = poll_response() {
                     return Poll::Ready(result);
-                }
-                // The previous pass polled the stream with this task's waker, and its I/O did not
-                // complete the response. The stream wakes the task once it can make progress.
-                if is_io_pending {
-                    return Poll::Pending;
                 }
                 match self.messages.poll_next_unpin(context) {
                     Poll::Ready(message) => check_message(message, &notify)?,
-                    Poll::Pending => is_io_pending = true,
+                    // The stream's I/O may have completed the response. If not, the stream wakes this
+                    // task once it can make progress.
+                    Poll::Pending => return poll_response(),
                 }
             }
         })

@@ -9,7 +9,7 @@
 //! formula used on Redis. Every 10 s, each client deletes expired rows and raises `token_floor` in
 //! the same transaction.
 
-use std::{ops::ControlFlow, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use tokio::time::{Instant, sleep, timeout};
 
@@ -43,6 +43,13 @@ pub(super) type ClockSample = Option<(u64, Moment)>;
 
 pub(super) const UNIX_MS: &str = "(date_part('epoch', clock_timestamp()) * 1000)::bigint";
 
+enum Schema {
+    Installed(Revision),
+    /// An inspect-only client installs nothing. It reports `Voting` if its role could install the schema,
+    /// and `Unwritable` otherwise.
+    Missing(NodeState),
+}
+
 pub(super) struct Monitor {
     pub(super) pool: Arc<Pool>,
     pub(super) status: StatusSender,
@@ -61,18 +68,7 @@ impl Monitor {
         let mut state = NodeState::Connecting;
         let mut has_failed = false;
         loop {
-            // The probe shares a connection with renewals, so it hangs while a renewal's commit waits for a
-            // standby. `stall` detects that case on another connection.
-            let pool = Arc::clone(&self.pool);
-            let can_renew = !self.inspect_only;
-            let result = tokio::select! {
-                biased;
-                result = self.probe(&state) => result,
-                why = replication::stall(&pool, PROBE_TIMEOUT), if can_renew => {
-                    Err(NodeFailure::NotAdmitted { why })
-                }
-            };
-
+            let result = self.probe_unless_stalled(&state).await;
             let has_recovered = has_failed && result.is_ok();
             has_failed = result.is_err();
             state = match result {
@@ -101,6 +97,23 @@ impl Monitor {
         }
     }
 
+    async fn probe_unless_stalled(
+        &mut self,
+        previous: &NodeState,
+    ) -> Result<NodeState, NodeFailure> {
+        // The probe shares a connection with renewals, so it hangs while a renewal's commit waits for a
+        // standby. `stall` detects that case on another connection.
+        let pool = Arc::clone(&self.pool);
+        let can_renew = !self.inspect_only;
+        tokio::select! {
+            biased;
+            result = self.probe(previous) => result,
+            why = replication::stall(&pool, PROBE_TIMEOUT), if can_renew => {
+                Err(NodeFailure::NotAdmitted { why })
+            }
+        }
+    }
+
     /// Returns the node's state. Reads the server's clock and quarantine, and checks that writes can commit
     /// unless the server is quarantined.
     async fn probe(&mut self, previous: &NodeState) -> Result<NodeState, NodeFailure> {
@@ -112,8 +125,8 @@ impl Monitor {
         let revision = match known {
             Some(revision) => revision,
             None => match self.prepare_schema().await? {
-                ControlFlow::Continue(revision) => revision,
-                ControlFlow::Break(state) => return Ok(state),
+                Schema::Installed(revision) => revision,
+                Schema::Missing(state) => return Ok(state),
             },
         };
 
@@ -166,20 +179,17 @@ impl Monitor {
         Ok(())
     }
 
-    /// Installs or upgrades the schema as far as this client may, and returns `Continue` with its revision.
-    ///
-    /// An inspect-only client installs nothing. If the schema is missing, it gets `Break` with the state to
-    /// report: `Voting` if its role could install the schema, and `Unwritable` otherwise.
-    async fn prepare_schema(&mut self) -> Result<ControlFlow<NodeState, Revision>, NodeFailure> {
+    /// Installs or upgrades the schema as far as this client may.
+    async fn prepare_schema(&mut self) -> Result<Schema, NodeFailure> {
         let pool = &*self.pool;
         let survey = schema::survey(pool).await?;
         if survey.revision.is_none() {
             match survey.problem() {
                 Some(why) if self.inspect_only => {
-                    return Ok(ControlFlow::Break(NodeState::Unwritable { why }));
+                    return Ok(Schema::Missing(NodeState::Unwritable { why }));
                 }
                 Some(reason) => return Err(NodeFailure::Unfit { reason }),
-                None if self.inspect_only => return Ok(ControlFlow::Break(NodeState::Voting)),
+                None if self.inspect_only => return Ok(Schema::Missing(NodeState::Voting)),
                 None => schema::install(pool).await?,
             }
         }
@@ -189,27 +199,25 @@ impl Monitor {
             schema::check_privileges(pool).await?;
         }
 
-        // `None` means unknown: this call has installed the schema, or tries to upgrade it below.
-        let mut revision = survey.revision;
         self.next_upgrade = due_after(UPGRADE_INTERVAL);
-        if survey.can_upgrade() && !self.inspect_only {
+        let tries_upgrade = survey.can_upgrade() && !self.inspect_only;
+        if tries_upgrade {
             if let Err(error) = schema::upgrade(pool).await {
                 tracing::warn!(node = %pool.name, %error, "cannot upgrade the schema yet");
             }
-            revision = None;
         }
 
         // After an installation or upgrade, read the revision again. Another client, possibly of an earlier
         // release, may have changed the schema first.
-        let revision = match revision {
-            Some(revision) => revision,
-            None => schema::survey(pool).await?.revision.unwrap_or(Revision::Current),
+        let revision = match survey.revision {
+            Some(revision) if !tries_upgrade => revision,
+            Some(_) | None => schema::survey(pool).await?.revision.unwrap_or(Revision::Current),
         };
         // Later revisions recreate a missing settings row in `quorumlock.review`.
         if revision == Revision::First && !has_settings {
             return Err(NodeFailure::Unfit { reason: NO_SETTINGS.to_owned() });
         }
-        Ok(ControlFlow::Continue(revision))
+        Ok(Schema::Installed(revision))
     }
 }
 

@@ -3,7 +3,7 @@
 //! A role without `pg_read_all_stats` sees only the names of replication clients, and the waits of its own backends.
 //! Some services confirm commits through a client that `pg_stat_replication` omits, so only waits decide the state.
 
-use std::{convert::identity, time::Duration};
+use std::{convert::identity, iter::Peekable, time::Duration};
 
 use tokio::time::sleep;
 use tokio_postgres::SimpleQueryRow;
@@ -197,31 +197,24 @@ impl Requirement {
         let mut count = None;
         let mut names = Vec::<String>::new();
         let mut word = String::new();
-        let mut is_quoted = false;
-        let mut previous = ' ';
 
         // The appended space ends the last word.
-        for next in setting.chars().chain([' ']) {
+        let mut chars = setting.chars().chain([' ']).peekable();
+        while let Some(next) = chars.next() {
             let is_separator = next.is_ascii_whitespace() || "(),".contains(next);
             if next == '"' {
-                is_quoted = !is_quoted;
-                // A doubled quote is a literal one.
-                if is_quoted && previous == '"' {
-                    word.push('"');
-                }
-            } else if is_quoted || !is_separator {
+                read_quoted(&mut chars, &mut word);
+            } else if !is_separator {
                 word.push(next);
-            } else {
-                if !word.is_empty() {
-                    names.push(std::mem::take(&mut word));
-                }
-                if next == '(' {
-                    // The words so far were not names, but the method and the count.
-                    count = names.last().and_then(|number| number.parse().ok());
-                    names.clear();
-                }
+            } else if !word.is_empty() {
+                names.push(std::mem::take(&mut word));
             }
-            previous = next;
+
+            if next == '(' {
+                // The words so far were not names, but the method and the count.
+                count = names.last().and_then(|number| number.parse().ok());
+                names.clear();
+            }
         }
 
         // A list without a count requires one standby, and an empty setting requires none.
@@ -231,6 +224,16 @@ impl Requirement {
 
     fn lists(&self, client: &Client) -> bool {
         self.names.iter().any(|name| name == "*" || name.eq_ignore_ascii_case(&client.name))
+    }
+}
+
+/// Appends the text up to the closing quote to `word`. A doubled quote is a literal one.
+fn read_quoted(chars: &mut Peekable<impl Iterator<Item = char>>, word: &mut String) {
+    while let Some(next) = chars.next() {
+        if next == '"' && chars.next_if_eq(&'"').is_none() {
+            return;
+        }
+        word.push(next);
     }
 }
 

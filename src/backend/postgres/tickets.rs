@@ -33,8 +33,7 @@ impl Session {
         keep_for: Duration,
     ) -> Result<Ticket, DetachError> {
         let id = TicketId::new(OwnerId::random());
-        // The call below times out when the lease's validity would have ended.
-        let after = lease.remaining();
+        let validity = lease.remaining();
         if !lease.end() {
             return Err(DetachError::Lost);
         }
@@ -42,9 +41,9 @@ impl Session {
         // On failure or cancellation, dropping this claim releases the detached lock.
         let detached = self.claims.begin_claim_as(lease.claim.lock.clone(), id.owner(), None);
         let call = lease.call("detach", &format!("'{}', {}", id.owner(), ttl_ms(keep_for)));
-        let reply = timeout(after, self.pool.call(call))
+        let reply = timeout(validity, self.pool.call(call))
             .await
-            .unwrap_or(Err(NodeFailure::Timeout { after }));
+            .unwrap_or(Err(NodeFailure::Timeout { after: validity }));
 
         let unconfirmed = |failure| DetachError::Unconfirmed(self.pool.report(Err(failure)));
         let reply = match reply {

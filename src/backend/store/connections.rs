@@ -112,18 +112,7 @@ impl<DB: Database> Connections<DB> {
         loan.is_healthy = true;
         drop(loan);
 
-        // A server at its connection limit refuses new connections but still serves the existing
-        // ones, so wait for one of those.
-        let is_refused = matches!(error, Error::Database(_));
-        loop {
-            // Read before `reuse`, so that a connection that is returned in between is not missed.
-            let is_any_in_use = private.is_in_use();
-            match private.reuse(generation).await {
-                Some(checkout) => return Ok(checkout),
-                None if is_refused && is_any_in_use => sleep(IDLE_POLL).await,
-                None => return Err(error),
-            }
-        }
+        private.reuse_after_failure(generation, error).await
     }
 
     pub(super) async fn close(&self) {
@@ -161,6 +150,26 @@ impl<DB: Database> Private<DB> {
 
         let is_alive = now.since(since) < PING_AFTER || connection.ping().await.is_ok();
         is_alive.then_some(Checkout::Private(connection, loan))
+    }
+
+    /// Falls back to an existing connection after a new one has failed with `error`.
+    async fn reuse_after_failure(
+        &self,
+        generation: u64,
+        error: Error,
+    ) -> Result<Checkout<'_, DB>, Error> {
+        // A server at its connection limit refuses new connections but still serves the existing
+        // ones, so wait for one of those.
+        let is_refused = matches!(error, Error::Database(_));
+        loop {
+            // Read before `reuse`, so that a connection that is returned in between is not missed.
+            let is_any_in_use = self.is_in_use();
+            match self.reuse(generation).await {
+                Some(checkout) => return Ok(checkout),
+                None if is_refused && is_any_in_use => sleep(IDLE_POLL).await,
+                None => return Err(error),
+            }
+        }
     }
 }
 

@@ -21,10 +21,15 @@ use crate::backend::store::{
 /// How often a write is sent if it deadlocks, or if the state row had to be updated first.
 const TRIES: usize = 8;
 
+/// The reason why a write's statement has affected no row.
+enum Miss {
+    Conflict,
+    Refused(StoreError),
+    /// The state row may have been updated since the write, so a retry can succeed.
+    Transient,
+}
+
 /// Writes an entry at the `expected` version. Returns the new version, or `None` on a conflict.
-///
-/// The statement also checks the state row, which detects restarts and failovers. If it writes
-/// nothing, this function finds the cause, and either returns it or updates that row and retries.
 pub(super) async fn write(
     connection: &mut MySqlConnection,
     role: &Role,
@@ -42,44 +47,58 @@ pub(super) async fn write(
             Err(error) => return Err(error),
         }
 
-        // No row was written, so one of the statement's conditions has failed.
-        // 1. The entry may have another version.
-        let previous = match get(connection, role, key, Notes::ReadOnly).await? {
-            Ok(stored) => stored,
-            Err(refusal) => return Ok(Err(refusal)),
-        };
-        if previous.as_ref().map(|stored| stored.version) != expected {
-            return Ok(Ok(None));
+        match resolve_miss(connection, role, route, (key, expected, entry), lock_ttl).await? {
+            Miss::Conflict => return Ok(Ok(None)),
+            Miss::Refused(refusal) => return Ok(Err(refusal)),
+            Miss::Transient => {}
         }
-
-        // 2. The server may be unfit for writes.
-        if let Err(refusal) = state::check_server(connection, role).await? {
-            return Ok(Err(refusal));
-        }
-
-        // 3. The state row may be outdated, or may not cover this TTL.
-        let update = Update { ttl: Some(lock_ttl), ..Update::default() };
-        let state = match state_row::synchronize(connection, route, update).await? {
-            Ok(Some(state)) => state,
-            Ok(None) => return Ok(Err(state::missing())),
-            Err(refusal) => return Ok(Err(refusal)),
-        };
-
-        // 4. The server may be quarantined, which refuses new holders but not renewals. If step 3
-        //    updated the state row, the outdated row may have been the cause instead, so the next
-        //    try decides.
-        let is_renewal = previous.is_some_and(|previous| previous.entry.holder == entry.holder);
-        let is_new_holder = !lock_ttl.is_zero() && !is_renewal;
-        let is_quarantined = !state.quarantine.is_zero();
-        if is_new_holder && is_quarantined && !state.was_updated {
-            return Ok(Err(StoreError::Quarantined(state.quarantine)));
-        }
-
-        // Retry, because step 3 or another client may have updated the state row since the write.
     }
     Ok(Err(StoreError::unwritable(
         "the write kept deadlocking, or reached a different server each time",
     )))
+}
+
+/// Finds the condition of a write's statement that has failed. Updates the state row, which the
+/// statement checks to detect restarts and failovers.
+async fn resolve_miss(
+    connection: &mut MySqlConnection,
+    role: &Role,
+    route: Option<&Route>,
+    (key, expected, entry): (&str, Option<u64>, &Entry),
+    lock_ttl: Duration,
+) -> sqlx::Result<Miss> {
+    // 1. The entry may have another version.
+    let previous = match get(connection, role, key, Notes::ReadOnly).await? {
+        Ok(stored) => stored,
+        Err(refusal) => return Ok(Miss::Refused(refusal)),
+    };
+    if previous.as_ref().map(|stored| stored.version) != expected {
+        return Ok(Miss::Conflict);
+    }
+
+    // 2. The server may be unfit for writes.
+    if let Err(refusal) = state::check_server(connection, role).await? {
+        return Ok(Miss::Refused(refusal));
+    }
+
+    // 3. The state row may be outdated, or may not cover this TTL.
+    let update = Update { ttl: Some(lock_ttl), ..Update::default() };
+    let state = match state_row::synchronize(connection, route, update).await? {
+        Ok(Some(state)) => state,
+        Ok(None) => return Ok(Miss::Refused(state::missing())),
+        Err(refusal) => return Ok(Miss::Refused(refusal)),
+    };
+    if state.was_updated {
+        return Ok(Miss::Transient);
+    }
+
+    // 4. The server may be quarantined, which refuses new holders but not renewals.
+    let is_renewal = previous.is_some_and(|previous| previous.entry.holder == entry.holder);
+    let is_new_holder = !lock_ttl.is_zero() && !is_renewal;
+    if is_new_holder && !state.quarantine.is_zero() {
+        return Ok(Miss::Refused(StoreError::Quarantined(state.quarantine)));
+    }
+    Ok(Miss::Transient)
 }
 
 fn write_statement<'q>(

@@ -185,14 +185,7 @@ impl MySqlStore {
         let mut checkout =
             self.connections.checkout(generation).await.map_err(error::of_connection)?;
         if let Err(error) = set_up(&mut checkout).await {
-            // A private connection without its settings must not be reused, so both calls close it.
-            // Only `discard` can also remove a borrowed one from the application's pool. If the
-            // server has not replied, dropping `checkout` closes the connection.
-            if error::needs_new_connection(&error) {
-                checkout.discard(&self.connections).await;
-            } else if matches!(error, Error::Database(_)) {
-                checkout.close().await;
-            }
+            self.end_failed_setup(checkout, &error).await;
             return Err(error::of_statement(error));
         }
 
@@ -228,6 +221,18 @@ impl MySqlStore {
             Err(_) => {}
         }
         result.map_err(error::of_statement)?
+    }
+
+    /// Disposes of a connection on which [`set_up`] has failed.
+    async fn end_failed_setup(&self, checkout: Checkout<'_, MySql>, error: &Error) {
+        // A private connection without its settings must not be reused, so both calls close it.
+        // Only `discard` can also remove a borrowed one from the application's pool. If the
+        // server has not replied, dropping `checkout` closes the connection.
+        if error::needs_new_connection(error) {
+            checkout.discard(&self.connections).await;
+        } else if matches!(error, Error::Database(_)) {
+            checkout.close().await;
+        }
     }
 }
 

@@ -78,36 +78,14 @@ impl Monitor {
             refusal => return Ok(refusal),
         };
 
-        // 2. Read when the tables were created, which reveals a restored dump. The first probe, and
-        //    one after a failure, also checks for stalled writes, missing privileges and missing tables.
+        // 2. Read when the tables were created, which reveals a restored dump.
         probe.progress.notify_one();
         let now = Clock::System.now();
         let if_missing = self.if_missing(now);
-        // A stall forces the full check, even if an overlapping probe has set `is_checked`.
-        let is_checked =
-            self.is_checked.load(Ordering::Relaxed) && !self.is_stalled.load(Ordering::Relaxed);
-        let created = if is_checked {
-            state::created(connection).await?
-        } else {
-            self.is_stalled.store(state::is_stalled(connection).await?, Ordering::Relaxed);
-            if let Err(refusal) = self.check_not_stalled() {
-                return Ok(Err(refusal));
-            }
-            match state::check_tables(connection).await? {
-                Some(created) => created,
-                // A table is missing. A read-only probe only checks that it could be created.
-                None if probe.is_read_only => {
-                    connection.execute(sql::CREATE_CHECK).await?;
-                    return Ok(Ok(health));
-                }
-                None if if_missing != IfMissing::Leave => {
-                    probe.progress.notify_one();
-                    connection.execute(SCHEMA).await?;
-                    state::created(connection).await?
-                }
-                // The tables existed recently. Creating them could break a restore in progress.
-                None => return Ok(Err(state::missing())),
-            }
+        let created = match self.prepare_tables(connection, probe, if_missing).await? {
+            Ok(Some(created)) => created,
+            Ok(None) => return Ok(Ok(health)),
+            Err(refusal) => return Ok(Err(refusal)),
         };
 
         // 3. Update the state row, which reveals any quarantine.
@@ -134,6 +112,43 @@ impl Monitor {
         } else {
             Err(StoreError::Quarantined(state.quarantine))
         })
+    }
+
+    /// Returns when the tables were created, or `None` if a read-only probe finds one missing.
+    ///
+    /// The first probe, and one after a failure, also checks for stalled writes, missing privileges
+    /// and missing tables.
+    async fn prepare_tables(
+        &self,
+        connection: &mut MySqlConnection,
+        probe: &Probe,
+        if_missing: IfMissing,
+    ) -> sqlx::Result<Result<Option<i64>>> {
+        // A stall forces the full check, even if an overlapping probe has set `is_checked`.
+        if self.is_checked.load(Ordering::Relaxed) && !self.is_stalled.load(Ordering::Relaxed) {
+            return Ok(Ok(Some(state::created(connection).await?)));
+        }
+
+        self.is_stalled.store(state::is_stalled(connection).await?, Ordering::Relaxed);
+        if let Err(refusal) = self.check_not_stalled() {
+            return Ok(Err(refusal));
+        }
+        if let Some(created) = state::check_tables(connection).await? {
+            return Ok(Ok(Some(created)));
+        }
+
+        // A table is missing. A read-only probe only checks that it could be created.
+        if probe.is_read_only {
+            connection.execute(sql::CREATE_CHECK).await?;
+            return Ok(Ok(None));
+        }
+        if if_missing == IfMissing::Leave {
+            // The tables existed recently. Creating them could break a restore in progress.
+            return Ok(Err(state::missing()));
+        }
+        probe.progress.notify_one();
+        connection.execute(SCHEMA).await?;
+        Ok(Ok(Some(state::created(connection).await?)))
     }
 
     fn if_missing(&self, now: Moment) -> IfMissing {

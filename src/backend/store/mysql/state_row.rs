@@ -102,14 +102,10 @@ pub(super) async fn synchronize(
 
         // Only the server that new connections reach may adopt the row, or two writable Galera
         // nodes would restart the quarantine in turn. This is checked once.
-        if row.as_ref().is_some_and(|row| !row.is_current) {
-            if let Some(route) = route.take() {
-                if route.has_left(connection).await? {
-                    let cause =
-                        "new connections reach another server, so the client is reconnecting";
-                    return Ok(Err(StoreError::unwritable(cause)));
-                }
-            }
+        let needs_adoption = row.as_ref().is_some_and(|row| !row.is_current);
+        if needs_adoption && has_left(route.take(), connection).await? {
+            let cause = "new connections reach another server, so the client is reconnecting";
+            return Ok(Err(StoreError::unwritable(cause)));
         }
 
         let statement = if let Some(row) = row {
@@ -140,6 +136,14 @@ pub(super) async fn synchronize(
         }
     }
     Ok(Ok(state))
+}
+
+/// Whether new connections reach another server. Without a `route`, nothing is checked.
+async fn has_left(route: Option<&Route>, connection: &mut MySqlConnection) -> sqlx::Result<bool> {
+    match route {
+        Some(route) => route.has_left(connection).await,
+        None => Ok(false),
+    }
 }
 
 impl Update {

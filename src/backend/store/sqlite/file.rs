@@ -221,18 +221,18 @@ impl Turn<'_> {
     {
         let Self { database, pace, requested } = self;
         let now = || Clock::System.now();
-        let mut pause = pace.not_before.since(now());
+        let pause = pace.not_before.since(now());
         // `pace.is_locked` means that a statement has given up on the locked database since the
         // last `note_write`. This statement's time in the queue then counts towards `BUSY_LIMIT`,
         // because a full wait for each queued statement would exceed the client's timeout.
         let waiting_since = if pace.is_locked { *requested } else { now() };
         let deadline = waiting_since.plus(BUSY_LIMIT);
 
-        loop {
-            if pause >= MIN_PAUSE {
-                sleep(pause).await;
-            }
+        if pause >= MIN_PAUSE {
+            sleep(pause).await;
+        }
 
+        loop {
             let started = now();
             let rows = database.fetch(query()).await;
             let is_busy = has(&rows, Cause::Busy);
@@ -243,7 +243,7 @@ impl Turn<'_> {
                 pace.not_before = now().plus(now().since(started).div_f64(16.0));
                 return rows;
             }
-            pause = MIN_PAUSE;
+            sleep(MIN_PAUSE).await;
         }
     }
 }

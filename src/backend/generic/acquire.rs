@@ -147,10 +147,9 @@ impl Session {
                 return Err(error);
             }
 
-            // `Rewriting` means that the claim's writes take the lock, but their replies are lost
-            // or late. Each retry would block other clients for longer, so the claim is replaced.
-            // Dropping the old one releases the lock.
-            if claim.0.lock().await.is_ok_and(|claim| claim.phase == Phase::Rewriting) {
+            if takes_lock_unconfirmed(&claim).await {
+                // Each retry would block other clients for longer, so the claim is replaced.
+                // Dropping the old one releases the lock.
                 tracing::debug!(%node, lock = name, "releasing a lock that was never confirmed");
                 given_up = Some(GivenUp { owner: claim.0.owner, error: error.clone() });
                 claim = self.new_claim(name, params.ttl);
@@ -230,7 +229,7 @@ impl Session {
             ttl: params.ttl,
             waits: params.may_queue && !left.is_zero(),
             is_starved: pacing.is_starved(self.calls.clock.now()),
-            gives_way: has_given_up,
+            has_given_up,
             scratch_key: has_failed_put.then(|| self.keys.scratch(claim.0.owner.bits())),
             seen: pacing.seen(),
             was_new_name: Arc::clone(&self.was_new_name),
@@ -278,4 +277,9 @@ impl Session {
         }
         error
     }
+}
+
+/// Whether the claim's writes take the lock, but their replies are lost or late.
+async fn takes_lock_unconfirmed(claim: &ClaimGuard) -> bool {
+    claim.0.lock().await.is_ok_and(|claim| claim.phase == Phase::Rewriting)
 }

@@ -4,7 +4,6 @@
 //! name per call costs two statements. After a conflict, the attempt reads as usual.
 
 use std::{
-    mem,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -43,8 +42,8 @@ pub(super) struct Refusal {
     pub(super) queue: Option<u64>,
     /// The number of earlier waiters.
     pub(super) ahead: usize,
-    /// Whether the waiter's write to the queue conflicted.
-    pub(super) must_join: bool,
+    /// Whether a write to the queue or the lock conflicted.
+    pub(super) has_conflicted: bool,
 }
 
 impl Refusal {
@@ -72,7 +71,7 @@ pub(super) struct Request {
     /// Whether the waiter's writes to the queue keep conflicting.
     pub(super) is_starved: bool,
     /// Whether the waiter has had to give up a lock that it could not confirm.
-    pub(super) gives_way: bool,
+    pub(super) has_given_up: bool,
     /// Set if the client's latest write has failed.
     pub(super) scratch_key: Option<String>,
     pub(super) seen: Option<Observation>,
@@ -87,26 +86,13 @@ impl Request {
     pub(super) async fn attempt(mut self, claim: &mut Claim) -> Result<Attempt, NodeFailure> {
         let store = &self.store;
         let id = queue::id_of(claim.owner);
-        // The result if no try takes the lock. Each try updates it with the state that it read.
-        let mut refusal = Refusal {
-            turn: Turn::Ours,
-            lock: None,
-            owner: None,
-            queue: None,
-            ahead: 0,
-            must_join: true,
-        };
+        let mut tries = 0_usize;
+        loop {
+            tries = tries.saturating_add(1);
 
-        // If the client's previous acquisition found no entry, guess that this lock has none
-        // either, and skip the first read. A wrong guess is safe, because the write then conflicts.
-        let mut skips_read = store.calls.profile.inserts_first
-            && !claim.needs_release()
-            && self.was_new_name.load(Ordering::Relaxed);
-
-        for _ in 0..TRIES {
             // 1. Read the lock and its queue.
-            let lock =
-                if mem::take(&mut skips_read) { None } else { store.get(&claim.key).await? };
+            let skips_read = tries == 1 && self.expects_new_name(claim);
+            let lock = if skips_read { None } else { store.get(&claim.key).await? };
             let now = store.calls.clock.now();
             self.seen = lock.as_ref().map(|lock| Observation::after(self.seen, lock, now));
             // A lock without an entry is neither held nor recently released, so it has no waiters.
@@ -126,22 +112,24 @@ impl Request {
                 // An earlier write of this claim has applied without a timely reply.
                 claim.phase = Phase::Rewriting;
             }
-            refusal =
-                Refusal { turn, lock: self.seen, owner, queue: queue.version, ahead, ..refusal };
+            let refusal = Refusal {
+                turn,
+                lock: self.seen,
+                owner,
+                queue: queue.version,
+                ahead,
+                has_conflicted: false,
+            };
 
-            // 3. If it is another claim's turn, a waiter joins the queue. If that write conflicts,
-            // `must_join` makes the caller retry without waiting for a release.
+            // 3. If it is another claim's turn, a waiter joins the queue.
             if turn != Turn::Ours {
-                refusal.must_join = self.waits && !self.join(claim, &queue, &id).await?;
-                break;
+                let has_conflicted = self.waits && !self.join(claim, &queue, &id).await?;
+                return Ok(Attempt::Refused(Refusal { has_conflicted, ..refusal }));
             }
 
-            // 4. A write whose reply is lost blocks the lock without granting it. If the client's
-            // latest write failed, a waiter therefore first tests for replies on `scratch_key`.
-            // That is pointless after the `Initial` phase, when the claim has written the lock.
+            // 4. If the client's latest write failed, test once whether writes get replies.
             if let Some(key) = self.scratch_key.take() {
-                let has_waited = self.gives_way || claim.is_queued;
-                if has_waited && claim.phase == Phase::Initial {
+                if self.must_check_replies(claim) {
                     check_replies(store, &key).await?;
                 }
             }
@@ -151,27 +139,39 @@ impl Request {
             let taken = claim.take(store, expected, &self.identity, self.ttl).await;
             let is_new_name = lock.is_none() && matches!(taken, Ok(Some(_)));
             self.was_new_name.store(is_new_name, Ordering::Relaxed);
-            let Some(written) = taken? else { continue };
+            let written = match taken? {
+                Some(written) => written,
+                None if tries < TRIES => continue,
+                None => return Ok(Attempt::Refused(Refusal { has_conflicted: true, ..refusal })),
+            };
 
-            // 6. Leave the queue. Waiters that missed their turn are removed too. Live ones queue again.
-            let mut removed = vec![id.as_str()];
             if let Some(replaced) = &lock {
                 self.log_takeover(claim, replaced, ahead);
-                removed.extend(queue.ahead_of(&id));
             }
-            let removal = async {
-                // A starved waiter may have left a request for other waiters to queue it.
-                claim.withdraw_request(store).await?;
-                queue.remove(store, &claim.queue_key, &removed).await
-            };
-            // Renewal has not started, so the removal may take only a tenth of the TTL. If it does
-            // not succeed, the claim leaves the queue when it is released.
+
+            // 6. Leave the queue. Renewal has not started, so this may take only a tenth of the
+            // TTL. If it does not succeed, the claim leaves the queue when it is released.
+            let removal = self.leave(claim, &queue, &id, lock.as_ref());
             if timeout(self.ttl.div_f64(10.0), removal).await == Ok(Ok(())) {
                 claim.is_queued = false;
             }
             return Ok(Attempt::Granted(written));
         }
-        Ok(Attempt::Refused(refusal))
+    }
+
+    /// Guesses that the lock has no entry, because the client's previous acquisition found none. A
+    /// wrong guess is safe, because the write then conflicts.
+    fn expects_new_name(&self, claim: &Claim) -> bool {
+        self.store.calls.profile.inserts_first
+            && !claim.needs_release()
+            && self.was_new_name.load(Ordering::Relaxed)
+    }
+
+    /// A write whose reply is lost blocks the lock without granting it, so a waiter tests for
+    /// replies first. That is pointless once the claim has written the lock.
+    fn must_check_replies(&self, claim: &Claim) -> bool {
+        let has_waited = self.has_given_up || claim.is_queued;
+        has_waited && claim.phase == Phase::Initial
     }
 
     fn turn(&self, claim: &Claim, lock: Option<&Stored>, now: Moment, ahead: usize) -> Turn {
@@ -189,6 +189,25 @@ impl Request {
         claim.is_queued = true;
         claim.has_request |= self.is_starved;
         queue.join(&self.store, &claim.queue_key, id, self.is_starved).await
+    }
+
+    /// Removes a granted claim from the queue. If it has `replaced` an entry, the earlier waiters
+    /// have missed their turn, and are removed too. Live ones queue again.
+    async fn leave(
+        &self,
+        claim: &mut Claim,
+        queue: &Queue,
+        id: &str,
+        replaced: Option<&Stored>,
+    ) -> Result<(), NodeFailure> {
+        let mut removed = vec![id];
+        if replaced.is_some() {
+            removed.extend(queue.ahead_of(id));
+        }
+
+        // A starved waiter may have left a request for other waiters to queue it.
+        claim.withdraw_request(&self.store).await?;
+        queue.remove(&self.store, &claim.queue_key, &removed).await
     }
 
     /// Logs a grant that did not follow a release or the order of the queue.

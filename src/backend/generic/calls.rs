@@ -7,7 +7,7 @@
 //! wait for queued renewals.
 
 use std::{
-    pin::pin,
+    pin::{Pin, pin},
     sync::{Arc, Weak, atomic::AtomicBool},
     time::Duration,
 };
@@ -90,10 +90,10 @@ pub(super) struct Calls {
     succeeded: Mutex<Moment>,
     status: Weak<StatusSender>,
     in_flight: Arc<InFlight>,
-    acquisitions: Semaphore,
-    holders: Semaphore,
-    renewals: Semaphore,
-    cleanups: Semaphore,
+    acquire_slots: Semaphore,
+    holder_slots: Semaphore,
+    renewal_slots: Semaphore,
+    cleanup_slots: Semaphore,
     /// Limits the calls that have outlasted their slots, because each may occupy a connection.
     overdue: Semaphore,
 }
@@ -128,10 +128,10 @@ impl Calls {
             succeeded: Mutex::default(),
             status: Arc::downgrade(status),
             in_flight,
-            acquisitions: slots(),
-            holders: slots(),
-            renewals: slots(),
-            cleanups: slots(),
+            acquire_slots: slots(),
+            holder_slots: slots(),
+            renewal_slots: slots(),
+            cleanup_slots: slots(),
             overdue: slots(),
             profile,
         }
@@ -164,9 +164,7 @@ impl Calls {
 
     /// Runs an operation once its class has a free slot, for which it waits up to `queue_limit`.
     ///
-    /// An operation that takes longer than `slot_limit` exchanges its slot for an `overdue` permit,
-    /// so that queued operations can start. If no such permit is free, it is cancelled with a
-    /// timeout.
+    /// The operation keeps its slot for at most `slot_limit`, so that queued operations can start.
     pub(super) async fn run_with_slot_limit<T: Send + 'static>(
         self: &Arc<Self>,
         class: Class,
@@ -190,20 +188,11 @@ impl Calls {
                 slot = timeout(queue_limit, this.slot(class)) => slot,
             };
 
-            let mut operation = pin!(operation);
+            let operation = pin!(operation);
             let result = match (slot, slot_limit) {
                 (Err(_), _) => Err(this.congested(queue_limit)),
                 (Ok(_slot), None) => operation.await,
-                (Ok(slot), Some(after)) => {
-                    if let Ok(result) = timeout(after, &mut operation).await {
-                        result
-                    } else if let Ok(_overdue) = this.overdue.try_acquire() {
-                        drop(slot);
-                        operation.await
-                    } else {
-                        Err(NodeFailure::Timeout { after })
-                    }
-                }
+                (Ok(slot), Some(limit)) => this.run_in_slot(slot, limit, operation).await,
             };
 
             if result.is_ok() {
@@ -212,6 +201,25 @@ impl Calls {
             sender.send(result).ok();
         });
         receiver.await.unwrap_or(Err(NodeFailure::ShutDown))
+    }
+
+    /// Awaits an operation, and exchanges its slot for an `overdue` permit after `limit`. Fails with
+    /// a timeout if no such permit is free.
+    async fn run_in_slot<T>(
+        &self,
+        slot: Option<SemaphorePermit<'_>>,
+        limit: Duration,
+        mut operation: Pin<&mut impl Future<Output = Result<T, NodeFailure>>>,
+    ) -> Result<T, NodeFailure> {
+        if let Ok(result) = timeout(limit, &mut operation).await {
+            return result;
+        }
+
+        let Ok(_overdue) = self.overdue.try_acquire() else {
+            return Err(NodeFailure::Timeout { after: limit });
+        };
+        drop(slot);
+        operation.await
     }
 
     /// Resolves when the store reports that the key may have changed.
@@ -227,13 +235,13 @@ impl Calls {
 
     async fn slot(&self, class: Class) -> Option<SemaphorePermit<'_>> {
         match class {
-            Class::Renewal => self.renewals.acquire().await.ok(),
-            Class::Holder => self.holders.acquire().await.ok(),
-            Class::Cleanup => self.cleanups.acquire().await.ok(),
+            Class::Renewal => self.renewal_slots.acquire().await.ok(),
+            Class::Holder => self.holder_slots.acquire().await.ok(),
+            Class::Cleanup => self.cleanup_slots.acquire().await.ok(),
             Class::Acquire => {
-                let slot = self.acquisitions.acquire().await.ok();
+                let slot = self.acquire_slots.acquire().await.ok();
                 // Queued renewals go first, because a store with one writer serves all classes alike.
-                drop(self.renewals.acquire().await);
+                drop(self.renewal_slots.acquire().await);
                 slot
             }
         }

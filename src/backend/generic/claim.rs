@@ -187,38 +187,51 @@ impl Claim {
     /// Returns `false` if there was nothing to release.
     async fn free(&mut self, store: &Timed, undo: Option<&Entry>) -> Result<bool, NodeFailure> {
         let Stake::At(mut expected) = self.stake else { return Ok(false) };
-        // An insertion is a write that expects the key to be missing.
-        let is_insertion = expected.is_none();
-        // Each try writes, and reads the lock after a conflict. A repeated release skips the first
-        // write: if writes keep timing out, it would never reach the read that corrects `expected`.
-        let mut skips_write = self.phase == Phase::Releasing;
+        let is_repeated = self.phase == Phase::Releasing;
         self.phase = Phase::Releasing;
 
-        for _ in 0..TRIES {
-            if !mem::take(&mut skips_write) {
-                let is_freed = match undo {
-                    Some(undo) => store.put(&self.key, expected, undo).await?.is_some(),
-                    None => vacate(store, &self.key, &self.queue_key, expected).await?,
-                };
-                if is_freed {
-                    return Ok(true);
-                }
+        // A repeated release spends its first try on a read. If writes keep timing out, it would
+        // otherwise never correct `expected`.
+        if is_repeated {
+            match self.remaining_stake(store.get(&self.key).await?, expected) {
+                Stake::At(version) => expected = version,
+                Stake::None => return Ok(false),
+            }
+        }
+
+        let tries = if is_repeated { TRIES - 1 } else { TRIES };
+        for _ in 0..tries {
+            let is_freed = match undo {
+                Some(undo) => store.put(&self.key, expected, undo).await?.is_some(),
+                None => vacate(store, &self.key, &self.queue_key, expected).await?,
+            };
+            if is_freed {
+                return Ok(true);
             }
 
-            // Find the version for the next write, if the claim has anything left to release.
-            match store.get(&self.key).await? {
-                // The version is unchanged, so the release still has to overwrite it.
-                Some(lock) if Some(lock.version) == expected => {}
-                Some(lock) if self.owns(&lock) => expected = Some(lock.version),
-                // A sweep may soon delete this old, released entry, and a delayed insertion could
-                // then apply. Rewriting the entry postpones that.
-                Some(lock) if is_insertion && is_stale(&lock) => expected = Some(lock.version),
-                // Create the key, so that a delayed insertion conflicts.
-                None if is_insertion => expected = None,
-                Some(_) | None => return Ok(false),
+            match self.remaining_stake(store.get(&self.key).await?, expected) {
+                Stake::At(version) => expected = version,
+                Stake::None => return Ok(false),
             }
         }
         Err(too_many_conflicts())
+    }
+
+    /// Returns the version that a release must still overwrite, after it has read the lock as `found`.
+    fn remaining_stake(&self, found: Option<Stored>, expected: Option<u64>) -> Stake {
+        let has_unanswered_insertion = self.stake == Stake::At(None);
+        match found {
+            Some(lock) if Some(lock.version) == expected => Stake::At(expected),
+            Some(lock) if self.owns(&lock) => Stake::At(Some(lock.version)),
+            // A sweep may soon delete this old, released entry, and a delayed insertion could then
+            // apply. Rewriting the entry postpones that.
+            Some(lock) if has_unanswered_insertion && is_stale(&lock) => {
+                Stake::At(Some(lock.version))
+            }
+            // Create the key, so that a delayed insertion conflicts.
+            None if has_unanswered_insertion => Stake::At(None),
+            Some(_) | None => Stake::None,
+        }
     }
 
     /// Replaces the entry while it has this claim's holder.

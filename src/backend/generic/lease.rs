@@ -43,28 +43,30 @@ impl Lease {
         // time to reconnect if the connection was dropped silently.
         let half_validity = self.remaining().div_f64(2.0);
         let calls = &self.claim.0.claims.calls;
-        let after = call_timeout(&self.params);
-        let limit = half_validity.clamp(MIN_RENEWAL_TIMEOUT, MAX_RENEWAL_TIMEOUT.max(after));
+        let usual_timeout = call_timeout(&self.params);
+        let limit =
+            half_validity.clamp(MIN_RENEWAL_TIMEOUT, MAX_RENEWAL_TIMEOUT.max(usual_timeout));
         let store = calls.timed(limit);
 
         let renew = async move {
             let mut claim = tracked.lock().await?;
             // A release needs the claim's mutex, so it may interrupt a renewal that has exceeded
-            // the usual call timeout, `after`. The release also cleans up the unanswered write.
+            // the usual timeout. The release also cleans up the unanswered write.
             let yield_to_release = async {
-                sleep(after).await;
+                sleep(usual_timeout).await;
                 tracked.releasing.notified().await;
             };
             tokio::select! {
                 biased;
                 renewed = claim.renew(&store, ttl) => renewed,
-                () = yield_to_release => Err(NodeFailure::Timeout { after }),
+                () = yield_to_release => Err(NodeFailure::Timeout { after: usual_timeout }),
             }
         };
 
         // After the usual timeout, the renewal continues, but frees its concurrency slot for other
         // locks.
-        let renewed = calls.run_with_slot_limit(class, self.remaining(), Some(after), renew);
+        let renewed =
+            calls.run_with_slot_limit(class, self.remaining(), Some(usual_timeout), renew);
         Ok(renewed.await?.map(|written| written.sent))
     }
 }

@@ -40,7 +40,7 @@ impl Pacing {
     }
 
     pub(super) fn is_starved(&self, now: Moment) -> bool {
-        self.latest.is_some_and(|refusal| refusal.must_join)
+        self.latest.is_some_and(|refusal| refusal.has_conflicted)
             && now.since(self.queued) >= STARVED_AFTER
     }
 
@@ -69,11 +69,10 @@ impl Pacing {
         let is_spurious = mem::take(&mut self.was_notified) && self.is_unchanged(&refusal);
         self.record(refusal, now);
 
-        // Ignore notifications and sleep until the next poll in two cases. A conflicting write to
-        // the queue (`must_join`) or to the lock (`Turn::Ours`) must be repeated even if the lock
-        // does not change. And after a spurious notification, more of them could cause a busy loop.
+        // A conflicting write must be repeated even if the lock does not change, and spurious
+        // notifications could cause a busy loop. In both cases, sleep until the next poll.
         let poll = turn::poll_interval(refusal.ahead, now.since(self.moved), session.polling.len());
-        let must_poll = refusal.must_join || is_spurious;
+        let must_poll = refusal.has_conflicted || is_spurious;
         let until_turn = match refusal.turn {
             Turn::Held(until_turn) | Turn::Reserved(until_turn) if !must_poll => until_turn,
             Turn::Held(_) | Turn::Reserved(_) | Turn::Ours => return sleep(poll.min(left)).await,
@@ -111,7 +110,7 @@ impl Pacing {
         if previous.is_none_or(|previous| previous.ahead != refusal.ahead) {
             self.moved = now;
         }
-        if !refusal.must_join {
+        if !refusal.has_conflicted {
             self.queued = now;
         }
     }

@@ -69,6 +69,11 @@ impl Session {
             }
         }
 
+        self.read_each(kind, names).await
+    }
+
+    /// Like [`poll_entries`](Self::poll_entries), but without a listing.
+    async fn read_each(&self, kind: RecordKind, names: &[String]) -> Vec<Option<Option<Stored>>> {
         let mut reads = Vec::new();
         for batch in names.chunks(MAX_SINGLE_READS) {
             let results = join_all(batch.iter().map(|name| self.read_entry(kind, name))).await;

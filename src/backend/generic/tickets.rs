@@ -37,6 +37,18 @@ enum Resumed {
     Gone,
 }
 
+/// The state of a ticket, according to the entry of its lock.
+enum TicketState {
+    /// The entry is the detached lock, and is still valid.
+    Unused,
+    /// The entry is this attempt's write, and the store has lost no writes.
+    Ours(Written),
+    /// Another attempt with the same ticket holds the lock, and may still restore the detached one.
+    Contended,
+    /// The entry has expired, or the generation has changed.
+    Void,
+}
+
 /// The inputs of one attempt to resume.
 struct Request {
     store: Timed,
@@ -58,8 +70,7 @@ impl Session {
     ) -> Result<Ticket, DetachError> {
         let id = TicketId::new(OwnerId::of_bits(self.claims.random.bits()));
         let now = self.calls.clock.now();
-        // The remaining validity is the timeout of the swap.
-        let after = lease.remaining();
+        let validity = lease.remaining();
         if !lease.end() {
             return Err(DetachError::Lost);
         }
@@ -79,16 +90,16 @@ impl Session {
             let lock = store.get(&claim.key).await?;
             // The read counts only within the validity. After that, another client may have held
             // the lock, and the store may have lost that client's writes.
-            let is_timely = store.calls.clock.now() < now.plus(after);
+            let is_timely = store.calls.clock.now() < now.plus(validity);
             match lock {
                 Some(lock) if is_timely && lock.version == written.version => Ok(Some(lock.epoch)),
                 Some(_) | None => Ok(None),
             }
         };
 
-        let generation = timeout(after, self.calls.run(Class::Holder, after, swap))
+        let generation = timeout(validity, self.calls.run(Class::Holder, validity, swap))
             .await
-            .unwrap_or(Err(NodeFailure::Timeout { after }))
+            .unwrap_or(Err(NodeFailure::Timeout { after: validity }))
             .map_err(|failure| DetachError::Unconfirmed(self.calls.report(Err(failure))))?
             .ok_or(DetachError::Lost)?;
 
@@ -177,6 +188,19 @@ impl Request {
         owner_of(lock).map(TicketId::of) == Some(self.id)
     }
 
+    /// Classifies an entry that belongs to the ticket. `taken` is this attempt's latest write.
+    fn state(&self, lock: &Stored, taken: Option<Written>) -> TicketState {
+        let is_current = lock.epoch == self.generation && !lock.remaining().is_zero();
+        let is_detached = owner_of(lock) == Some(self.id.owner());
+        let own_write = taken.filter(|written| written.version == lock.version);
+        match own_write {
+            Some(written) if lock.epoch == self.generation => TicketState::Ours(written),
+            None if is_detached && is_current => TicketState::Unused,
+            None if !is_detached && !lock.remaining().is_zero() => TicketState::Contended,
+            Some(_) | None => TicketState::Void,
+        }
+    }
+
     /// Replaces the ticket's detached lock with a lock of `claim`.
     ///
     /// A success takes two passes of the loop. The first writes the lock. The second reads it back,
@@ -184,36 +208,24 @@ impl Request {
     async fn attempt(self, claim: &mut Claim) -> Result<Resumed, NodeFailure> {
         let store = &self.store;
         // The result of this attempt's latest write. It is `None` if that write conflicted.
-        let mut taken: Option<Written> = None;
+        let mut taken = None;
         for _ in 0..TRIES {
-            // The entry must be the detached lock, or the lock of any attempt to resume it.
             let lock = match store.get(&claim.key).await? {
                 Some(lock) if self.belongs_to_ticket(&lock) => lock,
                 Some(_) | None => return Ok(Resumed::Gone),
             };
 
-            let is_current = lock.epoch == self.generation && !lock.remaining().is_zero();
-            let is_detached = owner_of(&lock) == Some(self.id.owner());
-            let own_write = taken.filter(|written| written.version == lock.version);
-            match own_write {
-                // The entry is this attempt's write, and the store has lost no writes.
-                Some(written) if lock.epoch == self.generation => {
-                    return Ok(Resumed::Granted(written));
-                }
-                // The ticket is unused and valid. Write the lock, which the next pass reads back.
-                None if is_detached && is_current => {
+            match self.state(&lock, taken) {
+                TicketState::Unused => {
                     taken = claim.take(store, Some(lock.version), &self.identity, self.ttl).await?;
                 }
-                // Another attempt with the same ticket holds the lock, and may still restore the
-                // detached one.
-                None if !is_detached && !lock.remaining().is_zero() => {
+                TicketState::Ours(written) => return Ok(Resumed::Granted(written)),
+                TicketState::Contended => {
                     // `blocks_for` is the estimate of a store whose reported ages lag far behind.
                     return Ok(Resumed::Rival(lock.remaining().max(lock.blocks_for)));
                 }
-                // The entry has expired or the generation has changed, so the ticket is void. Free
-                // the entry, so that it neither blocks the lock nor lets a late undo revive the
-                // ticket.
-                Some(_) | None => {
+                // The entry must neither block the lock nor let a late undo revive the ticket.
+                TicketState::Void => {
                     if vacate(store, &claim.key, &claim.queue_key, Some(lock.version)).await? {
                         return Ok(Resumed::Gone);
                     }

@@ -88,6 +88,12 @@ struct Watch {
     reread_at: Moment,
 }
 
+enum Reading {
+    Changed(Option<Holder>),
+    /// The holder is the same, or the read was inconclusive.
+    Unchanged,
+}
+
 impl Watch {
     fn may_have_lost_keys(&self) -> bool {
         self.locker
@@ -132,41 +138,46 @@ impl Watch {
     /// Returns the holder once it differs from the one that was reported last.
     async fn next_change(&mut self) -> Result<Option<Holder>, AcquireError> {
         check_runtime()?;
-        let mut is_first_read = !self.has_reported;
+        if self.has_reported {
+            self.while_confirmed().await?;
+        }
         loop {
-            // Wait until the client's shared polling no longer confirms the last reported holder.
-            if !is_first_read {
-                self.while_confirmed().await?;
-            }
-            is_first_read = false;
-
-            let sent = self.locker.clock.now();
-            let read = self.locker.holder(&self.name).await;
-            let may_be_held = self.locker.clock.now() < self.expires;
-            let holder = match read {
-                // After nodes lose data, a held lock can read as free until its holder restores the
-                // keys, so read again.
-                Ok(None) if may_be_held && self.may_have_lost_keys() => continue,
-                Ok(holder) => holder,
-                Err(error) if !error.is_retryable() => return Err(error),
-                // A failed read is no change if the last holder's lock may still be valid, or if no
-                // holder was known.
-                Err(_) if may_be_held || self.owner.is_none() => {
-                    self.pause().await;
-                    continue;
-                }
-                // The outage has outlasted the lock of the last holder.
-                Err(_) => None,
-            };
-
-            self.record_expiry(sent, holder.as_ref().map_or(Duration::ZERO, Holder::remaining));
-            let owner = holder.as_ref().map(|holder| &holder.owner);
-            if !self.has_reported || owner != self.owner.as_ref() {
-                self.has_reported = true;
-                self.owner = owner.cloned();
-                return Ok(holder);
+            match self.read().await? {
+                Reading::Changed(holder) => return Ok(holder),
+                Reading::Unchanged => self.while_confirmed().await?,
             }
         }
+    }
+
+    /// Reads the holder, and compares it with the one that was reported last.
+    async fn read(&mut self) -> Result<Reading, AcquireError> {
+        let sent = self.locker.clock.now();
+        let read = self.locker.holder(&self.name).await;
+        let may_be_held = self.locker.clock.now() < self.expires;
+        let holder = match read {
+            // After nodes lose data, a held lock can read as free until its holder restores the
+            // keys.
+            Ok(None) if may_be_held && self.may_have_lost_keys() => return Ok(Reading::Unchanged),
+            Ok(holder) => holder,
+            Err(error) if !error.is_retryable() => return Err(error),
+            // A failed read is no change if the last holder's lock may still be valid, or if no
+            // holder was known.
+            Err(_) if may_be_held || self.owner.is_none() => {
+                self.pause().await;
+                return Ok(Reading::Unchanged);
+            }
+            // The outage has outlasted the lock of the last holder.
+            Err(_) => None,
+        };
+
+        self.record_expiry(sent, holder.as_ref().map_or(Duration::ZERO, Holder::remaining));
+        let owner = holder.as_ref().map(|holder| &holder.owner);
+        if self.has_reported && owner == self.owner.as_ref() {
+            return Ok(Reading::Unchanged);
+        }
+        self.has_reported = true;
+        self.owner = owner.cloned();
+        Ok(Reading::Changed(holder))
     }
 }
 

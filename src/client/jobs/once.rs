@@ -87,6 +87,14 @@ struct Call {
     waited_before: Duration,
 }
 
+/// The outcome of claiming a job.
+enum Claim<G> {
+    /// The caller holds the job's lock, and the job has not completed.
+    ShouldRun(G),
+    AlreadyRan,
+    Running,
+}
+
 impl Locker {
     /// Runs a job unless any replica is running it or has completed it within the last `remember`.
     ///
@@ -261,10 +269,9 @@ impl Locker {
         // 1. Acquire the lock, and check that the job has not completed.
         let claimed = self.claim_job(name, retention, call).await;
         let mut guard: G = match claimed.map_err(OnceError::Acquire)? {
-            // From `claim_job`, `Ran` means that this caller should run the job.
-            Once::Ran(guard) => guard,
-            Once::AlreadyRan => return Ok(Once::AlreadyRan),
-            Once::Running => return Ok(Once::Running),
+            Claim::ShouldRun(guard) => guard,
+            Claim::AlreadyRan => return Ok(Once::AlreadyRan),
+            Claim::Running => return Ok(Once::Running),
         };
 
         // 2. Run the job. A failure leaves no completion record, so the next call retries.
@@ -301,30 +308,30 @@ impl Locker {
     }
 
     /// Acquires the job's lock and reads its completion record, retrying outages until the call's
-    /// deadline. Here, `Once::Ran` means that the caller should run the job, and carries the lock.
+    /// deadline.
     async fn claim_job<G: Guard + From<FencedGuard>>(
         &self,
         name: &str,
         retention: Retention,
         call: Call,
-    ) -> Result<Once<G>, AcquireError> {
+    ) -> Result<Claim<G>, AcquireError> {
         loop {
             let Some(guard) = self.acquire_for_job::<G>(name, call.deadline).await? else {
                 // Another caller holds the lock, but may only be reading the record of a finished
                 // job. `Duration::MAX` means a key without a TTL, which is not a completion record.
                 return match self.backend.completion_ttl(name).await {
-                    Ok(Some(ttl)) if ttl != Duration::MAX => Ok(Once::AlreadyRan),
-                    Ok(_) | Err(_) => Ok(Once::Running),
+                    Ok(Some(ttl)) if ttl != Duration::MAX => Ok(Claim::AlreadyRan),
+                    Ok(_) | Err(_) => Ok(Claim::Running),
                 };
             };
 
             let lease = guard.borrow().lease();
             let record = self.read_completion(&*lease, name, retention, call).await;
             if record == Ok(None) {
-                return Ok(Once::Ran(guard));
+                return Ok(Claim::ShouldRun(guard));
             }
             guard.into().release().await.ok();
-            let Err(error) = record else { return Ok(Once::AlreadyRan) };
+            let Err(error) = record else { return Ok(Claim::AlreadyRan) };
 
             let is_outage = error.nodes().is_some_and(|nodes| nodes.failed() > 0);
             if !is_outage || self.clock.now() >= call.deadline {

@@ -63,15 +63,15 @@ impl Locker {
                 Err(error) => return Err(error.waited(self.clock.now().since(called))),
             };
 
-            let own = self.backend.abandoned_owners(name);
-            // `own` lists the owner IDs of this client's failed attempts, which may still hold the
-            // lock. Without such attempts or split votes, a refusal proves another holder.
-            if own.is_empty() && !self.backend.can_split_votes() {
+            let abandoned = self.backend.abandoned_owners(name);
+            // This client's abandoned attempts may still hold the lock. Without such attempts or
+            // split votes, a refusal proves another holder.
+            if abandoned.is_empty() && !self.backend.can_split_votes() {
                 return Ok(Tried::Held);
             }
 
             // The refusal is ambiguous, so read the lock. Retry if it shows no other caller.
-            let blocker = self.blocker(name, &own).await;
+            let blocker = self.blocker(name, &abandoned).await;
             match blocker {
                 Blocker::OtherOwner => return Ok(Tried::Held),
                 Blocker::Rivals => return Ok(Tried::Tied),

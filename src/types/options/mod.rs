@@ -255,9 +255,6 @@ impl Defaults {
         if ttl > self.max_ttl {
             return Err(OptionsError::TtlTooLong { ttl, max_ttl: self.max_ttl });
         }
-
-        // `validity(ttl, elapsed, drift)` is `None` if the lock is no longer valid after `elapsed`.
-        // It is checked three times: at zero, after `node_timeout`, and after `renew_every`.
         if validity(ttl, Duration::ZERO, drift).is_none() {
             return Err(OptionsError::TtlTooShort { ttl, drift: drift.over(ttl) });
         }
@@ -270,19 +267,7 @@ impl Defaults {
             return Err(OptionsError::NodeTimeoutTooLong { node_timeout, ttl });
         }
 
-        let renew_every = match options.renewal.unwrap_or(self.renewal) {
-            Renewal::Never => None,
-            Renewal::Third => ttl.checked_div(3),
-            Renewal::Every(renew_every) => Some(renew_every),
-        };
-        if let Some(renew_every) = renew_every {
-            if renew_every.is_zero() {
-                return Err(OptionsError::Zero { name: "renew_every" });
-            }
-            if validity(ttl, renew_every, drift).is_none() {
-                return Err(OptionsError::RenewalTooLate { renew_every, ttl });
-            }
-        }
+        let renew_every = self.renewal_interval(options.renewal.unwrap_or(self.renewal), ttl)?;
 
         let max_hold = options.max_hold.or(self.max_hold);
         if max_hold.is_some_and(|duration| duration.is_zero()) {
@@ -307,6 +292,28 @@ impl Defaults {
             max_hold,
             idle_ms,
         })
+    }
+
+    /// Returns the time between renewals, if any. The lock must stay valid for that long.
+    fn renewal_interval(
+        &self,
+        renewal: Renewal,
+        ttl: Duration,
+    ) -> Result<Option<Duration>, OptionsError> {
+        let renew_every = match renewal {
+            Renewal::Never => None,
+            Renewal::Third => ttl.checked_div(3),
+            Renewal::Every(renew_every) => Some(renew_every),
+        };
+        if let Some(renew_every) = renew_every {
+            if renew_every.is_zero() {
+                return Err(OptionsError::Zero { name: "renew_every" });
+            }
+            if validity(ttl, renew_every, self.drift).is_none() {
+                return Err(OptionsError::RenewalTooLate { renew_every, ttl });
+            }
+        }
+        Ok(renew_every)
     }
 
     /// Returns a tenth of the TTL, clamped to 1–200 ms. That is ample for a healthy node in the same

@@ -13,7 +13,7 @@ use crate::{
         AcquireError, FailedAttempt, JobRequest, check_name,
         history::History,
         job_request::RequestState,
-        job_status::{JobOutcome, JobStatus},
+        job_status::{JobOutcome, JobRun, JobStatus},
         schedule::system_time,
     },
 };
@@ -117,24 +117,10 @@ impl Locker {
             self.read_request(RecordKind::Pause, name),
             self.read_request(RecordKind::Trigger, name),
         )?;
-        let Some(mut history) = history else { return Ok(None) };
-
-        // A run that is stored as running was interrupted if its host no longer holds the lock.
-        let mut last_run = history.last_run();
-        if let Some(run) = last_run.as_mut().filter(|run| run.outcome == JobOutcome::Running) {
-            let holder = self.holder(name).await?;
-            if holder.map(|holder| holder.identity) != run.host {
-                // The run may also have ended normally since the history was read. In that case,
-                // the history has changed.
-                let Some(again) = self.read_history(name).await? else { return Ok(None) };
-                if again == history {
-                    run.outcome = JobOutcome::Interrupted;
-                } else {
-                    history = again;
-                    last_run = history.last_run();
-                }
-            }
-        }
+        let Some(history) = history else { return Ok(None) };
+        let Some((history, last_run)) = self.check_last_run(name, history).await? else {
+            return Ok(None);
+        };
 
         let retry = self.next_retry(name, &history, pause).await;
         let now = self.unix_ms();
@@ -152,6 +138,32 @@ impl Locker {
             last_run,
             last_error: history.error,
         }))
+    }
+
+    /// Returns the latest history and its last run, or `None` if the job has just been removed.
+    /// A run that is stored as running counts as interrupted if its host no longer holds the lock.
+    async fn check_last_run(
+        &self,
+        name: &str,
+        history: History,
+    ) -> Result<Option<(History, Option<JobRun>)>, AcquireError> {
+        let run = match history.last_run() {
+            Some(run) if run.outcome == JobOutcome::Running => run,
+            last_run => return Ok(Some((history, last_run))),
+        };
+        let holder = self.holder(name).await?;
+        if holder.map(|holder| holder.identity) == run.host {
+            return Ok(Some((history, Some(run))));
+        }
+
+        // If the run has ended normally since the first read, the history has changed.
+        let Some(latest) = self.read_history(name).await? else { return Ok(None) };
+        let last_run = if latest == history {
+            Some(JobRun { outcome: JobOutcome::Interrupted, ..run })
+        } else {
+            latest.last_run()
+        };
+        Ok(Some((latest, last_run)))
     }
 
     /// Returns when a failed occurrence is due again, if a replica is left to retry it.

@@ -45,9 +45,9 @@ impl Locker {
 
             // Write even if the state is unchanged. A failed call may have stored it on only a
             // minority of nodes, and the job's replicas may have cached a different state.
-            let time = if is_change { now } else { stored.unix_ms };
-            // `time` is when the state last changed. `stamped` only raises the revision to `now`.
-            let update = stored.update(state, time).stamped(now);
+            let changed_at = if is_change { now } else { stored.unix_ms };
+            // `stamped` only raises the revision to `now`.
+            let update = stored.update(state, changed_at).stamped(now);
             match self.write_request(RecordKind::Pause, name, update).await {
                 Ok(()) => {
                     tracing::debug!(job = name, ?state, has_changed, "updated the job's pause");

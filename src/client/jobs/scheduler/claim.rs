@@ -18,6 +18,14 @@ use crate::{
     },
 };
 
+/// The runs that a claim may start.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Eligible {
+    AnyRun,
+    /// Only a run that an operator has requested.
+    RequestedRun,
+}
+
 /// A job's records, read under its lock.
 struct Records {
     is_completed: bool,
@@ -29,12 +37,10 @@ struct Records {
 impl Scheduler<'_> {
     /// Waits for the job's lock, and returns the run that this replica should start, if any.
     /// Retries temporary errors until the next occurrence is due.
-    ///
-    /// If `may_attempt` is false, only an operator's request can start a run.
     pub(super) async fn claim(
         &mut self,
         occurrence: Occurrence,
-        may_attempt: bool,
+        eligible: Eligible,
     ) -> Result<Option<Run>, AcquireError> {
         let mut delay = RETRY_DELAY;
         let mut has_warned = false;
@@ -46,7 +52,7 @@ impl Scheduler<'_> {
                 acquired = self.locker.acquire_as(self.name, &options) => acquired,
             };
             let claimed = match acquired {
-                Ok(guard) => self.choose_run(guard, occurrence, may_attempt).await,
+                Ok(guard) => self.choose_run(guard, occurrence, eligible).await,
                 Err(error) => Err(error),
             };
             // Only a shutdown discards a chosen run. A drain, which cancels just `stopping`, lets
@@ -95,13 +101,11 @@ impl Scheduler<'_> {
 
     /// Chooses between running the scheduled `occurrence`, an extra run that an operator has
     /// requested, and no run. Stores the choice in the job's history.
-    ///
-    /// If `may_attempt` is false, only an operator's request can start a run.
     async fn choose_run(
         &mut self,
         guard: FencedGuard,
         occurrence: Occurrence,
-        may_attempt: bool,
+        eligible: Eligible,
     ) -> Result<Option<Run>, AcquireError> {
         let lease = guard.lease();
         let at = occurrence.at;
@@ -142,7 +146,7 @@ impl Scheduler<'_> {
                 self.store_or_warn(&*lease, &mut history).await;
                 return Ok(Some(Run { guard, history, at: requested_at, occurrence: None }));
             }
-            None if may_attempt => decision,
+            None if eligible == Eligible::AnyRun => decision,
             None => Decision::Ignore,
         };
 

@@ -21,7 +21,7 @@ use std::{
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use self::monitor::Monitor;
+use self::{claim::Eligible, monitor::Monitor};
 use super::completion::RETRY_DELAY;
 use crate::{
     backend::metrics,
@@ -222,6 +222,22 @@ struct TakenTrigger {
     closed: JobRequest,
 }
 
+/// This replica's progress on the current occurrence.
+struct Progress {
+    occurrence: Occurrence,
+    attempts: u32,
+    /// Whether this replica makes no further attempt, unless an operator requests one.
+    is_done: bool,
+}
+
+/// Why a replica that is done with an occurrence stops waiting.
+#[derive(PartialEq, Eq)]
+enum Wake {
+    NextOccurrence,
+    /// It must claim the job, to serve a requested run or to register its schedule again.
+    ClaimNeeded,
+}
+
 /// A run that this replica is about to start.
 struct Run {
     guard: FencedGuard,
@@ -275,36 +291,50 @@ impl<'a> Scheduler<'a> {
                 self.sleep(RETRY_DELAY).await?;
             }
 
-            let mut occurrence = self.schedule.current(self.now());
-            let mut attempts = 0;
-            // `may_attempt` is cleared once this replica is done with the occurrence. It then only
-            // claims the job to serve an operator's request or to register its schedule again.
-            // `wait_for_work` returns false when the next occurrence is due.
-            let mut may_attempt = true;
-            while may_attempt || self.wait_for_work(&mut occurrence).await? {
-                let Some(run) = self.claim(occurrence, may_attempt).await? else {
-                    may_attempt = false;
-                    continue;
-                };
-
+            let occurrence = self.schedule.current(self.now());
+            let mut progress = Progress { occurrence, attempts: 0, is_done: false };
+            while let Some(run) = self.next_run(&mut progress).await? {
                 // Any run serves the request that this replica has taken.
                 self.taken = None;
                 if run.occurrence.is_none() {
                     // An extra run does not count as an attempt of the occurrence.
                     let earlier_failures = 0;
                     self.attempt(run, earlier_failures, job.clone()).await?;
-                    continue;
-                }
-
-                let has_succeeded = self.attempt(run, attempts, job.clone()).await?;
-                attempts = attempts.saturating_add(1);
-                self.completed = has_succeeded.then_some(occurrence.at);
-                may_attempt = !has_succeeded;
-                if may_attempt && attempts >= self.schedule.attempts {
-                    self.report_giving_up(occurrence.at);
-                    may_attempt = false;
+                } else {
+                    let has_succeeded = self.attempt(run, progress.attempts, job.clone()).await?;
+                    self.count_attempt(&mut progress, has_succeeded);
                 }
             }
+        }
+    }
+
+    /// Waits for a run that this replica should start. Returns `None` once the next occurrence is
+    /// due.
+    async fn next_run(&mut self, progress: &mut Progress) -> Result<Option<Run>, AcquireError> {
+        if !progress.is_done {
+            match self.claim(progress.occurrence, Eligible::AnyRun).await? {
+                Some(run) => return Ok(Some(run)),
+                None => progress.is_done = true,
+            }
+        }
+
+        while self.wait_for_work(&mut progress.occurrence).await? == Wake::ClaimNeeded {
+            if let Some(run) = self.claim(progress.occurrence, Eligible::RequestedRun).await? {
+                return Ok(Some(run));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Counts a finished attempt, and decides whether this replica makes another.
+    fn count_attempt(&mut self, progress: &mut Progress, has_succeeded: bool) {
+        progress.attempts = progress.attempts.saturating_add(1);
+        self.completed = has_succeeded.then_some(progress.occurrence.at);
+
+        let was_last = progress.attempts >= self.schedule.attempts;
+        progress.is_done = has_succeeded || was_last;
+        if was_last && !has_succeeded {
+            self.report_giving_up(progress.occurrence.at);
         }
     }
 
@@ -320,9 +350,8 @@ impl<'a> Scheduler<'a> {
         }
     }
 
-    /// Waits until the next occurrence is due, and returns false. Returns true earlier if this
-    /// replica must claim the job, to serve a requested run or to register its schedule again.
-    async fn wait_for_work(&self, occurrence: &mut Occurrence) -> Result<bool, AcquireError> {
+    /// Waits until the next occurrence is due, or this replica must claim the job.
+    async fn wait_for_work(&self, occurrence: &mut Occurrence) -> Result<Wake, AcquireError> {
         let own = self.schedule.to_string();
         // This replica's schedule can be removed from the history by a replica with a different
         // schedule, by an operator, or by a loss of data.
@@ -333,7 +362,7 @@ impl<'a> Scheduler<'a> {
         loop {
             let now = self.now();
             if now >= occurrence.next {
-                return Ok(false);
+                return Ok(Wake::NextOccurrence);
             }
             // An occurrence far in the future came from a clock that has since been corrected.
             if !is_plausible(occurrence.at, now) {
@@ -345,7 +374,7 @@ impl<'a> Scheduler<'a> {
             tokio::select! {
                 biased;
                 slept = self.sleep(occurrence.left(now).min(limit)) => slept?,
-                () = &mut needs_claim => return Ok(true),
+                () = &mut needs_claim => return Ok(Wake::ClaimNeeded),
             }
         }
     }

@@ -275,10 +275,10 @@ async fn query_peers(world: &World, client: usize) -> Option<MasterReport> {
 
 type ReplyReceiver<T> = oneshot::Receiver<Result<T, NodeFailure>>;
 
-async fn answer_to<T>(requested: ReplyReceiver<T>) -> Result<T, NodeFailure> {
-    requested.await.map_err(|_| NodeFailure::Disconnected { cause: "closed".to_owned() })?
+async fn answer_to<T>(reply: ReplyReceiver<T>) -> Result<T, NodeFailure> {
+    reply.await.map_err(|_| NodeFailure::Disconnected { cause: "closed".to_owned() })?
 }
 
-async fn answer_in<T>(limit: Duration, requested: ReplyReceiver<T>) -> Result<T, NodeFailure> {
-    timeout(limit, answer_to(requested)).await.map_err(|_| NodeFailure::Timeout { after: limit })?
+async fn answer_in<T>(limit: Duration, reply: ReplyReceiver<T>) -> Result<T, NodeFailure> {
+    timeout(limit, answer_to(reply)).await.map_err(|_| NodeFailure::Timeout { after: limit })?
 }

@@ -76,7 +76,7 @@ pub(super) struct Connection {
     /// Requests buffered while the server is frozen.
     pub(super) unread: VecDeque<(u64, Request)>,
     /// The client's pending requests, in send order.
-    pub(super) requested: VecDeque<(u64, PendingReply)>,
+    pub(super) pending: VecDeque<(u64, PendingReply)>,
     pub(super) closed: Option<oneshot::Sender<String>>,
     /// Delivers hand-off notifications to the client.
     pub(super) notifications: mpsc::UnboundedSender<HandedOver>,
@@ -91,8 +91,8 @@ pub(super) struct Connection {
 impl Connection {
     /// Completes the oldest pending request with the reply to the request `number`.
     pub(super) fn answer_oldest(&mut self, number: u64, answer: Answer) {
-        if let Some((expected, requested)) = self.requested.pop_front() {
-            requested.answer(expected == number, answer);
+        if let Some((expected, pending)) = self.pending.pop_front() {
+            pending.answer(expected == number, answer);
         }
     }
 }
@@ -116,32 +116,31 @@ impl PendingReply {
     /// order, so the numbers differ once a message was lost.
     fn answer(self, is_in_step: bool, answer: Answer) {
         match (self, answer) {
-            (Self::Call(requested), Answer::Call(outcome)) if is_in_step => {
-                drop(requested.send(outcome));
+            (Self::Call(caller), Answer::Call(outcome)) if is_in_step => {
+                drop(caller.send(outcome));
             }
-            (Self::Batch(requested), Answer::Batch(outcomes)) if is_in_step => {
-                drop(requested.send(outcomes));
+            (Self::Batch(caller), Answer::Batch(outcomes)) if is_in_step => {
+                drop(caller.send(outcomes));
             }
-            (Self::Inspect(requested), Answer::Inspect(info)) if is_in_step => {
-                drop(requested.send(Ok(*info)));
+            (Self::Inspect(caller), Answer::Inspect(info)) if is_in_step => {
+                drop(caller.send(Ok(*info)));
             }
             // A failing server rejects an inspection with the same error reply as a call.
-            (
-                Self::Inspect(requested),
-                Answer::Call(Err(failure @ NodeFailure::Rejected { .. })),
-            ) if is_in_step => {
-                drop(requested.send(Err(failure)));
+            (Self::Inspect(caller), Answer::Call(Err(failure @ NodeFailure::Rejected { .. })))
+                if is_in_step =>
+            {
+                drop(caller.send(Err(failure)));
             }
-            (Self::Mark(requested), Answer::Mark(written)) if is_in_step => {
-                drop(requested.send(written));
+            (Self::Mark(caller), Answer::Mark(written)) if is_in_step => {
+                drop(caller.send(written));
             }
-            (Self::Holder(requested), Answer::Holder(holder)) if is_in_step => {
-                drop(requested.send(holder));
+            (Self::Holder(caller), Answer::Holder(holder)) if is_in_step => {
+                drop(caller.send(holder));
             }
-            (Self::Values(requested), Answer::Values(values)) if is_in_step => {
-                drop(requested.send(values));
+            (Self::Values(caller), Answer::Values(values)) if is_in_step => {
+                drop(caller.send(values));
             }
-            (requested, _) => requested.fail("a reply did not match its request"),
+            (pending, _) => pending.fail("a reply did not match its request"),
         }
     }
 
@@ -151,26 +150,26 @@ impl PendingReply {
     pub(super) fn fail(self, cause: &str) {
         let cause = cause.to_owned();
         match self {
-            Self::Hello(requested) => {
-                requested.send(Err(NodeFailure::Unreachable { cause })).ok();
+            Self::Hello(caller) => {
+                caller.send(Err(NodeFailure::Unreachable { cause })).ok();
             }
-            Self::Call(requested) => {
-                requested.send(Err(NodeFailure::Disconnected { cause })).ok();
+            Self::Call(caller) => {
+                caller.send(Err(NodeFailure::Disconnected { cause })).ok();
             }
-            Self::Batch(requested) => {
-                requested.send(Err(NodeFailure::Disconnected { cause })).ok();
+            Self::Batch(caller) => {
+                caller.send(Err(NodeFailure::Disconnected { cause })).ok();
             }
-            Self::Inspect(requested) => {
-                requested.send(Err(NodeFailure::Disconnected { cause })).ok();
+            Self::Inspect(caller) => {
+                caller.send(Err(NodeFailure::Disconnected { cause })).ok();
             }
-            Self::Mark(requested) => {
-                requested.send(Err(NodeFailure::Disconnected { cause })).ok();
+            Self::Mark(caller) => {
+                caller.send(Err(NodeFailure::Disconnected { cause })).ok();
             }
-            Self::Values(requested) => {
-                requested.send(Err(NodeFailure::Disconnected { cause })).ok();
+            Self::Values(caller) => {
+                caller.send(Err(NodeFailure::Disconnected { cause })).ok();
             }
-            Self::Holder(requested) => {
-                requested.send(Err(NodeFailure::Disconnected { cause })).ok();
+            Self::Holder(caller) => {
+                caller.send(Err(NodeFailure::Disconnected { cause })).ok();
             }
         }
     }

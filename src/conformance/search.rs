@@ -59,32 +59,37 @@ pub(super) async fn run<S: Store>(
 
     let started = Instant::now();
     let mut total = Summary::default();
-    let mut starved_runs = 0;
     loop {
-        let (history, faults) = Schedule::new(suite, seed).run().await;
-        let findings = chaos::check(&history);
-        let mut failures = violations(&history, &findings);
-        failures.extend(save(&history).err());
-
-        // Stalled clients excuse violations, so a pass without enough CPU time proves little.
-        // Repeat the same seed.
-        if failures.is_empty() && chaos::is_starved(&history) {
-            starved_runs += 1;
-            if starved_runs < MAX_STARVED {
-                continue;
-            }
-            let message = format!("seed {seed} is inconclusive: the clients were starved of CPU");
-            return Err(vec![Failure { case: "chaos", message }]);
-        }
-        starved_runs = 0;
-
-        total.add(&Summary::new(&history, &faults, &findings));
+        let (summary, failures) = run_seed(suite, seed).await?;
+        total.add(&summary);
         if !failures.is_empty() || started.elapsed() >= duration {
             println!("chaos up to seed {seed}: {total}\n  not reached: {:?}", total.unreached());
             return if failures.is_empty() { Ok(()) } else { Err(failures) };
         }
         seed += 1;
     }
+}
+
+/// Runs and checks the schedule of `seed`. Returns an error if every run is inconclusive.
+async fn run_seed<S: Store>(
+    suite: &Suite<S>,
+    seed: u64,
+) -> Result<(Summary, Vec<Failure>), Vec<Failure>> {
+    for _ in 0..MAX_STARVED {
+        let (history, faults) = Schedule::new(suite, seed).run().await;
+        let findings = chaos::check(&history);
+        let mut failures = violations(&history, &findings);
+        failures.extend(save(&history).err());
+
+        // Stalled clients excuse violations, so a pass without enough CPU time proves little.
+        let is_inconclusive = failures.is_empty() && chaos::is_starved(&history);
+        if !is_inconclusive {
+            return Ok((Summary::new(&history, &faults, &findings), failures));
+        }
+    }
+
+    let message = format!("seed {seed} is inconclusive: the clients were starved of CPU");
+    Err(vec![Failure { case: "chaos", message }])
 }
 
 fn number(variable: &'static str) -> Result<Option<u64>, Vec<Failure>> {

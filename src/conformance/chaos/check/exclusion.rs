@@ -12,27 +12,29 @@ use super::{
     faults::Period,
 };
 
-/// Returns the violations of all holds, where a hold is one client's use of one guard: expired
-/// grants, forbidden overlaps, tokens that do not increase, work that outlives its guard, and
-/// releases that succeed despite another holder.
+pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
+    let mut findings = check_grants(facts);
+    findings.extend(check_endings(facts));
+    findings
+}
+
+/// Finds expired grants, forbidden overlaps, and tokens that do not increase.
 ///
 /// `facts.holds` must be sorted by start time, because each hold is compared with earlier ones.
-pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
+fn check_grants(facts: &Facts<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
 
     // Per lock, the holds that have not ended, and the latest one with a token.
     let mut active: BTreeMap<&str, Vec<&Hold<'_>>> = BTreeMap::new();
     let mut latest_fenced: BTreeMap<&str, &Hold<'_>> = BTreeMap::new();
     for hold in &facts.holds {
-        // `until` is the end of the guard's validity. A guard that was never valid overlaps
-        // nothing.
-        let was_granted_expired = hold.until == hold.from;
+        // A guard that was never valid overlaps nothing.
+        let was_granted_expired = hold.valid_until == hold.from;
         if was_granted_expired {
             findings.extend(expired_grant(facts, hold));
             continue;
         }
 
-        // A client relies on its guard during `from..to`, which a release can end before `until`.
         let others = active.entry(hold.lock).or_default();
         others.retain(|other| other.to > hold.from);
         findings.extend(overlap(facts, others, hold));
@@ -43,9 +45,12 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
             findings.extend(previous.and_then(|previous| stale_token(facts, previous, hold)));
         }
     }
+    findings
+}
 
-    // Check how the holds ended: `Outlived` reports work that was not cancelled, and `Confirmed` a
-    // release that returned `Ok`.
+/// Finds work that outlived its guard, and releases that were confirmed despite another holder.
+fn check_endings(facts: &Facts<'_>) -> Vec<Finding> {
+    let mut findings = Vec::new();
     for entry in facts.entries() {
         if let Event::Outlived { hold } = entry.event {
             findings.extend(facts.hold(hold).map(|hold| stray_work(hold, entry.at)));
@@ -64,10 +69,10 @@ fn stray_work(hold: &Hold<'_>, at: Micros) -> Finding {
 /// Finds a holder that a confirmed release should have revealed.
 fn hidden_holder(facts: &Facts<'_>, hold: &Hold<'_>) -> Option<Finding> {
     let later = &facts.holds[facts.holds.partition_point(|other| other.from <= hold.from)..];
-    let mut during = later.iter().take_while(|other| other.from < hold.ended);
-    let other = during.find(|other| other.lock == hold.lock && other.until > other.from)?;
+    let mut during = later.iter().take_while(|other| other.from < hold.work_ended);
+    let other = during.find(|other| other.lock == hold.lock && other.was_ever_valid())?;
 
-    let period = (hold.since.min(other.since), hold.ended);
+    let period = (hold.since.min(other.since), hold.work_ended);
     let excuse = taken_from(facts, hold, other.from).or(taken_from(facts, other, other.from));
     let text =
         format!("{:?} released {} with Ok after {:?} had held it", hold.id, hold.lock, other.id);

@@ -12,13 +12,14 @@ pub(in super::super) struct Hold<'a> {
     pub(super) token: Option<u64>,
     /// When the acquisition began.
     pub(super) since: Micros,
+    /// The holder relied on a valid guard during `from..to`.
     pub(in super::super) from: Micros,
-    /// When the holder stopped relying on the guard, or its promised validity ended.
     pub(in super::super) to: Micros,
-    /// When the holder stopped using the guard, valid or not.
-    pub(super) ended: Micros,
+    /// When the holder stopped using the guard, valid or not. A killed holder does not record
+    /// this, so the end of its first validity is used instead.
+    pub(super) work_ended: Micros,
     /// The latest promised end of the validity.
-    pub(super) until: Micros,
+    pub(super) valid_until: Micros,
     /// When the guard made each promise, and the promised end.
     promises: Vec<(Micros, Micros)>,
     /// When the holder noticed that the lock was lost.
@@ -30,11 +31,30 @@ impl Hold<'_> {
         self.id.0
     }
 
+    pub(super) fn was_ever_valid(&self) -> bool {
+        self.valid_until > self.from
+    }
+
     /// Returns a time just before the last grant or renewal that the holder had recorded by `at`.
     pub(super) fn confirmed_before(&self, at: Micros, ttl: Micros) -> Micros {
         let promise = self.promises.iter().rfind(|(made, _)| *made <= at);
         let until = promise.map_or(0, |(_, until)| *until);
         until.saturating_sub(ttl * 11 / 10).max(self.since)
+    }
+
+    /// Applies an event that followed the grant.
+    fn update(&mut self, event: &Event, at: Micros) {
+        if let Event::Renewed { until, .. } = *event {
+            self.to = until;
+            self.valid_until = until;
+            self.promises.push((at, until));
+        } else if let Event::Ended { is_lost, .. } = *event {
+            self.to = self.to.min(at);
+            self.work_ended = at;
+            self.lost = is_lost.then_some(at);
+        } else if let Event::LostAtRelease { .. } = event {
+            self.lost.get_or_insert(at);
+        }
     }
 }
 
@@ -52,8 +72,7 @@ pub(in super::super) fn holds(history: &History) -> Vec<Hold<'_>> {
             // only on recent votes, so limit `since` to two TTLs before the grant.
             let since = since.max(at.saturating_sub(micros(history.plan.ttl * 2)));
 
-            // `until` is the end of the guard's validity. Assume that the hold also ends then,
-            // because a killed client writes no `Ended` entry to correct `to` and `ended`.
+            // A killed client writes no `Ended` entry, so by default a hold ends with its validity.
             index_by_id.insert(id, holds.len());
             holds.push(Hold {
                 id,
@@ -63,25 +82,13 @@ pub(in super::super) fn holds(history: &History) -> Vec<Hold<'_>> {
                 since,
                 from: at,
                 to: until,
-                ended: until,
-                until,
+                work_ended: until,
+                valid_until: until,
                 promises: vec![(at, until)],
                 lost: None,
             });
-        }
-
-        let Some(hold) = index_by_id.get(&id).map(|index| &mut holds[*index]) else { continue };
-        if let Event::Renewed { until, .. } = entry.event {
-            hold.to = until;
-            hold.until = until;
-            hold.promises.push((at, until));
-        } else if let Event::Ended { is_lost, .. } = entry.event {
-            // `to` never exceeds the validity, whereas `ended` includes any use after it.
-            hold.to = hold.to.min(at);
-            hold.ended = at;
-            hold.lost = is_lost.then_some(at);
-        } else if let Event::LostAtRelease { .. } = entry.event {
-            hold.lost.get_or_insert(at);
+        } else if let Some(&index) = index_by_id.get(&id) {
+            holds[index].update(&entry.event, at);
         }
     }
     holds

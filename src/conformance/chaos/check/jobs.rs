@@ -97,32 +97,23 @@ struct Success<'a> {
     is_recorded: bool,
 }
 
+impl Success<'_> {
+    /// Returns the period in which the client wrote the completion record.
+    fn recording(&self) -> Period {
+        // `at` precedes the write, unless it is the time of the write's confirmation.
+        (self.hold.work_ended.min(self.at), self.at + SECOND)
+    }
+}
+
 /// Returns the excuse, if any, for `second` repeating an occurrence that `first` had completed: the
 /// completion record was lost, it was never written, or a fault broke the job's lock.
 fn excuse_repeat(facts: &Facts<'_>, first: &Success<'_>, second: &Hold<'_>) -> Option<Excuse> {
     let faults = &facts.faults;
-
-    // The periods in which the first client wrote the record, and the second client read it.
-    // `first.at` precedes the write, unless it is the time of the write's confirmation.
-    let recording = (first.hold.ended.min(first.at), first.at + SECOND);
-    let reading = (second.since, second.from);
-    let between = (recording.0, second.from);
-
-    // Collect the faults that can have made a node miss the read or the write. If the write was
-    // confirmed (`is_recorded`), a majority stored it. The nodes that missed it then only matter if
-    // `failures`, the data losses and absences since the write, leave no quorum.
-    let failures = faults
-        .during(Effect::LostRecords, between)
-        .chain(faults.absences(second.client(), reading));
-    // `delays` are stalls and latency. `absences` also include quarantines.
-    let mut missed: Vec<_> = faults.delays(second.client(), reading).collect();
-    if !first.is_recorded || faults.leave_no_quorum(failures) {
-        missed.extend(faults.absences(first.hold.client(), recording));
-    }
+    let recording = first.recording();
 
     // A lost record always excuses the repeat. No other excuse applies if the record was stored
     // before the second call began.
-    let loss_excuse = lost_records(facts, between, missed.into_iter());
+    let loss_excuse = lost_completion(facts, first, second);
     let was_recorded_in_time = first.is_recorded && first.at < second.since;
     if loss_excuse.is_some() || was_recorded_in_time {
         return loss_excuse;
@@ -142,6 +133,28 @@ fn excuse_repeat(facts: &Facts<'_>, first: &Success<'_>, second: &Hold<'_>) -> O
     let from = first.hold.since.min(second.since);
     let to = recording.1.min(second.from);
     broken_during(facts, second.lock, (from, to))
+}
+
+/// Returns an excuse if data loss can have hidden the completion record of `first` from `second`.
+fn lost_completion(facts: &Facts<'_>, first: &Success<'_>, second: &Hold<'_>) -> Option<Excuse> {
+    let faults = &facts.faults;
+    let recording = first.recording();
+    let reading = (second.since, second.from);
+    let between = (recording.0, second.from);
+
+    // Collect the faults that can have made a node miss the read or the write. If the write was
+    // confirmed (`is_recorded`), a majority stored it. The nodes that missed it then only matter if
+    // `failures`, the data losses and absences since the write, leave no quorum.
+    let failures = faults
+        .during(Effect::LostRecords, between)
+        .chain(faults.absences(second.client(), reading));
+    // `delays` are stalls and latency. `absences` also include quarantines.
+    let mut missed: Vec<_> = faults.delays(second.client(), reading).collect();
+    if !first.is_recorded || faults.leave_no_quorum(failures) {
+        missed.extend(faults.absences(first.hold.client(), recording));
+    }
+
+    lost_records(facts, between, missed.into_iter())
 }
 
 /// A command of the operator.

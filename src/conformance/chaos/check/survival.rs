@@ -8,7 +8,7 @@ use super::{
     },
     Excuse, Facts, Finding, Hold, Rule,
     assumptions::taken_from,
-    faults::Period,
+    faults::{Period, Span},
 };
 
 /// Restoring a key takes several round trips, which can use up a shorter TTL on a slow network.
@@ -66,7 +66,7 @@ fn is_long_stall(facts: &Facts<'_>, hold: &Hold<'_>, recent: Period) -> bool {
 
 /// Missing replies only end a lock together with its validity.
 fn has_expired(facts: &Facts<'_>, hold: &Hold<'_>, at: Micros) -> bool {
-    at + facts.ttl / 10 >= hold.until
+    at + facts.ttl / 10 >= hold.valid_until
 }
 
 fn is_reclaim_too_slow(facts: &Facts<'_>, hold: &Hold<'_>, recent: Period) -> bool {
@@ -87,16 +87,8 @@ fn has_too_few_keys(facts: &Facts<'_>, hold: &Hold<'_>, recent: Period) -> bool 
     let faults = &facts.faults;
     let client = hold.client();
 
-    // A node has failed if it lost the key. A long stall also counts, but only if the validity ran
-    // out, because missing replies cannot end a lock earlier.
-    let mut failures: Vec<_> = faults.during(Effect::LostLocks, recent).collect();
-    if has_expired(facts, hold, recent.1) {
-        let stalls = faults.during(Effect::Stall, recent);
-        let stalls = stalls.filter(|span| !span.is_observed() && span.affects(client));
-        failures.extend(stalls.filter(|span| span.to - span.from > facts.ttl / 4));
-    }
-
     // This excuse needs a failed node, and another node that lacks the key.
+    let failures = node_failures(facts, hold, recent);
     if facts.history.profile.nodes == 1 || failures.is_empty() {
         return false;
     }
@@ -127,4 +119,16 @@ fn has_too_few_keys(facts: &Facts<'_>, hold: &Hold<'_>, recent: Period) -> bool 
 
     // The caller has already checked whether key losses or stalls alone excuse the loss.
     !lacking.is_empty() && faults.leave_no_quorum(lacking.into_iter().chain(failures))
+}
+
+/// Returns the faults in which a node lost the holder's key. A long injected stall also counts, but
+/// only if the validity ran out, because missing replies cannot end a lock earlier.
+fn node_failures<'a>(facts: &'a Facts<'_>, hold: &Hold<'_>, recent: Period) -> Vec<&'a Span> {
+    let mut failures: Vec<_> = facts.faults.during(Effect::LostLocks, recent).collect();
+    if has_expired(facts, hold, recent.1) {
+        let stalls = facts.faults.during(Effect::Stall, recent);
+        let stalls = stalls.filter(|span| !span.is_observed() && span.affects(hold.client()));
+        failures.extend(stalls.filter(|span| span.to - span.from > facts.ttl / 4));
+    }
+    failures
 }

@@ -63,7 +63,7 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
 fn revival(facts: &Facts<'_>, entry: &Entry) -> Option<Finding> {
     let Event::FoundDetached { lock, since } = &entry.event else { return None };
     let mut earlier = facts.holds.iter().filter(|hold| hold.lock == lock && hold.from <= entry.at);
-    let latest = earlier.rfind(|hold| hold.until > hold.from)?;
+    let latest = earlier.rfind(|hold| hold.was_ever_valid())?;
     let detaching = Event::Detaching { hold: latest.id };
     if latest.from >= *since || facts.entries().any(|other| other.event == detaching) {
         return None;
@@ -108,14 +108,14 @@ impl Ticket<'_> {
     /// Returns the first valid hold of the lock after the detached one.
     fn successor<'a>(&self, facts: &'a Facts<'a>) -> Option<&'a Hold<'a>> {
         let later = facts.holds.iter().skip_while(|hold| hold.id != self.hold.id).skip(1);
-        later.filter(|hold| hold.until > hold.from).find(|hold| hold.lock == self.hold.lock)
+        later.filter(|hold| hold.was_ever_valid()).find(|hold| hold.lock == self.hold.lock)
     }
 
     /// Finds a `resume` that succeeded although the ticket was used, or another client held the lock.
     fn reuse(&self, facts: &Facts<'_>) -> Option<Finding> {
         let resumed = self.attempts.iter().filter_map(|attempt| facts.hold(attempt.end?.hold?));
         let successor = self.successor(facts)?;
-        let mut valid = resumed.filter(|hold| hold.until > hold.from);
+        let mut valid = resumed.filter(|hold| hold.was_ever_valid());
         let late = valid.find(|hold| hold.id != successor.id)?;
 
         let faults = &facts.faults;
@@ -137,7 +137,7 @@ impl Ticket<'_> {
         let client = self.hold.client();
 
         // A quarantine that had ended before the lock was detached cannot affect the ticket.
-        let outages = faults.outages((self.hold.ended, at));
+        let outages = faults.outages((self.hold.work_ended, at));
         let mut lacking: Vec<_> =
             outages.filter(|span| span.fault.has(Effect::Quarantine)).collect();
         if lacking.is_empty() || !faults.any(Effect::Quarantine, (self.hold.since, at)) {

@@ -86,6 +86,24 @@ impl Job {
     ///
     /// Cancel safe: the command keeps running, and a later call can wait for it.
     pub(crate) async fn ended(&mut self, lock: Option<&LockGuard>, signals: &mut Signals) -> End {
+        self.supervise(lock, signals).await;
+
+        let Some(end) = self.end else { return self.watcher_killed(signals).await };
+        self.watched.reap();
+        if end == End::MaxHold {
+            note("terminated the command because it ran for longer than --max-hold");
+        }
+        // A command can survive a forwarded signal, for example by reloading, and lose its lock
+        // later. That old signal must not stop the `lead` or `cron` loop. `is_stopping` marks the
+        // exceptions, such as SIGTERM.
+        if end == End::Lost && !self.is_stopping {
+            signals.dismiss_received();
+        }
+        end
+    }
+
+    /// Handles the watcher's reports, changes of the lock, and signals, until the watcher exits.
+    async fn supervise(&mut self, lock: Option<&LockGuard>, signals: &mut Signals) {
         loop {
             tokio::select! {
                 biased;
@@ -107,19 +125,6 @@ impl Job {
             self.poll_lock(lock);
             self.poll_drain();
         }
-
-        let Some(end) = self.end else { return self.watcher_killed(signals).await };
-        self.watched.reap();
-        if end == End::MaxHold {
-            note("terminated the command because it ran for longer than --max-hold");
-        }
-        // A command can survive a forwarded signal, for example by reloading, and lose its lock
-        // later. That old signal must not stop the `lead` or `cron` loop. `is_stopping` marks the
-        // exceptions, such as SIGTERM.
-        if end == End::Lost && !self.is_stopping {
-            signals.dismiss_received();
-        }
-        end
     }
 
     /// Cleans up after a watcher that exited without reporting an outcome.

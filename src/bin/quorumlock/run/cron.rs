@@ -122,7 +122,11 @@ impl Runner<'_> {
         if end == End::Exited(0) {
             return Ok(());
         }
-        Err(match end {
+        Err(self.failure_cause(end, is_drain_over))
+    }
+
+    fn failure_cause(&self, end: End, is_drain_over: bool) -> String {
+        match end {
             End::Lost if is_drain_over => {
                 "terminated the command because it did not finish while draining".to_owned()
             }
@@ -137,7 +141,7 @@ impl Runner<'_> {
             End::Exited(_) | End::Held(_) | End::NoQuorum | End::Usage | End::Unwritten => {
                 format!("the command failed with status {}", end.status())
             }
-        })
+        }
     }
 
     /// Terminates cancelled runs. Resolves after a signal, once no command is running.

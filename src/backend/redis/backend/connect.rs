@@ -110,7 +110,10 @@ impl QuorumWait {
         }
     }
 
-    /// Returns `None` if there is nothing left to wait for.
+    /// Returns until when connecting waits for the nodes' states to change, or `None` if it is done.
+    ///
+    /// It needs a quorum of [settled](is_settled) nodes, which may still be quarantined. After
+    /// that, it only waits for votes that are about to become available.
     fn deadline(&mut self, observed: &[NodeStatus]) -> Option<Instant> {
         let settled = count_settled(observed);
         let voting = observed.iter().filter(|status| status.state == NodeState::Voting).count();
@@ -134,7 +137,7 @@ impl QuorumWait {
             return None;
         }
 
-        // A quorum is ready, so the other nodes only get a grace period.
+        // A quorum has settled, so the other nodes only get a grace period.
         let since = *self.grace_since.get_or_insert_with(Instant::now);
         Some(since.checked_add(grace(observed, voting)).unwrap_or(since))
     }

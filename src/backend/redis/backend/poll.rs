@@ -54,8 +54,8 @@ impl Quorum {
 
     /// Reads the keys on all nodes, and returns the replies grouped by key, or `None` without a quorum.
     ///
-    /// Slow nodes are normally awaited for `limit`. The wait extends to `MAX_WAIT` while a record could exist
-    /// only on the nodes that have not replied.
+    /// Slow nodes are normally awaited for `limit`. The wait extends to `MAX_WAIT` while a record that
+    /// is written now could exist only on the nodes that have not replied.
     async fn read_keys(&self, read: KeyRead, limit: Duration) -> Option<Vec<Values>> {
         let mut pending = FuturesUnordered::new();
         for (index, driver) in self.drivers.iter().enumerate() {
@@ -70,9 +70,9 @@ impl Quorum {
         let mut has_replied = vec![false; self.drivers.len()];
         let mut by_key = vec![Values::new(); read.keys.len()];
         loop {
-            let covers_all_records =
+            let has_enough_replies =
                 proves_absence(&has_replied, &self.registry.admissions(), since_ms);
-            let deadline = if covers_all_records { soon } else { late };
+            let deadline = if has_enough_replies { soon } else { late };
             let Ok(Some((index, reply))) = timeout_at(deadline, pending.next()).await else {
                 break;
             };

@@ -222,9 +222,10 @@ impl Turn<'_> {
         let Self { database, pace, requested } = self;
         let now = || Clock::System.now();
         let pause = pace.not_before.since(now());
-        // `pace.is_locked` means that a statement has given up on the locked database since the
-        // last `note_write`. This statement's time in the queue then counts towards `BUSY_LIMIT`,
-        // because a full wait for each queued statement would exceed the client's timeout.
+
+        // Statements queue for this connection, and this one has waited since `requested`. If an
+        // earlier one gave up on the locked database, that time counts towards `BUSY_LIMIT`: a full
+        // wait for each queued statement would exceed the client's timeout.
         let waiting_since = if pace.is_locked { *requested } else { now() };
         let deadline = waiting_since.plus(BUSY_LIMIT);
 

@@ -12,6 +12,7 @@ use super::{
     faults::Period,
 };
 
+/// `facts.holds` must be sorted by start time, because each hold is compared with earlier ones.
 pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
     let mut findings = check_grants(facts);
     findings.extend(check_endings(facts));
@@ -19,8 +20,6 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
 }
 
 /// Finds expired grants, forbidden overlaps, and tokens that do not increase.
-///
-/// `facts.holds` must be sorted by start time, because each hold is compared with earlier ones.
 fn check_grants(facts: &Facts<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
 

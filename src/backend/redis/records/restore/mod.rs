@@ -280,7 +280,10 @@ impl Restorer {
         let is_state = record.kind.is_state();
 
         // Only state records have versions. For the others, all copies compare as equal.
-        let version = |copy: Record| is_state.then_some((copy.unix_ms, copy.starts, copy.revision));
+        let version = |copy: Record| {
+            if is_state { (copy.unix_ms, copy.starts, copy.revision) } else { Default::default() }
+        };
+        // A read yields `Ok(None)` if the node has no copy, and `Err` if it does not reply.
         let read_version = |node: &Instance| {
             self.quorum
                 .read_copy(node.index, &key, REQUEST_TIMEOUT)

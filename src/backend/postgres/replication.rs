@@ -102,7 +102,7 @@ impl Replication {
         // 2, 3: The client's process ID and name.
         // 4:    Whether it can confirm commits. This is assumed if `state` is hidden from the role (NULL).
         // 5:    Whether it is a physical standby: it replays the log, as far as the role can see, and is
-        //       not connected to a database, as logical replication is.
+        //       not connected to a database. Only logical replication connects to one.
         let sql = format!(
             "SELECT encode(convert_to(names, 'UTF8'), 'hex'),
                 names <> '' AND EXISTS (SELECT FROM pg_stat_activity WHERE wait_event = 'SyncRep'

@@ -112,8 +112,8 @@ impl QuorumWait {
 
     /// Returns until when connecting waits for the nodes' states to change, or `None` if it is done.
     ///
-    /// It needs a quorum of [settled](is_settled) nodes, which may still be quarantined. After
-    /// that, it only waits for votes that are about to become available.
+    /// It first waits for a quorum of [settled](is_settled) nodes, which may still be quarantined.
+    /// It then waits for young servers and imminent votes, and briefly for unsettled nodes.
     fn deadline(&mut self, observed: &[NodeStatus]) -> Option<Instant> {
         let settled = count_settled(observed);
         let voting = observed.iter().filter(|status| status.state == NodeState::Voting).count();

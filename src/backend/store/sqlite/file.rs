@@ -224,8 +224,8 @@ impl Turn<'_> {
         let pause = pace.not_before.since(now());
 
         // Statements queue for this connection, and this one has waited since `requested`. If an
-        // earlier one gave up on the locked database, that time counts towards `BUSY_LIMIT`: a full
-        // wait for each queued statement would exceed the client's timeout.
+        // earlier one gave up on the locked database since the last write, that time counts towards
+        // `BUSY_LIMIT`: a full wait for each queued statement would exceed the client's timeout.
         let waiting_since = if pace.is_locked { *requested } else { now() };
         let deadline = waiting_since.plus(BUSY_LIMIT);
 

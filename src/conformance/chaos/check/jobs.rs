@@ -131,9 +131,9 @@ fn excuse_repeat(facts: &Facts<'_>, first: &Success<'_>, second: &Hold<'_>) -> O
 
     // Otherwise, a fault must have let the second run take the lock before the record was written.
     let earliest_request = first.hold.since.min(second.since);
-    let (_, recorded_at) = recording;
+    let (_, recording_end) = recording;
     let second_grant = second.from;
-    broken_during(facts, second.lock, (earliest_request, second_grant.min(recorded_at)))
+    broken_during(facts, second.lock, (earliest_request, second_grant.min(recording_end)))
 }
 
 /// Returns an excuse if data loss can have hidden the completion record of `first` from `second`.

@@ -283,7 +283,7 @@ impl Restorer {
         let version = |copy: Record| {
             if is_state { (copy.unix_ms, copy.starts, copy.revision) } else { Default::default() }
         };
-        // A read yields `Ok(None)` if the node has no copy, and `Err` if it does not reply.
+        // A read yields `Ok(None)` if the node has no copy, and `Err` if the request fails.
         let read_version = |node: &Instance| {
             self.quorum
                 .read_copy(node.index, &key, REQUEST_TIMEOUT)

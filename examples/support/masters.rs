@@ -14,10 +14,6 @@ use std::{
 
 use quorumlock::sim::SimCluster;
 
-const INSTALL_HINT: &str = "To use real servers, install Redis: \
-    `apt-get install redis-server` (Debian, Ubuntu) or \
-    `brew install redis` (macOS).";
-
 /// A set of servers. Dropping it stops the servers that it started.
 pub(crate) struct Masters {
     description: String,
@@ -42,18 +38,17 @@ impl Masters {
         let servers = ["redis-server", "valkey-server"];
         let server = servers.into_iter().find(|server| works(server, "--version"));
         let mut masters = Self::given(Vec::new());
-        let started = match server {
-            Some(server) => masters.start_processes(server, count),
-            // Unlike `--version`, this checks that the daemon is running.
-            None if works("docker", "version") => masters.start_containers(count),
-            None => Err("Docker is not available".into()),
-        };
-
-        match started {
-            Ok(()) => Ok(masters),
-            Err(error) if server.is_some() => Err(error),
-            Err(why) => Ok(Self::simulate(count, &why.to_string())),
+        if let Some(server) = server {
+            masters.start_processes(server, count)?;
+            return Ok(masters);
         }
+
+        // Unlike `--version`, `version` checks that the daemon is running.
+        if works("docker", "version") && masters.start_containers(count).is_ok() {
+            return Ok(masters);
+        }
+
+        Ok(Self::simulate(count))
     }
 
     fn start_processes(&mut self, server: &str, count: usize) -> Result<(), Box<dyn Error>> {
@@ -77,11 +72,8 @@ impl Masters {
         self.wait_for_all()
     }
 
-    fn simulate(count: usize, why: &str) -> Self {
-        let description = format!(
-            "{count} simulated nodes, because neither redis-server nor valkey-server is on the PATH \
-             and {why}.\n{INSTALL_HINT}"
-        );
+    fn simulate(count: usize) -> Self {
+        let description = format!("{count} simulated nodes; install Redis to use real ones.");
         let cluster = SimCluster::new(count);
         let running = (0..count).map(|node| Running::Simulated(cluster.clone(), node)).collect();
         Self { description, urls: Vec::new(), running }
@@ -146,10 +138,7 @@ fn start_container(image: &str) -> Result<(String, String), Box<dyn Error>> {
 fn docker(args: &[&str]) -> Result<String, Box<dyn Error>> {
     let output = Command::new("docker").args(args).output()?;
     if !output.status.success() {
-        let stderr = String::from_utf8_lossy(&output.stderr);
-        // Keep the error line and drop the `--help` hint that follows it.
-        let stderr = stderr.lines().rfind(|line| line.starts_with("docker: ")).unwrap_or(&stderr);
-        return Err(format!("`docker {}` failed: {}", args.join(" "), stderr.trim()).into());
+        return Err(format!("`docker {}` failed", args.join(" ")).into());
     }
     Ok(String::from_utf8(output.stdout)?.trim().to_owned())
 }

@@ -85,8 +85,12 @@ fn included_pages_link_to_rustdoc_targets() {
         for (label, file) in definitions(&text).filter(|(_, file)| !file.starts_with("http")) {
             let target = unused.remove(label).or(overrides.get(label).copied());
             let target = target.unwrap_or_else(|| panic!("add [{label}] to src/manual/links.md"));
-            if let Some(path) = target.strip_prefix("crate::").filter(|path| path.contains('#')) {
-                assert_eq!(path, file.replace(".md", ""), "{page}: [{label}]");
+            assert!(!target.contains("docs.rs"), "[{label}]: the crate is not published");
+
+            // A link to any other page leads to the API item on the same subject.
+            if file.starts_with("guide.md") || file.starts_with("guarantees.md") {
+                let module = format!("crate::{}", file.replace(".md", ""));
+                assert_eq!(target, module, "{page}: [{label}]");
             }
         }
     }
@@ -136,5 +140,37 @@ fn pages_named_by_released_messages_lead_to_their_subject() {
         ("docs/stores.md", "backends/mysql.md#ending-a-long-quarantine"),
     ] {
         assert!(links(&prose(&read(page))).contains(&target), "{page} must link to {target}");
+    }
+}
+
+/// Returns the manifest's tests and examples that need a feature, such as `--test chaos`.
+fn targets_with_required_features() -> Vec<String> {
+    let manifest: toml::Table = read("Cargo.toml").parse().unwrap();
+    let mut found = Vec::new();
+    for kind in ["test", "example"] {
+        for target in manifest.get(kind).unwrap().as_array().unwrap() {
+            let Some(features) = target.get("required-features") else { continue };
+
+            // The crate's dev-dependency on itself enables `sim`.
+            if features.as_array().unwrap().iter().any(|name| name.as_str() != Some("sim")) {
+                let name = target.get("name").unwrap().as_str().unwrap();
+                found.push(format!("--{kind} {name}"));
+            }
+        }
+    }
+    found
+}
+
+#[test]
+fn cargo_commands_enable_features_if_their_target_requires_any() {
+    let targets = targets_with_required_features();
+    assert!(!targets.is_empty(), "failed to parse the manifest");
+
+    for page in pages() {
+        for command in read(&page).split(['`', '\n']).filter(|text| text.contains("cargo ")) {
+            if targets.iter().any(|target| command.contains(target)) {
+                assert!(command.contains("-features"), "{}: {command}", page.display());
+            }
+        }
     }
 }

@@ -30,7 +30,7 @@ fn every_mutant_has_a_killer() {
     for Mutant { name, .. } in catalog::mutants(root()) {
         assert!(
             killers.remove(&name).is_some(),
-            "{name} is defined twice or has no killer; run `SEARCH=1 MUTANT={name} cargo test --test mutants`"
+            "{name} is defined twice or has no killer; run `SEARCH=1 MUTANT={name} cargo test --all-features --test mutants`"
         );
     }
     assert!(killers.is_empty(), "killers without a mutant: {:?}", killers.keys());

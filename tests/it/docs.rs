@@ -5,7 +5,8 @@ use std::{collections::BTreeMap, path::PathBuf};
 use crate::{files_under, prose, read, root};
 
 /// The documentation included in the published crate.
-const PACKAGED: [&str; 5] = ["docs", "README.md", "CHANGELOG.md", "LICENSE-MIT", "LICENSE-APACHE"];
+const PACKAGED: [&str; 6] =
+    ["docs", "docker/README.md", "README.md", "CHANGELOG.md", "LICENSE-MIT", "LICENSE-APACHE"];
 
 fn pages() -> Vec<PathBuf> {
     let mut pages = files_under("docs");

@@ -26,14 +26,11 @@ impl Fleet {
 
         // If all nodes are unused, they are admitted together as a new fleet (a bootstrap). If any is used
         // or unavailable, this node may have lost locks, and gets an ordinary quarantine.
-        let mut state = self.bootstrap_forecast(index, view, observed);
+        let mut awaits_inspection = false;
         for (other, is_unreachable) in view.unreachable.iter().enumerate() {
             match self.outlook(other, view, at) {
                 Outlook::Unused(_) => {}
-                Outlook::Decided(NodeState::Joining) if !is_unreachable => {
-                    // The other node has yet to be inspected.
-                    state = NodeState::Joining;
-                }
+                Outlook::Decided(NodeState::Joining) if !is_unreachable => awaits_inspection = true,
                 Outlook::Decided(_) => {
                     let why =
                         "it is empty, and the other nodes do not confirm that the fleet is new";
@@ -44,7 +41,12 @@ impl Fleet {
                 }
             }
         }
-        state
+
+        // A node that has yet to be inspected may still turn out to be used.
+        if awaits_inspection {
+            return NodeState::Joining;
+        }
+        self.bootstrap_forecast(index, view, observed)
     }
 
     /// Predicts a node's state from the marker that it would have after an ordinary client's next step.

@@ -53,7 +53,7 @@ impl Observation {
     }
 
     fn waited_record(&self, marker: &Marker, now: Moment) -> Option<Progress> {
-        let waited = self.waited(now);
+        let waited = self.waited_by(now);
         if waited.saturating_sub(self.info.waited) < MAX_RECORD_LAG {
             return None;
         }

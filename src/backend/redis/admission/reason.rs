@@ -80,17 +80,15 @@ impl Node<'_> {
         // A bootstrap is the first admission of a fleet that looks new. If a server has only just started,
         // the node also waits out the locks that the server's predecessor may have granted.
         let is_bootstrap = marker.max_ttl_ms == 0 && self.view.known.is_none();
-        let awaits_predecessor = if is_bootstrap {
-            self.fleet.predecessor_ttl(self.view).is_some()
-        } else {
-            // The wait for a predecessor is at most `DEFAULT_TTL`. A longer one has another cause.
-            marker.is_young() && marker.max_ttl_ms <= millis(DEFAULT_TTL)
-        };
-        if awaits_predecessor {
-            return QuarantineReason::YoungServer;
-        }
         if is_bootstrap {
-            return QuarantineReason::NewFleet;
+            return match self.fleet.predecessor_ttl(self.view) {
+                Some(_) => QuarantineReason::YoungServer,
+                None => QuarantineReason::NewFleet,
+            };
+        }
+        // The wait for a predecessor is at most `DEFAULT_TTL`. A longer one has another cause.
+        if marker.is_young() && marker.max_ttl_ms <= millis(DEFAULT_TTL) {
+            return QuarantineReason::YoungServer;
         }
 
         // Markers from earlier releases record no cause. Assume eviction if the server has evicted

@@ -74,6 +74,14 @@ impl<L: Link> Connection<L> {
         }
     }
 
+    /// Returns the open connection, unless the node is unresponsive.
+    pub(super) fn responsive_link(&self) -> Option<&L> {
+        match self {
+            Self::Open { link, probe_again: None } => Some(link),
+            Self::Open { .. } | Self::Connecting { .. } => None,
+        }
+    }
+
     pub(super) fn is_open(&self) -> bool {
         matches!(self, Self::Open { .. })
     }

@@ -31,7 +31,10 @@ pub(super) struct Tickets {
 
 impl Tickets {
     /// Returns what to send for `requested`. Only a request that resumes a ticket is affected.
-    pub(super) fn present(&self, requested: &Operation) -> Result<Operation, NodeFailure> {
+    pub(super) fn operation_to_send(
+        &self,
+        requested: &Operation,
+    ) -> Result<Operation, NodeFailure> {
         let mut operation = requested.clone();
         let Operation::Resume { owner, epoch: lineage, .. } = &mut operation else {
             return Ok(operation);

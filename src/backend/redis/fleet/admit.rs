@@ -148,7 +148,7 @@ impl<N: Node + Admin> Nodes<N> {
         let clearing = self.fleet.next_clearing(&view, at.unix_ms);
 
         // Check every node before admitting any.
-        let mut admissions = Vec::new();
+        let mut checked = Vec::new();
         for (index, id) in announced {
             let node = match self.all.get(index) {
                 Some(node) => node.name().clone(),
@@ -158,20 +158,23 @@ impl<N: Node + Admin> Nodes<N> {
                 return Err(AdmitError::Changed { node });
             };
 
-            // Computes the node's new marker from an inspection, both now and when it is written.
-            let admission = move |view: &FleetView, at: &At| -> Result<_, AdmitError> {
+            let new_marker = move |view: &FleetView, at: &At| -> Result<_, AdmitError> {
                 self.check_holders(view)?;
                 let marker =
                     self.fleet.cleared_marker(index, view, at, &id, self.command, clearing);
                 Ok(marker.map_err(|refusal| failed(server.node, refusal))?)
             };
             // A changed marker may have lost a holder's report of a long TTL, so no node may be admitted.
-            admission(&view, &at)?.ok_or(AdmitError::Changed { node })?;
-            admissions.push((index, server, admission));
+            let has_changed = new_marker(&view, &at)?.is_none();
+            if has_changed {
+                return Err(AdmitError::Changed { node });
+            }
+            checked.push((index, server, new_marker));
         }
 
-        for (index, server, admission) in admissions {
-            self.replace(&servers, index, server, admission).await?;
+        // `replace` inspects the nodes again, and computes the marker to write from that inspection.
+        for (index, server, new_marker) in checked {
+            self.replace(&servers, index, server, new_marker).await?;
         }
         Ok(())
     }

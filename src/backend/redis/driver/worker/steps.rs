@@ -48,15 +48,20 @@ impl<N: Node> Worker<N> {
                     self.send_releases();
                 }
             }
-            // The write of the elapsed quarantine time has finished, and the next inspection is not yet due.
-            Step::Kept if self.admission.next_inspection().is_some() => {}
-            Step::FleetChanged => self.admission.fleet_changed(link, REPLY_TIMEOUT),
             Step::Marked(Ok(Some(marker))) => {
                 self.admission.marked(&marker);
                 self.admission.proceed(link, REPLY_TIMEOUT);
             }
-            // An inspection is due, or the marker changed before it could be replaced.
-            Step::Kept | Step::Marked(Ok(None)) => self.admission.inspect(link, REPLY_TIMEOUT),
+            // The marker changed before it could be replaced.
+            Step::Marked(Ok(None)) => self.admission.inspect(link, REPLY_TIMEOUT),
+            Step::ProgressWritten => {
+                // An inspection that came due during this write of the quarantine's progress could not
+                // start, and is no longer scheduled.
+                if self.admission.next_inspection().is_none() {
+                    self.admission.inspect(link, REPLY_TIMEOUT);
+                }
+            }
+            Step::FleetChanged => self.admission.fleet_changed(link, REPLY_TIMEOUT),
         }
 
         self.apply_admission();

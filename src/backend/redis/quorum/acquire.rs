@@ -19,7 +19,7 @@ use super::{
     attempt::{Granted, Mode, attempt},
     queue::Wait,
     retry::next_timeout,
-    throttle::Request,
+    throttle::Pool,
 };
 use crate::{
     backend::{
@@ -89,7 +89,7 @@ async fn repeat(
     let mut attempts: u32 = 0;
     // This grows after an attempt in which a node timed out.
     let mut node_timeout = params.node_timeout;
-    let mut permit_pool = Request::First;
+    let mut permit_pool = Pool::FirstRequests;
     loop {
         attempts = attempts.saturating_add(1);
         let left = params.wait.saturating_sub(quorum.clock.now().since(called));
@@ -100,16 +100,14 @@ async fn repeat(
             quorum.cooldowns.wait(key, attempts == 1, end).await;
         }
 
-        // Permits limit this client's concurrent requests; `None` means that none became free in time. A
-        // failed attempt keeps its permit through the backoff, which limits the rate of retries during an
-        // overload.
+        // 1. Wait until `end` for a permit, which limits this client's concurrent requests.
         let mut permit = quorum.permit(key, permit_pool, end).await;
-        if permit.is_none() && matches!(permit_pool, Request::Poll) {
+        if permit.is_none() && matches!(permit_pool, Pool::Polls) {
             // The wait has ended, and the previous attempt found the lock held.
             return Err(quorum.closed().unwrap_or_else(|| locally_contended(quorum, key, called)));
         }
 
-        // An attempt is futile if the nodes are busy, and too few of them vote.
+        // 2. Make an attempt, unless it is futile: the nodes are busy, and too few of them vote.
         let result = if permit.is_none() || quorum.is_futile() {
             Err(quorum.closed().unwrap_or_else(|| overloaded(quorum, key, called)))
         } else if params.may_queue {
@@ -117,8 +115,7 @@ async fn repeat(
             attempt_as_waiter(quorum, key, is_fenced, params, since, wait).await
         } else {
             // This caller waits for an outage to end, but not for a holder.
-            let node_timeout = node_timeout.min(left).max(params.node_timeout);
-            let once = LockParams { wait: Duration::ZERO, node_timeout, ..*params };
+            let once = without_wait(params, node_timeout.min(left));
             Box::pin(try_acquire(quorum, key, is_fenced, &once, since)).await
         };
         let mut error = match result {
@@ -129,7 +126,7 @@ async fn repeat(
             Err(error) => error,
         };
 
-        // The error describes the whole acquisition, in case this attempt is the last.
+        // 3. Fail if this attempt is the last, with an error that describes the whole acquisition.
         let waited = quorum.clock.now().since(called);
         if let Some(attempt) = error.attempt_mut() {
             attempt.attempts = attempts;
@@ -142,13 +139,15 @@ async fn repeat(
         }
         warn_of_outage(quorum, &error, waited);
 
-        let backoff = if quorum.has_raw_keys() && error.is_contended() {
+        // 4. Back off. Keeping the permit meanwhile limits the rate of retries during an overload.
+        let polls_held_lock = quorum.has_raw_keys() && error.is_contended();
+        let backoff = if polls_held_lock {
             // A waiter for a held lock must not delay the acquisition of other locks while it sleeps.
             permit = None;
-            permit_pool = Request::Poll;
+            permit_pool = Pool::Polls;
             RAW_POLL
         } else {
-            permit_pool = Request::First;
+            permit_pool = Pool::FirstRequests;
             RETRY
         };
         sleep(backoff.random_delay(attempts, &quorum.random).min(left)).await;
@@ -177,6 +176,11 @@ fn attempt_as_waiter<'a, 'q>(
 
     let mode = if Instant::now() < wait.end { Mode::Wait(wait) } else { Mode::Once };
     Box::pin(attempt(quorum, key, is_fenced, params, since, mode))
+}
+
+/// Returns the parameters of a single attempt. `limit` replaces the configured node timeout if it is longer.
+fn without_wait(params: &LockParams, limit: Duration) -> LockParams {
+    LockParams { wait: Duration::ZERO, node_timeout: limit.max(params.node_timeout), ..*params }
 }
 
 fn note_success(quorum: &Quorum, key: &Key, attempts: u32) {

@@ -45,18 +45,20 @@ pub(super) fn after_renewal<'a>(
     }
 
     // Too few nodes have the key. That is a loss if the restarted nodes alone rule out a quorum.
-    let lost_state: Vec<bool> = outcomes
+    let has_restarted: Vec<bool> = outcomes
         .clone()
         .enumerate()
         .map(|(node, outcome)| lacks_key(outcome) && is_rejoining(node))
         .collect();
-    if lost_state.iter().filter(|lost| **lost).count() >= blocking(lost_state.len()) {
+    let restarts = has_restarted.iter().filter(|restarted| **restarted).count();
+    if restarts >= blocking(has_restarted.len()) {
         return Some(Verdict::Gone);
     }
 
     // Otherwise, count again with the restarted nodes' replies treated as unknown.
-    let others =
-        outcomes.zip(lost_state).map(|(outcome, lost)| if lost { &UNKNOWN } else { outcome });
+    let others = outcomes
+        .zip(has_restarted)
+        .map(|(outcome, restarted)| if restarted { &UNKNOWN } else { outcome });
     Tally::of(others).verdict()
 }
 

@@ -22,7 +22,7 @@ use super::{
     decision::decide,
     retry::{RetrySchedule, disconnected_nodes},
     tally::{Decision, Tally},
-    throttle::{Permit, Request},
+    throttle::{Permit, Pool},
 };
 use crate::{
     runtime::Timer,
@@ -83,7 +83,7 @@ pub(super) async fn queue<'q>(
         let retry_ready = async {
             timer.until(Some((due.min(end), ()))).await;
             if permit.is_none() {
-                *permit = quorum.permit(key, Request::Poll, end).await;
+                *permit = quorum.permit(key, Pool::Polls, end).await;
             }
         };
         tokio::select! {

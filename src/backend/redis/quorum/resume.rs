@@ -1,7 +1,9 @@
 //! Collects the votes of an [attempt](mod@super::attempt) that takes over a detached lock.
 
+use std::time::Duration;
+
 use futures::FutureExt;
-use tokio::time::timeout;
+use tokio::{sync::oneshot, time::timeout};
 
 use super::{Quorum, claim::Claim, decision::decide, tally::Decision};
 use crate::{
@@ -13,6 +15,9 @@ use crate::{
         ticket::{MAX_KEEP_FOR, fingerprint},
     },
 };
+
+/// A read of a key's value and remaining TTL on one node.
+type PendingRead = oneshot::Receiver<Result<Option<(String, Duration)>, NodeFailure>>;
 
 /// What an attempt needs from a ticket.
 #[derive(Clone, Copy)]
@@ -57,16 +62,21 @@ pub(super) async fn swap(
 
     // An undo must not shorten the detached lock's TTL. `resumption.until` can be too early, as
     // after a clock step, so postpone it to the earliest expiry that the nodes have reported so far.
-    // The new owner ID starts with the ticket's ID, from which the detached lock's owner ID follows.
-    let detached = TicketId::of(resumption.owner).owner().text();
-    let ttls = reads.into_iter().filter_map(|read| match read.now_or_never() {
-        Some(Ok(Ok(Some((value, ttl))))) if value.starts_with(detached.as_str()) => Some(ttl),
-        _ => None,
-    });
-    if let Some(ttl) = ttls.min() {
+    if let Some(ttl) = shortest_detached_ttl(reads, TicketId::of(resumption.owner)) {
         claim.postpone_undo_expiry(requested.plus(ttl.min(MAX_KEEP_FOR)));
     }
     decision
+}
+
+/// Returns the shortest TTL of the ticket's detached lock among the `reads` that have already succeeded.
+fn shortest_detached_ttl(reads: Vec<PendingRead>, ticket: TicketId) -> Option<Duration> {
+    let detached_owner = ticket.owner().text();
+    let ttls = reads.into_iter().filter_map(|read| {
+        let reply = read.now_or_never()?.ok()?;
+        let Ok(Some((value, ttl))) = reply else { return None };
+        value.starts_with(detached_owner.as_str()).then_some(ttl)
+    });
+    ttls.min()
 }
 
 fn is_pending_without_vote(claim: &Claim) -> bool {

@@ -29,13 +29,13 @@ pub(super) struct Throttle {
     pub(super) share: usize,
 }
 
-/// Which request of a waiter is to be sent.
+/// The pool from which a waiter's request takes its permit.
 #[derive(Clone, Copy)]
-pub(super) enum Request {
-    First,
-    /// A later request. It must not wait behind a burst of new waiters, because queue entries
+pub(super) enum Pool {
+    FirstRequests,
+    /// Later requests. They must not wait behind a burst of new waiters, because queue entries
     /// expire after 5 s.
-    Poll,
+    Polls,
 }
 
 /// Permission for a waiter to have a request in flight.
@@ -67,13 +67,13 @@ impl Throttle {
     pub(super) async fn permit(
         &self,
         key: &Key,
-        request: Request,
+        pool: Pool,
         end: Instant,
         in_flight: impl Fn() -> usize,
     ) -> Option<Permit<'_>> {
-        let slots = match request {
-            Request::First => &self.first_requests,
-            Request::Poll => &self.polls,
+        let slots = match pool {
+            Pool::FirstRequests => &self.first_requests,
+            Pool::Polls => &self.polls,
         };
         if let Ok(slot) = slots.try_acquire() {
             return Some(Permit { _slot: Some(slot) });

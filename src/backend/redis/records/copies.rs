@@ -168,18 +168,7 @@ impl Copies {
         let mut limit = self.timeout;
 
         loop {
-            let unanswered = replies.iter_mut().zip(drivers).filter(|(reply, _)| reply.is_err());
-            let mut reads = Vec::new();
-            for (reply, driver) in unanswered {
-                // `holder` reads the value and TTL of any key. A key without a TTL is not a record.
-                let read = timeout(limit, driver.holder(self.key.clone()));
-                reads.push(async move {
-                    if let Ok(Ok(result)) = read.await {
-                        *reply = result.map(if_expiring);
-                    }
-                });
-            }
-            join_all(reads).await;
+            self.read_unanswered(&mut replies, limit).await;
 
             let has_replied: Vec<bool> = replies.iter().map(Result::is_ok).collect();
             let left = MAX_WAIT.saturating_sub(clock.now().since(started));
@@ -195,6 +184,24 @@ impl Copies {
             sleep(RETRY_DELAY).await;
             limit = limit.saturating_mul(2).min(left);
         }
+    }
+
+    /// Reads the record on each node whose entry in `replies` is a failure, and replaces that entry if the
+    /// read completes within `limit`.
+    async fn read_unanswered(&self, replies: &mut [Result<Stored, NodeFailure>], limit: Duration) {
+        let unanswered =
+            replies.iter_mut().zip(&self.quorum.drivers).filter(|(reply, _)| reply.is_err());
+        let mut reads = Vec::new();
+        for (reply, driver) in unanswered {
+            // `holder` reads the value and TTL of any key. A key without a TTL is not a record.
+            let read = timeout(limit, driver.holder(self.key.clone()));
+            reads.push(async move {
+                if let Ok(Ok(result)) = read.await {
+                    *reply = result.map(if_expiring);
+                }
+            });
+        }
+        join_all(reads).await;
     }
 
     /// Writes the record to all nodes. Fails unless a quorum confirms it.

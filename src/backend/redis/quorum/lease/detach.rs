@@ -27,7 +27,18 @@ struct Cleanup<'a> {
     key: &'a Key,
     id: TicketId,
     /// For each node, whether it may have the detached lock without being listed.
-    is_unlisted: Vec<bool>,
+    must_release: Vec<bool>,
+}
+
+impl Cleanup<'_> {
+    /// Leaves the detached lock on the nodes that have a lineage, which the ticket lists.
+    fn keep_on_confirmed_nodes(&mut self, lineages: &[Option<u64>]) {
+        for (must_release, lineage) in self.must_release.iter_mut().zip(lineages) {
+            if lineage.is_some() {
+                *must_release = false;
+            }
+        }
+    }
 }
 
 impl Drop for Cleanup<'_> {
@@ -36,7 +47,7 @@ impl Drop for Cleanup<'_> {
         self.lease.release_in_background();
         let quorum = self.lease.quorum();
         quorum.release_detached(self.key, self.id, |index| {
-            self.is_unlisted.get(index) == Some(&true)
+            self.must_release.get(index) == Some(&true)
         });
         quorum.acquiring.remove(self.id.owner());
     }
@@ -114,11 +125,10 @@ impl Lease {
         let votes = self.end_for_detach(&quorum)?;
 
         // From here on, a shutdown, failure or cancellation releases the detached lock. Dropping `cleanup`
-        // releases it on each node that may store it but is not listed in the ticket (`is_unlisted`). Until
-        // the swap succeeds, that is every node with an unexpired vote for this lease.
+        // does so on the nodes that receive the swap: those with an unexpired vote for this lease.
         quorum.acquiring.insert(id.owner(), key, ALL_NODES, None);
-        let is_unlisted = (0..quorum.drivers.len()).map(|index| votes.is_counted(index)).collect();
-        let mut cleanup = Cleanup { lease: self, key, id, is_unlisted };
+        let must_release = (0..quorum.drivers.len()).map(|index| votes.is_counted(index)).collect();
+        let mut cleanup = Cleanup { lease: self, key, id, must_release };
 
         let mut round = votes.swap(key, id, keep_for, self.params.node_timeout);
         round.decided(self.params.node_timeout, all_replied).await;
@@ -132,12 +142,7 @@ impl Lease {
             return Err(swap_error(&quorum, outcomes));
         }
 
-        // The nodes that the ticket lists keep the detached lock.
-        for (is_unlisted, lineage) in cleanup.is_unlisted.iter_mut().zip(&lineages) {
-            if lineage.is_some() {
-                *is_unlisted = false;
-            }
-        }
+        cleanup.keep_on_confirmed_nodes(&lineages);
         Ok(Ticket { name: name.to_owned(), id, expires_ms, origin: quorum.origin(lineages) })
     }
 

@@ -339,19 +339,20 @@ impl Lease {
         let verdict = round.decided(self.params.node_timeout, decide).await;
 
         // A lease that was already lost is reported as lost, even if the nodes still had its key.
+        if was_lost {
+            self.loss.notify(Reason::Gone);
+            return Err(ReleaseError::Lost { nodes: self.reports_of(&mut round) });
+        }
+
         let error = match verdict.unwrap_or(Verdict::Unknown) {
-            Verdict::Ours if !was_lost => return Ok(()),
-            Verdict::Unknown if !was_lost => {
-                ReleaseError::Unconfirmed { nodes: self.reports_of(&mut round) }
-            }
-            Verdict::Ours | Verdict::Gone | Verdict::Unknown => {
+            Verdict::Ours => return Ok(()),
+            Verdict::Unknown => ReleaseError::Unconfirmed { nodes: self.reports_of(&mut round) },
+            Verdict::Gone => {
                 self.loss.notify(Reason::Gone);
                 ReleaseError::Lost { nodes: self.reports_of(&mut round) }
             }
         };
-        if !was_lost {
-            tracing::debug!(lock = self.key().as_str(), cause = %error, "release failed");
-        }
+        tracing::debug!(lock = self.key().as_str(), cause = %error, "release failed");
         Err(error)
     }
 

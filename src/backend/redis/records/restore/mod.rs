@@ -79,6 +79,9 @@ struct Scan {
     missing: Vec<RecordName>,
 }
 
+/// Copying is not known to be finished, as when a node fails or another client holds the copying lock.
+struct MustRetry;
+
 pub(crate) struct Restorer {
     /// Weak, so that this task does not keep the client running.
     locks: Weak<dyn Locks>,
@@ -128,10 +131,15 @@ impl Restorer {
             // The first delay lets nodes that return together share a scan.
             attempts = attempts.saturating_add(1);
             sleep(RETRY.random_delay(attempts, &self.quorum.random)).await;
-            if instances(&self.quorum) == nodes && self.restore(&nodes).await.is_some() {
+
+            let is_plan_current = instances(&self.quorum) == nodes;
+            if is_plan_current && self.restore(&nodes).await.is_ok() {
                 finished = nodes;
-            } else if instances(&self.quorum) != nodes {
-                // The nodes have changed, so the backoff starts over.
+                continue;
+            }
+
+            // The backoff starts over if the nodes have changed during the delay or the failed attempt.
+            if instances(&self.quorum) != nodes {
                 attempts = 0;
             }
         }
@@ -139,15 +147,13 @@ impl Restorer {
 
     /// Acquires the copying lock and runs the unfinished scans (steps 2 to 5).
     ///
-    /// Returns `Some` once this client has nothing left to do for these nodes, and `None` if the
-    /// caller must retry.
-    async fn restore(&self, nodes: &[Instance]) -> Option<()> {
+    /// Succeeds once this client has nothing left to do for these nodes.
+    async fn restore(&self, nodes: &[Instance]) -> Result<(), MustRetry> {
         if self.unfinished(nodes).await?.is_empty() {
-            return Some(());
+            return Ok(());
         }
 
-        let resource = Resource::new(self.quorum.registry.keys().copying(), "copying").ok()?;
-        let Grant { lease, .. } = self.locks.upgrade()?.lock(resource, &self.params).await.ok()?;
+        let Grant { lease, .. } = self.try_copying_lock().await.ok_or(MustRetry)?;
         tracing::debug!("copying job records to readmitted nodes");
 
         // The previous holder may have advanced in the meantime.
@@ -161,13 +167,20 @@ impl Restorer {
             }
             sleep(RETRY.random_delay(round, &self.quorum.random)).await;
             if !may_continue() {
-                return None;
+                return Err(MustRetry);
             }
         }
 
         // A write of the progress can fail, so only a stored result counts.
         let stages = stages(&self.quorum, &Transfer::plan(nodes)).await;
-        stages.iter().all(|stage| matches!(stage, Some(Stage::Done | Stage::Denied))).then_some(())
+        let is_finished =
+            stages.iter().all(|stage| matches!(stage, Some(Stage::Done | Stage::Denied)));
+        if is_finished { Ok(()) } else { Err(MustRetry) }
+    }
+
+    async fn try_copying_lock(&self) -> Option<Grant> {
+        let resource = Resource::new(self.quorum.registry.keys().copying(), "copying").ok()?;
+        self.locks.upgrade()?.lock(resource, &self.params).await.ok()
     }
 
     /// Runs each scan once. Returns those that failed or left records missing, which must be repeated.
@@ -209,13 +222,13 @@ impl Restorer {
         }
     }
 
-    /// Returns the scans that remain, or `None` if a node does not reply.
-    async fn unfinished(&self, nodes: &[Instance]) -> Option<Vec<Scan>> {
+    /// Returns the scans that remain. Fails if a node does not reply.
+    async fn unfinished(&self, nodes: &[Instance]) -> Result<Vec<Scan>, MustRetry> {
         let transfers = Transfer::plan(nodes);
         let mut scans = Vec::new();
         let stages = stages(&self.quorum, &transfers).await;
         for (transfer, stage) in transfers.into_iter().zip(stages) {
-            let cursor = match stage? {
+            let cursor = match stage.ok_or(MustRetry)? {
                 Stage::Done => continue,
                 Stage::At(cursor) => cursor,
                 // This client may have other permissions.
@@ -223,35 +236,46 @@ impl Restorer {
             };
             scans.push(Scan { transfer, cursor: Some(cursor), missing: Vec::new() });
         }
-        Some(scans)
+        Ok(scans)
     }
 
     /// Retries the missing records and continues the scan. Returns whether the transfer is done.
     async fn scan(
         &self,
-        Scan { transfer, cursor, missing }: &mut Scan,
+        scan: &mut Scan,
         may_continue: &(impl Fn() -> bool + Sync),
     ) -> Result<bool, NodeFailure> {
-        *missing = self.copy(transfer, mem::take(missing)).await;
+        scan.missing = self.copy(&scan.transfer, mem::take(&mut scan.missing)).await;
+        self.copy_pages(scan, may_continue).await?;
+        Ok(scan.cursor.is_none() && scan.missing.is_empty())
+    }
 
-        if let Some((admin, from)) = self.admins.get(transfer.source.index).zip(cursor.clone()) {
-            let mut pages = admin.pages(&self.quorum.registry.keys().prefix, from);
-            while cursor.is_some() && may_continue() {
-                let Some(page) = pages.next().await else { break };
-                let Page { names, next } = page?;
-                let records = names.iter().filter_map(|name| record_name(name)).collect();
-                missing.extend(self.copy(transfer, records).await);
-                *cursor = next;
+    /// Copies the records on the source's remaining pages, and adds those that a target may still lack to
+    /// `missing`. `cursor` becomes `None` after the last page.
+    async fn copy_pages(
+        &self,
+        Scan { transfer, cursor, missing }: &mut Scan,
+        may_continue: &(impl Fn() -> bool + Sync),
+    ) -> Result<(), NodeFailure> {
+        let Some(from) = cursor.clone() else { return Ok(()) };
+        let Some(source) = self.admins.get(transfer.source.index) else { return Ok(()) };
 
-                // The stored cursor must not pass a record that is still missing.
-                if missing.is_empty() {
-                    if let Some(cursor) = cursor {
-                        self.store(transfer, &Stage::At(cursor.clone()));
-                    }
+        let mut pages = source.pages(&self.quorum.registry.keys().prefix, from);
+        while cursor.is_some() && may_continue() {
+            let Some(page) = pages.next().await else { break };
+            let Page { names, next } = page?;
+            let records = names.iter().filter_map(|name| record_name(name)).collect();
+            missing.extend(self.copy(transfer, records).await);
+            *cursor = next;
+
+            // The stored cursor must not pass a record that is still missing.
+            if missing.is_empty() {
+                if let Some(cursor) = cursor {
+                    self.store(transfer, &Stage::At(cursor.clone()));
                 }
             }
         }
-        Ok(cursor.is_none() && missing.is_empty())
+        Ok(())
     }
 
     /// Copies records to the targets, and returns those that may still be missing.
@@ -297,14 +321,12 @@ impl Restorer {
             return false;
         }
 
-        let is_copied = targets.iter().all(|target| match (target, &source) {
-            // A missing copy is `None`, which is less than every version.
-            (Ok(target), Ok(source)) => target >= source,
+        targets.iter().any(|target| match (target, &source) {
+            (Ok(None) | Err(()), _) => true,
+            (Ok(target), Ok(source)) => target < source,
             // Without a reply from the source, a state record may be outdated.
-            (Ok(target), Err(())) => target.is_some() && !is_state,
-            (Err(()), _) => false,
-        });
-        !is_copied
+            (Ok(Some(_)), Err(())) => is_state,
+        })
     }
 
     /// Reads one job's records under its lock, if that is free. Returns the records to check again.

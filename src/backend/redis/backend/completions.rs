@@ -20,22 +20,22 @@ impl RedisBackend {
     ) -> Result<Option<Duration>, AcquireError> {
         let started = self.quorum.clock.now();
         let key = self.key(RecordKind::Completion, key);
-        let after = self.node_timeout;
+        let limit = self.node_timeout;
         // `holder` reads the value and TTL of any key, not only of a lock.
-        let read = |driver: &NodeDriver| timeout(after, driver.holder(key.clone()));
+        let read = |driver: &NodeDriver| timeout(limit, driver.holder(key.clone()));
 
         let mut longest: Option<Duration> = None;
         let mut outcomes = Vec::new();
         for reply in join_all(self.quorum.drivers.iter().map(read)).await {
-            outcomes.push(match reply {
-                Ok(Ok(Ok(stored))) => {
-                    longest = longest.max(stored.map(|(_, ttl)| ttl));
-                    NodeOutcome::Answered(Answer::Done)
-                }
-                Ok(Ok(Err(failure))) => NodeOutcome::Failed(failure),
+            let stored = match reply {
+                Ok(Ok(stored)) => stored,
                 // The driver dropped the request, or the timeout elapsed.
-                Ok(Err(_)) | Err(_) => NodeOutcome::Failed(NodeFailure::Timeout { after }),
-            });
+                Ok(Err(_)) | Err(_) => Err(NodeFailure::Timeout { after: limit }),
+            };
+            if let Ok(Some((_value, ttl))) = &stored {
+                longest = longest.max(Some(*ttl));
+            }
+            outcomes.push(NodeOutcome::from(stored.map(|_| Answer::Done)));
         }
 
         // One copy proves that the job completed. To report that it did not, a quorum must have replied.

@@ -66,20 +66,27 @@ pub(crate) async fn wait_for_quorum(
         let (observed, causes): (Vec<_>, Vec<_>) =
             nodes.iter().map(|node| node.status_and_cause()).unzip();
         let replica_error = check_fitness(&observed, &causes)?;
-
         wait.note_young_server(&observed, &causes);
-        let deadline =
-            if replica_error.is_some() { Some(wait.end) } else { wait.deadline(&observed) };
-        let Some(deadline) = deadline else { return Ok(()) };
 
-        // Reaching the deadline is not an error in itself: a connected quorum is enough.
-        let Ok(Some(_)) = timeout_at(deadline, events.next()).await else {
-            return match replica_error {
-                Some(error) => Err(error),
-                None => check_connected(observed, wait.started, limit),
-            };
-        };
+        // During a failover, an address can briefly lead to a replica. That is only an error if it lasts.
+        if let Some(error) = replica_error {
+            if changes_by(wait.end, &mut events).await {
+                continue;
+            }
+            return Err(error);
+        }
+
+        let Some(deadline) = wait.deadline(&observed) else { return Ok(()) };
+        if !changes_by(deadline, &mut events).await {
+            // Reaching the deadline is not an error in itself: a connected quorum is enough.
+            return check_connected(observed, wait.started, limit);
+        }
     }
+}
+
+/// Waits for a node's state to change. Returns `false` if `deadline` comes first, or the drivers stop.
+async fn changes_by(deadline: Instant, events: &mut NodeEvents) -> bool {
+    matches!(timeout_at(deadline, events.next()).await, Ok(Some(_)))
 }
 
 /// Decides how long [`wait_for_quorum`] waits for the next change of state.

@@ -211,7 +211,11 @@ fn determine_holders(
     Some(holders)
 }
 
-/// Reads many locks and their queues on all nodes, until every holder is determined.
+/// Reads many locks and their queues on all nodes, until every holder is determined. Each entry of
+/// `keys` has the key of a lock and that of its queue.
+///
+/// The remaining nodes then get [`LEFTOVER_TIMEOUT`] to reply, because they may have a *leftover*: a
+/// detached lock on too few nodes, which is listed too.
 pub(crate) async fn holders(
     quorum: &Quorum,
     admins: &[Arc<dyn Admin>],
@@ -228,30 +232,30 @@ pub(crate) async fn holders(
 
     let mut leftover_deadline = None;
     loop {
-        let read = match determine_holders(quorum, &locks, nodes) {
-            None => reads.next().await,
-            // A slower node may have a leftover.
-            Some(holders) => {
-                let end = *leftover_deadline.get_or_insert_with(|| due_after(LEFTOVER_TIMEOUT));
-                let Ok(Some(read)) = timeout_at(end, reads.next()).await else {
-                    return Ok(holders);
-                };
-                Some(read)
-            }
+        let (index, read) = if let Some(holders) = determine_holders(quorum, &locks, nodes) {
+            let end = *leftover_deadline.get_or_insert_with(|| due_after(LEFTOVER_TIMEOUT));
+            let Ok(Some(reply)) = timeout_at(end, reads.next()).await else {
+                return Ok(holders);
+            };
+            reply
+        } else {
+            let Some(reply) = reads.next().await else {
+                return Err(AcquireError::NoQuorum(quorum.failed_attempt(&outcomes, started)));
+            };
+            reply
         };
 
         match read {
-            Some((_, Ok(stored))) => {
+            Ok(stored) => {
                 for (lock, stored) in locks.iter_mut().zip(stored) {
                     lock.record(stored, quorum.has_raw_keys());
                 }
             }
-            Some((index, Err(failure))) => {
+            Err(failure) => {
                 if let Some(outcome) = outcomes.get_mut(index) {
                     *outcome = NodeOutcome::Failed(failure);
                 }
             }
-            None => return Err(AcquireError::NoQuorum(quorum.failed_attempt(&outcomes, started))),
         }
     }
 }

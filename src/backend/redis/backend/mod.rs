@@ -382,24 +382,23 @@ impl Backend for RedisBackend {
             }
 
             let started = self.quorum.clock.now();
-            let start = self.key(kind, prefix);
-            let scans = join_all(self.admins.iter().map(|node| node.scan(&start))).await;
+            let key_prefix = self.key(kind, prefix);
+            let scans = join_all(self.admins.iter().map(|node| node.scan(&key_prefix))).await;
 
             // Any two quorums share a node, so a quorum of successful scans finds every key that a quorum
             // stores.
-            if scans.iter().flatten().count() >= self.quorum.majority_size() {
-                let suffixes = scans.into_iter().flatten().flatten();
-                let names = suffixes.map(|suffix| format!("{prefix}{suffix}"));
-                // With raw keys, the scan can also match keys that are not locks, such as the fleet's
-                // metadata.
-                let is_valid =
-                    |name: &String| kind != RecordKind::Lock || self.resource(name).is_ok();
-                return Ok(names.filter(is_valid).collect());
+            let successes = scans.iter().filter(|scan| scan.is_ok()).count();
+            if successes < self.quorum.majority_size() {
+                let outcomes: Vec<NodeOutcome> =
+                    scans.into_iter().map(|scan| scan.map(|_| Answer::Done).into()).collect();
+                return Err(AcquireError::NoQuorum(self.quorum.failed_attempt(&outcomes, started)));
             }
 
-            let outcomes: Vec<NodeOutcome> =
-                scans.into_iter().map(|scan| scan.map(|_| Answer::Done).into()).collect();
-            Err(AcquireError::NoQuorum(self.quorum.failed_attempt(&outcomes, started)))
+            let suffixes = scans.into_iter().filter_map(Result::ok).flatten();
+            let names = suffixes.map(|suffix| format!("{prefix}{suffix}"));
+            // With raw keys, the scan can also match keys that are not locks, such as the fleet's metadata.
+            let is_valid = |name: &String| kind != RecordKind::Lock || self.resource(name).is_ok();
+            Ok(names.filter(is_valid).collect())
         })
     }
 

@@ -62,8 +62,8 @@ impl Quorum {
             pending.push(driver.read_keys(read.clone()).map(move |reply| (index, reply)));
         }
 
-        let soon = due_after(limit);
-        let late = due_after(limit.max(MAX_WAIT));
+        let normal_end = due_after(limit);
+        let extended_end = due_after(limit.max(MAX_WAIT));
         // A node that is admitted after this time may have lost records, so its reply does not prove their
         // absence.
         let since_ms = self.registry.server_unix_ms();
@@ -72,7 +72,7 @@ impl Quorum {
         loop {
             let has_enough_replies =
                 proves_absence(&has_replied, &self.registry.admissions(), since_ms);
-            let deadline = if has_enough_replies { soon } else { late };
+            let deadline = if has_enough_replies { normal_end } else { extended_end };
             let Ok(Some((index, reply))) = timeout_at(deadline, pending.next()).await else {
                 break;
             };

@@ -266,14 +266,14 @@ pub(crate) fn parse_lock(line: &str) -> Option<StoredLock> {
     })
 }
 
-/// Derives a server's problems and warnings from its reply to `INFO`, and from the `missing`
-/// permissions that `permissions.lua` lists. `unix_ms` is the client's time.
-fn diagnosis(info: &str, missing: &str, unix_ms: u64, is_mirrored: bool) -> Diagnosis {
+/// Derives a server's problems and warnings from its reply to `INFO`, and from `denied`, the
+/// space-separated list that `permissions.lua` returns.
+fn diagnosis(info: &str, denied: &str, client_unix_ms: u64, is_mirrored: bool) -> Diagnosis {
     let server = Inspection::parse(info, None);
     // A final `TIME` is not an ACL permission: the server forbids that command in scripts.
-    let forbids_time = missing.ends_with("TIME");
-    let missing = missing.strip_suffix("TIME").unwrap_or(missing).trim_end();
-    let clock_offset = server.unix_ms.map(|ms| Duration::from_millis(ms.abs_diff(unix_ms)));
+    let forbids_time = denied.ends_with("TIME");
+    let missing = denied.strip_suffix("TIME").unwrap_or(denied).trim_end();
+    let clock_offset = server.unix_ms.map(|ms| Duration::from_millis(ms.abs_diff(client_unix_ms)));
 
     let mut problems = Vec::new();
     if !server.is_master {

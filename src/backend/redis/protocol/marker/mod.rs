@@ -274,12 +274,14 @@ impl Marker {
                 marker.evicted = Some(evicted);
             } else if let Some(id) = Line::Replid2.value(line) {
                 replid2 = Some(id.to_owned());
-            } else if let Some((failover, replid2)) =
-                Line::Failover.number(line).zip(replid2.take())
-            {
-                marker.reign = Some(FailoverEpoch { failover, replid2 });
             } else {
-                marker.others.push(line.to_owned());
+                // Any remaining line uses up a pending `replid2`, but only `failover` completes the epoch.
+                match (replid2.take(), Line::Failover.number(line)) {
+                    (Some(replid2), Some(failover)) => {
+                        marker.reign = Some(FailoverEpoch { failover, replid2 });
+                    }
+                    _ => marker.others.push(line.to_owned()),
+                }
             }
         }
         Some(marker)

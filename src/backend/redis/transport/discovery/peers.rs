@@ -44,11 +44,11 @@ struct Peer {
     /// The peer's other address. It outlives the reports that listed it.
     fallback: Option<Server>,
     /// The latest round for which a request was sent.
-    sent: u64,
+    sent_round: u64,
     sent_at: Option<Instant>,
     in_flight: usize,
     /// The round of `reply`.
-    replied: u64,
+    replied_round: u64,
     reply: Option<Result<Report, String>>,
     is_slow: bool,
 }
@@ -112,7 +112,7 @@ impl Peers {
     }
 
     fn reports_since(&self, round: u64) -> impl Iterator<Item = &Report> {
-        let peers = self.by_address.values().filter(move |peer| peer.replied >= round);
+        let peers = self.by_address.values().filter(move |peer| peer.replied_round >= round);
         peers.filter_map(|peer| self.member_report(peer))
     }
 
@@ -129,7 +129,7 @@ impl Peers {
             Scope::Minimal => self.minimal(),
             Scope::All => self.by_address.iter().collect(),
         };
-        let pending = peers.into_iter().filter(|(_, peer)| peer.replied < round);
+        let pending = peers.into_iter().filter(|(_, peer)| peer.replied_round < round);
         pending.map(|(address, _)| address.clone()).collect()
     }
 
@@ -170,11 +170,11 @@ impl Peers {
     ) -> Vec<(Server, u64)> {
         let mut requests = Vec::new();
         for (address, peer) in &mut self.by_address {
-            if peer.sent >= round || peer.in_flight >= MAX_IN_FLIGHT {
+            if peer.sent_round >= round || peer.in_flight >= MAX_IN_FLIGHT {
                 continue;
             }
             if peer.is_refresh_due(now) || pending.contains(address) {
-                peer.sent = self.round;
+                peer.sent_round = self.round;
                 peer.sent_at = Some(now);
                 peer.in_flight = peer.in_flight.saturating_add(1);
                 requests.push((address.clone(), self.round));
@@ -187,7 +187,7 @@ impl Peers {
     /// reply.
     pub(super) fn mark_slow(&mut self, round: u64) {
         for peer in self.by_address.values_mut() {
-            peer.is_slow |= peer.in_flight > 0 && peer.replied < round;
+            peer.is_slow |= peer.in_flight > 0 && peer.replied_round < round;
         }
     }
 
@@ -195,7 +195,7 @@ impl Peers {
     pub(super) fn record(&mut self, address: &Server, round: u64, reply: Result<Report, String>) {
         let Some(peer) = self.by_address.get_mut(address) else { return };
         peer.in_flight = peer.in_flight.saturating_sub(1);
-        if round <= peer.replied {
+        if round <= peer.replied_round {
             return;
         }
 
@@ -203,14 +203,12 @@ impl Peers {
             peer.id = Some(report.sender.clone());
         }
         self.has_changed |= peer.reply.as_ref() != Some(&reply);
-        peer.replied = round;
+        peer.replied_round = round;
         peer.reply = Some(reply);
         peer.is_slow = false;
 
         // A new member's report can qualify further peers.
-        while let Some(id) =
-            self.by_address.values().find_map(|peer| self.new_member(peer)).cloned()
-        {
+        while let Some(id) = self.find_new_member() {
             self.members.insert(id);
             self.has_changed = true;
         }
@@ -227,11 +225,17 @@ impl Peers {
         }
     }
 
+    fn find_new_member(&self) -> Option<String> {
+        self.by_address.values().find_map(|peer| self.new_member(peer)).cloned()
+    }
+
     /// Returns the peer's ID if it qualifies for membership and is not a member yet.
     fn new_member<'a>(&self, peer: &'a Peer) -> Option<&'a String> {
         let report = peer.report().filter(|report| !self.members.contains(&report.sender))?;
-        let mut ours =
-            self.reports_since(peer.replied).map(|member| &member.master).chain(&self.adopted);
+        let mut ours = self
+            .reports_since(peer.replied_round)
+            .map(|member| &member.master)
+            .chain(&self.adopted);
         let is_our_sentinel = report.cluster.is_none() && ours.any(|ours| *ours == report.master);
         (peer.is_seed || is_our_sentinel).then_some(&report.sender)
     }
@@ -255,7 +259,7 @@ impl Peers {
 
         // With one shard, only the replicas can reveal a failover.
         if evidence.shards() == 1
-            && self.responsive_replicas().any(|(_, peer)| peer.replied < round)
+            && self.responsive_replicas().any(|(_, peer)| peer.replied_round < round)
         {
             return None;
         }
@@ -338,7 +342,7 @@ impl Peers {
             .iter()
             .map(|(address, peer)| match (&peer.reply, self.member_report(peer)) {
                 (Some(Err(error)), _) => format!("{address}: {error}"),
-                _ if peer.replied < round => format!("{address}: no reply"),
+                _ if peer.replied_round < round => format!("{address}: no reply"),
                 (_, Some(Report { master, .. })) => {
                     format!("{address} reports {} in epoch {}", master.address, master.epoch)
                 }

@@ -60,6 +60,7 @@ impl Context<'_> {
             }
             ["PTTL", key] => Value::Integer(self.master.pttl(key, now)),
             ["PEXPIRE", key, ttl] => count(self.master.set_ttl(key, parse(ttl)?, now).into()),
+            ["PEXPIRE", key, ttl, "GT"] => self.lengthen_ttl(key, parse(ttl)?),
 
             ["GET", key] => text_or_nil(self.text(key)?),
             ["MGET", ref keys @ ..] => {
@@ -155,6 +156,16 @@ impl Context<'_> {
         } else {
             self.master.update(key, Data::Hash(hash), self.now);
         }
+    }
+
+    /// A key without a TTL stays persistent.
+    fn lengthen_ttl(&mut self, key: &str, ttl_ms: u64) -> Value {
+        let left_ms = u64::try_from(self.master.pttl(key, self.now));
+        let is_longer = left_ms.is_ok_and(|left_ms| ttl_ms > left_ms);
+        if is_longer {
+            self.master.set_ttl(key, ttl_ms, self.now);
+        }
+        count(is_longer.into())
     }
 
     fn increment(&mut self, key: &str) -> CommandResult {

@@ -4,17 +4,14 @@
 //! operations are sent as one command. The driver never waits for a batch to fill.
 //!
 //! A batch has up to 128 operations. Under load, the driver first yields to runnable tasks so that
-//! they can join it. Within a batch, the driver moves releases together without reordering the
-//! operations on any one lock. Consecutive operations of the same kind and parameters form a group.
+//! they can join it. Within a batch, the driver sorts the operations by kind without reordering
+//! those on any one lock. Consecutive operations of the same kind and parameters form a group.
 
 use std::{collections::VecDeque, sync::Arc};
 
 use foldhash::{HashSet, HashSetExt};
 
-use crate::{
-    backend::redis::protocol::{AdmissionEpoch, Operation},
-    types::Key,
-};
+use crate::backend::redis::protocol::{AdmissionEpoch, Operation};
 
 /// An operation waiting to be sent.
 #[derive(Debug)]
@@ -25,9 +22,25 @@ pub(super) struct Queued {
     pub(super) marker_id: Option<Arc<AdmissionEpoch>>,
 }
 
+/// The kinds of operations, in their order within a batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Kind {
+    /// Mostly acquisitions.
+    Other,
+    Extend,
+    Raise,
+    Release,
+}
+
 impl Queued {
-    fn is_release(&self) -> bool {
-        matches!(self.operation, Operation::Release { .. })
+    #[allow(clippy::wildcard_enum_match_arm, reason = "any operation may keep its position")]
+    fn kind(&self) -> Kind {
+        match self.operation {
+            Operation::Extend { .. } => Kind::Extend,
+            Operation::Raise { .. } => Kind::Raise,
+            Operation::Release { .. } => Kind::Release,
+            _ => Kind::Other,
+        }
     }
 
     /// Whether the operation can join a batch that is sent in `marker_id`.
@@ -84,22 +97,26 @@ impl Outbox {
     }
 }
 
-/// Moves releases together, so that the server can handle them at once. The operations on each lock
-/// keep their order.
+/// Sorts the operations by kind, so that the server can handle each kind at once. The operations on
+/// each lock keep their order.
 fn grouped(mut batch: Vec<Queued>) -> Vec<Queued> {
     let mut rest: &mut [Queued] = &mut batch;
     while !rest.is_empty() {
-        // A segment ends before the first operation on a lock that it has released.
-        let mut released: HashSet<Option<&Key>> = HashSet::with_capacity(rest.len());
+        // A segment ends before the first operation that could overtake one on the same lock.
+        let mut moved_back = HashSet::with_capacity(rest.len());
         let independent = rest.iter().take_while(|queued| {
             let key = queued.operation.key();
-            if queued.is_release() { released.insert(key) } else { !released.contains(&key) }
+            if queued.kind() == Kind::Other {
+                !moved_back.contains(&key)
+            } else {
+                moved_back.insert(key)
+            }
         });
         let length = independent.count();
 
-        // The sort is stable, and moves the releases to the end of the segment.
+        // The sort is stable.
         let (segment, later) = rest.split_at_mut(length);
-        segment.sort_by_key(Queued::is_release);
+        segment.sort_by_key(Queued::kind);
         rest = later;
     }
     batch
@@ -162,6 +179,19 @@ mod tests {
         let other = (Operation::Release { key: Key::new("other"), owner: OwnerId::random() }, None);
         let all = vec![other, acquire(&marker_id), release(), acquire(&marker_id)];
         assert_eq!(take_all(all, 8, Some(&marker_id)), [[1, 0, 2, 3]]);
+    }
+
+    #[test]
+    fn raises_and_extensions_form_groups_without_overtaking_on_one_lock() {
+        let marker_id = marker_id();
+        let owner = OwnerId::random();
+        let token = crate::FencingToken::new(1);
+        let raise =
+            |name| (Operation::Raise { key: Key::new(name), owner, idle_ms: 1, token }, None);
+        let extend = |name| (Operation::Extend { key: Key::new(name), owner, ttl_ms: 1 }, None);
+
+        let all = vec![raise("a"), extend("b"), raise("c"), extend("d"), extend("a")];
+        assert_eq!(take_all(all, 8, Some(&marker_id)), [[1, 3, 0, 2, 4]]);
     }
 
     #[test]

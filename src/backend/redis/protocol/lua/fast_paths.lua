@@ -4,9 +4,14 @@
 
 -- Returns the values of `size` keys. The ACL need not allow MGET; checking that first keeps the ACL log clean.
 local function read_keys(at, size)
-  local exists, is_allowed = pcall(redis.acl_check_cmd, 'MGET', KEYS[1])
-  local may_try = (exists and is_allowed) or not redis.acl_check_cmd
-  local holders = may_try and redis.pcall('MGET', unpack(KEYS, at + 1, at + size))
+  local holders
+  -- For fewer keys, the check costs more than MGET saves.
+  if size > 2 then
+    local exists, is_allowed = pcall(redis.acl_check_cmd, 'MGET', KEYS[1])
+    local may_try = (exists and is_allowed) or not redis.acl_check_cmd
+    holders = may_try and redis.pcall('MGET', unpack(KEYS, at + 1, at + size))
+  end
+
   if not holders or holders.err then
     holders = {}
     for i = 1, size do
@@ -14,6 +19,15 @@ local function read_keys(at, size)
     end
   end
   return holders
+end
+
+-- Returns the number of leading locks whose key has the value of their owner.
+local function count_owned(holders, size, done)
+  local count = 0
+  while count < size and holders[count + 1] == value_of(done + count + 1) do
+    count = count + 1
+  end
+  return count
 end
 
 local function has_queues(at, size)
@@ -103,10 +117,7 @@ local function release_owned(at, size, done)
   end
 
   local holders = read_keys(at, size)
-  local count = 0
-  while count < size and holders[count + 1] == value_of(done + count + 1) do
-    count = count + 1
-  end
+  local count = count_owned(holders, size, done)
   if count == 0 or redis.pcall('DEL', unpack(KEYS, at + 1, at + count)) ~= count then
     return 0, ''
   end
@@ -118,14 +129,78 @@ local function release_owned(at, size, done)
   return count, table.concat(lines, '', 1, count)
 end
 
--- Runs the start of any group. An acquisition runs for at most `limit` locks, which defaults to all.
-local function run_uncontended(operation, at, size, done, ttl, idle, sequence, limit)
+-- Raises counters up to the first lock that its owner does not hold, or whose counter is missing or too large.
+local function raise_owned(at, size, done, tokens, idle)
+  local DONE_LINE = '\n1 0 '
+  local MAX_TOKEN = 9007199254740991
+
+  local max = tonumber(redis.pcall('GET', KEYS[2]))
+  if not max or max < 0 or max > MAX_TOKEN or max % 1 ~= 0 then
+    return 0, ''
+  end
+
+  -- The counters follow the locks.
+  local stored = read_keys(at, 2 * size)
+  local count = 0
+  local new_max
+  for i = 1, count_owned(stored, size, done) do
+    local counter = tonumber(stored[size + i])
+    local token = tokens[i] + 0 -- `tonumber` parses its argument twice.
+    if not counter or counter < 0 or counter % 1 ~= 0 or counter > token then
+      break
+    end
+    if token > max then
+      max = token
+      new_max = tokens[i]
+    end
+    count = i
+  end
+
+  -- The max comes first, because no counter may exceed it.
+  if new_max and not redis.pcall('SET', KEYS[2], new_max).ok then
+    return 0, ''
+  end
+  for i = 1, count do
+    if not redis.pcall('SET', KEYS[at + size + i], tokens[i] .. '.0', 'PX', idle).ok then
+      count = i - 1
+      break
+    end
+  end
+  return count, string.rep(DONE_LINE, count)
+end
+
+-- Extends locks up to the first that its owner does not hold. GT never shortens a TTL, and keeps a key persistent.
+local function extend_owned(at, size, done, ttl)
+  local DONE_LINE = '\n1 0 '
+
+  -- GT and `acl_check_cmd` were both added in Redis 7.0.
+  if not redis.acl_check_cmd then
+    return 0, ''
+  end
+
+  local owned = count_owned(read_keys(at, size), size, done)
+  local extended = 0
+  -- A reply of 0 is left to `extend`, which tells a longer TTL from a missing key.
+  while extended < owned and redis.pcall('PEXPIRE', KEYS[at + extended + 1], ttl, 'GT') == 1 do
+    extended = extended + 1
+  end
+  return extended, string.rep(DONE_LINE, extended)
+end
+
+-- Runs the start of any group. `a`, `b` and `c` are its numeric arguments, but `raise` has a list of tokens as `a`.
+-- An acquisition runs for at most `limit` locks, which defaults to all.
+local function run_uncontended(operation, at, size, done, a, b, c, limit)
   local DONE_LINE = '\n1 0 '
 
   if operation == 'release' then
     return release_owned(at, size, done)
+  elseif operation == 'extend' then
+    return extend_owned(at, size, done, a)
+  elseif operation == 'raise' and is_admitted then
+    return raise_owned(at, size, done, a, b)
   end
 
+  local ttl, idle, sequence = a, b, c
   local is_first_request = operation == 'acquire' and is_admitted and tonumber(sequence) < 2
   if not is_first_request or (sequence ~= '0' and has_queues(at, size)) then
     return 0, ''

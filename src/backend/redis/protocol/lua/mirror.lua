@@ -39,24 +39,24 @@ local function write_entry(mirror, key, entry, value, ttl, sequence)
   force(mirror, 'HSET', mirror, '=' .. key, string.format('%.0f %.0f ', entry.deadline, entry.sequence) .. value)
 end
 
--- Returns the next cursor, and the keys of one page's unexpired and expired entries.
-local function scan_entries(mirror, cursor, count)
-  local page = redis.call('HSCAN', mirror, cursor, 'COUNT', count)
+-- Returns the next cursor, and the keys of one page's entries that are in `state`: 'expired' or 'unexpired'.
+local function scan_entries(mirror, cursor, count, state)
+  local next_cursor, fields_and_texts = unpack(redis.call('HSCAN', mirror, cursor, 'COUNT', count))
   local now = now_ms()
-  local unexpired, expired = {}, {}
-  for i = 1, #page[2], 2 do
-    local deadline = string.match(page[2][i + 1], '^(%d+) ')
-    if deadline then
-      table.insert(tonumber(deadline) < now and expired or unexpired, string.sub(page[2][i], 2))
+  local keys = {}
+  for i = 1, #fields_and_texts, 2 do
+    local deadline = string.match(fields_and_texts[i + 1], '^(%d+) ')
+    if deadline and state == (deadline - now < 0 and 'expired' or 'unexpired') then
+      table.insert(keys, string.sub(fields_and_texts[i], 2))
     end
   end
-  return page[1], unexpired, expired
+  return next_cursor, keys
 end
 
 -- Removes the expired entries of one page. Crashed holders and job records leave them behind.
 local function sweep(mirror, count)
   local cursor = redis.call('HMGET', mirror, 'cursor')[1] or '0'
-  local next_cursor, _, expired = scan_entries(mirror, cursor, count)
+  local next_cursor, expired = scan_entries(mirror, cursor, count, 'expired')
   for _, key in ipairs(expired) do
     redis.call('HDEL', mirror, '=' .. key)
   end

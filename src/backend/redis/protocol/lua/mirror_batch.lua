@@ -1,4 +1,4 @@
--- Entry point for all lock operations on a server that can evict. It follows mirror.lua, batch.lua and fast_paths.lua.
+-- Entry point for all lock operations on a server that can evict. It follows mirror_fast_paths.lua.
 -- KEYS: those of batch.lua, and then the mirror. It replaces the marker and the max in a batch of extensions without
 -- a marker ID, because a slot migration may have moved those.
 local mirror, max_key = KEYS[#KEYS], KEYS[2]
@@ -64,55 +64,6 @@ local function execute_mirrored(operation, keys, value, a, b, c)
     drop_if_stale(mirror, lock, entry)
   end
   return reply
-end
-
--- Runs a fast path and updates its entries. A lock with an entry may have been evicted, so it is not acquired here.
-local function run_uncontended_mirrored(operation, at, size, done, ttl, idle, sequence)
-  local OWNER_ID_LENGTH = 32
-  local SWEEP_SIZE = 32
-
-  if operation ~= 'acquire' and operation ~= 'release' then
-    return 0, ''
-  end
-
-  local fields = {}
-  for i = 1, size do
-    fields[i] = '=' .. KEYS[at + i]
-  end
-
-  -- The number of leading locks without an entry.
-  local limit = 0
-  if operation == 'acquire' then
-    local entries = redis.call('HMGET', mirror, unpack(fields))
-    while limit < size and not entries[limit + 1] do
-      limit = limit + 1
-    end
-    if limit == 0 then
-      return 0, ''
-    end
-  end
-
-  local count, lines = run_uncontended(operation, at, size, done, ttl, idle, sequence, limit)
-  if count > 0 and operation == 'release' then
-    redis.call('HDEL', mirror, unpack(fields, 1, count))
-  elseif count > 0 then
-    local start = string.format('%.0f %s ', now_ms() + ttl, sequence)
-    local entries = {}
-    local sweeps = 0
-    for i = 1, count do
-      local value = value_of(done + i)
-      entries[2 * i - 1] = fields[i]
-      entries[2 * i] = start .. value
-      if sub(value, OWNER_ID_LENGTH, OWNER_ID_LENGTH) == 'f' then
-        sweeps = sweeps + 1
-      end
-    end
-    redis.call('HSET', mirror, unpack(entries))
-    if sweeps > 0 then
-      sweep(mirror, SWEEP_SIZE * sweeps)
-    end
-  end
-  return count, lines
 end
 
 local replies = run_batch(function(...)

@@ -8,7 +8,7 @@ local function drain(mirror)
   local cursor = '0'
   for _ = 1, 4 do
     local keys
-    cursor, keys = scan_entries(mirror, cursor, 500)
+    cursor, keys = scan_entries(mirror, cursor, 500, 'unexpired')
     for _, key in ipairs(keys) do
       if string.sub(key, #prefix + 1, #prefix + #'lock:') ~= 'lock:' and key ~= prefix .. 'copying' then
         restore(mirror, key)
@@ -34,7 +34,7 @@ local function drop_abandoned_locks(mirror)
   local cursor = '0'
   repeat
     local keys
-    cursor, keys = scan_entries(mirror, cursor, 500)
+    cursor, keys = scan_entries(mirror, cursor, 500, 'unexpired')
     for _, key in ipairs(keys) do
       if string.sub(key, #prefix + 1, #prefix + #'lock:') == 'lock:' then
         redis.call('HDEL', mirror, '=' .. key)
@@ -141,7 +141,7 @@ end
 
 -- Returns the next cursor, followed by one page of the mirrored keys that start with `prefix`.
 function commands.scan(mirror, _, cursor, prefix)
-  local next_cursor, unexpired = scan_entries(mirror, cursor, 1000)
+  local next_cursor, unexpired = scan_entries(mirror, cursor, 1000, 'unexpired')
   local reply = {next_cursor}
   for _, key in ipairs(unexpired) do
     if string.sub(key, 1, #prefix) == prefix then

@@ -79,7 +79,7 @@ lines! {
     /// The node only issues tokens above this number. Since 0.1.0.
     ///
     /// - Writers: clients, `fleet admit` and `fleet reset`.
-    /// - Readers: clients, `fleet reset`, `tokens.lua`, `single_acquire.lua` and `fast_paths.lua`.
+    /// - Readers: clients, `fleet reset`, `tokens.lua`, `acquire_free.lua` and `fast_paths.lua`.
     Floor = "floor: ",
 
     /// The longest TTL requested since the quarantine began. Since 0.1.1.
@@ -116,7 +116,8 @@ lines! {
     /// The ID of the mirror that the node's votes depend on. Since 0.1.3.
     ///
     /// - Writers: clients that mirror, and `fleet reset`.
-    /// - Readers: clients, and `mirror_batch.lua`, which grants nothing if the mirror has another ID.
+    /// - Readers: clients, and `mirror_batch.lua` and `mirror_single.lua`, which grant nothing if the
+    ///   mirror has another ID.
     /// - Earlier clients: they do not mirror their locks, which `evicted_keys` reveals.
     Mirror = "mirror: ",
     /// The time by which a quarantine is extended, because unmirrored locks may still be renewed.

@@ -37,7 +37,7 @@ pub(crate) async fn status(fleet: &Fleet, format: Format) -> Result<End, Failure
     let can_lock = matches!(ready, Ok(true));
 
     if !nodes.is_empty() {
-        let nodes = nodes.iter().map(|node| {
+        let rows = nodes.iter().map(|node| {
             let votes = node.state == NodeState::Voting;
             json!({ "node": node.node.as_str(), "votes": votes, "state": node.state.to_string() })
         });
@@ -47,7 +47,7 @@ pub(crate) async fn status(fleet: &Fleet, format: Format) -> Result<End, Failure
             "can_lock": can_lock,
             "refusal": refusal,
             "job_records": records,
-            "nodes": nodes.collect::<Value>(),
+            "nodes": rows.collect::<Value>(),
         });
 
         show(format.json, &all, "/nodes", &["node", "state"]);
@@ -58,7 +58,11 @@ pub(crate) async fn status(fleet: &Fleet, format: Format) -> Result<End, Failure
         }
     }
 
-    Ok(if ready? { End::Exited(0) } else { End::NoQuorum })
+    match ready {
+        Ok(true) => Ok(End::Exited(0)),
+        Ok(false) => Ok(End::NoQuorum),
+        Err(connect_failure) => Err(connect_failure),
+    }
 }
 
 /// Returns the JSON value and the text for the copying of job records, if the backend copies them.

@@ -103,15 +103,19 @@ async fn overview(locker: &Locker) -> Result<End, Failure> {
     };
     let others = others?;
 
-    let as_json = false;
-    if !jobs.is_empty() {
-        show_jobs(&jobs, as_json);
-        write(if others.is_empty() { "" } else { "\n" });
-    }
-    if !others.is_empty() {
-        records::show_rows(others, as_json);
-    } else if jobs.is_empty() {
+    let has_jobs = !jobs.is_empty();
+    if !has_jobs && !has_others {
         note("no job is scheduled or has a completion record");
+        return Ok(End::Exited(0));
+    }
+
+    let as_json = false;
+    if has_jobs {
+        show_jobs(&jobs, as_json);
+        write(if has_others { "\n" } else { "" });
+    }
+    if has_others {
+        records::show_rows(others, as_json);
     }
     Ok(End::Exited(0))
 }

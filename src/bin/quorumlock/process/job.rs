@@ -10,7 +10,7 @@ use super::{
     deadlines::Limits,
     drain::Drain,
     protocol::{Report, Request},
-    signals::{ENDING, Received, Signals},
+    signals::{Received, Signals, TERMINATION_SIGNALS},
     watcher_handle::Watched,
 };
 use crate::{args::Task, clock, duration::part, exit::End, output::failure::note};
@@ -145,12 +145,11 @@ impl Job {
 
     /// Forwards a signal to the command, unless it starts or ends a drain.
     fn handle(&mut self, Received { signal, is_from_terminal }: Received) {
-        if ENDING.contains(&signal) {
+        if TERMINATION_SIGNALS.contains(&signal) {
             let now = clock::now();
-            let is_terminating = self.is_lost || now >= Limits::new(self.ttl, self.until).term_at();
-            // Only SIGTERM always stops this process, because commands also use the other signals to
-            // reload or to dump their state.
-            self.is_stopping |= signal == Signal::TERM || self.drain.is_some() || is_terminating;
+            if self.is_stop_request(signal, now) {
+                self.is_stopping = true;
+            }
 
             if let Some(drain) = &mut self.drain {
                 if let Drain::Armed { limit } = *drain {
@@ -168,6 +167,14 @@ impl Job {
             signal: signal.as_raw(),
             is_from_terminal: is_from_terminal && self.has_started,
         });
+    }
+
+    /// Whether a termination signal must stop this process, even if the command survives it.
+    ///
+    /// Only SIGTERM always does, because commands also use the others to reload or to dump their state.
+    fn is_stop_request(&self, signal: Signal, now: Duration) -> bool {
+        let is_terminating = self.is_lost || now >= Limits::new(self.ttl, self.until).term_at();
+        signal == Signal::TERM || self.drain.is_some() || is_terminating
     }
 
     /// Terminates the command as if its lock were lost, so that its exit status is disregarded.

@@ -6,7 +6,7 @@ use rustix::process::{
 };
 
 use super::{
-    signals::{ENDING, Received},
+    signals::{Received, TERMINATION_SIGNALS},
     terminal,
     tree::{self, Process},
 };
@@ -102,7 +102,7 @@ impl Scope {
                     process.signal(signal);
                 }
             }
-        } else if ENDING.contains(&signal) {
+        } else if TERMINATION_SIGNALS.contains(&signal) {
             self.signal(signal, daemons);
         } else if let Some(command) = command {
             kill_process(command, signal).ok();
@@ -135,7 +135,7 @@ fn is_recipient(
         false
     } else if signal == Signal::TERM {
         true
-    } else if ENDING.contains(&signal) {
+    } else if TERMINATION_SIGNALS.contains(&signal) {
         process.group == group || command.is_some_and(|command| command.group == process.group)
     } else {
         command.is_some_and(|command| command.id == process.id)

@@ -13,8 +13,8 @@ use tokio::{
     signal::unix::{self, SignalKind},
 };
 
-/// Termination signals.
-pub(super) const ENDING: [Signal; 4] = [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM];
+pub(super) const TERMINATION_SIGNALS: [Signal; 4] =
+    [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM];
 /// Signals that are forwarded only to the command itself.
 const OTHERS: &[Signal] = &[
     Signal::USR1,
@@ -90,7 +90,7 @@ impl Signals {
     /// Discards the termination signals that `receive` has returned, because the command survived them.
     pub(super) fn dismiss_received(&mut self) {
         let queued = self.queue.iter().map(|received| received.signal);
-        self.ending = queued.rev().find(|signal| ENDING.contains(signal));
+        self.ending = queued.rev().find(|signal| TERMINATION_SIGNALS.contains(signal));
     }
 
     fn collect(&mut self) {
@@ -99,7 +99,7 @@ impl Signals {
             let Some(signal) = signal.filter(|signal| *signal != Signal::CHILD) else { continue };
             let is_from_terminal = info.si_code == SI_KERNEL && FROM_TERMINALS.contains(&signal);
             self.queue.push_back(Received { signal, is_from_terminal });
-            if ENDING.contains(&signal) {
+            if TERMINATION_SIGNALS.contains(&signal) {
                 self.ending = Some(signal);
             }
         }
@@ -131,7 +131,7 @@ pub(super) fn survive_group_signals() -> io::Result<Option<unix::Signal>> {
 }
 
 fn forwarded() -> impl Iterator<Item = Signal> {
-    not_ignored(ENDING.into_iter().chain(OTHERS.iter().copied()))
+    not_ignored(TERMINATION_SIGNALS.into_iter().chain(OTHERS.iter().copied()))
 }
 
 /// Removes the signals that this process ignores. Removes none without `/proc`.

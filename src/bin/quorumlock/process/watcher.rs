@@ -27,7 +27,7 @@ use super::{
     deadlines::Limits,
     protocol::{Channel, Report, Request},
     scope::{Daemons, Scope},
-    signals::{self, ENDING, Received},
+    signals::{self, Received, TERMINATION_SIGNALS},
 };
 use crate::{args::Watch, clock, exit::End, output::failure::note};
 
@@ -173,7 +173,8 @@ impl Watcher {
     }
 
     fn command_exited(&mut self, end: End) {
-        let is_signalled = ENDING.iter().any(|signal| End::by(*signal).status() == end.status());
+        let is_signalled =
+            TERMINATION_SIGNALS.iter().any(|signal| End::by(*signal).status() == end.status());
         let is_normal = !(self.is_terminating || self.is_cancelled || is_signalled);
         self.daemons = if is_normal { Daemons::Spared } else { Daemons::Included };
         self.end.get_or_insert(end);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorumlock::{AcquireError, LockGuard, Once, OnceError, OptionsError};
+use quorumlock::{AcquireError, LockGuard, Locker, Once, OnceError, OptionsError};
 use tokio::{
     sync::{Mutex, oneshot},
     time::sleep,
@@ -12,13 +12,13 @@ use super::{
     messages::{announce_wait, report_skip, terminated},
     mode::Mode,
     session::Session,
-    wait::{Wait, denied, is_denied, no_quorum, node_states, released_late},
+    wait::{Wait, denied, is_denied, no_quorum, node_states, wait_for_late_release},
 };
 use crate::{
     clock,
     exit::End,
     output::failure::{Failure, note},
-    process::Job,
+    process::{Job, Signals},
 };
 
 /// How often `--once-per` retries while the job is running elsewhere or there is no quorum.
@@ -40,16 +40,22 @@ impl Session<'_> {
             // Retry if the attempt failed on a busy SQLite file. These retries have their own
             // deadline, so they also happen with `-n`, which does not wait for the lock.
             let busy_file = async { is_unavailable && wait.retries_busy_file(&self.locker).await };
-            tokio::select! {
+            let should_retry_now = tokio::select! {
                 biased;
-                should_retry = busy_file => if should_retry { continue },
+                should_retry = busy_file => should_retry,
                 signal = self.signals.next() => return Err(Failure::silent(End::by(signal))),
+            };
+            if should_retry_now {
+                continue;
             }
 
-            let is_temporary = is_held || is_unavailable;
             let left = wait.for_lock();
             // A missing etcd permission (`is_denied`) also appears as `NoQuorum`, but is final.
-            if left.is_zero() || is_denied(&self.locker) || !is_temporary {
+            if left.is_zero() || is_denied(&self.locker) {
+                return end;
+            }
+            let is_temporary = is_held || is_unavailable;
+            if !is_temporary {
                 return end;
             }
 
@@ -78,25 +84,17 @@ impl Session<'_> {
         // still running.
         let mut started_job = None;
 
-        // Until the command starts, `interrupted` owns the signals and can abort the attempt.
-        // `body` then drops `waiting`, which ends `interrupted`, and takes over the signals to
-        // forward them to the command.
-        let (waiting, wait_ended) = oneshot::channel::<()>();
+        // The signals abort the attempt until the command starts, and are then forwarded to it. The
+        // mutex passes them from `aborted` to `body`.
         let shared_signals = Mutex::new(&mut *signals);
-        let interrupted = async {
+        let (may_abort, command_starts) = oneshot::channel::<()>();
+        let aborted = async {
             let mut signals = shared_signals.lock().await;
-            tokio::select! {
-                biased;
-                signal = signals.next() => Some(Failure::silent(End::by(signal))),
-                _ = wait_ended => None,
-                failure = denied(locker, &task.name) => Some(failure),
-                () = wait.expired_without_quorum(locker) => {
-                    Some(no_quorum(locker, &task.name, &node_states(locker)))
-                }
-            }
+            abort_reason(locker, &task.name, wait, &mut signals, command_starts).await
         };
         let body = async |lock: &mut LockGuard| {
-            drop(waiting);
+            // Resolves `command_starts`, so that `aborted` returns `None` and unlocks the signals.
+            drop(may_abort);
             let mut signals = shared_signals.lock().await;
             let job = started_job.insert(Job::start(task, lock, None, None)?);
             let end = job.ended(Some(lock), &mut signals).await;
@@ -105,7 +103,7 @@ impl Session<'_> {
         let result = tokio::select! {
             biased;
             result = locker.retry_once_per(&task.name, period, waited, body) => result,
-            Some(failure) = interrupted => return Err(failure),
+            Some(failure) = aborted => return Err(failure),
         };
 
         let end = self.once_outcome(result, period).await?;
@@ -117,7 +115,7 @@ impl Session<'_> {
             note(&terminated(&self.task.name));
         }
         // On a busy SQLite file, the release may still be pending.
-        released_late(&self.locker, &mut self.signals).await;
+        wait_for_late_release(&self.locker, &mut self.signals).await;
         Ok(end)
     }
 
@@ -150,6 +148,25 @@ impl Session<'_> {
             Err(_) => End::Lost,
         };
         Ok(end)
+    }
+}
+
+/// Waits for a reason to abort an attempt. Returns `None` if the command starts first.
+async fn abort_reason(
+    locker: &Locker,
+    name: &str,
+    wait: Wait,
+    signals: &mut Signals,
+    command_starts: oneshot::Receiver<()>,
+) -> Option<Failure> {
+    tokio::select! {
+        biased;
+        signal = signals.next() => Some(Failure::silent(End::by(signal))),
+        _ = command_starts => None,
+        failure = denied(locker, name) => Some(failure),
+        () = wait.expired_without_quorum(locker) => {
+            Some(no_quorum(locker, name, &node_states(locker)))
+        }
     }
 }
 

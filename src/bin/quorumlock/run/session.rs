@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use super::{
     messages::{refusal, report_waiting, terminated, warn_of_long_ttl},
     mode::{Mode, acquire},
-    wait::{Wait, denied, no_quorum, released_late},
+    wait::{Wait, denied, no_quorum, wait_for_late_release},
 };
 use crate::{
     args::Task,
@@ -96,16 +96,23 @@ impl<'a> Session<'a> {
             Err(end) => end,
         };
 
-        match lock.release().await {
-            _ if end == End::Lost => note(&terminated(&task.name)),
-            // On a busy SQLite file, a failed release can still succeed in the background.
-            Err(error) if !error.is_lost() && released_late(locker, signals).await => {}
-            // The release may reveal a loss that went undetected while the command ran.
-            Err(error) => {
-                note(&error.to_string());
-                return Ok(if error.is_lost() { End::Lost } else { end });
-            }
-            Ok(()) => {}
+        let released = lock.release().await;
+        if end == End::Lost {
+            note(&terminated(&task.name));
+            return Ok(End::Lost);
+        }
+        let Err(error) = released else { return Ok(end) };
+
+        // The release may reveal a loss that went undetected while the command ran.
+        if error.is_lost() {
+            note(&error.to_string());
+            return Ok(End::Lost);
+        }
+
+        // On a busy SQLite file, a failed release can still succeed in the background.
+        let is_released = wait_for_late_release(locker, signals).await;
+        if !is_released {
+            note(&error.to_string());
         }
         Ok(end)
     }

@@ -195,7 +195,7 @@ pub(crate) async fn is_undone(locker: &Locker) -> bool {
 }
 
 /// Gives a failed release its turn on a busy SQLite file, until a signal arrives. Returns whether it has then succeeded.
-pub(crate) async fn released_late(locker: &Locker, signals: &mut Signals) -> bool {
+pub(crate) async fn wait_for_late_release(locker: &Locker, signals: &mut Signals) -> bool {
     let deadline = clock::now().saturating_add(MAX_BUSY_WAIT);
     if !is_busy_file(locker) {
         return false;

@@ -48,8 +48,8 @@ impl Fleet {
     pub(crate) fn find(given: args::Servers) -> Result<Self, Failure> {
         let user_file = env::home_dir().unwrap_or_default().join(".config/quorumlock.toml");
         let default_files = [user_file, PathBuf::from("/etc/quorumlock.toml")];
-        let named = given.config.filter(|file| !file.is_empty()).map(PathBuf::from);
-        let file = named.as_ref().or_else(|| default_files.iter().find(|file| file.exists()));
+        let named_file = given.config.filter(|file| !file.is_empty()).map(PathBuf::from);
+        let file = named_file.as_ref().or_else(|| default_files.iter().find(|file| file.exists()));
         let from_file = match file {
             Some(file) => Self::from_file(file)?,
             None => Self::default(),
@@ -57,21 +57,21 @@ impl Fleet {
 
         // `given.nodes` comes from the command line or `QUORUMLOCK_NODES`. If it repeats the file's
         // nodes, the file is used, because `with_nodes` discards the nodes' names.
-        let list = given.nodes.join(",");
-        let fleet = from_file.with_nodes(&list);
-        if fleet.nodes.is_empty() || fleet.nodes == from_file.nodes {
+        let given_nodes = given.nodes.join(",");
+        let overridden = from_file.with_nodes(&given_nodes);
+        if overridden.nodes.is_empty() || overridden.nodes == from_file.nodes {
             return if from_file.nodes.is_empty() { Err(invalid(NO_NODES)) } else { Ok(from_file) };
         }
 
         // A user who names a config file may not expect the environment to override its nodes.
-        if let Some(file) = named {
-            let is_from_environment = env::var("QUORUMLOCK_NODES") == Ok(list);
+        if let Some(file) = named_file {
+            let is_from_environment = env::var("QUORUMLOCK_NODES") == Ok(given_nodes);
             if is_from_environment && !from_file.nodes.is_empty() {
                 let notice = format!("QUORUMLOCK_NODES overrides the nodes in {}", file.display());
                 note(&printable(&notice));
             }
         }
-        Ok(fleet)
+        Ok(overridden)
     }
 
     /// Loads one config file, ignoring the command line and the environment.

@@ -20,9 +20,12 @@ use std::time::Duration;
 
 use futures::future::select_all;
 use quorumlock::{AcquireError, Locker, OptionsError, OwnerId, RawKeyError};
-use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::{
+    signal::unix::{Signal, SignalKind, signal},
+    time::sleep,
+};
 
-use self::{observations::Observations, verdict::Verdict};
+use self::{observations::Observations, observer::Observer, verdict::Verdict};
 use crate::{
     args::Verify,
     exit::End,
@@ -62,6 +65,25 @@ impl Signals {
 fn announce(duration: Duration) {
     note(&format!("testing for {duration:?}; restart the servers or trigger a failover now"));
     note("let the test run for three TTLs after your last fault");
+}
+
+/// Runs `workload` and observes the nodes of `client`, until `duration` has passed, a signal arrives
+/// or the workload ends.
+async fn run_observed(
+    workload: impl Future<Output = ()>,
+    observer: &Observer,
+    client: &Locker,
+    duration: Duration,
+    signals: &mut Signals,
+) {
+    tokio::select! {
+        // The observer is polled first, so that it records a stall that outlasts the test.
+        biased;
+        () = observer.run(client) => {}
+        () = sleep(duration) => {}
+        () = signals.recv() => {}
+        () = workload => {}
+    }
 }
 
 /// Returns a unique prefix for lock names. Raw keys in a Cluster also need the key prefix's hash tag.

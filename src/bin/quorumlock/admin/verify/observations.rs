@@ -71,31 +71,39 @@ impl Observations {
         now: Duration,
     ) -> Option<String> {
         self.grants = self.grants.saturating_add(1);
-        let mut description = None;
 
+        let first_stale_token = self.check_token_order(lock, token, now);
+        let first_overlap = if has_other_holder { self.record_overlap(lock, now) } else { None };
+        first_overlap.or(first_stale_token)
+    }
+
+    /// Records a violation unless `token` is the lock's largest. Describes only the test's first one.
+    fn check_token_order(
+        &mut self,
+        lock: &str,
+        token: FencingToken,
+        now: Duration,
+    ) -> Option<String> {
         match self.largest_tokens.get(lock) {
             Some(largest) if *largest >= token => {
                 let text = format!("{lock:?} was granted with token {token} after {largest}");
                 self.violated(Rule::IncreasingTokens, lock, &text, now);
                 self.token_order_violations = self.token_order_violations.saturating_add(1);
-                if self.token_order_violations == 1 {
-                    description = Some(text);
-                }
+                (self.token_order_violations == 1).then_some(text)
             }
             _ => {
                 self.largest_tokens.insert(lock.to_owned(), token);
+                None
             }
         }
+    }
 
-        if has_other_holder {
-            let text = format!("two clients hold {lock:?}");
-            self.violated(Rule::Exclusion, lock, &text, now);
-            self.overlaps = self.overlaps.saturating_add(1);
-            if self.overlaps == 1 {
-                description = Some(text);
-            }
-        }
-        description
+    /// Records that two clients hold `lock`. Describes only the test's first overlap.
+    fn record_overlap(&mut self, lock: &str, now: Duration) -> Option<String> {
+        let text = format!("two clients hold {lock:?}");
+        self.violated(Rule::Exclusion, lock, &text, now);
+        self.overlaps = self.overlaps.saturating_add(1);
+        (self.overlaps == 1).then_some(text)
     }
 
     fn violated(&mut self, rule: Rule, lock: &str, text: &str, now: Duration) {

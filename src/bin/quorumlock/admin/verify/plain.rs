@@ -5,14 +5,13 @@ use std::time::Duration;
 use futures::future::{join_all, try_join_all};
 use quorumlock::{Locker, LockerBuilder};
 use serde_json::{Value, json};
-use tokio::time::sleep;
 
 use super::{
     Signals, announce, check_permanent_error,
     observations::Observations,
     observer::Observer,
     report::{Report, Row, ms, violation_json},
-    scratch_prefix,
+    run_observed, scratch_prefix,
     verdict::Verdict,
     workload::{Pace, Workload},
 };
@@ -48,14 +47,8 @@ pub(super) async fn verify(fleet: &Fleet, verify: &Verify) -> Result<End, Failur
     let observer = Observer::new(&first);
     let workload = Workload::new(&observer, &prefix, PACE);
     announce(verify.duration);
-    tokio::select! {
-        // The observer is polled first, so that it records a stall that outlasts the test.
-        biased;
-        () = observer.run(&first) => {}
-        () = sleep(verify.duration) => {}
-        () = signals.recv() => {}
-        () = Box::pin(workload.run(&clients, fleet, verify.ttl)) => {}
-    }
+    let contend = Box::pin(workload.run(&clients, fleet, verify.ttl));
+    run_observed(contend, &observer, &first, verify.duration, &mut signals).await;
     let elapsed = observer.now();
     tokio::join!(workload.shut_down(), join_all(clients.iter().map(Locker::shutdown)));
 

@@ -7,7 +7,7 @@ use quorumlock::conformance::chaos::{Effect, Entry, Event, Fault, History, micro
 use super::super::{losses::merge, nodes::State, observations::Observations};
 
 /// Returns the history with the faults, each of which starts `delay` before it was observed.
-pub(super) fn with_observed(
+pub(super) fn with_observed_faults(
     history: &History,
     seen: &Observations,
     end: Duration,

@@ -20,16 +20,16 @@ use quorumlock::{
     Locker,
     conformance::chaos::{self, History, InProcess, Plan, Profile},
 };
-use tokio::{sync::Notify, time::sleep};
+use tokio::sync::Notify;
 
-use self::{faults::with_observed, findings::Findings, monitor::Monitor};
+use self::{faults::with_observed_faults, findings::Findings, monitor::Monitor};
 use super::{
     Signals, announce, check_permanent_error,
     losses::MAX_OBSERVATION_DELAY,
     observations::Observations,
     observer::Observer,
     report::Report,
-    scratch_prefix,
+    run_observed, scratch_prefix,
     verdict::Verdict,
     workload::{Pace, Workload},
 };
@@ -88,38 +88,32 @@ async fn test(fleet: &Fleet, verify: &Verify, operator: &Locker) -> Result<End, 
 
     let observer = Rc::new(Observer::new(operator));
     let launcher = InProcess::new(|| builders.borrow_mut().pop().unwrap_or_else(Locker::builder));
-    let monitor = Monitor { launcher, observer: Rc::clone(&observer) };
+    let observed_launcher = Monitor { launcher, observer: Rc::clone(&observer) };
     let workload = Workload::new(&observer, &prefix, PACE);
 
     announce(verify.duration);
     let elapsed = Cell::default();
-    let stopped = Notify::new();
-    // Runs the observer and the plain workload. `run_until` polls this future, and stops the
-    // recipes when it resolves.
-    let end_of_test = async {
-        tokio::select! {
-            // The observer is polled first, so that it records a stall that outlasts the test.
-            biased;
-            () = observer.run(operator) => {}
-            () = sleep(verify.duration) => {}
-            () = signals.recv() => {}
-            () = Box::pin(workload.run(slice::from_ref(operator), fleet, verify.ttl)) => {}
-        }
+    let test_ended = Notify::new();
+    let run_plain_workload = async {
+        let contend = Box::pin(workload.run(slice::from_ref(operator), fleet, verify.ttl));
+        run_observed(contend, &observer, operator, verify.duration, &mut signals).await;
         elapsed.set(observer.now());
-        stopped.notify_one();
+        test_ended.notify_one();
     };
     let run_and_clean_up = async {
-        let history = chaos::run_until(profile, &monitor, &plan, end_of_test).await;
+        // The recipes run beside the plain workload, and stop when it ends.
+        let history =
+            chaos::run_until(profile, &observed_launcher, &plan, run_plain_workload).await;
         workload.shut_down().await;
         let is_clean = cleanup::remove_leftovers(operator, &history).await;
         (history, is_clean)
     };
 
-    // Once `stopped` is notified, a signal skips the cleanup and the report.
+    // A signal after the end of the test skips the cleanup and the report.
     let (history, is_clean) = tokio::select! {
         ended = Box::pin(run_and_clean_up) => ended,
-        aborted = cleanup_aborted(&stopped) => {
-            aborted?;
+        listened = signal_after(&test_ended) => {
+            listened?;
             return Err(Failure::new(End::Interrupted, &cleanup::advice(&plan)));
         }
     };
@@ -138,8 +132,8 @@ fn create_plot(path: &Path) -> Result<(&Path, File), Failure> {
 }
 
 /// Resolves at the first signal after the test has stopped.
-async fn cleanup_aborted(stopped: &Notify) -> Result<(), Failure> {
-    stopped.notified().await;
+async fn signal_after(test_ended: &Notify) -> Result<(), Failure> {
+    test_ended.notified().await;
 
     let mut signals = Signals::listen()?;
     note("cleaning up; a signal now skips the cleanup and the report");
@@ -157,15 +151,16 @@ fn conclude(
 ) -> Result<End, Failure> {
     // A fault begins some time before it is observed, so the checker receives backdated faults. The
     // report and the plot show the observed times.
-    let all = chaos::check(&with_observed(history, seen, elapsed, MAX_OBSERVATION_DELAY));
-    let history = with_observed(history, seen, elapsed, Duration::ZERO);
-    let findings = Findings { history: &history, all };
+    let all_findings =
+        chaos::check(&with_observed_faults(history, seen, elapsed, MAX_OBSERVATION_DELAY));
+    let shown_history = with_observed_faults(history, seen, elapsed, Duration::ZERO);
+    let findings = Findings { history: &shown_history, all: all_findings };
     let mut verdict = Verdict::new(seen, verify.ttl, elapsed);
     findings.add_to(&mut verdict);
 
     let (mut end, _) = verdict.result();
     if let Some((path, mut file)) = plot {
-        let timeline = chaos::timeline(&history, &verdict.violations);
+        let timeline = chaos::timeline(&shown_history, &verdict.violations);
         if let Err(error) = file.write_all(timeline.as_bytes()) {
             note(&unwritable(path, &error));
             if end == End::Exited(0) {

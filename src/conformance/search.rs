@@ -227,30 +227,18 @@ impl<'a, S: Store> Schedule<'a, S> {
     /// Records it in the history with its effects, which determine the violations that the checker
     /// excuses.
     async fn disturb_network(&self, name: &str, stage: &Stage<'_>) {
-        use Effect::{Latency, Reordering, Stall};
         let dice = stage.dice;
-        let ttl = self.plan.ttl;
-        let delay = ttl * dice.pick(&[3, 12, 35, 120]) / 100;
-        let (fault, effects) = match name {
-            "partition" => (dice.pick(&[Fault::Partition, Fault::Refusal]), &[Stall][..]),
-            "lost replies" => (Fault::LostReply, &[Stall][..]),
-            "late writes" => (Fault::LateWrite(delay), &[Stall, Reordering][..]),
-            "duplicated writes" => (Fault::DuplicatedWrite(delay), &[Reordering][..]),
-            "interrupted writes" => {
-                let limit = dice.any_scale_up_to(Duration::from_millis(50));
-                (Fault::InterruptedWrite(limit), &[Stall, Reordering][..])
-            }
-            // The remaining name is "slow replies". A short delay still lets renewals succeed, but
-            // a longer one can make them time out, and so counts as a stall.
-            _ if delay < ttl / 5 => (Fault::SlowReply(delay), &[Latency][..]),
-            _ => (Fault::SlowReply(delay), &[Stall][..]),
-        };
+        let delay = self.plan.ttl * dice.pick(&[3, 12, 35, 120]) / 100;
+        let (fault, effects) = self.network_fault(name, delay, stage);
 
         let victim = dice.chance(60).then_some(stage.victim);
-        let begin = if victim.is_some() { Stage::begin_for_victim } else { Stage::begin };
+        // The store counts as node 0. A recorded fault lasts until its guard is dropped.
+        let record = |effects: &[Effect]| match victim {
+            Some(_) => stage.begin_for_victim(&[0], effects),
+            None => stage.begin(&[0], effects),
+        };
 
-        // The store counts as node 0. The recorded fault lasts until this guard is dropped.
-        let injected = begin(stage, &[0], effects);
+        let injected = record(effects);
         self.network.fault.send_replace(Some((fault, victim)));
         stage.wait().await;
         self.network.fault.send_replace(None);
@@ -261,8 +249,33 @@ impl<'a, S: Store> Schedule<'a, S> {
         } else if let Fault::LateWrite(_) | Fault::DuplicatedWrite(_) = fault {
             // New calls work again, so reordering is the only remaining effect.
             drop(injected);
-            let _under_way = begin(stage, &[0], &[Reordering]);
+            let _under_way = record(&[Effect::Reordering]);
             sleep(delay).await;
+        }
+    }
+
+    /// Returns the network fault `name`, and its effects on a client.
+    fn network_fault(
+        &self,
+        name: &str,
+        delay: Duration,
+        stage: &Stage<'_>,
+    ) -> (Fault, &'static [Effect]) {
+        use Effect::{Latency, Reordering, Stall};
+
+        match name {
+            "partition" => (stage.dice.pick(&[Fault::Partition, Fault::Refusal]), &[Stall]),
+            "lost replies" => (Fault::LostReply, &[Stall]),
+            "late writes" => (Fault::LateWrite(delay), &[Stall, Reordering]),
+            "duplicated writes" => (Fault::DuplicatedWrite(delay), &[Reordering]),
+            "interrupted writes" => {
+                let limit = stage.dice.any_scale_up_to(Duration::from_millis(50));
+                (Fault::InterruptedWrite(limit), &[Stall, Reordering])
+            }
+            // The remaining name is "slow replies". A short delay still lets renewals succeed, but
+            // a longer one can make them time out, and so counts as a stall.
+            _ if delay < self.plan.ttl / 5 => (Fault::SlowReply(delay), &[Latency]),
+            _ => (Fault::SlowReply(delay), &[Stall]),
         }
     }
 }

@@ -41,40 +41,55 @@ where
     let stop = CancellationToken::new();
     let _stop_on_drop = stop.clone().drop_guard();
 
-    // Detect whether tokio's clock is paused: only then does a blocking task take no time on it.
-    let tokio_start = Instant::now();
-    let real_start = time::Instant::now();
-    spawn_blocking(|| ()).await.unwrap();
-    let is_paused = tokio_start.elapsed().is_zero();
-
-    // If the paused clock advances, the store is a simulation that waits on timers. Those already
-    // interleave the calls, so the race needs no minimum duration.
-    let has_run_long_enough = move || {
-        let is_simulated = is_paused && !tokio_start.elapsed().is_zero();
-        is_simulated || real_start.elapsed() >= MIN_DURATION
-    };
-
+    let timer = RaceTimer::start().await;
     let threads = steps.into_iter().map(|(store, step)| {
         let state = Arc::clone(state);
         let writes = Arc::clone(&writes);
         let stop = stop.clone();
         poll_on_threads(Box::pin(async move {
-            while !stop.is_cancelled()
-                && (writes.load(SeqCst) < MIN_WRITES || !has_run_long_enough())
-            {
+            while !stop.is_cancelled() {
+                if writes.load(SeqCst) >= MIN_WRITES && timer.has_run_long_enough() {
+                    break;
+                }
                 let has_written = step(&store, &state).await;
                 writes.fetch_add(has_written.into(), SeqCst);
 
                 // A paused clock only advances while all threads wait. A reader that never awaits
                 // must therefore sleep, or a writer's timer would never fire. It only sleeps after
                 // `MIN_DURATION`, because advancing the clock makes any store look simulated.
-                if !has_written && real_start.elapsed() >= MIN_DURATION {
+                if !has_written && timer.real_start.elapsed() >= MIN_DURATION {
                     sleep(Duration::from_millis(1)).await;
                 }
             }
         }))
     });
     join_all(threads).await;
+}
+
+/// Times a race on both tokio's clock and the real one.
+#[derive(Clone, Copy)]
+struct RaceTimer {
+    tokio_start: Instant,
+    real_start: time::Instant,
+    is_tokio_paused: bool,
+}
+
+impl RaceTimer {
+    async fn start() -> Self {
+        let tokio_start = Instant::now();
+        let real_start = time::Instant::now();
+
+        // A blocking task takes no time on tokio's clock only if that is paused.
+        spawn_blocking(|| ()).await.unwrap();
+        Self { tokio_start, real_start, is_tokio_paused: tokio_start.elapsed().is_zero() }
+    }
+
+    fn has_run_long_enough(self) -> bool {
+        // If the paused clock advances, the store is a simulation that waits on timers. Those
+        // already interleave the calls, so the race needs no minimum duration.
+        let is_simulated = self.is_tokio_paused && !self.tokio_start.elapsed().is_zero();
+        is_simulated || self.real_start.elapsed() >= MIN_DURATION
+    }
 }
 
 struct Woken(Notify);

@@ -38,15 +38,19 @@ async fn frozen_waiter_blocks_no_permit_for_its_ttl(cx: &Context) {
     // The waiter has its own thread and runtime. `freeze` blocks that thread until `_thaw` is
     // dropped at the end of the case.
     let builder = cx.builder().ttl(LONG_TTL);
-    let (freeze, frozen) = tokio::sync::oneshot::channel::<()>();
-    let (_thaw, thawed) = mpsc::channel::<()>();
+    let (freeze, freeze_requested) = tokio::sync::oneshot::channel::<()>();
+    let (_thaw, thaw_requested) = mpsc::channel::<()>();
     thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
             let locker = builder.connect().await.unwrap();
+            let block_thread_on_request = async {
+                freeze_requested.await.ok();
+                thaw_requested.recv().ok();
+            };
             tokio::select! {
                 _ = locker.permit("pool", 1) => {}
-                () = async { frozen.await.ok(); thawed.recv().ok(); } => {}
+                () = block_thread_on_request => {}
             }
         });
     });

@@ -23,6 +23,18 @@ pub enum Setting {
     OldAcl,
 }
 
+impl Setting {
+    fn ttl(self) -> Duration {
+        if self == Self::LongTtl {
+            Duration::from_secs(60)
+        } else if self == Self::ShortTtl {
+            Duration::from_secs(2)
+        } else {
+            Duration::from_secs(10)
+        }
+    }
+}
+
 /// One kind of task in the workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Recipe {
@@ -113,13 +125,7 @@ impl Plan {
             Some(candidate) if rng.random_ratio(2, 5) => candidate,
             _ => Setting::Default,
         };
-        let ttl = Duration::from_secs(if setting == Setting::LongTtl {
-            60
-        } else if setting == Setting::ShortTtl {
-            2
-        } else {
-            10
-        });
+        let ttl = setting.ttl();
 
         // Each recipe is included with this probability. It is usually low, because a small
         // workload reaches states that all recipes together would crowd out.

@@ -171,22 +171,16 @@ impl Nemesis<'_> {
         let dice = Dice::new(!self.plan.seed);
         let enabled_percent = dice.pick(&[5, 15, 40]);
 
-        // Two faults are always enabled and run first. Each seed takes the next two in the list, so
-        // that consecutive seeds soon cover all faults.
-        // The modulus keeps the offset within a 32-bit `usize`.
-        let offset = usize::try_from(self.plan.seed % (1 << 30)).unwrap() * 2;
-        let rotated = faults.iter().cycle().skip(offset % faults.len().max(1));
-        let first: Vec<_> = rotated.take(2).map(|(name, _)| *name).collect();
-
+        let guaranteed = guaranteed_faults(faults, self.plan.seed);
         let mut enabled = faults.to_vec();
-        enabled.retain(|(name, _)| dice.chance(enabled_percent) || first.contains(name));
+        enabled.retain(|(name, _)| dice.chance(enabled_percent) || guaranteed.contains(name));
         self.clients.wait_for_first_locks().await;
 
         let is_one_at_a_time = dice.chance(50);
         if is_one_at_a_time {
             let names = enabled.iter().map(|(name, _)| *name).collect();
             let rests_in_ttl_percent = &[30, 120, 160];
-            self.run_layer(names, &first, dice.fork(), rests_in_ttl_percent).await;
+            self.run_layer(names, &guaranteed, dice.fork(), rests_in_ttl_percent).await;
             return;
         }
 
@@ -194,7 +188,7 @@ impl Nemesis<'_> {
             let of_layer = enabled.iter().filter(|(_, other)| *other == layer);
             let names = of_layer.map(|(name, _)| *name).collect();
             let rests_in_ttl_percent = &[0, 10, 50, 120];
-            self.run_layer(names, &first, dice.fork(), rests_in_ttl_percent)
+            self.run_layer(names, &guaranteed, dice.fork(), rests_in_ttl_percent)
         });
         join_all(runs).await;
     }
@@ -257,4 +251,13 @@ impl Nemesis<'_> {
             name => self.deployment.inject(name, stage).await,
         }
     }
+}
+
+/// Returns the two faults that a schedule always enables, and injects first. Each seed takes the
+/// next two in the list, so that consecutive seeds soon cover all faults.
+fn guaranteed_faults(faults: &[(&'static str, Layer)], seed: u64) -> Vec<&'static str> {
+    // The modulus keeps the offset within a 32-bit `usize`.
+    let offset = usize::try_from(seed % (1 << 30)).unwrap() * 2;
+    let rotated = faults.iter().cycle().skip(offset % faults.len().max(1));
+    rotated.take(2).map(|(name, _)| *name).collect()
 }

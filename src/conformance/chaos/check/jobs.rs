@@ -23,31 +23,32 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
 /// Returns an excuse if data loss in `period` can have hidden a job record from a client: either
 /// all nodes lost the record, or the remaining nodes missed its write or its read.
 ///
-/// `missed` contains the faults that can have made a node miss that write or read.
+/// `absences` contains the faults that can have made a node miss that write or read.
 fn lost_records<'a>(
     facts: &'a Facts<'_>,
     period: Period,
-    missed: impl Iterator<Item = &'a Span>,
+    absences: impl Iterator<Item = &'a Span>,
 ) -> Option<Excuse> {
     let faults = &facts.faults;
     if faults.any(Effect::UndetectedLoss, period) {
         return Some(Excuse::LostRecords);
     }
 
-    let missed: Vec<_> = missed.collect();
+    let absences: Vec<_> = absences.collect();
+    let (period_start, period_end) = period;
     for loss in faults.during(Effect::LostRecords, period) {
-        // Losses on different nodes add up only if they are close together, because the clients
-        // copy the records back to a node soon after its quarantine. `lost` therefore combines
-        // `loss` with the losses whose outages ended at most one TTL before it.
-        let recent = (loss.from.saturating_sub(facts.ttl).max(period.0), loss.to.min(period.1));
-        let other_losses =
-            faults.outages(recent).filter(|span| span.fault.has(Effect::LostRecords));
-        let lost: Vec<_> = other_losses.chain([loss]).collect();
+        // Losses on different nodes add up only if their outages are at most one TTL apart, because
+        // the clients copy the records back to a node soon after its quarantine.
+        let from = loss.from.saturating_sub(facts.ttl).max(period_start);
+        let to = loss.to.min(period_end);
+        let nearby_losses =
+            faults.outages((from, to)).filter(|span| span.fault.has(Effect::LostRecords));
+        let combined_losses: Vec<_> = nearby_losses.chain([loss]).collect();
 
-        if faults.cover_all_nodes(lost.iter().copied()) {
+        if faults.cover_all_nodes(combined_losses.iter().copied()) {
             return Some(Excuse::LostRecords);
         }
-        if faults.cover_all_nodes(lost.iter().chain(&missed).copied()) {
+        if faults.cover_all_nodes(combined_losses.iter().chain(&absences).copied()) {
             return Some(Excuse::UnreadRecords);
         }
     }
@@ -110,20 +111,23 @@ impl Success<'_> {
 fn excuse_repeat(facts: &Facts<'_>, first: &Success<'_>, second: &Hold<'_>) -> Option<Excuse> {
     let faults = &facts.faults;
     let recording = first.recording();
+    let (_, recording_end) = recording;
 
-    // A lost record always excuses the repeat. No other excuse applies if the record was stored
-    // before the second call began.
-    let loss_excuse = lost_completion(facts, first, second);
+    if let Some(excuse) = lost_completion(facts, first, second) {
+        return Some(excuse);
+    }
+
+    // No other excuse applies if the record was stored before the second call began.
     let was_recorded_in_time = first.is_recorded && first.at < second.since;
-    if loss_excuse.is_some() || was_recorded_in_time {
-        return loss_excuse;
+    if was_recorded_in_time {
+        return None;
     }
 
     // The first client may have failed to write the record: it lost the lock, stopped, or had no
     // quorum.
     let client = first.hold.client();
     let is_interrupted = first.hold.lost.is_some()
-        || faults.lives.get(&client).is_none_or(|life| life.to < recording.1)
+        || faults.lives.get(&client).is_none_or(|life| life.to < recording_end)
         || faults.leave_no_quorum(faults.absences(client, recording));
     if is_interrupted && !first.is_recorded {
         return Some(Excuse::NotRecorded);
@@ -131,7 +135,6 @@ fn excuse_repeat(facts: &Facts<'_>, first: &Success<'_>, second: &Hold<'_>) -> O
 
     // Otherwise, a fault must have let the second run take the lock before the record was written.
     let earliest_request = first.hold.since.min(second.since);
-    let (_, recording_end) = recording;
     let second_grant = second.from;
     broken_during(facts, second.lock, (earliest_request, second_grant.min(recording_end)))
 }

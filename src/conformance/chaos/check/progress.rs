@@ -110,35 +110,37 @@ fn refusals(facts: &Facts<'_>) -> Vec<Finding> {
 /// A probe tries to acquire a new name, so it should succeed whenever a quorum is usable. `probes`
 /// contains the start and end of the client's consecutive failed probes.
 fn refusal(facts: &Facts<'_>, client: ClientId, probes: &[Period]) -> Option<Finding> {
-    // A window is a stretch of failures that is just long enough to report. It starts with one
-    // probe, and ends with the first probe that was sent at least `MIN_FAILURE` later.
+    let finding = |(from, to): Period| {
+        let text = format!("client {client} could not acquire a new name since {}", seconds(from));
+        Finding::new(Rule::FreeLockIsGranted, (from, to), text).of_client(client)
+    };
+    let mut windows = failure_windows(probes);
+    let first_window = *windows.first()?;
+
+    // In a calm window, the client should have had a quorum throughout. If there is none, an outage
+    // explains the failures.
+    windows.retain(|window| facts.faults.is_calm(client, *window));
+    let Some((from, to)) = least_excused(facts, &windows) else {
+        return Some(finding(first_window).unless(Some(Excuse::Outage)));
+    };
+
+    // The only other excuse is a clock that was set back, and has prolonged earlier quarantines
+    // that left no quorum.
+    let quarantines = facts.faults.during(Effect::Quarantine, (0, to));
+    let excuse = if facts.faults.leave_no_quorum(quarantines) { set_back(facts, to) } else { None };
+    Some(finding((from, to)).unless(excuse))
+}
+
+/// Returns the stretches of failed probes that are just long enough to report. Each starts with one
+/// probe, and ends with the first probe that was sent at least [`MIN_FAILURE`] later.
+fn failure_windows(probes: &[Period]) -> Vec<Period> {
     let mut windows = Vec::new();
     for &(from, _) in probes {
         if let Some(&(_, to)) = probes.iter().find(|(sent, _)| *sent >= from + MIN_FAILURE) {
             windows.push((from, to));
         }
     }
-    let first_window = *windows.first()?;
-
-    // Prefer to report a calm window, in which the client should have had a quorum throughout.
-    windows.retain(|window| facts.faults.is_calm(client, *window));
-    // Among those, prefer one that no backward step of a clock excuses.
-    let calm_window = least_excused(facts, &windows);
-    let (from, to) = calm_window.unwrap_or(first_window);
-
-    // Without a calm window, an outage explains the failures. In a calm window, the only excuse is
-    // a clock that was set back, and has prolonged earlier quarantines that left no quorum.
-    let quarantines = facts.faults.during(Effect::Quarantine, (0, to));
-    let excuse = if calm_window.is_none() {
-        Some(Excuse::Outage)
-    } else if facts.faults.leave_no_quorum(quarantines) {
-        set_back(facts, to)
-    } else {
-        None
-    };
-
-    let text = format!("client {client} could not acquire a new name since {}", seconds(from));
-    Some(Finding::new(Rule::FreeLockIsGranted, (from, to), text).of_client(client).unless(excuse))
+    windows
 }
 
 /// Returns the first window that no backward step of a clock excuses, or else the first one.

@@ -50,22 +50,24 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
             disagreements.remove(&client);
         }
 
-        // A probe ends the client's disagreement, unless it contradicts the same reading again.
         let Some((sent, outcome)) = probe(entry) else { continue };
-        let previous = disagreements.remove(&client);
-        let Some(is_ready) = readings.remove(&client) else { continue };
         let was_granted = *outcome == Outcome::Ok;
-        if is_ready == was_granted {
+        let wrong_reading = readings.remove(&client).filter(|is_ready| *is_ready != was_granted);
+        let Some(is_ready) = wrong_reading else {
+            disagreements.remove(&client);
             continue;
-        }
-
-        let mut disagreement = match previous {
-            Some(previous) if previous.is_ready == is_ready => previous,
-            _ => Disagreement { since: entry.at, is_ready, probes: 0 },
         };
-        disagreement.probes += 1;
+
+        // The probe continues a disagreement with the same reading, or starts a new one.
+        let disagreement = match disagreements.get(&client) {
+            Some(&open) if open.is_ready == is_ready => {
+                Disagreement { probes: open.probes + 1, ..open }
+            }
+            _ => Disagreement { since: entry.at, is_ready, probes: 1 },
+        };
         if disagreement.is_too_long(sent, entry.at) {
             findings.extend(disagreement.finding(facts, client, entry.at));
+            disagreements.remove(&client);
         } else {
             disagreements.insert(client, disagreement);
         }

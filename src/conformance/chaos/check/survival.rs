@@ -93,32 +93,39 @@ fn has_too_few_keys(facts: &Facts<'_>, hold: &Hold<'_>, recent: Period) -> bool 
         return false;
     }
 
-    // Next, collect in `lacking` the faults that can have left a node without the holder's key.
-    // Renewals copy the key to a recovered node within one TTL, so the `repair` period starts one
-    // TTL before `recent`. Nodes that recovered earlier have the key again.
-    let repair = (recent.0.saturating_sub(facts.ttl), recent.1);
+    let (confirmed_at, lost_at) = recent;
+    let mut missing_key_causes = Vec::new();
 
     // A rival that was killed or stalled before the grant can have left its own key on a node,
-    // which keeps the holder's key out. That stray key takes one TTL to expire, and the repair
-    // takes another, so only rivals within two TTLs before the loss count.
-    let stray = (recent.1.saturating_sub(facts.ttl * 2), hold.from);
-    let mut lacking = Vec::new();
-    let is_grant_recent = stray.0 < stray.1;
-    if is_grant_recent {
-        if faults.has_killed_rival(client, stray) {
+    // which keeps the holder's key out. That key takes one TTL to expire, and the holder takes
+    // another to replace it, so only rivals within two TTLs before the loss count.
+    let rivals_since = lost_at.saturating_sub(facts.ttl * 2);
+    if rivals_since < hold.from {
+        let before_grant = (rivals_since, hold.from);
+        if faults.has_killed_rival(client, before_grant) {
             // A killed rival can have left its key on any node.
             return true;
         }
-        lacking.extend(faults.stalled_rivals(client, stray));
+        missing_key_causes.extend(faults.stalled_rivals(client, before_grant));
     }
 
-    // A node also lacks the key if it missed the grant or lost the key, and awaits its repair.
-    let missed_the_grant = faults.absences(client, (hold.since, hold.from));
-    lacking.extend(missed_the_grant.filter(|span| !span.is_observed() && span.to >= repair.0));
-    lacking.extend(faults.outages(repair).filter(|span| span.fault.has(Effect::LostLocks)));
+    // A node also lacks the key if it missed the grant or lost the key. Renewals copy the key to a
+    // recovered node within one TTL, so faults that ended earlier do not count.
+    let unrepaired_since = confirmed_at.saturating_sub(facts.ttl);
+    let missed_grants = faults
+        .absences(client, (hold.since, hold.from))
+        .filter(|span| !span.is_observed() && span.to >= unrepaired_since);
+    missing_key_causes.extend(missed_grants);
+    let key_losses = faults
+        .outages((unrepaired_since, lost_at))
+        .filter(|span| span.fault.has(Effect::LostLocks));
+    missing_key_causes.extend(key_losses);
 
     // The caller has already checked whether key losses or stalls alone excuse the loss.
-    !lacking.is_empty() && faults.leave_no_quorum(lacking.into_iter().chain(failures))
+    if missing_key_causes.is_empty() {
+        return false;
+    }
+    faults.leave_no_quorum(missing_key_causes.into_iter().chain(failures))
 }
 
 /// Returns the faults in which a node lost the holder's key. A long injected stall also counts, but

@@ -92,6 +92,7 @@ async fn find_holder(client: &Client) -> Option<(String, Holder)> {
 pub(super) async fn clean_up(client: &Client) {
     let locker = &client.locker;
     let plan = client.plan();
+    // Kept outside `remove`, so that the latest listing is reported even after a timeout.
     let mut leftovers = Vec::new();
 
     let remove = async {
@@ -112,18 +113,26 @@ pub(super) async fn clean_up(client: &Client) {
         for (name, holder) in holders {
             locker.force_release(&name, &holder).await.ok();
         }
-        for recipe in [Recipe::Schedule, Recipe::Triggers] {
-            if plan.recipes.contains(&recipe) {
-                locker.remove_job(&plan.lock(recipe)).await.ok();
-            }
-        }
-        for key in locker.completions().await.unwrap_or_default() {
-            if key.starts_with(&plan.prefix) {
-                locker.delete_completion(&key).await.ok();
-            }
-        }
+        remove_job_records(client).await;
     };
 
     timeout(Duration::from_secs(30), remove).await.ok();
     client.append(Event::Leftovers { locks: leftovers });
+}
+
+/// Removes the schedule's jobs and completion records.
+async fn remove_job_records(client: &Client) {
+    let locker = &client.locker;
+    let plan = client.plan();
+
+    for recipe in [Recipe::Schedule, Recipe::Triggers] {
+        if plan.recipes.contains(&recipe) {
+            locker.remove_job(&plan.lock(recipe)).await.ok();
+        }
+    }
+    for key in locker.completions().await.unwrap_or_default() {
+        if key.starts_with(&plan.prefix) {
+            locker.delete_completion(&key).await.ok();
+        }
+    }
 }

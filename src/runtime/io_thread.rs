@@ -23,12 +23,12 @@ pub(crate) struct KeepAlive {
 ///
 /// The thread stops when every [`KeepAlive`] is dropped, or when `parent` shuts down.
 pub(crate) fn start(parent: &Handle) -> io::Result<(Handle, KeepAlive)> {
-    // These two channels carry no messages. The thread stops when `receiver` and all its clones are
-    // dropped, or when `stop` is dropped.
-    let (keep_alives, receiver) = watch::channel(());
+    // These two channels carry no messages. The thread stops when `keep_alive` and all its clones
+    // are dropped, or when `stop` is dropped.
+    let (all_keep_alives, keep_alive) = watch::channel(());
     let (stop, stop_requested) = oneshot::channel::<Infallible>();
     // Carries the runtime's handle, and then disconnects when the thread ends.
-    let (started, lifetime) = mpsc::channel::<io::Result<Handle>>();
+    let (to_caller, from_thread) = mpsc::channel::<io::Result<Handle>>();
 
     thread::Builder::new().name("quorumlock-io".to_owned()).spawn(move || {
         // The thread builds its own runtime. If the caller built it and the spawn failed, the
@@ -36,15 +36,15 @@ pub(crate) fn start(parent: &Handle) -> io::Result<(Handle, KeepAlive)> {
         let runtime = match Builder::new_current_thread().enable_all().build() {
             Ok(runtime) => runtime,
             Err(error) => {
-                started.send(Err(error)).ok();
+                to_caller.send(Err(error)).ok();
                 return;
             }
         };
-        started.send(Ok(runtime.handle().clone())).ok();
+        to_caller.send(Ok(runtime.handle().clone())).ok();
 
         runtime.block_on(async {
             tokio::select! {
-                () = keep_alives.closed() => {}
+                () = all_keep_alives.closed() => {}
                 _ = stop_requested => {}
             }
         });
@@ -53,19 +53,19 @@ pub(crate) fn start(parent: &Handle) -> io::Result<(Handle, KeepAlive)> {
         runtime.shutdown_background();
     })?;
 
-    let runtime = lifetime.recv().map_err(io::Error::other)??;
+    let runtime = from_thread.recv().map_err(io::Error::other)??;
 
     // When `parent` shuts down, it drops this task, which drops `stop` and waits for the thread.
     #[expect(clippy::disallowed_methods, reason = "the task ends with the thread")]
-    parent.spawn(StopOnDrop { stop: Some(stop), lifetime }.until_stopped());
-    Ok((runtime, KeepAlive { _receiver: receiver }))
+    parent.spawn(StopOnDrop { stop: Some(stop), from_thread }.until_stopped());
+    Ok((runtime, KeepAlive { _receiver: keep_alive }))
 }
 
 /// Lives in a task of the parent runtime, which drops it on shutdown.
 struct StopOnDrop {
     stop: Option<oneshot::Sender<Infallible>>,
     /// Disconnects once the thread has dropped its tasks.
-    lifetime: mpsc::Receiver<io::Result<Handle>>,
+    from_thread: mpsc::Receiver<io::Result<Handle>>,
 }
 
 impl StopOnDrop {
@@ -82,7 +82,7 @@ impl Drop for StopOnDrop {
         if let Some(stop) = self.stop.take() {
             drop(stop);
             // No lock may be granted after the parent's shutdown has returned, because it would never be renewed.
-            self.lifetime.recv_timeout(STOP_TIMEOUT).ok();
+            self.from_thread.recv_timeout(STOP_TIMEOUT).ok();
         }
     }
 }

@@ -14,7 +14,7 @@ use crate::{
 /// How long `wait_until_ready` keeps extending its deadline after it first observes a quarantine.
 /// The quarantine can grow in this period if another node reports a longer TTL, or if the
 /// one-second bootstrap of a new fleet fails.
-const MAY_GROW_FOR: Duration = Duration::from_secs(2);
+const EXTEND_DEADLINE_FOR: Duration = Duration::from_secs(2);
 /// The time allowed for a node to be admitted, reconnect or recover from a short stall.
 const GRACE: Duration = Duration::from_millis(1_500);
 
@@ -96,7 +96,7 @@ impl Locker {
         let started = self.clock.now();
         let mut events = self.node_events();
         let mut deadline = due_after(GRACE);
-        let mut quarantine_found: Option<Instant> = None;
+        let mut quarantine_first_seen: Option<Instant> = None;
 
         loop {
             if let Some(closed) = self.backend.closed() {
@@ -106,11 +106,11 @@ impl Locker {
             let nodes = self.nodes();
             match Readiness::of_quorum(&nodes, quorum) {
                 Readiness::Ready => return Ok(()),
-                // Extend the deadline past the quarantine's end, but only during `MAY_GROW_FOR`. A
-                // node that keeps losing data would otherwise prolong the wait forever.
+                // The deadline only follows the quarantine's end for a short time. A node that keeps
+                // losing data would otherwise prolong the wait forever.
                 Readiness::QuarantinedUntil(end) => {
-                    let found_at = quarantine_found.get_or_insert_with(Instant::now);
-                    if found_at.elapsed() < MAY_GROW_FOR {
+                    let first_seen = quarantine_first_seen.get_or_insert_with(Instant::now);
+                    if first_seen.elapsed() < EXTEND_DEADLINE_FOR {
                         deadline = deadline.max(end.checked_add(GRACE).unwrap_or(end));
                     }
                 }

@@ -6,8 +6,9 @@ use futures::future::OptionFuture;
 use tokio::time::sleep;
 
 use crate::{
-    backend::interface::NewRecord,
+    backend::interface::{Lease, NewRecord},
     client::{guard::LockGuard, locker::Locker},
+    runtime::{Clock, Moment},
     types::{NodeReports, ReleaseError, Retention},
 };
 
@@ -21,45 +22,42 @@ pub(in crate::client) enum Unconfirmed {
     Ownership(ReleaseError),
 }
 
+/// A completion record that has yet to be written.
+struct Completion {
+    key: String,
+    retention: Retention,
+    /// When the job finished.
+    finished: Moment,
+    /// The time from the job's first attempt until `finished`.
+    elapsed: Duration,
+}
+
 impl Locker {
     /// Writes a completion record, then releases the lock. Once polled, both steps continue even if
     /// the future is dropped.
     ///
-    /// `elapsed` is the time since the job's first attempt. `outcome` is a second record to write
-    /// under the lock's name. A failure to write it is ignored.
+    /// `elapsed` is the time since the job's first attempt. `extra_record` is written under the
+    /// lock's name, and a failure to write it is ignored.
     pub(super) async fn complete(
         &self,
         guard: LockGuard,
         key: String,
         retention: Retention,
         elapsed: Duration,
-        outcome: Option<NewRecord>,
+        extra_record: Option<NewRecord>,
     ) -> Result<(), Unconfirmed> {
         let clock = self.clock;
-        let finished = clock.now();
-        // A failed write is retried while the lock is valid. The retries also need a time limit,
-        // because a full server may keep renewing the lock but reject the record.
+        let completion = Completion { key, retention, finished: clock.now(), elapsed };
+        // Retries need a time limit, because a full server may keep renewing the lock but reject
+        // the record.
         let ttl = self.default_params().map_or(Duration::ZERO, |params| params.ttl);
-        let limit = guard.remaining().max(ttl);
+        let retry_for = guard.remaining().max(ttl);
 
         let task = async move {
             let lease = guard.lease();
-            let completion = async {
-                loop {
-                    // `delay` is how late this write is: the time since the job finished.
-                    let delay = clock.now().since(finished);
-                    let record =
-                        NewRecord::Completion { retention, elapsed: elapsed.saturating_add(delay) };
-                    match lease.write(&key, &record).await {
-                        Err(_) if lease.remaining() > RETRY_DELAY && delay < limit => {
-                            sleep(retry_delay(delay, lease.remaining())).await;
-                        }
-                        result => break result,
-                    }
-                }
-            };
-            let outcome = outcome.as_ref().map(|record| lease.write(lease.name(), record));
-            let (written, _) = tokio::join!(completion, OptionFuture::from(outcome));
+            let write_completion = completion.write(&*lease, clock, retry_for);
+            let write_extra = extra_record.as_ref().map(|record| lease.write(lease.name(), record));
+            let (written, _) = tokio::join!(write_completion, OptionFuture::from(write_extra));
 
             let released = guard.release().await;
             written.map_err(Unconfirmed::Record)?;
@@ -74,6 +72,29 @@ impl Locker {
             Ok(result) => result,
             // The client has stopped.
             Err(_) => Err(Unconfirmed::Record(NodeReports::new(Vec::new()))),
+        }
+    }
+}
+
+impl Completion {
+    /// Writes the record. Retries while the lock is valid, for up to `retry_for` after the job finished.
+    async fn write(
+        &self,
+        lease: &dyn Lease,
+        clock: Clock,
+        retry_for: Duration,
+    ) -> Result<(), NodeReports> {
+        loop {
+            let since_finish = clock.now().since(self.finished);
+            let elapsed = self.elapsed.saturating_add(since_finish);
+            let record = NewRecord::Completion { retention: self.retention, elapsed };
+
+            match lease.write(&self.key, &record).await {
+                Err(_) if lease.remaining() > RETRY_DELAY && since_finish < retry_for => {
+                    sleep(retry_delay(since_finish, lease.remaining())).await;
+                }
+                result => return result,
+            }
         }
     }
 }

@@ -262,9 +262,9 @@ impl Locker {
     ) -> Result<Once<T>, OnceError<T, E>> {
         let invalid = |error| OnceError::Acquire(AcquireError::Options(error));
         self.backend.check_retention(retention).map_err(invalid)?;
-        let started = self.clock.now();
-        let deadline = started.plus(self.default_params().map_err(invalid)?.wait);
-        let call = Call { started, deadline, waited_before: waited };
+        let called = self.clock.now();
+        let deadline = called.plus(self.default_params().map_err(invalid)?.wait);
+        let call = Call { started: called, deadline, waited_before: waited };
 
         // 1. Acquire the lock, and check that the job has not completed.
         let claimed = self.claim_job(name, retention, call).await;
@@ -278,25 +278,25 @@ impl Locker {
         let lease = guard.borrow().lend();
         // A periodic job's period counts from its first attempt, which may be an earlier, failed one.
         let (retention, since_first_attempt) =
-            first_attempt(&*lease, retention, self.clock.now().since(started)).await;
-        let began = self.clock.now();
+            first_attempt(&*lease, retention, self.clock.now().since(called)).await;
+        let job_started = self.clock.now();
         // The `async` block defers the call of `body` until `while_held` has checked the lock. The
         // lock may have expired since its grant, and the call alone may start the job.
         let ended = while_held(&lease, pin!(async { body(&mut guard).await })).await;
-        let result = match ended {
-            Some(result) => result.map_err(OnceError::Body),
-            None => Err(OnceError::Lost),
-        };
-        let value = match result {
-            Ok(value) => value,
-            Err(error) => {
+        let value = match ended {
+            Some(Ok(value)) => value,
+            Some(Err(error)) => {
                 guard.into().release().await.ok();
-                return Err(error);
+                return Err(OnceError::Body(error));
+            }
+            None => {
+                guard.into().release().await.ok();
+                return Err(OnceError::Lost);
             }
         };
 
         // 3. Record the completion, and release the lock.
-        let elapsed = since_first_attempt.saturating_add(self.clock.now().since(began));
+        let elapsed = since_first_attempt.saturating_add(self.clock.now().since(job_started));
         // A periodic job gets a second record if waiting callers could miss a brief completion
         // record.
         let success = success_record(retention, elapsed);
@@ -326,12 +326,15 @@ impl Locker {
             };
 
             let lease = guard.borrow().lease();
-            let record = self.read_completion(&*lease, name, retention, call).await;
-            if record == Ok(None) {
-                return Ok(Claim::ShouldRun(guard));
-            }
+            let error = match self.read_completion(&*lease, name, retention, call).await {
+                Ok(None) => return Ok(Claim::ShouldRun(guard)),
+                Ok(Some(_)) => {
+                    guard.into().release().await.ok();
+                    return Ok(Claim::AlreadyRan);
+                }
+                Err(error) => error,
+            };
             guard.into().release().await.ok();
-            let Err(error) = record else { return Ok(Claim::AlreadyRan) };
 
             let is_outage = error.nodes().is_some_and(|nodes| nodes.failed() > 0);
             if !is_outage || self.clock.now() >= call.deadline {

@@ -87,18 +87,24 @@ impl Startup {
         let now = self.clock.now();
         let nodes = backend.nodes();
         let quorum = backend.quorum_size();
-        // A first call that comes long after the client's creation does not wait: a missing quorum
-        // is then an ordinary outage.
-        // Until then, a server that has just started can still be in its bootstrap.
-        if is_ready(backend) || now >= self.deadline.plus(MAX_BOOTSTRAP) {
+
+        // Once even a server that started with the client has had time to bootstrap, a missing
+        // quorum is an ordinary outage, for which calls do not wait here.
+        let is_startup_over = now >= self.deadline.plus(MAX_BOOTSTRAP);
+        if is_ready(backend) || is_startup_over {
             return;
         }
 
         tracing::debug!("waiting for the client's first connections");
         let mut events = NodeEvents::new(nodes.iter().copied());
         let usable = || nodes.iter().filter(|node| !has_failed(&node.status().state)).count();
-        let too_many_failed =
-            async { while usable() >= quorum && events.next().await.is_some() {} };
+        let too_many_failed = async {
+            while usable() >= quorum {
+                if events.next().await.is_none() {
+                    break;
+                }
+            }
+        };
         tokio::select! {
             biased;
             () = too_many_failed => {}

@@ -241,31 +241,31 @@ impl Locker {
         wait: Option<Duration>,
     ) -> Result<AllGuard<G>, AcquireError> {
         let began = Instant::now();
-        let mut all = AllGuard { guards: Vec::new() };
-        while let Some(name) = names.get(all.guards.len()) {
+        let mut held = Vec::<G>::new();
+        let mut remaining_names = names.iter();
+        while let Some(name) = remaining_names.next() {
             let params = self.default_params()?;
             let left = wait.unwrap_or(params.wait).saturating_sub(began.elapsed());
             let next = self.acquire_as::<G>(name, &LockOptions::new().wait_timeout(left)).await;
-            all.guards.push(next.map_err(|error| error.waited(began.elapsed()))?);
+            held.push(next.map_err(|error| error.waited(began.elapsed()))?);
 
             // Once the set is complete, extend the locks that have aged during the wait.
-            if all.guards.len() == names.len() {
-                let earlier = all.guards.iter().rev().skip(1).map(G::borrow);
-                join_all(earlier.map(|guard| guard.refresh(&params))).await;
+            if held.len() == names.len() {
+                let all_but_newest = held.iter().rev().skip(1).map(G::borrow);
+                join_all(all_but_newest.map(|guard| guard.refresh(&params))).await;
             }
 
-            // Go on to the next name, unless a lock was lost during the wait.
-            let Some(lost) = all.guards.iter().map(G::borrow).find(|guard| guard.is_lost()) else {
-                continue;
-            };
-            if left.is_zero() {
-                return Err(self.expired(lost, &params, began.elapsed()));
+            if let Some(lost) = held.iter().map(G::borrow).find(|guard| guard.is_lost()) {
+                if left.is_zero() {
+                    return Err(self.expired(lost, &params, began.elapsed()));
+                }
+                tracing::debug!(lock = lost.resource(), "reacquiring a set of locks after a loss");
+                // Start over: reacquiring only the lost lock would violate the lock order.
+                held.clear();
+                remaining_names = names.iter();
             }
-            tracing::debug!(lock = lost.resource(), "reacquiring a set of locks after a loss");
-            // Start over: reacquiring only the lost lock would violate the lock order.
-            all.guards.clear();
         }
-        Ok(all)
+        Ok(AllGuard { guards: held })
     }
 
     /// The error for a recipe that lost one lock while it waited for another.

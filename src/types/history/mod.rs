@@ -133,7 +133,8 @@ impl History {
         earliest: u64,
         now: u64,
     ) -> Decision {
-        // Before `success.next`, the completion record can only be missing because it was reset.
+        // A success's completion record lasts until `done.next`. From then on, the history stands in
+        // for it. If the record is missing earlier, it was reset so that the job runs again.
         let has_succeeded = self.success.is_some_and(|done| done.at == at && now >= done.next);
         if now >= next || at < earliest || has_succeeded {
             return Decision::Ignore;
@@ -146,11 +147,12 @@ impl History {
             return if has_attempts_left { Decision::Start } else { Decision::GiveUp };
         }
 
-        // Another schedule, or a replica whose clock is ahead, has run the job since. An even
-        // later time comes from a wrong clock.
+        // Another schedule, or a replica whose clock is ahead, may have handled a later occurrence.
         if let Some(latest) = self.latest {
+            // A time far in the future comes from a wrong clock, and must not block the job.
             let is_credible = latest < next || is_plausible(latest, now);
-            if at < latest && is_credible {
+            let is_superseded = at < latest && is_credible;
+            if is_superseded {
                 return Decision::Ignore;
             }
         }

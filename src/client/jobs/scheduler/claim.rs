@@ -116,16 +116,16 @@ impl Scheduler<'_> {
 
         // 1. Add this replica's knowledge to the history.
         let stored = history.clone();
-        let since = self.register(&mut history, occurrence, now);
+        let registered_at = self.register(&mut history, occurrence, now);
         history.reconcile(is_completed.then_some(at), now);
-        if let Some(handled) = self.handled {
-            // After a data loss, the occurrences up to `handled` must not count as missed.
-            history.restore_latest(handled, at);
+        if let Some(last_handled) = self.last_handled {
+            // After a data loss, the occurrences up to `last_handled` must not count as missed.
+            history.restore_latest(last_handled, at);
         }
 
         // 2. Decide on the scheduled occurrence. It only counts if it is not older than the
         // schedule's registration and the job's last resumption.
-        let earliest = since.max(self.resumed_at(pause, now).await);
+        let earliest = registered_at.max(self.resumed_at(pause, now).await);
         if is_completed {
             self.completed = Some(at);
         }
@@ -136,21 +136,22 @@ impl Scheduler<'_> {
         };
 
         // 3. If an operator has requested a run, start an extra run, unless the occurrence is about
-        // to start anyway.
-        let decision = match self.take_trigger(trigger, now).await? {
-            // The occurrence serves the request. If an extra run came first, the occurrence would
-            // repeat that run's work, or be too late to start.
-            Some(_) if decision == Decision::Start => decision,
-            Some(requested_at) => {
+        // to start anyway. After an extra run, it would repeat the work or be too late to start.
+        let request = self.take_trigger(trigger, now).await?;
+        if let Some(requested_at) = request {
+            let needs_extra_run = decision != Decision::Start;
+            if needs_extra_run {
                 history.begin_run(&self.locker.identity, now);
                 self.store_or_warn(&*lease, &mut history).await;
                 return Ok(Some(Run { guard, history, at: requested_at, occurrence: None }));
             }
-            None if eligible == Eligible::AnyRun => decision,
-            None => Decision::Ignore,
-        };
+        }
 
-        // 4. Store the decision. A failed write prevents the run only if `total_attempts` is set,
+        // 4. A claim for requested runs ignores the occurrence, unless that serves a request.
+        let is_eligible = eligible == Eligible::AnyRun || request.is_some();
+        let decision = if is_eligible { decision } else { Decision::Ignore };
+
+        // 5. Store the decision. A failed write prevents the run only if `total_attempts` is set,
         // because that limit relies on the history to count every attempt.
         let skipped = self.apply(decision, &mut history, earliest, at, now);
         if decision == Decision::Start && self.schedule.total_attempts.is_none() {
@@ -158,8 +159,8 @@ impl Scheduler<'_> {
         } else if history != stored {
             self.locker.write_history(&*lease, &mut history).await?;
         }
-        self.since = Some(since);
-        self.handled = history.latest();
+        self.registered_at = Some(registered_at);
+        self.last_handled = history.latest();
         self.report_skipped(skipped);
 
         let run = Run { guard, history, at, occurrence: Some(occurrence) };
@@ -244,14 +245,14 @@ impl Scheduler<'_> {
     /// Adds this replica's schedule to the history, and returns when it was first seen.
     fn register(&self, history: &mut History, occurrence: Occurrence, now: u64) -> u64 {
         let started = now.saturating_sub(millis(self.locker.clock.now().since(self.started)));
-        let since = match self.since {
+        let since = match self.registered_at {
             // The servers' clocks may have been corrected since the previous reading.
             Some(since) => since.min(started.saturating_add(millis(MAX_SKEW))),
             None => started,
         };
 
         let own = Deployment { text: self.schedule.to_string(), since, next: occurrence.next };
-        let is_starting = self.since.is_none();
+        let is_starting = self.registered_at.is_none();
         history.register(own, is_starting)
     }
 

@@ -201,14 +201,14 @@ struct Scheduler<'a> {
     schedule: Schedule,
     started: Moment,
     /// When the schedule was first seen, once this replica has registered it.
-    since: Option<u64>,
+    registered_at: Option<u64>,
     /// Whether the job was paused at the last claim.
     is_paused: bool,
     taken: Option<TakenTrigger>,
     /// The latest occurrence that this replica has seen succeed. The servers may lose its record.
     completed: Option<u64>,
     /// The latest occurrence that any replica had started or skipped at the last claim.
-    handled: Option<u64>,
+    last_handled: Option<u64>,
     monitor: Arc<Monitor>,
     /// Cancelled by a drain or a shutdown. Every wait then fails with `ShutDown`.
     stopping: CancellationToken,
@@ -269,11 +269,11 @@ impl<'a> Scheduler<'a> {
             name,
             schedule,
             started: locker.clock.now(),
-            since: None,
+            registered_at: None,
             is_paused: false,
             taken: None,
             completed: None,
-            handled: None,
+            last_handled: None,
             monitor: Arc::new(Monitor::new(locker, name)),
             stopping,
         })

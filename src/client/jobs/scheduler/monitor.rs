@@ -69,17 +69,20 @@ impl Monitor {
 
             if trigger != stored_trigger {
                 debug_assert!(stored_trigger.precedes(trigger), "a restored trigger is newer");
-                let lost = if trigger.is_withdrawn() { "cancellation" } else { "start" };
-                self.restore(RecordKind::Trigger, trigger, &format!("{lost} of a requested run"))
+                let action = if trigger.is_withdrawn() { "cancellation" } else { "start" };
+                self.restore(RecordKind::Trigger, trigger, &format!("{action} of a requested run"))
                     .await;
             }
             if pause != stored_pause {
-                // The next read is not postponed, so a failed write is retried at the next poll.
-                let lost = if pause.is_open() { "pause" } else { "resumption" };
-                self.restore(RecordKind::Pause, pause, lost).await;
-            } else if let Some(change) = change {
-                // The backend supports subscriptions, so postpone the next read until a record
-                // changes or `Self::until` needs a fresh read.
+                let action = if pause.is_open() { "pause" } else { "resumption" };
+                self.restore(RecordKind::Pause, pause, action).await;
+                // Do not wait for a change, so that a failed write is retried at the next poll.
+                continue;
+            }
+
+            // If the backend supports subscriptions, postpone the next read until a record changes
+            // or `Self::until` needs a fresh read.
+            if let Some(change) = change {
                 tokio::select! {
                     biased;
                     () = change => {}

@@ -174,12 +174,12 @@ impl Locker {
     /// slots. Returns the reader's slot or the writer's gate. Starts over if the gate is lost
     /// during `step`, or if the guard to return is no longer valid.
     ///
-    /// `step` receives the remainder of the wait timeout. `brief` gives a reader's gate a shorter
-    /// TTL, which limits how long a paused reader blocks it. It only applies to the first attempt.
+    /// `step` receives the remainder of the wait timeout. With `first_attempt_params`, a reader
+    /// gives its gate a shorter TTL, which limits how long it blocks the gate if it is paused.
     async fn behind_gate<G: Guard, F: Future<Output = Result<Keep<G>, AcquireError>>>(
         &self,
         name: &str,
-        mut brief: Option<LockParams>,
+        mut first_attempt_params: Option<LockParams>,
         step: impl Fn(Duration) -> F,
     ) -> Result<G, AcquireError> {
         let defaults = self.default_params()?;
@@ -188,7 +188,8 @@ impl Locker {
         let gate_name = format!("{name}#write");
 
         loop {
-            let params = LockParams { wait: timeout.left(), ..brief.take().unwrap_or(defaults) };
+            let mut params = first_attempt_params.take().unwrap_or(defaults);
+            params.wait = timeout.left();
             let gate: G = self.wait_for_gate(&gate_name, params).await.map_err(explain)?;
 
             let result = gate.borrow().run(Box::pin(step(timeout.left()))).await;

@@ -16,7 +16,11 @@
 
 use std::{collections::VecDeque, ops::ControlFlow, time::Duration};
 
-use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use futures::{
+    FutureExt, StreamExt,
+    future::{BoxFuture, OptionFuture},
+    stream::FuturesUnordered,
+};
 use tokio::{
     sync::Semaphore,
     time::{Instant, sleep_until},
@@ -127,7 +131,7 @@ struct State<'a> {
     requests: FuturesUnordered<BoxFuture<'a, Event>>,
     search: Option<Search>,
     /// The number of the search's requests in flight.
-    searching: usize,
+    search_requests: usize,
     max_attempts: usize,
     /// The slots for the first search, which starts without a read.
     guesses: Vec<usize>,
@@ -140,12 +144,12 @@ struct State<'a> {
     /// Exists once a search has failed.
     window: Option<Window>,
     /// The slots that the client is not queued for.
-    idle: VecDeque<usize>,
+    unqueued_slots: VecDeque<usize>,
     /// Limits the hand-offs that are being extended to one per caller, because a pause at that
     /// moment blocks their slots for the full TTL.
     turns: &'a Semaphore,
     /// The number of turns that are available or in use.
-    issued: usize,
+    issued_turns: usize,
 }
 
 impl<'a> State<'a> {
@@ -164,7 +168,7 @@ impl<'a> State<'a> {
             slots,
             requests: FuturesUnordered::new(),
             search: None,
-            searching: 0,
+            search_requests: 0,
             max_attempts: MIN_ATTEMPTS,
             guesses,
             refusal: None,
@@ -172,9 +176,9 @@ impl<'a> State<'a> {
             search_at: Instant::now(),
             is_retry: false,
             window: None,
-            idle: order.into(),
+            unqueued_slots: order.into(),
             turns,
-            issued: 0,
+            issued_turns: 0,
         }
     }
 
@@ -195,27 +199,31 @@ impl<'a> State<'a> {
             self.queue(demand.waiting);
             self.issue_turns(demand.callers);
 
-            // Wait for a reply, a change in the callers, the next search, or the time to widen the
-            // window, which limits how many slots the client queues for.
-            let widen_at = self.window.as_ref().map(|window| window.widen_at);
-            let Self { search_at, is_retry, locker, .. } = self;
-            let search_due = async move {
-                sleep_until(search_at).await;
-                if is_retry {
-                    // The last search failed with an error other than contention.
-                    locker.backend.before_retry().await;
-                }
-            };
-            tokio::select! {
-                biased;
-                Some(event) = self.requests.next() => self.handle(event),
-                () = demand.changed.notified() => {}
-                () = search_due, if self.search.is_none() => self.is_retry = false,
-                // `select!` also evaluates a disabled branch, so `search_at` is only a placeholder.
-                () = sleep_until(widen_at.unwrap_or(self.search_at)), if widen_at.is_some() => {
-                    if let Some(window) = &mut self.window {
-                        window.widen();
-                    }
+            self.handle_next_event(&demand).await;
+        }
+    }
+
+    /// Waits for one event and handles it: a reply, a change in the callers, the time for the next
+    /// search, or the time to widen the window, which limits how many slots the client queues for.
+    async fn handle_next_event(&mut self, demand: &Demand) {
+        let Self { search_at, is_retry, locker, .. } = *self;
+        let search_due = async move {
+            sleep_until(search_at).await;
+            if is_retry {
+                // The last search failed with an error other than contention.
+                locker.backend.before_retry().await;
+            }
+        };
+        let widening_due = self.window.as_ref().map(|window| sleep_until(window.widen_at));
+
+        tokio::select! {
+            biased;
+            Some(event) = self.requests.next() => self.handle(event),
+            () = demand.changed.notified() => {}
+            () = search_due, if self.search.is_none() => self.is_retry = false,
+            Some(()) = OptionFuture::from(widening_due) => {
+                if let Some(window) = &mut self.window {
+                    window.widen();
                 }
             }
         }
@@ -242,7 +250,7 @@ impl<'a> State<'a> {
     /// Tries the search's next slots, with at most one attempt in flight for each caller.
     fn try_candidates(&mut self, callers: usize) {
         let limit = callers.min(self.locker.backend.max_fan_out()).min(self.max_attempts);
-        while self.searching < limit {
+        while self.search_requests < limit {
             let Some(search) = &mut self.search else { break };
             let Some(slot) = search.candidate() else { break };
             if self.locker.context.held.contains(&self.slots.lock_name(slot)) {
@@ -256,13 +264,13 @@ impl<'a> State<'a> {
     /// Takes the next step of a search that has no request in flight. Breaks if the search fails.
     fn advance_search(&mut self) -> ControlFlow<()> {
         let Some(search) = &self.search else { return ControlFlow::Continue(()) };
-        if self.searching > 0 {
+        if self.search_requests > 0 {
             return ControlFlow::Continue(());
         }
 
         match search.next(self.refusal.as_ref()) {
             Next::Read => {
-                self.searching = 1;
+                self.search_requests = 1;
                 let read = self.slots.read(&*self.locker.backend);
                 self.requests.push(read.map(Event::Read).boxed());
             }
@@ -293,16 +301,16 @@ impl<'a> State<'a> {
     }
 
     fn try_slot(&mut self, slot: usize) {
-        self.searching = self.searching.saturating_add(1);
+        self.search_requests = self.search_requests.saturating_add(1);
         let attempt = self.slots.acquire(&*self.locker.backend, slot, Duration::ZERO);
         self.requests.push(attempt.map(move |result| Event::Tried(slot, result)).boxed());
     }
 
     /// Adjusts the number of turns to that of the callers. A turn in use cannot be withdrawn.
     fn issue_turns(&mut self, callers: usize) {
-        self.turns.add_permits(callers.saturating_sub(self.issued));
-        let withdrawn = self.turns.forget_permits(self.issued.saturating_sub(callers));
-        self.issued = self.issued.max(callers).saturating_sub(withdrawn);
+        self.turns.add_permits(callers.saturating_sub(self.issued_turns));
+        let withdrawn = self.turns.forget_permits(self.issued_turns.saturating_sub(callers));
+        self.issued_turns = self.issued_turns.max(callers).saturating_sub(withdrawn);
     }
 
     /// Joins the queues of as many further slots as the window allows.
@@ -312,8 +320,8 @@ impl<'a> State<'a> {
             return;
         }
 
-        let queued = window.slots.saturating_sub(self.idle.len());
-        for slot in self.idle.drain(..window.add(waiters, queued)) {
+        let queued = window.slots.saturating_sub(self.unqueued_slots.len());
+        for slot in self.unqueued_slots.drain(..window.add(waiters, queued)) {
             let request = self.slots.wait_for(&*self.locker.backend, slot, self.turns);
             self.requests.push(request.map(move |result| Event::Dequeued(slot, result)).boxed());
         }
@@ -324,15 +332,15 @@ impl<'a> State<'a> {
     fn handle(&mut self, event: Event) {
         let is_from_search = matches!(event, Event::Tried(..) | Event::Read(_));
         if is_from_search {
-            self.searching = self.searching.saturating_sub(1);
+            self.search_requests = self.search_requests.saturating_sub(1);
         }
 
         match event {
             Event::Dequeued(slot, result) => {
                 // The client has left this slot's queue, and may join it again.
-                self.idle.push_back(slot);
+                self.unqueued_slots.push_back(slot);
                 // A grant from a queue uses up a turn, which `issue_turns` replaces if needed.
-                self.issued = self.issued.saturating_sub(1);
+                self.issued_turns = self.issued_turns.saturating_sub(1);
                 if let Some(window) = &mut self.window {
                     window.granted();
                 }

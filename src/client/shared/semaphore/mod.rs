@@ -105,7 +105,8 @@ impl Locker {
         let called = self.clock.now();
         loop {
             let left = wait.saturating_sub(self.clock.now().since(called));
-            let (entry, mut granted, is_first) = self.semaphores.enter(slots, !left.is_zero());
+            let may_wait = !left.is_zero();
+            let (entry, mut granted, is_first) = self.semaphores.enter(slots, may_wait);
             if is_first {
                 drop(self.background.spawn(Dispatcher::new(self.clone(), slots.clone()).run()));
             }

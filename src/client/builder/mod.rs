@@ -249,7 +249,7 @@ impl LockerBuilder {
     ///
     /// **When this option is set explicitly, a Redis, PostgreSQL or MySQL server grants no locks for this long
     /// after every possible data loss.** With a single server, that is an outage, which `quorumlock fleet
-    /// admit` can end early on the first two. Held locks are renewed, so long TTLs are rarely needed.
+    /// admit` can end early. Held locks are renewed, so long TTLs are rarely needed.
     ///
     /// Each Redis node records the longest TTL used since its last quarantine began, and later
     /// quarantines last at least that long. This record does not replace the option, because all

@@ -77,7 +77,7 @@ impl Locker {
 }
 
 impl Completion {
-    /// Writes the record. Retries while the lock is valid, for up to `retry_for` after the job finished.
+    /// Writes the record. Retries while the lock is valid, until about `retry_for` after the job finished.
     async fn write(
         &self,
         lease: &dyn Lease,

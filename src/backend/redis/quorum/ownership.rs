@@ -44,21 +44,21 @@ pub(super) fn after_renewal<'a>(
         return Some(verdict);
     }
 
-    // Too few nodes have the key. That is a loss if the restarted nodes alone rule out a quorum.
-    let has_restarted: Vec<bool> = outcomes
+    // Too few nodes have the key. The lock is gone if the nodes that lost their data alone rule out a quorum.
+    let has_lost_data: Vec<bool> = outcomes
         .clone()
         .enumerate()
         .map(|(node, outcome)| lacks_key(outcome) && is_rejoining(node))
         .collect();
-    let restarts = has_restarted.iter().filter(|restarted| **restarted).count();
-    if restarts >= blocking(has_restarted.len()) {
+    let losses = has_lost_data.iter().filter(|has_lost| **has_lost).count();
+    if losses >= blocking(has_lost_data.len()) {
         return Some(Verdict::Gone);
     }
 
-    // Otherwise, count again with the restarted nodes' replies treated as unknown.
+    // Otherwise, count again with those nodes' replies treated as unknown.
     let others = outcomes
-        .zip(has_restarted)
-        .map(|(outcome, restarted)| if restarted { &UNKNOWN } else { outcome });
+        .zip(has_lost_data)
+        .map(|(outcome, has_lost)| if has_lost { &UNKNOWN } else { outcome });
     Tally::of(others).verdict()
 }
 

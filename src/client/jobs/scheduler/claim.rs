@@ -116,7 +116,7 @@ impl Scheduler<'_> {
 
         // 1. Add this replica's knowledge to the history.
         let stored = history.clone();
-        let registered_at = self.register(&mut history, occurrence, now);
+        let first_seen_at = self.register(&mut history, occurrence, now);
         history.reconcile(is_completed.then_some(at), now);
         if let Some(last_handled) = self.last_handled {
             // After a data loss, the occurrences up to `last_handled` must not count as missed.
@@ -125,7 +125,7 @@ impl Scheduler<'_> {
 
         // 2. Decide on the scheduled occurrence. It only counts if it is not older than the
         // schedule's registration and the job's last resumption.
-        let earliest = registered_at.max(self.resumed_at(pause, now).await);
+        let earliest = first_seen_at.max(self.resumed_at(pause, now).await);
         if is_completed {
             self.completed = Some(at);
         }
@@ -159,7 +159,7 @@ impl Scheduler<'_> {
         } else if history != stored {
             self.locker.write_history(&*lease, &mut history).await?;
         }
-        self.registered_at = Some(registered_at);
+        self.first_seen_at = Some(first_seen_at);
         self.last_handled = history.latest();
         self.report_skipped(skipped);
 
@@ -245,14 +245,14 @@ impl Scheduler<'_> {
     /// Adds this replica's schedule to the history, and returns when it was first seen.
     fn register(&self, history: &mut History, occurrence: Occurrence, now: u64) -> u64 {
         let started = now.saturating_sub(millis(self.locker.clock.now().since(self.started)));
-        let since = match self.registered_at {
+        let since = match self.first_seen_at {
             // The servers' clocks may have been corrected since the previous reading.
             Some(since) => since.min(started.saturating_add(millis(MAX_SKEW))),
             None => started,
         };
 
         let own = Deployment { text: self.schedule.to_string(), since, next: occurrence.next };
-        let is_starting = self.registered_at.is_none();
+        let is_starting = self.first_seen_at.is_none();
         history.register(own, is_starting)
     }
 

@@ -201,7 +201,7 @@ struct Scheduler<'a> {
     schedule: Schedule,
     started: Moment,
     /// When the schedule was first seen, once this replica has registered it.
-    registered_at: Option<u64>,
+    first_seen_at: Option<u64>,
     /// Whether the job was paused at the last claim.
     is_paused: bool,
     taken: Option<TakenTrigger>,
@@ -269,7 +269,7 @@ impl<'a> Scheduler<'a> {
             name,
             schedule,
             started: locker.clock.now(),
-            registered_at: None,
+            first_seen_at: None,
             is_paused: false,
             taken: None,
             completed: None,

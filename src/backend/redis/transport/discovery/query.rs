@@ -134,7 +134,8 @@ async fn query_sentinel(
         // the new address separately.
         let (host, port): (String, u16) =
             read(client, "SENTINEL", &["GET-MASTER-ADDR-BY-NAME", service]).await?;
-        // Read the fields again, so that their epoch is not older than that address.
+        // Read the fields again, so that their epoch is not older than that address. It can be newer,
+        // but no later round confirms such a pair.
         let fields: Fields = read(client, "SENTINEL", &master).await?;
         report = Report::of_sentinel(&roster.run_id, &fields, Some(Server::new(host, port)));
     }

@@ -77,7 +77,7 @@ impl Observations {
         first_overlap.or(first_stale_token)
     }
 
-    /// Records a violation unless `token` is the lock's largest. Describes only the test's first one.
+    /// Records a violation unless `token` exceeds the lock's earlier ones. Describes only the test's first one.
     fn check_token_order(
         &mut self,
         lock: &str,

@@ -189,29 +189,36 @@ pub fn throughput(data: &Dataset) -> Svg {
 }
 
 pub fn timeline(data: &Dataset) -> Svg {
-    use timeline::{BUCKET, CELLS, END, GAP, KILL, NAME, QUARANTINE, RATE, RESTART};
+    use timeline::{BUCKET, CELLS, END, GAP, KILL, NAME, PERIOD, QUARANTINE, RATE, RESTART};
 
     if data.of(NAME).next().is_none() {
         return Ok(None);
     }
     let [bucket, kill, restart, end] = [BUCKET, KILL, RESTART, END].map(|time| time.as_secs_f64());
-    let title = "Acquisitions per second while one node is killed and restarts empty";
+    let title = "Availability while one Redis node crashes and restarts without its data";
+    let caption = format!(
+        "A client requests a free lock every {} ms. Each line shows the share of that demand that is met.",
+        PERIOD.as_millis()
+    );
     let legend = [
         ("node down", GREY),
-        ("node quarantined", GREEN),
-        ("unsafe: a lock from before the crash can be granted again", YELLOW),
+        ("node waits for old locks to expire", GREEN),
+        ("unsafe: a held lock can be granted again", YELLOW),
     ];
-    canvas(title, 560, &legend, |area| {
+    canvas(title, 590, &legend, |area| {
+        area.draw(&Text::new(caption, (8, 4), FONT))?;
+        let area = area.margin(30, 0, 0, 0);
         for (panel, (kind, _, row)) in area.split_evenly((CELLS.len(), 1)).iter().zip(CELLS) {
             let figure = |metric: &str| {
                 data.get(NAME, row, metric, kind.name()).ok_or("incomplete timeline")
             };
             let gap = figure(GAP.name)?.text();
-            panel.draw(&Text::new(format!("{kind}, {row}: longest gap {gap}"), (46, 8), FONT))?;
+            let heading = format!("{kind}, {row}: at most {gap} without a grant");
+            panel.draw(&Text::new(heading, (56, 8), FONT))?;
             let mut chart = ChartBuilder::on(panel)
                 .margin_top(26)
                 .x_label_area_size(28)
-                .y_label_area_size(46)
+                .y_label_area_size(56)
                 .build_cartesian_2d(0.0..end, 0.0..120.0)?;
             let mut periods = vec![(kill, restart, GREY)];
             if kind == Kind::Rslock {
@@ -229,11 +236,12 @@ pub fn timeline(data: &Dataset) -> Svg {
                 .label_style(FONT)
                 .y_labels(3)
                 .x_label_formatter(&|time| format!("{time:.0} s"))
-                .y_label_formatter(&|rate| format!("{rate:.0}"))
+                .y_label_formatter(&|percent| format!("{percent:.0}%"))
                 .draw()?;
             let rates = figure(RATE.name)?.samples.iter().enumerate();
             let steps = rates.flat_map(|(index, rate)| {
-                [index, index + 1].map(|edge| (edge as f64 * bucket, *rate))
+                let percent = 100.0 * rate * PERIOD.as_secs_f64();
+                [index, index + 1].map(|edge| (edge as f64 * bucket, percent))
             });
             chart.draw_series(LineSeries::new(steps, colour(kind.name()).stroke_width(2)))?;
         }

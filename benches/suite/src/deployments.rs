@@ -60,14 +60,28 @@ pub async fn alternate(
     tasks: usize,
     lockers: &[(&str, AnyLocker)],
 ) {
+    let groups: Vec<_> =
+        lockers.iter().map(|(name, locker)| (*name, slice::from_ref(locker))).collect();
+    alternate_groups(plan, data, scenario, setting, tasks, &groups).await;
+}
+
+/// Like [`alternate`], but spreads each subject's tasks over a group of clients.
+pub async fn alternate_groups(
+    plan: Plan,
+    data: &mut Dataset,
+    scenario: &'static str,
+    setting: &str,
+    tasks: usize,
+    groups: &[(&str, &[AnyLocker])],
+) {
     // Disk and replication latency vary, so a stable median needs many rounds.
     for repetition in 0..plan.pick(9, 2) {
-        for (name, locker) in in_turn(&lockers.iter().collect::<Vec<_>>(), repetition) {
-            pairs(slice::from_ref(locker), tasks, plan.ms(50, 20)).await;
-            let seen = pairs(slice::from_ref(locker), tasks, plan.ms(400, 50)).await;
-            data.add(scenario, setting, P50, *name, seen.p50());
-            data.add(scenario, setting, P99, *name, seen.p99());
-            data.add(scenario, setting, PAIRS, *name, seen.rate());
+        for (name, lockers) in in_turn(groups, repetition) {
+            pairs(lockers, tasks, plan.ms(50, 20)).await;
+            let seen = pairs(lockers, tasks, plan.ms(400, 50)).await;
+            data.add(scenario, setting, P50, name, seen.p50());
+            data.add(scenario, setting, P99, name, seen.p99());
+            data.add(scenario, setting, PAIRS, name, seen.rate());
         }
     }
 }

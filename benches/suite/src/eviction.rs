@@ -9,10 +9,11 @@ use crate::{
 };
 
 pub const NAME: &str = "eviction";
+pub const SERVER_ARGUMENTS: [&str; 4] = ["--maxmemory", "1gb", "--maxmemory-policy", POLICY];
 const POLICY: &str = "volatile-lru";
 
 pub fn run(plan: Plan, data: &mut Dataset) {
-    let evicting = Server::with_args(&["--maxmemory", "1gb", "--maxmemory-policy", POLICY]);
+    let evicting = Server::with_args(&SERVER_ARGUMENTS);
     let baseline = Server::start();
     runtime().block_on(async {
         let mut lockers = Vec::new();

@@ -16,6 +16,7 @@ mod baselines;
 mod dataset;
 mod charts;
 mod child;
+mod concurrent_sql;
 mod contention;
 mod counts;
 mod cpu;
@@ -26,6 +27,7 @@ mod etcd;
 mod error;
 mod eviction;
 mod failing;
+mod held_locks;
 mod latency;
 mod locker;
 mod machine;
@@ -83,6 +85,7 @@ const SCENARIOS: &[(&str, Scenario)] = &[
     (contention::NAME, contention::run),
     (shared::NAME, shared::run),
     (renewals::NAME, renewals::run),
+    (held_locks::NAME, held_locks::run),
     (wide_area::NAME, wide_area::run),
     (postgres::NAME, postgres::run),
     (stores::NAME, stores::run),
@@ -97,6 +100,8 @@ fn main() -> ExitCode {
         [child::ARGUMENT, "pairs", ref rest @ ..] => uncontended::child_pairs(rest),
         [child::ARGUMENT, "contend", ref rest @ ..] => contention::contend(rest),
         [child::ARGUMENT, counts::client::MODE, ref rest @ ..] => counts::client::run(rest),
+        [child::ARGUMENT, counts::quorum::MODE, ref rest @ ..] => counts::quorum::run(rest),
+        [child::ARGUMENT, held_locks::client::MODE, ref rest @ ..] => held_locks::client::run(rest),
         [child::ARGUMENT, "permits", ref rest @ ..] => shared::child_permits(rest),
         [child::ARGUMENT, "hold", ref rest @ ..] => renewals::child_holds(rest),
         [child::ARGUMENT, "wait", ref rest @ ..] => renewals::child_waits(rest),

@@ -6,6 +6,7 @@ use tokio::sync::Mutex;
 
 use crate::{
     baselines::sqlx::LeaseTable,
+    concurrent_sql,
     dataset::Dataset,
     deployments::alternate,
     locker::{AnyLocker, Kind, TTL},
@@ -17,6 +18,7 @@ use crate::{
 pub const NAME: &str = "stores";
 pub const SQLITE: &str = "SQLite";
 pub const MYSQL: &str = "MariaDB or MySQL";
+pub const MYSQL_CONCURRENT: &str = "MariaDB or MySQL, 64 tasks";
 
 pub fn run(plan: Plan, data: &mut Dataset) {
     let directory = tempfile::tempdir().expect("a directory");
@@ -31,6 +33,12 @@ pub fn run(plan: Plan, data: &mut Dataset) {
         let server = MySql::start();
         let table = LeaseTable::mysql(&server.url()).await.expect("a table");
         compare(plan, data, MYSQL, &server.url(), Some(table)).await;
+
+        let baseline = async || {
+            let table = LeaseTable::mysql(&server.url()).await.expect("a table");
+            AnyLocker::Table(Arc::new(Mutex::new(table)))
+        };
+        concurrent_sql::compare(plan, data, NAME, MYSQL_CONCURRENT, &server.url(), baseline).await;
     });
 }
 

@@ -6,7 +6,7 @@ use self::Limit::{AtLeast, AtMost};
 use crate::{
     counts::{self, INSTRUCTIONS},
     dataset::{Dataset, Metric, OURS, with_unit},
-    latency,
+    held_locks, latency,
     locker::Kind,
     measure::{PAIRS, SERVER_CPU},
     overload, postgres, renewals, shared, stores,
@@ -64,6 +64,8 @@ fn relative(data: &Dataset) -> Vec<String> {
     for store in [stores::SQLITE, stores::MYSQL] {
         add(stores::NAME, store, PAIRS, OURS, postgres::UPDATE, AtLeast(0.5));
     }
+    add(postgres::NAME, postgres::CONCURRENT, PAIRS, OURS, postgres::UPDATE, AtLeast(1.0));
+    add(stores::NAME, stores::MYSQL_CONCURRENT, PAIRS, OURS, postgres::UPDATE, AtLeast(1.0));
     for subject in [OURS, postgres::LISTENING] {
         add(
             postgres::NAME,
@@ -103,6 +105,8 @@ fn absolute(data: &Dataset) -> Vec<String> {
     for (row, max) in [
         (counts::SERVER_SINGLE, 130.0),
         (counts::SERVER_BATCHED, 46.0),
+        (counts::EVICTING_SINGLE, 260.0),
+        (counts::EVICTING_BATCHED, 78.0),
         (counts::CLIENT_BATCHED, 40.0),
     ] {
         add(counts::NAME, row.name, INSTRUCTIONS, AtMost(max));
@@ -115,6 +119,10 @@ fn absolute(data: &Dataset) -> Vec<String> {
     add(renewals::NAME, &held, renewals::CLIENT, AtMost(10.0));
     add(renewals::NAME, &held, renewals::MEMORY, AtMost(800.0));
     add(renewals::NAME, &held, renewals::LOST, AtMost(0.0));
+    for backend in held_locks::Backend::ALL {
+        add(held_locks::NAME, backend.name(), held_locks::GRANTED, AtLeast(5_000.0));
+        add(held_locks::NAME, backend.name(), renewals::LOST, AtMost(0.0));
+    }
     for row in shared::CELLS.map(shared::setting) {
         add(shared::NAME, &row, shared::UTILIZATION, AtLeast(90.0));
         add(shared::NAME, &row, shared::COMMANDS, AtMost(12.0));

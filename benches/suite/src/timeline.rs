@@ -34,7 +34,7 @@ pub const CELLS: [(Kind, usize, &str); 4] = [
 ];
 
 /// The load is light enough for all clients to run at once, each on its own servers.
-const PERIOD: Duration = Duration::from_millis(10);
+pub const PERIOD: Duration = Duration::from_millis(10);
 
 pub fn run(_: Plan, data: &mut Dataset) {
     let runtime = runtime();

@@ -6,6 +6,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use quorumlock::RunError;
+
 use super::lockstep::Lockstep;
 use crate::{
     baselines::floor::Floor,
@@ -25,14 +27,39 @@ pub fn pairs_per_task(tasks: usize) -> usize {
     if tasks == 1 { 1_000 } else { 3_200 / tasks }
 }
 
-/// Parses the child's output, which is the duration of its slowest pair.
-pub fn slowest(line: &str) -> Duration {
-    Duration::from_millis(line.parse().expect("milliseconds"))
+/// The child's output.
+#[derive(Default)]
+pub struct Outcome {
+    /// The duration of the slowest pair.
+    pub slowest: Duration,
+    /// The number of acquisitions that took a second round.
+    pub raised: usize,
+}
+
+impl Outcome {
+    /// Prints the outcome and waits to be killed. Disconnecting would add to the server's count.
+    pub fn report(&self) {
+        println!("{} {}", self.slowest.as_millis(), self.raised);
+        child::ready();
+    }
+
+    pub fn parse(line: &str) -> Self {
+        let (slowest, raised) = line.split_once(' ').expect("two numbers");
+        Self {
+            slowest: Duration::from_millis(slowest.parse().expect("milliseconds")),
+            raised: raised.parse().expect("a number"),
+        }
+    }
+
+    fn include(&mut self, took: Duration, raised: usize) {
+        self.slowest = self.slowest.max(took);
+        self.raised += raised;
+    }
 }
 
 /// Child entry point. The optional last argument is the process ID of a server to pause.
 pub fn run(arguments: &[&str]) {
-    let [kind, url, tasks, server @ ..] = arguments else { panic!("{arguments:?}") };
+    let [kind, tasks, url, server @ ..] = arguments else { panic!("{arguments:?}") };
     let kind = Kind::named(kind).expect("a kind");
     let tasks = tasks.parse().expect("a number");
     let lockstep = Lockstep::new(server.first().map(|pid| pid.parse().expect("a process ID")));
@@ -40,14 +67,12 @@ pub fn run(arguments: &[&str]) {
         let locker = connect(kind, url, &lockstep).await.expect("connected");
         let warm_up = names("warmup", tasks, pairs_per_task(tasks) / 5);
         let counted = names("orders", tasks, pairs_per_task(tasks));
-        pairs(&locker, warm_up).await;
+        pairs(vec![locker.clone()], warm_up).await;
         child::ready();
         count_boundary();
-        let slowest = pairs(&locker, counted).await;
+        let outcome = pairs(vec![locker.clone()], counted).await;
         count_boundary();
-        println!("{}", slowest.as_millis());
-        // Disconnecting now would add to the server's count, so wait to be killed.
-        child::ready();
+        outcome.report();
     });
 }
 
@@ -65,35 +90,49 @@ async fn connect(kind: Kind, url: &str, lockstep: &Arc<Lockstep>) -> Result<AnyL
 }
 
 /// Returns the lock names of each task. They are leaked, so that freeing them is not counted.
-fn names(prefix: &str, tasks: usize, pairs: usize) -> Vec<&'static [String]> {
+pub fn names(prefix: &str, tasks: usize, pairs: usize) -> Vec<&'static [String]> {
     let of_task = |task| (0..pairs).map(move |pair| format!("{prefix}:{task:02}-{pair:04}"));
     (0..tasks).map(|task| &*of_task(task).collect::<Vec<_>>().leak()).collect()
 }
 
-/// Runs a task for each list of names, and returns the duration of the slowest pair.
-async fn pairs(locker: &AnyLocker, names: Vec<&'static [String]>) -> Duration {
-    let work = |names: &'static [String]| {
-        let locker = locker.clone();
-        tokio::spawn(async move {
-            let (mut slowest, mut started) = (Duration::ZERO, Instant::now());
-            for name in names {
-                locker.pair(name).await.expect("a free lock");
-                let now = Instant::now();
-                (slowest, started) = (slowest.max(now - started), now);
-            }
-            slowest
-        })
-    };
-    let tasks: Vec<_> = names.into_iter().map(work).collect();
-    let mut slowest = Duration::ZERO;
-    for task in tasks {
-        slowest = slowest.max(task.await.expect("the task should not panic"));
+/// Runs a task for each list of names, spread evenly over the clients.
+pub async fn pairs(lockers: Vec<AnyLocker>, names: Vec<&'static [String]>) -> Outcome {
+    let mut tasks = Vec::new();
+    for (names, locker) in names.into_iter().zip(lockers.iter().cycle()) {
+        tasks.push(tokio::spawn(pairs_of_task(locker.clone(), names)));
     }
-    slowest
+
+    let mut total = Outcome::default();
+    for task in tasks {
+        let outcome = task.await.expect("the task should not panic");
+        total.include(outcome.slowest, outcome.raised);
+    }
+    total
+}
+
+async fn pairs_of_task(locker: AnyLocker, names: &[String]) -> Outcome {
+    let mut outcome = Outcome::default();
+    let mut started = Instant::now();
+    for name in names {
+        let was_raised = pair(&locker, name).await.expect("a free lock");
+        let now = Instant::now();
+        outcome.include(now - started, usize::from(was_raised));
+        started = now;
+    }
+    outcome
+}
+
+/// Returns `true` if the acquisition took a second round.
+async fn pair(locker: &AnyLocker, name: &str) -> Result<bool, Failure> {
+    if let AnyLocker::Ours(locker) = locker {
+        return Ok(locker.run(name, async |guard| Ok::<_, RunError>(guard.was_raised())).await?);
+    }
+    locker.pair(name).await?;
+    Ok(false)
 }
 
 /// Starts or ends the count. The body keeps the compiler from removing or merging the function.
 #[inline(never)]
-fn count_boundary() {
+pub fn count_boundary() {
     black_box(BOUNDARY);
 }

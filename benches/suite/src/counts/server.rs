@@ -2,18 +2,23 @@
 
 use std::{
     process::{Child, Stdio},
-    time::Duration,
+    thread,
+    time::{Duration, Instant},
 };
 
 use super::callgrind::Profile;
 use crate::support::{
-    Conn, eventually,
+    Conn, Reply, eventually,
     process::{free_port, server_binary, spawn},
 };
 
 /// Implements `ECHO`, which no client sends. Redis exports the symbol even when it is stripped.
 const BOUNDARY: &str = "echoCommand";
 const TIMEOUT: Duration = Duration::from_secs(60);
+/// Long, because each poll adds to the count.
+const EXPIRY_POLL: Duration = Duration::from_secs(1);
+/// An upper bound on the keys that belong to no lock, such as the marker.
+const FLEET_KEYS: i64 = 8;
 
 /// Killed on drop.
 pub struct CountedServer {
@@ -49,8 +54,17 @@ impl CountedServer {
         self.send(&["ECHO", "boundary"]);
     }
 
-    fn send(&mut self, command: &[&str]) {
-        self.control.as_mut().expect("connected").command(command).expect("a reply");
+    /// Waits until the server has deleted the token counters.
+    pub fn wait_for_expiry(&mut self) {
+        let started = Instant::now();
+        while self.send(&["DBSIZE"]).into_int() > FLEET_KEYS {
+            assert!(started.elapsed() < TIMEOUT, "the token counters did not expire");
+            thread::sleep(EXPIRY_POLL);
+        }
+    }
+
+    fn send(&mut self, command: &[&str]) -> Reply {
+        self.control.as_mut().expect("connected").command(command).expect("a reply")
     }
 }
 

@@ -11,6 +11,7 @@ use tokio::task::{JoinSet, spawn_blocking};
 use self::server::Postgres;
 use crate::{
     baselines::postgres::{self as baseline, Baseline},
+    concurrent_sql,
     contention::ACQUISITIONS,
     dataset::{Dataset, Metric, OURS},
     deployments::alternate,
@@ -25,6 +26,7 @@ pub const LISTENING: &str = "quorumlock, listen_url";
 pub const UPDATE: &str = "conditional UPDATE";
 pub const ADVISORY: &str = "pg_advisory_lock";
 pub const UNCONTENDED: &str = "1 task";
+pub const CONCURRENT: &str = "64 tasks";
 pub const CONTENDED: &str = "8 clients, one lock";
 /// Acquisitions by a client other than the previous holder.
 pub const HANDOFFS: Metric = Metric::new("hand-offs/s", "");
@@ -42,6 +44,7 @@ pub fn run(plan: Plan, data: &mut Dataset) {
     runtime().block_on(async {
         uncontended(plan, data, UNCONTENDED, &server).await;
         uncontended(plan, data, SLOW_STORAGE, &Postgres::start(&binary, FLUSH_DELAY)).await;
+        concurrent(plan, data, &Postgres::start(&binary, Duration::ZERO)).await;
         for round in 0..plan.pick(5, 1) {
             for subject in in_turn(&[OURS, LISTENING, UPDATE, ADVISORY], round) {
                 contend(data, subject, &server, plan.ms(800, 400)).await;
@@ -59,6 +62,12 @@ async fn uncontended(plan: Plan, data: &mut Dataset, setting: &str, server: &Pos
     for (_, locker) in lockers {
         locker.shutdown().await;
     }
+}
+
+/// Needs its own server, because the many rows that it leaves would affect later measurements.
+async fn concurrent(plan: Plan, data: &mut Dataset, server: &Postgres) {
+    let baseline = async || connect(UPDATE, server).await;
+    concurrent_sql::compare(plan, data, NAME, CONCURRENT, &server.url(), baseline).await;
 }
 
 async fn connect(subject: &str, server: &Postgres) -> AnyLocker {

@@ -82,7 +82,7 @@ fn method(runs: &[Run]) -> String {
     let mut paragraphs = vec![format!(
         "`benches/run` took {minutes:.0} minutes. It uses Cargo's default release profile and, \
          except for the contending Redis clients, a multi-threaded runtime. Comparisons are \
-         medians of alternating rounds; `counts`, `timeline`, `memory`, `shared` and the held locks run once. \
+         medians of alternating rounds; `counts`, `timeline`, `memory`, `shared`, `held-locks` and the held locks of `renewals` run once. \
          A column headed *× name* is \
          quorumlock's result divided by that alternative's. `benches/run --update SCENARIO` \
          replaces one scenario in the raw results, `{FILE}`, and regenerates this page."

@@ -6,7 +6,7 @@ use crate::{
     failing, latency,
     locker::Kind,
     measure::{P50, PAIRS, SERVER_CPU},
-    postgres, timeline,
+    postgres, stores, timeline,
     uncontended::{self, LOADS, setting},
     zones, zones_load,
 };
@@ -172,6 +172,8 @@ pub fn comparison(data: &Dataset) -> Option<String> {
         add("One contended lock", contention::NAME, &contention::setting(10, 1), metric, RSLOCK);
     }
     add("PostgreSQL", postgres::NAME, postgres::UNCONTENDED, PAIRS, postgres::UPDATE);
+    add("PostgreSQL", postgres::NAME, postgres::CONCURRENT, PAIRS, postgres::UPDATE);
+    add("Store", stores::NAME, stores::MYSQL_CONCURRENT, PAIRS, postgres::UPDATE);
     add("etcd", "etcd", "64 tasks", PAIRS, ETCD_SERVICE);
     (!lines.is_empty()).then(|| {
         format!(

@@ -5,7 +5,7 @@ use crate::{
     contention::{self, ACQUISITIONS, WAIT_P99},
     counts::{self, INSTRUCTIONS},
     dataset::{Dataset, ETCD_SERVICE, Metric, OURS, with_unit},
-    deployments, eviction, failing, latency,
+    deployments, eviction, failing, held_locks, latency,
     locker::Kind,
     measure::{FAILED, P50, PAIRS, SERVER_CPU},
     memory, overload,
@@ -81,7 +81,7 @@ const TABLES: &[Table] = &[
         about: &[
             "loopback, with the tasks spread evenly over the clients. Ratios compare pairs per second \
              or server CPU per pair, for which lower is better. A round ends before its \
-             token counters expire, so only [`memory`](#server-memory) includes that CPU time.",
+             token counters expire, so it excludes that CPU time, unlike [`memory`](#server-memory).",
         ],
         columns: &[
             Ours(PAIRS),
@@ -114,16 +114,20 @@ const TABLES: &[Table] = &[
         scenario: counts::NAME,
         title: "Instruction counts",
         about: &[
-            "thousands of user-space instructions per pair, counted by callgrind with one Redis \
-             server and default settings. The counts exclude startup, connection and the kernel. \
-             The client's tasks, its I/O thread and the server take turns, so batch sizes and \
-             counts do not depend on the machine's load. The server's batches come from 32 tasks, \
-             whose commands rslock pipelines.",
+            "thousands of user-space instructions per pair, counted by callgrind with default \
+             settings and, unless stated, one Redis server. The counts exclude startup, connection \
+             and the kernel. Clients and servers take turns, so batch sizes and counts do not \
+             depend on the machine's load. rslock pipelines the commands of concurrent tasks.\n\n\
+             With three nodes, the server's count is for one node, and includes the expiry of token \
+             counters. Each node receives the clients' batches in its own reproducible order, which \
+             causes [second rounds](#second-round-of-fenced-acquisitions). These clients use \
+             `runtime(handle)` instead of an I/O thread.",
         ],
         columns: &[
             Named("`run`", INSTRUCTIONS, OURS),
             Named("rslock", INSTRUCTIONS, RSLOCK),
             Named("floor", INSTRUCTIONS, FLOOR),
+            Ours(second_round::SHARE),
         ],
     },
     Table {
@@ -180,6 +184,22 @@ const TABLES: &[Table] = &[
             Ours(renewals::MEMORY),
             Ours(renewals::LOST),
             Ours(renewals::WAITER_MEMORY),
+        ],
+    },
+    Table {
+        scenario: held_locks::NAME,
+        title: "Many held locks",
+        about: &[
+            "one client with default settings tries to acquire 10,000 locks within 30 s from 64 \
+             tasks, and then holds them for a minute. Each `fsync` and `fdatasync` takes 10 ms \
+             longer, to imitate network storage. The delay comes from a preloaded library or, for \
+             etcd, from `strace`.",
+        ],
+        columns: &[
+            Ours(held_locks::GRANTED),
+            Ours(held_locks::LAST_GRANT),
+            Ours(renewals::LOST),
+            Ours(held_locks::FLUSHES),
         ],
     },
     Table {
@@ -255,7 +275,8 @@ const TABLES: &[Table] = &[
         title: "PostgreSQL",
         about: &[
             "one server with `fsync` on. The conditional `UPDATE` is a prepared statement on a \
-             lease table, retried every 2 ms. It and the advisory lock reuse one name. The contended lock is held for 1 ms, and a \
+             lease table, retried every 2 ms. It and the advisory lock reuse one name per task. With 64 tasks, \
+             the `UPDATE` has 64 connections and quorumlock has one client with up to four. The contended lock is held for 1 ms, and a \
              *hand-off* is an acquisition by a client other than the previous holder.\n\n\
              quorumlock flushes once per pair and the `UPDATE` twice, but quorumlock also \
              checks the queue and the quarantine, and sends unprepared statements so that a \
@@ -282,9 +303,10 @@ const TABLES: &[Table] = &[
         scenario: stores::NAME,
         title: "Memory, SQLite and MySQL",
         about: &[
-            "one task, with durable commits. The conditional `UPDATE` is a prepared statement on a \
-             lease table, sent over one connection without a pool, and reuses one name.\n\n\
-             Both commit twice per pair. quorumlock also reads the lock and its queue if the name \
+            "durable commits and, unless stated, one task. The conditional `UPDATE` is a prepared \
+             statement on a lease table, with one name and one connection per task. With 64 tasks, \
+             it therefore has 64 connections, and quorumlock has one client with up to 17.\n\n\
+             With one task, both commit twice per pair. quorumlock also reads the lock and its queue if the name \
              is reused, and sends each request through its I/O thread. That buys waiting in \
              arrival order, fencing tokens, renewal while the application is blocked, cleanup \
              after cancellation and, on MySQL, the quarantine after a failover.",

@@ -187,6 +187,7 @@ impl AnyLocker {
         match self {
             Self::Ours(locker) => Ok(run(locker, name).await?),
             Self::Sharded(lockers) => Ok(run(shard(lockers, name), name).await?),
+            Self::Sql(baseline) => baseline.pair(name).await,
             Self::Table(table) => table.lock().await.pair(name, TTL).await,
             Self::Floor(floor) => floor.pair(name).await,
             _ => self.release(self.acquire(name).await?).await,

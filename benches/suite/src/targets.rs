@@ -106,7 +106,8 @@ fn absolute(data: &Dataset) -> Vec<String> {
         (counts::SERVER_SINGLE, 130.0),
         (counts::SERVER_BATCHED, 46.0),
         (counts::EVICTING_SINGLE, 260.0),
-        (counts::EVICTING_BATCHED, 78.0),
+        (counts::EVICTING_BATCHED, 63.5),
+        (counts::FOUR_CLIENTS, 67.6),
         (counts::CLIENT_BATCHED, 40.0),
     ] {
         add(counts::NAME, row.name, INSTRUCTIONS, AtMost(max));

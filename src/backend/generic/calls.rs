@@ -115,6 +115,7 @@ impl Calls {
         environment: &Environment,
     ) -> Self {
         let slots = || Semaphore::new(profile.concurrency);
+        let renewals = profile.concurrency.saturating_mul(profile.renewal_factor);
         Self {
             store,
             clock: environment.clock,
@@ -130,9 +131,9 @@ impl Calls {
             in_flight,
             acquire_slots: slots(),
             holder_slots: slots(),
-            renewal_slots: slots(),
+            renewal_slots: Semaphore::new(renewals),
             cleanup_slots: slots(),
-            overdue: slots(),
+            overdue: Semaphore::new(renewals),
             profile,
         }
     }

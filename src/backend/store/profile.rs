@@ -32,6 +32,8 @@ pub struct Profile {
     pub inserts_first: bool,
     /// The runtime on which the store is called. Defaults to [`Locality::Shared`].
     pub locality: Locality,
+    /// Multiplies `concurrency` for renewals, on a store that combines them into batches.
+    pub(crate) renewal_factor: usize,
     /// The signal of the `MemoryStore` that this profile came from.
     pub(crate) changes: Option<Weak<ChangeSignal>>,
     pub(crate) lookups: LookupTimer,
@@ -66,6 +68,7 @@ impl Profile {
             has_notifications: false,
             inserts_first: false,
             locality: Locality::Shared,
+            renewal_factor: 1,
             changes: None,
             lookups: LookupTimer::default(),
         }

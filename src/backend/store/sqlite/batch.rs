@@ -1,13 +1,17 @@
 //! Combines concurrent writes into one statement, because each commit waits for the disk several times.
 
-use std::mem;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    mem,
+    sync::LazyLock,
+};
 
 use sqlx::{Row, sqlite::SqliteRow};
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
 use super::{
     error::{Cause, has, of_statement},
-    file::{BUSY_LIMIT, Database},
+    file::{BUSY_LIMIT, Database, POOL_ROWS, PRIVATE_ROWS},
 };
 use crate::{
     backend::store::{
@@ -19,20 +23,46 @@ use crate::{
     types::fencing_token::floor_at,
 };
 
-pub(super) const MAX_WRITES: usize = 16;
+const FEW_WRITES: usize = 16;
+
+// Unused slots cost time, and each size takes a place in the connection's statement cache.
+static SMALL: LazyLock<Put> = LazyLock::new(|| Put::new(FEW_WRITES));
+static MEDIUM: LazyLock<Put> = LazyLock::new(|| Put::new(POOL_ROWS));
+static LARGE: LazyLock<Put> = LazyLock::new(|| Put::new(PRIVATE_ROWS));
 
 /// The row ID is the version, and `sqlite_sequence` keeps the greatest one after its row is deleted.
 const PUT: &str = "
-    WITH writes (slot, name, holder, data, ttl_ms, expected, marker) AS (VALUES
-        (1,?,?,?,?,?,?), (2,?,?,?,?,?,?), (3,?,?,?,?,?,?), (4,?,?,?,?,?,?), (5,?,?,?,?,?,?), (6,?,?,?,?,?,?),
-        (7,?,?,?,?,?,?), (8,?,?,?,?,?,?), (9,?,?,?,?,?,?), (10,?,?,?,?,?,?), (11,?,?,?,?,?,?), (12,?,?,?,?,?,?),
-        (13,?,?,?,?,?,?), (14,?,?,?,?,?,?), (15,?,?,?,?,?,?), (16,?,?,?,?,?,?))
     REPLACE INTO quorumlock_entries (version, name, holder, data, ttl_ms, expires_ms)
     SELECT slot + max(?, coalesce((SELECT seq FROM sqlite_sequence WHERE name = 'quorumlock_entries'), 0)),
         name, holder, data, ttl_ms, ttl_ms + ?
     FROM writes WHERE name NOT NULL AND (SELECT version FROM quorumlock_entries e WHERE e.name = writes.name) IS expected
         AND (marker IS NULL OR EXISTS (SELECT 1 FROM quorumlock_entries WHERE version = marker))
     RETURNING name, version";
+
+/// [`PUT`] with a number of slots for its `writes`.
+struct Put {
+    slots: usize,
+    text: String,
+}
+
+impl Put {
+    fn new(slots: usize) -> Self {
+        let rows: Vec<_> = (1..=slots).map(|slot| format!("({slot},?,?,?,?,?,?)")).collect();
+        let columns = "slot, name, holder, data, ttl_ms, expected, marker";
+        let text = format!("WITH writes ({columns}) AS (VALUES {}) {PUT}", rows.join(", "));
+        Self { slots, text }
+    }
+
+    fn smallest_for(writes: usize) -> &'static Self {
+        if writes <= FEW_WRITES {
+            &SMALL
+        } else if writes <= POOL_ROWS {
+            &MEDIUM
+        } else {
+            &LARGE
+        }
+    }
+}
 
 struct Write {
     key: String,
@@ -82,7 +112,7 @@ impl Batches {
                 Err(TryRecvError::Empty) => {}
             }
 
-            let mut writes = self.take();
+            let mut writes = self.take(database.max_rows());
             // The wait for a locked database is timed for the oldest write in the batch.
             turn.requested = writes.first().map_or(requested, |oldest| oldest.requested);
             let rows = turn.fetch(|| statement(&writes)).await;
@@ -106,12 +136,12 @@ impl Batches {
     }
 
     /// Takes the oldest writes. Their keys differ, because the statement compares all versions first.
-    fn take(&self) -> Vec<Write> {
+    fn take(&self, max_writes: usize) -> Vec<Write> {
         let mut queued = self.0.lock();
-        let mut taken = Vec::<Write>::new();
+        let mut taken = Vec::new();
+        let mut keys = BTreeSet::new();
         for write in mem::take(&mut *queued).into_iter().filter(|write| !write.reply.is_closed()) {
-            let is_taken =
-                taken.len() < MAX_WRITES && taken.iter().all(|other| other.key != write.key);
+            let is_taken = taken.len() < max_writes && keys.insert(write.key.clone());
             if is_taken { taken.push(write) } else { queued.push(write) }
         }
         taken
@@ -123,10 +153,7 @@ fn answer(writes: Vec<Write>, rows: sqlx::Result<Vec<SqliteRow>>) {
     let versions = rows.and_then(|rows| new_versions(&rows));
     for Write { key, reply, .. } in writes {
         let result = match &versions {
-            Ok(versions) => {
-                let written = versions.iter().find(|(name, _)| name == key.as_bytes());
-                Ok(written.map(|(_, version)| unsigned(*version)))
-            }
+            Ok(versions) => Ok(versions.get(key.as_bytes()).copied().map(unsigned)),
             Err(error) => Err(of_statement(error)),
         };
         reply.send(result).ok();
@@ -134,14 +161,15 @@ fn answer(writes: Vec<Write>, rows: sqlx::Result<Vec<SqliteRow>>) {
 }
 
 /// Decodes the names and versions that [`PUT`] returns.
-fn new_versions(rows: &[SqliteRow]) -> sqlx::Result<Vec<(Vec<u8>, i64)>> {
+fn new_versions(rows: &[SqliteRow]) -> sqlx::Result<BTreeMap<Vec<u8>, i64>> {
     rows.iter().map(|row| Ok((row.try_get(0)?, row.try_get(1)?))).collect()
 }
 
 /// Binds the writes to [`PUT`], and nulls to its unused slots.
 fn statement(writes: &[Write]) -> impl sqlx::Execute<'_, sqlx::Sqlite> {
-    let mut query = sqlx::query(PUT);
-    for write in (0..MAX_WRITES).map(|slot| writes.get(slot)) {
+    let put = Put::smallest_for(writes.len());
+    let mut query = sqlx::query(put.text.as_str());
+    for write in (0..put.slots).map(|slot| writes.get(slot)) {
         query = query
             .bind(write.map(|write| write.key.as_bytes()))
             .bind(write.and_then(|write| write.entry.holder.as_ref()).map(String::as_bytes))

@@ -30,6 +30,9 @@ const BUSY_TIMEOUT: Duration = Duration::from_millis(8);
 /// Shorter than the client's timeouts, so that the error names the cause.
 pub(super) const BUSY_LIMIT: Duration = Duration::from_millis(1_500);
 const MIN_PAUSE: Duration = Duration::from_millis(1);
+/// The [`Database::max_rows`] of the application's pool, for which sqlx buffers 50 rows by default.
+pub(super) const POOL_ROWS: usize = 48;
+pub(super) const PRIVATE_ROWS: usize = 256;
 
 pub(super) struct Database {
     pub(super) connections: Connections<Sqlite>,
@@ -70,6 +73,7 @@ impl Database {
         let options = SqliteConnectOptions::new().filename(&path).busy_timeout(BUSY_TIMEOUT);
         // With a rollback journal, only `EXTRA` makes the latest commit durable.
         let options = options.synchronous(SqliteSynchronous::Extra);
+        let options = options.row_buffer_size(PRIVATE_ROWS + 2);
         Self::new(Connections::private(options, LookupTimer::default()), path)
     }
 
@@ -90,6 +94,15 @@ impl Database {
             location,
             turn: tokio::sync::Mutex::default(),
             file: Mutex::default(),
+        }
+    }
+
+    /// The most rows that a write may return. With more than sqlx buffers, the statement would keep
+    /// the database locked until its caller is polled.
+    pub(super) fn max_rows(&self) -> usize {
+        match self.connections {
+            Connections::Shared(_) => POOL_ROWS,
+            Connections::Private(_) => PRIVATE_ROWS,
         }
     }
 

@@ -20,7 +20,7 @@ use sqlx::{FromRow, SqlitePool};
 use tokio::time::sleep;
 
 use self::{
-    batch::{Batches, MAX_WRITES},
+    batch::Batches,
     error::{Cause, classify, has},
     file::Database,
     quarantine::Quarantine,
@@ -34,6 +34,8 @@ use super::{
 };
 use crate::runtime::Clock;
 
+/// Renewals may fill a batch, and each other class of calls a third of one.
+const RENEWAL_FACTOR: usize = 3;
 /// Fewer rows than sqlx buffers, so that the statement never waits for its caller.
 const PAGE: u8 = 48;
 const SELECT: &str = "
@@ -301,7 +303,8 @@ impl Store for SqliteStore {
     fn profile(&self) -> Profile {
         let name = self.database.path.display().to_string();
         let locality = self.database.connections.locality();
-        Profile { concurrency: MAX_WRITES, locality, ..Profile::new(name) }
+        let concurrency = self.database.max_rows() / RENEWAL_FACTOR;
+        Profile { concurrency, renewal_factor: RENEWAL_FACTOR, locality, ..Profile::new(name) }
     }
 
     async fn close(&self) {

@@ -63,7 +63,7 @@ impl Request {
 
         // `SHORTEN` matches no row unless the server is still the confirmed, writable primary.
         let ms = ttl_ms(self.ttl);
-        let shorten = self.store.run((), move |connection, _, _, ()| {
+        let shorten = self.store.server.run((), move |connection, _, _, ()| {
             let query = sqlx::query(sql::SHORTEN).bind(ms).bind(ms).bind(ms);
             Box::pin(async { query.execute(connection).await.map(Ok) })
         });
@@ -95,7 +95,7 @@ impl Request {
     /// Fails if the tables are missing, or a lock has a longer TTL than the requested one.
     async fn check_locks(&self) -> Result<(), AdmitError> {
         let ttl = self.ttl;
-        let find = self.store.run((), move |connection, _, _, ()| {
+        let find = self.store.server.run((), move |connection, _, _, ()| {
             Box::pin(async move { find_obstacle(connection, ttl).await.map(Ok) })
         });
         self.call(find).await?.map_or(Ok(()), Err)

@@ -36,8 +36,7 @@ pub(super) async fn write(
     route: Option<&Route>,
     (key, expected, entry): (&str, Option<u64>, &Entry),
 ) -> sqlx::Result<Result<Option<u64>>> {
-    // Zero for an entry that is not a lock.
-    let lock_ttl = if entry.kind() == Kind::Lock { entry.ttl } else { Duration::ZERO };
+    let lock_ttl = lock_ttl(entry);
     for _ in 0..TRIES {
         match write_statement(key, expected, entry, lock_ttl).execute(&mut *connection).await {
             Ok(done) if done.rows_affected() > 0 => return Ok(Ok(Some(done.last_insert_id()))),
@@ -56,6 +55,11 @@ pub(super) async fn write(
     Ok(Err(StoreError::unwritable(
         "the write kept deadlocking, or reached a different server each time",
     )))
+}
+
+/// Returns the TTL that a quarantine must cover, which is zero for an entry that is not a lock.
+pub(super) fn lock_ttl(entry: &Entry) -> Duration {
+    if entry.kind() == Kind::Lock { entry.ttl } else { Duration::ZERO }
 }
 
 /// Finds the condition of a write's statement that has failed. Updates the state row, which the
@@ -160,7 +164,7 @@ pub(super) async fn get(
 }
 
 /// Returns the entry's columns and the generation.
-fn decode(row: &MySqlRow) -> sqlx::Result<Option<(Row, u64)>> {
+pub(super) fn decode(row: &MySqlRow) -> sqlx::Result<Option<(Row, u64)>> {
     if row.try_get_raw(0)?.is_null() {
         return Ok(None);
     }
@@ -241,7 +245,7 @@ pub(super) async fn sweep(
 }
 
 /// An inspecting client creates no tables, so a missing table counts as empty.
-fn or_empty<T>(rows: sqlx::Result<Vec<T>>) -> sqlx::Result<Vec<T>> {
+pub(super) fn or_empty<T>(rows: sqlx::Result<Vec<T>>) -> sqlx::Result<Vec<T>> {
     match rows {
         Err(error) if number(&error) == Some(NO_SUCH_TABLE) => Ok(Vec::new()),
         rows => rows,

@@ -12,6 +12,7 @@ pub(super) const NO_SUCH_TABLE: u16 = 1146;
 const NO_DATABASE: u16 = 1046;
 const TABLE_FULL: u16 = 1114;
 const LOCK_WAIT_TIMEOUT: u16 = 1205;
+const TOO_MANY_STATEMENTS: u16 = 1461;
 const TRANSACTION_IN_PROGRESS: u16 = 1568;
 
 /// Whether the statement was rolled back in favour of another one: in a deadlock, a Galera conflict, or
@@ -35,6 +36,32 @@ pub(super) fn needs_new_connection(error: &Error) -> bool {
 /// Whether the server does not know the statement, or the account lacks a privilege for it.
 pub(super) fn is_unsupported_or_denied(error: &Error) -> bool {
     matches!(number(error), Some(SYNTAX | 1142 | 1227 | 1235))
+}
+
+/// Whether a batch has had no effect, and its writes may succeed unbatched. Servers before MySQL 8.0
+/// and MariaDB 10.6 do not know its syntax.
+pub(super) fn is_batch_refused(error: &Error) -> bool {
+    is_collision(error)
+        || is_unsupported_or_denied(error)
+        || matches!(number(error), Some(LOCK_WAIT_TIMEOUT | TOO_MANY_STATEMENTS))
+        || lacks_temporary_table(error)
+}
+
+/// MariaDB creates a temporary table on disk for each batch.
+fn lacks_temporary_table(error: &Error) -> bool {
+    matches!(number(error), Some(1 | 1004 | 1005 | TABLE_FULL))
+}
+
+/// Copies the failure of a batch for one of its calls.
+pub(super) fn copy(failure: &StoreError) -> StoreError {
+    let cause = failure.to_string();
+    match failure {
+        StoreError::Unavailable(_) => StoreError::unavailable(cause),
+        StoreError::Rejected(_) => StoreError::rejected(cause),
+        StoreError::Unwritable(_) => StoreError::unwritable(cause),
+        StoreError::Quarantined(left) => StoreError::Quarantined(*left),
+        StoreError::Throttled(_, retry_after) => StoreError::throttled(cause, *retry_after),
+    }
 }
 
 pub(super) fn number(error: &Error) -> Option<u16> {

@@ -11,21 +11,28 @@ mod state;
 mod state_row;
 mod entries;
 mod monitor;
+mod batch;
+mod reads;
+mod updates;
+mod limits;
+mod server;
 pub(crate) mod url;
 #[cfg(feature = "cli")]
 pub(crate) mod admit;
 
-use std::{fmt, sync::Arc};
+use std::{
+    fmt,
+    sync::{Arc, atomic::Ordering},
+};
 
-use futures::future::BoxFuture;
-use sqlx::{Error, Executor, MySql, MySqlConnection, MySqlPool, mysql::MySqlConnectOptions};
+use sqlx::{MySql, MySqlPool, mysql::MySqlConnectOptions};
 use tokio::time::sleep;
 
-use self::{monitor::Monitor, role::Role, route::Route};
+use self::{batch::Batcher, limits::Priority, route::Route, server::Server, updates::Update};
 use super::{
-    connections::{Checkout, Connections},
+    connections::Connections,
     contract::Store,
-    entry::{Entry, Stored},
+    entry::{Entry, Kind, Stored},
     error::{Result, StoreError},
     pool::SharedPool,
     profile::{Health, Probe, Profile},
@@ -33,7 +40,9 @@ use super::{
 };
 use crate::runtime::lookup_timer::LookupTimer;
 
-const CONCURRENCY: usize = 3;
+/// How many batches the client's renewals may fill at once.
+const RENEWAL_BATCHES: usize = 4;
+const MAX_POOL_CONCURRENCY: usize = 3;
 
 /// Locks on MySQL or MariaDB. Requires the `mysql` feature.
 ///
@@ -45,6 +54,14 @@ const CONCURRENCY: usize = 3;
 /// neither read nor written.
 ///
 /// A missing privilege makes `connect` fail before it changes anything.
+///
+/// # Batches
+///
+/// Under load, up to 32 renewals, releases and acquisitions of recently used names share a statement
+/// and its commit. A row that another session has locked delays only its own lock.
+///
+/// This requires MySQL 8.0 or MariaDB 10.6, and a key of at most 512 bytes, including its prefix.
+/// Other writes use one statement each.
 ///
 /// # Replicas
 ///
@@ -91,12 +108,11 @@ const CONCURRENCY: usize = 3;
 /// # }
 /// ```
 pub struct MySqlStore {
-    connections: Connections<MySql>,
+    server: Arc<Server>,
     name: String,
     lookups: LookupTimer,
-    role: Role,
-    route: Route,
-    monitor: Monitor,
+    reads: Batcher<String, Option<Stored>>,
+    updates: Batcher<Update, u64>,
 }
 
 impl MySqlStore {
@@ -121,6 +137,7 @@ impl MySqlStore {
     /// Renewals then wait while the pool is exhausted or that runtime is blocked, so a busy
     /// application can lose its locks. Prefer [`open`](Self::open).
     ///
+    /// - At most three renewals run at once, so the client can hold far fewer locks.
     /// - A pool with one connection is used in full.
     /// - With fewer than 8 connections, acquisitions run one at a time, so a blocked row can make
     ///   unrelated ones fail.
@@ -143,8 +160,8 @@ impl MySqlStore {
     /// By default, such a server is refused, provided that the account can detect it. If clients
     /// connect to different servers, a lock can have two holders, and replication can stop.
     #[must_use]
-    pub fn allow_replica(mut self) -> Self {
-        self.role.allows_replica = true;
+    pub fn allow_replica(self) -> Self {
+        self.server.role.allows_replica.store(true, Ordering::Relaxed);
         self
     }
 
@@ -154,85 +171,33 @@ impl MySqlStore {
             Some(path) => path.display().to_string(),
             None => format!("{}:{}", options.get_host(), options.get_port()),
         };
-        Self {
-            connections,
-            name,
-            lookups,
-            role: Role::default(),
-            route,
-            monitor: Monitor::default(),
-        }
+        let server = Arc::new(Server::new(connections, route));
+        Self { server, name, lookups, reads: Batcher::new(), updates: Batcher::new() }
     }
 
-    /// Runs statements on one connection. `context` carries the data that they borrow.
-    ///
-    /// `statements` returns nested results, which this function flattens. The outer error is a
-    /// failure of the connection or a statement. The inner one is a refusal, such as a quarantine
-    /// or a read-only server.
-    async fn run<C: Send + Sync, T>(
+    /// Returns `None` if the key must be read unbatched.
+    async fn get_batched(&self, key: &str) -> Result<Option<Option<Stored>>> {
+        if !self.server.limits.is_busy_reading() || key.len() > sql::MAX_BATCHED_KEY {
+            return Ok(None);
+        }
+        self.reads
+            .submit(key.to_owned(), |members| Arc::clone(&self.server).read_batch(members))
+            .await
+    }
+
+    /// Returns the new version, or `None` if the entry must be written unbatched.
+    async fn put_batched(
         &self,
-        context: C,
-        statements: impl for<'c> FnOnce(
-            &'c mut MySqlConnection,
-            &'c Role,
-            Option<&'c Route>,
-            &'c C,
-        ) -> BoxFuture<'c, sqlx::Result<Result<T>>>,
-    ) -> Result<T> {
-        let call = self.monitor.begin_call();
-        // All MySQL connections belong to one generation.
-        let generation = 0;
-        let mut checkout =
-            self.connections.checkout(generation).await.map_err(error::of_connection)?;
-        if let Err(error) = set_up(&mut checkout).await {
-            self.end_failed_setup(checkout, &error).await;
-            return Err(error::of_statement(error));
+        key: &str,
+        expected: Option<u64>,
+        entry: &Entry,
+    ) -> Result<Option<u64>> {
+        // The statement of a batch costs more than a few unbatched ones.
+        if !self.server.limits.is_busy_writing() {
+            return Ok(None);
         }
-
-        // `route` detects a connection that a proxy has left on a server that it no longer selects.
-        // A new connection needs no such check.
-        let route = (!checkout.is_new()).then_some(&self.route);
-        let result = match self.role.recheck(checkout.connection()).await {
-            Ok(Ok(())) => statements(checkout.connection(), &self.role, route, &context).await,
-            Ok(Err(refusal)) => Ok(Err(refusal)),
-            Err(error) => Err(error),
-        };
-
-        // A connection only returns to the application's pool once its session settings are
-        // restored.
-        if let Checkout::Shared(borrowed) = &mut checkout {
-            let has_replied = matches!(result, Ok(_) | Err(Error::Database(_)));
-            if has_replied {
-                borrowed.is_reusable = borrowed.connection.execute(sql::RETURN).await.is_ok();
-            }
-        }
-
-        match &result {
-            Ok(Ok(_) | Err(StoreError::Quarantined(_))) => {
-                call.succeeded();
-                checkout.keep();
-            }
-            Err(error @ Error::Database(_)) if !error::needs_new_connection(error) => {
-                checkout.keep();
-            }
-            // A new connection may reach the primary, or get corrected settings.
-            Ok(Err(_)) | Err(Error::Database(_)) => checkout.discard(&self.connections).await,
-            // The connection may be broken, and dropping it closes it.
-            Err(_) => {}
-        }
-        result.map_err(error::of_statement)?
-    }
-
-    /// Disposes of a connection on which [`set_up`] has failed.
-    async fn end_failed_setup(&self, checkout: Checkout<'_, MySql>, error: &Error) {
-        // A private connection without its settings must not be reused, so both calls close it.
-        // Only `discard` can also remove a borrowed one from the application's pool. If the
-        // server has not replied, dropping `checkout` closes the connection.
-        if error::needs_new_connection(error) {
-            checkout.discard(&self.connections).await;
-        } else if matches!(error, Error::Database(_)) {
-            checkout.close().await;
-        }
+        let Some(update) = Update::new(key, expected, entry) else { return Ok(None) };
+        self.updates.submit(update, |members| Arc::clone(&self.server).update_batch(members)).await
     }
 }
 
@@ -243,56 +208,61 @@ fn lookup_timer(options: &MySqlConnectOptions) -> LookupTimer {
     }
 }
 
-/// Limits the session's waits for locks. A borrowed connection is closed unless the call completes,
-/// because the application would otherwise inherit these limits and any unread replies.
-async fn set_up(checkout: &mut Checkout<'_, MySql>) -> sqlx::Result<()> {
-    if let Checkout::Shared(borrowed) = checkout {
-        borrowed.is_reusable = false;
-        let result = borrowed.connection.execute(sql::BORROW).await;
-        borrowed.is_reusable = matches!(result, Err(Error::Database(_)));
-        return result.map(drop);
-    }
-    if checkout.is_new() {
-        checkout.connection().execute(sql::SETUP).await?;
-    }
-    Ok(())
-}
-
 impl Store for MySqlStore {
     async fn get(&self, key: &str) -> Result<Option<Stored>> {
-        let notes = self.monitor.notes();
-        self.run(key, |connection, role, _, key| {
-            Box::pin(entries::get(connection, role, key, notes))
-        })
-        .await
+        if let Some(found) = self.get_batched(key).await? {
+            return Ok(found);
+        }
+
+        let _permit = self.server.limits.read().await;
+        let notes = self.server.monitor.notes();
+        self.server
+            .run(key, |connection, role, _, key| {
+                Box::pin(entries::get(connection, role, key, notes))
+            })
+            .await
     }
 
     async fn put(&self, key: &str, expected: Option<u64>, entry: &Entry) -> Result<Option<u64>> {
-        self.monitor.check_not_stalled()?;
-        self.run((key, expected, entry), |connection, role, route, put| {
-            Box::pin(entries::write(connection, role, route, *put))
-        })
-        .await
+        self.server.monitor.check_not_stalled()?;
+        if let Some(version) = self.put_batched(key, expected, entry).await? {
+            return Ok(Some(version));
+        }
+
+        let is_new_lock = expected.is_none() && entry.kind() == Kind::Lock;
+        let priority = if is_new_lock { Priority::Low } else { Priority::Normal };
+        let _permit = self.server.limits.write(key, priority).await?;
+        self.server
+            .run((key, expected, entry), |connection, role, route, put| {
+                Box::pin(entries::write(connection, role, route, *put))
+            })
+            .await
     }
 
     async fn delete(&self, key: &str, expected: u64) -> Result<bool> {
-        self.monitor.check_not_stalled()?;
-        self.run(key, |connection, role, _, key| {
-            Box::pin(entries::delete(connection, role, key, expected))
-        })
-        .await
+        self.server.monitor.check_not_stalled()?;
+        let _permit = self.server.limits.write(key, Priority::Normal).await?;
+        self.server
+            .run(key, |connection, role, _, key| {
+                Box::pin(entries::delete(connection, role, key, expected))
+            })
+            .await
     }
 
     async fn list(&self, prefix: &str) -> Result<Vec<(String, Stored)>> {
-        self.run(prefix, |connection, role, _, prefix| {
-            Box::pin(entries::list(connection, role, prefix))
-        })
-        .await
+        let _permit = self.server.limits.scan().await;
+        self.server
+            .run(prefix, |connection, role, _, prefix| {
+                Box::pin(entries::list(connection, role, prefix))
+            })
+            .await
     }
 
     async fn sweep(&self, _: &str) -> Result<()> {
-        self.monitor.check_not_stalled()?;
+        self.server.monitor.check_not_stalled()?;
+        let _permit = self.server.limits.scan().await;
         while self
+            .server
             .run((), |connection, role, _, ()| Box::pin(entries::sweep(connection, role)))
             .await?
         {
@@ -302,11 +272,17 @@ impl Store for MySqlStore {
     }
 
     async fn probe(&self, probe: &Probe) -> Result<Health> {
-        let context = (&self.monitor, probe);
-        let probed = self.run(context, |connection, role, route, (monitor, probe)| {
-            Box::pin(monitor.probe(connection, role, route, probe))
-        });
-        match probed.await {
+        let permit = self.server.limits.probe().await;
+        let context = (&self.server.monitor, probe);
+        let probed = self
+            .server
+            .run(context, |connection, role, route, (monitor, probe)| {
+                Box::pin(monitor.probe(connection, role, route, probe))
+            })
+            .await;
+        drop(permit);
+
+        match probed {
             // An account that may only read can still inspect.
             Err(StoreError::Rejected(cause))
                 if probe.is_read_only && self.get("").await.is_ok() =>
@@ -318,22 +294,23 @@ impl Store for MySqlStore {
     }
 
     fn profile(&self) -> Profile {
-        let concurrency = match &self.connections {
+        let (concurrency, renewal_factor) = match &self.server.connections {
             // Blocked acquisitions and releases must not queue ahead of renewals.
-            Connections::Shared(pool) => (pool.limit / 2).clamp(1, CONCURRENCY),
-            Connections::Private(_) => CONCURRENCY,
+            Connections::Shared(pool) => ((pool.limit / 2).clamp(1, MAX_POOL_CONCURRENCY), 1),
+            Connections::Private(_) => (sql::BATCH_SIZE, RENEWAL_BATCHES),
         };
         Profile {
             concurrency,
+            renewal_factor,
             inserts_first: true,
-            locality: self.connections.locality(),
+            locality: self.server.connections.locality(),
             lookups: self.lookups.clone(),
             ..Profile::new(&self.name)
         }
     }
 
     async fn close(&self) {
-        self.connections.close().await;
+        self.server.connections.close().await;
     }
 }
 

@@ -4,7 +4,10 @@
 //! itself. Statements instead require a current state row, which names a server that has passed
 //! [`Role::check`]. On any other server, each call makes that check again.
 
-use std::time::Duration;
+use std::{
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
 
 use sqlx::{Column, Executor, MySqlConnection, Row, mysql::MySqlRow};
 
@@ -24,7 +27,7 @@ const UNCHECKED: &str = "cannot rule out that the server is a replica, which wou
 
 #[derive(Default)]
 pub(super) struct Role {
-    pub(super) allows_replica: bool,
+    pub(super) allows_replica: AtomicBool,
     /// The end of [`RECHECK_FOR`]. A former primary's state row can still be current.
     recheck_until: Mutex<Moment>,
 }
@@ -49,7 +52,7 @@ impl Role {
             let cause = "the server is read-only; connect to the primary";
             return Ok(Err(StoreError::unwritable(cause)));
         }
-        if self.allows_replica {
+        if self.allows_replica.load(Ordering::Relaxed) {
             return Ok(Ok(None));
         }
 

@@ -17,6 +17,7 @@ macro_rules! now {
         "(TIMESTAMPDIFF(MICROSECOND, '1970-01-01 00:00:00', UTC_TIMESTAMP(6)) DIV 1000)"
     };
 }
+// Must equal `floor_at`, with which the client derives the versions of a batch.
 macro_rules! clock_floor {
     () => {
         concat!("(", now!(), " - 1600000000000) * 2048")
@@ -68,7 +69,10 @@ macro_rules! is_writable {
 // Whether a quarantine would outlast a lock with this TTL. No lock expires after `longest_until_ms`.
 macro_rules! covers_ttl {
     () => {
-        concat!("LEAST(longest_ttl_ms, longest_until_ms - ", now!(), ") >= ?")
+        covers_ttl!("?")
+    };
+    ($ttl:literal) => {
+        concat!("LEAST(longest_ttl_ms, longest_until_ms - ", now!(), ") >= ", $ttl)
     };
 }
 // A server that restarted has granted nothing since its start. Another server may have until now.
@@ -137,6 +141,65 @@ pub(super) const UPDATE: &str = concat!(
     " AND EXISTS (SELECT 1 FROM quorumlock_state WHERE id = 1 AND ", is_current!(), " AND ", covers_ttl!(),
     " AND (? = 0 OR holder <=> ? OR ", is_open!(), ")) AND version = ?"
 );
+
+/// A smaller batch binds nulls, so that a connection prepares each statement only once.
+pub(super) const BATCH_SIZE: usize = 32;
+pub(super) const MAX_BATCHED_KEY: usize = 512;
+pub(super) const MAX_BATCHED_HOLDER: usize = 256;
+macro_rules! twice {
+    ($text:expr, $between:literal) => {
+        concat!($text, $between, $text)
+    };
+}
+// Repeats a text `BATCH_SIZE` times.
+macro_rules! batch_of {
+    ($text:expr, $between:literal) => {
+        twice!(twice!(twice!(twice!(twice!($text, $between), $between), $between), $between), $between)
+    };
+}
+/// Returns the entries that exist, or one row with a null name. Each row states whether the server is
+/// confirmed. As a filter, that could change between rows and make an entry appear absent.
+pub(super) const GET_BATCH: &str = concat!(
+    "SELECT ", columns!(), ", epoch, CAST((", is_confirmed!(), ") AS SIGNED) FROM quorumlock_state ",
+    "LEFT JOIN quorumlock_entries FORCE INDEX (PRIMARY) ON name IN (", batch_of!("?", ", "), ") WHERE id = 1 LIMIT 32"
+);
+// `LEFT` cuts nothing off. It bounds the columns, so that the temporary tables stay in memory.
+macro_rules! requested_updates {
+    () => {
+        batch_of!(
+            "SELECT CAST(? AS SIGNED) AS flag, LEFT(CAST(? AS BINARY), 512) AS target, CAST(? AS SIGNED) AS expected, \
+            LEFT(CAST(? AS BINARY), 256) AS new_holder, CAST(? AS SIGNED) AS new_ttl, CAST(? AS SIGNED) AS lock_ttl",
+            " UNION ALL "
+        )
+    };
+}
+// Locks the rows that pass the checks of `UPDATE`. The lower half of `receipt` has the flags of all
+// those rows, and the upper half has the time since the origin.
+macro_rules! accepted_updates {
+    () => {
+        concat!(
+            "SELECT target, expected, new_holder, new_ttl, ",
+            "((", now!(), " - ?) << 32) | BIT_OR(flag) OVER () AS receipt ",
+            "FROM (", requested_updates!(), ") AS requested ",
+            "STRAIGHT_JOIN quorumlock_entries AS previous FORCE INDEX (PRIMARY) ON name = target ",
+            "WHERE previous.version = expected AND ", is_writable!(),
+            " AND ", now!(), " - ? BETWEEN 0 AND 2147483647",
+            " AND EXISTS (SELECT 1 FROM quorumlock_state WHERE id = 1 AND ", covers_ttl!("lock_ttl"), " AND ", is_current!(),
+            " AND (lock_ttl = 0 OR holder <=> new_holder OR ", is_open!(), ")",
+            " LOCK IN SHARE MODE) FOR UPDATE SKIP LOCKED"
+        )
+    };
+}
+/// Takes an origin of time, the requested updates, and the origin twice more. Sets the insert ID to the
+/// receipt. The join types and index hints prevent a scan, which would lock other rows.
+pub(super) const UPDATE_BATCH: &str = concat!(
+    "UPDATE quorumlock_entries FORCE INDEX (PRIMARY) ",
+    "RIGHT JOIN (", accepted_updates!(), ") AS accepted ON name = target AND version = expected ",
+    "SET holder = new_holder, data = '', ttl_ms = new_ttl, ",
+    "expires_ms = new_ttl + 1 + ? + (LAST_INSERT_ID(receipt) >> 32), ",
+    "version = 1 + GREATEST(expected, ", clock_floor!(), ")"
+);
+
 pub(super) const NOTED_LEAD: &str = "SELECT ttl_ms FROM quorumlock_entries WHERE name = ?";
 /// Takes a name, and the lead three times. The note expires when the clock has caught up.
 pub(super) const NOTE_LEAD: &str = concat!(

@@ -1,0 +1,155 @@
+//! Runs statements on a connection, and decides whether that connection is used again.
+
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use sqlx::{Error, Executor, MySql, MySqlConnection};
+
+use super::{
+    batch::{Members, Replies},
+    error,
+    limits::Limits,
+    monitor::Monitor,
+    reads,
+    role::Role,
+    route::Route,
+    sql,
+    updates::{self, Update},
+};
+use crate::backend::store::{
+    connections::{Checkout, Connections},
+    entry::Stored,
+    error::{Result, StoreError},
+};
+
+/// The part of the store that its batches share.
+pub(super) struct Server {
+    pub(super) connections: Connections<MySql>,
+    pub(super) limits: Limits,
+    pub(super) role: Role,
+    pub(super) monitor: Monitor,
+    route: Route,
+}
+
+impl Server {
+    pub(super) fn new(connections: Connections<MySql>, route: Route) -> Self {
+        Self {
+            connections,
+            limits: Limits::new(),
+            role: Role::default(),
+            monitor: Monitor::default(),
+            route,
+        }
+    }
+
+    pub(super) async fn read_batch(
+        self: Arc<Self>,
+        members: Arc<Members<String>>,
+    ) -> Result<Replies<Option<Stored>>> {
+        let _permit = self.limits.read().await;
+        let keys = members.close();
+        self.run(keys, |connection, _, _, keys| {
+            Box::pin(async { reads::get(connection, keys).await.map(Ok) })
+        })
+        .await
+    }
+
+    pub(super) async fn update_batch(
+        self: Arc<Self>,
+        members: Arc<Members<Update>>,
+    ) -> Result<Replies<u64>> {
+        let _permit = self.limits.update_batch().await;
+        let requests = members.close();
+        self.monitor.check_not_stalled()?;
+        self.run(requests, |connection, _, _, requests| {
+            Box::pin(updates::write(connection, requests))
+        })
+        .await
+    }
+
+    /// Runs statements on one connection. `context` carries the data that they borrow.
+    ///
+    /// `statements` returns nested results, which this function flattens. The outer error is a
+    /// failure of the connection or a statement. The inner one is a refusal, such as a quarantine
+    /// or a read-only server.
+    pub(super) async fn run<C: Send + Sync, T>(
+        &self,
+        context: C,
+        statements: impl for<'c> FnOnce(
+            &'c mut MySqlConnection,
+            &'c Role,
+            Option<&'c Route>,
+            &'c C,
+        ) -> BoxFuture<'c, sqlx::Result<Result<T>>>,
+    ) -> Result<T> {
+        let call = self.monitor.begin_call();
+        // All MySQL connections belong to one generation.
+        let generation = 0;
+        let mut checkout =
+            self.connections.checkout(generation).await.map_err(error::of_connection)?;
+        if let Err(error) = set_up(&mut checkout).await {
+            self.end_failed_setup(checkout, &error).await;
+            return Err(error::of_statement(error));
+        }
+
+        // `route` detects a connection that a proxy has left on a server that it no longer selects.
+        // A new connection needs no such check.
+        let route = (!checkout.is_new()).then_some(&self.route);
+        let result = match self.role.recheck(checkout.connection()).await {
+            Ok(Ok(())) => statements(checkout.connection(), &self.role, route, &context).await,
+            Ok(Err(refusal)) => Ok(Err(refusal)),
+            Err(error) => Err(error),
+        };
+
+        // A connection only returns to the application's pool once its session settings are
+        // restored.
+        if let Checkout::Shared(borrowed) = &mut checkout {
+            let has_replied = matches!(result, Ok(_) | Err(Error::Database(_)));
+            if has_replied {
+                borrowed.is_reusable = borrowed.connection.execute(sql::RETURN).await.is_ok();
+            }
+        }
+
+        match &result {
+            Ok(Ok(_) | Err(StoreError::Quarantined(_))) => {
+                call.succeeded();
+                checkout.keep();
+            }
+            Err(error @ Error::Database(_)) if !error::needs_new_connection(error) => {
+                checkout.keep();
+            }
+            // A new connection may reach the primary, or get corrected settings.
+            Ok(Err(_)) | Err(Error::Database(_)) => checkout.discard(&self.connections).await,
+            // The connection may be broken, and dropping it closes it.
+            Err(_) => {}
+        }
+        result.map_err(error::of_statement)?
+    }
+
+    /// Disposes of a connection on which [`set_up`] has failed.
+    async fn end_failed_setup(&self, checkout: Checkout<'_, MySql>, error: &Error) {
+        // A private connection without its settings must not be reused, so both calls close it.
+        // Only `discard` can also remove a borrowed one from the application's pool. If the
+        // server has not replied, dropping `checkout` closes the connection.
+        if error::needs_new_connection(error) {
+            checkout.discard(&self.connections).await;
+        } else if matches!(error, Error::Database(_)) {
+            checkout.close().await;
+        }
+    }
+}
+
+/// Limits the session's waits for locks. A borrowed connection is closed unless the call completes,
+/// because the application would otherwise inherit these limits and any unread replies.
+async fn set_up(checkout: &mut Checkout<'_, MySql>) -> sqlx::Result<()> {
+    if let Checkout::Shared(borrowed) = checkout {
+        borrowed.is_reusable = false;
+        let result = borrowed.connection.execute(sql::BORROW).await;
+        borrowed.is_reusable = matches!(result, Err(Error::Database(_)));
+        return result.map(drop);
+    }
+    if checkout.is_new() {
+        checkout.connection().execute(sql::SETUP).await?;
+    }
+    Ok(())
+}

@@ -5,11 +5,11 @@ use std::{thread, time::Duration};
 use futures::{FutureExt, StreamExt, future::try_join_all, stream};
 use quorumlock::{
     LockGuard, Locker,
-    store::{Entry, Probe, Store},
+    store::{Entry, Locality, MemoryStore, Probe, Profile, Result, Store, Stored},
 };
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
-use crate::support::timing::{HOUR, MS, SECS};
+use crate::support::timing::{HOUR, MINUTE, MS, SECS};
 
 pub(crate) async fn ten_clients_start_together(url: &str) {
     let starts = (0..10).map(async |index| {
@@ -31,6 +31,49 @@ pub(crate) async fn thousand_locks_survive_a_busy_application(locker: &Locker) {
     let burst = async |index: u32| drop(locker.acquire(&format!("burst-{index}")).await.unwrap());
     stream::iter(0..1_000).for_each_concurrent(200, burst).await;
     assert_eq!(guards.iter().filter(|guard| guard.is_lost()).count(), 0);
+}
+
+/// Stands in for an SQL store in virtual time. Concurrent writes share a commit of 50 ms.
+struct SlowCommits {
+    entries: MemoryStore,
+    profile: Profile,
+}
+
+impl Store for SlowCommits {
+    async fn get(&self, key: &str) -> Result<Option<Stored>> {
+        self.entries.get(key).await
+    }
+
+    async fn put(&self, key: &str, expected: Option<u64>, entry: &Entry) -> Result<Option<u64>> {
+        sleep(MS(50)).await;
+        self.entries.put(key, expected, entry).await
+    }
+
+    async fn delete(&self, key: &str, expected: u64) -> Result<bool> {
+        self.entries.delete(key, expected).await
+    }
+
+    async fn list(&self, prefix: &str) -> Result<Vec<(String, Stored)>> {
+        self.entries.list(prefix).await
+    }
+
+    fn profile(&self) -> Profile {
+        self.profile.clone()
+    }
+}
+
+/// Requires paused time.
+pub(crate) async fn renewals_share_one_commit(mut profile: Profile, count: u32) {
+    profile.locality = Locality::Shared;
+    let store = SlowCommits { entries: MemoryStore::new(), profile };
+    let locker =
+        Locker::builder().store(store).ttl(MINUTE).without_renewal().connect().await.unwrap();
+    let acquire = async |index: u32| locker.acquire(&index.to_string()).await;
+    let mut guards = try_join_all((0..count).map(acquire)).await.unwrap();
+
+    let started = Instant::now();
+    try_join_all(guards.iter_mut().map(|guard| guard.extend(MINUTE))).await.unwrap();
+    assert_eq!(started.elapsed(), MS(50));
 }
 
 pub(crate) async fn sweep_deletes_only_expired_rows(store: &impl Store) {

@@ -468,3 +468,47 @@ async fn read_follows_the_path_to_a_new_file() {
     fs::rename(files[1].path(), files[0].path()).unwrap();
     assert_eq!(old.get("x").await.unwrap(), None);
 }
+
+/// The batch must also commit while its caller is not polled, or it would keep other processes out.
+#[tokio::test]
+async fn full_batch_commits_without_its_caller() {
+    let files = [File::new(), File::new()];
+    let stores = [
+        (SqliteStore::open(files[0].path()), 256),
+        (SqliteStore::from_pool(files[1].pool().await), 48),
+    ];
+    for (file, (store, batch)) in files.iter().zip(stores) {
+        store.probe(&Probe::default()).await.unwrap();
+        let observer = file.pool().await;
+        let entry = Entry::new(None, HOUR, "");
+
+        // A blocked read keeps the turn, so that the writes are queued together.
+        let mut application = observer.acquire().await.unwrap();
+        sqlx::query("BEGIN EXCLUSIVE").execute(&mut *application).await.unwrap();
+        let mut read = Box::pin(store.get("x"));
+        assert!(poll!(&mut read).is_pending());
+        let keys: Vec<_> = (0..300).map(|index| index.to_string()).collect();
+        let mut writes: Vec<_> =
+            keys.iter().map(|key| Box::pin(store.put(key, None, &entry))).collect();
+        for write in &mut writes {
+            assert!(poll!(write).is_pending());
+        }
+        sqlx::query("ROLLBACK").execute(&mut *application).await.unwrap();
+        drop(read);
+
+        // Between polls, the observer takes the write lock, which an unfinished statement would keep.
+        while poll!(&mut writes[0]).is_pending() {
+            sleep(SECOND / 10).await;
+            sqlx::raw_sql("BEGIN IMMEDIATE; ROLLBACK").execute(&observer).await.unwrap();
+        }
+        let count = sqlx::query_scalar::<_, i64>(
+            "SELECT count(*) FROM quorumlock_entries WHERE version > 0",
+        );
+        assert_eq!(count.fetch_one(&observer).await.unwrap(), batch);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn renewals_fill_a_batch() {
+    sql::renewals_share_one_commit(SqliteStore::open(File::new().path()).profile(), 255).await;
+}

@@ -7,6 +7,7 @@ mod cluster;
 mod clock;
 mod errors;
 mod distance;
+mod batches;
 #[cfg(feature = "cli")]
 mod admit;
 
@@ -66,8 +67,9 @@ async fn thousand_locks_survive_a_busy_application() {
     let locker =
         Locker::builder().store(MySqlStore::open(&pool.connect_options())).connect().await.unwrap();
     sql::thousand_locks_survive_a_busy_application(&locker).await;
+    // The pool and this query have one connection each.
     let status = server.sql("SHOW GLOBAL STATUS LIKE 'Max_used_connections'");
-    assert!(status.split('\t').nth(1).unwrap().parse::<u32>().unwrap() <= 16, "{status}");
+    assert!(status.split('\t').nth(1).unwrap().parse::<u32>().unwrap() <= 17 + 2, "{status}");
 }
 
 #[tokio::test]
@@ -93,4 +95,10 @@ async fn versions_increase_across_deletion_even_if_the_clock_is_behind() {
 async fn stale_tokens_are_rejected() {
     let server = MySql::start();
     sql::check_fences!(mysql, MySqlPool::connect(&server.url()).await.unwrap());
+}
+
+#[tokio::test(start_paused = true)]
+async fn renewals_fill_four_batches() {
+    let unconnected = MySqlStore::open(&"mysql://127.0.0.1:1/app".parse().unwrap());
+    sql::renewals_share_one_commit(unconnected.profile(), 128).await;
 }

@@ -24,8 +24,6 @@ mod wrapper;
 mod cleanup;
 mod outages;
 mod slow;
-mod limited;
-mod headroom;
 mod memory;
 mod polling;
 #[cfg(any(feature = "mysql", feature = "sqlite"))]

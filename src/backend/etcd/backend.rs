@@ -61,17 +61,7 @@ impl EtcdBackend {
                 return Err(INSPECT_ONLY.into());
             }
             let params = LockParams { ttl: rounding::lock_ttl(params.ttl), ..*params };
-            let headroom = self.0.renewals.headroom();
-            let refused = |cause| unavailable(self.0.members.report(&cause));
-            let acquire = move |params| {
-                self.0.acquire(name, params, brief).map_ok(move |claim| hold(claim, name))
-            };
-
-            // The grant of a slot uses up a turn, so it cannot be released and repeated.
-            if brief.is_some() {
-                return acquire(headroom.wait(name, params).await.map_err(refused)?).await;
-            }
-            headroom.admit(name, &params, refused, acquire).await
+            Ok(hold(self.0.acquire(name, params, brief).await?, name))
         }))
     }
 }

@@ -80,11 +80,6 @@ impl Deref for Lease {
 }
 
 impl Renewable for Lease {
-    /// A spare lease was requested for an earlier lock.
-    fn requested_at(&self) -> Option<Moment> {
-        None
-    }
-
     async fn renew(&self) {
         if self.is_held.load(Ordering::Relaxed) {
             self.refresh().await;

@@ -23,7 +23,6 @@ use super::{
 use crate::{
     backend::{
         abandoned::Abandoned,
-        headroom::Headroom,
         interface::RecordKind,
         leased::{
             health::{DRAIN_TIMEOUT, wait_for_member, wait_for_shutdown},
@@ -93,14 +92,9 @@ impl Session {
         // The scheduler pauses new leases while its renewals are backlogged.
         let throttled = Arc::clone(&members);
         Self {
-            renewals: Renewals::start(
-                spawner,
-                Class::Renew.capacity(),
-                Headroom::new(*clock),
-                move |is_paused: bool| {
-                    throttled.pause_grants(is_paused);
-                },
-            ),
+            renewals: Renewals::start(spawner, Class::Renew.capacity(), move |is_paused: bool| {
+                throttled.pause_grants(is_paused);
+            }),
             members,
             leases,
             // etcd has not refused any number of reads per transaction yet.

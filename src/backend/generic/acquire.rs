@@ -136,10 +136,6 @@ impl Session {
                     pacing.wait(self, name, &claim, refusal, left).await;
                     continue;
                 }
-                // The store has not failed, so the call waits for headroom instead of backing off.
-                Err(cause @ NodeFailure::RenewalLoad { .. }) => {
-                    return Err(self.calls.unavailable(cause));
-                }
                 Err(failure) => self.attempt_failed(name, failure),
             };
 
@@ -239,17 +235,7 @@ impl Session {
             was_new_name: Arc::clone(&self.was_new_name),
         };
 
-        let headroom = Arc::clone(self.renewals.headroom());
-        let params = *params;
-        let attempt = async move {
-            let mut claim = tracked.lock().await?;
-            // Earlier calls may have used up the headroom while this one waited for a slot. A
-            // queued waiter continues, so that it keeps its position.
-            if !claim.is_queued {
-                headroom.check(claim.name(), &params)?;
-            }
-            request.attempt(&mut claim).await
-        };
+        let attempt = async move { request.attempt(&mut *tracked.lock().await?).await };
         self.calls.run(Class::Acquire, left.max(limit), attempt).await
     }
 

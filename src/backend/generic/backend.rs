@@ -56,10 +56,7 @@ impl Backend for GenericBackend {
     }
 
     fn acquire<'a>(&'a self, name: &'a str, params: &'a LockParams, _: bool) -> Pending<'a, Grant> {
-        let unavailable = |cause| self.0.calls.unavailable(cause);
-        let acquire = move |params| async move { self.0.acquire(name, &params).await };
-        let admitted = self.0.renewals.headroom().admit(name, params, unavailable, acquire);
-        Box::pin(self.0.renewals.while_open(admitted))
+        Box::pin(self.0.renewals.while_open(self.0.acquire(name, params)))
     }
 
     fn resume<'a>(

@@ -18,11 +18,10 @@ use tokio::{
 };
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{erased::ErasedStore, outage::Evidence, retries::Retries, slots::Slots};
+use super::{erased::ErasedStore, outage::Evidence, retries::Retries};
 use crate::{
     backend::{
         capacity::{self, InFlight, Permit},
-        headroom::Headroom,
         leased::health::unavailable,
         status::NodeState,
         status_sender::StatusSender,
@@ -83,7 +82,6 @@ pub(super) struct Calls {
     /// Notified by each write, because an idle store in this process needs no sweeps.
     pub(super) written: Notify,
     pub(super) retries: Retries,
-    pub(super) headroom: Arc<Headroom>,
     /// Whether a lock was taken since the monitor last checked writes.
     pub(super) has_granted: AtomicBool,
     /// The timeout of a call that belongs to no lock.
@@ -92,10 +90,10 @@ pub(super) struct Calls {
     succeeded: Mutex<Moment>,
     status: Weak<StatusSender>,
     in_flight: Arc<InFlight>,
-    acquire_slots: Slots,
+    acquire_slots: Semaphore,
     holder_slots: Semaphore,
     renewal_slots: Semaphore,
-    cleanup_slots: Slots,
+    cleanup_slots: Semaphore,
     /// Limits the calls that have outlasted their slots, because each may occupy a connection.
     overdue: Semaphore,
 }
@@ -116,12 +114,6 @@ impl Calls {
         node_timeout: Duration,
         environment: &Environment,
     ) -> Self {
-        let headroom = if profile.locality == Locality::InProcess {
-            Headroom::unlimited(environment.clock)
-        } else {
-            Headroom::new(environment.clock)
-        };
-
         let slots = || Semaphore::new(profile.concurrency);
         let renewals = profile.concurrency.saturating_mul(profile.renewal_factor);
         Self {
@@ -132,16 +124,15 @@ impl Calls {
             renewal_failed: Notify::new(),
             written: Notify::new(),
             retries: Retries::new(environment.clock, environment.random.clone()),
-            headroom,
             has_granted: AtomicBool::new(false),
             timeout: node_timeout.max(CALL_TIMEOUT),
             succeeded: Mutex::default(),
             status: Arc::downgrade(status),
             in_flight,
-            acquire_slots: Slots::new(profile.concurrency),
+            acquire_slots: slots(),
             holder_slots: slots(),
             renewal_slots: Semaphore::new(renewals),
-            cleanup_slots: Slots::new(profile.concurrency),
+            cleanup_slots: slots(),
             overdue: Semaphore::new(renewals),
             profile,
         }
@@ -244,15 +235,12 @@ impl Calls {
     }
 
     async fn slot(&self, class: Class) -> Option<SemaphorePermit<'_>> {
-        // A store may serve its slots one at a time. Near its capacity, a burst of attempts, and the
-        // releases of its surplus, would then make the renewals behind them time out.
-        let limit = || self.headroom.max_attempts();
         match class {
             Class::Renewal => self.renewal_slots.acquire().await.ok(),
             Class::Holder => self.holder_slots.acquire().await.ok(),
-            Class::Cleanup => self.cleanup_slots.take(limit).await,
+            Class::Cleanup => self.cleanup_slots.acquire().await.ok(),
             Class::Acquire => {
-                let slot = self.acquire_slots.take(limit).await;
+                let slot = self.acquire_slots.acquire().await.ok();
                 // Queued renewals go first, because a store with one writer serves all classes alike.
                 drop(self.renewal_slots.acquire().await);
                 slot

@@ -10,14 +10,12 @@
 //! 4. Job records are separate entries, which the holder writes before it releases ([`records`]).
 //! 5. One client per minute deletes the expired entries ([`monitor`]).
 //! 6. Repeated attempts, releases and probes share a growing pause ([`outage`]).
-//! 7. New locks wait while renewals need half of the store's capacity ([`super::headroom`]).
 //!
 //! Mutual exclusion depends only on the lock's key. The queue only decides who tries first.
 
 pub(crate) mod erased;
 mod outage;
 mod retries;
-mod slots;
 mod calls;
 mod monitor;
 mod holder;

@@ -145,11 +145,10 @@ impl Session {
         let flag = Arc::clone(&is_backlogged);
         let pause_grants = move |is_late| flag.store(is_late, Ordering::Relaxed);
         let max_renewals = calls.profile.concurrency.saturating_mul(QUEUED_RENEWALS);
-        let headroom = Arc::clone(&calls.headroom);
 
         let local_waiters = if calls.is_in_process() { queue::MAX_QUEUED } else { LOCAL_WAITERS };
         Self {
-            renewals: Renewals::start(spawner, max_renewals, headroom, pause_grants),
+            renewals: Renewals::start(spawner, max_renewals, pause_grants),
             calls,
             claims,
             is_backlogged,

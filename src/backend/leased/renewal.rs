@@ -11,11 +11,10 @@ use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use super::timer::LeaseTimer;
 use crate::{
     backend::{
-        headroom::{Headroom, Share},
         loss::{Expiring, LossSignal, expire_without_runtime},
         metrics::Reason,
     },
-    runtime::{Moment, Mutex, MutexGuard, Spawner, due_after},
+    runtime::{Mutex, MutexGuard, Spawner, due_after},
     types::AcquireError,
 };
 
@@ -25,11 +24,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) trait Renewable: Deref<Target = LeaseTimer> + Send + Sync + 'static {
     /// Renews the lease. After a failure, the next scan calls this again.
     fn renew(&self) -> impl Future<Output = ()> + Send;
-
-    /// When the grant of a new lease was sent, if that is known.
-    fn requested_at(&self) -> Option<Moment> {
-        Some(self.confirmed_at())
-    }
 }
 
 impl<L: Renewable> Expiring for L {
@@ -59,7 +53,6 @@ pub(crate) struct Renewals<L: Renewable> {
 
 struct Schedule<L: Renewable> {
     state: Mutex<State<L>>,
-    headroom: Arc<Headroom>,
     registered: Notify,
     /// Notified for a lease that cannot wait for the next regular scan.
     urgent: Notify,
@@ -69,14 +62,12 @@ struct State<L: Renewable> {
     /// Not keyed by lease ID, because a spare lease can be reused before its previous registration is dropped.
     entries: BTreeMap<u64, Entry<L>>,
     next_key: u64,
-    next_scan: Instant,
     is_stopped: bool,
 }
 
 struct Entry<L: Renewable> {
     lease: Arc<L>,
     renewal: Option<AbortOnDropHandle<()>>,
-    share: Option<Share>,
 }
 
 /// Keeps a lease on the schedule until dropped.
@@ -90,17 +81,10 @@ impl<L: Renewable> Renewals<L> {
     pub(crate) fn start(
         spawner: &Spawner,
         capacity: usize,
-        headroom: Arc<Headroom>,
         pause_grants: impl Fn(bool) + Send + Sync + 'static,
     ) -> Self {
         let schedule = Arc::new(Schedule {
-            state: Mutex::new(State {
-                entries: BTreeMap::new(),
-                next_key: 0,
-                next_scan: Instant::now(),
-                is_stopped: false,
-            }),
-            headroom,
+            state: Mutex::new(State { entries: BTreeMap::new(), next_key: 0, is_stopped: false }),
             registered: Notify::new(),
             urgent: Notify::new(),
         });
@@ -108,30 +92,20 @@ impl<L: Renewable> Renewals<L> {
             schedule: Arc::clone(&schedule),
             pause_grants: Box::new(pause_grants),
             slots: Arc::new(Semaphore::new(capacity)),
-            capacity,
             spawner: spawner.clone(),
         };
         let task = AbortOnDropHandle::new(spawner.spawn(scheduler.run()));
         Self { schedule, task, closing: CancellationToken::new() }
     }
 
-    pub(crate) fn headroom(&self) -> &Arc<Headroom> {
-        &self.schedule.headroom
-    }
-
     pub(crate) fn register(&self, lease: Arc<L>) -> Registration<L> {
-        let share = self.headroom().add(&lease.params, lease.requested_at());
         let mut state = self.schedule.state();
         let key = state.next_key;
         state.next_key = key.wrapping_add(1);
-
-        // A scan visits every lease, so one for each new lease would take quadratic time.
-        let interval = scan_interval(&lease, lease.remaining());
-        if interval < POLL_INTERVAL && due_after(interval) < state.next_scan {
+        if scan_interval(&lease, lease.remaining()) < POLL_INTERVAL {
             self.schedule.urgent.notify_one();
         }
-
-        state.entries.insert(key, Entry { lease, renewal: None, share });
+        state.entries.insert(key, Entry { lease, renewal: None });
         self.schedule.registered.notify_one();
         Registration { schedule: Arc::clone(&self.schedule), key }
     }
@@ -188,35 +162,20 @@ struct Due {
     key: u64,
 }
 
-struct Findings {
-    /// In order of expiry.
-    due: Vec<Due>,
-    next_scan: Instant,
-    /// Whether any renewal is due or in flight.
-    is_renewing: bool,
-}
-
 struct Scheduler<L: Renewable> {
     schedule: Arc<Schedule<L>>,
     pause_grants: Box<dyn Fn(bool) + Send + Sync>,
     slots: Arc<Semaphore>,
-    capacity: usize,
     spawner: Spawner,
 }
 
 impl<L: Renewable> Scheduler<L> {
     async fn run(self) {
         loop {
-            let mut scan = self.scan();
-            if let Some(count) = self.schedule.headroom.poll(scan.is_renewing) {
-                self.renew_early(count);
-                scan = self.scan();
-            }
-
-            let Findings { due, next_scan, .. } = scan;
+            let (due, next_scan) = self.scan();
             for Due { key, .. } in due {
-                let slot = timeout_at(next_scan, self.slot());
-                let Ok(Some(slot)) = slot.await else { break };
+                let slot = timeout_at(next_scan, Arc::clone(&self.slots).acquire_owned());
+                let Ok(Ok(slot)) = slot.await else { break };
                 self.renew(key, slot);
             }
 
@@ -228,26 +187,18 @@ impl<L: Renewable> Scheduler<L> {
         }
     }
 
-    /// Waits until another renewal fits in both the capacity and the headroom's window.
-    async fn slot(&self) -> Option<OwnedSemaphorePermit> {
-        let unusable = self.capacity.saturating_sub(self.schedule.headroom.window());
-        let needed = u32::try_from(unusable).ok()?.saturating_add(1);
-        Arc::clone(&self.slots).acquire_many_owned(needed).await.ok()?.split(1)
-    }
-
-    /// Removes expired leases and signals their loss. Finds the leases that are due for renewal.
-    fn scan(&self) -> Findings {
+    /// Removes expired leases and signals their loss. Returns the leases that are due for renewal,
+    /// in order of expiry, and the time of the next scan.
+    fn scan(&self) -> (Vec<Due>, Instant) {
         let mut due = Vec::new();
         let mut expired = Vec::new();
         let mut next_scan = due_after(POLL_INTERVAL);
         let mut is_late = false;
-        let mut is_renewing = false;
 
-        let mut state = self.schedule.state();
-        state.entries.retain(|key, Entry { lease, renewal, share }| {
+        self.schedule.state().entries.retain(|key, Entry { lease, renewal }| {
             let remaining = lease.remaining();
             if remaining.is_zero() {
-                expired.push((Arc::clone(lease), share.take()));
+                expired.push(Arc::clone(lease));
                 return false;
             }
 
@@ -260,19 +211,15 @@ impl<L: Renewable> Scheduler<L> {
             // A lease is due only if no renewal of it is running. It is late once it has been due
             // for a quarter of its TTL.
             renewal.take_if(|task| task.is_finished());
-            let overdue = lease.overdue();
-            is_renewing |= overdue.is_some();
-            if let (None, Some(overdue)) = (renewal, overdue) {
+            if let (None, Some(overdue)) = (renewal, lease.overdue()) {
                 is_late |= overdue.saturating_mul(4) > lease.params.ttl;
                 due.push(Due { remaining, key: *key });
             }
             true
         });
-        state.next_scan = next_scan;
-        drop(state);
 
         // Signal losses after releasing the mutex, because doing so wakes application tasks.
-        for (lease, _share) in expired {
+        for lease in expired {
             lease.end();
         }
 
@@ -280,31 +227,14 @@ impl<L: Renewable> Scheduler<L> {
         (self.pause_grants)(is_late && due.len() > self.slots.available_permits());
 
         due.sort_unstable();
-        Findings { due, next_scan, is_renewing }
-    }
-
-    /// Makes the `count` renewed leases that expire first due.
-    fn renew_early(&self, count: usize) {
-        let state = self.schedule.state();
-        let mut renewed: Vec<&Entry<L>> =
-            state.entries.values().filter(|entry| entry.share.is_some()).collect();
-        renewed.sort_by_cached_key(|entry| entry.lease.remaining());
-        for entry in renewed.into_iter().take(count) {
-            entry.lease.renew_early();
-        }
+        (due, next_scan)
     }
 
     fn renew(&self, key: u64, slot: OwnedSemaphorePermit) {
         if let Some(entry) = self.schedule.state().entries.get_mut(&key) {
             let lease = Arc::clone(&entry.lease);
-            let headroom = Arc::clone(&self.schedule.headroom);
             let task = self.spawner.spawn(async move {
-                let earlier = lease.confirmed_at();
                 lease.renew().await;
-                let sent = lease.confirmed_at();
-                if sent > earlier {
-                    headroom.confirm_renewal(sent);
-                }
                 drop(slot);
             });
             entry.renewal = Some(AbortOnDropHandle::new(task));

@@ -37,8 +37,6 @@ struct State {
     until: Moment,
     /// When `max_hold` is reached. `None` until the lock is held.
     hold_limit: Option<Moment>,
-    /// Whether a renewal is due before its interval has elapsed.
-    is_due_early: bool,
 }
 
 impl State {
@@ -46,7 +44,6 @@ impl State {
     fn renewed(&mut self, sent: Moment, now: Moment, params: LockParams) {
         self.extended(sent, now, params);
         self.sent = self.sent.max(sent);
-        self.is_due_early = false;
     }
 
     /// Lengthens the validity, unless it has already ended. Does not postpone the next renewal.
@@ -72,10 +69,11 @@ impl LeaseTimer {
     /// Starts the validity of a lease whose request was sent at `sent`.
     pub(crate) fn new(clock: Clock, params: LockParams, sent: Moment) -> Self {
         let until = valid_until(sent, params.ttl, params.drift);
-        let state = Mutex::new(State { sent, until, hold_limit: None, is_due_early: false });
+        let state = Mutex::new(State { sent, until, hold_limit: None });
         Self { clock, params, loss: LossSignal::default(), state, name: Mutex::default() }
     }
 
+    #[cfg(feature = "etcd")]
     pub(crate) fn confirmed_at(&self) -> Moment {
         self.state().sent
     }
@@ -145,17 +143,11 @@ impl LeaseTimer {
 
     /// The time since a renewal became due, or `None` if none is due.
     pub(crate) fn overdue(&self) -> Option<Duration> {
-        let State { sent, hold_limit, is_due_early, .. } = *self.state();
+        let State { sent, hold_limit, .. } = *self.state();
         let is_held = hold_limit.is_some();
         // The lease of a waiter is renewed even if its lock will not be.
         let every = if is_held { self.params.renew_every } else { self.params.ttl.checked_div(3) };
-        let overdue = self.clock.now().since(sent).checked_sub(every?);
-        overdue.or(is_due_early.then_some(Duration::ZERO))
-    }
-
-    /// Makes a renewal due until one is confirmed.
-    pub(crate) fn renew_early(&self) {
-        self.state().is_due_early = true;
+        self.clock.now().since(sent).checked_sub(every?)
     }
 
     /// Applies a renewal, which returns when it was sent, or `None` if the lease is gone.
@@ -201,7 +193,7 @@ mod tests {
         let second = |seconds: u64| Moment::default().plus(Duration::from_secs(seconds));
         let renewed = |until, hold_limit: Option<u64>, now| {
             let (until, hold_limit) = (second(until), hold_limit.map(second));
-            let mut state = State { sent: second(0), until, hold_limit, is_due_early: false };
+            let mut state = State { sent: second(0), until, hold_limit };
             state.renewed(second(8), second(now), params);
             state.until
         };

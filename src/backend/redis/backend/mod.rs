@@ -48,8 +48,8 @@ use crate::{
     runtime::{Environment, Mutex},
     types::{
         AcquireError, Answer, ConnectError, Diagnosis, Drained, FailedAttempt, FencingToken,
-        Holder, Key, LockParams, NodeFailure, NodeOutcome, NodeReports, OptionsError, OwnerId,
-        RawKeyError, Record, RecordCopying, Resource, ResumeError, Ticket, millis,
+        Holder, Key, LockParams, NodeOutcome, NodeReports, OptionsError, OwnerId, RawKeyError,
+        Record, RecordCopying, Resource, ResumeError, Ticket, millis,
     },
 };
 
@@ -150,13 +150,6 @@ impl RedisBackend {
         }
     }
 
-    /// The error for an acquisition that the client itself refuses.
-    fn refused(&self, cause: NodeFailure) -> AcquireError {
-        let outcomes = vec![NodeOutcome::Failed(cause); self.quorum.drivers.len()];
-        let attempt = self.quorum.failed_attempt(&outcomes, self.quorum.clock.now());
-        self.quorum.closed().unwrap_or(AcquireError::NoQuorum(attempt))
-    }
-
     /// Starts renewing a lease.
     fn watch(&self, lease: Lease, resource: Resource) -> Arc<HeldLock> {
         let watched = self.watchdog.watch(lease);
@@ -230,15 +223,14 @@ impl Backend for RedisBackend {
         params: &'a LockParams,
         is_fenced: bool,
     ) -> Pending<'a, Grant> {
-        let lock = move |params| async move {
+        Box::pin(async move {
             if self.quorum.registry.inspect_only() {
                 return Err(INSPECT_ONLY.into());
             }
             let resource = self.resource(name)?;
-            let granted = acquire(&self.quorum, resource.lock_key(), is_fenced, &params).await?;
-            Ok(self.hold(granted, &params, resource))
-        };
-        Box::pin(self.watchdog.headroom().admit(name, params, |cause| self.refused(cause), lock))
+            let granted = acquire(&self.quorum, resource.lock_key(), is_fenced, params).await?;
+            Ok(self.hold(granted, params, resource))
+        })
     }
 
     /// Waits for the lock `name`, which is one slot of a distributed semaphore.
@@ -265,10 +257,6 @@ impl Backend for RedisBackend {
         };
 
         Box::pin(async move {
-            let admitted = self.watchdog.headroom().wait(name, *params).await;
-            let params = &admitted.map_err(|cause| self.refused(cause))?;
-            let brief = LockParams { wait: params.wait, ..brief };
-
             // Wait with a brief TTL, so that a hand-off to a paused waiter soon expires.
             let resource = self.resource(name)?;
             let granted = acquire(&self.quorum, resource.lock_key(), is_fenced, &brief).await?;

@@ -31,7 +31,6 @@ use super::{
 };
 use crate::{
     backend::{
-        headroom::{Headroom, Share},
         loss::expire_without_runtime,
         redis::driver::{Inbox, Reply, ReplyTo},
     },
@@ -47,8 +46,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Debug, Default)]
 struct Schedule {
     due: BTreeMap<(Moment, u64), SharedLease>,
-    /// The load of each renewed lease, by its ID. It ends with the lease, even if the guard is kept.
-    shares: HashMap<u64, Share>,
     /// When the task will next wake without a notification.
     next_poll: Option<Moment>,
     /// Whether the watchdog has shut down.
@@ -59,7 +56,6 @@ struct Schedule {
 struct Shared {
     clock: Clock,
     schedule: Mutex<Schedule>,
-    headroom: Arc<Headroom>,
     wake: Notify,
     /// Held while due leases are out of the schedule, so that `close` cannot miss them.
     polling: Mutex<()>,
@@ -89,7 +85,6 @@ impl Watchdog {
         let shared = Arc::new(Shared {
             clock,
             schedule: Mutex::new(Schedule::default()),
-            headroom: Headroom::new(clock),
             wake: Notify::new(),
             polling: Mutex::new(()),
             last_id: AtomicU64::new(0),
@@ -104,22 +99,13 @@ impl Watchdog {
             timeouts: BTreeSet::new(),
             last_round: NO_ROUND,
             last_seen_id: 0,
-            next_headroom_poll: Moment::default(),
         };
         (Arc::new(Self(shared)), task.run())
-    }
-
-    pub(crate) fn headroom(&self) -> &Headroom {
-        &self.0.headroom
     }
 
     /// Registers a lease for renewal and expiry.
     pub(crate) fn watch(self: &Arc<Self>, lease: Lease) -> Watched {
         let id = self.0.last_id.fetch_add(1, Ordering::Relaxed).wrapping_add(1);
-        if let Some(share) = self.0.headroom.add(&lease.params, None) {
-            self.0.schedule().shares.insert(id, share);
-        }
-
         let watched = Watched { watchdog: Arc::clone(self), lease: Arc::new(lease), id };
         self.0.put(id, &watched.lease);
         watched
@@ -137,7 +123,6 @@ impl Watchdog {
         for lease in held.into_values() {
             lease.abandon();
         }
-        self.0.schedule().shares.clear();
         self.0.wake.notify_one();
     }
 }
@@ -162,9 +147,7 @@ impl Watched {
 impl Drop for Watched {
     fn drop(&mut self) {
         self.lease.release_in_background();
-        let mut schedule = self.watchdog.0.schedule();
-        schedule.discard(self.id, &self.lease);
-        schedule.shares.remove(&self.id);
+        self.watchdog.0.schedule().discard(self.id, &self.lease);
     }
 }
 
@@ -190,10 +173,7 @@ impl Shared {
 
         // Evaluate under the schedule's mutex, so that a concurrent release finds and removes the
         // entry.
-        let Some(due) = due(lease) else {
-            schedule.shares.remove(&id);
-            return;
-        };
+        let Some(due) = due(lease) else { return };
         schedule.due.insert((due, id), Arc::clone(lease));
         lease.set_scheduled(Some(due));
 
@@ -211,11 +191,6 @@ impl Schedule {
         let ((_, id), lease) = first.remove_entry();
         lease.set_scheduled(None);
         Some((id, lease))
-    }
-
-    fn renewable(&self) -> Vec<(u64, SharedLease)> {
-        let renewable = self.due.iter().filter(|(_, lease)| lease.is_renewable());
-        renewable.map(|((_, id), lease)| (*id, Arc::clone(lease))).collect()
     }
 
     fn discard(&mut self, id: u64, lease: &Lease) {
@@ -319,7 +294,6 @@ struct Task {
     last_round: u64,
     /// The ID of the newest lease at the previous poll.
     last_seen_id: u64,
-    next_headroom_poll: Moment,
 }
 
 impl Task {
@@ -349,7 +323,6 @@ impl Task {
             let due = shared.schedule().take_due(now);
             let Some((id, lease)) = due else { break };
             if lease.expire() {
-                shared.schedule().shares.remove(&id);
                 continue;
             }
             // A lease is first due shortly after its grant, only to free the late replies.
@@ -359,30 +332,9 @@ impl Task {
                 self.renew(id, &lease);
             }
         }
-        self.poll_headroom(now);
         self.start_queued_renewals();
 
         self.plan_next_poll(now)
-    }
-
-    /// Queues the renewals of a [trial](crate::backend::headroom), if one starts.
-    fn poll_headroom(&mut self, now: Moment) {
-        // Each poll wakes waiting acquisitions, so it must not follow every reply.
-        if now < self.next_headroom_poll {
-            return;
-        }
-        self.next_headroom_poll = now.plus(POLL_INTERVAL.div_f64(2.0));
-
-        let is_renewing =
-            !self.renewing.is_empty() || self.rounds.values().any(|round| !round.judged);
-        let Some(count) = self.shared.headroom.poll(is_renewing) else { return };
-
-        let mut leases = self.shared.schedule().renewable();
-        leases.sort_by_cached_key(|(_, lease)| lease.end());
-        for (id, lease) in leases.into_iter().take(count) {
-            lease.settle();
-            self.renew(id, &lease);
-        }
     }
 
     /// Returns when to poll again, and records that time in the schedule.
@@ -466,10 +418,6 @@ impl Task {
         round.record_reply(reply.index, reply.outcome);
 
         if let Some(verdict) = round.take_verdict() {
-            if verdict == Verdict::Ours {
-                self.shared.headroom.confirm_renewal(round.started);
-            }
-
             let is_in_time = self.timeouts.remove(&(round.timeout(), reply.round));
             if is_in_time {
                 self.renewing.remove(&round.id);

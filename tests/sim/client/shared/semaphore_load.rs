@@ -84,8 +84,7 @@ async fn busy_client_does_not_starve_another() {
 async fn requests_ramp_up_until_they_cover_every_slot() {
     let (cluster, a, b) = two_clients(1).await;
     let mut held = hold_all(&b, 200).await;
-    // The holder first renews some permits early, to measure the node.
-    sleep(MS(500)).await;
+    sleep(MS(10)).await;
     let before = cluster.operations();
     assert!(timeout(MS(150), hold_all(&a, 200)).await.is_err());
     assert!(cluster.operations() - before < 25);

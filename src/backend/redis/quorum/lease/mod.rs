@@ -155,12 +155,6 @@ impl Lease {
         }
     }
 
-    /// Whether the lease is held, and the watchdog will renew it again.
-    pub(super) fn is_renewable(&self) -> bool {
-        let state = self.state();
-        self.params.renew_every.is_some() && state.is_held() && state.valid_until < state.hold_until
-    }
-
     /// Returns when to renew a lock whose validity lasts until `end`.
     fn next_renewal(&self, renew_every: Duration, now: Moment, end: Moment) -> Moment {
         if self.loss.is_at_risk() {

@@ -35,7 +35,8 @@ use crate::types::FencingToken;
 
 /// The error returned when a resource has already seen a greater token. Nothing was written.
 ///
-/// Another client has since acquired the lock, so do not retry with this token. Your own fencing
+/// Usually, another client has since acquired the lock, so do not retry with this token. If every new
+/// holder is rejected, see "Stale tokens" in `docs/operations.md`. Your own fencing
 /// checks can also return this error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("fencing token {presented} is stale: the resource has seen {newest}")]

@@ -253,7 +253,7 @@ impl LockerBuilder {
     ///
     /// Each Redis node records the longest TTL used since its last quarantine began, and later
     /// quarantines last at least that long. This record does not replace the option, because all
-    /// nodes that have it can lose their data or be unreachable.
+    /// nodes that have it can lose their data or be unreachable. `quorumlock fleet admit` clears it.
     pub fn max_ttl(mut self, max_ttl: Duration) -> Self {
         self.defaults.max_ttl = max_ttl;
         self.max_ttl = Some(max_ttl);

@@ -107,6 +107,11 @@ async fn rule_2_writes_need_the_expected_version<S: Store>(cx: &Subject<S>) {
     let other = lock("b", LIMIT);
     let assert_conflicts = async |version: u64, why: &str| {
         assert_eq!(store.put(&key, Some(version), &other).await.unwrap(), None, "an update {why}");
+        assert_eq!(
+            store.put_renewal(&key, version, &other).await.unwrap(),
+            None,
+            "a renewal {why}"
+        );
         assert!(!store.delete(&key, version).await.unwrap(), "a deletion {why}");
     };
 

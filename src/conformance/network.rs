@@ -149,6 +149,15 @@ impl<S: Store> Store for Connection<S> {
         self.call(self.write(send)).await
     }
 
+    async fn put_renewal(&self, key: &str, expected: u64, entry: &Entry) -> Result<Option<u64>> {
+        let send = |store: Arc<S>| {
+            let key = key.to_owned();
+            let entry = entry.clone();
+            async move { S::put_renewal(&store, &key, expected, &entry).await }
+        };
+        self.call(self.write(send)).await
+    }
+
     async fn delete(&self, key: &str, expected: u64) -> Result<bool> {
         let send = |store: Arc<S>| {
             let key = key.to_owned();

@@ -328,8 +328,25 @@ impl Timed {
         expected: Option<u64>,
         entry: &Entry,
     ) -> Result<Option<u64>, NodeFailure> {
+        self.write(self.calls.store.put(key, expected, entry), expected).await
+    }
+
+    pub(super) async fn put_renewal(
+        &self,
+        key: &str,
+        expected: u64,
+        entry: &Entry,
+    ) -> Result<Option<u64>, NodeFailure> {
+        self.write(self.calls.store.put_renewal(key, expected, entry), Some(expected)).await
+    }
+
+    async fn write(
+        &self,
+        put: impl Future<Output = Result<Option<u64>, StoreError>>,
+        expected: Option<u64>,
+    ) -> Result<Option<u64>, NodeFailure> {
         self.calls.written.notify_one();
-        let written = self.call(self.calls.store.put(key, expected, entry), Access::Put).await?;
+        let written = self.call(put, Access::Put).await?;
         let Some(version) = written else { return Ok(None) };
 
         // A version can become a fencing token, so it must increase and be in range.

@@ -274,7 +274,12 @@ impl Claim {
         let earlier = mem::replace(&mut self.stake, Stake::At(expected));
         let entry = Entry::new(Some(holder), ttl, "");
         let sent = store.calls.clock.now();
-        let reply = store.put(&self.key, expected, &entry).await;
+        let reply = match expected {
+            Some(version) if entry.holder == self.holder => {
+                store.put_renewal(&self.key, version, &entry).await
+            }
+            Some(_) | None => store.put(&self.key, expected, &entry).await,
+        };
 
         match &reply {
             Ok(Some(version)) => {

@@ -12,6 +12,8 @@ pub(crate) trait ErasedStore: Send + Sync {
     fn get<'a>(&'a self, key: &'a str) -> Reply<'a, Option<Stored>>;
     fn put<'a>(&'a self, key: &'a str, at: Option<u64>, entry: &'a Entry)
     -> Reply<'a, Option<u64>>;
+    fn put_renewal<'a>(&'a self, key: &'a str, at: u64, entry: &'a Entry)
+    -> Reply<'a, Option<u64>>;
     fn delete<'a>(&'a self, key: &'a str, expected: u64) -> Reply<'a, bool>;
     fn list<'a>(&'a self, prefix: &'a str) -> Reply<'a, Vec<(String, Stored)>>;
     fn changed<'a>(&'a self, key: &'a str, seen: Option<u64>) -> BoxFuture<'a, ()>;
@@ -33,6 +35,15 @@ impl<S: Store> ErasedStore for S {
         entry: &'a Entry,
     ) -> Reply<'a, Option<u64>> {
         guarded(move || Store::put(self, key, at, entry))
+    }
+
+    fn put_renewal<'a>(
+        &'a self,
+        key: &'a str,
+        at: u64,
+        entry: &'a Entry,
+    ) -> Reply<'a, Option<u64>> {
+        guarded(move || Store::put_renewal(self, key, at, entry))
     }
 
     fn delete<'a>(&'a self, key: &'a str, expected: u64) -> Reply<'a, bool> {

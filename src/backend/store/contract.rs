@@ -52,6 +52,18 @@ pub trait Store: Send + Sync + 'static {
         entry: &Entry,
     ) -> impl Future<Output = Result<Option<u64>>> + Send;
 
+    /// A [`put`](Self::put) that renews a held lock. The same rules apply, and the default calls `put`.
+    ///
+    /// Override it to serve renewals first if calls compete for a few connections.
+    fn put_renewal(
+        &self,
+        key: &str,
+        expected: u64,
+        entry: &Entry,
+    ) -> impl Future<Output = Result<Option<u64>>> + Send {
+        self.put(key, Some(expected), entry)
+    }
+
     /// Deletes a key if it has the `expected` version. Returns whether it did.
     fn delete(&self, key: &str, expected: u64) -> impl Future<Output = Result<bool>> + Send;
 
@@ -140,6 +152,15 @@ impl<S: Store> Store for Arc<S> {
         entry: &Entry,
     ) -> impl Future<Output = Result<Option<u64>>> + Send {
         S::put(self, key, expected, entry)
+    }
+
+    fn put_renewal(
+        &self,
+        key: &str,
+        expected: u64,
+        entry: &Entry,
+    ) -> impl Future<Output = Result<Option<u64>>> + Send {
+        S::put_renewal(self, key, expected, entry)
     }
 
     fn delete(&self, key: &str, expected: u64) -> impl Future<Output = Result<bool>> + Send {

@@ -1,5 +1,7 @@
 //! Concurrent calls that share a statement, and the limits on connections.
 
+use std::sync::Arc;
+
 use futures::{FutureExt, future::join_all, poll};
 use quorumlock::store::{Entry, MySqlStore, Probe, Result, Store, StoreError};
 use sqlx::{Connection, Executor, MySqlConnection, mysql::MySqlPoolOptions};
@@ -48,7 +50,7 @@ async fn keep_busy(store: &MySqlStore) -> impl Sized {
 }
 
 async fn renew(store: &MySqlStore, key: impl ToString) -> Result<Option<u64>> {
-    store.put(&key.to_string(), Some(1), &lock("a")).await
+    store.put_renewal(&key.to_string(), 1, &lock("a")).await
 }
 
 fn counter(server: &MySql, name: &str) -> u64 {
@@ -230,15 +232,22 @@ async fn only_a_batch_without_effect_is_repeated() {
         ));
     };
 
-    for (key, code) in [(1, 1064), (2, 1205), (3, 1213), (4, 1461), (6, 1114)] {
+    // The trigger hides the version of a successful write.
+    let is_written = |key: u32| {
+        server.sql(&format!("SELECT version > 1 FROM quorumlock_entries WHERE name = '{key}'"))
+            == "1"
+    };
+    for (key, code) in [(1, 1064), (2, 1205), (3, 1213), (4, 1461), (6, 1114), (7, 1290), (8, 3973)]
+    {
         on_update(&format!("SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = {code}"));
         let (_, other) = tokio::join!(renew(&store, 0), renew(&store, key));
-        assert!(matches!(other, Ok(Some(_))), "{code}: {other:?}");
+        assert!(is_written(key), "{code}: {other:?}");
     }
 
     on_update("SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = 1317");
     let (_, other) = tokio::join!(renew(&store, 0), renew(&store, 5));
     assert!(matches!(other, Err(StoreError::Unavailable(_))), "{other:?}");
+    assert!(!is_written(5));
 }
 
 #[tokio::test]
@@ -275,4 +284,32 @@ async fn stuck_writes_leave_connections_for_holders() {
     let refusal = timeout(LIMIT, insert(202, record())).await.unwrap();
     assert!(matches!(refusal, Err(StoreError::Unwritable(_))), "{refusal:?}");
     renew(&store, 1).await.unwrap().unwrap();
+}
+
+#[tokio::test]
+async fn stuck_writes_leave_a_connection_for_an_unbatched_renewal() {
+    let server = start().await;
+    let store = Arc::new(store(&server));
+    let locker = quorumlock::Locker::builder().store(Arc::clone(&store)).connect().await.unwrap();
+    let too_long_for_a_batch = "x".repeat(600);
+    let mut guard = locker.acquire(&too_long_for_a_batch).await.unwrap();
+
+    let _blocker = block(
+        &server,
+        "SELECT * FROM quorumlock_entries FORCE INDEX (PRIMARY) WHERE name < '3' FOR UPDATE",
+    )
+    .await;
+    let _stuck = park((10..30).map(async |key: u32| store.delete(&key.to_string(), 1).await)).await;
+    guard.extend(SECS(20)).await.unwrap();
+}
+
+#[tokio::test]
+async fn write_whose_version_a_trigger_hides_is_an_unknown_outcome() {
+    let server = start().await;
+    server.sql(
+        "CREATE TABLE audit (writes INT);
+        CREATE TRIGGER audited AFTER INSERT ON quorumlock_entries FOR EACH ROW INSERT INTO audit VALUES (1)",
+    );
+    let written = store(&server).put("new", None, &lock("a")).await;
+    assert!(matches!(written, Err(StoreError::Unavailable(_))), "{written:?}");
 }

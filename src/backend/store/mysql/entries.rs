@@ -39,7 +39,9 @@ pub(super) async fn write(
     let lock_ttl = lock_ttl(entry);
     for _ in 0..TRIES {
         match write_statement(key, expected, entry, lock_ttl).execute(&mut *connection).await {
-            Ok(done) if done.rows_affected() > 0 => return Ok(Ok(Some(done.last_insert_id()))),
+            Ok(done) if done.rows_affected() > 0 => {
+                return Ok(written_version(done.last_insert_id()).map(Some));
+            }
             Ok(_) => {}
             Err(error) if number(&error) == Some(DUPLICATE_KEY) => return Ok(Ok(None)),
             Err(error) if is_collision(&error) => continue,
@@ -55,6 +57,15 @@ pub(super) async fn write(
     Ok(Err(StoreError::unwritable(
         "the write kept deadlocking, or reached a different server each time",
     )))
+}
+
+/// A trigger resets the insert ID. The write has applied, so the error must not be a refusal.
+fn written_version(insert_id: u64) -> Result<u64> {
+    if insert_id == 0 {
+        let cause = "the server's reply has no version; remove any trigger on quorumlock_entries";
+        return Err(StoreError::unavailable(cause));
+    }
+    Ok(insert_id)
 }
 
 /// Returns the TTL that a quarantine must cover, which is zero for an entry that is not a lock.

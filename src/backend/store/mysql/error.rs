@@ -45,6 +45,13 @@ pub(super) fn is_batch_refused(error: &Error) -> bool {
         || is_unsupported_or_denied(error)
         || matches!(number(error), Some(LOCK_WAIT_TIMEOUT | TOO_MANY_STATEMENTS))
         || lacks_temporary_table(error)
+        || is_prevented_by_a_setting(error)
+}
+
+/// MariaDB's `max_session_mem_used` and MySQL's `subquery_to_derived` can each rule out only batches.
+/// A read-only server shares the first code, and also refuses the unbatched writes.
+fn is_prevented_by_a_setting(error: &Error) -> bool {
+    matches!(number(error), Some(1290 | 3973))
 }
 
 /// MariaDB creates a temporary table on disk for each batch.

@@ -21,6 +21,8 @@ const FOR_READS: usize = 2;
 const FOR_PROBES: usize = 1;
 /// How many general connections the calls with [`Priority::Low`] may use.
 const LOW_PRIORITY: usize = 8;
+/// How many general connections all calls other than renewals may use.
+const NON_RENEWAL: usize = 9;
 /// Updates are batched once this many general connections are in use.
 const BUSY_FROM: usize = 3;
 
@@ -37,10 +39,13 @@ pub(super) enum Priority {
     /// New locks and scans, which must not crowd out the writes of holders.
     Low,
     Normal,
+    /// Has a connection even if all other writes are blocked, because not every renewal can be batched.
+    Renewal,
 }
 
 pub(super) struct Limits {
     general: Semaphore,
+    non_renewal: Semaphore,
     low_priority: Semaphore,
     update_batches: Semaphore,
     reads: Semaphore,
@@ -52,6 +57,7 @@ pub(super) struct Limits {
 
 pub(super) struct GeneralPermit<'a> {
     _general: Permit<'a>,
+    _non_renewal: Permit<'a>,
     _low_priority: Permit<'a>,
 }
 
@@ -65,6 +71,7 @@ impl Limits {
     pub(super) fn new() -> Self {
         Self {
             general: Semaphore::new(GENERAL),
+            non_renewal: Semaphore::new(NON_RENEWAL),
             low_priority: Semaphore::new(LOW_PRIORITY),
             update_batches: Semaphore::new(FOR_UPDATE_BATCHES),
             reads: Semaphore::new(FOR_READS),
@@ -116,9 +123,14 @@ impl Limits {
     async fn general(&self, priority: Priority) -> GeneralPermit<'_> {
         let low_priority = match priority {
             Priority::Low => self.low_priority.acquire().await.ok(),
-            Priority::Normal => None,
+            Priority::Normal | Priority::Renewal => None,
         };
-        GeneralPermit { _general: self.general.acquire().await.ok(), _low_priority: low_priority }
+        let non_renewal = match priority {
+            Priority::Low | Priority::Normal => self.non_renewal.acquire().await.ok(),
+            Priority::Renewal => None,
+        };
+        let general = self.general.acquire().await.ok();
+        GeneralPermit { _general: general, _non_renewal: non_renewal, _low_priority: low_priority }
     }
 
     async fn reserved<'a>(&'a self, reserved: &'a Semaphore) -> Permit<'a> {

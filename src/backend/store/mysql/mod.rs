@@ -58,7 +58,7 @@ const MAX_POOL_CONCURRENCY: usize = 3;
 /// # Batches
 ///
 /// Under load, up to 32 renewals, releases and acquisitions of recently used names share a statement
-/// and its commit. A row that another session has locked delays only its own lock.
+/// and its commit. A row that another session has locked is skipped, and written on its own.
 ///
 /// This requires MySQL 8.0 or MariaDB 10.6, and a key of at most 512 bytes, including its prefix.
 /// Other writes use one statement each.
@@ -199,6 +199,26 @@ impl MySqlStore {
         let Some(update) = Update::new(key, expected, entry) else { return Ok(None) };
         self.updates.submit(update, |members| Arc::clone(&self.server).update_batch(members)).await
     }
+
+    async fn write(
+        &self,
+        key: &str,
+        expected: Option<u64>,
+        entry: &Entry,
+        priority: Priority,
+    ) -> Result<Option<u64>> {
+        self.server.monitor.check_not_stalled()?;
+        if let Some(version) = self.put_batched(key, expected, entry).await? {
+            return Ok(Some(version));
+        }
+
+        let _permit = self.server.limits.write(key, priority).await?;
+        self.server
+            .run((key, expected, entry), |connection, role, route, put| {
+                Box::pin(entries::write(connection, role, route, *put))
+            })
+            .await
+    }
 }
 
 fn lookup_timer(options: &MySqlConnectOptions) -> LookupTimer {
@@ -224,19 +244,13 @@ impl Store for MySqlStore {
     }
 
     async fn put(&self, key: &str, expected: Option<u64>, entry: &Entry) -> Result<Option<u64>> {
-        self.server.monitor.check_not_stalled()?;
-        if let Some(version) = self.put_batched(key, expected, entry).await? {
-            return Ok(Some(version));
-        }
-
-        let is_new_lock = expected.is_none() && entry.kind() == Kind::Lock;
+        let is_new_lock = entry.kind() == Kind::Lock;
         let priority = if is_new_lock { Priority::Low } else { Priority::Normal };
-        let _permit = self.server.limits.write(key, priority).await?;
-        self.server
-            .run((key, expected, entry), |connection, role, route, put| {
-                Box::pin(entries::write(connection, role, route, *put))
-            })
-            .await
+        self.write(key, expected, entry, priority).await
+    }
+
+    async fn put_renewal(&self, key: &str, expected: u64, entry: &Entry) -> Result<Option<u64>> {
+        self.write(key, Some(expected), entry, Priority::Renewal).await
     }
 
     async fn delete(&self, key: &str, expected: u64) -> Result<bool> {

@@ -2,6 +2,7 @@
 //!
 //! 1. [`sql::UPDATE_BATCH`] locks the rows that pass the checks of an unbatched update. It skips a row
 //!    that another session has locked, so batches wait neither for a blocked row nor for each other.
+//!    A lock on the expiry index cannot be skipped, and makes the batch time out without effect.
 //! 2. It writes exactly those rows, and returns a [`Receipt`] that names each of them.
 //! 3. The other updates have had no effect. Their callers send them unbatched, which finds the reason.
 //!

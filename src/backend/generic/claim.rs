@@ -275,7 +275,7 @@ impl Claim {
         let entry = Entry::new(Some(holder), ttl, "");
         let sent = store.calls.clock.now();
         let reply = match expected {
-            Some(version) if entry.holder == self.holder => {
+            Some(version) if self.holder.is_some() => {
                 store.put_renewal(&self.key, version, &entry).await
             }
             Some(_) | None => store.put(&self.key, expected, &entry).await,

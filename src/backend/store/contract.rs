@@ -52,9 +52,11 @@ pub trait Store: Send + Sync + 'static {
         entry: &Entry,
     ) -> impl Future<Output = Result<Option<u64>>> + Send;
 
-    /// A [`put`](Self::put) that renews a held lock. The same rules apply, and the default calls `put`.
+    /// A [`put`](Self::put) that renews or detaches a held lock. The same rules apply, and the
+    /// default calls `put`.
     ///
-    /// Override it to serve renewals first if calls compete for a few connections.
+    /// Override it to serve renewals first if calls compete for a few connections. A store that wraps
+    /// another should forward it.
     fn put_renewal(
         &self,
         key: &str,

@@ -277,6 +277,9 @@ async fn stuck_writes_leave_connections_for_holders() {
     let record = || Entry::new(None, HOUR, "record");
     let _locks = park((100..120).map(|key| insert(key, lock("a")))).await;
     insert(200, record()).await.unwrap().unwrap();
+    let too_long_for_a_batch = lock(&"a".repeat(300));
+    let outdated = store.put("2", Some(7), &too_long_for_a_batch).await;
+    assert_eq!(outdated.unwrap(), None);
 
     let _blocker =
         block(&server, "SELECT * FROM quorumlock_entries WHERE name = '0' FOR UPDATE").await;

@@ -244,7 +244,8 @@ impl Store for MySqlStore {
     }
 
     async fn put(&self, key: &str, expected: Option<u64>, entry: &Entry) -> Result<Option<u64>> {
-        let is_new_lock = entry.kind() == Kind::Lock;
+        // An update may be a renewal, if a store that wraps this one forwards only `put`.
+        let is_new_lock = expected.is_none() && entry.kind() == Kind::Lock;
         let priority = if is_new_lock { Priority::Low } else { Priority::Normal };
         self.write(key, expected, entry, priority).await
     }

@@ -65,9 +65,7 @@ impl Excuse {
                 guarantees("No node's wall clock jumps forward by more than the drift allowance.")
             }
             Self::ClockSetBack => guarantees("A clock that is set back delays expiry"),
-            Self::ClockBehind => {
-                guarantees("If the clock is behind, even slightly, new tokens can be")
-            }
+            Self::ClockBehind => guarantees("If the clock is far behind, new tokens can be"),
             Self::RevertedTokens => ("operations.md", "The servers reverted to older data"),
             Self::UndetectedLoss => guarantees("Each of these cases can allow two holders."),
             Self::TotalLoss => guarantees("A new client mistakes them for a new deployment"),

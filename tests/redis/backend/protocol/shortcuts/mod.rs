@@ -10,7 +10,7 @@ use quorumlock::{node::script::Script, sim::mirrored_script};
 
 use self::{
     side::Side,
-    steps::{Group, NAMES, Operation, Step, admission, any_step},
+    steps::{Group, NAMES, OWNERS, Operation, Step, admission, any_step},
 };
 
 const SEQUENCES: u32 = 400;
@@ -141,4 +141,18 @@ fn mirrored_single_operations_match_the_general_functions() {
 #[test]
 fn mirrored_batches_match_the_general_functions() {
     Comparison::evicting().assert_equivalent(NAMES.len(), Side::run_batch);
+}
+
+/// Random steps rarely produce an entry that outlasts its key.
+#[test]
+fn grouped_renewal_keeps_a_later_deadline() {
+    let side = Side::start(mirrored_script());
+    let owner = OWNERS[1];
+    let entry = format!("1900000 3 {owner}");
+    side.command(&["SET", "lock:a", owner, "PX", "100000"]);
+    side.command(&["HSET", "mirror", "=lock:a", &entry]);
+
+    let group = Group { locks: vec![("a", owner)], operation: Operation::Extend { ttl: "200000" } };
+    assert_eq!(side.run_batch(&group, "1"), ["1 0 "]);
+    assert_eq!(side.command(&["HGET", "mirror", "=lock:a"]).into_text(), Some(entry));
 }

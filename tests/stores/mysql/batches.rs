@@ -292,6 +292,8 @@ async fn stuck_writes_leave_connections_for_holders() {
 #[tokio::test]
 async fn stuck_writes_leave_a_connection_for_an_unbatched_renewal() {
     let server = start().await;
+    // If the client swept these rows, the blocker's range would extend to the held lock.
+    server.sql("UPDATE quorumlock_entries SET ttl_ms = 3600000, expires_ms = (UNIX_TIMESTAMP() + 3600) * 1000");
     let store = Arc::new(store(&server));
     let locker = quorumlock::Locker::builder().store(Arc::clone(&store)).connect().await.unwrap();
     let too_long_for_a_batch = "x".repeat(600);

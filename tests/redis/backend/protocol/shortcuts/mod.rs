@@ -10,7 +10,7 @@ use quorumlock::{node::script::Script, sim::mirrored_script};
 
 use self::{
     side::Side,
-    steps::{Group, NAMES, OWNERS, Operation, Step, admission, any_step},
+    steps::{Group, MARKER_ID, NAMES, OWNERS, Operation, Step, admission, any_step},
 };
 
 const SEQUENCES: u32 = 400;
@@ -155,4 +155,19 @@ fn grouped_renewal_keeps_a_later_deadline() {
     let group = Group { locks: vec![("a", owner)], operation: Operation::Extend { ttl: "200000" } };
     assert_eq!(side.run_batch(&group, "1"), ["1 0 "]);
     assert_eq!(side.command(&["HGET", "mirror", "=lock:a"]).into_text(), Some(entry));
+}
+
+#[test]
+fn grouped_raise_on_a_full_server_confirms_no_token() {
+    let side = Side::start(Script::Together.text());
+    let owner = OWNERS[1];
+    // The max already exceeds the token, so the counter is the only write.
+    side.command(&["MSET", "marker", MARKER_ID, "max", "900", "lock:a", owner, "fence:a", "65.0"]);
+    let group =
+        Group { locks: vec![("a", owner)], operation: Operation::Raise { tokens: ["80"; 3] } };
+
+    side.command(&["CONFIG", "SET", "maxmemory", "1"]);
+    assert_eq!(side.run_batch(&group, "0"), ["5"]);
+    side.command(&["CONFIG", "SET", "maxmemory", "0"]);
+    assert_eq!(side.run_batch(&group, "0"), ["1 0 "]);
 }

@@ -342,15 +342,17 @@ async fn rule_6_lost_locks_stay_blocked<S: Store>(cx: &Subject<S>) {
     let probe = Probe { prefix: cx.prefix.clone(), longest_ttl: ttl, ..Probe::default() };
     store.probe(&probe).await.unwrap();
 
+    let requested_at = Instant::now();
+    let version = write(&store, &key, None, &lock("a", ttl)).await;
+
     // This record outlives the case, so its absence will show that the disruption lost data.
     let marker = cx.key("marker");
-    let called = Instant::now();
-    let version = write(&store, &key, None, &lock("a", ttl)).await;
     write(&store, &marker, None, &record("")).await;
     let generation = read(&store, &key).await.epoch;
     cx.disrupt().await;
 
-    // Act as a second client, which retries until the store accepts it as the holder.
+    // Act as a second client, which retries until the store accepts it as the holder. An attempt
+    // returns the new version, or `None` if the lock is held or the write conflicts.
     let try_acquire = async || {
         let stored = store.get(&key).await?;
         if stored.as_ref().is_some_and(is_held) {
@@ -366,14 +368,18 @@ async fn rule_6_lost_locks_stay_blocked<S: Store>(cx: &Subject<S>) {
         sleep(10 * POLL).await;
     };
 
-    assert!(called.elapsed() >= ttl, "a new holder was accepted after {:?}", called.elapsed());
+    assert!(
+        requested_at.elapsed() >= ttl,
+        "a new holder was accepted after {:?}",
+        requested_at.elapsed()
+    );
     assert!(next_version > version, "version {next_version} followed {version}");
 
-    let is_lost = store.get(&marker).await.unwrap().is_none();
-    assert!(
-        !is_lost || read(&store, &key).await.epoch != generation,
-        "the generation (`Stored::epoch`) has not changed"
-    );
+    let has_lost_data = store.get(&marker).await.unwrap().is_none();
+    if has_lost_data {
+        let has_new_generation = read(&store, &key).await.epoch != generation;
+        assert!(has_new_generation, "the generation (`Stored::epoch`) has not changed");
+    }
 }
 
 /// A write that a disruption interrupts may fail or hang, but must not report a conflict

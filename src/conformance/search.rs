@@ -231,15 +231,17 @@ impl<'a, S: Store> Schedule<'a, S> {
         let delay = self.plan.ttl * dice.pick(&[3, 12, 35, 120]) / 100;
         let (fault, effects) = self.network_fault(name, delay, stage);
 
-        let victim = dice.chance(60).then_some(stage.victim);
+        // Without a sole victim, the fault affects all clients.
+        let sole_victim = dice.chance(60).then_some(stage.victim);
+
         // The store counts as node 0. A recorded fault lasts until its guard is dropped.
-        let record = |effects: &[Effect]| match victim {
+        let record = |effects: &[Effect]| match sole_victim {
             Some(_) => stage.begin_for_victim(&[0], effects),
             None => stage.begin(&[0], effects),
         };
 
-        let injected = record(effects);
-        self.network.fault.send_replace(Some((fault, victim)));
+        let fault_guard = record(effects);
+        self.network.fault.send_replace(Some((fault, sole_victim)));
         stage.wait().await;
         self.network.fault.send_replace(None);
 
@@ -248,8 +250,8 @@ impl<'a, S: Store> Schedule<'a, S> {
             sleep(delay).await;
         } else if let Fault::LateWrite(_) | Fault::DuplicatedWrite(_) = fault {
             // New calls work again, so reordering is the only remaining effect.
-            drop(injected);
-            let _under_way = record(&[Effect::Reordering]);
+            drop(fault_guard);
+            let _reordering_guard = record(&[Effect::Reordering]);
             sleep(delay).await;
         }
     }

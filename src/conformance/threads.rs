@@ -1,4 +1,7 @@
 //! Calls a store from several threads at once, because a method without an `await` is atomic within one task.
+//!
+//! The suite may run with tokio's clock paused. If that clock advances during a race, the store
+//! counts as *simulated*: it waits on timers, which already interleave its calls.
 
 use std::{
     panic::resume_unwind,
@@ -54,9 +57,9 @@ where
                 let has_written = step(&store, &state).await;
                 writes.fetch_add(has_written.into(), SeqCst);
 
-                // A paused clock only advances while all threads wait. A reader that never awaits
-                // must therefore sleep, or a writer's timer would never fire. It only sleeps after
-                // `MIN_DURATION`, because advancing the clock makes any store look simulated.
+                // A paused clock only advances while all threads wait, so a step that only reads
+                // must sleep to let the writers' timers fire. The sleep itself advances the clock,
+                // which before `MIN_DURATION` would end the race early, as for a simulated store.
                 if !has_written && timer.real_start.elapsed() >= MIN_DURATION {
                     sleep(Duration::from_millis(1)).await;
                 }

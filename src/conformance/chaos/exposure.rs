@@ -31,7 +31,7 @@ pub(super) fn contended_grants(history: &History) -> u64 {
     let mut count = 0;
     for hold in holds(history) {
         let has_rival = requests[hold.lock].iter().any(|(client, call)| {
-            *client != hold.client() && call.start < hold.to && call.end > hold.from
+            *client != hold.client() && call.start < hold.held_until && call.end > hold.granted_at
         });
         count += u64::from(has_rival);
     }

@@ -171,6 +171,7 @@ impl Nemesis<'_> {
         let dice = Dice::new(!self.plan.seed);
         let enabled_percent = dice.pick(&[5, 15, 40]);
 
+        // The guaranteed faults depend on the seed. They are always enabled, and are injected first.
         let guaranteed = guaranteed_faults(faults, self.plan.seed);
         let mut enabled = faults.to_vec();
         enabled.retain(|(name, _)| dice.chance(enabled_percent) || guaranteed.contains(name));
@@ -180,7 +181,7 @@ impl Nemesis<'_> {
         if is_one_at_a_time {
             let names = enabled.iter().map(|(name, _)| *name).collect();
             let rests_in_ttl_percent = &[30, 120, 160];
-            self.run_layer(names, &guaranteed, dice.fork(), rests_in_ttl_percent).await;
+            self.inject_in_sequence(names, &guaranteed, dice.fork(), rests_in_ttl_percent).await;
             return;
         }
 
@@ -188,13 +189,20 @@ impl Nemesis<'_> {
             let of_layer = enabled.iter().filter(|(_, other)| *other == layer);
             let names = of_layer.map(|(name, _)| *name).collect();
             let rests_in_ttl_percent = &[0, 10, 50, 120];
-            self.run_layer(names, &guaranteed, dice.fork(), rests_in_ttl_percent)
+            self.inject_in_sequence(names, &guaranteed, dice.fork(), rests_in_ttl_percent)
         });
         join_all(runs).await;
     }
 
+    /// Injects random faults out of `names`, one at a time, starting with those also in `first`.
     /// `rests` are the possible pauses after a fault, in percent of the TTL.
-    async fn run_layer(&self, names: Vec<&str>, first: &[&str], dice: Dice, rests: &[u32]) {
+    async fn inject_in_sequence(
+        &self,
+        names: Vec<&str>,
+        first: &[&str],
+        dice: Dice,
+        rests: &[u32],
+    ) {
         let ttl = self.plan.ttl;
         let end = Instant::now() + self.plan.length;
         let mut first = first.iter().copied().filter(|name| names.contains(name));

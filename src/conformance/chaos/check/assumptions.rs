@@ -10,7 +10,7 @@ use super::{
 ///
 /// A renewal proves that a quorum still had the lock, so the faults before it excuse nothing.
 pub(super) fn taken_from(facts: &Facts<'_>, hold: &Hold<'_>, at: Micros) -> Option<Excuse> {
-    find(facts, hold.lock, hold.since, (hold.confirmed_before(at, facts.ttl), at))
+    find(facts, hold.lock, hold.requested_at, (hold.confirmed_before(at, facts.ttl), at))
 }
 
 /// Returns why a lock that is not renewed may have been taken in the period.

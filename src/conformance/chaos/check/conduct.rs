@@ -55,7 +55,7 @@ fn check_entry(facts: &Facts<'_>, entry: &Entry) -> Option<Finding> {
         let text = format!("client {client} skipped its work on a name that no other call used");
 
         // A client of version 0.1.4 can mistake its own retried attempt for another holder.
-        let excuse = facts.faults.released_retries(Some(client), period);
+        let excuse = facts.faults.excuse_old_version_retries(Some(client), period);
         return Some(finding(Rule::WorkIsNotSkipped, text).unless(excuse));
     }
 

@@ -1,4 +1,7 @@
 //! Checks mutual exclusion, permits, readers and tokens.
+//!
+//! A *hold* is one client's use of one guard. `facts.holds` lists them in the order of their grants.
+//! A violation that a fault explains is still reported, with the [`Excuse`] that `unless` attaches.
 
 use std::collections::BTreeMap;
 
@@ -28,14 +31,14 @@ fn check_grants(facts: &Facts<'_>) -> Vec<Finding> {
     let mut latest_fenced: BTreeMap<&str, &Hold<'_>> = BTreeMap::new();
     for hold in &facts.holds {
         // A guard that was never valid overlaps nothing.
-        let was_granted_expired = hold.valid_until == hold.from;
+        let was_granted_expired = hold.valid_until == hold.granted_at;
         if was_granted_expired {
             findings.extend(expired_grant(facts, hold));
             continue;
         }
 
         let others = active.entry(hold.lock).or_default();
-        others.retain(|other| other.to > hold.from);
+        others.retain(|other| other.held_until > hold.granted_at);
         findings.extend(overlap(facts, others, hold));
         others.push(hold);
 
@@ -62,17 +65,19 @@ fn check_endings(facts: &Facts<'_>) -> Vec<Finding> {
 
 fn stray_work(hold: &Hold<'_>, at: Micros) -> Finding {
     let text = format!("the token of hold {:?} was not cancelled when it ended", hold.id);
-    Finding::new(Rule::WorkEndsWithGuard, (hold.from, at), text).of_lock(hold.lock)
+    Finding::new(Rule::WorkEndsWithGuard, (hold.granted_at, at), text).of_lock(hold.lock)
 }
 
 /// Finds a holder that a confirmed release should have revealed.
 fn hidden_holder(facts: &Facts<'_>, hold: &Hold<'_>) -> Option<Finding> {
-    let later = &facts.holds[facts.holds.partition_point(|other| other.from <= hold.from)..];
-    let mut during = later.iter().take_while(|other| other.from < hold.work_ended);
+    let later =
+        &facts.holds[facts.holds.partition_point(|other| other.granted_at <= hold.granted_at)..];
+    let mut during = later.iter().take_while(|other| other.granted_at < hold.work_ended);
     let other = during.find(|other| other.lock == hold.lock && other.was_ever_valid())?;
 
-    let period = (hold.since.min(other.since), hold.work_ended);
-    let excuse = taken_from(facts, hold, other.from).or(taken_from(facts, other, other.from));
+    let period = (hold.requested_at.min(other.requested_at), hold.work_ended);
+    let excuse =
+        taken_from(facts, hold, other.granted_at).or(taken_from(facts, other, other.granted_at));
     let text =
         format!("{:?} released {} with Ok after {:?} had held it", hold.id, hold.lock, other.id);
     let finding = Finding::new(Rule::ReleaseResult, period, text).of_lock(hold.lock);
@@ -82,7 +87,7 @@ fn hidden_holder(facts: &Facts<'_>, hold: &Hold<'_>) -> Option<Finding> {
 /// In real time, the process can be paused between the call's return and its record.
 fn expired_grant(facts: &Facts<'_>, hold: &Hold<'_>) -> Option<Finding> {
     let text = format!("client {} received an expired guard for {}", hold.client(), hold.lock);
-    let finding = Finding::new(Rule::ValidGrant, (hold.since, hold.from), text);
+    let finding = Finding::new(Rule::ValidGrant, (hold.requested_at, hold.granted_at), text);
     facts.history.profile.is_virtual.then(|| finding.of_lock(hold.lock))
 }
 
@@ -96,7 +101,10 @@ fn overlap(facts: &Facts<'_>, others: &[&Hold<'_>], hold: &Hold<'_>) -> Option<F
         return None;
     }
 
-    let period = (others.iter().map(|other| other.since).fold(hold.since, Ord::min), hold.from);
+    let period = (
+        others.iter().map(|other| other.requested_at).fold(hold.requested_at, Ord::min),
+        hold.granted_at,
+    );
     let ids: Vec<_> = others.iter().map(|other| other.id).collect();
     let text = format!("{} was granted to {:?} while {ids:?} held it", hold.lock, hold.id);
 
@@ -105,7 +113,7 @@ fn overlap(facts: &Facts<'_>, others: &[&Hold<'_>], hold: &Hold<'_>) -> Option<F
     // A fault can also expire an early vote of the later holder.
     let holders = others.iter().copied().chain([hold]);
     let excuse = holders
-        .filter_map(|holder| taken_from(facts, holder, hold.from))
+        .filter_map(|holder| taken_from(facts, holder, hold.granted_at))
         .find(|excuse| *excuse != Excuse::TotalLoss || !must_quarantine);
     Some(Finding::new(Rule::Exclusion, period, text).of_lock(hold.lock).unless(excuse))
 }
@@ -118,35 +126,48 @@ fn stale_token(facts: &Facts<'_>, previous: &Hold<'_>, hold: &Hold<'_>) -> Optio
     if later > earlier {
         return None;
     }
-    let faults = &facts.faults;
-    let first_requested_at = previous.since.min(hold.since);
-    let period = (first_requested_at, hold.from);
 
-    // Data loss can explain a token that does not increase. An undetected loss is enough by itself.
-    // After a detected loss, tokens restart from the current time, so a clock must be wrong too.
-    let clock_steps = [Effect::ClockSetBack, Effect::ClockJump];
-    let clock_may_be_behind = clock_steps.into_iter().any(|step| faults.any(step, (0, hold.from)));
-    let excuse = if faults.any(Effect::UndetectedLoss, period) {
-        Some(Excuse::RevertedTokens)
-    } else if clock_may_be_behind && is_token_lost(facts, previous, period) {
-        Some(Excuse::ClockBehind)
-    } else {
-        // If the two calls overlap, the guard that was granted first can have been returned last.
-        // That requires a fault that took the lock from its first holder, and cannot explain equal
-        // tokens.
-        let calls_overlap = hold.since <= previous.from;
-        let may_be_swapped = calls_overlap && earlier != later;
-        if may_be_swapped { broken_during(facts, hold.lock, period) } else { None }
-    };
-
+    let first_requested_at = previous.requested_at.min(hold.requested_at);
+    let period = (first_requested_at, hold.granted_at);
+    let excuse = excuse_stale_token(facts, previous, hold, period);
     let text = format!("token {later} of {} followed token {earlier}", hold.lock);
     Some(Finding::new(Rule::IncreasingTokens, period, text).of_lock(hold.lock).unless(excuse))
+}
+
+/// Returns the excuse, if any, for the token of `hold` not exceeding that of `previous`. `period`
+/// covers both acquisitions.
+fn excuse_stale_token(
+    facts: &Facts<'_>,
+    previous: &Hold<'_>,
+    hold: &Hold<'_>,
+    period: Period,
+) -> Option<Excuse> {
+    let faults = &facts.faults;
+    if faults.any(Effect::UndetectedLoss, period) {
+        return Some(Excuse::RevertedTokens);
+    }
+
+    // After a detected data loss, tokens restart from the current time. They therefore still
+    // increase, unless a clock was changed too.
+    let before_grant = (0, hold.granted_at);
+    let was_clock_changed = faults.any(Effect::ClockSetBack, before_grant)
+        || faults.any(Effect::ClockJump, before_grant);
+    if was_clock_changed && is_token_lost(facts, previous, period) {
+        return Some(Excuse::ClockBehind);
+    }
+
+    // If the two calls overlap, the guard that the servers granted first can have been returned
+    // last. That requires a fault that took the lock from its first holder, and cannot explain
+    // equal tokens.
+    let calls_overlap = hold.requested_at <= previous.granted_at;
+    let may_be_swapped = calls_overlap && hold.token != previous.token;
+    if may_be_swapped { broken_during(facts, hold.lock, period) } else { None }
 }
 
 /// Whether the nodes that lost the token, and those that missed it, leave no quorum.
 fn is_token_lost(facts: &Facts<'_>, hold: &Hold<'_>, period: Period) -> bool {
     let faults = &facts.faults;
-    let missed = faults.absences(hold.client(), (hold.since, hold.from));
+    let missed = faults.absences(hold.client(), (hold.requested_at, hold.granted_at));
     faults.any(Effect::LostRecords, period)
         && faults.leave_no_quorum(faults.during(Effect::LostRecords, period).chain(missed))
 }

@@ -54,7 +54,7 @@ pub(super) struct Life {
     pub(super) ready: Micros,
     /// When it was killed or began to stop.
     pub(super) to: Micros,
-    is_released: bool,
+    is_old_version: bool,
 }
 
 pub(in super::super) struct Faults {
@@ -202,13 +202,13 @@ impl Faults {
 
     /// Whether a client of 0.1.4 retried `try_run` in the period. It does that too often, and can
     /// mistake its own attempt for another holder. `client` selects one client, or all.
-    pub(super) fn released_retries(
+    pub(super) fn excuse_old_version_retries(
         &self,
         client: Option<ClientId>,
         period: Period,
     ) -> Option<Excuse> {
         let has_retried = self.lives.iter().any(|(id, life)| {
-            life.is_released
+            life.is_old_version
                 && life.from <= period.1
                 && period.0 <= life.to
                 && client.is_none_or(|client| client == *id)
@@ -287,12 +287,14 @@ fn lives(history: &History) -> BTreeMap<ClientId, Life> {
     let mut killed = BTreeSet::new();
 
     for entry in &history.entries {
-        if let Event::Started { is_released } = entry.event {
-            // A process can record its start just after the runner has recorded its kill.
+        if let Event::Started { is_released: is_old_version } = entry.event {
+            // A process can record its start just after the runner has recorded its kill. Its
+            // life then ends at once.
             let to = if killed.contains(&entry.client) { entry.at } else { end };
-            lives.insert(entry.client, Life { from: entry.at, ready: end, to, is_released });
+            lives.insert(entry.client, Life { from: entry.at, ready: end, to, is_old_version });
         }
 
+        // The runner records a kill, so the victim is not the client of the entry.
         if let Some(victim) = killed_client(&entry.event) {
             killed.insert(victim);
             lives.entry(victim).and_modify(|life| life.to = life.to.min(entry.at));

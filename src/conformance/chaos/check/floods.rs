@@ -36,10 +36,13 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
 /// Reports an outage in which the clients sent too many requests instead of backing off. Only the
 /// part of the outage after `SLOWDOWN` counts.
 fn flood(facts: &Facts<'_>, outage: &Span) -> Option<Finding> {
-    let slowed_down = outage.from + SLOWDOWN..outage.to;
+    let backoff_period = outage.from + SLOWDOWN..outage.to;
+
+    // Each sample is a time, and the total number of requests that the servers had received by then.
     let mut samples = Vec::new();
+    // Each call that returned raises the request limit.
     let mut returned_calls = 0;
-    for entry in facts.entries().filter(|entry| slowed_down.contains(&entry.at)) {
+    for entry in facts.entries().filter(|entry| backoff_period.contains(&entry.at)) {
         if entry.event.is_granted_probe() {
             // The servers still grant locks, so the clients need not slow down.
             return None;
@@ -51,7 +54,7 @@ fn flood(facts: &Facts<'_>, outage: &Span) -> Option<Finding> {
         }
     }
 
-    // Each sample is the running total of the requests that the servers have received.
+    // Measure from the first sample to the last, which requires at least two.
     let [(from, first_total), .., (to, last_total)] = samples[..] else { return None };
     let period = (from, to);
 
@@ -73,7 +76,8 @@ fn flood(facts: &Facts<'_>, outage: &Span) -> Option<Finding> {
     let text = format!("the failing servers got {requests} requests, and the limit is {limit}");
 
     // Clients of version 0.1.4 are known to retry too often.
-    let excuse = facts.faults.released_retries(None, period);
+    let any_client = None;
+    let excuse = facts.faults.excuse_old_version_retries(any_client, period);
     Some(Finding::new(Rule::BoundedRequests, period, text).unless(excuse))
 }
 
@@ -85,7 +89,8 @@ fn request_limit(
     calls: usize,
 ) -> Option<u64> {
     let History { plan, profile, .. } = facts.history;
-    let held = facts.holds.iter().filter(|hold| hold.from < to && hold.to > from).count();
+    let held =
+        facts.holds.iter().filter(|hold| hold.granted_at < to && hold.held_until > from).count();
     let lives = facts.faults.lives.values();
     let starts = lives.filter(|life| (outage.from..to).contains(&life.from)).count();
 

@@ -10,11 +10,11 @@ pub(in super::super) struct Hold<'a> {
     pub(in super::super) lock: &'a str,
     pub(in super::super) mode: Mode,
     pub(super) token: Option<u64>,
-    /// When the acquisition began.
-    pub(super) since: Micros,
-    /// The holder relied on a valid guard during `from..to`.
-    pub(in super::super) from: Micros,
-    pub(in super::super) to: Micros,
+    /// When the acquisition began, but at most two TTLs before the grant.
+    pub(super) requested_at: Micros,
+    /// The holder relied on a valid guard during `granted_at..held_until`.
+    pub(in super::super) granted_at: Micros,
+    pub(in super::super) held_until: Micros,
     /// When the holder stopped using the guard, valid or not. A killed holder does not record
     /// this, so the end of its first validity is used instead.
     pub(super) work_ended: Micros,
@@ -32,24 +32,24 @@ impl Hold<'_> {
     }
 
     pub(super) fn was_ever_valid(&self) -> bool {
-        self.valid_until > self.from
+        self.valid_until > self.granted_at
     }
 
     /// Returns a time just before the last grant or renewal that the holder had recorded by `at`.
     pub(super) fn confirmed_before(&self, at: Micros, ttl: Micros) -> Micros {
         let promise = self.promises.iter().rfind(|(made, _)| *made <= at);
         let until = promise.map_or(0, |(_, until)| *until);
-        until.saturating_sub(ttl * 11 / 10).max(self.since)
+        until.saturating_sub(ttl * 11 / 10).max(self.requested_at)
     }
 
     /// Applies an event that followed the grant.
     fn update(&mut self, event: &Event, at: Micros) {
         if let Event::Renewed { until, .. } = *event {
-            self.to = until;
+            self.held_until = until;
             self.valid_until = until;
             self.promises.push((at, until));
         } else if let Event::Ended { is_lost, .. } = *event {
-            self.to = self.to.min(at);
+            self.held_until = self.held_until.min(at);
             self.work_ended = at;
             self.lost = is_lost.then_some(at);
         } else if let Event::LostAtRelease { .. } = event {
@@ -70,7 +70,7 @@ pub(in super::super) fn holds(history: &History) -> Vec<Hold<'_>> {
         if let Event::Granted { ref lock, mode, token, since, until, .. } = entry.event {
             // `since` is when the acquisition began. It can wait for minutes, but its grant depends
             // only on recent votes, so limit `since` to two TTLs before the grant.
-            let since = since.max(at.saturating_sub(micros(history.plan.ttl * 2)));
+            let requested_at = since.max(at.saturating_sub(micros(history.plan.ttl * 2)));
 
             // A killed client writes no `Ended` entry, so by default a hold ends with its validity.
             index_by_id.insert(id, holds.len());
@@ -79,9 +79,9 @@ pub(in super::super) fn holds(history: &History) -> Vec<Hold<'_>> {
                 lock,
                 mode,
                 token,
-                since,
-                from: at,
-                to: until,
+                requested_at,
+                granted_at: at,
+                held_until: until,
                 work_ended: until,
                 valid_until: until,
                 promises: vec![(at, until)],

@@ -1,4 +1,10 @@
 //! Checks that jobs do not repeat, and that they obey pauses and triggers.
+//!
+//! Each run of a job is a [`Hold`] of the job's lock. The nodes store a job's completions, pauses
+//! and triggers as *records*. An *outage* is a fault that prevents acquisitions, extended by the time
+//! that the recovery may take.
+//!
+//! A violation that a fault explains is still reported, with the [`Excuse`] that `unless` attaches.
 
 use std::collections::BTreeMap;
 
@@ -35,16 +41,9 @@ fn lost_records<'a>(
     }
 
     let absences: Vec<_> = absences.collect();
-    let (period_start, period_end) = period;
     for loss in faults.during(Effect::LostRecords, period) {
-        // Losses on different nodes add up only if their outages are at most one TTL apart, because
-        // the clients copy the records back to a node soon after its quarantine.
-        let from = loss.from.saturating_sub(facts.ttl).max(period_start);
-        let to = loss.to.min(period_end);
-        let nearby_losses =
-            faults.outages((from, to)).filter(|span| span.fault.has(Effect::LostRecords));
-        let combined_losses: Vec<_> = nearby_losses.chain([loss]).collect();
-
+        // Several losses in quick succession can each destroy some copies of the record.
+        let combined_losses = with_nearby_losses(facts, loss, period);
         if faults.cover_all_nodes(combined_losses.iter().copied()) {
             return Some(Excuse::LostRecords);
         }
@@ -55,39 +54,63 @@ fn lost_records<'a>(
     None
 }
 
+/// Returns `loss`, and the other losses of records in `period` that may still have been unrepaired
+/// during it.
+fn with_nearby_losses<'a>(facts: &'a Facts<'_>, loss: &'a Span, period: Period) -> Vec<&'a Span> {
+    // The clients copy the records back to a node soon after its quarantine, so an outage that
+    // ended more than one TTL before `loss` does not count.
+    let (period_start, period_end) = period;
+    let from = loss.from.saturating_sub(facts.ttl).max(period_start);
+    let to = loss.to.min(period_end);
+
+    let nearby_outages = facts.faults.outages((from, to));
+    nearby_outages.filter(|span| span.fault.has(Effect::LostRecords)).chain([loss]).collect()
+}
+
 /// Finds the runs that started after a success of the same occurrence. An occurrence is a job's
 /// scheduled time, or 0 for a one-off job.
 fn repeats(facts: &Facts<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
-    let mut runs_by_hold = BTreeMap::new();
-    // The latest success of each occurrence.
-    let mut successes: BTreeMap<(&str, u64), Success<'_>> = BTreeMap::new();
+    // Each run and its occurrence, by hold ID. The later events of a run carry only that ID.
+    let mut started_runs = BTreeMap::new();
+    // The latest success, by job name and occurrence.
+    let mut successes = BTreeMap::new();
 
     for entry in facts.entries() {
-        if let Event::JobStarted { hold, occurrence } = entry.event {
-            let Some(hold) = facts.hold(hold) else { continue };
-            runs_by_hold.insert(hold.id, (hold, occurrence));
-            // Remove the success, so that only the first run after it is reported.
-            let Some(success) = successes.remove(&(hold.lock, occurrence)) else {
-                continue;
-            };
+        if let Event::JobStarted { hold: id, occurrence } = entry.event {
+            let Some(run) = facts.hold(id) else { continue };
+            started_runs.insert(run.id, (run, occurrence));
 
-            let first = success.hold;
-            let period = (first.since, entry.at);
-            let excuse = excuse_repeat(facts, &success, hold);
-            let text = format!("{:?} ran {} again after {:?} had", hold.id, hold.lock, first.id);
-            findings.push(
-                Finding::new(Rule::JobRunsOnce, period, text).of_lock(hold.lock).unless(excuse),
-            );
-        } else if let Event::JobSucceeded { hold } | Event::JobRecorded { hold } = entry.event {
-            let Some((hold, occurrence)) = runs_by_hold.get(&hold) else { continue };
+            // Remove the success, so that only the first run after it is reported.
+            let earlier_success = successes.remove(&(run.lock, occurrence));
+            if let Some(success) = earlier_success {
+                findings.push(report_repeat(facts, &success, run, entry.at));
+            }
+        } else if let Event::JobSucceeded { hold: id } | Event::JobRecorded { hold: id } =
+            entry.event
+        {
+            let Some(&(run, occurrence)) = started_runs.get(&id) else { continue };
 
             // `JobRecorded` follows `JobSucceeded` if the client confirms the completion record.
             let is_recorded = matches!(entry.event, Event::JobRecorded { .. });
-            successes.insert((hold.lock, *occurrence), Success { hold, at: entry.at, is_recorded });
+            let success = Success { hold: run, at: entry.at, is_recorded };
+            successes.insert((run.lock, occurrence), success);
         }
     }
     findings
+}
+
+/// Returns the finding for `second`, which repeated an occurrence that `first` had completed.
+fn report_repeat(
+    facts: &Facts<'_>,
+    first: &Success<'_>,
+    second: &Hold<'_>,
+    repeated_at: Micros,
+) -> Finding {
+    let period = (first.hold.requested_at, repeated_at);
+    let excuse = excuse_repeat(facts, first, second);
+    let text = format!("{:?} ran {} again after {:?} had", second.id, second.lock, first.hold.id);
+    Finding::new(Rule::JobRunsOnce, period, text).of_lock(second.lock).unless(excuse)
 }
 
 /// The successful end of a run.
@@ -100,51 +123,54 @@ struct Success<'a> {
 
 impl Success<'_> {
     /// Returns the period in which the client wrote the completion record.
-    fn recording(&self) -> Period {
+    fn recording_period(&self) -> Period {
         // `at` precedes the write, unless it is the time of the write's confirmation.
         (self.hold.work_ended.min(self.at), self.at + SECOND)
+    }
+
+    /// Whether a fault can have kept the client from writing the completion record.
+    fn may_have_failed_to_record(&self, facts: &Facts<'_>) -> bool {
+        let faults = &facts.faults;
+        let client = self.hold.client();
+        let recording = self.recording_period();
+        let (_, recording_end) = recording;
+
+        let has_lost_lock = self.hold.lost.is_some();
+        let has_stopped = faults.lives.get(&client).is_none_or(|life| life.to < recording_end);
+        has_lost_lock || has_stopped || faults.leave_no_quorum(faults.absences(client, recording))
     }
 }
 
 /// Returns the excuse, if any, for `second` repeating an occurrence that `first` had completed: the
 /// completion record was lost, it was never written, or a fault broke the job's lock.
 fn excuse_repeat(facts: &Facts<'_>, first: &Success<'_>, second: &Hold<'_>) -> Option<Excuse> {
-    let faults = &facts.faults;
-    let recording = first.recording();
-    let (_, recording_end) = recording;
-
     if let Some(excuse) = lost_completion(facts, first, second) {
         return Some(excuse);
     }
 
     // No other excuse applies if the record was stored before the second call began.
-    let was_recorded_in_time = first.is_recorded && first.at < second.since;
+    let was_recorded_in_time = first.is_recorded && first.at < second.requested_at;
     if was_recorded_in_time {
         return None;
     }
 
-    // The first client may have failed to write the record: it lost the lock, stopped, or had no
-    // quorum.
-    let client = first.hold.client();
-    let is_interrupted = first.hold.lost.is_some()
-        || faults.lives.get(&client).is_none_or(|life| life.to < recording_end)
-        || faults.leave_no_quorum(faults.absences(client, recording));
-    if is_interrupted && !first.is_recorded {
+    if !first.is_recorded && first.may_have_failed_to_record(facts) {
         return Some(Excuse::NotRecorded);
     }
 
     // Otherwise, a fault must have let the second run take the lock before the record was written.
-    let earliest_request = first.hold.since.min(second.since);
-    let second_grant = second.from;
-    broken_during(facts, second.lock, (earliest_request, second_grant.min(recording_end)))
+    let earliest_request = first.hold.requested_at.min(second.requested_at);
+    let (_, recorded_by) = first.recording_period();
+    let latest_takeover = second.granted_at.min(recorded_by);
+    broken_during(facts, second.lock, (earliest_request, latest_takeover))
 }
 
 /// Returns an excuse if data loss can have hidden the completion record of `first` from `second`.
 fn lost_completion(facts: &Facts<'_>, first: &Success<'_>, second: &Hold<'_>) -> Option<Excuse> {
     let faults = &facts.faults;
-    let recording = first.recording();
-    let reading = (second.since, second.from);
-    let between = (recording.0, second.from);
+    let recording = first.recording_period();
+    let reading = (second.requested_at, second.granted_at);
+    let between = (recording.0, second.granted_at);
 
     // Collect the faults that can have made a node miss the read or the write. If the write was
     // confirmed (`is_recorded`), a majority stored it. The nodes that missed it then only matter if
@@ -164,7 +190,7 @@ fn lost_completion(facts: &Facts<'_>, first: &Success<'_>, second: &Hold<'_>) ->
 /// A command of the operator.
 struct Command {
     call: Call,
-    from: Micros,
+    sent_at: Micros,
     /// When it returned and whether it changed anything, if its result is known.
     result: Option<(Micros, bool)>,
 }
@@ -173,7 +199,7 @@ impl Command {
     fn may_have_applied(&self, facts: &Facts<'_>) -> bool {
         let Some((to, has_changed)) = self.result else { return true };
         // After a lost reply, the call's own retry finds the request and can report no change.
-        has_changed || facts.faults.outages((self.from, to)).next().is_some()
+        has_changed || facts.faults.outages((self.sent_at, to)).next().is_some()
     }
 
     fn has_applied_before(&self, at: Micros) -> bool {
@@ -190,7 +216,7 @@ fn commands(facts: &Facts<'_>, calls: &[Call]) -> Vec<Command> {
     for entry in facts.entries() {
         if let Event::Commanding(call) = entry.event {
             if calls.contains(&call) {
-                commands.push(Command { call, from: entry.at, result: None });
+                commands.push(Command { call, sent_at: entry.at, result: None });
             }
         } else if let Event::Returned { call, outcome, .. } = &entry.event {
             let Some(last) = commands.last_mut().filter(|last| last.call == *call) else {
@@ -213,35 +239,38 @@ fn runs<'a>(facts: &'a Facts<'a>, recipe: Recipe) -> impl Iterator<Item = &'a Ho
 fn extra_runs(facts: &Facts<'_>) -> Vec<Finding> {
     let mut unused_triggers = commands(facts, &[Call::TriggerJob]);
     unused_triggers.retain(|trigger| trigger.may_have_applied(facts));
-    let withdrawals = commands(facts, &[Call::CancelTrigger]);
+    let cancellations = commands(facts, &[Call::CancelTrigger]);
 
     let mut findings = Vec::new();
-    let mut previous_run_since = 0;
+    let mut previous_run_requested_at = 0;
     for run in runs(facts, Recipe::Triggers) {
-        let period = (previous_run_since, run.from);
-        previous_run_since = run.since;
-
-        // A withdrawal cancels the earlier triggers, unless the run may already have begun.
-        let withdrawal = withdrawals.iter().rfind(|command| command.has_applied_before(run.since));
-        if let Some(withdrawal) = withdrawal {
-            unused_triggers.retain(|trigger| trigger.may_apply_after(withdrawal.from));
+        // Discard the triggers that were certainly cancelled before this run requested its lock.
+        let latest_cancellation =
+            cancellations.iter().rfind(|command| command.has_applied_before(run.requested_at));
+        if let Some(cancellation) = latest_cancellation {
+            unused_triggers.retain(|trigger| trigger.may_apply_after(cancellation.sent_at));
         }
 
-        let has_trigger = unused_triggers.first().is_some_and(|trigger| trigger.from <= run.from);
+        let has_trigger =
+            unused_triggers.first().is_some_and(|trigger| trigger.sent_at <= run.granted_at);
         if has_trigger {
             unused_triggers.remove(0);
-            continue;
+        } else {
+            let since_previous_run = (previous_run_requested_at, run.granted_at);
+            findings.push(report_extra_run(facts, run, since_previous_run));
         }
-
-        // The run has no trigger. Lost records or a broken lock can have let it reuse an earlier
-        // one.
-        let excuse = lost_records(facts, period, facts.faults.outages(period))
-            .or(broken_during(facts, run.lock, period));
-        let text = format!("{:?} ran {} without a new trigger", run.id, run.lock);
-        let finding = Finding::new(Rule::TriggerRunsOnce, period, text);
-        findings.push(finding.of_lock(run.lock).unless(excuse));
+        previous_run_requested_at = run.requested_at;
     }
     findings
+}
+
+/// Returns the finding for a run without a trigger. It has an excuse if lost records or a broken
+/// lock in `period` can have let the run reuse an earlier trigger.
+fn report_extra_run(facts: &Facts<'_>, run: &Hold<'_>, period: Period) -> Finding {
+    let excuse = lost_records(facts, period, facts.faults.outages(period))
+        .or(broken_during(facts, run.lock, period));
+    let text = format!("{:?} ran {} without a new trigger", run.id, run.lock);
+    Finding::new(Rule::TriggerRunsOnce, period, text).of_lock(run.lock).unless(excuse)
 }
 
 fn paused_runs(facts: &Facts<'_>) -> Vec<Finding> {
@@ -253,30 +282,30 @@ fn paused_runs(facts: &Facts<'_>) -> Vec<Finding> {
 /// pause and resume commands, oldest first.
 fn paused_run(facts: &Facts<'_>, commands: &[Command], run: &Hold<'_>) -> Option<Finding> {
     let faults = &facts.faults;
-    let latest = commands.iter().rfind(|command| command.from <= run.from)?;
+    let latest = commands.iter().rfind(|command| command.sent_at <= run.granted_at)?;
     if latest.call != Call::PauseJob {
         return None;
     }
 
     // A pause with an unknown result may not have applied.
-    let (paused_at, _) = latest.result?;
+    let (paused_at, _has_changed) = latest.result?;
 
     // Allow a run shortly after the pause, because its client may have read the job's records just
     // before it. A fault can delay that run further.
     let is_delayed = faults.is_disturbed(run.client(), (paused_at, paused_at + START_DELAY));
-    let delay = if is_delayed { facts.ttl } else { START_DELAY };
-    if run.from <= paused_at + delay {
+    let grace_period = if is_delayed { facts.ttl } else { START_DELAY };
+    if run.granted_at <= paused_at + grace_period {
         return None;
     }
 
     // A client that has read the pause restores it after a data loss. A lost pause is therefore
     // only an excuse if the client may have been unable to read it first.
-    let reading = (latest.from, paused_at + START_DELAY);
-    let has_read =
-        faults.is_calm(run.client(), reading) && !faults.any(Effect::LostRecords, reading);
-    let period = (latest.from, run.from);
-    let is_lost = lost_records(facts, period, faults.outages(period)).is_some();
-    let excuse = (is_lost && !has_read).then_some(Excuse::PauseNotRead);
+    let period = (latest.sent_at, run.granted_at);
+    let may_be_lost = lost_records(facts, period, faults.outages(period)).is_some();
+    let time_to_read = (latest.sent_at, paused_at + START_DELAY);
+    let had_quorum = faults.is_calm(run.client(), time_to_read);
+    let may_be_unread = !had_quorum || faults.any(Effect::LostRecords, time_to_read);
+    let excuse = (may_be_lost && may_be_unread).then_some(Excuse::PauseNotRead);
 
     let text = format!("{:?} ran {} although it was paused", run.id, run.lock);
     Some(Finding::new(Rule::PausedJobDoesNotRun, period, text).of_lock(run.lock).unless(excuse))

@@ -169,8 +169,8 @@ fn vacancies(facts: &Facts<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut vacant_since = 0;
     for term in facts.holds.iter().filter(|hold| hold.lock == lock) {
-        findings.extend(vacancy(facts, &lock, (vacant_since, term.from)));
-        vacant_since = vacant_since.max(term.to);
+        findings.extend(vacancy(facts, &lock, (vacant_since, term.granted_at)));
+        vacant_since = vacant_since.max(term.held_until);
     }
 
     let last_stop = facts.faults.lives.values().map(|life| life.to).max().unwrap_or_default();

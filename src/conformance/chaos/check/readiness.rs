@@ -34,7 +34,9 @@ struct Disagreement {
 /// while it is not.
 pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
+    // Per client, the reading that it records just before the result of a probe.
     let mut readings = BTreeMap::new();
+    // Per client, the disagreement that is still open.
     let mut disagreements = BTreeMap::<ClientId, Disagreement>::new();
 
     for entry in facts.entries() {
@@ -51,23 +53,25 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
         }
 
         let Some((sent, outcome)) = probe(entry) else { continue };
+        let reading = readings.remove(&client);
+        let previous = disagreements.remove(&client);
+
+        // A probe with no reading, or with a correct one, ends the disagreement.
+        let Some(is_ready) = reading else { continue };
         let was_granted = *outcome == Outcome::Ok;
-        let wrong_reading = readings.remove(&client).filter(|is_ready| *is_ready != was_granted);
-        let Some(is_ready) = wrong_reading else {
-            disagreements.remove(&client);
+        if is_ready == was_granted {
             continue;
-        };
+        }
 
         // The probe continues a disagreement with the same reading, or starts a new one.
-        let disagreement = match disagreements.get(&client) {
-            Some(&open) if open.is_ready == is_ready => {
+        let disagreement = match previous {
+            Some(open) if open.is_ready == is_ready => {
                 Disagreement { probes: open.probes + 1, ..open }
             }
             _ => Disagreement { since: entry.at, is_ready, probes: 1 },
         };
         if disagreement.is_too_long(sent, entry.at) {
             findings.extend(disagreement.finding(facts, client, entry.at));
-            disagreements.remove(&client);
         } else {
             disagreements.insert(client, disagreement);
         }

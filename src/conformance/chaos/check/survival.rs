@@ -23,7 +23,7 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
     for hold in &facts.holds {
         let Some(lost) = hold.lost else { continue };
         let text = format!("{:?} lost {}", hold.id, hold.lock);
-        let finding = Finding::new(Rule::HolderSurvives, (hold.since, lost), text);
+        let finding = Finding::new(Rule::HolderSurvives, (hold.requested_at, lost), text);
         findings.push(finding.of_lock(hold.lock).unless(excuse(facts, hold, lost)));
     }
     findings
@@ -80,9 +80,6 @@ fn is_reclaim_too_slow(facts: &Facts<'_>, hold: &Hold<'_>, recent: Period) -> bo
 
 /// Whether the holder can have lost its lock because some nodes failed while others lacked its key,
 /// so that no quorum was left. `recent` extends from the last grant or renewal to the loss.
-///
-/// Only injected faults count. A stall that a client observed itself (`is_observed`) covers all
-/// nodes, so it would always leave no quorum.
 fn has_too_few_keys(facts: &Facts<'_>, hold: &Hold<'_>, recent: Period) -> bool {
     let faults = &facts.faults;
     let client = hold.client();
@@ -93,15 +90,16 @@ fn has_too_few_keys(facts: &Facts<'_>, hold: &Hold<'_>, recent: Period) -> bool 
         return false;
     }
 
-    let (confirmed_at, lost_at) = recent;
-    let mut missing_key_causes = Vec::new();
+    // Collect the faults that can have left a node without the holder's key.
+    let mut missing_key_causes = missed_or_lost_keys(facts, hold, recent);
 
     // A rival that was killed or stalled before the grant can have left its own key on a node,
     // which keeps the holder's key out. That key takes one TTL to expire, and the holder takes
     // another to replace it, so only rivals within two TTLs before the loss count.
+    let (_, lost_at) = recent;
     let rivals_since = lost_at.saturating_sub(facts.ttl * 2);
-    if rivals_since < hold.from {
-        let before_grant = (rivals_since, hold.from);
+    if rivals_since < hold.granted_at {
+        let before_grant = (rivals_since, hold.granted_at);
         if faults.has_killed_rival(client, before_grant) {
             // A killed rival can have left its key on any node.
             return true;
@@ -109,23 +107,32 @@ fn has_too_few_keys(facts: &Facts<'_>, hold: &Hold<'_>, recent: Period) -> bool 
         missing_key_causes.extend(faults.stalled_rivals(client, before_grant));
     }
 
-    // A node also lacks the key if it missed the grant or lost the key. Renewals copy the key to a
-    // recovered node within one TTL, so faults that ended earlier do not count.
-    let unrepaired_since = confirmed_at.saturating_sub(facts.ttl);
-    let missed_grants = faults
-        .absences(client, (hold.since, hold.from))
-        .filter(|span| !span.is_observed() && span.to >= unrepaired_since);
-    missing_key_causes.extend(missed_grants);
-    let key_losses = faults
-        .outages((unrepaired_since, lost_at))
-        .filter(|span| span.fault.has(Effect::LostLocks));
-    missing_key_causes.extend(key_losses);
-
-    // The caller has already checked whether key losses or stalls alone excuse the loss.
+    // If no node lacked the key, only the failures remain, and other excuses cover those.
     if missing_key_causes.is_empty() {
         return false;
     }
     faults.leave_no_quorum(missing_key_causes.into_iter().chain(failures))
+}
+
+/// Returns the faults in which a node missed the grant of `hold` or lost its key, and which may
+/// still have been unrepaired during `recent`, from the last grant or renewal to the lock's loss.
+fn missed_or_lost_keys<'a>(facts: &'a Facts<'_>, hold: &Hold<'_>, recent: Period) -> Vec<&'a Span> {
+    let faults = &facts.faults;
+    let (confirmed_at, lost_at) = recent;
+
+    // Renewals copy the key to a recovered node within one TTL, so faults that ended earlier do not
+    // count.
+    let unrepaired_since = confirmed_at.saturating_sub(facts.ttl);
+
+    // Only injected faults count. A stall that a client observed itself covers all nodes, so it
+    // would always leave no quorum.
+    let missed_grants = faults
+        .absences(hold.client(), (hold.requested_at, hold.granted_at))
+        .filter(|span| !span.is_observed() && span.to >= unrepaired_since);
+    let key_losses = faults
+        .outages((unrepaired_since, lost_at))
+        .filter(|span| span.fault.has(Effect::LostLocks));
+    missed_grants.chain(key_losses).collect()
 }
 
 /// Returns the faults in which a node lost the holder's key. A long injected stall also counts, but

@@ -62,15 +62,16 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
 /// Finds a lock that is detached although its latest holder did not detach it.
 fn revival(facts: &Facts<'_>, entry: &Entry) -> Option<Finding> {
     let Event::FoundDetached { lock, since } = &entry.event else { return None };
-    let mut earlier = facts.holds.iter().filter(|hold| hold.lock == lock && hold.from <= entry.at);
+    let mut earlier =
+        facts.holds.iter().filter(|hold| hold.lock == lock && hold.granted_at <= entry.at);
     let latest = earlier.rfind(|hold| hold.was_ever_valid())?;
     let detaching = Event::Detaching { hold: latest.id };
-    if latest.from >= *since || facts.entries().any(|other| other.event == detaching) {
+    if latest.granted_at >= *since || facts.entries().any(|other| other.event == detaching) {
         return None;
     }
 
     // A ticket lasts for two TTLs.
-    let period = (latest.since.saturating_sub(facts.ttl * 2), entry.at);
+    let period = (latest.requested_at.saturating_sub(facts.ttl * 2), entry.at);
     let faults = &facts.faults;
     let may_return = faults.any(Effect::RevivedTickets, period)
         || faults.leave_no_quorum(faults.during(Effect::LostLocks, period));
@@ -119,7 +120,7 @@ impl Ticket<'_> {
         let late = valid.find(|hold| hold.id != successor.id)?;
 
         let faults = &facts.faults;
-        let period = (self.hold.since, late.from);
+        let period = (self.hold.requested_at, late.granted_at);
         let mut revivals = faults.during(Effect::RevivedTickets, period);
         let may_return = revivals.any(|span| self.is_exposed_to(span));
         let excuse =
@@ -140,13 +141,13 @@ impl Ticket<'_> {
         let outages = faults.outages((self.hold.work_ended, at));
         let mut lacking: Vec<_> =
             outages.filter(|span| span.fault.has(Effect::Quarantine)).collect();
-        if lacking.is_empty() || !faults.any(Effect::Quarantine, (self.hold.since, at)) {
+        if lacking.is_empty() || !faults.any(Effect::Quarantine, (self.hold.requested_at, at)) {
             return false;
         }
 
         let stray = (self.issued.saturating_sub(facts.ttl), self.issued);
         lacking.extend(faults.stalled_rivals(client, stray));
-        lacking.extend(faults.absences(client, (self.hold.since, self.issued)));
+        lacking.extend(faults.absences(client, (self.hold.requested_at, self.issued)));
         faults.has_killed_rival(client, stray) || faults.leave_no_quorum(lacking.into_iter())
     }
 
@@ -160,7 +161,7 @@ impl Ticket<'_> {
     fn early_end(&self, facts: &Facts<'_>) -> Option<Finding> {
         let returns = self.attempts.iter().filter_map(|attempt| attempt.end);
         let gone_at = returns.filter(|end| *end.outcome == Outcome::Gone).map(|end| end.at);
-        let granted_at = self.successor(facts).map(|hold| hold.from);
+        let granted_at = self.successor(facts).map(|hold| hold.granted_at);
         let end = gone_at.chain(granted_at).min()?;
 
         let is_early = (self.issued..self.until).contains(&end);
@@ -169,12 +170,12 @@ impl Ticket<'_> {
         }
 
         let text = format!("the unused ticket of {:?} ended before its time", self.hold.id);
-        let finding = Finding::new(Rule::TicketSurvives, (self.hold.since, end), text);
+        let finding = Finding::new(Rule::TicketSurvives, (self.hold.requested_at, end), text);
         Some(finding.of_lock(self.hold.lock).unless(self.excuse_early_end(facts, end)))
     }
 
     fn excuse_early_end(&self, facts: &Facts<'_>, end: Micros) -> Option<Excuse> {
-        if let Some(excuse) = broken_during(facts, self.hold.lock, (self.hold.since, end)) {
+        if let Some(excuse) = broken_during(facts, self.hold.lock, (self.hold.requested_at, end)) {
             return Some(excuse);
         }
         if self.has_lost_its_quorum(facts, end) {

@@ -138,8 +138,8 @@ fn locks(history: &History, violations: &[&Finding], scale: Scale) -> Section {
             Mode::Permit(_) => (0, Paint::Shared(colour)),
         };
 
-        let lane = row.stack(first_lane, hold.from, hold.to);
-        row.lane(lane).paint(scale.pixels(hold.from, hold.to), paint);
+        let lane = row.stack(first_lane, hold.granted_at, hold.held_until);
+        row.lane(lane).paint(scale.pixels(hold.granted_at, hold.held_until), paint);
         if let Some(lost) = hold.lost {
             row.mark(Mark::Lost, lane, scale.x(lost));
         }
@@ -169,6 +169,7 @@ fn tickets(history: &History) -> Vec<(&str, Micros, Micros)> {
 /// failed.
 fn probes(history: &History, scale: Scale) -> Section {
     let mut section = Section::new("New names");
+    // Per client, when its latest probe ended, if that probe succeeded.
     let mut last_success = BTreeMap::new();
     for entry in &history.entries {
         let client = entry.client;
@@ -178,16 +179,22 @@ fn probes(history: &History, scale: Scale) -> Section {
         } else if let Event::Returned { call: Call::Acquire(Recipe::Probe), since, outcome } =
             &entry.event
         {
-            let previous = last_success.remove(&client);
-            if *outcome == Outcome::Ok {
-                // Consecutive successes form one bar, unless their gap exceeds the probe interval
-                // by more than 10%.
-                let from = previous.filter(|at| at + PROBE_INTERVAL * 11 / 10 >= *since);
-                let pixels = scale.pixels(from.unwrap_or(*since), entry.at);
-                let row = section.row(&client_name(client));
-                row.lane(0).paint(pixels, Paint::Exclusive(colour(client)));
-                last_success.insert(client, entry.at);
+            if *outcome != Outcome::Ok {
+                last_success.remove(&client);
+                continue;
             }
+
+            // Consecutive successes form one bar, unless their gap exceeds the probe interval by
+            // more than 10%.
+            let max_gap = PROBE_INTERVAL * 11 / 10;
+            let bar_start = match last_success.get(&client) {
+                Some(&previous_end) if *since <= previous_end + max_gap => previous_end,
+                _ => *since,
+            };
+            let pixels = scale.pixels(bar_start, entry.at);
+            let row = section.row(&client_name(client));
+            row.lane(0).paint(pixels, Paint::Exclusive(colour(client)));
+            last_success.insert(client, entry.at);
         }
     }
 

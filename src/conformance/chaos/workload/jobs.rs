@@ -18,6 +18,13 @@ use crate::{FencedGuard, FencingToken, LockGuard, Once, OnceError, Schedule};
 /// Its next occurrence is in 2069.
 const NEVER: Duration = Duration::from_secs(50 * 365 * 24 * 3600);
 
+/// How a run of a one-off job ended.
+enum Run {
+    /// The job succeeded, and its completion record was stored.
+    Recorded,
+    Failed,
+}
+
 /// Calls `Locker::once` for one job, and appends the outcome to the history.
 pub(super) async fn once(client: &Client) {
     let plan = client.plan();
@@ -28,8 +35,9 @@ pub(super) async fn once(client: &Client) {
     let age = micros(client.dice.up_to(plan.ttl * 3));
     let slot = since.saturating_sub(age) / micros(plan.pause * 4);
     let name = format!("{}once-{slot}", plan.prefix);
-    let hold_id = Cell::new(None);
 
+    // If the job runs, it stores the ID that identifies this run in the history.
+    let hold_id = Cell::new(None);
     let job = async |guard: &mut LockGuard| {
         let token = guard.fencing_token().map(FencingToken::get);
         let hold = Hold::new(client, guard, (&name, Mode::Exclusive), token, since);
@@ -44,19 +52,22 @@ pub(super) async fn once(client: &Client) {
     let retention = (plan.ttl * 10).max(Duration::from_secs(600));
     let call = async {
         match client.locker.once(&name, retention, job).await {
-            Ok(Once::Ran(())) => Ok(hold_id.get().map(|hold| Event::JobRecorded { hold })),
+            Ok(Once::Ran(())) => Ok(Run::Recorded),
             Ok(Once::AlreadyRan) => Err(Outcome::Unchanged),
             Ok(Once::Running) => Err(Outcome::Contended),
             Err(OnceError::Acquire(error)) => Err(error.into()),
             // `work` sometimes fails on purpose. The lock was acquired, but no completion is
             // recorded.
-            Err(OnceError::Body(_)) => Ok(None),
+            Err(OnceError::Body(_)) => Ok(Run::Failed),
             Err(_) => Err(Outcome::Lost),
         }
     };
 
-    if let Ok(Some(recorded)) = client.call(Call::Acquire(Recipe::Once), call).await {
-        client.append(recorded);
+    // `Client::call` appends the outcome. The checker also needs to know which run was recorded.
+    let result = client.call(Call::Acquire(Recipe::Once), call).await;
+    if let Ok(Run::Recorded) = result {
+        let Some(hold) = hold_id.get() else { return };
+        client.append(Event::JobRecorded { hold });
     }
 }
 

@@ -1,4 +1,8 @@
 //! Validates the node list and waits for a quorum to connect.
+//!
+//! A node is *settled* once it is connected and inspected. It may still be *quarantined*: unable to vote
+//! on locks until any that it has lost would have expired. A *young* server is quarantined because it has
+//! just started without data.
 
 use std::time::Duration;
 
@@ -65,19 +69,25 @@ pub(crate) async fn wait_for_quorum(
     loop {
         let (observed, causes): (Vec<_>, Vec<_>) =
             nodes.iter().map(|node| node.status_and_cause()).unzip();
+        // An unfit node fails the call here, unless it is a replica, whose error is deferred.
         let replica_error = check_fitness(&observed, &causes)?;
         wait.note_young_server(&observed, &causes);
 
         // During a failover, an address can briefly lead to a replica. That is only an error if it lasts.
         if let Some(error) = replica_error {
-            if changes_by(wait.end, &mut events).await {
+            let has_changed = changes_by(wait.end, &mut events).await;
+            if has_changed {
                 continue;
             }
             return Err(error);
         }
 
-        let Some(deadline) = wait.deadline(&observed) else { return Ok(()) };
-        if !changes_by(deadline, &mut events).await {
+        let Some(deadline) = wait.deadline(&observed) else {
+            // No node is left to wait for.
+            return Ok(());
+        };
+        let has_changed = changes_by(deadline, &mut events).await;
+        if !has_changed {
             // Reaching the deadline is not an error in itself: a connected quorum is enough.
             return check_connected(observed, wait.started, limit);
         }
@@ -117,10 +127,9 @@ impl QuorumWait {
         }
     }
 
-    /// Returns until when connecting waits for the nodes' states to change, or `None` if it is done.
+    /// Returns the deadline for the next change of a node's state, or `None` if connecting is done.
     ///
-    /// It first waits for a quorum of [settled](is_settled) nodes, which may still be quarantined.
-    /// It then waits for young servers and imminent votes, and briefly for unsettled nodes.
+    /// While a quorum is missing, that is normally `self.end`, the end of the connect timeout.
     fn deadline(&mut self, observed: &[NodeStatus]) -> Option<Instant> {
         let settled = count_settled(observed);
         let voting = observed.iter().filter(|status| status.state == NodeState::Voting).count();
@@ -131,10 +140,13 @@ impl QuorumWait {
 
         // Wait out a young server's quarantine, or a `try_acquire` right after connecting would fail.
         let end_for_young = self.end.checked_add(MAX_YOUNG_SERVER_WAIT).unwrap_or(self.end);
-        if self.awaits_young && voting < quorum && any_votes_by(observed, end_for_young) {
+        let quorum_needs_young = self.awaits_young && voting < quorum;
+        if quorum_needs_young && any_votes_by(observed, end_for_young) {
             return Some(end_for_young);
         }
 
+        // Keep waiting if a quarantine is about to end, or if the nodes that are being inspected would
+        // complete a voting quorum.
         let expects_more_votes =
             any_votes_by(observed, due_after(SOON)) || needs_joining_nodes(observed, voting);
         if expects_more_votes {
@@ -144,7 +156,8 @@ impl QuorumWait {
             return None;
         }
 
-        // A quorum has settled, so the other nodes only get a grace period.
+        // A quorum has settled, so the other nodes only get a grace period. It starts when a call
+        // first reaches this point.
         let since = *self.grace_since.get_or_insert_with(Instant::now);
         Some(since.checked_add(grace(observed, voting)).unwrap_or(since))
     }

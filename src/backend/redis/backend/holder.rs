@@ -116,19 +116,25 @@ pub(crate) async fn holder(
     let mut responses = Vec::new();
     // The outcomes are only for the error, where a node without a reply appears as timed out.
     let mut outcomes = vec![NodeOutcome::Failed(NodeFailure::Timeout { after: limit }); nodes];
+
+    // Collect the replies, and stop as soon as one owner has the key on a quorum.
     let find_holder = async {
         while let Some((index, reply)) = reads.next().await {
+            // A request that the driver dropped counts as unanswered.
             let Ok(read) = reply else { continue };
             let Some(outcome) = outcomes.get_mut(index) else { continue };
-            match as_lock(read, quorum.has_raw_keys()) {
-                Ok(response) => {
-                    *outcome = NodeOutcome::Answered(answer(&response));
-                    responses.push(response);
-                    if let Some(holder) = decide(&responses, nodes) {
-                        return Some(with_age(holder, quorum));
-                    }
+            let response = match as_lock(read, quorum.has_raw_keys()) {
+                Ok(response) => response,
+                Err(failure) => {
+                    *outcome = NodeOutcome::Failed(failure);
+                    continue;
                 }
-                Err(failure) => *outcome = NodeOutcome::Failed(failure),
+            };
+
+            *outcome = NodeOutcome::Answered(answer(&response));
+            responses.push(response);
+            if let Some(holder) = decide(&responses, nodes) {
+                return Some(with_age(holder, quorum));
             }
         }
         None
@@ -215,7 +221,7 @@ fn determine_holders(
 /// `keys` has the key of a lock and that of its queue.
 ///
 /// The remaining nodes then get [`LEFTOVER_TIMEOUT`] to reply, because they may have a *leftover*: a
-/// detached lock on too few nodes, which is listed too.
+/// lock that was detached from its guard, and remains on less than a quorum. It is listed too.
 pub(crate) async fn holders(
     quorum: &Quorum,
     admins: &[Arc<dyn Admin>],
@@ -223,6 +229,7 @@ pub(crate) async fn holders(
 ) -> Result<Vec<Option<Holder>>, AcquireError> {
     let started = quorum.clock.now();
     let nodes = admins.len();
+    // The outcomes are only for the error, which is built after every node has replied or failed.
     let mut outcomes = vec![NodeOutcome::Answered(Answer::Done); nodes];
     let mut locks = vec![Listed::default(); keys.len()];
     let mut reads = FuturesUnordered::new();
@@ -230,19 +237,20 @@ pub(crate) async fn holders(
         reads.push(node.read_locks(keys).map(move |read| (index, read)));
     }
 
+    // Set when the replies first determine every holder.
     let mut leftover_deadline = None;
     loop {
-        let (index, read) = if let Some(holders) = determine_holders(quorum, &locks, nodes) {
+        let determined = determine_holders(quorum, &locks, nodes);
+        let next_reply = if determined.is_some() {
             let end = *leftover_deadline.get_or_insert_with(|| due_after(LEFTOVER_TIMEOUT));
-            let Ok(Some(reply)) = timeout_at(end, reads.next()).await else {
-                return Ok(holders);
-            };
-            reply
+            timeout_at(end, reads.next()).await.unwrap_or(None)
         } else {
-            let Some(reply) = reads.next().await else {
-                return Err(AcquireError::NoQuorum(quorum.failed_attempt(&outcomes, started)));
-            };
-            reply
+            reads.next().await
+        };
+        let Some((index, read)) = next_reply else {
+            // All nodes have replied, or the time for leftovers is up.
+            return determined
+                .ok_or_else(|| AcquireError::NoQuorum(quorum.failed_attempt(&outcomes, started)));
         };
 
         match read {

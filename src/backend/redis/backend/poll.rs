@@ -54,8 +54,8 @@ impl Quorum {
 
     /// Reads the keys on all nodes, and returns the replies grouped by key, or `None` without a quorum.
     ///
-    /// Slow nodes are normally awaited for `limit`. The wait extends to `MAX_WAIT` while a record that
-    /// is written now could exist only on the nodes that have not replied.
+    /// Waits up to `limit` for all nodes. If the replies so far could miss a record that a quorum stores,
+    /// because they are too few or their nodes may have lost data, the wait extends to `MAX_WAIT`.
     async fn read_keys(&self, read: KeyRead, limit: Duration) -> Option<Vec<Values>> {
         let mut pending = FuturesUnordered::new();
         for (index, driver) in self.drivers.iter().enumerate() {
@@ -74,8 +74,10 @@ impl Quorum {
                 proves_absence(&has_replied, &self.registry.admissions(), since_ms);
             let deadline = if has_enough_replies { normal_end } else { extended_end };
             let Ok(Some((index, reply))) = timeout_at(deadline, pending.next()).await else {
+                // The deadline has passed, or no read is pending.
                 break;
             };
+            // Skip a node whose driver dropped the request, or whose read failed.
             let Ok(Ok(values)) = reply else { continue };
 
             if let Some(has_replied) = has_replied.get_mut(index) {

@@ -1,4 +1,7 @@
 //! Makes one attempt to resume a ticket, and ends the ticket unless it can be retried.
+//!
+//! A holder can *detach* its lock, which then stays on the nodes without a guard. The *ticket* that it
+//! receives lets a client take the lock over once. Ending a ticket deletes the detached lock's keys.
 
 use std::time::Duration;
 
@@ -40,12 +43,13 @@ impl RedisBackend {
 
         match attempt(&self.quorum, key, is_fenced, params, since, mode).await {
             Ok(mut granted) => {
-                // The ticket is used up. A release must no longer revive it, and its remaining keys are
-                // deleted.
+                // By default, releasing the claim would restore the detached lock. `keep` disables that,
+                // because the ticket is now used up.
                 granted.claim.keep();
                 self.quorum.end_ticket(key, ticket.id, lineages);
                 Ok(self.hold(granted, params, resource))
             }
+            // Too few nodes still have the detached lock for any retry to succeed.
             Err(error) if error.nodes().is_some_and(is_gone) => {
                 self.quorum.end_ticket(key, ticket.id, lineages);
                 Err(ResumeError::Gone)

@@ -5,6 +5,9 @@
 //! lost its data.
 //!
 //! If the nodes that replied may have lost data, a read waits up to 2 s for the others.
+//!
+//! A *state record* (a job's history, pause or trigger) is updated in revisions, so a node's copy can be
+//! outdated. For the other kinds, any one copy is enough.
 
 use std::{sync::Arc, time::Duration};
 
@@ -76,16 +79,17 @@ impl Copies {
         // Copy the record to the nodes that lack it. The record of a job's first attempt is
         // excluded, because a late copy of it could outlive the completion record.
         if RecordKind::COPIED.contains(&self.kind) {
+            // A delayed copy must not recreate a record that a later holder has deleted, so the node
+            // requires this owner's lock key. That key can outlive the lease by up to `margin_ms`, so
+            // the node also refuses the copy once the key's TTL is within this margin.
+            let margin_ms = millis(lease.params.ttl.saturating_sub(lease.remaining()));
             let copy = Operation::CopyRecord {
                 key: self.key.clone(),
                 text: value,
                 ttl_ms: millis(record.remaining),
                 lock: lock.clone(),
                 owner: lease.owner(),
-                // The lock's key can outlive the lease, so a late copy could undo a later holder's
-                // reset. Once the validity ends, the key's TTL is at most this margin, and the node
-                // refuses the copy.
-                margin_ms: millis(lease.params.ttl.saturating_sub(lease.remaining())),
+                margin_ms,
             };
             // `Some(None)` is a node that has replied without a copy.
             let lacks_record = |index: usize| replies.get(index) == Some(&Some(None));
@@ -164,6 +168,7 @@ impl Copies {
     ) -> Vec<Result<Stored, NodeFailure>> {
         let Quorum { drivers, registry, clock, .. } = &*self.quorum;
         let since_ms = registry.server_unix_ms().saturating_sub(millis(max_age));
+        // Every node starts as timed out. Each pass reads the nodes whose entry is still a failure.
         let mut replies = vec![Err(NodeFailure::Timeout { after: MAX_WAIT }); drivers.len()];
         let mut limit = self.timeout;
 
@@ -287,9 +292,10 @@ pub(crate) fn proves_absence(
     admissions: &[Option<AdmissionRecord>],
     since_ms: u64,
 ) -> bool {
+    // Split the admissions by whether their node has replied. An unknown admission is `None`.
     let nodes = admissions.iter().copied().zip(replied.iter().copied());
-    let responsive = nodes.clone().filter_map(|(node, has_replied)| has_replied.then_some(node));
-    let unresponsive = nodes.filter_map(|(node, has_replied)| (!has_replied).then_some(node));
+    let responsive = nodes.clone().filter(|(_, has_replied)| *has_replied).map(|(node, _)| node);
+    let unresponsive = nodes.filter(|(_, has_replied)| !has_replied).map(|(node, _)| node);
 
     let missing_replies = unresponsive.clone().count();
     if missing_replies == 0 {
@@ -301,15 +307,16 @@ pub(crate) fn proves_absence(
         return false;
     }
 
-    // Every quorum that stored a record must include an intact node that has replied.
-    let is_intact = |node: &AdmissionRecord| {
-        node.unix_ms <= since_ms
-            || unresponsive
-                .clone()
-                .all(|other| other.is_some_and(|other| node.is_shared_with(other)))
+    let was_admitted_with_unresponsive = |node: &AdmissionRecord| {
+        unresponsive.clone().all(|other| other.is_some_and(|other| node.is_shared_with(other)))
     };
+    let is_intact =
+        |node: &AdmissionRecord| node.unix_ms <= since_ms || was_admitted_with_unresponsive(node);
+    let intact_replies = responsive.flatten().filter(is_intact).count();
+
+    // Every quorum that stored a record must include an intact node that has replied.
     let enough_to_overlap_every_quorum = blocking(replied.len());
-    responsive.flatten().filter(is_intact).count() >= enough_to_overlap_every_quorum
+    intact_replies >= enough_to_overlap_every_quorum
 }
 
 #[cfg(test)]

@@ -1,5 +1,8 @@
 //! Administrative operations on a real server. Each uses its own connection, so a long scan cannot
 //! delay a renewal.
+//!
+//! The *marker* is the key that records a server's admission to voting. The *mirror* is a hash from
+//! which a server restores evicted keys.
 
 use std::time::Duration;
 
@@ -74,13 +77,16 @@ impl RedisNode {
         let info = commands.send("INFO", &[]).await?.into_string().unwrap_or_default();
         let master = link.route.master();
         let server = Inspection::parse(&info, master.map(|master| master.epoch));
-        // Latency must not count as clock offset. As the client's time, take the moment of the
-        // round trip that is closest to the server's reading.
-        let unix_ms = server.unix_ms.unwrap_or(0).max(sent_ms).min(Clock::System.unix_ms());
+
+        // Latency must not count as clock offset. The client's time is therefore the server's time,
+        // clamped to the interval between the request and its reply.
+        let received_ms = Clock::System.unix_ms();
+        let client_unix_ms = server.unix_ms.unwrap_or(0).max(sent_ms).min(received_ms);
 
         let missing = commands.missing_permissions(&server, keys).await?;
 
-        // A refused read is already reported as a missing permission or in the node's state.
+        // Read the marker, and update `self.mirroring`. Errors are ignored, because a refused read is
+        // already reported as a missing permission or in the node's state.
         let marker = commands.get(&keys.marker).await.ok().flatten();
         let marker = marker.as_deref().and_then(Marker::parse);
         commands.detect_mirror().await.ok();
@@ -89,7 +95,7 @@ impl RedisNode {
         let mut found = Diagnosis {
             master: master.map(|master| master.address.to_string()),
             recorded_ttl: marker.map(|marker| Duration::from_millis(marker.quarantine_ms())),
-            ..diagnosis(&info, &missing, unix_ms, is_mirrored)
+            ..diagnosis(&info, &missing, client_unix_ms, is_mirrored)
         };
         if let Some(why) = commands.write_refusal(&server, &info, keys).await? {
             found.problems.push(format!("{}: {why}", NodeFailure::UNWRITABLE));
@@ -209,15 +215,13 @@ impl Admin for RedisNode {
                 return Err(NodeFailure::Rejected { message });
             }
 
-            let deleted = match (self.mirroring.key(), expected) {
-                (Some(mirror), _) => {
-                    let args: Vec<_> = ["delete"].into_iter().chain(expected).collect();
-                    commands.on_mirror(&[mirror, key], &args).await?
-                }
-                (None, Some(value)) => {
-                    commands.eval(include_str!("lua/delete.lua"), key, &[value]).await?
-                }
-                (None, None) => commands.send("DEL", &[key.as_str()]).await?,
+            let deleted = if let Some(mirror) = self.mirroring.key() {
+                let args: Vec<_> = ["delete"].into_iter().chain(expected).collect();
+                commands.on_mirror(&[mirror, key], &args).await?
+            } else if let Some(value) = expected {
+                commands.eval(include_str!("lua/delete.lua"), key, &[value]).await?
+            } else {
+                commands.send("DEL", &[key.as_str()]).await?
             };
             if deleted.as_i64() != Some(1) {
                 return Ok(false);

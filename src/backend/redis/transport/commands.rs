@@ -59,7 +59,8 @@ impl Commands {
 
         match self.send(name, &all_args).await {
             Err(NodeFailure::Rejected { message }) if !is_transient(&message) => {
-                if self.forbidden.insert(command) {
+                let should_warn = self.forbidden.insert(command);
+                if should_warn {
                     tracing::warn!(
                         command,
                         error = message,

@@ -1,4 +1,9 @@
 //! Inspects a server and writes its marker.
+//!
+//! The *marker* is the key that records a server's admission to voting. A server that may have lost
+//! locks is first *quarantined* until they would have expired. The marker's *floor* is a lower bound
+//! on the fencing tokens that the server issues afterwards. The *mirror* is a hash from which a server
+//! restores evicted keys.
 
 use std::{
     collections::BTreeMap,
@@ -90,7 +95,8 @@ impl Commands {
         // takes precedence.
         let (loaded, subscribed) =
             futures::join!(loads, subscription.ensure(&self, &info, &keys.marker, &channel));
-        subscribed.and(loaded)?;
+        subscribed?;
+        loaded?;
 
         let forbidden = self.forbidden_commands(&keys, &run_id).await?;
         info.forbidden = needed_for_locks(forbidden, scope, &run_id);
@@ -103,7 +109,8 @@ impl Commands {
 
         // Only a standalone server, which has no failover epoch (`reign`), can be durable. A
         // promoted replica can lack recent writes regardless of its persistence settings.
-        if scope.durability && info.reign.is_none() {
+        let is_standalone = info.reign.is_none();
+        if scope.durability && is_standalone {
             // If `CONFIG GET` is refused, treat the node as not durable.
             let policy = self.send_optional("CONFIG GET", &["*append*"]).await?;
             info.is_durable = policy.is_some_and(is_durable);
@@ -121,8 +128,8 @@ impl Commands {
         keys: &FleetKeys,
         scope: InspectionScope,
     ) -> Result<(), NodeFailure> {
-        // Read the marker last. If the node loses data during these reads, the marker reveals the
-        // loss or holds the floor of the new admission.
+        // The server runs these reads in order, and the marker must be last. If `max` was lost before
+        // its read, the marker is then missing too, or is a new one whose floor replaces `max`.
         let (max, progress, marker) = futures::try_join!(
             self.get(&keys.max),
             self.quarantine_progress(&keys.waited),
@@ -135,20 +142,23 @@ impl Commands {
         };
 
         if scope.scripts {
-            // The script cache may have been flushed, so load these scripts again when needed.
+            // The script cache may have been flushed. Clear these flags, so that `record_use` and the
+            // mirror load their scripts again.
             self.loaded.usage.store(false, Ordering::Relaxed);
             self.loaded.mirror.store(false, Ordering::Relaxed);
         }
+
+        // `record_use` caches a script as evidence of a marker, and `had_marker` checks for that script.
         if marker.is_none() {
             info.had_marker = self.had_marker(keys).await?;
         } else if !keys.is_read_only {
             self.record_use(keys).await?;
         }
 
-        if let (Some(progress), Some(marker)) =
-            (progress, marker.as_deref().and_then(Marker::parse))
-        {
-            info.waited = waited::read(&progress, &marker.id, &info.run_id);
+        // The stored quarantine progress only counts for the same marker and server process.
+        let parsed_marker = marker.as_deref().and_then(Marker::parse);
+        if let (Some(progress), Some(parsed_marker)) = (progress, parsed_marker) {
+            info.waited = waited::read(&progress, &parsed_marker.id, &info.run_id);
         }
         info.marker = marker;
         Ok(())
@@ -246,10 +256,11 @@ impl Commands {
         let floor = marker.floor.to_string();
         let args = [observed.as_deref().unwrap_or_default(), &text, &floor];
 
-        // `EVAL` caches the script and writes the marker atomically, which `had_marker` relies on.
-        let mark = Script::Mark.text_for(keys.prefix.as_str());
-        let start = [&mark, "2", keys.marker.as_str(), keys.max.as_str()];
-        let reply = match self.send("EVAL", &[&start[..], &args].concat()).await {
+        // Use `EVAL`, which caches the script and writes the marker atomically. If the keys are flushed
+        // later, the cached script shows `had_marker` that this server is not new.
+        let source = Script::Mark.text_for(keys.prefix.as_str());
+        let script_and_keys = [&source, "2", keys.marker.as_str(), keys.max.as_str()];
+        let reply = match self.send("EVAL", &[&script_and_keys[..], &args].concat()).await {
             // Holders cannot renew without a marker, so it must be written even if memory is full.
             // The server only refuses a script's first write, so this variant starts by deleting an
             // unused key. The refused `EVAL` has still cached its script for `had_marker`.
@@ -262,9 +273,14 @@ impl Commands {
         };
 
         let reply = reply.into_string().ok_or_else(mismatched_reply)?;
+        // The script echoes the marker's ID. A reply without it belongs to another request.
         let response = Response::read(&reply).filter(|response| response.to == marker.id);
         match response.map(|response| response.code) {
-            Some(script::DONE) => self.record_use(&keys).await.map(|()| true),
+            Some(script::DONE) => {
+                // The server can evict a script that `EVAL` has cached, so store lasting evidence too.
+                self.record_use(&keys).await?;
+                Ok(true)
+            }
             Some(script::MISSING) => Ok(false),
             _ => Err(mismatched_reply()),
         }

@@ -70,6 +70,7 @@ impl Subscription {
         channel: &str,
     ) -> Result<(), NodeFailure> {
         let state = *self.state();
+        // `POSTPONED` records a `SUBSCRIBE` that failed because the server had stopped accepting writes.
         let is_postponed = server.write_refusal.is_some()
             || commands.forbidden.has_within(POSTPONED, POSTPONE_FOR);
         if is_postponed || matches!(state, State::Active | State::Unavailable) {
@@ -84,6 +85,7 @@ impl Subscription {
         };
         let is_allowed = reply.as_i64().ok_or_else(mismatched_reply)? == 1;
         if !is_allowed {
+            // Every inspection checks the permissions again, but only the first denial is logged.
             if state == State::Untried {
                 warn_of_polling(
                     channel,

@@ -263,28 +263,34 @@ impl Marker {
             ..Self::blank()
         };
 
-        // The other lines are optional. A failover epoch takes two: `replid2`, and then `failover`.
-        let mut replid2 = None;
+        marker.read_optional_lines(lines);
+        Some(marker)
+    }
+
+    /// Stores each optional line in its field, or verbatim in `others` if it has no field.
+    fn read_optional_lines(&mut self, lines: std::str::Lines<'_>) {
+        // The failover epoch (`reign`) takes two lines: `replid2`, and then `failover`.
+        let mut pending_replid2 = None;
         for line in lines {
             if let Some(longest) = Line::LongestTtl.number(line) {
-                marker.longest_ttl_ms = Some(longest);
+                self.longest_ttl_ms = Some(longest);
             } else if let Some(v1_max_ttl) = Line::V1MaxTtl.number(line) {
-                marker.released_max_ttl_ms = Some(v1_max_ttl);
+                self.released_max_ttl_ms = Some(v1_max_ttl);
             } else if let Some(evicted) = Line::Evicted.number(line) {
-                marker.evicted = Some(evicted);
+                self.evicted = Some(evicted);
             } else if let Some(id) = Line::Replid2.value(line) {
-                replid2 = Some(id.to_owned());
+                pending_replid2 = Some(id.to_owned());
             } else {
-                // Any remaining line uses up a pending `replid2`, but only `failover` completes the epoch.
-                match (replid2.take(), Line::Failover.number(line)) {
-                    (Some(replid2), Some(failover)) => {
-                        marker.reign = Some(FailoverEpoch { failover, replid2 });
-                    }
-                    _ => marker.others.push(line.to_owned()),
+                // A `failover` line completes the pending epoch, and any other line here discards it.
+                let replid2 = pending_replid2.take();
+                let failover = Line::Failover.number(line);
+                if let (Some(replid2), Some(failover)) = (replid2, failover) {
+                    self.reign = Some(FailoverEpoch { failover, replid2 });
+                } else {
+                    self.others.push(line.to_owned());
                 }
             }
         }
-        Some(marker)
     }
 
     /// Returns the marker ID with which to request votes once the node is admitted.

@@ -10,6 +10,9 @@
 //! 5. A node is done once the client has read all of its records back from the targets.
 //!
 //! The lock in step 2 only avoids duplicate work. Stored progress is valid whichever client wrote it.
+//!
+//! A node *instance* is a voting node, from its admission until it restarts or loses its data. A
+//! *transfer* copies the records of one instance, the *source*, to those that may lack them, the *targets*.
 
 mod progress;
 
@@ -115,6 +118,7 @@ impl Restorer {
     pub(crate) async fn run(self, mut events: NodeEvents) {
         // The node instances that the latest successful `restore` covered.
         let mut finished = Vec::new();
+        // The number of attempts for the current instances, which determines the backoff.
         let mut attempts = 0_u32;
         while self.quorum.closed().is_none() {
             let nodes = instances(&self.quorum);
@@ -122,7 +126,10 @@ impl Restorer {
                 || nodes.iter().all(|node| finished.contains(node));
             if is_idle {
                 attempts = 0;
-                if let Ok(None) = timeout(RECHECK_INTERVAL, events.next()).await {
+                // A node can be readmitted without a status event, so check again after a timeout too.
+                let event = timeout(RECHECK_INTERVAL, events.next()).await;
+                let have_drivers_stopped = matches!(event, Ok(None));
+                if have_drivers_stopped {
                     return;
                 }
                 continue;
@@ -133,9 +140,12 @@ impl Restorer {
             sleep(RETRY.random_delay(attempts, &self.quorum.random)).await;
 
             let is_plan_current = instances(&self.quorum) == nodes;
-            if is_plan_current && self.restore(&nodes).await.is_ok() {
-                finished = nodes;
-                continue;
+            if is_plan_current {
+                let restored = self.restore(&nodes).await;
+                if restored.is_ok() {
+                    finished = nodes;
+                    continue;
+                }
             }
 
             // The backoff starts over if the nodes have changed during the delay or the failed attempt.
@@ -160,6 +170,7 @@ impl Restorer {
         let mut scans = self.unfinished(nodes).await?;
         let may_continue = || !lease.remaining().is_zero() && instances(&self.quorum) == nodes;
 
+        // `run_scans` returns the scans that are still unfinished. Repeat those with backoff.
         for round in 1..u32::MAX {
             scans = self.run_scans(scans, &may_continue).await;
             if scans.is_empty() {
@@ -171,7 +182,8 @@ impl Restorer {
             }
         }
 
-        // A write of the progress can fail, so only a stored result counts.
+        // A write of the progress can fail, so read it back. `Denied` counts as finished, because a
+        // retry cannot help a client that lacks the permission to scan.
         let stages = stages(&self.quorum, &Transfer::plan(nodes)).await;
         let is_finished =
             stages.iter().all(|stage| matches!(stage, Some(Stage::Done | Stage::Denied)));
@@ -318,11 +330,14 @@ impl Restorer {
             join_all(transfer.targets.iter().map(read_version))
         );
         if source == Ok(None) {
+            // The source has no copy, so there is nothing to transfer.
             return false;
         }
 
         targets.iter().any(|target| match (target, &source) {
+            // The target has no copy, or did not reply.
             (Ok(None) | Err(()), _) => true,
+            // Both nodes have a copy, so compare their versions.
             (Ok(target), Ok(source)) => target < source,
             // Without a reply from the source, a state record may be outdated.
             (Ok(Some(_)), Err(())) => is_state,

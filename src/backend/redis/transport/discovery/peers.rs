@@ -202,7 +202,8 @@ impl Peers {
         if let Ok(report) = &reply {
             peer.id = Some(report.sender.clone());
         }
-        self.has_changed |= peer.reply.as_ref() != Some(&reply);
+        let differs_from_last_reply = peer.reply.as_ref() != Some(&reply);
+        self.has_changed |= differs_from_last_reply;
         peer.replied_round = round;
         peer.reply = Some(reply);
         peer.is_slow = false;
@@ -213,16 +214,21 @@ impl Peers {
             self.has_changed = true;
         }
 
-        // Add the peers that the members list. `has_changed` stays set until the next pruning.
+        // The flag stays set, because `decide` also uses it to prune the peers once there is a quorum.
         if self.has_changed {
-            for address in self.listed_addresses() {
-                self.by_address.entry(address).or_default();
-            }
-            for (address, fallback) in self.listed_fallbacks() {
-                self.by_address.entry(address).and_modify(|peer| peer.fallback = Some(fallback));
-            }
-            self.members.extend(self.listed_ids());
+            self.add_listed_peers();
         }
+    }
+
+    /// Adds the addresses, fallback addresses and member IDs that the members list in their reports.
+    fn add_listed_peers(&mut self) {
+        for address in self.listed_addresses() {
+            self.by_address.entry(address).or_default();
+        }
+        for (address, fallback) in self.listed_fallbacks() {
+            self.by_address.entry(address).and_modify(|peer| peer.fallback = Some(fallback));
+        }
+        self.members.extend(self.listed_ids());
     }
 
     fn find_new_member(&self) -> Option<String> {
@@ -340,14 +346,7 @@ impl Peers {
         let replies: Vec<String> = self
             .by_address
             .iter()
-            .map(|(address, peer)| match (&peer.reply, self.member_report(peer)) {
-                (Some(Err(error)), _) => format!("{address}: {error}"),
-                _ if peer.replied_round < round => format!("{address}: no reply"),
-                (_, Some(Report { master, .. })) => {
-                    format!("{address} reports {} in epoch {}", master.address, master.epoch)
-                }
-                (_, None) => format!("{address} is not a known member of this deployment"),
-            })
+            .map(|(address, peer)| self.describe_reply(address, peer, round))
             .collect();
         let replies = replies.join("; ");
 
@@ -357,7 +356,7 @@ impl Peers {
         let quorum = evidence.quorum();
         // Only Cluster nodes report shards.
         let is_sentinel = evidence.shards() == 0;
-        let too_few_replied = (1..quorum).contains(&senders.len());
+        let too_few_replied = !senders.is_empty() && senders.len() < quorum;
         let advice = if is_sentinel && too_few_replied {
             "; if the unreachable sentinels are permanently gone, run SENTINEL RESET on each remaining one in turn \
              (during a network partition, that can allow two holders)"
@@ -366,5 +365,19 @@ impl Peers {
         };
 
         format!("no quorum on the current master, {quorum} must agree ({replies}){advice}")
+    }
+
+    /// Describes a peer's latest error, or otherwise its reply in `round`, for an error message.
+    fn describe_reply(&self, address: &Server, peer: &Peer, round: u64) -> String {
+        if let Some(Err(error)) = &peer.reply {
+            return format!("{address}: {error}");
+        }
+        if peer.replied_round < round {
+            return format!("{address}: no reply");
+        }
+        let Some(Report { master, .. }) = self.member_report(peer) else {
+            return format!("{address} is not a known member of this deployment");
+        };
+        format!("{address} reports {} in epoch {}", master.address, master.epoch)
     }
 }

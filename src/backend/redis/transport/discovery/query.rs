@@ -124,24 +124,39 @@ async fn query_sentinel(
     };
     let (fields, mut roster): (Fields, Roster) =
         futures::try_join!(read(client, "SENTINEL", &master), roster)?;
-    if fields.get("num-other-sentinels") != Some(&roster.others.len().to_string()) {
+    let has_count_changed =
+        fields.get("num-other-sentinels") != Some(&roster.others.len().to_string());
+    if has_count_changed {
         roster = read_roster(client, service).await?;
     }
 
-    let mut report = Report::of_sentinel(&roster.run_id, &fields, None);
-    if report.is_none() {
-        // During a failover, `SENTINEL MASTER` still has the old address, so it yields no report. Request
-        // the new address separately.
-        let (host, port): (String, u16) =
-            read(client, "SENTINEL", &["GET-MASTER-ADDR-BY-NAME", service]).await?;
-        // Read the fields again, so that their epoch is not older than that address. It can be newer,
-        // but no later round confirms such a pair.
-        let fields: Fields = read(client, "SENTINEL", &master).await?;
-        report = Report::of_sentinel(&roster.run_id, &fields, Some(Server::new(host, port)));
-    }
+    // The fields alone yield a report unless a failover is in progress, or they are malformed.
+    let current_address = None;
+    let report = match Report::of_sentinel(&roster.run_id, &fields, current_address) {
+        Some(report) => report,
+        None => query_during_failover(client, service, &roster.run_id).await?,
+    };
 
-    let report = report.ok_or_else(|| unreachable("the sentinel reports no master"))?;
-    Ok(Report { peers: cached.insert(roster).others.clone(), ..report })
+    let peers = roster.others.clone();
+    *cached = Some(roster);
+    Ok(Report { peers, ..report })
+}
+
+/// Reads a sentinel's view of the master during a failover. `SENTINEL MASTER` then still has the old
+/// address, so the new one takes a separate request.
+async fn query_during_failover(
+    client: &Client,
+    service: &str,
+    sentinel_id: &str,
+) -> Result<Report, NodeFailure> {
+    let (host, port): (String, u16) =
+        read(client, "SENTINEL", &["GET-MASTER-ADDR-BY-NAME", service]).await?;
+    // Read the fields after the address, so that their epoch is not older than it. The epoch can be
+    // newer, but no later round confirms such a pair.
+    let fields: Fields = read(client, "SENTINEL", &["MASTER", service]).await?;
+
+    Report::of_sentinel(sentinel_id, &fields, Some(Server::new(host, port)))
+        .ok_or_else(|| unreachable("the sentinel reports no master"))
 }
 
 async fn read_roster(client: &Client, service: &str) -> Result<Roster, NodeFailure> {

@@ -1,4 +1,7 @@
 //! Parses a sentinel's or Cluster node's view of the master.
+//!
+//! The client accepts a master once a quorum of *voters* report it. All sentinels are voters. In a
+//! Cluster, the masters of the other shards are, or the master itself if there is only one shard.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -82,14 +85,17 @@ impl Report {
             None => listed.clone(),
         };
 
-        // `expected_id` is the `run_id` that the server at `address` must have. The sentinel's `runid`
-        // field only describes the `listed` address, and is only used while that server is unresponsive. A
-        // responsive server may have restarted, and the sentinel takes up to 10 s to read its new ID.
         let is_unresponsive = flags.contains("_down")
             || flags.contains("disconnected")
             || fields.get("last-ping-sent").is_some_and(|pending_ms| pending_ms != "0");
-        let expected_id =
-            if is_unresponsive && address == listed { fields.get("runid").cloned() } else { None };
+        // The client checks the master's `run_id` against `expected_id`, if there is one. Expect none of a
+        // responsive server: it may have restarted, and the sentinel takes up to 10 s to read its new ID.
+        let runid_describes_master = address == listed;
+        let expected_id = if is_unresponsive && runid_describes_master {
+            fields.get("runid").cloned()
+        } else {
+            None
+        };
 
         let epoch = fields.get("config-epoch")?.parse().ok()?;
         let others: usize = fields.get("num-other-sentinels")?.parse().ok()?;
@@ -122,22 +128,23 @@ impl Report {
 
         let shards = masters.clone().count();
         // The slot's owner may only confirm itself as master if there is no other shard.
-        let may_vote = sender.id != owner.id || shards == 1;
+        let is_voter = sender.serves_slots() && (sender.id != owner.id || shards == 1);
 
-        // Collect the owner's replicas, and a fallback address for each node that has two. With
-        // TLS, the host name is the preferred address, because certificates rarely list IP
-        // addresses.
         let mut replicas = BTreeMap::new();
+        for replica in nodes.iter().filter(|node| node.master_id == owner.id) {
+            replicas.insert(replica.id.to_owned(), replica.address(queried, uses_tls)?);
+        }
+
+        // A node with both an IP address and a host name can be reached at either. With TLS, the host
+        // name is preferred, because certificates rarely list IP addresses.
         let mut fallbacks = BTreeMap::new();
         for node in &nodes {
-            if node.master_id == owner.id {
-                replicas.insert(node.id.to_owned(), node.address(queried, uses_tls)?);
-            }
-            if let Some((address, fallback)) = node.distinct_addresses(queried, uses_tls) {
-                fallbacks.insert(address, fallback);
+            if let Some((preferred, fallback)) = node.distinct_addresses(queried, uses_tls) {
+                fallbacks.insert(preferred, fallback);
             }
         }
 
+        // The peers to query are all masters and the owner's replicas.
         // Nodes with an unknown address are listed with port 0.
         let peers = masters
             .filter_map(|node| node.address(queried, uses_tls))
@@ -154,7 +161,7 @@ impl Report {
                 epoch: owner.epoch,
                 node_id,
             },
-            is_voter: sender.serves_slots() && may_vote,
+            is_voter,
             // Half of the shards, rounded up, is a majority of the masters other than the owner.
             quorum: shards.div_ceil(2),
             peers,

@@ -255,18 +255,22 @@ impl Session {
         // Extends the timeout while DNS lookups are slow.
         let lookups = member.lookups.clone();
 
-        // The requests must run on the client's runtime. That may be blocked, so both sides have a timeout.
+        // The inspection runs as a task on the client's runtime. If that runtime is blocked, the
+        // task's timeout never fires, so the wait for its result has a timeout too.
         let (sender, receiver) = oneshot::channel();
         self.members.dispatcher.submit(async move {
             let inspection = Box::pin(inspect(&member, &txn, &prefix));
             let result = member.lookups.timeout(limit, inspection).await;
             sender.send(result.unwrap_or(Err(NodeFailure::Timeout { after: limit }))).ok();
         });
-        let failure = match lookups.timeout(limit, receiver).await {
-            Some(Ok(Ok(diagnosis))) => return diagnosis,
-            Some(Ok(Err(failure))) => failure,
-            Some(Err(_)) => NodeFailure::ShutDown,
-            None => NodeFailure::Timeout { after: limit },
+        let inspected = match lookups.timeout(limit, receiver).await {
+            // The channel closes without a result if a shutdown drops the task.
+            Some(result) => result.unwrap_or(Err(NodeFailure::ShutDown)),
+            None => Err(NodeFailure::Timeout { after: limit }),
+        };
+        let failure = match inspected {
+            Ok(diagnosis) => return diagnosis,
+            Err(failure) => failure,
         };
 
         // A learner (a non-voting member) is reachable but refuses requests, so it needs other

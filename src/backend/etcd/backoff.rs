@@ -73,9 +73,11 @@ impl Backoff {
             return Ok(());
         }
 
-        // Discard the schedule if its next turn has gone unused for `RETRY_TIMEOUT`. A new schedule
-        // starts with an immediate turn and the shortest pause.
+        // All calls share one schedule: the times of its `first` turn and of the `next` one. Discard
+        // it if the next turn has gone unused for `RETRY_TIMEOUT`. A new schedule starts with an
+        // immediate turn.
         let turns = state.turns.filter(|turns| now.duration_since(turns.next) < RETRY_TIMEOUT);
+        let continues_schedule = turns.is_some();
         let Turns { first, next } = turns.unwrap_or(Turns { first: now, next: now });
         let jitter_percent = RandomSource::System.percent();
 
@@ -83,13 +85,14 @@ impl Backoff {
         // gets the turn, and calls that never succeed cannot starve one that failed once.
         let age_penalty = next.duration_since(*failing_since).div_f64(100.0).min(POLL_INTERVAL);
         let due = next.checked_add(age_penalty).unwrap_or(next);
-        if turns.is_some() && now < due {
+        if continues_schedule && now < due {
             // The jitter breaks ties.
             let jitter = Duration::from_micros(100).saturating_mul(jitter_percent);
             return Err(due.checked_add(jitter).unwrap_or(due));
         }
 
-        // This call takes the turn, and schedules the next one.
+        // This call takes the turn, and schedules the next one. The pause grows with the age of
+        // the schedule.
         let pause = pause(now.duration_since(first), self.members, jitter_percent);
         state.turns = Some(Turns { first, next: due_after(pause) });
         drop(state);

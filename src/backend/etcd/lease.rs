@@ -393,8 +393,11 @@ impl LeasePool {
         self.in_use.lock()
     }
 
-    /// Creates a lease, and returns its ID and the start of its validity. A cancelled grant can leave a lease without
-    /// keys, which expires by itself. The client chooses the ID, so that the grant can be repeated.
+    /// Creates the lease `id`, and returns that ID and the start of the lease's validity.
+    ///
+    /// Failover may send several copies of the request, for up to `limit`. They all carry the same
+    /// ID, so they create one lease. A cancelled grant can leave a lease without keys, which expires
+    /// by itself.
     async fn grant(
         &self,
         id: i64,
@@ -404,17 +407,19 @@ impl LeasePool {
     ) -> Result<(i64, Moment), NodeReports> {
         let seconds = i64::try_from(ttl.as_secs()).unwrap_or(i64::MAX);
         let clock = self.clock;
-        let first = OnceLock::new();
 
+        // The closure runs once per copy. All its runs share the send time of the first copy.
+        let first_send_time = OnceLock::new();
         let grant = move |client: Arc<Client>| {
             let sent = clock.now();
-            let first_sent = *first.get_or_init(|| sent);
+            let first_sent = *first_send_time.get_or_init(|| sent);
             async move {
                 let options = Some(LeaseGrantOptions::new().with_id(id));
                 let granted = none_if(client.lease_client().grant(seconds, options).await, EXISTS)?;
                 // `None` means that the lease already exists. Any earlier copy of the request may
                 // have created it, so its validity starts with the first copy.
-                Ok((if granted.is_some() { sent } else { first_sent }, granted))
+                let valid_from = if granted.is_some() { sent } else { first_sent };
+                Ok((valid_from, granted))
             }
         };
         let (sent, granted) = self.members.call(class, limit, grant).await?.value;

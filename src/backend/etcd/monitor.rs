@@ -95,7 +95,10 @@ impl Monitor {
     }
 
     /// Probes the member, and returns `Voting` if it serves requests. In that case, also checks that
-    /// it shares its data with the other members, and whether it is full.
+    /// it shares its data with the other members, and updates `is_full`.
+    ///
+    /// The probe reads `key`, or sends `empty_write` after an acquisition was denied. `may_write`
+    /// allows the comparison with the other members to create a temporary lease.
     async fn inspect(
         &mut self,
         key: &str,
@@ -103,6 +106,8 @@ impl Monitor {
         members: &Members,
         may_write: bool,
     ) -> NodeState {
+        // A member that still reports the alarm has replied, so it needs no other probe. `is_full`
+        // stays set, which makes `publish` report it as unwritable instead of `Voting`.
         if self.is_full && self.has_quota_alarm().await == Some(true) {
             return NodeState::Voting;
         }
@@ -115,9 +120,11 @@ impl Monitor {
 
         if probed == NodeState::Voting {
             compare_twins(&self.member, &members.all, key, may_write).await;
+            // Without a reply, the previous value is kept.
             self.is_full = self.has_quota_alarm().await.unwrap_or(self.is_full);
         } else {
-            // Drops the member's cluster ID if another member has since left that cluster.
+            // The cluster ID that this member last reported may be outdated. It is discarded if
+            // another member has since left that cluster.
             self.member.cluster_ids.record_failure(&self.member.name);
             self.is_full = false;
         }
@@ -146,8 +153,11 @@ impl Monitor {
         self.published = state;
     }
 
-    /// Waits after the probe that started at `sent`. A failed request to a healthy member or a change
-    /// in the cluster conflict shortens the wait, but not below `MIN_INTERVAL`.
+    /// Waits until the next probe is due. The previous one started at `sent`.
+    ///
+    /// `conflict` is set if the members were then known to belong to different clusters. The wait
+    /// ends early if that changes, or if a request to this member fails while it is healthy. It
+    /// always lasts for at least `MIN_INTERVAL`.
     async fn wait_for_next_probe(
         &mut self,
         sent: Instant,

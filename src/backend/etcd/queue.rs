@@ -4,6 +4,9 @@
 //! its own, so that a release wakes one of them.
 //!
 //! Keys are never reused, so a delayed release cannot delete a later acquisition. Every request is idempotent.
+//!
+//! A *claim* is one contender's key together with its lease. Failover may send several *copies* of a
+//! request, and etcd may apply any of them.
 
 use std::{sync::Arc, time::Duration};
 
@@ -256,6 +259,7 @@ impl Session {
             // The cluster accepts writes again, so other failing calls can stop backing off.
             self.members.backoff.recover();
         }
+        // From now on, each renewal also checks that the key still exists.
         claim.lease.attach(claim.key.clone(), claim.revision);
 
         let has_queued = predecessor.is_some();
@@ -263,8 +267,9 @@ impl Session {
             tracing::debug!(lock = name, "lock is held; waiting in its queue");
         }
         while let Some(Predecessor { key, observed }) = predecessor {
-            // Watch from the next revision, so that no deletion is missed. The watched member may
-            // be partitioned, so wait for at most `RECHECK_INTERVAL`.
+            // The key was read at the revision `observed`. Watch from the next one, so that no
+            // deletion is missed. The watched member may be partitioned, so wait for at most
+            // `RECHECK_INTERVAL`.
             let gone = claim.wait_for_deletion(key.key(), observed.saturating_add(1));
             timeout(until.since(self.clock.now()).min(RECHECK_INTERVAL), gone).await.ok();
             // Reread the queue. This fails if a key is still ahead at `until`.
@@ -277,6 +282,8 @@ impl Session {
         }
         // Start `max_hold`, and exempt the renewals from the backoff.
         claim.lease.hold();
+
+        // A claim whose lease has ended has no predecessor either, but does not hold the lock.
         if claim.lease.remaining().is_zero() {
             return Ok(None);
         }

@@ -63,7 +63,8 @@ pub(super) async fn write(claim: &Claim, key: &str, record: &NewRecord) -> Resul
 
     let mut operations = Vec::new();
     if is_periodic_completion(record) {
-        // The record of the first attempt would outlive this one, whose TTL is rounded down.
+        // Completing a periodic job also deletes the record of its first attempt. That record would
+        // otherwise outlive the completion record, whose TTL is rounded down.
         operations.push(TxnOp::delete(keys.record(RecordKind::FirstAttempt, key), None));
     }
     let put = |options| TxnOp::put(keys.record(record.kind(), key), value, options);
@@ -78,15 +79,18 @@ pub(super) async fn write(claim: &Claim, key: &str, record: &NewRecord) -> Resul
             operations.push(put(None));
             None
         }
-        // The transaction still checks the lock.
+        // The record is not stored, but the transaction still checks the lock.
         Storage::Skipped => None,
     };
     let written = as_holder(claim, TxnOp::txn(Txn::new().and_then(operations))).await;
 
     // Detach the lease, because dropping it would otherwise revoke it and delete the record. A
     // write without a reply may have stored the record too, so only a refused write skips this.
-    let was_refused = written.as_ref().is_err_and(|nodes| nodes.iter().any(is_refusal));
-    if !was_refused {
+    let may_be_stored = match &written {
+        Ok(_) => true,
+        Err(nodes) => !nodes.iter().any(is_refusal),
+    };
+    if may_be_stored {
         if let Some(lease) = lease {
             lease.detach();
         }

@@ -4,6 +4,8 @@
 //! 2. Between rounds, the request waits for its turn in the client's [backoff](super::backoff).
 //! 3. The reply to any earlier copy is accepted throughout. Unless the request is a renewal, that lasts for at least
 //!    [`RETRY_TIMEOUT`] from the first copy.
+//!
+//! A *copy* is one transmission of the request to one member.
 
 use std::{
     pin::pin,
@@ -68,14 +70,17 @@ impl Members {
     ) -> Outcome<T> {
         let copy_limit = copy_timeout(class, end);
         let started = Instant::now();
-        // The deadline for late replies, which can follow `end`.
+        // Copies that are still in flight at `end` may be awaited until this time.
         let last_reply = end.max(due_after(RETRY_TIMEOUT));
+        // Rounds start at least `POLL_INTERVAL` apart, even if every member fails at once.
         let mut next_round = due_after(POLL_INTERVAL);
+        // Set when the first round fails. The backoff gives newer failures their turn first.
         let mut failing_since = None;
         // The failures of the current round, and the copies in flight from all rounds.
         let mut failed = failures(Vec::new());
         let mut pending = FuturesUnordered::new();
 
+        // The rotation is endless, and each pass over the members is one round.
         let first = self.preferred.load(Ordering::Relaxed);
         let rotation = self.all.iter().enumerate().cycle().skip(first);
         for (copy_number, (index, member)) in rotation.enumerate() {
@@ -83,9 +88,9 @@ impl Members {
             let sent = Instant::now();
             let delay = self.hedge_delay();
             let reply = timeout(copy_limit, member.call(&call));
+            // Counts the copy in the member's status while it is in flight, without a limit.
             let permit = Permit::take(&member.in_flight, class.reported_as(), usize::MAX);
             pending.push(async move {
-                // Counts the copy in the member's status while it is in flight.
                 let _permit = permit;
                 let result = reply.await.unwrap_or(Err(NodeFailure::Timeout { after: copy_limit }));
                 Finished { copy_number, index, member, result }
@@ -93,20 +98,21 @@ impl Members {
 
             // 2. Wait up to the hedge delay for its result, or for a reply to an earlier copy. A
             // slower copy counts as timed out, but stays in `pending` and can still succeed.
-            let (member, failure) =
-                match timeout(delay, conclusive(&mut pending, Some(copy_number))).await {
-                    Ok(Some(finished)) => match self.respond(finished, copy_number) {
-                        Ok(response) => return Ok(response),
-                        Err(failure) => failure,
-                    },
-                    Ok(None) | Err(_) => (&**member, NodeFailure::Timeout { after: delay }),
-                };
+            let next_result = conclusive(&mut pending, Some(copy_number));
+            let outcome = match timeout(delay, next_result).await {
+                Ok(Some(finished)) => self.respond(finished, copy_number),
+                Ok(None) | Err(_) => Err((&**member, NodeFailure::Timeout { after: delay })),
+            };
+            let (failed_member, failure) = match outcome {
+                Ok(response) => return Ok(response),
+                Err(member_and_failure) => member_and_failure,
+            };
 
             // 3. Record the failure, and continue with the next member of this round. A final
             // failure, such as a missing permission, ends the request instead.
             let is_final = is_final(&failure);
-            self.handle_failure(member, &failure, class, copy_number, sent);
-            failed.reports.push(member.report(failure));
+            self.handle_failure(failed_member, &failure, class, copy_number, sent);
+            failed.reports.push(failed_member.report(failure));
             if is_final {
                 break;
             }
@@ -117,7 +123,7 @@ impl Members {
 
             // 4. Every member has failed. Wait for the next round, or for a late reply.
             let is_first_round = copy_number < self.all.len();
-            if is_first_round && Instant::now() < end && !member.is_closed() {
+            if is_first_round && Instant::now() < end && !failed_member.is_closed() {
                 tracing::warn!("no etcd member replied: {failed}");
             }
             let since = failing_since.get_or_insert(sent);
@@ -125,6 +131,7 @@ impl Members {
             match self.between_rounds(class, &mut slot, &mut pending, end, last_reply, pause).await
             {
                 Next::Round => failed.reports.clear(),
+                // A pending copy has succeeded, or has met a final failure.
                 Next::Late(finished) => {
                     return self.respond(finished, copy_number).map_err(|(member, failure)| {
                         NodeReports::new(vec![member.report(failure)])
@@ -214,7 +221,7 @@ impl Members {
         let mut pause = pin!(pause);
         let event = tokio::select! {
             biased;
-            late = conclusive(pending, None) => late.map_or(Event::NothingInFlight, Event::Late),
+            late = late_result(pending) => late.map_or(Event::NothingInFlight, Event::Late),
             may_repeat = &mut pause => if may_repeat { Event::PauseEnded } else { Event::TimeIsUp },
         };
 
@@ -240,7 +247,7 @@ impl Members {
             }
             Event::PauseEnded => Next::Round,
             Event::TimeIsUp if class.is_renewal() => Next::End,
-            Event::TimeIsUp => match timeout_at(last_reply, conclusive(pending, None)).await {
+            Event::TimeIsUp => match timeout_at(last_reply, late_result(pending)).await {
                 Ok(Some(finished)) => Next::Late(finished),
                 Ok(None) | Err(_) => Next::End,
             },
@@ -271,6 +278,14 @@ async fn conclusive<'a, T>(
             Ok(_) | Err(_) => return Some(finished),
         }
     }
+}
+
+/// Waits between rounds for a reply or a final failure. Returns `None` once nothing is in flight.
+fn late_result<'a, T>(
+    pending: &mut (impl Stream<Item = Finished<'a, T>> + Unpin),
+) -> impl Future<Output = Option<Finished<'a, T>>> {
+    let current_copy = None;
+    conclusive(pending, current_copy)
 }
 
 /// Replaces the hedge delay in each timeout with the time that the request has waited, in tenths of a second.

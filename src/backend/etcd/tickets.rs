@@ -1,5 +1,8 @@
 //! Swaps the first key of a lock's queue between a holder and a detached lock.
 //!
+//! A *detached lock* stays locked without a holder, until a process *resumes* it with its *ticket*.
+//! An *undo* is the transaction that restores the detached lock after a failed attempt to resume.
+//!
 //! A swap creates a new key, because a token is a create revision. It also deletes the waiters'
 //! keys, which would have smaller tokens; the waiters then join again. The detached lock's lease has
 //! the ticket's ID and outlives its key, so that an undo keeps the original expiry.
@@ -86,7 +89,8 @@ impl Claim {
         let ticket_lease = ticket_lease.map_err(DetachError::Unconfirmed)?;
 
         let validity = self.lease.remaining();
-        if !self.lease.end() {
+        let was_valid = self.lease.end();
+        if !was_valid {
             return Err(DetachError::Lost);
         }
 
@@ -122,10 +126,17 @@ struct Resumption {
     undo: Txn,
 }
 
-/// An attempt to resume. Dropping it restores the detached lock.
-struct Attempt(Option<Claim>);
+/// Owns the claim of an attempt to resume. Dropping it restores the detached lock.
+struct UndoGuard(Option<Claim>);
 
-impl Drop for Attempt {
+impl UndoGuard {
+    /// Returns the claim if validity remains. Dropping the guard then has no effect.
+    fn disarm_if_valid(&mut self) -> Option<Claim> {
+        self.0.take_if(|claim| !claim.lease.remaining().is_zero())
+    }
+}
+
+impl Drop for UndoGuard {
     fn drop(&mut self) {
         let Some(claim) = self.0.take() else { return };
         claim.lease.end();
@@ -163,22 +174,22 @@ impl Session {
         }
         self.wait_for_first_probes().await;
 
-        // 1. Register the undo before the swap is sent. Any early return drops `attempt`, which
-        // runs the undo as long as it contains the claim.
+        // 1. Obtain a new lease, and register the undo before the swap is sent.
         let no_retries = Duration::ZERO;
         let claim = self.new_claim(&ticket.name, owner, params, no_retries).await?;
         let key = claim.key.clone();
         let lease = claim.lease.id;
-        let Resumption { take, undo } = self.resumption(ticket, &claim);
+        let Resumption { take: swap_txn, undo } = self.resumption(ticket, &claim);
         self.undos.lock().insert(lease, undo);
         // The lease must outlast the undo, even if its validity ends first.
         claim.lease.defer_revocation(true);
-        let mut attempt = Attempt(Some(claim));
+        // Any early return drops this guard, which then runs the registered undo.
+        let mut undo_guard = UndoGuard(Some(claim));
 
         // 2. Swap the keys. The reply is `None` if the new lease is already gone.
         let response = self
             .members
-            .txn_or_none(Class::Acquire, RETRY_TIMEOUT, take, NOT_FOUND)
+            .txn_or_none(Class::Acquire, RETRY_TIMEOUT, swap_txn, NOT_FOUND)
             .await
             .map_err(unavailable)?;
         let expired =
@@ -203,8 +214,7 @@ impl Session {
         };
 
         // 4. If validity remains, cancel the undo, hold the lock and revoke the ticket's lease.
-        let is_valid = |claim: &mut Claim| !claim.lease.remaining().is_zero();
-        let mut claim = attempt.0.take_if(is_valid).ok_or_else(expired)?;
+        let mut claim = undo_guard.disarm_if_valid().ok_or_else(expired)?;
         self.undos.lock().remove(&lease);
         claim.lease.defer_revocation(false);
         claim.revision = revision;

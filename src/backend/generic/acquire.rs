@@ -1,4 +1,7 @@
 //! Acquires a lock. A waiter joins the queue, and reads the lock until it is its turn.
+//!
+//! A *claim* tracks the writes made under one owner ID. Dropping it releases the lock and leaves the
+//! queue, in the background.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -71,17 +74,14 @@ impl Session {
         }
     }
 
-    /// Makes and counts attempts until one is granted or `params.wait` has elapsed.
-    ///
-    /// After a refusal, the call waits for the lock to change. After a failure of the store, or a
-    /// grant that arrives with no validity left, it backs off.
+    /// Waits for this client's earlier calls on the lock, and then makes attempts until one is
+    /// granted or `params.wait` has elapsed. Counts them in `attempts`.
     async fn wait_for_lease(
         &self,
         name: &str,
         params: &LockParams,
         attempts: &mut u32,
     ) -> Result<Lease, AcquireError> {
-        let node = self.calls.node();
         let clock = self.calls.clock;
         let started = clock.now();
         let deadline = started.plus(params.wait);
@@ -93,14 +93,36 @@ impl Session {
         let _turn = self.local_turn(name, &waiter, params).await?;
         // Counts this call among the client's waiters, whose number affects the poll interval.
         let _polling = self.polling.token();
-        let mut claim = self.new_claim(name, params.ttl);
+        let claim = self.new_claim(name, params.ttl);
         self.claims.after_releases(&claim.0.key).await;
         let ready = clock.now();
         self.log_local_wait(name, ready.since(started));
 
-        let mut pacing = Pacing::new(ready);
+        self.attempt_until(deadline, name, params, claim, Pacing::new(ready), attempts).await
+    }
+
+    /// Makes attempts until one is granted or `deadline` passes. Counts them in `attempts`.
+    ///
+    /// Each attempt ends in one of three ways:
+    ///
+    /// - The lock is granted with validity left, and its lease is returned.
+    /// - The lock is refused. If the caller may queue, `pacing` waits for the lock to change.
+    /// - The store fails, or its grant arrives with no validity left. The call backs off and retries.
+    async fn attempt_until(
+        &self,
+        deadline: Moment,
+        name: &str,
+        params: &LockParams,
+        mut claim: ClaimGuard,
+        mut pacing: Pacing,
+        attempts: &mut u32,
+    ) -> Result<Lease, AcquireError> {
+        let node = self.calls.node();
+        let clock = self.calls.clock;
+        // The current series of failed attempts. The backoff grows with its duration.
         let mut streak = Streak::default();
-        // The latest claim that took the lock without a timely reply, and was therefore released.
+        // A claim is given up if its writes take the lock but get no timely reply. This keeps the
+        // owner ID and the error of the latest such claim.
         let mut given_up = None;
         loop {
             *attempts = attempts.saturating_add(1);
@@ -125,13 +147,15 @@ impl Session {
                         return Err(self.contended(refusal));
                     }
 
-                    // Report the failure of `given_up`, if any, unless another owner holds the
-                    // lock.
+                    // The error is `Contended`, unless this call has given up a claim and no other
+                    // owner holds the lock. The error of that claim is then the real cause.
                     let error = self.refusal_error(refusal, given_up.as_ref());
                     let left = deadline.since(clock.now());
                     if left.is_zero() {
                         return Err(error);
                     }
+
+                    // The store has replied, so the series of failures is over.
                     streak = Streak::default();
                     pacing.wait(self, name, &claim, refusal, left).await;
                     continue;
@@ -155,7 +179,8 @@ impl Session {
                 claim = self.new_claim(name, params.ttl);
             }
 
-            if !self.calls.retries.wait(RetryKind::Attempt, &mut streak, left).await {
+            let may_retry = self.calls.retries.wait(RetryKind::Attempt, &mut streak, left).await;
+            if !may_retry {
                 tracing::debug!(%node, lock = name, "wait timed out during a retry pause");
                 return Err(error);
             }
@@ -230,6 +255,7 @@ impl Session {
             waits: params.may_queue && !left.is_zero(),
             is_starved: pacing.is_starved(self.calls.clock.now()),
             has_given_up,
+            // After a failed write, a waiter tests the store on this key before it writes the lock.
             scratch_key: has_failed_put.then(|| self.keys.scratch(claim.0.owner.bits())),
             seen: pacing.seen(),
             was_new_name: Arc::clone(&self.was_new_name),

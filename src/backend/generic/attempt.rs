@@ -2,6 +2,8 @@
 //!
 //! On MySQL, the read is skipped if the client's previous acquisition created its key, so a new
 //! name per call costs two statements. After a conflict, the attempt reads as usual.
+//!
+//! A *claim* tracks the writes made under one owner ID, across attempts.
 
 use std::{
     sync::{
@@ -90,10 +92,12 @@ impl Request {
         loop {
             tries = tries.saturating_add(1);
 
-            // 1. Read the lock and its queue.
+            // 1. Read the lock and its queue. The first try may instead guess that the lock has no
+            // entry. A wrong guess is safe, because the write then conflicts.
             let skips_read = tries == 1 && self.expects_new_name(claim);
             let lock = if skips_read { None } else { store.get(&claim.key).await? };
             let now = store.calls.clock.now();
+            // Track when this version was first seen, which gives a lower bound on its age.
             self.seen = lock.as_ref().map(|lock| Observation::after(self.seen, lock, now));
             // A lock without an entry is neither held nor recently released, so it has no waiters.
             // Its queue matters only if this claim has joined it.
@@ -112,6 +116,7 @@ impl Request {
                 // An earlier write of this claim has applied without a timely reply.
                 claim.phase = Phase::Rewriting;
             }
+            // The result in case this try does not get the lock.
             let refusal = Refusal {
                 turn,
                 lock: self.seen,
@@ -123,11 +128,16 @@ impl Request {
 
             // 3. If it is another claim's turn, a waiter joins the queue.
             if turn != Turn::Ours {
-                let has_conflicted = self.waits && !self.join(claim, &queue, &id).await?;
-                return Ok(Attempt::Refused(Refusal { has_conflicted, ..refusal }));
+                if !self.waits {
+                    return Ok(Attempt::Refused(refusal));
+                }
+                let has_joined = self.join(claim, &queue, &id).await?;
+                return Ok(Attempt::Refused(Refusal { has_conflicted: !has_joined, ..refusal }));
             }
 
-            // 4. If the client's latest write failed, test once whether writes get replies.
+            // 4. A write whose reply is lost would block the lock without granting it. If the
+            // client's latest write failed, `scratch_key` is set, and a waiter first tests on that
+            // key whether writes get replies.
             if let Some(key) = self.scratch_key.take() {
                 if self.must_check_replies(claim) {
                     check_replies(store, &key).await?;
@@ -137,10 +147,12 @@ impl Request {
             // 5. Write the lock at the version that was read.
             let expected = lock.as_ref().map(|lock| lock.version);
             let taken = claim.take(store, expected, &self.identity, self.ttl).await;
+            // If this write created the entry, the client's next acquisition may skip its read.
             let is_new_name = lock.is_none() && matches!(taken, Ok(Some(_)));
             self.was_new_name.store(is_new_name, Ordering::Relaxed);
             let written = match taken? {
                 Some(written) => written,
+                // The write conflicted.
                 None if tries < TRIES => continue,
                 None => return Ok(Attempt::Refused(Refusal { has_conflicted: true, ..refusal })),
             };
@@ -152,7 +164,8 @@ impl Request {
             // 6. Leave the queue. Renewal has not started, so this may take only a tenth of the
             // TTL. If it does not succeed, the claim leaves the queue when it is released.
             let removal = self.leave(claim, &queue, &id, lock.as_ref());
-            if timeout(self.ttl.div_f64(10.0), removal).await == Ok(Ok(())) {
+            let has_left = timeout(self.ttl.div_f64(10.0), removal).await == Ok(Ok(()));
+            if has_left {
                 claim.is_queued = false;
             }
             return Ok(Attempt::Granted(written));

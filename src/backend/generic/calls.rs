@@ -106,6 +106,7 @@ pub(super) struct Timed {
 }
 
 impl Calls {
+    /// Wraps `store`, with a separate concurrency limit for each class of operation.
     pub(super) fn new(
         store: Box<dyn ErasedStore>,
         profile: Profile,
@@ -133,6 +134,7 @@ impl Calls {
             holder_slots: slots(),
             renewal_slots: Semaphore::new(renewals),
             cleanup_slots: slots(),
+            // Limits the slow renewals that have freed their slots, but are still running.
             overdue: Semaphore::new(renewals),
             profile,
         }
@@ -166,6 +168,7 @@ impl Calls {
     /// Runs an operation once its class has a free slot, for which it waits up to `queue_limit`.
     ///
     /// The operation keeps its slot for at most `slot_limit`, so that queued operations can start.
+    /// With a store in this process, it runs inline and needs no slot.
     pub(super) async fn run_with_slot_limit<T: Send + 'static>(
         self: &Arc<Self>,
         class: Class,
@@ -190,10 +193,13 @@ impl Calls {
             };
 
             let operation = pin!(operation);
-            let result = match (slot, slot_limit) {
-                (Err(_), _) => Err(this.congested(queue_limit)),
-                (Ok(_slot), None) => operation.await,
-                (Ok(slot), Some(limit)) => this.run_in_slot(slot, limit, operation).await,
+            let result = match slot {
+                Ok(slot) => match slot_limit {
+                    Some(limit) => this.run_in_slot(slot, limit, operation).await,
+                    // The slot is held until the operation ends.
+                    None => operation.await,
+                },
+                Err(_elapsed) => Err(this.congested(queue_limit)),
             };
 
             if result.is_ok() {

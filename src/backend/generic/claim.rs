@@ -1,5 +1,9 @@
 //! The writes of one acquisition to its lock, from the first attempt to the release.
 //!
+//! A *claim* is the state of those writes. Each write is a compare-and-swap on an expected version,
+//! where `None` expects no entry (an *insertion*). The claim's *stake* is the version that its
+//! release must overwrite.
+//!
 //! Invariants:
 //!
 //! 1. One operation at a time uses a claim, so each one knows the outcome of the earlier ones.
@@ -190,8 +194,8 @@ impl Claim {
         let is_repeated = self.phase == Phase::Releasing;
         self.phase = Phase::Releasing;
 
-        // A repeated release spends its first try on a read. If writes keep timing out, it would
-        // otherwise never correct `expected`.
+        // If an earlier release has failed, `expected` may be outdated. Only a read corrects it, and
+        // a write that times out returns before that read. So the first try is spent on a read.
         if is_repeated {
             match self.remaining_stake(store.get(&self.key).await?, expected) {
                 Stake::At(version) => expected = version,
@@ -209,6 +213,8 @@ impl Claim {
                 return Ok(true);
             }
 
+            // The write conflicted. Read the lock to find out which version, if any, must still be
+            // overwritten.
             match self.remaining_stake(store.get(&self.key).await?, expected) {
                 Stake::At(version) => expected = version,
                 Stake::None => return Ok(false),
@@ -271,10 +277,12 @@ impl Claim {
         ttl: Duration,
     ) -> Result<Option<Written>, NodeFailure> {
         // Invariant 2: the stake comes first, because the write can apply without a reply.
-        let earlier = mem::replace(&mut self.stake, Stake::At(expected));
+        let previous_stake = mem::replace(&mut self.stake, Stake::At(expected));
         let entry = Entry::new(Some(holder), ttl, "");
         let sent = store.calls.clock.now();
         let reply = match expected {
+            // `self.holder` is set by a confirmed write, so this one rewrites a held lock. A store
+            // may give such writes priority.
             Some(version) if self.holder.is_some() => {
                 store.put_renewal(&self.key, version, &entry).await
             }
@@ -285,12 +293,13 @@ impl Claim {
             Ok(Some(version)) => {
                 self.stake = Stake::At(Some(*version));
                 self.holder = entry.holder;
+                // The store keeps the entry at least until then (invariant 3).
                 self.promised = sent.plus(ttl);
             }
             // The outcome is unknown, so the stake stays at `expected`.
             Err(failure) if failure.may_have_run() => {}
             // The write has had no effect.
-            Ok(None) | Err(_) => self.stake = earlier,
+            Ok(None) | Err(_) => self.stake = previous_stake,
         }
         Ok(reply?.map(|version| Written { version, sent }))
     }

@@ -1,4 +1,6 @@
 //! Tracks a client's claims, and releases them in the background.
+//!
+//! A *claim* tracks the writes made to a lock and its queue under one owner ID.
 
 use std::{
     collections::BTreeMap,
@@ -211,7 +213,8 @@ impl Tracked {
     /// Releases the claim in the background. Never blocks, and works outside a runtime.
     pub(super) fn abandon(self: &Arc<Self>) {
         // Only the call that ends the claim releases it.
-        if !self.settle() {
+        let is_ended_by_this_call = self.settle();
+        if !is_ended_by_this_call {
             return;
         }
         // Skip an idle claim that has nothing in the store. If the mutex is locked, an operation
@@ -229,7 +232,8 @@ impl Tracked {
             }
         }
 
-        // Register the first try, so that this client's next acquisition of the lock waits for it.
+        // Otherwise, a task releases the claim, with retries. This client's next acquisition of the
+        // lock waits for the first try, whose end drops `first` and thereby signals `finished`.
         let finished = CancellationToken::new();
         claims.first_tries.lock().insert((self.key.clone(), self.owner), finished.clone());
         let first = FirstTry { tracked: Arc::clone(self), _finished: finished.drop_guard() };

@@ -59,12 +59,15 @@ impl Monitor {
             return pending().await;
         }
 
+        // The backoff between probes.
         let mut streak = Streak::default();
+        // The number of consecutive test writes, to a scratch key, that have failed.
         let mut failed_scratches = 0;
         let mut was_voting = false;
         loop {
             let mut state = self.probe().await;
             if state == NodeState::Voting {
+                // A store can pass its probe and still refuse writes.
                 state = self.check_writes(&mut failed_scratches).await;
             }
             self.status.publish(&state);
@@ -87,21 +90,23 @@ impl Monitor {
         let Calls { retries, suspected, renewal_failed, .. } = &*self.calls;
         let (min_pause, idle) = probe_intervals(state);
 
-        // A working store is probed after a further `idle` interval, or earlier if a call fails.
+        // A working store is probed after `min_pause` plus `idle`. A failed call notifies
+        // `suspected`, which cuts `idle` short, subject to the backoff.
         if matches!(state, NodeState::Voting | NodeState::Quarantined { .. }) {
             sleep(min_pause).await;
             let early = async {
                 suspected.notified().await;
                 retries.wait(RetryKind::Probe, streak, Duration::MAX).await;
             };
-            if timeout(idle, early).await.is_err() {
+            let waited_full_interval = timeout(idle, early).await.is_err();
+            if waited_full_interval {
                 *streak = Streak::default();
             }
             return;
         }
 
         // A failing store is probed at the pace of retries, or earlier if another call succeeds or a
-        // renewal needs a new connection.
+        // renewal needs a new connection. In any case, the wait lasts for at least `min_pause`.
         let due = async {
             tokio::select! {
                 biased;

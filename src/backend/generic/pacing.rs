@@ -1,4 +1,6 @@
 //! Waits between the attempts on a lock, for a notification or until the next poll.
+//!
+//! A free lock is briefly *reserved* for the earlier waiters in its queue.
 
 use std::{future::pending, mem, time::Duration};
 
@@ -66,16 +68,23 @@ impl Pacing {
         let calls = &session.calls;
         let now = calls.clock.now();
         // A notification was spurious if the attempt after it found no change.
-        let is_spurious = mem::take(&mut self.was_notified) && self.is_unchanged(&refusal);
+        let follows_notification = mem::take(&mut self.was_notified);
+        let is_spurious = follows_notification && self.is_unchanged(&refusal);
         self.record(refusal, now);
+
+        let time_at_position = now.since(self.moved);
+        let client_waiters = session.polling.len();
+        let poll = turn::poll_interval(refusal.ahead, time_at_position, client_waiters);
 
         // A conflicting write must be repeated even if the lock does not change, and spurious
         // notifications could cause a busy loop. In both cases, sleep until the next poll.
-        let poll = turn::poll_interval(refusal.ahead, now.since(self.moved), session.polling.len());
-        let must_poll = refusal.has_conflicted || is_spurious;
+        if refusal.has_conflicted || is_spurious {
+            return sleep(poll.min(left)).await;
+        }
         let until_turn = match refusal.turn {
-            Turn::Held(until_turn) | Turn::Reserved(until_turn) if !must_poll => until_turn,
-            Turn::Held(_) | Turn::Reserved(_) | Turn::Ours => return sleep(poll.min(left)).await,
+            Turn::Held(until_turn) | Turn::Reserved(until_turn) => until_turn,
+            // A waiter is refused on its own turn only if its writes conflicted.
+            Turn::Ours => return sleep(poll.min(left)).await,
         };
 
         // The queue is watched only while the lock is free but reserved for an earlier waiter,

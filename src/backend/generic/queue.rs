@@ -2,7 +2,7 @@
 //!
 //! It has its own key, so that waiters cannot make a renewal conflict. Each hand-off rewrites it,
 //! so the writes of a slower client can conflict forever. That client then leaves its ID in a second
-//! entry, and the next waiter adds it to the queue.
+//! entry, the *requests*, and the next waiter adds it to the queue.
 
 use std::time::Duration;
 
@@ -72,11 +72,13 @@ impl Queue {
         let mut ids: Vec<&str> = self.ids().collect();
         // If the waiter is already queued or the queue is full, a write is only needed to keep an
         // old queue from expiring. A waiter that does not fit waits without a place.
-        if !self.is_stale && !can_add(&ids, id) {
+        let needs_write = self.is_stale || can_add(&ids, id);
+        if !needs_write {
             return Ok(true);
         }
 
-        // Starved waiters that have requested a place go ahead of this one.
+        // Starved waiters that have requested a place go ahead of this one. The requests have the
+        // same format as a queue, and are not read from a store in this process.
         let requests_key = join_key(key);
         let requests = if store.calls.is_in_process() {
             Self::default()
@@ -90,7 +92,8 @@ impl Queue {
         }
         let is_queued = self.replace(store, key, &ids).await?;
 
-        // A successful write clears the requests. After a conflict, a starved waiter adds its own.
+        // Update the requests. A successful write has served them, so none remain. After a
+        // conflict, they all remain, and a starved waiter adds its own.
         let mut requested = if is_queued { Vec::new() } else { requests.ids().collect() };
         if is_starved && !is_queued && can_add(&requested, id) {
             requested.push(id);

@@ -1,5 +1,6 @@
 //! Passes a lock to another process: `detach` exchanges the lock for a ticket, and `resume`
-//! exchanges the ticket for the lock.
+//! exchanges the ticket for the lock. In between, the entry is a *detached lock*, which blocks other
+//! clients but is not renewed.
 //!
 //! A ticket carries the store's *generation*, which changes whenever the store may have lost writes.
 //! Lost writes therefore cannot revive a ticket that was already used.
@@ -71,7 +72,8 @@ impl Session {
         let id = TicketId::new(OwnerId::of_bits(self.claims.random.bits()));
         let now = self.calls.clock.now();
         let validity = lease.remaining();
-        if !lease.end() {
+        let was_valid = lease.end();
+        if !was_valid {
             return Err(DetachError::Lost);
         }
 
@@ -80,6 +82,9 @@ impl Session {
         // If detaching fails, the claim's release may have to free an entry with this TTL.
         tracked.edit_release(|release| release.ttl = release.ttl.max(ttl));
         let store = self.calls.timed(call_timeout(&lease.params));
+
+        // Writes the detached lock and reads it back. Returns the store's generation, or `None` if
+        // the lock is lost.
         let swap = async move {
             let mut claim = tracked.lock().await?;
             let Some(written) = claim.detach(&store, DETACHED, id.owner(), ttl).await? else {
@@ -97,15 +102,19 @@ impl Session {
             }
         };
 
-        let generation = timeout(validity, self.calls.run(Class::Holder, validity, swap))
+        let swapped = timeout(validity, self.calls.run(Class::Holder, validity, swap))
             .await
-            .unwrap_or(Err(NodeFailure::Timeout { after: validity }))
-            .map_err(|failure| DetachError::Unconfirmed(self.calls.report(Err(failure))))?
-            .ok_or(DetachError::Lost)?;
+            .unwrap_or(Err(NodeFailure::Timeout { after: validity }));
+        let generation = match swapped {
+            Ok(Some(generation)) => generation,
+            Ok(None) => return Err(DetachError::Lost),
+            Err(failure) => return Err(DetachError::Unconfirmed(self.calls.report(Err(failure)))),
+        };
 
         // End the claim without a release. If it has already ended, a shutdown may be releasing the
         // detached lock.
-        if !lease.claim.0.settle() {
+        let is_ended_by_this_call = lease.claim.0.settle();
+        if !is_ended_by_this_call {
             return Err(DetachError::Lost);
         }
         Ok(Ticket {
@@ -157,9 +166,11 @@ impl Session {
                 if timer.remaining().is_zero() {
                     return Err(unavailable(NodeFailure::Timeout { after: params.ttl }).into());
                 }
+                // From now on, a release frees the lock instead of restoring the detached one.
                 claim.0.edit_release(|release| release.undo = None);
                 Ok(Lease { claim, token, timer })
             }
+            // Another attempt with this ticket holds the lock, and may still restore the detached one.
             Resumed::Rival(remaining) => {
                 let taken = self.calls.report(Ok(Answer::Taken { remaining: Some(remaining) }));
                 Err(AcquireError::Contended(failed_attempt(taken)).into())
@@ -220,11 +231,15 @@ impl Request {
                     taken = claim.take(store, Some(lock.version), &self.identity, self.ttl).await?;
                 }
                 TicketState::Ours(written) => return Ok(Resumed::Granted(written)),
+                // Another attempt with the same ticket holds the lock.
                 TicketState::Contended => {
-                    // `blocks_for` is the estimate of a store whose reported ages lag far behind.
+                    // A store whose reported ages lag far behind also estimates, in `blocks_for`,
+                    // how long the entry blocks the lock. Report the longer time.
                     return Ok(Resumed::Rival(lock.remaining().max(lock.blocks_for)));
                 }
-                // The entry must neither block the lock nor let a late undo revive the ticket.
+                // The entry has expired, or the generation has changed. Free it, so that it does not
+                // block the lock, and no delayed write can restore the detached lock. If that
+                // conflicts, read again.
                 TicketState::Void => {
                     if vacate(store, &claim.key, &claim.queue_key, Some(lock.version)).await? {
                         return Ok(Resumed::Gone);

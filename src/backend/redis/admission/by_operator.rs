@@ -1,5 +1,9 @@
 //! The markers that `fleet admit` writes.
 //!
+//! A *marker* records whether a node may vote, and the longest TTL that it must wait out after data loss. The
+//! command *announces* itself in each marker, waits for locks with an ordinary TTL to expire, and then admits the
+//! nodes and *clears* the longer TTLs. A client that holds a longer lock writes an *objection* into the marker.
+//!
 //! A second command replaces the announced TTL, which erases any objections to the first. It also
 //! removes the first command's announcement, so that the first command fails.
 
@@ -77,7 +81,10 @@ impl Fleet {
             floor,
             ..marker.without_quarantine_lines()
         };
-        Ok(Some(with_ttls_lowered_to(marker, view.requested_ms).with_ttls_cleared(clearing)))
+
+        // Lower the recorded TTLs to the one that this command has waited out, and record which command did so.
+        let lowered = with_ttls_lowered_to(marker, view.requested_ms);
+        Ok(Some(lowered.with_ttls_cleared(clearing)))
     }
 
     /// Returns a number above that of every earlier `fleet admit`. It follows the clock, because the

@@ -1,4 +1,8 @@
 //! Predicts the state that a node would reach, for clients that write no markers.
+//!
+//! A *marker* is the record on a node that shows whether it is admitted to vote, or waiting in quarantine until any
+//! locks that it lost have expired. An *ordinary client* writes markers. If all nodes are unused, it admits them
+//! together as a new fleet, which is called a *bootstrap*.
 
 use std::time::Duration;
 
@@ -24,25 +28,18 @@ impl Fleet {
             Outlook::Unused(observed) => observed,
         };
 
-        // If all nodes are unused, they are admitted together as a new fleet (a bootstrap). If any is used
-        // or unavailable, this node may have lost locks, and gets an ordinary quarantine.
+        // This node is unused, so its state depends on whether all the others are too.
         let mut awaits_inspection = false;
         for (other, is_unreachable) in view.unreachable.iter().enumerate() {
             match self.outlook(other, view, at) {
                 Outlook::Unused(_) => {}
+                // The other node has yet to be inspected, and may still turn out to be used.
                 Outlook::Decided(NodeState::Joining) if !is_unreachable => awaits_inspection = true,
-                Outlook::Decided(_) => {
-                    let why =
-                        "it is empty, and the other nodes do not confirm that the fleet is new";
-                    let longest = Duration::from_millis(self.longest(view));
-                    let ttl = longest.max(self.predecessor_ttl(view).unwrap_or_default());
-                    let begun = self.own_marker(index, observed);
-                    return self.quarantine_forecast(why, ttl, observed, begun);
-                }
+                // The other node is used or unavailable, so this one may be empty because it lost its locks.
+                Outlook::Decided(_) => return self.data_loss_forecast(index, view, observed),
             }
         }
 
-        // A node that has yet to be inspected may still turn out to be used.
         if awaits_inspection {
             return NodeState::Joining;
         }
@@ -75,23 +72,45 @@ impl Fleet {
         if marker.state == MarkState::Admitted {
             return Outlook::Decided(NodeState::Voting);
         }
-        // A waiting marker without a TTL to wait out belongs to a bootstrap.
+        // A waiting marker without a TTL to wait out belongs to a bootstrap, unless the configuration
+        // declares that the fleet already exists.
         if marker.max_ttl_ms == 0 && !self.is_existing {
             return Outlook::Unused(observed);
         }
 
-        let why = Node { fleet: self, view, at, index, observed }.why(&marker).to_string();
-        let ttl_ms = marker.max_ttl_ms.max(view.ttls.longest_recorded());
+        let node = Node { fleet: self, view, at, index, observed };
+        Outlook::Decided(self.waiting_forecast(node, &marker))
+    }
+
+    /// Returns the state of a node that has, or would be given, this waiting `marker`.
+    fn waiting_forecast(&self, node: Node<'_>, marker: &Marker) -> NodeState {
+        let why = node.why(marker).to_string();
+        let ttl_ms = marker.max_ttl_ms.max(node.view.ttls.longest_recorded());
         // After an eviction, the wait can exceed the TTL, because clients that do not mirror their
         // locks renew them until their next inspection.
         let ttl = Duration::from_millis(ttl_ms).saturating_add(marker.unmirrored_for());
+
         // A marker with the new ID exists only in this forecast, so its quarantine has not begun.
-        let begun = if marker.id == at.new_id { None } else { Some(&marker) };
-        Outlook::Decided(self.quarantine_forecast(&why, ttl, observed, begun))
+        let begun = if marker.id == node.at.new_id { None } else { Some(marker) };
+        self.quarantine_forecast(&why, ttl, node.observed, begun)
     }
 
     fn own_marker<'a>(&self, index: usize, observed: &'a Observation) -> Option<&'a Marker> {
         if self.is_of_process(index, observed) { observed.marker.as_ref() } else { None }
+    }
+
+    /// Returns the state of an empty node in a fleet that may be used. It must wait out the longest TTL.
+    fn data_loss_forecast(
+        &self,
+        index: usize,
+        view: &FleetView,
+        observed: &Observation,
+    ) -> NodeState {
+        let why = "it is empty, and the other nodes do not confirm that the fleet is new";
+        let longest = Duration::from_millis(self.longest(view));
+        let ttl = longest.max(self.predecessor_ttl(view).unwrap_or_default());
+        let begun = self.own_marker(index, observed);
+        self.quarantine_forecast(why, ttl, observed, begun)
     }
 
     /// Returns the state of a node if the whole fleet is unused.

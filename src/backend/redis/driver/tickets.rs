@@ -17,7 +17,7 @@
 
 use crate::{
     backend::redis::protocol::{Operation, mirror::MIRROR_PERMISSIONS},
-    types::{NodeFailure, TicketId},
+    types::{NodeFailure, OwnerId, TicketId},
 };
 
 /// What a driver knows about the tickets that its node can honour.
@@ -30,7 +30,10 @@ pub(super) struct Tickets {
 }
 
 impl Tickets {
-    /// Returns what to send for `requested`. Only a request that resumes a ticket is affected.
+    /// Returns the operation to send for `requested`, which is unchanged unless it resumes a ticket.
+    ///
+    /// A ticket of another lineage gets an ID that the node will not find. Resuming fails if other clients
+    /// use the *mirror*, the hash from which evicted locks are restored, and this client may not access it.
     pub(super) fn operation_to_send(
         &self,
         requested: &Operation,
@@ -41,7 +44,8 @@ impl Tickets {
         };
 
         if self.is_mirror_denied {
-            // Another client would restore the detached lock, and the ticket would resume again.
+            // The detached lock would stay in the mirror. Another client would restore it from there, and
+            // the ticket could be used twice.
             let reason = format!(
                 "another client has protected its locks from eviction, so resuming a ticket requires \
                  the ACL permissions {MIRROR_PERMISSIONS}"
@@ -49,11 +53,18 @@ impl Tickets {
             return Err(NodeFailure::Unfit { reason });
         }
 
+        // A node with another lineage may have restored a used ticket from a snapshot, so it must not resume
+        // this one. The request is still sent, because only the node can detect that `self.lineage` is
+        // outdated. If it is current, the node reports the ticket as missing.
         if self.lineage != Some(*lineage) {
-            // A snapshot can revive a used ticket, so this presents one that was never issued. The
-            // node reports it as missing, unless the marker ID is outdated.
-            *owner = TicketId(!TicketId::of(*owner).0).attempt(*owner);
+            *owner = with_unissued_ticket(*owner);
         }
         Ok(operation)
     }
+}
+
+/// Inverts the bits of the ticket ID within `owner`, so that it names a ticket that was never issued.
+fn with_unissued_ticket(owner: OwnerId) -> OwnerId {
+    let TicketId(issued) = TicketId::of(owner);
+    TicketId(!issued).attempt(owner)
 }

@@ -149,21 +149,31 @@ impl<N: Node + Admin> Nodes<N> {
 
         // Check every node before admitting any.
         let mut checked = Vec::new();
-        for (index, id) in announced {
+        for (index, id_before_wait) in announced {
             let node = match self.all.get(index) {
                 Some(node) => node.name().clone(),
                 None => NodeName::new(""),
             };
             let Some((_, server)) = servers.iter().find(|(other, _)| *other == index) else {
+                // The node has become unreachable, so its marker cannot be checked.
                 return Err(AdmitError::Changed { node });
             };
 
+            // Computes the marker that admits this node, or `None` if its marker has changed since step 2.
+            // It runs here as a check, and again for the write. It fails if a holder has reported a long TTL.
             let new_marker = move |view: &FleetView, at: &At| -> Result<_, AdmitError> {
                 self.check_holders(view)?;
-                let marker =
-                    self.fleet.cleared_marker(index, view, at, &id, self.command, clearing);
+                let marker = self.fleet.cleared_marker(
+                    index,
+                    view,
+                    at,
+                    &id_before_wait,
+                    self.command,
+                    clearing,
+                );
                 Ok(marker.map_err(|refusal| failed(server.node, refusal))?)
             };
+
             // A changed marker may have lost a holder's report of a long TTL, so no node may be admitted.
             let has_changed = new_marker(&view, &at)?.is_none();
             if has_changed {

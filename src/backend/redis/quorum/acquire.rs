@@ -1,7 +1,10 @@
 //! Repeats [attempts](mod@super::attempt) until one succeeds or the wait ends, and limits their rate.
 //!
-//! With raw keys, a waiter repeats non-waiting attempts instead of queueing. The queues then contain only reservations,
-//! to which a failed attempt hands off its keys when it releases them.
+//! A caller that waits for the holder normally queues on the nodes. *Raw keys* are lock keys that are shared with
+//! other libraries. With those, a waiter *polls* instead: it repeats non-waiting attempts. The queues then contain
+//! only reservations, to which a failed attempt hands off its keys when it releases them.
+//!
+//! A caller without `may_queue` waits for an outage to end, but fails if the lock is held.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -89,25 +92,32 @@ async fn repeat(
     let mut attempts: u32 = 0;
     // This grows after an attempt in which a node timed out.
     let mut node_timeout = params.node_timeout;
-    let mut permit_pool = Pool::FirstRequests;
+    // Whether the previous attempt found a raw key held, so that the next one polls it.
+    let mut is_polling = false;
+
     loop {
         attempts = attempts.saturating_add(1);
         let left = params.wait.saturating_sub(quorum.clock.now().since(called));
         let end = due_after(left);
+
+        // If this client has just released a raw key, leave it free for a while, so that other libraries'
+        // clients can take it.
         if params.may_queue && quorum.has_raw_keys() {
-            // Leave a key that this client has just released free for a while, for other libraries' polling
-            // clients. A first attempt waits longer.
-            quorum.cooldowns.wait(key, attempts == 1, end).await;
+            let is_new_waiter = attempts == 1;
+            quorum.cooldowns.wait(key, is_new_waiter, end).await;
         }
 
-        // 1. Wait until `end` for a permit, which limits this client's concurrent requests.
-        let mut permit = quorum.permit(key, permit_pool, end).await;
-        if permit.is_none() && matches!(permit_pool, Pool::Polls) {
-            // The wait has ended, and the previous attempt found the lock held.
+        // 1. Wait for a permit, which limits this client's concurrent requests. It is `None` if `end`
+        //    comes first.
+        let pool = if is_polling { Pool::Polls } else { Pool::FirstRequests };
+        let mut permit = quorum.permit(key, pool, end).await;
+        if permit.is_none() && is_polling {
+            // The lock was held at the last attempt, so report contention rather than an overload.
             return Err(quorum.closed().unwrap_or_else(|| locally_contended(quorum, key, called)));
         }
 
-        // 2. Make an attempt, unless it is futile: the nodes are busy, and too few of them vote.
+        // 2. Make an attempt. Report an overload instead if there is no permit, or if an attempt is
+        //    futile because the nodes are busy and too few of them vote.
         let result = if permit.is_none() || quorum.is_futile() {
             Err(quorum.closed().unwrap_or_else(|| overloaded(quorum, key, called)))
         } else if params.may_queue {
@@ -139,19 +149,17 @@ async fn repeat(
         }
         warn_of_outage(quorum, &error, waited);
 
-        // 4. Back off. Keeping the permit meanwhile limits the rate of retries during an overload.
-        let polls_held_lock = quorum.has_raw_keys() && error.is_contended();
-        let backoff = if polls_held_lock {
-            // A waiter for a held lock must not delay the acquisition of other locks while it sleeps.
+        // 4. Back off. Keeping the permit meanwhile limits the rate of retries during an overload. A
+        //    polling waiter returns it first, so that it does not delay the acquisition of other locks.
+        is_polling = quorum.has_raw_keys() && error.is_contended();
+        if is_polling {
             permit = None;
-            permit_pool = Pool::Polls;
-            RAW_POLL
-        } else {
-            permit_pool = Pool::FirstRequests;
-            RETRY
-        };
+        }
+        let backoff = if is_polling { RAW_POLL } else { RETRY };
         sleep(backoff.random_delay(attempts, &quorum.random).min(left)).await;
         drop(permit);
+
+        // 5. If the attempt failed because nodes refuse writes, wait for them to recover.
         wait_until_writable(quorum, key, &error, called, end).await;
     }
 }

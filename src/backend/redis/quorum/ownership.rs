@@ -89,8 +89,10 @@ pub(super) fn after_release(
         }
 
         if has_voter_lost_key {
+            // That voter could have granted the lock to another client.
             &MISSING
         } else if awaits_voter {
+            // The pending voter may still report that it has lost the key.
             &PENDING
         } else if *origin == Origin::Late {
             // The key arrived so long after the grant that another client may have held the lock first.

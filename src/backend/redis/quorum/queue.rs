@@ -52,32 +52,28 @@ pub(super) async fn queue<'q>(
     let waiting_params = &LockParams { node_timeout, ..*params };
     let mut schedule = RetrySchedule::new(params, claim.owner());
     let mut timer = Timer::default();
-    let mut was_refused = false;
+    let mut log = WaitLog::default();
 
     claim.send(0..claim.votes.len(), waiting_params, IfHeld::Queue);
     loop {
+        // 1. Count the votes. A refusal decides nothing, because that node may hand its key over later.
         let tally = Tally::of(claim.votes.outcomes());
         if let Some(decision) = tally.waiter_decision() {
-            if was_refused && decision == Decision::Granted {
-                log_votes(claim, "granted after waiting");
-            }
+            log.decided(claim, decision);
             return decision;
         }
         if must_start_over(claim, &schedule) {
             return Decision::Contended;
         }
-        // Log once, at the point where a caller that does not wait would have failed.
-        if !was_refused && tally.decision().is_some() {
-            was_refused = true;
-            log_votes(claim, "lock is held; waiting for its release");
-        }
+        log.still_waiting(claim, tally);
 
-        // The throttle's permit limits the requests in flight, so an idle waiter returns it.
+        // 2. The permit limits this client's requests in flight, so return it once all nodes have replied.
         if permit.is_some() && !claim.votes.awaits_replies() {
             *permit = None;
         }
 
-        // Sleep until a reply or hand-off arrives, or a retry is due and has a permit.
+        // 3. Sleep until a reply or hand-off arrives, or a retry is ready. A retry waits until it is due,
+        //    and then for a permit. Both waits stop at `end`, so the permit may remain `None`.
         let (due, targets) = schedule.next(&claim.votes);
         let (key, votes) = claim.key_and_votes();
         let retry_ready = async {
@@ -88,8 +84,8 @@ pub(super) async fn queue<'q>(
         };
         tokio::select! {
             biased;
-            took = votes.next(|| quorum.clock.now()) => {
-                schedule.answered_after(took);
+            latency = votes.next(|| quorum.clock.now()) => {
+                schedule.answered_after(latency);
                 // A lost connection cannot deliver a hand-off, so queue again on those nodes.
                 claim.send(disconnected_nodes(&claim.votes), waiting_params, IfHeld::Queue);
             }
@@ -104,7 +100,7 @@ pub(super) async fn queue<'q>(
         }
     }
 
-    // The wait has ended. Send the last request only if the throttle has issued a permit for it.
+    // 4. The wait has ended. One last request decides, provided that step 3 obtained a permit for it.
     if permit.is_none() {
         return Decision::Contended;
     }
@@ -135,6 +131,29 @@ fn send_last_request(claim: &mut Claim, params: &LockParams) {
     let granted = claim.votes.indices(NodeOutcome::is_done);
     claim.send(granted, params, IfHeld::Refuse);
     claim.send(queued, params, IfHeld::Queue);
+}
+
+/// Logs the start of a wait for a held lock, and the grant that ends it.
+#[derive(Default)]
+struct WaitLog {
+    was_refused: bool,
+}
+
+impl WaitLog {
+    /// Logs once, at the point where a caller that does not wait would have failed.
+    fn still_waiting(&mut self, claim: &Claim, tally: Tally) {
+        if !self.was_refused && tally.decision().is_some() {
+            self.was_refused = true;
+            log_votes(claim, "lock is held; waiting for its release");
+        }
+    }
+
+    /// Logs a grant if the caller had to wait for it.
+    fn decided(&self, claim: &Claim, decision: Decision) {
+        if self.was_refused && decision == Decision::Granted {
+            log_votes(claim, "granted after waiting");
+        }
+    }
 }
 
 fn log_votes(claim: &Claim, message: &'static str) {

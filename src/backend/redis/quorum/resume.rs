@@ -1,4 +1,6 @@
 //! Collects the votes of an [attempt](mod@super::attempt) that takes over a detached lock.
+//!
+//! A *detached lock* has no holder. Its keys store the ID of a *ticket*, which a client presents to resume the lock.
 
 use std::time::Duration;
 
@@ -41,31 +43,37 @@ pub(super) async fn swap(
     params: &LockParams,
     resumption: Resumption<'_>,
 ) -> Decision {
-    // Read the TTLs of the detached lock before the swap replaces it.
+    // 1. Start reading the detached lock's TTL on each node, before the swap replaces it. Step 4 uses
+    //    the replies.
     let requested = claim.now();
     let drivers = claim.quorum().drivers.iter();
     let reads: Vec<_> = drivers.map(|driver| driver.holder(resumption.key.clone())).collect();
 
+    // 2. Send the swap, and count the votes.
     claim.resume(resumption.owner, resumption.until, resumption.lineages, params);
     let decision = decide(claim, params.node_timeout).await;
 
-    // Late replies can prove that the ticket is no longer valid, so wait for them. Stop as soon as
-    // this attempt has a vote: until it is undone, no other client can resume on that node.
-    let late_replies = async {
-        while is_pending_without_vote(claim) {
-            // The latency that `next` returns is unused, so it needs no real clock.
-            let no_clock = Moment::default;
-            claim.votes.next(no_clock).await;
-        }
-    };
-    timeout(params.node_timeout, late_replies).await.ok();
+    // 3. If no node has voted, wait for the remaining replies. They do not change the decision, but can
+    //    prove to the caller that the ticket is no longer valid.
+    timeout(params.node_timeout, wait_for_vote_or_all_replies(claim)).await.ok();
 
-    // An undo must not shorten the detached lock's TTL. `resumption.until` can be too early, as
-    // after a clock step, so postpone it to the earliest expiry that the nodes have reported so far.
+    // 4. An undo would restore the detached lock until `resumption.until`. That can be too early, as after
+    //    a clock step, so postpone it to the earliest expiry that the nodes have reported so far.
     if let Some(ttl) = shortest_detached_ttl(reads, TicketId::of(resumption.owner)) {
         claim.postpone_undo_expiry(requested.plus(ttl.min(MAX_KEEP_FOR)));
     }
     decision
+}
+
+/// Waits until the attempt has a vote, or no reply is pending.
+///
+/// A vote ends the wait because no other client can resume on that node until the swap is undone.
+async fn wait_for_vote_or_all_replies(claim: &mut Claim) {
+    while is_pending_without_vote(claim) {
+        // The latency that `next` returns is unused, so it needs no real clock.
+        let no_clock = Moment::default;
+        claim.votes.next(no_clock).await;
+    }
 }
 
 /// Returns the shortest TTL of the ticket's detached lock among the `reads` that have already succeeded.

@@ -28,10 +28,12 @@ impl<N: Node> Worker<N> {
     /// Handles the outcome of a call: completes the call, and replaces the connection if the outcome shows
     /// that it is unusable.
     pub(super) fn answered(&mut self, call: Call, outcome: Outcome) {
+        // 1. Update the connection. `lose_link` closes it and starts reconnecting.
         match &outcome {
+            // The connection works, so reset the reconnection backoff.
             Ok(_) => self.failures = 0,
             Err(NodeFailure::Disconnected { cause }) => self.lose_link(&cause.clone()),
-            // After a failover, reconnecting may reach the new master.
+            // The server is a replica, as after a failover. Reconnecting may reach the new master.
             Err(NodeFailure::Rejected { message })
                 if ErrorCode::of(message) == Some(ErrorCode::ReadOnly) =>
             {
@@ -40,8 +42,8 @@ impl<N: Node> Worker<N> {
             Err(_) => {}
         }
 
-        // If a release or probe times out, `retire_link` replaces the connection. Unlike `lose_link`, it can
-        // keep the old one open for late replies to renewals.
+        // 2. Complete the call. If a release or probe has timed out, `retire_link` reconnects, but can keep
+        //    the old connection open for late replies to renewals.
         let timed_out = matches!(outcome, Err(NodeFailure::Timeout { .. }));
         match call {
             Call::LockRequest(request) => self.request_completed(*request, outcome),
@@ -52,12 +54,12 @@ impl<N: Node> Worker<N> {
                 }
             }
             Call::Probe { .. } if timed_out => self.retire_link(),
-            // A matching reply proves that all earlier commands have executed. If the connection was lost
-            // above, this does nothing.
+            // The node has answered the probe, so it has executed all earlier commands. If the probe failed
+            // with its connection instead, `mark_responsive` does nothing.
             Call::Probe { .. } => self.mark_responsive(),
         }
 
-        // A completed release makes room for the next one.
+        // 3. Releases in flight are limited, so a completed one may make room for the next.
         self.send_releases();
     }
 

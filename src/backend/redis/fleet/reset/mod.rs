@@ -5,6 +5,9 @@
 //! 3. [Suspend the new nodes, then retire the other old ones](FleetReset::unusable_marker).
 //! 4. Copy the job records and [admit](FleetReset::admitted_marker) the new nodes.
 //!
+//! A node's *marker* records its fleet and whether it may vote. It also has the *token floor*, the lower
+//! bound of the node's fencing tokens.
+//!
 //! No node is admitted before step 3 ends, so the old and the new list never both have a quorum.
 //! The markers of that step keep the longest TTL and the token floor, so an interrupted reset can be
 //! repeated.
@@ -167,17 +170,21 @@ impl FleetReset {
     ///
     /// After a cancellation or error, clients may refuse the nodes until the reset is repeated.
     pub async fn apply(self) -> Result<usize, ResetError> {
-        // Write markers under which any grant leaves a trace, and wait for the old locks to expire. A
-        // difference between two surveys shows that a client is still running.
+        // A survey reads the state of every node. A difference between two surveys shows that a client is
+        // still running. First compare with the survey from when this reset was prepared.
         let (servers, mut watched) = survey(&self.old, &self.new).await?;
         watched.check_unchanged(&self.survey)?;
+
+        // Write markers under which any grant leaves a trace, wait for the old locks to expire, and compare
+        // again.
         let watch = |node: &Surveyed| watched_marker(&node.info, OwnerId::random().to_string());
         replace_markers(&servers, &mut watched, watch).await?;
         sleep(self.wait()).await;
         let (servers, mut idle) = survey(&self.old, &self.new).await?;
         idle.check_unchanged(&watched)?;
 
-        // Suspend the new nodes, and retire the other old ones.
+        // Stop all nodes from granting locks: suspend the new ones, and retire the other old ones.
+        // `replace_markers` also records the markers that it writes in `idle`.
         let floor = idle.floor(Clock::System.unix_ms());
         // The markers list the recent resets. The token floor also serves as this reset's number.
         let history = idle.history(floor);
@@ -189,7 +196,7 @@ impl FleetReset {
         let floor = floor.max(retired.floor(Clock::System.unix_ms()));
         let copied = self.copy_records(&servers).await?;
 
-        // Admit the new nodes, by replacing the suspending markers that `replace_markers` recorded in `idle`.
+        // Admit the new nodes. This fails unless they still have the markers that suspended them.
         let admit = |node: &Surveyed| {
             node.is_new.then(|| self.admitted_marker(node, floor, &history).into_initial())
         };

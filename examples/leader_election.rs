@@ -36,10 +36,10 @@ async fn main() -> Result<(), Box<dyn Error>> {
         replicas.push((name, process, locker));
     }
 
-    let all = replicas.iter().map(|(name, process, locker)| {
+    let runs = replicas.iter().map(|(name, process, locker)| {
         process.run(replica(name, locker, started)) // Returns `None` if the process is killed.
     });
-    let faults = async {
+    let kill_leader = async {
         sleep(Duration::from_millis(3_700)).await;
         for (name, process, locker) in &replicas {
             let leader = locker.holder("leader").await?;
@@ -50,10 +50,11 @@ async fn main() -> Result<(), Box<dyn Error>> {
         }
         Ok::<_, Box<dyn Error>>(())
     };
-    let (ended, faults) = tokio::join!(join_all(all), faults);
-    faults?;
+    let (outcomes, kill_result) = tokio::join!(join_all(runs), kill_leader);
+    kill_result?;
 
-    let survivors = ended.into_iter().flatten().collect::<Result<Vec<_>, _>>()?;
+    // `flatten` skips the killed replica. The other two must have stepped down without an error.
+    let survivors = outcomes.into_iter().flatten().collect::<Result<Vec<_>, _>>()?;
     assert_eq!(survivors.len(), 2);
     Ok(())
 }

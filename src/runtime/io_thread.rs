@@ -31,34 +31,45 @@ pub(crate) fn start(parent: &Handle) -> io::Result<(Handle, KeepAlive)> {
     let (to_caller, from_thread) = mpsc::channel::<io::Result<Handle>>();
 
     thread::Builder::new().name("quorumlock-io".to_owned()).spawn(move || {
-        // The thread builds its own runtime. If the caller built it and the spawn failed, the
-        // runtime would be dropped in async code, which panics.
-        let runtime = match Builder::new_current_thread().enable_all().build() {
-            Ok(runtime) => runtime,
-            Err(error) => {
-                to_caller.send(Err(error)).ok();
-                return;
-            }
-        };
-        to_caller.send(Ok(runtime.handle().clone())).ok();
-
-        runtime.block_on(async {
-            tokio::select! {
-                () = all_keep_alives.closed() => {}
-                _ = stop_requested => {}
-            }
-        });
-
-        // Dropping the runtime instead would wait for blocking DNS lookups.
-        runtime.shutdown_background();
+        run_thread(&to_caller, &all_keep_alives, stop_requested);
     })?;
 
-    let runtime = from_thread.recv().map_err(io::Error::other)??;
+    let build_result = from_thread.recv().map_err(io::Error::other)?;
+    let runtime = build_result?;
 
     // When `parent` shuts down, it drops this task, which drops `stop` and waits for the thread.
     #[expect(clippy::disallowed_methods, reason = "the task ends with the thread")]
     parent.spawn(StopOnDrop { stop: Some(stop), from_thread }.until_stopped());
     Ok((runtime, KeepAlive { _receiver: keep_alive }))
+}
+
+/// Builds a runtime, sends its handle or the error to the caller of [`start`], and runs it until
+/// either of the other two channels closes.
+fn run_thread(
+    to_caller: &mpsc::Sender<io::Result<Handle>>,
+    all_keep_alives: &watch::Sender<()>,
+    stop_requested: oneshot::Receiver<Infallible>,
+) {
+    // The thread builds its own runtime. If the caller built it and the spawn failed, the
+    // runtime would be dropped in async code, which panics.
+    let runtime = match Builder::new_current_thread().enable_all().build() {
+        Ok(runtime) => runtime,
+        Err(error) => {
+            to_caller.send(Err(error)).ok();
+            return;
+        }
+    };
+    to_caller.send(Ok(runtime.handle().clone())).ok();
+
+    runtime.block_on(async {
+        tokio::select! {
+            () = all_keep_alives.closed() => {}
+            _ = stop_requested => {}
+        }
+    });
+
+    // Dropping the runtime instead would wait for blocking DNS lookups.
+    runtime.shutdown_background();
 }
 
 /// Lives in a task of the parent runtime, which drops it on shutdown.

@@ -167,8 +167,9 @@ impl Link for SimLink {
         let connection = self.open.id;
         let inspect = Request::Inspect { keys: keys.clone(), scope };
 
-        // Replication IDs are not simulated, so `replid2` is always zero.
-        let reign = self
+        // `master` is `None` for a standalone server, which has no failover epoch. Replication IDs are
+        // not simulated, so `replid2` is always zero.
+        let failover_epoch = self
             .master
             .map(|master| FailoverEpoch { failover: master.epoch, replid2: "0".repeat(40) });
         // This future only queries the peers once it is awaited, after the server's reply.
@@ -188,8 +189,9 @@ impl Link for SimLink {
 
             // Only a standalone server counts as durable, because the real transport does not read
             // the persistence settings with Sentinel or Cluster.
-            let is_standalone = reign.is_none();
-            Ok(Inspection { is_durable: info.is_durable && is_standalone, reign, ..info })
+            let is_standalone = failover_epoch.is_none();
+            let is_durable = info.is_durable && is_standalone;
+            Ok(Inspection { is_durable, reign: failover_epoch, ..info })
         }
     }
 

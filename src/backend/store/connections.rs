@@ -77,7 +77,8 @@ impl<DB: Database> Connections<DB> {
 
     /// Borrows a connection from the pool, reuses an idle one, or opens a new one.
     ///
-    /// Private connections of another `generation` are not reused.
+    /// A private connection is only reused for the `generation` for which it was opened. SQLite
+    /// passes the ID of its file, so that it never reuses a connection to a replaced file.
     pub(super) async fn checkout(&self, generation: u64) -> Result<Checkout<'_, DB>, Error> {
         let private = match self {
             Self::Shared(pool) => {
@@ -100,18 +101,12 @@ impl<DB: Database> Connections<DB> {
             }
         }
 
-        // The loan counts the connection as in use, even while it is being opened.
-        let mut loan = private.lend(generation);
-        loan.is_new = true;
-        let error = match private.options.connect().await {
-            Ok(connection) => return Ok(Checkout::Private(connection, loan)),
+        let error = match private.open(generation).await {
+            Ok(checkout) => return Ok(checkout),
             Err(error) => error,
         };
 
-        // Dropping an unhealthy loan would close the idle connections, which may still work.
-        loan.is_healthy = true;
-        drop(loan);
-
+        // The existing connections may still work, for example at the server's connection limit.
         private.reuse_after_failure(generation, error).await
     }
 
@@ -134,6 +129,22 @@ impl<DB: Database> Private<DB> {
     fn lend(&self, generation: u64) -> Loan<'_, DB> {
         self.in_use.fetch_add(1, Ordering::SeqCst);
         Loan { private: self, generation, is_new: false, is_healthy: false }
+    }
+
+    /// Opens a new connection. A failure leaves the idle connections open.
+    async fn open(&self, generation: u64) -> Result<Checkout<'_, DB>, Error> {
+        // The loan counts the connection as in use, even while it is being opened.
+        let mut loan = self.lend(generation);
+        loan.is_new = true;
+        let connected = self.options.connect().await;
+        match connected {
+            Ok(connection) => Ok(Checkout::Private(connection, loan)),
+            Err(error) => {
+                // A loan closes the idle connections when it is dropped, unless it is marked healthy.
+                loan.is_healthy = true;
+                Err(error)
+            }
+        }
     }
 
     /// Takes the most recently used connection if it is alive, and closes those that are long unused.

@@ -125,7 +125,12 @@ impl History {
         }
     }
 
-    /// Decides on an occurrence that has no completion record. No time before `earliest` is due.
+    /// Decides whether to run the job for its scheduled time `at`. That occurrence is only due until
+    /// the `next` one, and not at all if it precedes `earliest`.
+    ///
+    /// The caller has found no *completion record* for it, which is the expiring entry that a
+    /// successful run leaves. `Skip` means that it is too late for a first attempt, whereas `Ignore`
+    /// means that the occurrence is not due or has been handled.
     pub(crate) fn decide(
         &self,
         schedule: &Schedule,
@@ -133,13 +138,14 @@ impl History {
         earliest: u64,
         now: u64,
     ) -> Decision {
-        // A success's completion record lasts until `done.next`. From then on, the history stands in
-        // for it. If the record is missing earlier, it was reset so that the job runs again.
+        // A success in the history only counts once its completion record has expired, at `done.next`.
+        // If the record is missing before then, it was reset so that the job runs again.
         let has_succeeded = self.success.is_some_and(|done| done.at == at && now >= done.next);
         if now >= next || at < earliest || has_succeeded {
             return Decision::Ignore;
         }
 
+        // `latest` is the last occurrence that was handled. It has zero `starts` if it was skipped.
         let is_latest = self.latest == Some(at);
         let is_retry = is_latest && self.starts > 0;
         if is_retry {

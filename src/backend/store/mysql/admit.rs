@@ -1,5 +1,8 @@
 //! Shortens a quarantine on an operator's word that no long TTL is in use.
 //!
+//! After a restart or failover, the server is *quarantined*: it grants no new locks for as long as
+//! the longest TTL that clients have recorded in its state row.
+//!
 //! 1. Refuse if the server is not quarantined, or stores a lock with a long TTL.
 //! 2. Probe, which starts the quarantine if no client has noticed the restart or failover yet.
 //! 3. Shorten the quarantine and the recorded TTL, and wait for the locks with short TTLs to expire.
@@ -31,14 +34,14 @@ pub(crate) async fn prepare(
     ttl: Duration,
 ) -> Result<FleetAdmission, AdmitError> {
     let request = Request { store, ttl: ttl.max(DEFAULT_TTL) };
-    let is_quarantined = !request.inspect().await?.is_zero();
+    let is_quarantined = !request.remaining_quarantine().await?.is_zero();
     // Scripts for earlier versions expect a refusal from a healthy MySQL server, as from etcd.
     if !is_quarantined {
         let reason = "the server is not quarantined, so there is nothing to admit";
         return Err(AdmitError::Unsupported { reason });
     }
 
-    request.check_locks().await?;
+    request.check_no_long_locks().await?;
     let wait = request.ttl;
     Ok(FleetAdmission { unreachable: Vec::new(), wait, apply: Box::pin(request.apply()) })
 }
@@ -57,10 +60,24 @@ impl Request {
 
     /// Shortens the quarantine to the requested TTL, and waits for its end.
     async fn admit(&self) -> Result<(), AdmitError> {
-        self.check_locks().await?;
+        self.check_no_long_locks().await?;
         // Recording a TTL probes the server, which starts any quarantine that is due.
-        self.record(self.ttl).await?;
+        self.record_ttl(self.ttl).await?;
+        self.shorten_quarantine().await?;
 
+        // A lock with a long TTL may have been granted since the first check. If so, record its TTL
+        // again before failing, so that the next quarantine covers it.
+        let rechecked = self.check_no_long_locks().await;
+        if let Err(AdmitError::Held { ttl, .. }) = rechecked {
+            self.record_ttl(ttl).await?;
+        }
+        rechecked?;
+
+        self.wait_out_quarantine().await
+    }
+
+    /// Limits both the rest of the quarantine and the recorded TTL to the requested TTL.
+    async fn shorten_quarantine(&self) -> Result<(), AdmitError> {
         // `SHORTEN` matches no row unless the server is still the confirmed, writable primary.
         let ms = ttl_ms(self.ttl);
         let shorten = self.store.server.run((), move |connection, _, _, ()| {
@@ -70,21 +87,17 @@ impl Request {
         if self.call(shorten).await?.rows_affected() == 0 {
             return Err(self.changed());
         }
+        Ok(())
+    }
 
-        // A lock with a long TTL may have been granted since the first check. If so, record its TTL
-        // again before failing, so that the next quarantine covers it.
-        let rechecked = self.check_locks().await;
-        if let Err(AdmitError::Held { ttl, .. }) = rechecked {
-            self.record(ttl).await?;
-        }
-        rechecked?;
-
-        let quarantine = self.inspect().await?;
+    /// Sleeps until the shortened quarantine has ended. Fails if it was lengthened meanwhile.
+    async fn wait_out_quarantine(&self) -> Result<(), AdmitError> {
+        let quarantine = self.remaining_quarantine().await?;
         sleep(quarantine.min(self.ttl)).await;
 
         // A client with a longer TTL may have lengthened the quarantine again. A small remainder
         // does not imply that, because `SHORTEN` allows slightly more than the TTL.
-        let left = self.inspect().await?;
+        let left = self.remaining_quarantine().await?;
         if left > Duration::from_secs(1) {
             return Err(self.changed());
         }
@@ -93,7 +106,7 @@ impl Request {
     }
 
     /// Fails if the tables are missing, or a lock has a longer TTL than the requested one.
-    async fn check_locks(&self) -> Result<(), AdmitError> {
+    async fn check_no_long_locks(&self) -> Result<(), AdmitError> {
         let ttl = self.ttl;
         let find = self.store.server.run((), move |connection, _, _, ()| {
             Box::pin(async move { find_obstacle(connection, ttl).await.map(Ok) })
@@ -102,12 +115,12 @@ impl Request {
     }
 
     /// Returns the rest of the quarantine, and writes nothing.
-    async fn inspect(&self) -> Result<Duration, AdmitError> {
+    async fn remaining_quarantine(&self) -> Result<Duration, AdmitError> {
         self.probe(Probe { is_read_only: true, ..Probe::default() }).await
     }
 
     /// Records a TTL in the state row, and starts any quarantine that is due.
-    async fn record(&self, longest_ttl: Duration) -> Result<(), AdmitError> {
+    async fn record_ttl(&self, longest_ttl: Duration) -> Result<(), AdmitError> {
         self.probe(Probe { longest_ttl, ..Probe::default() }).await.map(drop)
     }
 

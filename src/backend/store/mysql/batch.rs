@@ -39,6 +39,8 @@ impl<T, R: Clone + 'static> Batcher<T, R> {
     }
 
     /// Adds a request to the latest batch, or to a new one that `send` runs. Returns its reply.
+    ///
+    /// `None` means that the batch has not executed the request, so the caller must send it unbatched.
     pub(super) async fn submit<F>(
         &self,
         request: T,
@@ -50,19 +52,37 @@ impl<T, R: Clone + 'static> Batcher<T, R> {
         // Only this call keeps the request alive, so its cancellation withdraws an unsent request.
         let request = Arc::new(request);
         let joined = self.latest.lock().as_ref().and_then(|batch| batch.join(&request));
-        let (run, position) = joined.unwrap_or_else(|| {
-            let members = Arc::new(Members(Mutex::new(Some(vec![Arc::downgrade(&request)]))));
-            let run = send(Arc::clone(&members)).map(Arc::new).boxed().shared();
-            *self.latest.lock() = run.downgrade().map(|run| Batch { members, run });
-            (run, 0)
-        });
+        let (run, position) = match joined {
+            Some(joined) => joined,
+            None => self.start_batch(&request, send),
+        };
 
         // Other tasks that are ready can join before the batch is first polled.
         yield_now().await;
+
+        // All callers share the batch's result, so each copies its own reply or the error.
         match &*run.await {
             Ok(replies) => Ok(replies.get(position).cloned().flatten()),
             Err(failure) => Err(error::copy(failure)),
         }
+    }
+
+    /// Creates a batch that later calls can join. Returns its future and the position of `request`.
+    fn start_batch<F>(
+        &self,
+        request: &Arc<T>,
+        send: impl FnOnce(Arc<Members<T>>) -> F,
+    ) -> (Shared<Run<R>>, usize)
+    where
+        F: Future<Output = Result<Replies<R>>> + Send + 'static,
+    {
+        let requests = vec![Arc::downgrade(request)];
+        let members = Arc::new(Members(Mutex::new(Some(requests))));
+        let run = send(Arc::clone(&members)).map(Arc::new).boxed().shared();
+
+        // The stored reference is weak, so the future is dropped together with its last caller.
+        *self.latest.lock() = run.downgrade().map(|run| Batch { members, run });
+        (run, 0)
     }
 }
 

@@ -1,4 +1,11 @@
-//! Reads and writes entries. The inner result is the server's refusal.
+//! Reads and writes entries.
+//!
+//! Each write also checks the *state row*, which identifies the server and records the longest lock
+//! TTL. A restart or failover outdates that row and leads to a *quarantine*, in which no new locks
+//! are granted until any lost ones have expired.
+//!
+//! In a nested result, the outer error is a failed query. The inner one is a *refusal*: the server
+//! has replied, but cannot be used, for example because it is read-only.
 
 use std::time::Duration;
 
@@ -30,6 +37,7 @@ enum Miss {
 }
 
 /// Writes an entry at the `expected` version. Returns the new version, or `None` on a conflict.
+/// Without an `expected` version, the entry must not exist yet.
 pub(super) async fn write(
     connection: &mut MySqlConnection,
     role: &Role,
@@ -38,19 +46,25 @@ pub(super) async fn write(
 ) -> sqlx::Result<Result<Option<u64>>> {
     let lock_ttl = lock_ttl(entry);
     for _ in 0..TRIES {
-        match write_statement(key, expected, entry, lock_ttl).execute(&mut *connection).await {
-            Ok(done) if done.rows_affected() > 0 => {
-                return Ok(written_version(done.last_insert_id()).map(Some));
-            }
-            Ok(_) => {}
+        let statement = write_statement(key, expected, entry, lock_ttl);
+        let done = match statement.execute(&mut *connection).await {
+            Ok(done) => done,
+            // An insertion has found an existing entry, which is a conflict.
             Err(error) if number(&error) == Some(DUPLICATE_KEY) => return Ok(Ok(None)),
+            // The server has rolled the statement back, as in a deadlock, so it is safe to retry.
             Err(error) if is_collision(&error) => continue,
             Err(error) => return Err(error),
+        };
+        if done.rows_affected() > 0 {
+            // The statement returns the new version as its insert ID.
+            return Ok(written_version(done.last_insert_id()).map(Some));
         }
 
+        // One of the statement's conditions has failed, and the reply does not identify which.
         match resolve_miss(connection, role, route, (key, expected, entry), lock_ttl).await? {
             Miss::Conflict => return Ok(Ok(None)),
             Miss::Refused(refusal) => return Ok(Err(refusal)),
+            // The obstacle may be gone by now, so the loop retries.
             Miss::Transient => {}
         }
     }
@@ -73,8 +87,10 @@ pub(super) fn lock_ttl(entry: &Entry) -> Duration {
     if entry.kind() == Kind::Lock { entry.ttl } else { Duration::ZERO }
 }
 
-/// Finds the condition of a write's statement that has failed. Updates the state row, which the
-/// statement checks to detect restarts and failovers.
+/// Determines why a write has affected no row, by checking each of its conditions in turn. Also
+/// updates an outdated state row. [`Miss::Transient`] means that the caller should retry.
+///
+/// `lock_ttl` is zero if the entry is not a lock.
 async fn resolve_miss(
     connection: &mut MySqlConnection,
     role: &Role,
@@ -96,7 +112,7 @@ async fn resolve_miss(
         return Ok(Miss::Refused(refusal));
     }
 
-    // 3. The state row may be outdated, or may not cover this TTL.
+    // 3. The state row may be outdated, or its recorded TTL may be too short for this lock.
     let update = Update { ttl: Some(lock_ttl), ..Update::default() };
     let state = match state_row::synchronize(connection, route, update).await? {
         Ok(Some(state)) => state,
@@ -113,6 +129,8 @@ async fn resolve_miss(
     if is_new_holder && !state.quarantine.is_zero() {
         return Ok(Miss::Refused(StoreError::Quarantined(state.quarantine)));
     }
+
+    // All conditions hold by now. For example, another client has updated the state row.
     Ok(Miss::Transient)
 }
 
@@ -138,7 +156,8 @@ fn write_statement<'q>(
     }
 }
 
-/// Reads the entry at `key`, provided that the server's role is acceptable.
+/// Reads the entry at `key`, or returns `None` if it is absent. Refuses a server that is not the
+/// primary.
 ///
 /// If the server's clock was set back, an entry can be dated in the future, which is called a
 /// *lead*. The first client to find a lead stores a note of it, and the entry's age counts from
@@ -165,7 +184,8 @@ pub(super) async fn get(
     let Some(first) = rows.first() else { return Ok(Ok(None)) };
     let Some((row, generation)) = decode(first)? else { return Ok(Ok(None)) };
     let (.., age_ms) = row;
-    let (_, stored) = row::parse(row);
+    let (_key, stored) = row::parse(row);
+    // The generation changes with each restart or failover, either of which may have lost writes.
     let mut stored = stored.with_epoch(generation);
 
     if let Some(lead) = Lead::of_entry(key, &stored, age_ms) {

@@ -1,4 +1,10 @@
 //! The probe: checks the server and the privileges, and creates the tables.
+//!
+//! The *state row* identifies the server and its tables. If it reveals a restart, failover or restore,
+//! a *quarantine* follows, in which no new locks are granted until any lost ones have expired.
+//!
+//! In a nested result, the outer error is a failed query. The inner one is a *refusal*: the server
+//! has replied, but cannot be used, for example because it is read-only.
 
 use std::{
     sync::atomic::{AtomicBool, Ordering},
@@ -63,6 +69,7 @@ impl Monitor {
 
     /// Returns the server's health, or its reason to refuse a lock.
     ///
+    /// A read-only probe changes nothing, and accepts that the tables or the state row are missing.
     /// Each step notifies `probe.progress`, which restarts the caller's timeout.
     pub(super) async fn probe(
         &self,
@@ -75,26 +82,25 @@ impl Monitor {
         probe.progress.notify_one();
         let mut health = match state::check_server(connection, role).await? {
             Ok(health) => health,
-            refusal => return Ok(refusal),
+            Err(refusal) => return Ok(Err(refusal)),
         };
 
-        // 2. Read when the tables were created, which reveals a restored dump.
+        // 2. Read when the tables were created, which reveals a restored dump. `if_missing` decides
+        //    whether missing tables, or a missing state row, may be created now.
         probe.progress.notify_one();
         let now = Clock::System.now();
         let if_missing = self.if_missing(now);
         let created = match self.prepare_tables(connection, probe, if_missing).await? {
             Ok(Some(created)) => created,
+            // A read-only probe has found a table missing, so there is nothing more to check.
             Ok(None) => return Ok(Ok(health)),
             Err(refusal) => return Ok(Err(refusal)),
         };
 
         // 3. Update the state row, which reveals any quarantine.
         probe.progress.notify_one();
-        let update = Update {
-            ttl: (!probe.is_read_only).then_some(probe.longest_ttl),
-            created: Some(created),
-            if_missing,
-        };
+        let ttl_to_record = if probe.is_read_only { None } else { Some(probe.longest_ttl) };
+        let update = Update { ttl: ttl_to_record, created: Some(created), if_missing };
         let state = match state_row::synchronize(connection, route, update).await? {
             Ok(Some(state)) => state,
             Ok(None) if probe.is_read_only => return Ok(Ok(health)),
@@ -102,22 +108,28 @@ impl Monitor {
             Err(refusal) => return Ok(Err(refusal)),
         };
 
+        self.record_passed_checks(probe, now);
+
+        health.warnings.extend(state.warning());
+        if state.quarantine.is_zero() {
+            Ok(Ok(health))
+        } else {
+            Ok(Err(StoreError::Quarantined(state.quarantine)))
+        }
+    }
+
+    /// Records that `probe` has found usable tables at `now`, so that later probes can check less.
+    fn record_passed_checks(&self, probe: &Probe, now: Moment) {
         self.has_writer.fetch_or(!probe.is_read_only, Ordering::Relaxed);
         self.is_checked.store(true, Ordering::Relaxed);
         *self.installed.lock() = Some(now);
-
-        health.warnings.extend(state.warning());
-        Ok(if state.quarantine.is_zero() {
-            Ok(health)
-        } else {
-            Err(StoreError::Quarantined(state.quarantine))
-        })
     }
 
-    /// Returns when the tables were created, or `None` if a read-only probe finds one missing.
+    /// Creates any missing tables, and returns the tables' creation time. A read-only probe returns
+    /// `None` instead of creating one.
     ///
-    /// The first probe, and one after a failure, also checks for stalled writes, missing privileges
-    /// and missing tables.
+    /// Only the first probe, and one after a failure, runs the full check for missing tables, missing
+    /// privileges and *stalled* writes, which still wait on the server after their client's timeout.
     async fn prepare_tables(
         &self,
         connection: &mut MySqlConnection,
@@ -125,14 +137,19 @@ impl Monitor {
         if_missing: IfMissing,
     ) -> sqlx::Result<Result<Option<i64>>> {
         // A stall forces the full check, even if an overlapping probe has set `is_checked`.
-        if self.is_checked.load(Ordering::Relaxed) && !self.is_stalled.load(Ordering::Relaxed) {
+        let may_skip_checks =
+            self.is_checked.load(Ordering::Relaxed) && !self.is_stalled.load(Ordering::Relaxed);
+        if may_skip_checks {
             return Ok(Ok(Some(state::created(connection).await?)));
         }
 
-        self.is_stalled.store(state::is_stalled(connection).await?, Ordering::Relaxed);
+        let is_stalled = state::is_stalled(connection).await?;
+        self.is_stalled.store(is_stalled, Ordering::Relaxed);
         if let Err(refusal) = self.check_not_stalled() {
             return Ok(Err(refusal));
         }
+
+        // This fails if a privilege is missing.
         if let Some(created) = state::check_tables(connection).await? {
             return Ok(Ok(Some(created)));
         }
@@ -146,6 +163,8 @@ impl Monitor {
             // The tables existed recently. Creating them could break a restore in progress.
             return Ok(Err(state::missing()));
         }
+
+        // Restart the caller's timeout, and create the tables.
         probe.progress.notify_one();
         connection.execute(SCHEMA).await?;
         Ok(Ok(Some(state::created(connection).await?)))

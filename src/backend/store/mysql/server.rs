@@ -82,8 +82,11 @@ impl Server {
             &'c C,
         ) -> BoxFuture<'c, sqlx::Result<Result<T>>>,
     ) -> Result<T> {
+        // Unless this call is marked as succeeded, the next health probe repeats all its checks.
         let call = self.monitor.begin_call();
-        // All MySQL connections belong to one generation.
+
+        // 1. Get a connection, and apply the session settings. Only SQLite separates its connections
+        //    into generations.
         let generation = 0;
         let mut checkout =
             self.connections.checkout(generation).await.map_err(error::of_connection)?;
@@ -92,8 +95,8 @@ impl Server {
             return Err(error::of_statement(error));
         }
 
-        // `route` detects a connection that a proxy has left on a server that it no longer selects.
-        // A new connection needs no such check.
+        // 2. Run the statements, unless the server was recently a replica and still is. With `route`,
+        //    they can check that a reused connection leads to the same server as a new one would.
         let route = (!checkout.is_new()).then_some(&self.route);
         let result = match self.role.recheck(checkout.connection()).await {
             Ok(Ok(())) => statements(checkout.connection(), &self.role, route, &context).await,
@@ -101,8 +104,8 @@ impl Server {
             Err(error) => Err(error),
         };
 
-        // A connection only returns to the application's pool once its session settings are
-        // restored.
+        // 3. A connection from the application's pool may only return there once its session
+        //    settings are restored.
         if let Checkout::Shared(borrowed) = &mut checkout {
             let has_replied = matches!(result, Ok(_) | Err(Error::Database(_)));
             if has_replied {
@@ -110,15 +113,19 @@ impl Server {
             }
         }
 
+        // 4. Keep or close the connection.
         match &result {
+            // A quarantine only delays new locks. The server and the connection are healthy.
             Ok(Ok(_) | Err(StoreError::Quarantined(_))) => {
                 call.succeeded();
                 checkout.keep();
             }
+            // The server has rejected a statement, but the connection is still usable.
             Err(error @ Error::Database(_)) if !error::needs_new_connection(error) => {
                 checkout.keep();
             }
-            // A new connection may reach the primary, or get corrected settings.
+            // After any other refusal or server error, a new connection may reach the primary, or
+            // get corrected settings.
             Ok(Err(_)) | Err(Error::Database(_)) => checkout.discard(&self.connections).await,
             // The connection may be broken, and dropping it closes it.
             Err(_) => {}

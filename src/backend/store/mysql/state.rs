@@ -15,11 +15,13 @@ use crate::backend::store::{
     row::unsigned,
 };
 
-/// Returns the server's health, or the reason why it must not be written to.
+/// Returns the server's health, or the reason why it must not be written to. The outer error is a
+/// failed query.
 pub(super) async fn check_server(
     connection: &mut MySqlConnection,
     role: &Role,
 ) -> sqlx::Result<Result<Health>> {
+    // MySQL returns each flag as an integer, where 0 is false.
     let (is_primary, is_mariadb, now_ms, version, autocommits, logs_statements, is_durable) =
         text::fetch_one::<(_, _, _, Vec<u8>, i64, i64, i64)>(connection, sql::SERVER).await?;
 

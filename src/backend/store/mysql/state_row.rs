@@ -1,4 +1,9 @@
 //! Keeps the state row current, which starts the quarantine after a restart, failover or restore.
+//!
+//! The *state row* identifies the server, and records the longest lock TTL in use. It is *current*
+//! if it names this server and the server has not restarted since. Otherwise locks may have been
+//! lost. The server then *adopts* the row, which starts a *quarantine*: no new locks are granted
+//! until the recorded TTL has passed.
 
 use std::time::Duration;
 
@@ -85,65 +90,68 @@ struct StateRow {
 /// Each step reads the row and runs one statement to update it, until no update is left. Without
 /// `update.ttl`, the row is only read. `route` checks that new connections still reach this server,
 /// and is `None` if this connection is itself new.
-///
-/// The row is *current* if it names this server and the server has not restarted since. Otherwise
-/// the server *adopts* the row, which starts a quarantine.
 pub(super) async fn synchronize(
     connection: &mut MySqlConnection,
     mut route: Option<&Route>,
     update: Update,
 ) -> sqlx::Result<Result<Option<State>>> {
     let read = sql::STATE.replace('?', &update.ttl_ms().to_string());
-    let notes = if update.ttl.is_some() { Notes::Writable } else { Notes::ReadOnly };
+    let is_read_only = update.ttl.is_none();
 
+    // The result of the latest read, which is returned when the loop ends.
     let mut state = None;
     for step in 0..MAX_STEPS {
         let row = text::fetch_optional(connection, &read).await?.map(StateRow::from_columns);
 
         // Only the server that new connections reach may adopt the row, or two writable Galera
-        // nodes would restart the quarantine in turn. This is checked once.
+        // nodes would restart the quarantine in turn. Taking `route` limits this to one check.
         let needs_adoption = row.as_ref().is_some_and(|row| !row.is_current);
-        if needs_adoption && has_left(route.take(), connection).await? {
-            let cause = "new connections reach another server, so the client is reconnecting";
-            return Ok(Err(StoreError::unwritable(cause)));
+        let route_to_check = if needs_adoption { route.take() } else { None };
+        if let Some(route) = route_to_check {
+            if route.has_left(connection).await? {
+                let cause = "new connections reach another server, so the client is reconnecting";
+                return Ok(Err(StoreError::unwritable(cause)));
+            }
         }
 
-        let statement = if let Some(row) = row {
-            // If the clock was set back, the quarantine starts in the future (it has a lead). The
-            // elapsed part then counts from when a client first noted that.
-            let elapsed = match row.lead() {
-                Some(lead) => lead::age(connection, &lead, notes).await?,
-                None => Duration::ZERO,
-            };
-            let quarantine = row.quarantine(update, elapsed);
-            state =
-                Some(State { was_updated: step > 0, quarantine, longest_ttl: row.longest_ttl() });
+        let next_statement = if let Some(row) = row {
+            let quarantine = remaining_quarantine(connection, &row, update).await?;
+            let was_updated = step > 0;
+            state = Some(State { was_updated, quarantine, longest_ttl: row.longest_ttl() });
             row.next_statement(update, quarantine)
         } else {
             state = None;
             update.creation()
         };
 
-        // An inspecting client only reads.
-        if update.ttl.is_none() {
+        if is_read_only {
             break;
         }
-        let Some(statement) = statement else { break };
+        let Some(statement) = next_statement else { break };
         match statement.execute(&mut *connection).await {
-            // Another client was first.
+            Ok(_) => {}
+            // Another client has written the row first. The next step reads the result.
             Err(error) if number(&error) == Some(DUPLICATE_KEY) || is_collision(&error) => {}
-            result => result.map(drop)?,
+            Err(error) => return Err(error),
         }
     }
     Ok(Ok(state))
 }
 
-/// Whether new connections reach another server. Without a `route`, nothing is checked.
-async fn has_left(route: Option<&Route>, connection: &mut MySqlConnection) -> sqlx::Result<bool> {
-    match route {
-        Some(route) => route.has_left(connection).await,
-        None => Ok(false),
-    }
+/// Returns the rest of the quarantine, even if the server's clock was set back during it.
+async fn remaining_quarantine(
+    connection: &mut MySqlConnection,
+    row: &StateRow,
+    update: Update,
+) -> sqlx::Result<Duration> {
+    // If the clock was set back, the quarantine starts in the future (it has a lead). The elapsed
+    // part then counts from when a client first stored a note of that.
+    let notes = if update.ttl.is_some() { Notes::Writable } else { Notes::ReadOnly };
+    let elapsed = match row.lead() {
+        Some(lead) => lead::age(connection, &lead, notes).await?,
+        None => Duration::ZERO,
+    };
+    Ok(row.quarantine(update, elapsed))
 }
 
 impl Update {
@@ -229,7 +237,8 @@ impl StateRow {
             return Some(sqlx::query(sql::ADOPT));
         }
 
-        // The record of the TTL expires, and must outlast a lock that is granted now.
+        // The recorded TTL is long enough, but the record itself expires. Renew it if it would not
+        // outlast a lock that is granted now.
         if !self.covers_ttl {
             return Some(update.record_ttl());
         }
@@ -240,6 +249,7 @@ impl StateRow {
         }
 
         // Mark an elapsed quarantine as ended, so that it cannot return when the clock is set back.
+        // Until then, `unsettled` holds the generation that identifies that quarantine.
         match self.unsettled {
             Some(generation) if quarantine.is_zero() => {
                 Some(sqlx::query(sql::SETTLE).bind(generation))

@@ -81,12 +81,19 @@ fn flag(position: usize) -> u64 {
     1 << position
 }
 
-/// Returns the new version of each update that has applied.
+/// Sends a batch, and returns the new version of each applied update at its position in `requests`.
+/// An update without a reply has had no effect, so an empty list means that nothing was written.
+///
+/// The outer error is a failed statement. The inner one means that the outcome is unknown.
 pub(super) async fn write(
     connection: &mut MySqlConnection,
     requests: &Requests<Update>,
 ) -> sqlx::Result<Result<Replies<u64>>> {
+    // A cancelled request, or one that repeats a key, keeps its position as `None`.
     let updates = without_repeated_keys(requests);
+
+    // The receipt is packed into the statement's insert ID. It includes the server's time, from
+    // which versions are derived. To fit, that time is an offset from `origin_ms`.
     let origin_ms = Clock::System.unix_ms().saturating_sub(MAX_SKEW_MS);
     let done = match statement(&updates, origin_ms).execute(connection).await {
         Ok(done) => done,
@@ -94,13 +101,13 @@ pub(super) async fn write(
         Err(error) => return Err(error),
     };
 
-    // Only a written row sets the insert ID. Galera repeats a statement that it has rolled back, so
-    // any ID would be from that earlier run.
+    // If no row was written, ignore the insert ID. It could be left over from a run of the
+    // statement that Galera has rolled back and then repeated.
     if done.rows_affected() == 0 {
         return Ok(Ok(Replies::new()));
     }
 
-    // The row count proves no write, but it reveals a receipt that a proxy has dropped.
+    // The receipt has one bit per written row. If a proxy has dropped it, the counts differ.
     let receipt = Receipt::unpack(done.last_insert_id(), origin_ms);
     if u64::from(receipt.written.count_ones()) != done.rows_affected() {
         let cause = "the server's reply does not identify the rows that it has updated";
@@ -108,7 +115,9 @@ pub(super) async fn write(
     }
 
     let positions = updates.into_iter().enumerate();
-    Ok(Ok(positions.map(|(position, update)| receipt.version(position, update?)).collect()))
+    let versions = positions
+        .map(|(position, update)| update.and_then(|update| receipt.version(position, update)));
+    Ok(Ok(versions.collect()))
 }
 
 /// Keeps the first update of each key, because the statement compares all versions before it writes.

@@ -1,6 +1,6 @@
 //! Parses `mysql://` and `mariadb://` URLs.
 
-use std::fs;
+use std::{borrow::Cow, fs};
 
 use sqlx::{
     ConnectOptions,
@@ -18,6 +18,7 @@ const PARAMETERS: &str = "ssl-mode ssl-ca ssl-cert ssl-key sslmode sslca sslcert
 pub(crate) fn parse(text: &str) -> Result<MySqlStore, String> {
     let advice = "expected mysql://user:password@host:port/database, with any / ? # @ in the password percent-encoded";
     let mut url = Url::parse(text).map_err(|error| format!("{error}; {advice}"))?;
+    // An unencoded `#` or `/` in the password moves the rest of it into the fragment or the path.
     if url.fragment().is_some() || url.path().contains('@') {
         return Err(advice.to_owned());
     }
@@ -32,29 +33,40 @@ pub(crate) fn parse(text: &str) -> Result<MySqlStore, String> {
     }
 
     // The error omits the name of the unknown parameter, which may be part of a password.
-    if url.query_pairs().any(|(name, _)| !PARAMETERS.split(' ').any(|known| known == name)) {
+    let is_known = |name: &str| PARAMETERS.split(' ').any(|known| known == name);
+    if url.query_pairs().any(|(name, _)| !is_known(&name)) {
         return Err(
             "unknown parameter; use ssl-mode, ssl-ca, ssl-cert, ssl-key, socket or allow-replica"
                 .to_owned(),
         );
     }
 
-    let options = MySqlConnectOptions::from_url(&url).map_err(|error| error.to_string())?;
-    // Matches both spellings, such as `ssl-ca` and `sslca`.
-    let value = |name: &str| url.query_pairs().find(|(known, _)| known.replace('-', "") == name);
-    for (name, path) in ["sslca", "sslcert", "sslkey"].into_iter().filter_map(value) {
-        fs::metadata(&*path).map_err(|error| format!("cannot read the file in {name}: {error}"))?;
-    }
-
-    // A CA without an `ssl-mode` enables verification, because sqlx's default mode would ignore it.
-    let must_verify = value("sslca").is_some() && value("sslmode").is_none();
-    let options =
-        if must_verify { options.ssl_mode(MySqlSslMode::VerifyIdentity) } else { options };
-
+    let options = connect_options(&url)?;
     let store = MySqlStore::open(&options);
-    match value("allowreplica").as_ref().map(|(_, text)| &**text) {
+    let allow_replica = find_parameter(&url, "allowreplica").map(|(_, value)| value);
+    match allow_replica.as_deref() {
         Some("true") => Ok(store.allow_replica()),
         Some("false") | None => Ok(store),
         Some(_) => Err("allow-replica must be true or false".to_owned()),
     }
+}
+
+/// Converts the URL to sqlx's options, and checks that the TLS files that it names exist.
+fn connect_options(url: &Url) -> Result<MySqlConnectOptions, String> {
+    let options = MySqlConnectOptions::from_url(url).map_err(|error| error.to_string())?;
+    for parameter in ["sslca", "sslcert", "sslkey"] {
+        let Some((name, path)) = find_parameter(url, parameter) else { continue };
+        fs::metadata(&*path).map_err(|error| format!("cannot read the file in {name}: {error}"))?;
+    }
+
+    // A CA without an `ssl-mode` enables verification, because sqlx's default mode would ignore it.
+    let must_verify =
+        find_parameter(url, "sslca").is_some() && find_parameter(url, "sslmode").is_none();
+    Ok(if must_verify { options.ssl_mode(MySqlSslMode::VerifyIdentity) } else { options })
+}
+
+/// Returns a query parameter's name as written, and its value. Hyphens in the URL's names are
+/// ignored, so `sslca` also finds `ssl-ca`.
+fn find_parameter<'u>(url: &'u Url, name: &str) -> Option<(Cow<'u, str>, Cow<'u, str>)> {
+    url.query_pairs().find(|(written, _)| written.replace('-', "") == name)
 }

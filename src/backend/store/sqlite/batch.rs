@@ -11,7 +11,7 @@ use tokio::sync::oneshot::{self, error::TryRecvError};
 
 use super::{
     error::{Cause, has, of_statement},
-    file::{BUSY_LIMIT, Database, POOL_ROWS, PRIVATE_ROWS},
+    file::{BUSY_LIMIT, Database, POOL_ROWS, PRIVATE_ROWS, Turn},
 };
 use crate::{
     backend::store::{
@@ -78,7 +78,8 @@ pub(super) struct Batches(Mutex<Vec<Write>>);
 
 impl Batches {
     /// Writes an entry at the `expected` version. Returns the new version, or `None` on a conflict.
-    /// With a `marker`, the write also conflicts unless the table has that marker.
+    /// A `marker` is the random ID of the table. With one, the write also conflicts if the table has
+    /// been replaced.
     ///
     /// The write is queued first. The caller that next gets the *turn*, the mutex that orders this
     /// client's statements, sends the queued writes of all callers.
@@ -96,7 +97,8 @@ impl Batches {
         let requested = Clock::System.now();
         self.0.lock().push(Write { key, expected, entry, marker, requested, reply });
 
-        // Another caller may send the write before this one gets its turn.
+        // Another caller may send the write before this one gets its turn. If that caller is
+        // cancelled while sending, the channel closes without a reply.
         let interrupted = || Err(StoreError::unavailable("the write was interrupted"));
         let mut turn = tokio::select! {
             biased;
@@ -112,18 +114,25 @@ impl Batches {
                 Err(TryRecvError::Empty) => {}
             }
 
-            let mut writes = self.take(database.max_rows());
-            // The wait for a locked database is timed for the oldest write in the batch.
-            turn.requested = writes.first().map_or(requested, |oldest| oldest.requested);
-            let rows = turn.fetch(|| statement(&writes)).await;
-            if rows.is_ok() {
-                turn.note_write();
-            } else if has(&rows, Cause::Busy) {
-                // Only the writes that have waited for `BUSY_LIMIT` fail. The others are retried.
-                self.requeue_recent(&mut writes);
-            }
-            answer(writes, rows);
+            self.send_batch(&mut turn, database.max_rows(), requested).await;
         }
+    }
+
+    /// Sends up to `max_rows` queued writes in one statement, and replies to their callers.
+    /// `requested` is when the caller that holds the turn queued its own write.
+    async fn send_batch(&self, turn: &mut Turn<'_>, max_rows: usize, requested: Moment) {
+        let mut writes = self.take(max_rows);
+        // The wait for a locked database is timed for the oldest write in the batch.
+        turn.requested = writes.first().map_or(requested, |oldest| oldest.requested);
+
+        let rows = turn.fetch(|| statement(&writes)).await;
+        if rows.is_ok() {
+            turn.note_write();
+        } else if has(&rows, Cause::Busy) {
+            // Only the writes that have waited for `BUSY_LIMIT` fail. The others are retried.
+            self.requeue_recent(&mut writes);
+        }
+        answer(writes, rows);
     }
 
     /// Gives the writes that have not yet waited for the full time another try.

@@ -153,23 +153,25 @@ impl Database {
     fn identify(&self) -> sqlx::Result<u64> {
         let metadata = self.location.metadata();
         let mut known = self.file.lock();
+
+        // With the application's pool, an inaccessible file does not count as replaced, because open
+        // connections still work after the process has dropped its privileges.
         let is_inaccessible =
             metadata.as_ref().is_err_and(|error| error.kind() != ErrorKind::NotFound);
-        let id = metadata.as_ref().map_or(0, file_id);
+        let keeps_known_file =
+            is_inaccessible && matches!(self.connections, Connections::Shared(_));
 
-        match *known {
-            // With the application's pool, an inaccessible file does not count as replaced, and
-            // callers ignore the error. Open connections still work after privileges are dropped.
-            _ if is_inaccessible && matches!(self.connections, Connections::Shared(_)) => {}
-            // The file was deleted or replaced.
-            Some(old) if old.id != id => {
-                *known = Some(KnownFile { id, replaced: Some(Clock::System.now()) });
-                if let Connections::Shared(pool) = &self.connections {
-                    pool.discard_idle();
-                }
+        // A missing file has the ID 0, so a deletion also counts as a replacement.
+        let id = metadata.as_ref().map_or(0, file_id);
+        let has_other_id = known.is_some_and(|old| old.id != id);
+        if has_other_id && !keeps_known_file {
+            *known = Some(KnownFile { id, replaced: Some(Clock::System.now()) });
+            if let Connections::Shared(pool) = &self.connections {
+                pool.discard_idle();
             }
-            None if metadata.is_ok() => *known = Some(KnownFile { id, replaced: None }),
-            Some(_) | None => {}
+        } else if known.is_none() && metadata.is_ok() {
+            // This client has found the file for the first time.
+            *known = Some(KnownFile { id, replaced: None });
         }
 
         match metadata {
@@ -224,7 +226,8 @@ impl Turn<'_> {
         self.pace.is_locked = false;
     }
 
-    /// Runs a statement, and repeats it while another connection has locked the database.
+    /// Runs a statement, and repeats it while another connection has locked the database. After
+    /// [`BUSY_LIMIT`], gives up and returns the busy error.
     pub(super) async fn fetch<'q, E>(
         &mut self,
         query: impl Fn() -> E,
@@ -234,11 +237,12 @@ impl Turn<'_> {
     {
         let Self { database, pace, requested } = self;
         let now = || Clock::System.now();
+        // The previous statement has scheduled a gap, in which other processes can lock the database.
         let pause = pace.not_before.since(now());
 
-        // Statements queue for this connection, and this one has waited since `requested`. If an
-        // earlier one gave up on the locked database since the last write, that time counts towards
-        // `BUSY_LIMIT`: a full wait for each queued statement would exceed the client's timeout.
+        // `is_locked` means that an earlier statement has already given up. The time that this one
+        // has spent queued behind it then counts towards the limit, because a full wait for each
+        // queued statement would exceed the client's timeout.
         let waiting_since = if pace.is_locked { *requested } else { now() };
         let deadline = waiting_since.plus(BUSY_LIMIT);
 
@@ -250,14 +254,18 @@ impl Turn<'_> {
             let started = now();
             let rows = database.fetch(query()).await;
             let is_busy = has(&rows, Cause::Busy);
-            if !is_busy || now() >= deadline {
-                pace.is_locked |= is_busy;
-                // Delay the next statement by a sixteenth of this one's duration. On a slow disk,
-                // other processes need that gap to lock the database.
-                pace.not_before = now().plus(now().since(started).div_f64(16.0));
-                return rows;
+            if is_busy && now() < deadline {
+                sleep(MIN_PAUSE).await;
+                continue;
             }
-            sleep(MIN_PAUSE).await;
+
+            if is_busy {
+                pace.is_locked = true;
+            }
+            // Schedule the next gap as a sixteenth of this attempt's duration, so that it is longer
+            // on a slow disk.
+            pace.not_before = now().plus(now().since(started).div_f64(16.0));
+            return rows;
         }
     }
 }

@@ -270,23 +270,31 @@ impl Store for SqliteStore {
 
     /// Checks that the file is writable and not quarantined, and reports on its settings. Creates a
     /// missing file or table, unless the probe is read-only.
+    ///
+    /// A *quarantine* follows when the file or its table is replaced, and refuses locks until the
+    /// lost ones have expired.
     async fn probe(&self, probe: &Probe) -> Result<Health> {
         // Any later quarantine must outlast this client's locks.
         self.quarantine.cover(probe.longest_ttl);
-        let prepared = self.prepare(probe).await;
-        if probe.is_read_only && has(&prepared, Cause::Denied) && self.get("").await.is_ok() {
-            // Writes are denied, but a test read works. Report the error in `prepared` as
-            // `unwritable`, so that this user can still inspect locks. `map` only converts the
-            // type.
-            return classify(prepared).map(|_| Health::default()).map_err(StoreError::unwritable);
-        }
 
-        let has_table = classify(prepared)?;
+        let prepared = self.prepare(probe).await;
+        let is_write_denied = has(&prepared, Cause::Denied);
+        let has_table = match classify(prepared) {
+            Ok(has_table) => has_table,
+            // A user without write access can still inspect locks, provided that a test read works.
+            // The store is then only `unwritable`, rather than misconfigured.
+            Err(error) if probe.is_read_only && is_write_denied => {
+                let can_read = self.get("").await.is_ok();
+                return Err(if can_read { StoreError::unwritable(error) } else { error });
+            }
+            Err(error) => return Err(error),
+        };
         if !has_table {
             let warning = "no client has used this file yet; check the path if one should have";
             return Ok(Health { warnings: vec![warning.to_owned()], ..Health::default() });
         }
 
+        // Both branches fail during a quarantine. Only `refresh` may write to the file.
         if probe.is_read_only {
             self.quarantine.check(&self.database)?;
         } else {

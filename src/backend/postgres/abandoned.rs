@@ -91,14 +91,19 @@ impl Label {
         let is_own = format!("strpos(query, '{}') > 0", self.comment);
 
         let find_own = format!("SELECT pid FROM {waiting} AND {is_own}");
-        match connection.transact(&[as_login, &find_own]).await {
-            // Termination hides the wait from the check for stalled commits, so record it.
-            Ok(results) if results.iter().any(|rows| !rows.is_empty()) => terminations.record(),
-            // Locks must keep working for a role that may not read the view.
-            Ok(_) | Err(NodeFailure::Unfit { .. }) => return Ok(()),
+        let has_own_waits = match connection.transact(&[as_login, &find_own]).await {
+            Ok(results) => results.iter().any(|rows| !rows.is_empty()),
+            // `Unfit` means that a privilege is missing. Locks must keep working for a role that may
+            // not read the view.
+            Err(NodeFailure::Unfit { .. }) => return Ok(()),
             Err(failure) => return Err(failure),
+        };
+        if !has_own_waits {
+            return Ok(());
         }
 
+        // Termination hides the wait from the check for stalled commits, so record it.
+        terminations.record();
         let terminate = format!(
             "SELECT pg_terminate_backend(pid) FROM {waiting} AND ({is_own}
                 OR {IS_LABELLED} AND usename = session_user AND query_start < now() - interval '1 min')"

@@ -5,6 +5,9 @@
 //! over 100 waiters, poll less often but at least once per second. A release wakes the next waiter
 //! immediately if it belongs to the same client or has a `listen_url`.
 //!
+//! A waiter sends its requests under the owner ID of a [`Claim`]. Dropping the claim releases its
+//! lease or queue position on the server, unless it was *settled*: marked as needing no release.
+//!
 //! A grant is *wasted* if its reply is lost or arrives after the validity has ended. After two
 //! attempts that may have wasted a grant, a waiter releases the lock and queues again.
 
@@ -132,43 +135,50 @@ impl Session {
             let attempt = self.request_grant(&claim, params).await;
             self.record_health(&claim, &attempt);
             self.log_refusal(name, &attempt, *attempts, &position);
-            let has_failed = attempt.is_err();
-            // `give_up` looks for the cause of a timeout, such as a stalled commit.
-            let has_timed_out = matches!(attempt, Err(NodeFailure::Timeout { .. }));
             wasted = count_wasted(wasted, &attempt);
-
-            // 2. Return a usable grant.
+            // Save a needless release. Only the first reply can prove that it is needless, because an
+            // earlier attempt could have left a lease behind.
             if *attempts == 1 && leaves_nothing_to_release(&attempt, params) {
                 claim.settle();
             }
+
+            // 2. Return a usable grant. A refusal, as for a busy lock, is not a failed request.
+            let has_failed = attempt.is_err();
+            let has_timed_out = matches!(attempt, Err(NodeFailure::Timeout { .. }));
             let (error, interval) = match self.judge(name, params, attempt, &mut position) {
                 Verdict::Acquired { token, timer } => return Ok(Lease { claim, token, timer }),
                 Verdict::Invalid(error) => return Err(error),
                 Verdict::NotAcquired { error, interval } => (error, interval),
             };
-            if !error.is_contended() {
-                // The failed attempt may hold the lock. Record its owner ID, so that it is not
-                // mistaken for another holder.
-                self.claims.abandoned.record(&claim.lock.to_string(), claim.owner, params.ttl);
-            } else if !params.may_queue {
-                // This caller waits only for an outage to end, and not for a held lock.
-                return Err(error);
-            }
 
-            // 3. Wait for a wake-up or the next poll. After a failure, also wait for the client's
-            // shared backoff.
+            // 3. Decide whether to keep waiting.
+            if error.is_contended() {
+                if !params.may_queue {
+                    // This caller waits only for an outage to end, and not for a held lock.
+                    return Err(error);
+                }
+            } else {
+                // The attempt may hold the lock despite the error. Record its owner ID, so that it
+                // is not mistaken for another holder.
+                self.claims.abandoned.record(&claim.lock.to_string(), claim.owner, params.ttl);
+            }
             let left = deadline.since(clock.now());
             if left.is_zero() || !error.is_retryable() {
+                // If the request timed out, `give_up` looks for the cause, such as a stalled commit.
                 return Err(self.give_up(&claim, error, has_timed_out).await);
             }
+
+            // 4. Start over if grants keep being wasted, because they block other clients. Dropping
+            //    the old claim releases its lease, and the new one queues last. A release writes to
+            //    the schema, so the client must have checked that it supports that schema.
             if wasted >= MAX_WASTED && self.has_accepted_schema() {
-                // More unusable grants would keep blocking other clients. Dropping the old
-                // claim releases its lease, and the new one queues last. A release writes to the
-                // schema, so the client must have accepted that schema.
                 tracing::debug!(lock = name, wasted, "releasing unusable grants");
                 claim = self.new_claim(name);
                 wasted = 0;
             }
+
+            // 5. Wait for a wake-up or the next poll. After a failed request, also wait for the
+            //    client's shared backoff, which may outlast the deadline.
             timeout(interval.min(left), claim.turn.notified()).await.ok();
             let may_retry = !has_failed || self.may_retry_by(deadline).await;
             if !may_retry {

@@ -36,6 +36,12 @@ const HIDDEN_TRANSACTIONS: &str = "
 /// How long a hidden transaction must stay open to be reported.
 const OBSERVATION: Duration = Duration::from_secs(2);
 
+/// A lock whose holder is to be read, and where to store that holder.
+struct HolderLookup<'a> {
+    lock: Bytea,
+    holder: &'a mut Option<Holder>,
+}
+
 impl Session {
     /// An `inspect_only` client does not install the schema, so a missing schema counts as empty.
     pub(super) async fn rows(&self, call: Call) -> Result<Rows, NodeFailure> {
@@ -64,33 +70,43 @@ impl Session {
         &self,
         names: &[String],
     ) -> Result<Vec<Option<Holder>>, NodeFailure> {
-        // Each lock is paired with its entry in the result, which the pages then fill in.
-        let mut all = vec![None; names.len()];
-        let mut by_queue = BTreeMap::<u64, Vec<(Bytea, &mut Option<Holder>)>>::new();
-        for (name, holder) in names.iter().zip(&mut all) {
+        // Pair each lock with its entry in the result, which `fill_holders` writes to.
+        let mut holders = vec![None; names.len()];
+        let mut by_queue = BTreeMap::<u64, Vec<HolderLookup<'_>>>::new();
+        for (name, holder) in names.iter().zip(&mut holders) {
             let lock = self.key(RecordKind::Lock, name);
-            by_queue.entry(queue_index(Some(&lock))).or_default().push((lock, holder));
+            let queue = queue_index(Some(&lock));
+            by_queue.entry(queue).or_default().push(HolderLookup { lock, holder });
         }
 
-        for page in by_queue.values_mut().flat_map(|locks| locks.chunks_mut(PAGE_SIZE)) {
-            let Some((first, _)) = page.first() else { continue };
-            let locks: Vec<String> = page.iter().map(|(lock, _)| lock.to_string()).collect();
-            let sql = format!(
-                "SELECT {HOLDER_COLUMNS}, number - 1 FROM unnest(ARRAY[{}]) WITH ORDINALITY page (name, number)
-                JOIN quorumlock.holders USING (name)",
-                locks.join(",")
-            );
-
-            for row in self.rows(Call::new(sql).after(first)).await? {
-                // The column after `HOLDER_COLUMNS` is the lock's index in the page. A free lock
-                // has no row.
-                let index = text(&row, 4).parse::<usize>().ok();
-                if let Some((_, holder)) = index.and_then(|index| page.get_mut(index)) {
-                    **holder = Some(parse_holder(&row));
-                }
+        for lookups in by_queue.values_mut() {
+            for page in lookups.chunks_mut(PAGE_SIZE) {
+                self.fill_holders(page).await?;
             }
         }
-        Ok(all)
+        Ok(holders)
+    }
+
+    /// Reads the holders of the locks in `page` with one query, and stores them in its entries. The
+    /// entry of a free lock is left unchanged. All the locks must use the same queue of the pool.
+    async fn fill_holders(&self, page: &mut [HolderLookup<'_>]) -> Result<(), NodeFailure> {
+        let Some(first) = page.first() else { return Ok(()) };
+        let locks: Vec<String> = page.iter().map(|lookup| lookup.lock.to_string()).collect();
+        let sql = format!(
+            "SELECT {HOLDER_COLUMNS}, number - 1 FROM unnest(ARRAY[{}]) WITH ORDINALITY page (name, number)
+                JOIN quorumlock.holders USING (name)",
+            locks.join(",")
+        );
+
+        // `after` selects the first lock's queue, which the whole page shares.
+        for row in self.rows(Call::new(sql).after(&first.lock)).await? {
+            // The column after the four `HOLDER_COLUMNS` is the lock's index in the page.
+            let Ok(index) = text(&row, 4).parse::<usize>() else { continue };
+            if let Some(lookup) = page.get_mut(index) {
+                *lookup.holder = Some(parse_holder(&row));
+            }
+        }
+        Ok(())
     }
 
     /// Returns the unexpired names of this kind that start with `prefix`. Reads them in pages.
@@ -213,8 +229,8 @@ impl Session {
         let survey = schema::survey(&self.pool).await?;
         let is_installed = survey.revision.is_some();
 
-        // The version check also returns whether the settings row exists. Its error is returned only
-        // at the end, so that a role that cannot read the schema still gets the other findings.
+        // `check_version` fails if the schema is unreadable or unsupported, and otherwise returns
+        // whether the settings row exists. A missing schema has no such row.
         let version_check =
             if is_installed { schema::check_version(&self.pool).await } else { Ok(false) };
         let has_settings = version_check == Ok(true);
@@ -225,6 +241,7 @@ impl Session {
             false
         };
 
+        // Each row is one finding about the configuration: its severity, and then its message.
         for row in self.pool.call(Call::new(include_str!("diagnose.sql"))).await?.rows {
             let findings = if text(&row, 0) == "problem" {
                 &mut diagnosis.problems
@@ -237,6 +254,7 @@ impl Session {
         diagnosis.warnings.extend(survey.warning());
         self.add_activity_findings(diagnosis, trusts_durability).await?;
 
+        // Fail only now, so that a role that cannot read the schema still gets the findings above.
         version_check?;
         if is_installed { schema::check_privileges(&self.pool).await } else { Ok(()) }
     }

@@ -1,4 +1,7 @@
 //! Shortens a quarantine on an operator's word that no long TTL is in use.
+//!
+//! A server that may have lost locks is *quarantined*: it grants none until they would have expired.
+//! The operator states the longest TTL in use (`self.ttl`), which limits how long that takes.
 
 use std::{sync::Arc, time::Duration};
 
@@ -70,8 +73,10 @@ impl Request {
                 ttl_ms(self.ttl)
             ))
             .await?;
+        // `held` is `<ms> <name in hex>`, or empty if there is no such lock.
         if let Some((ms, name)) = held.split_once(' ') {
             let name = from_hex(name);
+            // Report the name without the client's key prefix.
             let lock = Some(name.strip_prefix(&self.locks).unwrap_or(&name).to_owned());
             return Err(AdmitError::Held { lock, ttl: duration(ms) });
         }

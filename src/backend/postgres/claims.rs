@@ -112,8 +112,9 @@ impl Claims {
     /// Queues a release immediately. The future retries it until it is confirmed or the pool has
     /// shut down.
     ///
-    /// With `undo_until`, the claim is an attempt to resume a ticket. The release then restores the
-    /// detached lock, which expires at that Unix time.
+    /// `undo_until` is set if `owner` was trying to take over a *detached* lock, which its holder
+    /// exchanged for a ticket. The release then returns the lock to that ticket instead of freeing it,
+    /// and the lock expires at `undo_until`, a Unix time in milliseconds.
     fn release_with_retries(
         self: &Arc<Self>,
         lock: &Bytea,
@@ -127,13 +128,17 @@ impl Claims {
         };
         let this = Arc::clone(self);
         let lock = lock.clone();
-        let first = self.pool.submit(call.clone());
+        // Submitted outside the future, so that it is queued even before the future is polled.
+        let first_reply = self.pool.submit(call.clone());
 
         async move {
-            let mut result = first.await.unwrap_or(Err(NodeFailure::ShutDown));
+            let mut result = first_reply.await.unwrap_or(Err(NodeFailure::ShutDown));
             for retries in 0..u32::MAX {
                 let cause = match result {
-                    Ok(reply) => return this.confirm_release(&lock, owner, &reply, retries),
+                    Ok(reply) => {
+                        this.confirm_release(&lock, owner, &reply, retries);
+                        return;
+                    }
                     Err(cause) => cause,
                 };
                 // `owner` may still hold the lock, and must not be mistaken for another holder.

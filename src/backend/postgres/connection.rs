@@ -50,7 +50,8 @@ impl Connection {
         statements: &[&str],
         notify: impl Fn(&str),
     ) -> Result<Vec<Rows>, NodeFailure> {
-        // Overrides the defaults of the server, database and role.
+        // These statements run first. They override the defaults of the server, database and role,
+        // and fail on a standby.
         let prefix = &[
             "SET TRANSACTION ISOLATION LEVEL READ COMMITTED",
             "SET LOCAL lock_timeout = 1000",
@@ -60,24 +61,15 @@ impl Connection {
             "SET LOCAL synchronous_commit = off",
         ];
         let mut parts = [prefix, statements].concat();
-        // The label comes early, because `pg_stat_activity` truncates queries. It is an empty
-        // statement of its own, because `pg_stat_statements` would otherwise keep an entry for each
-        // label.
+        // The label goes in second place, because `pg_stat_activity` truncates long queries. As a
+        // comment between two semicolons, it forms an empty statement. If it were part of a real one,
+        // `pg_stat_statements` would keep an entry for each label.
         parts.insert(1, label);
         let query = parts.join(";");
         let response = self.exchange(&query, notify).await?;
 
-        // Group the rows by statement, and skip the results of `prefix`. The label is an empty
-        // statement, so it has no result to skip.
-        let mut results = Vec::new();
-        let mut rows = Vec::new();
-        for message in response {
-            if let SimpleQueryMessage::Row(row) = message {
-                rows.push(row);
-            } else if let SimpleQueryMessage::CommandComplete(_) = message {
-                results.push(mem::take(&mut rows));
-            }
-        }
+        // Skip the results of `prefix`. The label is an empty statement, so it has no result to skip.
+        let results = rows_by_statement(response);
         Ok(results.into_iter().skip(prefix.len()).collect())
     }
 
@@ -175,6 +167,20 @@ fn classify(error: &Error) -> NodeFailure {
         }
         Some(_) => NodeFailure::Rejected { message },
     }
+}
+
+/// Splits the response to a query into the rows of each of its statements.
+fn rows_by_statement(response: Vec<SimpleQueryMessage>) -> Vec<Rows> {
+    let mut results = Vec::new();
+    let mut rows = Vec::new();
+    for message in response {
+        if let SimpleQueryMessage::Row(row) = message {
+            rows.push(row);
+        } else if let SimpleQueryMessage::CommandComplete(_) = message {
+            results.push(mem::take(&mut rows));
+        }
+    }
+    results
 }
 
 pub(super) fn describe(error: &Error) -> String {

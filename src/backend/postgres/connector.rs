@@ -95,27 +95,34 @@ impl Connector {
         let mut untried = self.hosts.iter().enumerate().cycle().skip(first).take(self.hosts.len());
         let mut attempts = FuturesUnordered::new();
         let mut failures = Vec::new();
-        let mut read_only = None;
+        // The first read-only primary to connect. It is used only if no host proves writable.
+        let mut fallback = None;
 
         loop {
-            let next = untried.next();
-            if let Some((index, host)) = next {
+            // Start one more host whenever an attempt finishes or the delay elapses.
+            let next_host = untried.next();
+            let were_all_started = next_host.is_none();
+            if let Some((index, host)) = next_host {
                 attempts.push(async move { (index, host, self.open_host(host).await) });
             }
 
-            let (index, host, result) = match timeout(NEXT_HOST_DELAY, attempts.next()).await {
-                Ok(Some(finished)) => finished,
-                // Every attempt has finished.
-                Ok(None) => break,
-                // Only unresponsive hosts remain, and there is a fallback.
-                Err(_) if next.is_none() && read_only.is_some() => break,
-                Err(_) => continue,
+            let Ok(finished) = timeout(NEXT_HOST_DELAY, attempts.next()).await else {
+                // With a fallback at hand, do not keep waiting for unresponsive hosts.
+                if were_all_started && fallback.is_some() {
+                    break;
+                }
+                continue;
             };
+            let Some((index, host, result)) = finished else {
+                // Every host was tried, and no attempt is still running.
+                break;
+            };
+
             match result {
                 // `open_host` returns this only with `accepts_read_only`. The host may be a former
                 // primary that was made read-only, so a writable host takes precedence.
                 Ok(Opened { connection, is_read_only: true }) => {
-                    read_only.get_or_insert((index, connection));
+                    fallback.get_or_insert((index, connection));
                 }
                 Ok(Opened { connection, is_read_only: false }) => {
                     self.set_primary(index);
@@ -126,7 +133,7 @@ impl Connector {
             }
         }
 
-        let Some((index, connection)) = read_only else { return Err(combine(failures)) };
+        let Some((index, connection)) = fallback else { return Err(combine(failures)) };
         self.set_primary(index);
         Ok(connection)
     }
@@ -136,6 +143,32 @@ impl Connector {
     /// If all of the host's IP addresses fail, reports one of their errors, with the password
     /// removed.
     async fn open_host(&self, host: &Host) -> Result<Opened, NodeFailure> {
+        let config = self.login_config(host).await?;
+
+        let opened = match name_to_resolve(host) {
+            Some((name, port)) => {
+                let connect = |addresses| self.open_any(at_each(&config, addresses));
+                // `dial` itself fails only if the DNS lookup does. Otherwise, it returns the result of
+                // `connect`, which is a connection or the refusals of the addresses.
+                dial(&self.resolver, name, port, connect)
+                    .await
+                    .map_err(|cause| NodeFailure::Unreachable { cause })?
+            }
+            // A Unix socket or a configured IP address needs no DNS lookup.
+            None => self.open_any(vec![config.clone()]).await,
+        };
+
+        opened.map_err(|mut refusals| match refusals.pop() {
+            Some(refusal) => connect_failure(
+                negotiation::hide_password(refusal.cause, &config),
+                refusal.is_misconfigured,
+            ),
+            None => NodeFailure::Unreachable { cause: "the host name has no address".to_owned() },
+        })
+    }
+
+    /// Returns the host's configuration, with the TLS mode and the callback's credentials applied.
+    async fn login_config(&self, host: &Host) -> Result<Config, NodeFailure> {
         let mut config = host.config.clone();
         config.ssl_mode(if host.is_socket() { SslMode::Disable } else { self.tls.mode });
         if let Some(callback) = &self.callback {
@@ -149,23 +182,7 @@ impl Connector {
             }
         }
 
-        let opened = match name_to_resolve(host) {
-            Some((name, port)) => {
-                let connect = |addresses| self.open_any(at_each(&config, addresses));
-                let opened = dial(&self.resolver, name, port, connect).await;
-                opened.map_err(|cause| NodeFailure::Unreachable { cause })?
-            }
-            // A Unix socket or a configured IP address needs no DNS lookup.
-            None => self.open_any(vec![config.clone()]).await,
-        };
-
-        opened.map_err(|mut refusals| match refusals.pop() {
-            Some(refusal) => connect_failure(
-                negotiation::hide_password(refusal.cause, &config),
-                refusal.is_misconfigured,
-            ),
-            None => NodeFailure::Unreachable { cause: "the host name has no address".to_owned() },
-        })
+        Ok(config)
     }
 
     async fn open_any(&self, configs: Vec<Config>) -> Result<Opened, Vec<Refusal>> {

@@ -1,5 +1,8 @@
 //! Probes the server, publishes its state and clock, and deletes expired rows.
 //!
+//! A server that may have lost locks is *quarantined*: it grants none until they would have expired.
+//! A server that can grant locks is in the state `Voting`.
+//!
 //! Probes use the connection for renewals, so that it is open and tested before a lock depends on it.
 //!
 //! After a failed acquisition, the probe locks a scratch name, and the node is unwritable until
@@ -66,6 +69,7 @@ impl Monitor {
     /// Probes the server in an endless loop, and publishes the node's state after each probe.
     pub(super) async fn run(mut self) {
         let mut state = NodeState::Connecting;
+        // Whether the most recent probe failed.
         let mut has_failed = false;
         loop {
             let result = self.probe_unless_stalled(&state).await;
@@ -84,15 +88,16 @@ impl Monitor {
                 self.pool.pause.end();
             }
 
-            // The pause before the next probe has two parts. The first lasts `minimum`, or until the end of
-            // a failure's backoff if that is later. The second lasts `idle`, but ends early if a call
-            // suspects that the server's state has changed.
+            // Wait for at least `minimum`. Its timer starts here, so it overlaps with the backoff after
+            // a failure.
             let (minimum, idle) = probe_intervals(&state);
             let minimum_elapsed = sleep(minimum);
             if has_failed {
                 self.pool.pause.before_probe().await;
             }
             minimum_elapsed.await;
+
+            // Then wait for `idle`, or until a call suspects that the server's state has changed.
             timeout(idle, self.pool.suspected.notified()).await.ok();
         }
     }
@@ -117,17 +122,12 @@ impl Monitor {
     /// Returns the node's state. Reads the server's clock and quarantine, and checks that writes can commit
     /// unless the server is quarantined.
     async fn probe(&mut self, previous: &NodeState) -> Result<NodeState, NodeFailure> {
-        // Reuse the cached schema revision, unless it is outdated and an upgrade is due. The cache stays
-        // empty until the query below succeeds, so that the schema is checked again after a failure.
-        let is_upgrade_due = self.next_upgrade <= Instant::now();
-        let known =
-            self.revision.take().filter(|known| *known == Revision::Current || !is_upgrade_due);
-        let revision = match known {
-            Some(revision) => revision,
-            None => match self.prepare_schema().await? {
-                Schema::Installed(revision) => revision,
-                Schema::Missing(state) => return Ok(state),
-            },
+        // This empties the cache `self.revision`. Only a valid reply below fills it again, so that the
+        // schema is checked again after a failed query.
+        let revision = match self.take_or_prepare_schema().await? {
+            Schema::Installed(revision) => revision,
+            // An inspect-only client installs no schema, so it has nothing to probe.
+            Schema::Missing(state) => return Ok(state),
         };
 
         // A pending quarantine only counts down once a client has started it.
@@ -136,24 +136,38 @@ impl Monitor {
         let probe = self.expectation.probe(revision, may_start_countdown);
         let call = Call::new(format!("SELECT {UNIX_MS} || ' ' || {probe}"));
         let reply = self.pool.call(call.reserved().timeout(PROBE_TIMEOUT)).await?;
-        let left = Duration::from_millis(reply.number(1)?);
-        let longest = Duration::from_millis(reply.number(3)?);
+        let quarantine_left = Duration::from_millis(reply.number(1)?);
+        let quarantine_cause = reply.word(2);
+        let longest_ttl = Duration::from_millis(reply.number(3)?);
 
         // A slow reply measures the server's clock poorly, so it is used only if there is no sample yet.
         let received = self.pool.clock.now();
         if self.server_clock.borrow().is_none() || received.since(reply.sent) < TOLERANCE {
-            self.server_clock.send_replace(Some((reply.number(0)?, received)));
+            let unix_ms = reply.number(0)?;
+            self.server_clock.send_replace(Some((unix_ms, received)));
         }
-        self.revision = Some(revision);
-        // The next probe reports the earlier use and its longest TTL to the server, in case the
-        // server loses its data.
-        self.expectation = self.expectation.after(left, longest);
 
-        if left.is_zero() {
+        self.revision = Some(revision);
+        // `expectation` records that the schema has been in use, and its longest TTL. The next probe
+        // sends both, so that a server that has lost its data still quarantines itself for long enough.
+        self.expectation = self.expectation.after(quarantine_left, longest_ttl);
+
+        if quarantine_left.is_zero() {
             replication::check(&self.pool).await?;
             self.check_writes().await?;
         }
-        Ok(quarantine::state(previous, left, reply.word(2)))
+        Ok(quarantine::state(previous, quarantine_left, quarantine_cause))
+    }
+
+    /// Takes the schema's revision out of the cache. Prepares the schema instead if the cache is
+    /// empty, or if the revision is outdated and an upgrade is due.
+    async fn take_or_prepare_schema(&mut self) -> Result<Schema, NodeFailure> {
+        let is_upgrade_due = self.next_upgrade <= Instant::now();
+        let Some(cached) = self.revision.take() else { return self.prepare_schema().await };
+        if cached != Revision::Current && is_upgrade_due {
+            return self.prepare_schema().await;
+        }
+        Ok(Schema::Installed(cached))
     }
 
     /// After a failed acquisition, locks a scratch name to tell the error of one lock from that of every write.
@@ -179,21 +193,29 @@ impl Monitor {
         Ok(())
     }
 
-    /// Installs or upgrades the schema as far as this client may.
+    /// Installs or upgrades the schema as far as this client may, and returns its revision.
+    ///
+    /// An inspect-only client changes nothing. If it finds no schema, it returns `Missing` with the
+    /// state to publish, which shows whether its role could install one.
     async fn prepare_schema(&mut self) -> Result<Schema, NodeFailure> {
         let pool = &*self.pool;
         let survey = schema::survey(pool).await?;
         if survey.revision.is_none() {
-            match survey.problem() {
-                Some(why) if self.inspect_only => {
-                    return Ok(Schema::Missing(NodeState::Unwritable { why }));
-                }
-                Some(reason) => return Err(NodeFailure::Unfit { reason }),
-                None if self.inspect_only => return Ok(Schema::Missing(NodeState::Voting)),
-                None => schema::install(pool).await?,
+            let install_obstacle = survey.problem();
+            if self.inspect_only {
+                let state = match install_obstacle {
+                    Some(why) => NodeState::Unwritable { why },
+                    None => NodeState::Voting,
+                };
+                return Ok(Schema::Missing(state));
             }
+            if let Some(reason) = install_obstacle {
+                return Err(NodeFailure::Unfit { reason });
+            }
+            schema::install(pool).await?;
         }
 
+        // This fails for an unsupported schema, and otherwise returns whether the settings row exists.
         let has_settings = schema::check_version(pool).await?;
         if !self.inspect_only {
             schema::check_privileges(pool).await?;
@@ -213,7 +235,8 @@ impl Monitor {
             Some(revision) if !tries_upgrade => revision,
             Some(_) | None => schema::survey(pool).await?.revision.unwrap_or(Revision::Current),
         };
-        // Later revisions recreate a missing settings row in `quorumlock.review`.
+
+        // A missing settings row is an error only in the first revision, because later ones recreate it.
         if revision == Revision::First && !has_settings {
             return Err(NodeFailure::Unfit { reason: NO_SETTINGS.to_owned() });
         }

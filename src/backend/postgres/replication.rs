@@ -194,9 +194,12 @@ impl Client {
 impl Requirement {
     /// Parses `synchronous_standby_names`, which has the form `a, b` or `[FIRST | ANY] 2 (a, "b")`. The
     /// server has validated the syntax.
+    ///
+    /// Returns the names of the standbys, and how many of them must confirm a commit.
     fn parse(setting: &str) -> Self {
         let mut count = None;
-        let mut names = Vec::<String>::new();
+        // The complete words so far. At the end, only the names of the standbys remain.
+        let mut words = Vec::<String>::new();
         let mut word = String::new();
 
         // The appended space ends the last word.
@@ -208,19 +211,20 @@ impl Requirement {
             } else if !is_separator {
                 word.push(next);
             } else if !word.is_empty() {
-                names.push(std::mem::take(&mut word));
+                // A separator completes the current word.
+                words.push(std::mem::take(&mut word));
             }
 
             if next == '(' {
-                // The words so far were not names, but the method and the count.
-                count = names.last().and_then(|number| number.parse().ok());
-                names.clear();
+                // The words before the parenthesis are an optional `FIRST` or `ANY`, and then the count.
+                count = words.last().and_then(|number| number.parse().ok());
+                words.clear();
             }
         }
 
         // A list without a count requires one standby, and an empty setting requires none.
-        let default_count = usize::from(!names.is_empty());
-        Self { count: count.unwrap_or(default_count), names }
+        let default_count = usize::from(!words.is_empty());
+        Self { count: count.unwrap_or(default_count), names: words }
     }
 
     fn lists(&self, client: &Client) -> bool {

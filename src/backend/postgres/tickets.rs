@@ -1,4 +1,11 @@
 //! Detaches and resumes locks with the functions in `schema/tickets.sql`.
+//!
+//! *Detaching* transfers a held lock to the owner ID of a [`Ticket`], with which any client can
+//! *resume* it: take it over as the new holder. The ticket records the database and its
+//! *generation*, which changes whenever the server is quarantined because it may have lost locks.
+//!
+//! A [`Claim`] guards an owner ID. Dropping it releases the lock that this ID may hold, unless
+//! `settle` has been called.
 
 use std::{sync::Arc, time::Duration};
 
@@ -10,6 +17,7 @@ use super::{
     pool::{Call, Reply},
     schema,
     session::Session,
+    sql::Bytea,
 };
 use crate::{
     backend::{interface::RecordKind, leased::timer::LeaseTimer, loss::Expiring},
@@ -34,25 +42,31 @@ impl Session {
     ) -> Result<Ticket, DetachError> {
         let id = TicketId::new(OwnerId::random());
         let validity = lease.remaining();
-        if !lease.end() {
+        let was_held = lease.end();
+        if !was_held {
             return Err(DetachError::Lost);
         }
 
         // On failure or cancellation, dropping this claim releases the detached lock.
-        let detached = self.claims.begin_claim_as(lease.claim.lock.clone(), id.owner(), None);
+        let detached = self.ticket_claim(lease.claim.lock.clone(), id);
         let call = lease.call("detach", &format!("'{}', {}", id.owner(), ttl_ms(keep_for)));
-        let reply = timeout(validity, self.pool.call(call))
+        let result = timeout(validity, self.pool.call(call))
             .await
             .unwrap_or(Err(NodeFailure::Timeout { after: validity }));
 
         let unconfirmed = |failure| DetachError::Unconfirmed(self.pool.report(Err(failure)));
-        let reply = match reply {
-            Err(failure) if self.lacks_tickets(&failure).await => return Err(NEEDS_UPGRADE.into()),
-            reply => reply.map_err(unconfirmed)?,
+        let reply = match result {
+            Ok(reply) => reply,
+            Err(failure) => {
+                let is_schema_outdated = self.lacks_tickets(&failure).await;
+                if is_schema_outdated {
+                    return Err(NEEDS_UPGRADE.into());
+                }
+                return Err(unconfirmed(failure));
+            }
         };
         match reply.word(0) {
-            // A shutdown releases all claims, including `detached`, so the client must be open.
-            "detached" if self.renewals.check_open().is_ok() => {}
+            "detached" => {}
             "quarantined" => {
                 return Err(unconfirmed(NodeFailure::NotAdmitted {
                     why: "quarantined".to_owned(),
@@ -61,8 +75,13 @@ impl Session {
             _ => return Err(DetachError::Lost),
         }
 
-        // The reply identifies the database and its latest quarantine. `resume` requires both to be
-        // unchanged.
+        // A shutdown releases all claims, including `detached`, so the ticket would be worthless.
+        let has_shut_down = self.renewals.check_open().is_err();
+        if has_shut_down {
+            return Err(DetachError::Lost);
+        }
+
+        // The reply is `detached <database> <generation>`. The ticket stores both for `resume` to check.
         let hex_word = |index: usize| {
             u64::from_str_radix(reply.word(index), 16).map_err(|_| unconfirmed(reply.unexpected()))
         };
@@ -85,6 +104,9 @@ impl Session {
     }
 
     /// Transfers a detached lock, which expires after `left`, to `owner`.
+    ///
+    /// Fails with `Foreign` if the ticket is from another backend, key prefix or database, and with
+    /// `Gone` if it is no longer valid.
     pub(super) async fn resume(
         self: &Arc<Self>,
         ticket: &Ticket,
@@ -114,12 +136,16 @@ impl Session {
         );
         let call = Call::for_lock(&lock, sql).timeout(request_timeout(params));
         let reply = match self.pool.call(call).await {
-            // The schema predates tickets, so this database cannot have issued one.
-            Err(failure) if self.lacks_tickets(&failure).await => {
-                claim.settle();
-                return Err(ResumeError::Foreign);
+            Ok(reply) => reply,
+            Err(failure) => {
+                let is_schema_outdated = self.lacks_tickets(&failure).await;
+                if is_schema_outdated {
+                    // The schema predates tickets, so this database cannot have issued one.
+                    claim.settle();
+                    return Err(ResumeError::Foreign);
+                }
+                return Err(unavailable(failure).into());
             }
-            reply => reply.map_err(unavailable)?,
         };
 
         // A refusal leaves nothing to undo, unless the call was a retry whose first attempt may have run.
@@ -127,17 +153,23 @@ impl Session {
             claim.settle();
         }
 
-        let number = || reply.number::<u64>(1).map_err(unavailable);
         match reply.word(0) {
-            "granted" => Ok(self.keep(claim, &reply, params)?),
-            "busy" => Err(self.pool.contended(Duration::from_millis(number()?)).into()),
-            "too_long" => Err(AcquireError::from(ttl_too_long(params.ttl, number()?)).into()),
+            "granted" => Ok(self.lease_from_grant(claim, &reply, params)?),
+            "busy" => {
+                // Another attempt has resumed this ticket, but may still undo that.
+                let remaining_ms = reply.number(1).map_err(unavailable)?;
+                Err(self.pool.contended(Duration::from_millis(remaining_ms)).into())
+            }
+            "too_long" => {
+                let max_ttl_ms = reply.number(1).map_err(unavailable)?;
+                Err(AcquireError::from(ttl_too_long(params.ttl, max_ttl_ms)).into())
+            }
             "foreign" => Err(ResumeError::Foreign),
             "gone" => {
-                // A ticket also ends with a new generation, but its row then still blocks other
-                // clients. Dropping `detached` releases that row. If `claim` has something to undo,
-                // that must run first, because it returns the row to the ticket.
-                let detached = self.claims.begin_claim_as(lock, ticket.id.owner(), None);
+                // If a new generation invalidated the ticket, its row still blocks other clients. Free
+                // it in two steps: dropping `claim` returns the row to the ticket if an earlier attempt
+                // took it, and dropping `detached` then releases it.
+                let detached = self.ticket_claim(lock, ticket.id);
                 drop(claim);
                 drop(detached);
                 Err(ResumeError::Gone)
@@ -147,7 +179,7 @@ impl Session {
     }
 
     /// Turns a granted attempt into a lease, unless its validity is used up.
-    fn keep(
+    fn lease_from_grant(
         &self,
         mut claim: Claim,
         reply: &Reply,
@@ -160,6 +192,12 @@ impl Session {
         }
         claim.keep();
         Ok(Lease { claim, token, timer })
+    }
+
+    /// Returns a claim that releases the ticket's detached lock when it is dropped.
+    fn ticket_claim(&self, lock: Bytea, ticket: TicketId) -> Claim {
+        let undo_until = None;
+        self.claims.begin_claim_as(lock, ticket.owner(), undo_until)
     }
 
     fn now_ms(&self) -> u64 {

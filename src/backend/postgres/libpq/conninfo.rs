@@ -100,6 +100,7 @@ fn split_url(scheme: &str, rest: &str) -> Result<Vec<Parameter>, String> {
 /// instead of the key.
 fn split_query(scheme: &str, query: &str) -> Vec<Parameter> {
     let mut parameters = Vec::new();
+    // The `host` key may repeat, so its values are collected and combined at the end.
     let mut hosts = Vec::new();
     // An `@` suggests that the query began at a `?` inside the password.
     let mut advice = query.contains('@').then_some(ESCAPE);
@@ -117,9 +118,17 @@ fn split_query(scheme: &str, query: &str) -> Vec<Parameter> {
         parameters.push(parameter);
     }
 
-    // SQLAlchemy, whose scheme is `postgresql+driver`, lists hosts as `host=a:5432&host=b:5433`.
-    // Only the last `host` would count, so a combined list is appended to override them.
-    // Hosts with ports are combined for any scheme, and hosts without ports only for SQLAlchemy.
+    append_combined_hosts(&mut parameters, scheme, &hosts);
+    parameters
+}
+
+/// Appends the values of a query's `host` keys as one list. It overrides the separate keys, because
+/// only the last value of a parameter counts.
+///
+/// `SQLAlchemy`, whose scheme is `postgresql+driver`, lists hosts as `host=a:5432&host=b:5433`. Hosts
+/// with ports are combined for any scheme, and hosts without ports only for that scheme.
+fn append_combined_hosts(parameters: &mut Vec<Parameter>, scheme: &str, hosts: &[String]) {
+    // The colons in a socket path or an IPv6 address do not introduce a port.
     let has_ports = hosts.iter().any(|host| !host.contains('/') && host.matches(':').count() == 1);
     let is_sqlalchemy = scheme.contains('+');
     if has_ports {
@@ -127,7 +136,6 @@ fn split_query(scheme: &str, query: &str) -> Vec<Parameter> {
     } else if hosts.len() > 1 && is_sqlalchemy {
         parameters.push(Parameter::new("host", hosts.join(",")));
     }
-    parameters
 }
 
 /// libpq accepts `?` in a password. Text that also reads as `host:port?name=a@b` remains a query.

@@ -92,15 +92,15 @@ impl Settings {
                 continue;
             }
 
+            let Err(reason) = settings.apply(&Parameter::new(key, value)) else { continue };
+
+            // An unsupported variable may be meant for another program, so it is ignored. The exception
+            // is `PGSERVICE` if the string names no host, because libpq would take the server from it.
             let selects_server = *key == "service" && !has_host;
-            match settings.apply(&Parameter::new(key, value)) {
-                Ok(()) => {}
-                // An unsupported variable may be meant for another program. It is only an error if ignoring
-                // it could lead to the wrong server.
-                Err(reason) if contains(UNSUPPORTED, key) && !selects_server => {
-                    tracing::warn!(%reason, "{name} is ignored");
-                }
-                Err(reason) => return Err(format!("{name}: {reason}")),
+            if contains(UNSUPPORTED, key) && !selects_server {
+                tracing::warn!(%reason, "{name} is ignored");
+            } else {
+                return Err(format!("{name}: {reason}"));
             }
         }
         Ok(settings)
@@ -132,22 +132,28 @@ impl Settings {
         Ok(config)
     }
 
-    /// Validates a parameter, and stores it under libpq's name. The first matching rule applies.
+    /// Validates a parameter, and stores it in `self.values` under libpq's name. A TLS parameter
+    /// also updates `self.ssl`.
+    ///
+    /// The first matching rule applies. An empty arm accepts the parameter, which is then only stored.
     fn apply(&mut self, parameter: &Parameter) -> Result<(), String> {
-        let lowercase = parameter.key.to_ascii_lowercase();
-        let key = libpq_name(&lowercase);
+        let lowercase_key = parameter.key.to_ascii_lowercase();
+        let key = libpq_name(&lowercase_key);
+        // The value to store. Only the rule for `tcp_user_timeout` changes it.
         let mut value = parameter.value.clone();
         let text = String::from_utf8_lossy(&parameter.value);
         let path = || Some(text.to_string()).filter(|path| !path.is_empty());
         let ssl = &mut self.ssl;
 
-        match (key, &*text.to_ascii_lowercase()) {
+        let lowercase_value = text.to_ascii_lowercase();
+        match (key, lowercase_value.as_str()) {
             // TLS settings. `raise` sets a minimum for the mode.
             ("sslmode", mode) => ssl.mode = Some(Mode::parse(mode)?),
             ("sslrootcert", _) => ssl.root_cert = path(),
             ("sslcert", _) => ssl.cert = path(),
             ("sslkey", _) => ssl.key = path(),
             ("ssl", "true" | "1") | ("requiressl", "1") => ssl.raise(Mode::Require),
+            // This disables TLS only if no mode has been set.
             ("ssl", "false" | "0" | "disable") => ssl.mode = ssl.mode.or(Some(Mode::Disable)),
             ("ssl", mode) => ssl.raise(Mode::parse(mode).map_err(|_| invalid(parameter))?),
             ("sslaccept", "strict")
@@ -155,23 +161,15 @@ impl Settings {
                 ssl.raise(Mode::VerifyFull);
             }
             ("sslsni", flag @ ("0" | "1")) => ssl.omits_server_name = flag == "0",
+            // An empty value counts as unset.
             ("ssl_min_protocol_version" | "sslsni" | "unix_sock", "") => {}
             ("ssl_min_protocol_version", version) => {
                 ssl.requires_tls13 = Some(is_tls13(version).ok_or_else(|| invalid(parameter))?);
             }
 
-            // pg8000 names the socket instead of its directory.
-            ("unix_sock", _) => {
-                if !text.starts_with('/') {
-                    return Err(invalid(parameter));
-                }
-                let (directory, port) =
-                    text.rsplit_once("/.s.PGSQL.").ok_or_else(|| invalid(parameter))?;
-                self.values.insert("host".to_owned(), directory.into());
-                self.values.insert("port".to_owned(), port.into());
-            }
+            ("unix_sock", _) => self.set_socket(&text, parameter)?,
 
-            // Rails, sqlx and asyncpg write session settings this way.
+            // Rails, sqlx and asyncpg write session settings this way. They have no effect here.
             _ if key.starts_with("variables[") || key.starts_with("options[") => {}
             // Values that are read later, or that require nothing of this client.
             ("host" | "hostaddr" | "port" | "password", _)
@@ -184,7 +182,9 @@ impl Settings {
                 "org.postgresql.ssl.nonvalidatingfactory" | "org.postgresql.ssl.libpqfactory",
             ) => {}
             _ if IGNORED.iter().any(|names| contains(names, key)) => {}
-            // An empty value counts as unset.
+
+            // A *forwarded* parameter is passed on to tokio-postgres, and an unsupported one is
+            // refused. For both, an empty value counts as unset.
             (_, "") if is_forwarded(key) || contains(UNSUPPORTED, key) => {}
             _ if contains(UNSUPPORTED, key) => {
                 return Err(format!("the parameter {key:?} is not supported with this value"));
@@ -195,7 +195,7 @@ impl Settings {
                 let ms: u64 = ms.parse().map_err(|_| invalid(parameter))?;
                 value = ms.div_ceil(1_000).to_string().into();
             }
-            // Parsed on its own, so that the error can name the parameter.
+            // Let tokio-postgres validate this parameter alone, so that the error can name it.
             _ if is_forwarded(key) => {
                 let url = format!("postgres://?{}", query_pair(key, &value));
                 url.parse::<Config>().map_err(|_| invalid(parameter))?;
@@ -204,6 +204,18 @@ impl Settings {
         }
 
         self.values.insert(key.to_owned(), value);
+        Ok(())
+    }
+
+    /// Sets the host and port from a socket path such as `/run/postgresql/.s.PGSQL.5432`. pg8000
+    /// names the socket itself, whereas libpq takes its directory as the host.
+    fn set_socket(&mut self, path: &str, parameter: &Parameter) -> Result<(), String> {
+        if !path.starts_with('/') {
+            return Err(invalid(parameter));
+        }
+        let (directory, port) = path.rsplit_once("/.s.PGSQL.").ok_or_else(|| invalid(parameter))?;
+        self.values.insert("host".to_owned(), directory.into());
+        self.values.insert("port".to_owned(), port.into());
         Ok(())
     }
 }

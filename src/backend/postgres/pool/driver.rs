@@ -19,6 +19,9 @@
 //! | A renewal or probe is overdue (`Reserved`) | Replaced | Pending |
 //! | The server closes the idle connection | Closed | Unchanged |
 //!
+//! Each transaction carries its queue's [`Label`], an SQL comment. A *cleanup* uses it to find and terminate the
+//! abandoned transactions that still wait for a standby.
+//!
 //! The numbered invariants are those of the [pool](super).
 
 use std::{
@@ -261,13 +264,13 @@ impl Driver {
         let limits = Limits::new(batch, &self.queued);
         let sent = self.clock.now();
         if !is_probe(batch) {
-            // From now on, the server may have a transaction with this queue's label that a cleanup must
-            // terminate.
+            // Unlike a probe, a call for a lock may leave a commit waiting for a standby. Mark the label,
+            // so that a shutdown looks for such a commit.
             self.label.set_unsettled(true);
         }
 
-        // A pending cleanup runs first: it terminates this queue's abandoned transactions that still wait for
-        // a standby. The future uses copies of the fields, because `replace_when_overdue` borrows the driver.
+        // Prepare the work: a pending cleanup, and then the batch. The future cannot borrow `self`,
+        // which is needed while it runs. It updates a copy of `cleanup`, which is stored at the end.
         let label = self.label.clone();
         let terminations = Arc::clone(&self.terminations);
         let mut cleanup = self.cleanup;
@@ -279,9 +282,9 @@ impl Driver {
             connection.transact_with(label.as_str(), &statements, |_| ()).await
         };
 
-        // A renewal must be able to reconnect before its lease expires. Once the transaction is overdue, the
-        // driver for renewals therefore opens a replacement connection, and keeps waiting for the results in
-        // the meantime (invariants 5 and 7).
+        // Run the transaction. A renewal must be able to reconnect before its lease expires, so the
+        // `Reserved` driver opens a replacement connection once the transaction is overdue. If that
+        // connection is ready before the results, the transaction is abandoned and counts as in doubt.
         let can_interrupt = self.role.is_reserved();
         let (results, replacement) = tokio::select! {
             biased;
@@ -301,6 +304,7 @@ impl Driver {
                 let role = self.role.name();
                 tracing::debug!(node = %self.connector.name(), role, cause = %failure, "connection abandoned");
                 self.set_cleanup(Cleanup::Pending);
+                // Without a replacement, the next call of this function reconnects.
                 self.connection = replacement;
             }
             Ok(_) | Err(_) => {

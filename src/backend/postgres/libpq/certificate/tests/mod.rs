@@ -20,6 +20,8 @@ use crate::backend::postgres::libpq::RootSource;
 type Edit = fn(&mut [CertificateParams; 3]);
 
 /// Verifies a root, an intermediate and a leaf with the common name `*.db.test`, after `edit` has changed them.
+///
+/// With `has_other_root`, the trusted root has another key than the one that signed the intermediate.
 fn verify(host: &str, has_other_root: bool, edit: Edit) -> Result<(), CertificateError> {
     let mut params = ["root", "intermediate", "*.db.test"].map(|name| {
         let mut params = CertificateParams::default();
@@ -28,21 +30,26 @@ fn verify(host: &str, has_other_root: bool, edit: Edit) -> Result<(), Certificat
         params
     });
     edit(&mut params);
+
     let keys = [(); 4].map(|()| KeyPair::generate().unwrap());
-    let ([root, middle, leaf], [root_key, middle_key, leaf_key, other_key]) = (&params, &keys);
+    let [root_key, middle_key, leaf_key, other_key] = &keys;
+    let [root, middle, leaf] = &params;
     let trusted = root.self_signed(if has_other_root { other_key } else { root_key }).unwrap();
     let leaf = leaf.signed_by(leaf_key, &Issuer::from_params(middle, middle_key)).unwrap();
     let middle = middle.signed_by(middle_key, &Issuer::from_params(root, root_key)).unwrap();
     let certificates = [middle.into(), trusted.into()];
-    let verify = |intermediates, roots| {
+
+    let verify_with = |intermediates, roots| {
         let algorithms = crate::types::tls::provider().signature_verification_algorithms.all;
         Chain { intermediates, roots, now: UnixTime::now(), algorithms }
             .verify(leaf.der(), Some(&host.try_into().unwrap()))
     };
     let (middle, root) = certificates.split_at(1);
-    let result = verify(middle, root);
-    assert_eq!(verify(&[], &certificates), result, "with the intermediate in the bundle");
-    assert!(verify(root, middle).is_err(), "with only the intermediate in the bundle");
+    let result = verify_with(middle, root);
+
+    // Moving the intermediate into the bundle of roots changes nothing, but it cannot replace the root.
+    assert_eq!(verify_with(&[], &certificates), result, "with the intermediate in the bundle");
+    assert!(verify_with(root, middle).is_err(), "with only the intermediate in the bundle");
     result
 }
 

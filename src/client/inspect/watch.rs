@@ -150,9 +150,14 @@ impl Watch {
     }
 
     /// Reads the holder, and compares it with the one that was reported last.
+    ///
+    /// While that holder's lock may still be valid, an inconclusive read counts as `Unchanged`.
+    /// Only an error that is not retryable is returned.
     async fn read(&mut self) -> Result<Reading, AcquireError> {
         let sent = self.locker.clock.now();
         let read = self.locker.holder(&self.name).await;
+
+        // `self.owner` and `self.expires` describe the holder that was reported last.
         let may_be_held = self.locker.clock.now() < self.expires;
         let holder = match read {
             // After nodes lose data, a held lock can read as free until its holder restores the
@@ -166,18 +171,23 @@ impl Watch {
                 self.pause().await;
                 return Ok(Reading::Unchanged);
             }
-            // The outage has outlasted the lock of the last holder.
+            // The outage has outlasted the lock of the last holder, so report no holder.
             Err(_) => None,
         };
 
         self.record_expiry(sent, holder.as_ref().map_or(Duration::ZERO, Holder::remaining));
+        Ok(self.report_if_changed(holder))
+    }
+
+    /// Returns `Changed` for the first reading and for a new owner, and records it as reported.
+    fn report_if_changed(&mut self, holder: Option<Holder>) -> Reading {
         let owner = holder.as_ref().map(|holder| &holder.owner);
         if self.has_reported && owner == self.owner.as_ref() {
-            return Ok(Reading::Unchanged);
+            return Reading::Unchanged;
         }
         self.has_reported = true;
         self.owner = owner.cloned();
-        Ok(Reading::Changed(holder))
+        Reading::Changed(holder)
     }
 }
 

@@ -274,31 +274,33 @@ impl Locker {
             Claim::Running => return Ok(Once::Running),
         };
 
-        // 2. Run the job. A failure leaves no completion record, so the next call retries.
+        // 2. Measure how much of a periodic job's period has passed. The period counts from its
+        //    first attempt, which may be an earlier call that failed. Other jobs get zero.
         let lease = guard.borrow().lend();
-        // A periodic job's period counts from its first attempt, which may be an earlier, failed one.
-        let (retention, since_first_attempt) =
-            first_attempt(&*lease, retention, self.clock.now().since(called)).await;
+        let since_call = self.clock.now().since(called);
+        let (retention, since_first_attempt) = first_attempt(&*lease, retention, since_call).await;
+
+        // 3. Run the job. A failure leaves no completion record, so the next call retries.
         let job_started = self.clock.now();
         // The `async` block defers the call of `body` until `while_held` has checked the lock. The
         // lock may have expired since its grant, and the call alone may start the job.
         let ended = while_held(&lease, pin!(async { body(&mut guard).await })).await;
-        let value = match ended {
-            Some(Ok(value)) => value,
-            Some(Err(error)) => {
+        let Some(job_result) = ended else {
+            guard.into().release().await.ok();
+            return Err(OnceError::Lost);
+        };
+        let value = match job_result {
+            Ok(value) => value,
+            Err(error) => {
                 guard.into().release().await.ok();
                 return Err(OnceError::Body(error));
             }
-            None => {
-                guard.into().release().await.ok();
-                return Err(OnceError::Lost);
-            }
         };
 
-        // 3. Record the completion, and release the lock.
+        // 4. Record the completion, and release the lock.
         let elapsed = since_first_attempt.saturating_add(self.clock.now().since(job_started));
-        // A periodic job gets a second record if waiting callers could miss a brief completion
-        // record.
+        // If little of the period is left, the completion record could expire before a waiting
+        // caller reads it. `success` is then a longer-lived record for such callers.
         let success = success_record(retention, elapsed);
         match self.complete(guard.into(), name.to_owned(), retention, elapsed, success).await {
             Ok(()) => Ok(Once::Ran(value)),
@@ -308,7 +310,7 @@ impl Locker {
     }
 
     /// Acquires the job's lock and reads its completion record, retrying outages until the call's
-    /// deadline.
+    /// deadline. The lock stays held only if the result is `ShouldRun`.
     async fn claim_job<G: Guard + From<FencedGuard>>(
         &self,
         name: &str,
@@ -317,25 +319,22 @@ impl Locker {
     ) -> Result<Claim<G>, AcquireError> {
         loop {
             let Some(guard) = self.acquire_for_job::<G>(name, call.deadline).await? else {
-                // Another caller holds the lock, but may only be reading the record of a finished
-                // job. `Duration::MAX` means a key without a TTL, which is not a completion record.
-                return match self.backend.completion_ttl(name).await {
-                    Ok(Some(ttl)) if ttl != Duration::MAX => Ok(Claim::AlreadyRan),
-                    Ok(_) | Err(_) => Ok(Claim::Running),
-                };
+                // Another caller holds the lock, so the job is running or has already run.
+                return Ok(self.held_job_state(name).await);
             };
 
             let lease = guard.borrow().lease();
             let error = match self.read_completion(&*lease, name, retention, call).await {
                 Ok(None) => return Ok(Claim::ShouldRun(guard)),
-                Ok(Some(_)) => {
+                Ok(Some(_completion)) => {
                     guard.into().release().await.ok();
                     return Ok(Claim::AlreadyRan);
                 }
                 Err(error) => error,
             };
-            guard.into().release().await.ok();
 
+            // It is unknown whether the job has completed. A retry acquires the lock again.
+            guard.into().release().await.ok();
             let is_outage = error.nodes().is_some_and(|nodes| nodes.failed() > 0);
             if !is_outage || self.clock.now() >= call.deadline {
                 return Err(error.context("read the completion record of", name));
@@ -344,6 +343,16 @@ impl Locker {
             sleep(RETRY_DELAY).await;
             // An outage also requires the backend's own pause between retries, if it has one.
             self.before_retry(call.deadline.since(self.clock.now())).await;
+        }
+    }
+
+    /// Returns `AlreadyRan` or `Running` for a job whose lock another caller holds. That caller is
+    /// not necessarily running the job: it may only be reading the record of a finished run.
+    async fn held_job_state<G>(&self, name: &str) -> Claim<G> {
+        match self.backend.completion_ttl(name).await {
+            // `Duration::MAX` means a key without a TTL, which is not a completion record.
+            Ok(Some(ttl)) if ttl != Duration::MAX => Claim::AlreadyRan,
+            Ok(_) | Err(_) => Claim::Running,
         }
     }
 

@@ -88,8 +88,8 @@ impl Startup {
         let nodes = backend.nodes();
         let quorum = backend.quorum_size();
 
-        // Once even a server that started with the client has had time to bootstrap, a missing
-        // quorum is an ordinary outage, for which calls do not wait here.
+        // A new server may need `MAX_BOOTSTRAP` beyond the deadline to become ready. After that,
+        // a missing quorum is an ordinary outage, so the startup wait no longer applies.
         let is_startup_over = now >= self.deadline.plus(MAX_BOOTSTRAP);
         if is_ready(backend) || is_startup_over {
             return;

@@ -242,8 +242,8 @@ impl Locker {
     ) -> Result<AllGuard<G>, AcquireError> {
         let began = Instant::now();
         let mut held = Vec::<G>::new();
-        let mut remaining_names = names.iter();
-        while let Some(name) = remaining_names.next() {
+        // The next lock to acquire is the first one that is not in `held`.
+        while let Some(name) = names.get(held.len()) {
             let params = self.default_params()?;
             let left = wait.unwrap_or(params.wait).saturating_sub(began.elapsed());
             let next = self.acquire_as::<G>(name, &LockOptions::new().wait_timeout(left)).await;
@@ -260,9 +260,9 @@ impl Locker {
                     return Err(self.expired(lost, &params, began.elapsed()));
                 }
                 tracing::debug!(lock = lost.resource(), "reacquiring a set of locks after a loss");
-                // Start over: reacquiring only the lost lock would violate the lock order.
+                // Release all locks, and start over from the first name. Reacquiring only the lost
+                // lock would violate the lock order, and could deadlock.
                 held.clear();
-                remaining_names = names.iter();
             }
         }
         Ok(AllGuard { guards: held })

@@ -32,6 +32,7 @@ struct Survey {
 
 /// Prints the state of each node and of the job records. Fails if too few servers vote.
 pub(crate) async fn status(fleet: &Fleet, format: Format) -> Result<End, Failure> {
+    // The observer is a second client, which reports the nodes' states even if connecting fails.
     let observer = fleet.observe();
     let Survey { nodes, ready } = survey(fleet, observer.as_ref()).await;
     let can_lock = matches!(ready, Ok(true));
@@ -42,6 +43,7 @@ pub(crate) async fn status(fleet: &Fleet, format: Format) -> Result<End, Failure
             json!({ "node": node.node.as_str(), "votes": votes, "state": node.state.to_string() })
         });
         let refusal = ready.as_ref().err().map(|failure| &failure.why);
+        // Whether the job records have been copied to all nodes, as a JSON keyword and as text.
         let (records, explanation) = job_records(observer.as_ref()).await.unzip();
         let all = json!({
             "can_lock": can_lock,

@@ -101,23 +101,27 @@ async fn overview(locker: &Locker) -> Result<End, Failure> {
         }
         Err(failure) => return Err(failure),
     };
-    let others = others?;
+    show_overview(&jobs, others?);
+    Ok(End::Exited(0))
+}
 
+/// Prints a table of `jobs` and a table of the other jobs' records, omitting an empty table.
+fn show_overview(jobs: &[JobStatus], others: Vec<Value>) {
     let has_jobs = !jobs.is_empty();
+    let has_others = !others.is_empty();
     if !has_jobs && !has_others {
         note("no job is scheduled or has a completion record");
-        return Ok(End::Exited(0));
+        return;
     }
 
     let as_json = false;
     if has_jobs {
-        show_jobs(&jobs, as_json);
+        show_jobs(jobs, as_json);
         write(if has_others { "\n" } else { "" });
     }
     if has_others {
         records::show_rows(others, as_json);
     }
-    Ok(End::Exited(0))
 }
 
 async fn other_records(locker: &Locker) -> Result<Vec<Value>, Failure> {
@@ -222,10 +226,16 @@ async fn control(
     let result = control.apply(&locker, name).await;
 
     let shown = printable(name);
-    // During a quarantine, the request may have been stored under a name that is not a job.
-    if let (Ok(_), Some(cause)) = (&result, quarantine(&locker)) {
-        if !matches!(locker.job(name).await, Ok(Some(_))) {
-            note(&format!("stored the request, but cannot check that {shown} is a job: {cause}"));
+    // During a quarantine, the library accepts any name, because the servers may have lost the job.
+    // Warn if the request was stored for a job that cannot be found.
+    if let Some(cause) = quarantine(&locker) {
+        if result.is_ok() {
+            let is_known_job = matches!(locker.job(name).await, Ok(Some(_)));
+            if !is_known_job {
+                note(&format!(
+                    "stored the request, but cannot check that {shown} is a job: {cause}"
+                ));
+            }
         }
     }
     locker.shutdown().await;

@@ -24,13 +24,16 @@ use crate::{
 /// How often `--once-per` retries while the job is running elsewhere or there is no quorum.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The library's result for one attempt. If the command failed, the error holds its `End`.
+type OnceResult = Result<Once<()>, OnceError<(), End>>;
+
 impl Session<'_> {
     /// Runs the command unless it has succeeded in this period. Waits for a concurrent run, because
     /// that run may fail.
     pub(super) async fn once_per(&mut self, period: Duration, wait: Wait) -> Result<End, Failure> {
         let called = clock::now();
         let mut is_announced = false;
-        // Lets a retry detect that another run has succeeded since `called`.
+        // Each attempt skips the command if another run has succeeded within the last `waited`.
         let mut waited = Duration::ZERO;
         loop {
             let end = self.once_now(period, wait, waited).await;
@@ -40,15 +43,12 @@ impl Session<'_> {
             // Retry if the attempt failed on a busy SQLite file. These retries have their own
             // deadline, so they also happen with `-n`, which does not wait for the lock.
             let busy_file = async { is_unavailable && wait.retries_busy_file(&self.locker).await };
-            let should_retry_now = tokio::select! {
-                biased;
-                should_retry = busy_file => should_retry,
-                signal = self.signals.next() => return Err(Failure::silent(End::by(signal))),
-            };
+            let should_retry_now = unless_signalled(busy_file, &mut self.signals).await?;
             if should_retry_now {
                 continue;
             }
 
+            // Otherwise, retry only a held lock or an outage, and only while time is left.
             let left = wait.for_lock();
             // A missing etcd permission (`is_denied`) also appears as `NoQuorum`, but is final.
             if left.is_zero() || is_denied(&self.locker) {
@@ -79,32 +79,10 @@ impl Session<'_> {
         wait: Wait,
         waited: Duration,
     ) -> Result<End, Failure> {
-        let Self { locker, signals, task, .. } = self;
-        // The job is stored outside `body`, because a lost lock cancels `body` while the command is
-        // still running.
+        // Losing the lock ends the attempt while the command is still running. Its handle is kept
+        // here, so that the command can then be terminated.
         let mut started_job = None;
-
-        // The signals abort the attempt until the command starts, and are then forwarded to it. The
-        // mutex passes them from `aborted` to `body`.
-        let shared_signals = Mutex::new(&mut *signals);
-        let (may_abort, command_starts) = oneshot::channel::<()>();
-        let aborted = async {
-            let mut signals = shared_signals.lock().await;
-            abort_reason(locker, &task.name, wait, &mut signals, command_starts).await
-        };
-        let body = async |lock: &mut LockGuard| {
-            // Resolves `command_starts`, so that `aborted` returns `None` and unlocks the signals.
-            drop(may_abort);
-            let mut signals = shared_signals.lock().await;
-            let job = started_job.insert(Job::start(task, lock, None, None)?);
-            let end = job.ended(Some(lock), &mut signals).await;
-            if end == End::Exited(0) { Ok(()) } else { Err(end) }
-        };
-        let result = tokio::select! {
-            biased;
-            result = locker.retry_once_per(&task.name, period, waited, body) => result,
-            Some(failure) = aborted => return Err(failure),
-        };
+        let result = self.run_if_due(period, wait, waited, &mut started_job).await?;
 
         let end = self.once_outcome(result, period).await?;
         if end == End::Lost {
@@ -119,12 +97,50 @@ impl Session<'_> {
         Ok(end)
     }
 
-    /// Converts the result of an attempt, and reports a skip or a missing completion record.
-    async fn once_outcome(
-        &self,
-        result: Result<Once<()>, OnceError<(), End>>,
+    /// Passes the command to the library, which runs it under the lock if it is due. Stores the
+    /// command's handle in `started_job` when it starts, and returns the library's result.
+    ///
+    /// Fails if a signal, a missing permission or an outage aborts the attempt before that start.
+    async fn run_if_due(
+        &mut self,
         period: Duration,
-    ) -> Result<End, Failure> {
+        wait: Wait,
+        waited: Duration,
+        started_job: &mut Option<Job>,
+    ) -> Result<OnceResult, Failure> {
+        let Self { locker, signals, task, .. } = self;
+        // The two futures below need the signals one after the other, so they share a mutex.
+        let shared_signals = Mutex::new(&mut *signals);
+        // Nothing is sent on this channel. Dropping the sender announces the command's start.
+        let (start_sender, command_starts) = oneshot::channel::<()>();
+
+        // Before the command starts, a signal aborts the attempt. At the start, this future
+        // returns `None` and unlocks the signals.
+        let aborted = async {
+            let mut signals = shared_signals.lock().await;
+            abort_reason(locker, &task.name, wait, &mut signals, command_starts).await
+        };
+
+        // From then on, signals are forwarded to the command.
+        let run_command = async |lock: &mut LockGuard| {
+            drop(start_sender);
+            let mut signals = shared_signals.lock().await;
+            let token = None;
+            let scheduled_at = None;
+            let job = started_job.insert(Job::start(task, lock, token, scheduled_at)?);
+            let end = job.ended(Some(lock), &mut signals).await;
+            if end == End::Exited(0) { Ok(()) } else { Err(end) }
+        };
+
+        tokio::select! {
+            biased;
+            result = locker.retry_once_per(&task.name, period, waited, run_command) => Ok(result),
+            Some(failure) = aborted => Err(failure),
+        }
+    }
+
+    /// Converts the result of an attempt, and reports a skip or a missing completion record.
+    async fn once_outcome(&self, result: OnceResult, period: Duration) -> Result<End, Failure> {
         let Self { locker, task, .. } = self;
         let end = match result {
             Ok(Once::Ran(())) => End::Exited(0),
@@ -148,6 +164,18 @@ impl Session<'_> {
             Err(_) => End::Lost,
         };
         Ok(end)
+    }
+}
+
+/// Returns the output of `work`, or fails silently if a signal arrives first.
+async fn unless_signalled<T>(
+    work: impl Future<Output = T>,
+    signals: &mut Signals,
+) -> Result<T, Failure> {
+    tokio::select! {
+        biased;
+        output = work => Ok(output),
+        signal = signals.next() => Err(Failure::silent(End::by(signal))),
     }
 }
 

@@ -83,12 +83,13 @@ impl Wait {
             .map_err(|error| Failure::new(End::Usage, &explain(&error)))
     }
 
-    /// Waits while the servers are unreachable. Other errors, such as a wrong password, are final.
+    /// Waits until the client has connected. Retries unreachable servers until the deadline
+    /// `self.reconnect`. Other errors, such as a wrong password, are final.
     pub(crate) async fn connected(self, fleet: &Fleet, locker: &Locker) -> Result<(), Failure> {
         let mut is_announced = false;
         loop {
             // The connect timeout does not limit the wait for a slow DNS lookup or for servers that
-            // have just started. The second branch enforces `-w` in those cases.
+            // have just started. The second branch enforces the user's wait limit, `-w`, even then.
             let connected = tokio::select! {
                 biased;
                 connected = locker.wait_until_connected(self.for_connect(fleet)) => connected,
@@ -108,8 +109,14 @@ impl Wait {
                     }
                     sleep(clock::POLL_INTERVAL).await;
                 }
-                Err(ConnectError::NoQuorum { .. }) if self.retries_busy_file(locker).await => {}
-                Err(error @ (ConnectError::NoQuorum { .. } | ConnectError::Unfit { .. })) => {
+                Err(error @ ConnectError::NoQuorum { .. }) => {
+                    // The deadline has passed, but a busy SQLite file has a deadline of its own.
+                    let should_retry = self.retries_busy_file(locker).await;
+                    if !should_retry {
+                        return Err(Failure::new(End::NoQuorum, &explain(&error)));
+                    }
+                }
+                Err(error @ ConnectError::Unfit { .. }) => {
                     return Err(Failure::new(End::NoQuorum, &explain(&error)));
                 }
                 Err(error) => return Err(Failure::new(End::Usage, &explain(&error))),

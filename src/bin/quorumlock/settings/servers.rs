@@ -46,20 +46,15 @@ impl Fleet {
     /// Loads the configuration. The command line overrides the environment, which overrides the
     /// file. An empty value counts as unset.
     pub(crate) fn find(given: args::Servers) -> Result<Self, Failure> {
-        let user_file = env::home_dir().unwrap_or_default().join(".config/quorumlock.toml");
-        let default_files = [user_file, PathBuf::from("/etc/quorumlock.toml")];
         let named_file = given.config.filter(|file| !file.is_empty()).map(PathBuf::from);
-        let file = named_file.as_ref().or_else(|| default_files.iter().find(|file| file.exists()));
-        let from_file = match file {
-            Some(file) => Self::from_file(file)?,
-            None => Self::default(),
-        };
+        let from_file = Self::from_named_or_default_file(named_file.as_ref())?;
 
         // `given.nodes` comes from the command line or `QUORUMLOCK_NODES`. If it repeats the file's
         // nodes, the file is used, because `with_nodes` discards the nodes' names.
         let given_nodes = given.nodes.join(",");
         let overridden = from_file.with_nodes(&given_nodes);
-        if overridden.nodes.is_empty() || overridden.nodes == from_file.nodes {
+        let keeps_file_nodes = overridden.nodes.is_empty() || overridden.nodes == from_file.nodes;
+        if keeps_file_nodes {
             return if from_file.nodes.is_empty() { Err(invalid(NO_NODES)) } else { Ok(from_file) };
         }
 
@@ -72,6 +67,18 @@ impl Fleet {
             }
         }
         Ok(overridden)
+    }
+
+    /// Loads `named_file`, or else the first default file that exists. Without any file, returns
+    /// the default settings, which have no nodes.
+    fn from_named_or_default_file(named_file: Option<&PathBuf>) -> Result<Self, Failure> {
+        let user_file = env::home_dir().unwrap_or_default().join(".config/quorumlock.toml");
+        let default_files = [user_file, PathBuf::from("/etc/quorumlock.toml")];
+        let file = named_file.or_else(|| default_files.iter().find(|file| file.exists()));
+        match file {
+            Some(file) => Self::from_file(file),
+            None => Ok(Self::default()),
+        }
     }
 
     /// Loads one config file, ignoring the command line and the environment.

@@ -1,4 +1,8 @@
 //! Inspecting and controlling scheduled jobs. Only a removal needs the job's lock.
+//!
+//! The servers store three records for a job. Its *history* holds its schedules and its last run.
+//! Its *pause* and its *trigger* each hold an operator's request: to suspend scheduled runs, and to
+//! run the job now. A request is *open* until the job is resumed, or the run is taken or withdrawn.
 
 mod requests;
 
@@ -118,21 +122,28 @@ impl Locker {
             self.read_request(RecordKind::Trigger, name),
         )?;
         let Some(history) = history else { return Ok(None) };
+
+        // Checking for an interrupted run may read the history again, and find the job removed.
         let Some((history, last_run)) = self.check_last_run(name, history).await? else {
             return Ok(None);
         };
 
-        let retry = self.next_retry(name, &history, pause).await;
+        let retry_at = self.next_retry(name, &history, pause).await;
         let now = self.unix_ms();
+        // Replicas may have registered different schedules. Show the latest one that is in use.
         let deployment = history.deployment(now);
-        let next = retry.or(deployment.map(|deployment| deployment.next));
-        // A schedule without a further occurrence stores `u64::MAX`.
-        let next = if pause.is_open() || next == Some(u64::MAX) { None } else { next };
+        let next_occurrence_at = deployment.map(|deployment| deployment.next);
+        let next_run = match retry_at.or(next_occurrence_at) {
+            _ if pause.is_open() => None,
+            // A schedule without a further occurrence stores `u64::MAX`.
+            None | Some(u64::MAX) => None,
+            Some(due_at) => Some(system_time(due_at)),
+        };
 
         Ok(Some(JobStatus {
             name: name.to_owned(),
             schedule: deployment.map(|deployment| deployment.text.clone()),
-            next_run: next.map(system_time),
+            next_run,
             is_paused: pause.is_open(),
             is_triggered: trigger.is_pending(now),
             last_run,

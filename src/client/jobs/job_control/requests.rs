@@ -40,13 +40,15 @@ impl Locker {
             let stored = self.read_request(RecordKind::Pause, name).await?;
             let now = self.unix_ms();
             let is_change = stored.is_open() != should_pause;
-            // A retry can read this call's own failed write, so keep the earlier result.
+            // A failed write may still have been applied. The retry then finds the job already in
+            // `state`, although this call changed it, so `has_changed` stays true once it is set.
             has_changed |= is_change;
 
             // Write even if the state is unchanged. A failed call may have stored it on only a
             // minority of nodes, and the job's replicas may have cached a different state.
             let changed_at = if is_change { now } else { stored.unix_ms };
-            // `stamped` only raises the revision to `now`.
+            // Revisions order the updates of a record. `stamped` raises this one to at least `now`,
+            // so that it also supersedes an earlier update that the servers have lost.
             let update = stored.update(state, changed_at).stamped(now);
             match self.write_request(RecordKind::Pause, name, update).await {
                 Ok(()) => {

@@ -32,8 +32,10 @@ use crate::{
 
 impl Scheduler<'_> {
     /// Runs `job` until it returns or its lock is lost, and returns whether it succeeded. The
-    /// outcome is only stored if the job returns. `failures` counts this replica's earlier
-    /// attempts.
+    /// outcome is only stored if the job returns.
+    ///
+    /// `failures` counts this replica's earlier attempts. After a scheduled run fails, this call
+    /// also waits for the retry backoff, and returns an error if the scheduler stops meanwhile.
     pub(super) async fn attempt<E: Display>(
         &self,
         mut run: Run,
@@ -46,8 +48,8 @@ impl Scheduler<'_> {
         // `hold` only provides the cause for the log if the lock is lost.
         let hold = Hold::new(locker, run.guard.lease());
 
-        // While the job holds the lock, only this replica can repair the records on restarted
-        // nodes.
+        // Run the job. `ended` is its result, or `None` if the lock was lost first. Meanwhile,
+        // repair the job's records on restarted nodes, which only the lock's holder can do.
         let ended = {
             let body =
                 pin!(job(&run.guard, system_time(run.at)).map_err(|error| format!("{error:#}")));
@@ -74,7 +76,8 @@ impl Scheduler<'_> {
             return Ok(false);
         };
 
-        run.history.end_run(run.occurrence, took, result.as_ref().err().map(String::as_str));
+        let error_message = result.as_ref().err().map(String::as_str);
+        run.history.end_run(run.occurrence, took, error_message);
         match result {
             Ok(()) => {
                 tracing::info!(job = name, at_ms, attempt, "job succeeded");

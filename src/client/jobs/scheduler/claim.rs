@@ -1,4 +1,9 @@
 //! Acquires a job's lock, and decides from its records whether to start a run.
+//!
+//! An *occurrence* is one scheduled time of the job, and a *replica* is a client that schedules it.
+//! The replicas share the job's *history*, a record of its schedules and its latest run. An operator
+//! opens the *pause* record to suspend the job, and the *trigger* record to request a run. All
+//! times are Unix milliseconds.
 
 use std::time::Duration;
 
@@ -55,8 +60,8 @@ impl Scheduler<'_> {
                 Ok(guard) => self.choose_run(guard, occurrence, eligible).await,
                 Err(error) => Err(error),
             };
-            // Only a shutdown discards a chosen run. A drain, which cancels just `stopping`, lets
-            // it start.
+            // If the client is shutting down, discard even a chosen run. This does not check
+            // `stopping`, because a graceful stop of this scheduler still lets that run start.
             if self.locker.background.closing.is_cancelled() {
                 return Err(AcquireError::ShutDown);
             }
@@ -114,19 +119,16 @@ impl Scheduler<'_> {
         // `occurrence.next`, so the job does not run again.
         let now = self.now();
 
-        // 1. Add this replica's knowledge to the history.
+        // 1. Update a local copy of the history, and register this replica's schedule in it.
         let stored = history.clone();
         let first_seen_at = self.register(&mut history, occurrence, now);
-        history.reconcile(is_completed.then_some(at), now);
-        if let Some(last_handled) = self.last_handled {
-            // After a data loss, the occurrences up to `last_handled` must not count as missed.
-            history.restore_latest(last_handled, at);
-        }
+        self.repair_history(&mut history, at, is_completed, now);
 
-        // 2. Decide on the scheduled occurrence. It only counts if it is not older than the
-        // schedule's registration and the job's last resumption.
+        // 2. Decide whether the occurrence should start. An occurrence is ignored if it was due
+        //    before the schedule was first registered, or before the job was last resumed.
         let earliest = first_seen_at.max(self.resumed_at(pause, now).await);
         if is_completed {
+            // Cache the completion, because the servers may lose its record.
             self.completed = Some(at);
         }
         let decision = if self.completed == Some(at) || pause.is_open() {
@@ -135,8 +137,8 @@ impl Scheduler<'_> {
             history.decide(&self.schedule, occurrence, earliest, now)
         };
 
-        // 3. If an operator has requested a run, start an extra run, unless the occurrence is about
-        // to start anyway. After an extra run, it would repeat the work or be too late to start.
+        // 3. Serve an operator's request for a run. If the occurrence is about to start, its run
+        //    serves the request, so that the work is not done twice. Otherwise start an extra run.
         let request = self.take_trigger(trigger, now).await?;
         if let Some(requested_at) = request {
             let needs_extra_run = decision != Decision::Start;
@@ -147,24 +149,50 @@ impl Scheduler<'_> {
             }
         }
 
-        // 4. A claim for requested runs ignores the occurrence, unless that serves a request.
+        // 4. If the caller accepts only a requested run and there is no request, nothing starts.
         let is_eligible = eligible == Eligible::AnyRun || request.is_some();
         let decision = if is_eligible { decision } else { Decision::Ignore };
 
-        // 5. Store the decision. A failed write prevents the run only if `total_attempts` is set,
-        // because that limit relies on the history to count every attempt.
+        // 5. Add the decision to the history, and store the history.
         let skipped = self.apply(decision, &mut history, earliest, at, now);
-        if decision == Decision::Start && self.schedule.total_attempts.is_none() {
-            self.store_or_warn(&*lease, &mut history).await;
-        } else if history != stored {
-            self.locker.write_history(&*lease, &mut history).await?;
-        }
+        self.store_decision(&*lease, decision, &mut history, &stored).await?;
         self.first_seen_at = Some(first_seen_at);
         self.last_handled = history.latest();
         self.report_skipped(skipped);
 
         let run = Run { guard, history, at, occurrence: Some(occurrence) };
         Ok((decision == Decision::Start).then_some(run))
+    }
+
+    /// Adds what the stored history may lack: the outcome of a run that its replica did not record,
+    /// and progress that the servers have lost. `is_completed` refers to the occurrence at `at`.
+    fn repair_history(&self, history: &mut History, at: u64, is_completed: bool, now: u64) {
+        history.reconcile(is_completed.then_some(at), now);
+        if let Some(last_handled) = self.last_handled {
+            // After a data loss, the occurrences up to `last_handled` must not count as missed.
+            history.restore_latest(last_handled, at);
+        }
+    }
+
+    /// Writes `history`, to which `decision` has been applied. `stored` is the history as it was
+    /// read. An error means that no run may start.
+    async fn store_decision(
+        &self,
+        lease: &dyn Lease,
+        decision: Decision,
+        history: &mut History,
+        stored: &History,
+    ) -> Result<(), AcquireError> {
+        // A run may start despite a failed write, unless `total_attempts` is set. That limit relies
+        // on the history to count every attempt.
+        let may_start_unrecorded =
+            decision == Decision::Start && self.schedule.total_attempts.is_none();
+        if may_start_unrecorded {
+            self.store_or_warn(lease, history).await;
+        } else if history != stored {
+            self.locker.write_history(lease, history).await?;
+        }
+        Ok(())
     }
 
     /// Applies the decision on the occurrence scheduled for `at`. Only `Start` and `Skip` change

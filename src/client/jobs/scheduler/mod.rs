@@ -294,7 +294,8 @@ impl<'a> Scheduler<'a> {
             let occurrence = self.schedule.current(self.now());
             let mut progress = Progress { occurrence, attempts: 0, is_done: false };
             while let Some(run) = self.next_run(&mut progress).await? {
-                // Any run serves the request that this replica has taken.
+                // `taken` is an operator's request for a run that this replica has accepted. Any
+                // run fulfils it, whether scheduled or extra.
                 self.taken = None;
                 if run.occurrence.is_none() {
                     // An extra run does not count as an attempt of the occurrence.
@@ -350,13 +351,17 @@ impl<'a> Scheduler<'a> {
         }
     }
 
-    /// Waits until the next occurrence is due, or this replica must claim the job.
+    /// Waits until the next occurrence is due, or this replica needs the job's lock earlier: to
+    /// serve a requested run, or to register its schedule again.
+    ///
+    /// Replaces `occurrence` with the current one if the clock has been set far back.
     async fn wait_for_work(&self, occurrence: &mut Occurrence) -> Result<Wake, AcquireError> {
-        let own = self.schedule.to_string();
-        // This replica's schedule can be removed from the history by a replica with a different
-        // schedule, by an operator, or by a loss of data.
+        let own_schedule = self.schedule.to_string();
         let mut needs_claim = pin!(self.monitor.until(|polled| {
-            polled.trigger.is_pending(self.now()) || !polled.history.lists(&own)
+            let is_run_requested = polled.trigger.is_pending(self.now());
+            // This replica's schedule can be removed from the history by a replica with a different
+            // schedule, by an operator, or by a loss of data.
+            is_run_requested || !polled.history.lists(&own_schedule)
         }));
 
         loop {

@@ -1,4 +1,7 @@
-//! Follows a job's records in every state of its replica, and restores updates that the servers lose.
+//! Polls a scheduled job's records in the background, and restores updates that the servers lose.
+//!
+//! The *pause* record is open while the job is paused. The *trigger* record holds an operator's
+//! request for a run, and is updated when that run starts or is withdrawn.
 
 use std::{convert::Infallible, future::pending, sync::Arc};
 
@@ -64,7 +67,8 @@ impl Monitor {
             let stored_trigger = polled.trigger;
             let pause = self.latest_pause(stored_pause);
             let trigger = self.latest_trigger(stored_trigger);
-            // Publish the newer trigger, so that a revived request does not wake the scheduler.
+            // A rollback can reopen a request that was already handled. Publish the newer trigger,
+            // so that such a request does not wake the scheduler.
             self.polled.send_replace(Polled { trigger, ..polled });
 
             if trigger != stored_trigger {

@@ -192,20 +192,23 @@ impl Locker {
             params.wait = timeout.left();
             let gate: G = self.wait_for_gate(&gate_name, params).await.map_err(explain)?;
 
-            let result = gate.borrow().run(Box::pin(step(timeout.left()))).await;
-            let guard = match result {
-                Ok(Ok(Keep::Slot(slot))) => {
-                    gate.into().release().await.ok();
-                    slot
+            // `run` fails if the gate is lost before `step` has finished.
+            let under_gate = gate.borrow().run(Box::pin(step(timeout.left()))).await;
+            let guard = if let Ok(step_result) = under_gate {
+                match step_result.map_err(explain)? {
+                    Keep::Slot(slot) => {
+                        gate.into().release().await.ok();
+                        slot
+                    }
+                    Keep::Gate => {
+                        // Restore the validity that the gate has used up during the drain.
+                        gate.borrow().refresh(&params).await;
+                        gate
+                    }
                 }
-                Ok(Ok(Keep::Gate)) => {
-                    gate.borrow().refresh(&params).await;
-                    gate
-                }
-                Ok(Err(error)) => return Err(explain(error)),
-                // `run` reports that the gate was lost during `step`. A loss is permanent, so the
-                // `is_lost` check below keeps this guard from being returned.
-                Err(_) => gate,
+            } else {
+                // A loss is permanent, so this guard fails the next check and is not returned.
+                gate
             };
 
             if !guard.borrow().is_lost() {

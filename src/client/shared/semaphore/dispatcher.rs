@@ -336,16 +336,7 @@ impl<'a> State<'a> {
         }
 
         match event {
-            Event::Dequeued(slot, result) => {
-                // The client has left this slot's queue, and may join it again.
-                self.unqueued_slots.push_back(slot);
-                // A grant from a queue uses up a turn, which `issue_turns` replaces if needed.
-                self.issued_turns = self.issued_turns.saturating_sub(1);
-                if let Some(window) = &mut self.window {
-                    window.granted();
-                }
-                self.locker.semaphores.deliver(self.slots, result);
-            }
+            Event::Dequeued(slot, result) => self.handle_dequeued(slot, result),
             Event::Tried(_, Ok(grant)) => {
                 // More slots may be free, so search sooner and with more concurrent attempts.
                 self.pause = MIN_PAUSE;
@@ -359,6 +350,18 @@ impl<'a> State<'a> {
             }
             Event::Read(result) => self.handle_read(result),
         }
+    }
+
+    /// Delivers the result of waiting in `slot`'s queue, and lets the client queue again.
+    fn handle_dequeued(&mut self, slot: usize, result: Result<Grant, AcquireError>) {
+        self.unqueued_slots.push_back(slot);
+        // A turn is the permission to accept one slot from a queue. A grant uses it up, and
+        // `issue_turns` replaces it if a caller still needs one.
+        self.issued_turns = self.issued_turns.saturating_sub(1);
+        if let Some(window) = &mut self.window {
+            window.granted();
+        }
+        self.locker.semaphores.deliver(self.slots, result);
     }
 
     /// Gives the search the slots that are not held, in a random order that prefers the free ones.

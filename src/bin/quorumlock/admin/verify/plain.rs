@@ -35,11 +35,11 @@ pub(super) async fn verify(fleet: &Fleet, verify: &Verify) -> Result<End, Failur
         return Err(Failure::new(End::Usage, why));
     }
 
-    // `--clients` includes `first` and one client that the workload starts, so the range skips two.
     let options = |builder: LockerBuilder| builder.ttl(verify.ttl);
     let first = fleet.connect_with(options).await?;
-    let mut clients =
-        try_join_all((2..verify.clients).map(|_| fleet.connect_with(options))).await?;
+    // `--clients` also counts `first`, and one client that the workload starts by itself.
+    let other_clients = verify.clients.saturating_sub(2);
+    let mut clients = try_join_all((0..other_clients).map(|_| fleet.connect_with(options))).await?;
     clients.push(first.clone());
 
     let mut signals = Signals::listen()?;
@@ -57,7 +57,8 @@ pub(super) async fn verify(fleet: &Fleet, verify: &Verify) -> Result<End, Failur
     check_permanent_error(seen, verdict)?;
     let report = Report { seen, verdict, elapsed };
     write(if verify.json { report.json(fields(seen)) } else { report.text(rows(seen)) });
-    Ok(verdict.result().0)
+    let (exit_status, _) = verdict.result();
+    Ok(exit_status)
 }
 
 fn fields(seen: &Observations) -> Value {

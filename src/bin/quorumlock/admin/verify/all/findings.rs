@@ -99,8 +99,17 @@ impl Findings<'_> {
 
     /// Returns the features that never succeeded, about which the result says nothing.
     fn untested(&self) -> Vec<&'static str> {
+        let tested = self.tested_recipes();
+        let untested = FEATURES.into_iter().filter(|(recipe, _)| !tested.contains(recipe));
+        untested.map(|(_, feature)| feature).collect()
+    }
+
+    /// Returns the recipes that succeeded at least once. A recipe is the part of the workload that
+    /// exercises one feature, such as semaphores or tickets.
+    fn tested_recipes(&self) -> BTreeSet<Recipe> {
         let History { plan, entries, .. } = self.history;
-        // One grant tests these recipes, whereas a ticket must also be resumed.
+        // For most recipes, any grant of one of their locks is a success. Pair each of them with
+        // the prefix of its lock names. Tickets are excluded, because they must also be resumed.
         let tested_by_grant: Vec<_> = Recipe::ALL
             .into_iter()
             .filter(|recipe| recipe.lock().is_some() && *recipe != Recipe::Tickets)
@@ -123,9 +132,7 @@ impl Findings<'_> {
                 tested.insert(Recipe::Once);
             }
         }
-
-        let untested = FEATURES.into_iter().filter(|(recipe, _)| !tested.contains(recipe));
-        untested.map(|(_, feature)| feature).collect()
+        tested
     }
 
     pub(super) fn fields(&self, verdict: &Verdict) -> Value {

@@ -1,4 +1,8 @@
 //! `quorumlock verify --all`: runs the workload and the checker of the fault search.
+//!
+//! Both come from the library's [`chaos`] module. Its clients run *recipes*, each of which exercises
+//! one feature, such as semaphores or jobs. They log their events in a *history*, which the checker
+//! then searches for violations. The *plot* is an optional timeline of that history.
 
 mod monitor;
 mod cleanup;
@@ -74,10 +78,12 @@ pub(super) async fn verify(fleet: &Fleet, verify: &Verify) -> Result<End, Failur
 /// up and reports.
 ///
 /// `chaos::run_until` exercises the recipes and records a history for the checker. `Workload`
-/// contends for plain locks, as it does without `--all`.
+/// contends for plain locks, as it does without `--all`. `operator` is a connected client, which
+/// joins the plain workload, observes the nodes and cleans up.
 async fn test(fleet: &Fleet, verify: &Verify, operator: &Locker) -> Result<End, Failure> {
+    // 1. Prepare everything that can fail, before the test starts.
     let plot = verify.plot.as_deref().map(create_plot).transpose()?;
-    // The builders are created in advance, because the launcher's closure cannot return an error.
+    // Each client that runs recipes takes one of these builders when it is launched.
     let builders: Result<Vec<_>, _> = (0..verify.clients).map(|_| fleet.builder()).collect();
     let builders = RefCell::new(builders?);
     let prefix = scratch_prefix(operator).await;
@@ -86,11 +92,14 @@ async fn test(fleet: &Fleet, verify: &Verify, operator: &Locker) -> Result<End, 
     // SIGHUP also ends the test, so that closing the terminal still removes the test's jobs.
     let mut signals = Signals::listen()?.with_hangup()?;
 
+    // 2. Set up both workloads, so that they report to the same observer.
     let observer = Rc::new(Observer::new(operator));
     let launcher = InProcess::new(|| builders.borrow_mut().pop().unwrap_or_else(Locker::builder));
     let observed_launcher = Monitor { launcher, observer: Rc::clone(&observer) };
     let workload = Workload::new(&observer, &prefix, PACE);
 
+    // 3. Define the run. When the plain workload ends, it stores the test's length in `elapsed` for
+    //    the report, and notifies `test_ended`.
     announce(verify.duration);
     let elapsed = Cell::default();
     let test_ended = Notify::new();
@@ -109,7 +118,8 @@ async fn test(fleet: &Fleet, verify: &Verify, operator: &Locker) -> Result<End, 
         (history, is_clean)
     };
 
-    // A signal after the end of the test skips the cleanup and the report.
+    // 4. Run it. A signal during the test only ends the workloads. A signal after `test_ended`
+    //    skips the cleanup and the report.
     let (history, is_clean) = tokio::select! {
         ended = Box::pin(run_and_clean_up) => ended,
         listened = signal_after(&test_ended) => {
@@ -141,7 +151,8 @@ async fn signal_after(test_ended: &Notify) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Checks the history, and writes the report and the plot.
+/// Checks the history, and writes the plot and the report. Returns the verdict's exit status, or
+/// `Unwritten` if the test passed but the plot could not be written.
 fn conclude(
     verify: &Verify,
     history: &History,
@@ -151,8 +162,10 @@ fn conclude(
 ) -> Result<End, Failure> {
     // A fault begins some time before it is observed, so the checker receives backdated faults. The
     // report and the plot show the observed times.
-    let all_findings =
-        chaos::check(&with_observed_faults(history, seen, elapsed, MAX_OBSERVATION_DELAY));
+    let all_findings = {
+        let backdated = with_observed_faults(history, seen, elapsed, MAX_OBSERVATION_DELAY);
+        chaos::check(&backdated)
+    };
     let shown_history = with_observed_faults(history, seen, elapsed, Duration::ZERO);
     let findings = Findings { history: &shown_history, all: all_findings };
     let mut verdict = Verdict::new(seen, verify.ttl, elapsed);
@@ -169,6 +182,7 @@ fn conclude(
         }
     }
 
+    // A permanent client error replaces the report, unless there is also a violation.
     check_permanent_error(seen, &verdict)?;
     let report = Report { seen, verdict: &verdict, elapsed };
     if verify.json {

@@ -93,7 +93,7 @@ impl Label {
         let find_own = format!("SELECT pid FROM {waiting} AND {is_own}");
         let has_own_waits = match connection.transact(&[as_login, &find_own]).await {
             Ok(results) => results.iter().any(|rows| !rows.is_empty()),
-            // `Unfit` means that a privilege is missing. Locks must keep working for a role that may
+            // `Unfit` includes a missing privilege. Locks must keep working for a role that may
             // not read the view.
             Err(NodeFailure::Unfit { .. }) => return Ok(()),
             Err(failure) => return Err(failure),

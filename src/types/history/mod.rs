@@ -138,8 +138,8 @@ impl History {
         earliest: u64,
         now: u64,
     ) -> Decision {
-        // A success in the history only counts once its completion record has expired, at `done.next`.
-        // If the record is missing before then, it was reset so that the job runs again.
+        // A success in the history only counts from `done.next`. Its completion record lasts at least
+        // that long, so one that is missing earlier was reset so that the job runs again.
         let has_succeeded = self.success.is_some_and(|done| done.at == at && now >= done.next);
         if now >= next || at < earliest || has_succeeded {
             return Decision::Ignore;

@@ -189,7 +189,7 @@ impl ServerCertVerifier for Verifier {
         }
 
         // libpq would now check the certificate revocation list (CRL), if there is one. This client
-        // cannot, so it refuses the certificate.
+        // cannot, so it refuses the certificate. Steps 1 and 2 ignore the CRL.
         if roots.has_crl {
             return Err(Error::General(UNCHECKED_CRL.to_owned()));
         }

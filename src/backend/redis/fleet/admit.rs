@@ -159,7 +159,7 @@ impl<N: Node + Admin> Nodes<N> {
                 return Err(AdmitError::Changed { node });
             };
 
-            // Computes the marker that admits this node, or `None` if its marker has changed since step 2.
+            // Computes the marker that admits this node, or `None` if its marker was replaced since step 2.
             // It runs here as a check, and again for the write. It fails if a holder has reported a long TTL.
             let new_marker = move |view: &FleetView, at: &At| -> Result<_, AdmitError> {
                 self.check_holders(view)?;

@@ -156,8 +156,8 @@ fn write_statement<'q>(
     }
 }
 
-/// Reads the entry at `key`, or returns `None` if it is absent. Refuses a server that is not the
-/// primary.
+/// Reads the entry at `key`, or returns `None` if it is absent. Refuses a server whose role the
+/// client does not accept.
 ///
 /// If the server's clock was set back, an entry can be dated in the future, which is called a
 /// *lead*. The first client to find a lead stores a note of it, and the entry's age counts from

@@ -1,6 +1,6 @@
 //! Inspecting and controlling scheduled jobs. Only a removal needs the job's lock.
 //!
-//! The servers store three records for a job. Its *history* holds its schedules and its last run.
+//! Three records hold the state of a job. Its *history* holds its schedules and its last run.
 //! Its *pause* and its *trigger* each hold an operator's request: to suspend scheduled runs, and to
 //! run the job now. A request is *open* until the job is resumed, or the run is taken or withdrawn.
 
@@ -130,7 +130,7 @@ impl Locker {
 
         let retry_at = self.next_retry(name, &history, pause).await;
         let now = self.unix_ms();
-        // Replicas may have registered different schedules. Show the latest one that is in use.
+        // Replicas may have registered different schedules. Show the latest, preferring those in use.
         let deployment = history.deployment(now);
         let next_occurrence_at = deployment.map(|deployment| deployment.next);
         let next_run = match retry_at.or(next_occurrence_at) {

@@ -303,8 +303,8 @@ fn paused_run(facts: &Facts<'_>, commands: &[Command], run: &Hold<'_>) -> Option
     let period = (latest.sent_at, run.granted_at);
     let may_be_lost = lost_records(facts, period, faults.outages(period)).is_some();
     let time_to_read = (latest.sent_at, paused_at + START_DELAY);
-    let had_quorum = faults.is_calm(run.client(), time_to_read);
-    let may_be_unread = !had_quorum || faults.any(Effect::LostRecords, time_to_read);
+    let could_read = faults.is_calm(run.client(), time_to_read);
+    let may_be_unread = !could_read || faults.any(Effect::LostRecords, time_to_read);
     let excuse = (may_be_lost && may_be_unread).then_some(Excuse::PauseNotRead);
 
     let text = format!("{:?} ran {} although it was paused", run.id, run.lock);

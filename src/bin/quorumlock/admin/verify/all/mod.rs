@@ -81,9 +81,9 @@ pub(super) async fn verify(fleet: &Fleet, verify: &Verify) -> Result<End, Failur
 /// contends for plain locks, as it does without `--all`. `operator` is a connected client, which
 /// joins the plain workload, observes the nodes and cleans up.
 async fn test(fleet: &Fleet, verify: &Verify, operator: &Locker) -> Result<End, Failure> {
-    // 1. Prepare everything that can fail, before the test starts.
+    // 1. Report a bad path or bad settings before the test starts.
     let plot = verify.plot.as_deref().map(create_plot).transpose()?;
-    // Each client that runs recipes takes one of these builders when it is launched.
+    // Each client that runs recipes takes one of these builders, because its launch cannot fail.
     let builders: Result<Vec<_>, _> = (0..verify.clients).map(|_| fleet.builder()).collect();
     let builders = RefCell::new(builders?);
     let prefix = scratch_prefix(operator).await;

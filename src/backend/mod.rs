@@ -8,6 +8,7 @@ pub(crate) mod loss;
 pub(crate) mod local_queue;
 mod abandoned;
 pub(crate) mod interface;
+mod headroom;
 mod batches;
 #[cfg(feature = "cli")]
 pub(crate) mod admit;

@@ -91,3 +91,11 @@ async fn acquisitions_pause_while_renewals_are_backlogged() {
     locker.acquire("r").await.unwrap().release().await.unwrap();
     wait_for_renewal(&guards).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn queued_acquisitions_stop_when_renewals_leave_no_room() {
+    let etcds = Etcds::start(1);
+    let (locker, proxy) = connect_by_proxy(&etcds).await;
+    proxy.delay(MS(50));
+    support::headroom::assert_burst_is_cut_short(&locker, 1_500).await;
+}

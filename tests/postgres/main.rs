@@ -19,6 +19,7 @@ mod support {
     mod traffic;
     pub mod proxy;
     pub mod timing;
+    pub mod headroom;
 
     const POLL: std::time::Duration = std::time::Duration::from_millis(2);
 }

@@ -24,6 +24,8 @@ mod wrapper;
 mod cleanup;
 mod outages;
 mod slow;
+mod limited;
+mod headroom;
 mod memory;
 mod polling;
 #[cfg(any(feature = "mysql", feature = "sqlite"))]

@@ -120,7 +120,7 @@ async fn renewal_backlog_refuses_new_locks_at_once() {
     let [a] = model.clients().await;
     let names: Vec<String> = (0..500).map(|index| index.to_string()).collect();
     let _guards = join_all(names.iter().map(|name| a.acquire(name))).await;
-    model.state().write_time = Some(MS(50));
+    model.state().failing = Some(("/lock/", Fault::SlowRequest(SECS(60))));
     sleep(SECS(7)).await;
     let error = timeout(MS(1), a.try_acquire("x")).await.unwrap().unwrap_err();
     assert!(error.is_retryable(), "{error}");

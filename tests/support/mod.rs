@@ -29,6 +29,7 @@ pub mod mock_sentinel;
 pub mod futures;
 pub mod timing;
 pub mod checks;
+pub mod headroom;
 pub mod client;
 pub mod acl;
 pub mod twin;

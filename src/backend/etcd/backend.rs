@@ -61,7 +61,10 @@ impl EtcdBackend {
                 return Err(INSPECT_ONLY.into());
             }
             let params = LockParams { ttl: rounding::lock_ttl(params.ttl), ..*params };
-            Ok(hold(self.0.acquire(name, params, brief).await?, name))
+            let refused = |cause| unavailable(self.0.members.report(&cause));
+            let acquire = |params| self.0.acquire(name, params, brief);
+            let claim = self.0.renewals.headroom.admit(name, params, refused, acquire).await?;
+            Ok(hold(claim, name))
         }))
     }
 }

@@ -28,6 +28,7 @@ use super::{
 };
 use crate::{
     backend::{
+        headroom,
         leased::{
             health::{failed_attempt, unavailable},
             renewal::Registration,
@@ -209,7 +210,7 @@ impl Session {
             let left = until.since(self.clock.now());
             let Err(error @ AcquireError::NoQuorum(_)) = &attempted else { return attempted };
             tracing::debug!(lock = name, cause = %error, "attempt failed");
-            if left.is_zero() {
+            if left.is_zero() || headroom::is_refusal(error) {
                 return attempted;
             }
 
@@ -232,7 +233,15 @@ impl Session {
         is_retry: bool,
     ) -> Result<Option<Claim>> {
         let limit = until.since(self.clock.now());
-        let claim = self.new_claim(name, OwnerId::random(), params, limit).await?;
+        // Earlier calls may use up the headroom while the request for a lease is queued. If that
+        // request was already sent, its lease has no key and expires.
+        let claim = tokio::select! {
+            biased;
+            cause = self.renewals.headroom.until_refused(&params) => {
+                return Err(unavailable(self.members.report(&cause)));
+            }
+            claim = self.new_claim(name, OwnerId::random(), params, limit) => claim?,
+        };
         let owner = claim.owner;
 
         let attempted = self.wait_for_turn(name, claim, until, is_retry).await;

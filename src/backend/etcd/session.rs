@@ -23,6 +23,7 @@ use super::{
 use crate::{
     backend::{
         abandoned::Abandoned,
+        headroom::Headroom,
         interface::RecordKind,
         leased::{
             health::{DRAIN_TIMEOUT, wait_for_member, wait_for_shutdown},
@@ -92,9 +93,14 @@ impl Session {
         // The scheduler pauses new leases while its renewals are backlogged.
         let throttled = Arc::clone(&members);
         Self {
-            renewals: Renewals::start(spawner, Class::Renew.capacity(), move |is_paused: bool| {
-                throttled.pause_grants(is_paused);
-            }),
+            renewals: Renewals::start(
+                spawner,
+                Class::Renew.capacity(),
+                Headroom::new(*clock, Class::Renew.capacity()),
+                move |backlog| {
+                    throttled.pause_grants(backlog > Class::Renew.capacity());
+                },
+            ),
             members,
             leases,
             // etcd has not refused any number of reads per transaction yet.

@@ -107,7 +107,8 @@ impl Session {
     ///
     /// - The lock is granted with validity left, and its lease is returned.
     /// - The lock is refused. If the caller may queue, `pacing` waits for the lock to change.
-    /// - The store fails, or its grant arrives with no validity left. The call backs off and retries.
+    /// - The store fails, or its grant arrives with no validity left. The call backs off and
+    ///   retries, unless the error is final.
     async fn attempt_until(
         &self,
         deadline: Moment,
@@ -159,6 +160,10 @@ impl Session {
                     streak = Streak::default();
                     pacing.wait(self, name, &claim, refusal, left).await;
                     continue;
+                }
+                // The store has not failed, so the caller waits for headroom instead of backing off.
+                Err(cause @ NodeFailure::RenewalLoad { .. }) => {
+                    return Err(self.calls.unavailable(cause));
                 }
                 Err(failure) => self.attempt_failed(name, failure),
             };
@@ -261,7 +266,13 @@ impl Session {
             was_new_name: Arc::clone(&self.was_new_name),
         };
 
-        let attempt = async move { request.attempt(&mut *tracked.lock().await?).await };
+        let headroom = Arc::clone(&self.renewals.headroom);
+        let params = *params;
+        let attempt = async move {
+            // Earlier calls may have used up the headroom while this one waited for a slot.
+            headroom.check(&params)?;
+            request.attempt(&mut *tracked.lock().await?).await
+        };
         self.calls.run(Class::Acquire, left.max(limit), attempt).await
     }
 

@@ -56,7 +56,10 @@ impl Backend for GenericBackend {
     }
 
     fn acquire<'a>(&'a self, name: &'a str, params: &'a LockParams, _: bool) -> Pending<'a, Grant> {
-        Box::pin(self.0.renewals.while_open(self.0.acquire(name, params)))
+        let unavailable = |cause| self.0.calls.unavailable(cause);
+        let acquire = move |params| async move { self.0.acquire(name, &params).await };
+        let admitted = self.0.renewals.headroom.admit(name, *params, unavailable, acquire);
+        Box::pin(self.0.renewals.while_open(admitted))
     }
 
     fn resume<'a>(

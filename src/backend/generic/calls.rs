@@ -116,7 +116,7 @@ impl Calls {
         environment: &Environment,
     ) -> Self {
         let slots = || Semaphore::new(profile.concurrency);
-        let renewals = profile.concurrency.saturating_mul(profile.renewal_factor);
+        let renewals = profile.renewal_concurrency();
         Self {
             store,
             clock: environment.clock,

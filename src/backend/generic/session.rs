@@ -25,6 +25,7 @@ use super::{
 use crate::{
     backend::{
         capacity::InFlight,
+        headroom::Headroom,
         interface::RecordKind,
         leased::{
             health::{DRAIN_TIMEOUT, wait_for_shutdown},
@@ -39,8 +40,11 @@ use crate::{
     types::{Drained, NodeFailure, NodeName, OwnerId, millis},
 };
 
-/// How many renewals queue for each of their slots, and therefore precede an acquisition.
-const QUEUED_RENEWALS: usize = 16;
+/// How many renewals queue for each of their slots, and therefore precede an acquisition. That queue
+/// is not ordered by expiry, so a long one would endanger the locks with short TTLs.
+const QUEUED_RENEWALS: usize = 4;
+/// Acquisitions fail at once if renewals are late, and exceed this multiple of the store's concurrency.
+const MAX_BACKLOG: usize = 16;
 /// How many of a client's tasks read one lock while they wait. The others queue in the client.
 const LOCAL_WAITERS: usize = 4;
 /// How long a shutdown waits for a sweep.
@@ -143,12 +147,16 @@ impl Session {
         // The scheduler sets this flag while renewals are late, and acquisition attempts then fail.
         let is_backlogged = Arc::<AtomicBool>::default();
         let flag = Arc::clone(&is_backlogged);
-        let pause_grants = move |is_late| flag.store(is_late, Ordering::Relaxed);
-        let max_renewals = calls.profile.concurrency.saturating_mul(QUEUED_RENEWALS);
+        let max_backlog = calls.profile.concurrency.saturating_mul(MAX_BACKLOG);
+        let pause_grants = move |backlog| flag.store(backlog > max_backlog, Ordering::Relaxed);
+
+        let window = calls.profile.renewal_concurrency();
+        let max_renewals = window.saturating_mul(QUEUED_RENEWALS);
+        let headroom = Headroom::new(calls.clock, window);
 
         let local_waiters = if calls.is_in_process() { queue::MAX_QUEUED } else { LOCAL_WAITERS };
         Self {
-            renewals: Renewals::start(spawner, max_renewals, pause_grants),
+            renewals: Renewals::start(spawner, max_renewals, headroom, pause_grants),
             calls,
             claims,
             is_backlogged,

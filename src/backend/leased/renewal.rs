@@ -11,6 +11,7 @@ use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use super::timer::LeaseTimer;
 use crate::{
     backend::{
+        headroom::{Demand, Headroom},
         loss::{Expiring, LossSignal, expire_without_runtime},
         metrics::Reason,
     },
@@ -46,6 +47,7 @@ fn scan_interval(lease: &LeaseTimer, remaining: Duration) -> Duration {
 
 /// A client's handle to its scheduler task.
 pub(crate) struct Renewals<L: Renewable> {
+    pub(crate) headroom: Arc<Headroom>,
     schedule: Arc<Schedule<L>>,
     task: AbortOnDropHandle<()>,
     closing: CancellationToken,
@@ -62,6 +64,7 @@ struct State<L: Renewable> {
     /// Not keyed by lease ID, because a spare lease can be reused before its previous registration is dropped.
     entries: BTreeMap<u64, Entry<L>>,
     next_key: u64,
+    next_scan: Instant,
     is_stopped: bool,
 }
 
@@ -77,34 +80,50 @@ pub(crate) struct Registration<L: Renewable> {
 }
 
 impl<L: Renewable> Renewals<L> {
-    /// Runs up to `capacity` renewals at once. `pause_grants` receives whether they are backlogged.
+    /// Runs up to `capacity` renewals at once.
+    ///
+    /// `on_backlog` receives the number of renewals that are due or running if one is late, and
+    /// otherwise zero.
     pub(crate) fn start(
         spawner: &Spawner,
         capacity: usize,
-        pause_grants: impl Fn(bool) + Send + Sync + 'static,
+        headroom: Headroom,
+        on_backlog: impl Fn(usize) + Send + Sync + 'static,
     ) -> Self {
         let schedule = Arc::new(Schedule {
-            state: Mutex::new(State { entries: BTreeMap::new(), next_key: 0, is_stopped: false }),
+            state: Mutex::new(State {
+                entries: BTreeMap::new(),
+                next_key: 0,
+                next_scan: Instant::now(),
+                is_stopped: false,
+            }),
             registered: Notify::new(),
             urgent: Notify::new(),
         });
+
+        let headroom = Arc::new(headroom);
         let scheduler = Scheduler {
+            headroom: Arc::clone(&headroom),
             schedule: Arc::clone(&schedule),
-            pause_grants: Box::new(pause_grants),
+            on_backlog: Box::new(on_backlog),
             slots: Arc::new(Semaphore::new(capacity)),
             spawner: spawner.clone(),
         };
         let task = AbortOnDropHandle::new(spawner.spawn(scheduler.run()));
-        Self { schedule, task, closing: CancellationToken::new() }
+        Self { headroom, schedule, task, closing: CancellationToken::new() }
     }
 
     pub(crate) fn register(&self, lease: Arc<L>) -> Registration<L> {
         let mut state = self.schedule.state();
         let key = state.next_key;
         state.next_key = key.wrapping_add(1);
-        if scan_interval(&lease, lease.remaining()) < POLL_INTERVAL {
+
+        // A scan visits every lease, so one for each new lease would take quadratic time.
+        let interval = scan_interval(&lease, lease.remaining());
+        if interval < POLL_INTERVAL && due_after(interval) < state.next_scan {
             self.schedule.urgent.notify_one();
         }
+
         state.entries.insert(key, Entry { lease, renewal: None });
         self.schedule.registered.notify_one();
         Registration { schedule: Arc::clone(&self.schedule), key }
@@ -162,9 +181,24 @@ struct Due {
     key: u64,
 }
 
+/// The result of visiting every lease.
+struct Scan<L> {
+    /// The leases that were removed from the schedule.
+    expired: Vec<Arc<L>>,
+    /// The leases that need a renewal and have none running, in order of expiry.
+    due: Vec<Due>,
+    /// Whether one of those has been due for a quarter of its TTL.
+    is_late: bool,
+    /// The number of renewals that are running.
+    running: usize,
+    demand: Demand,
+    next_scan: Instant,
+}
+
 struct Scheduler<L: Renewable> {
+    headroom: Arc<Headroom>,
     schedule: Arc<Schedule<L>>,
-    pause_grants: Box<dyn Fn(bool) + Send + Sync>,
+    on_backlog: Box<dyn Fn(usize) + Send + Sync>,
     slots: Arc<Semaphore>,
     spawner: Spawner,
 }
@@ -172,7 +206,18 @@ struct Scheduler<L: Renewable> {
 impl<L: Renewable> Scheduler<L> {
     async fn run(self) {
         loop {
-            let (due, next_scan) = self.scan();
+            let Scan { expired, due, is_late, running, demand, next_scan } = self.scan();
+            // Signalled after the scan has released its mutex, because this wakes application tasks.
+            for lease in expired {
+                lease.end();
+            }
+
+            // The headroom measures only confirmed renewals. A backlog also reveals those that fail.
+            let outstanding = due.len().saturating_add(running);
+            self.headroom.update(demand, outstanding);
+            (self.on_backlog)(if is_late { outstanding } else { 0 });
+
+            // Renewals that get no slot before the next scan stay due.
             for Due { key, .. } in due {
                 let slot = timeout_at(next_scan, Arc::clone(&self.slots).acquire_owned());
                 let Ok(Ok(slot)) = slot.await else { break };
@@ -181,60 +226,67 @@ impl<L: Renewable> Scheduler<L> {
 
             timeout_at(next_scan, self.schedule.urgent.notified()).await.ok();
             if self.schedule.state().entries.is_empty() {
-                (self.pause_grants)(false);
+                (self.on_backlog)(0);
+                self.headroom.open();
                 self.schedule.registered.notified().await;
             }
         }
     }
 
-    /// Removes expired leases and signals their loss. Returns the leases that are due for renewal,
-    /// in order of expiry, and the time of the next scan.
-    fn scan(&self) -> (Vec<Due>, Instant) {
-        let mut due = Vec::new();
-        let mut expired = Vec::new();
-        let mut next_scan = due_after(POLL_INTERVAL);
-        let mut is_late = false;
+    /// Removes the expired leases from the schedule, and finds those that are due for renewal.
+    fn scan(&self) -> Scan<L> {
+        let mut scan = Scan {
+            expired: Vec::new(),
+            due: Vec::new(),
+            is_late: false,
+            running: 0,
+            demand: Demand::default(),
+            next_scan: due_after(POLL_INTERVAL),
+        };
 
-        self.schedule.state().entries.retain(|key, Entry { lease, renewal }| {
+        let mut state = self.schedule.state();
+        state.entries.retain(|key, Entry { lease, renewal }| {
             let remaining = lease.remaining();
             if remaining.is_zero() {
-                expired.push(Arc::clone(lease));
+                scan.expired.push(Arc::clone(lease));
                 return false;
             }
+            scan.demand.add(&lease.params);
 
+            // A lease with little time to spare brings the next scan forward.
             let interval = scan_interval(lease, remaining);
-            // A longer interval cannot bring the scan forward, so it needs no clock read.
             if interval < POLL_INTERVAL {
-                next_scan = next_scan.min(due_after(interval));
+                scan.next_scan = scan.next_scan.min(due_after(interval));
             }
 
-            // A lease is due only if no renewal of it is running. It is late once it has been due
-            // for a quarter of its TTL.
             renewal.take_if(|task| task.is_finished());
-            if let (None, Some(overdue)) = (renewal, lease.overdue()) {
-                is_late |= overdue.saturating_mul(4) > lease.params.ttl;
-                due.push(Due { remaining, key: *key });
+            if renewal.is_some() {
+                scan.running = scan.running.saturating_add(1);
+            } else if let Some(overdue) = lease.overdue() {
+                scan.is_late |= overdue.saturating_mul(4) > lease.params.ttl;
+                scan.due.push(Due { remaining, key: *key });
             }
             true
         });
+        state.next_scan = scan.next_scan;
+        drop(state);
 
-        // Signal losses after releasing the mutex, because doing so wakes application tasks.
-        for lease in expired {
-            lease.end();
-        }
-
-        // Pause new grants while renewals are backlogged, so that held locks do not expire.
-        (self.pause_grants)(is_late && due.len() > self.slots.available_permits());
-
-        due.sort_unstable();
-        (due, next_scan)
+        scan.due.sort_unstable();
+        scan
     }
 
     fn renew(&self, key: u64, slot: OwnedSemaphorePermit) {
         if let Some(entry) = self.schedule.state().entries.get_mut(&key) {
             let lease = Arc::clone(&entry.lease);
+            let headroom = Arc::clone(&self.headroom);
             let task = self.spawner.spawn(async move {
+                let previous = lease.confirmed_at();
                 lease.renew().await;
+
+                let sent = lease.confirmed_at();
+                if sent > previous {
+                    headroom.record(sent);
+                }
                 drop(slot);
             });
             entry.renewal = Some(AbortOnDropHandle::new(task));
@@ -249,6 +301,7 @@ impl<L: Renewable> Drop for Scheduler<L> {
             state.is_stopped = true;
             state.entries.values().map(|entry| Arc::clone(&entry.lease)).collect()
         };
+        self.headroom.open();
         expire_without_runtime(&leases, |lease| lease.expire());
     }
 }

@@ -73,7 +73,7 @@ impl LeaseTimer {
         Self { clock, params, loss: LossSignal::default(), state, name: Mutex::default() }
     }
 
-    #[cfg(feature = "etcd")]
+    /// When the latest confirmed grant or renewal was sent.
     pub(crate) fn confirmed_at(&self) -> Moment {
         self.state().sent
     }

@@ -67,8 +67,8 @@ enum Verdict {
         error: AcquireError,
         interval: Duration,
     },
-    /// The server does not accept the parameters.
-    Invalid(AcquireError),
+    /// The server does not accept the parameters, or the caller must first wait for headroom.
+    Final(AcquireError),
 }
 
 /// A waiter's position in the server's queue.
@@ -147,7 +147,7 @@ impl Session {
             let has_timed_out = matches!(attempt, Err(NodeFailure::Timeout { .. }));
             let (error, interval) = match self.judge(name, params, attempt, &mut position) {
                 Verdict::Acquired { token, timer } => return Ok(Lease { claim, token, timer }),
-                Verdict::Invalid(error) => return Err(error),
+                Verdict::Final(error) => return Err(error),
                 Verdict::NotAcquired { error, interval } => (error, interval),
             };
 
@@ -198,6 +198,9 @@ impl Session {
         let clock = self.pool.clock;
         let failed = |error| Verdict::NotAcquired { error, interval: RECHECK_INTERVAL };
         match attempt {
+            Err(cause @ NodeFailure::RenewalLoad { .. }) => {
+                Verdict::Final(self.pool.unavailable(cause))
+            }
             Ok(Attempt::Granted { token, sent }) => {
                 let timer = LeaseTimer::new(clock, *params, sent);
                 if timer.remaining().is_zero() {
@@ -214,7 +217,7 @@ impl Session {
                 Verdict::NotAcquired { error: self.pool.contended(remaining), interval }
             }
             Ok(Attempt::TooLong { max_ms }) => {
-                Verdict::Invalid(ttl_too_long(params.ttl, max_ms).into())
+                Verdict::Final(ttl_too_long(params.ttl, max_ms).into())
             }
             Ok(Attempt::Quarantined { why }) => {
                 failed(self.pool.unavailable(NodeFailure::NotAdmitted { why }))
@@ -338,6 +341,7 @@ impl Session {
                 self.pool.pause.end();
             }
             Ok(_) => self.pool.pause.end(),
+            Err(NodeFailure::RenewalLoad { .. }) => {}
             Err(_) => {
                 *self.pool.doubted.lock() = Some(claim.lock.clone());
                 self.pool.suspected.notify_one();
@@ -366,8 +370,8 @@ impl Session {
             ttl_ms(params.ttl),
             params.queues()
         );
-        let reply =
-            self.pool.call(Call::for_lock(lock, sql).timeout(request_timeout(params))).await?;
+        let call = Call::for_lock(lock, sql).timeout(request_timeout(params));
+        let reply = self.pool.call(call.within(&self.renewals.headroom, params)).await?;
 
         match reply.word(0) {
             "granted" => Ok(Attempt::Granted { token: reply.number(1)?, sent: reply.sent }),
@@ -432,6 +436,9 @@ impl Session {
 
 /// Whether the request was refused without queueing, and no earlier copy of it can have run.
 fn leaves_nothing_to_release(attempt: &Result<Attempt, NodeFailure>, params: &LockParams) -> bool {
+    if matches!(attempt, Err(NodeFailure::RenewalLoad { .. })) {
+        return true;
+    }
     matches!(attempt, Ok(Attempt::Busy { is_repeated: false, .. })) && !params.queues()
 }
 

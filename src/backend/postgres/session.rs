@@ -21,6 +21,7 @@ use super::{
 };
 use crate::{
     backend::{
+        headroom::Headroom,
         interface::RecordKind,
         leased::{
             health::{DRAIN_TIMEOUT, wait_for_shutdown},
@@ -103,7 +104,12 @@ impl Session {
             claims,
             // The limit lets one batch of renewals queue while another is in flight. The callback is empty:
             // acquisitions use other connections, so they need not pause for renewals.
-            renewals: Renewals::start(spawner, MAX_RENEWAL_BATCH.saturating_mul(2), |_| ()),
+            renewals: Renewals::start(
+                spawner,
+                MAX_RENEWAL_BATCH.saturating_mul(2),
+                Headroom::new(*clock, MAX_RENEWAL_BATCH),
+                |_| (),
+            ),
             listener,
             local_queues: LocalQueues::of_waiters(),
             polling: TaskTracker::new(),

@@ -73,6 +73,11 @@ impl Profile {
             lookups: LookupTimer::default(),
         }
     }
+
+    /// How many renewals the client sends at once.
+    pub(crate) fn renewal_concurrency(&self) -> usize {
+        self.concurrency.saturating_mul(self.renewal_factor)
+    }
 }
 
 /// The settings of the client that calls [`Store::probe`](super::Store::probe).

@@ -174,7 +174,17 @@ impl Locker {
         options: &LockOptions,
     ) -> Result<G, AcquireError> {
         let params = self.context.params(options)?;
-        let confirmation = match self.acquire_with_params(name, &params).await {
+        self.acquire_or_explain(name, &params).await
+    }
+
+    /// Acquires a lock. Before it reports contention, checks that the holder is not one of this
+    /// client's own failed attempts.
+    pub(in crate::client) async fn acquire_or_explain<G: Guard>(
+        &self,
+        name: &str,
+        params: &LockParams,
+    ) -> Result<G, AcquireError> {
+        let confirmation = match self.acquire_with_params(name, params).await {
             Err(error) if error.is_contended() && params.queues() => {
                 // Boxed to keep the futures of acquisitions small.
                 Box::pin(self.confirm_contention(name, error))

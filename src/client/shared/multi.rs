@@ -15,8 +15,8 @@ use crate::{
         },
     },
     types::{
-        AcquireError, FailedAttempt, FencingToken, LockOptions, LockParams, ReleaseError,
-        check_name, options::check_count,
+        AcquireError, FailedAttempt, FencingToken, LockParams, ReleaseError, check_name,
+        options::check_count,
     },
 };
 
@@ -246,7 +246,11 @@ impl Locker {
         while let Some(name) = names.get(held.len()) {
             let params = self.default_params()?;
             let left = wait.unwrap_or(params.wait).saturating_sub(began.elapsed());
-            let next = self.acquire_as::<G>(name, &LockOptions::new().wait_timeout(left)).await;
+
+            // Only the first lock waits while the client has too many to renew. Partial sets could
+            // otherwise use up that limit, and wait for each other.
+            let params = LockParams { wait: left, ignores_load: !held.is_empty(), ..params };
+            let next = self.acquire_or_explain::<G>(name, &params).await;
             held.push(next.map_err(|error| error.waited(began.elapsed()))?);
 
             // Once the set is complete, extend the locks that have aged during the wait.

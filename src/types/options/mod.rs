@@ -208,6 +208,8 @@ pub(crate) struct LockParams {
     pub(crate) wait: Duration,
     /// Whether `wait` applies to a held lock. Otherwise, only outages are retried.
     pub(crate) may_queue: bool,
+    /// Whether the lock is taken even if renewals leave no room for it.
+    pub(crate) ignores_load: bool,
     pub(crate) node_timeout: Duration,
     pub(crate) drift: ClockDrift,
     /// `None` disables renewal.
@@ -221,6 +223,11 @@ impl LockParams {
     /// Whether the acquisition joins the lock's queue.
     pub(crate) fn queues(&self) -> bool {
         self.may_queue && !self.wait.is_zero()
+    }
+
+    /// Whether the acquisition waits while renewals leave no room for another lock.
+    pub(crate) fn needs_headroom(&self) -> bool {
+        self.renew_every.is_some() && !self.ignores_load
     }
 
     /// Returns the parameters of a renewed lock with this TTL, if it is shorter than the current one.
@@ -286,6 +293,7 @@ impl Defaults {
             ttl,
             wait: options.wait_timeout.unwrap_or(self.wait),
             may_queue: true,
+            ignores_load: false,
             node_timeout,
             drift,
             renew_every,

@@ -91,3 +91,10 @@ async fn waiters_of_the_largest_semaphore_keep_their_positions() {
     assert_eq!(permit.unwrap().resource(), "s#512");
     until_rows(&server, 0, "quorumlock.waiters").await;
 }
+
+#[tokio::test]
+async fn queued_acquisitions_stop_when_renewals_leave_no_room() {
+    let (_server, proxy, locker) = start_with_proxy().await;
+    proxy.delay(SECOND / 8);
+    crate::support::headroom::assert_burst_is_cut_short(&locker, 3_000).await;
+}

@@ -42,6 +42,7 @@ use super::{
     batch::{Limits, await_results, blocked_lock, fail_all, is_in_doubt, is_probe, renewal_limit},
 };
 use crate::{
+    backend::headroom::Headroom,
     backend::postgres::{
         abandoned::{Label, Terminations},
         connection::{Connection, Rows},
@@ -206,13 +207,21 @@ impl Driver {
     }
 
     /// Takes the calls for one transaction from the queue, without those that were cancelled.
+    /// Fails the acquisitions for which renewals leave no room.
     fn next_batch(&mut self) -> Vec<Request> {
         self.drain_inbox();
         let candidates = self.queued.iter().take(self.role.max_batch());
         let size = candidates.take_while(|request| request.call.can_batch).count().max(1);
 
-        let mut batch: Vec<Request> =
-            self.queued.drain(..size).filter(|request| !request.reply_to.is_closed()).collect();
+        let mut batch = Vec::with_capacity(size);
+        for request in self.queued.drain(..size) {
+            if let Some(cause) = request.call.headroom.as_deref().and_then(Headroom::refusal) {
+                request.reply_to.send(Err(cause)).ok();
+            } else if !request.reply_to.is_closed() {
+                batch.push(request);
+            }
+        }
+
         // Invariant 1: the sort is stable, so the calls for one lock stay in order.
         batch.sort_by(|a, b| a.call.lock.cmp(&b.call.lock));
         batch
@@ -264,7 +273,7 @@ impl Driver {
         let limits = Limits::new(batch, &self.queued);
         let sent = self.clock.now();
         if !is_probe(batch) {
-            // Unlike a probe, a call for a lock may leave a commit waiting for a standby. Mark the label,
+            // A call for a lock may leave a commit waiting for a standby. Mark the label,
             // so that a shutdown looks for such a commit.
             self.label.set_unsettled(true);
         }

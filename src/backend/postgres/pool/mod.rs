@@ -41,10 +41,13 @@ use super::{
 use crate::{
     backend::{
         capacity::{Class, InFlight, Permit},
+        headroom::Headroom,
         leased::health::{failed_attempt, unavailable},
     },
     runtime::{Clock, Moment, Mutex},
-    types::{AcquireError, Answer, NodeFailure, NodeName, NodeReport, NodeReports, Outcome},
+    types::{
+        AcquireError, Answer, LockParams, NodeFailure, NodeName, NodeReport, NodeReports, Outcome,
+    },
 };
 
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
@@ -66,6 +69,8 @@ pub(super) struct Call {
     can_batch: bool,
     is_reserved: bool,
     timeout: Duration,
+    /// For an acquisition, the headroom that it needs when it leaves the queue.
+    headroom: Option<Arc<Headroom>>,
 }
 
 impl Call {
@@ -78,6 +83,7 @@ impl Call {
             can_batch: false,
             is_reserved: false,
             timeout: REQUEST_TIMEOUT,
+            headroom: None,
         }
     }
 
@@ -103,6 +109,12 @@ impl Call {
 
     pub(super) fn timeout(self, timeout: Duration) -> Self {
         Self { timeout, ..self }
+    }
+
+    /// Fails without being sent if, at its turn, renewals leave no room for a lock with `params`.
+    pub(super) fn within(self, headroom: &Arc<Headroom>, params: &LockParams) -> Self {
+        let headroom = params.needs_headroom().then(|| Arc::clone(headroom));
+        Self { headroom, ..self }
     }
 }
 
@@ -220,7 +232,11 @@ impl Pool {
                 .await
                 .map_err(|_| NodeFailure::Timeout { after })?;
             match result.unwrap_or(Err(NodeFailure::ShutDown)) {
-                Err(NodeFailure::Disconnected { .. }) if !is_repeated => is_repeated = true,
+                Err(NodeFailure::Disconnected { .. }) if !is_repeated => {
+                    is_repeated = true;
+                    // The first copy may have taken the lock, so the call cannot be reported as unsent.
+                    call.headroom = None;
+                }
                 Err(NodeFailure::Rejected { message }) if call.can_batch => {
                     let lock = call.lock.as_ref().map(|lock| &*lock.0);
                     tracing::debug!(node = %self.name, lock, cause = message, "batch rejected; retrying unbatched");

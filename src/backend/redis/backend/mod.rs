@@ -108,8 +108,15 @@ impl RedisBackend {
         let (watchdog, renewals) = Watchdog::new(*clock, max_in_flight.div_ceil(2));
         tasks.push(spawner.spawn(renewals));
 
-        let quorum =
-            Quorum::new(drivers, *clock, random.clone(), registry, legacy_yield, max_in_flight);
+        let quorum = Quorum::new(
+            drivers,
+            *clock,
+            random.clone(),
+            registry,
+            legacy_yield,
+            max_in_flight,
+            watchdog.headroom(),
+        );
         let backend = Arc::new(Self {
             quorum: Arc::new(quorum),
             admins: nodes.into_iter().map(|node| -> Arc<dyn Admin> { node }).collect(),
@@ -160,7 +167,8 @@ impl RedisBackend {
 
     /// Returns the parameters for a lease, shared with the previous lease if they are equal.
     fn shared(&self, params: &LockParams) -> Arc<LockParams> {
-        let params = LockParams { wait: Duration::ZERO, may_queue: true, ..*params };
+        let params =
+            LockParams { wait: Duration::ZERO, may_queue: true, ignores_load: false, ..*params };
         let mut last = self.last_params.lock();
         if **last != params {
             *last = Arc::new(params);

@@ -48,18 +48,29 @@ const WARN_AFTER: Duration = Duration::from_secs(1);
 ///
 /// On failure or cancellation, any keys that it has set or may still set are released in the
 /// background.
-pub(crate) async fn acquire(
+pub(crate) fn acquire(
     quorum: &Arc<Quorum>,
     key: &Key,
     is_fenced: bool,
     params: &LockParams,
+) -> impl Future<Output = Result<Granted, AcquireError>> {
+    let acquire = move |params| acquire_admitted(quorum, key, is_fenced, params);
+    quorum.headroom.admit(key.as_str(), *params, |cause| refused(quorum, cause), acquire)
+}
+
+/// Acquires a lock for which the client's renewals have left room.
+async fn acquire_admitted(
+    quorum: &Arc<Quorum>,
+    key: &Key,
+    is_fenced: bool,
+    params: LockParams,
 ) -> Result<Granted, AcquireError> {
     let called = quorum.clock.now();
     // The same instant on the nodes' clocks, which determines the caller's position in their queues.
     let since = quorum.registry.time();
     quorum.registry.warn_of_long_ttl(params.ttl);
     if params.wait.is_zero() {
-        return Box::pin(try_acquire(quorum, key, is_fenced, params, since)).await;
+        return Box::pin(try_acquire(quorum, key, is_fenced, &params, since)).await;
     }
 
     // Only a limited number of this client's tasks wait on the nodes for one lock.
@@ -74,7 +85,7 @@ pub(crate) async fn acquire(
         None
     };
 
-    repeat(quorum, key, is_fenced, params, called, since).await
+    repeat(quorum, key, is_fenced, &params, called, since).await
 }
 
 /// Repeats attempts, with a backoff, until one succeeds, an error is final, or `params.wait` has elapsed.
@@ -115,6 +126,8 @@ async fn repeat(
             // The lock was held at the last attempt, so report contention rather than an overload.
             return Err(quorum.closed().unwrap_or_else(|| locally_contended(quorum, key, called)));
         }
+        // Earlier calls may have taken as many locks as the client can renew in the meantime.
+        quorum.headroom.check(params).map_err(|cause| refused(quorum, cause))?;
 
         // 2. Make an attempt. Report an overload instead if there is no permit, or if an attempt is
         //    futile because the nodes are busy and too few of them vote.
@@ -294,6 +307,13 @@ fn locally_contended(quorum: &Quorum, key: &Key, called: Moment) -> AcquireError
         attempts: 0,
         ..quorum.failed_attempt(&not_asked, called)
     })
+}
+
+/// The error for a lock that the client's renewals leave no room for.
+fn refused(quorum: &Quorum, cause: NodeFailure) -> AcquireError {
+    let outcomes = vec![NodeOutcome::Failed(cause); quorum.drivers.len()];
+    let attempt = quorum.failed_attempt(&outcomes, quorum.clock.now());
+    quorum.closed().unwrap_or(AcquireError::NoQuorum(attempt))
 }
 
 /// The error for an attempt that was throttled.

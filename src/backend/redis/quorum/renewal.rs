@@ -31,6 +31,7 @@ use super::{
 };
 use crate::{
     backend::{
+        headroom::{Demand, Headroom},
         loss::expire_without_runtime,
         redis::driver::{Inbox, Reply, ReplyTo},
     },
@@ -46,6 +47,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Debug, Default)]
 struct Schedule {
     due: BTreeMap<(Moment, u64), SharedLease>,
+    /// Counts the leases in `due`.
+    demand: Demand,
     /// When the task will next wake without a notification.
     next_poll: Option<Moment>,
     /// Whether the watchdog has shut down.
@@ -56,6 +59,7 @@ struct Schedule {
 struct Shared {
     clock: Clock,
     schedule: Mutex<Schedule>,
+    headroom: Arc<Headroom>,
     wake: Notify,
     /// Held while due leases are out of the schedule, so that `close` cannot miss them.
     polling: Mutex<()>,
@@ -85,6 +89,7 @@ impl Watchdog {
         let shared = Arc::new(Shared {
             clock,
             schedule: Mutex::new(Schedule::default()),
+            headroom: Arc::new(Headroom::new(clock, max_count)),
             wake: Notify::new(),
             polling: Mutex::new(()),
             last_id: AtomicU64::new(0),
@@ -101,6 +106,10 @@ impl Watchdog {
             last_seen_id: 0,
         };
         (Arc::new(Self(shared)), task.run())
+    }
+
+    pub(crate) fn headroom(&self) -> Arc<Headroom> {
+        Arc::clone(&self.0.headroom)
     }
 
     /// Registers a lease for renewal and expiry.
@@ -175,6 +184,7 @@ impl Shared {
         // entry.
         let Some(due) = due(lease) else { return };
         schedule.due.insert((due, id), Arc::clone(lease));
+        schedule.demand.add(&lease.params);
         lease.set_scheduled(Some(due));
 
         if schedule.next_poll.is_none_or(|next_poll| due < next_poll) {
@@ -189,6 +199,7 @@ impl Schedule {
     fn take_due(&mut self, now: Moment) -> Option<(u64, SharedLease)> {
         let first = self.due.first_entry().filter(|first| first.key().0 <= now)?;
         let ((_, id), lease) = first.remove_entry();
+        self.demand.remove(&lease.params);
         lease.set_scheduled(None);
         Some((id, lease))
     }
@@ -196,6 +207,7 @@ impl Schedule {
     fn discard(&mut self, id: u64, lease: &Lease) {
         if let Some(due) = lease.set_scheduled(None) {
             self.due.remove(&(due, id));
+            self.demand.remove(&lease.params);
         }
     }
 }
@@ -334,7 +346,11 @@ impl Task {
         }
         self.start_queued_renewals();
 
-        self.plan_next_poll(now)
+        // Read after planning: if the task now sleeps until it is woken, no lease may be counted.
+        let next = self.plan_next_poll(now);
+        let demand = shared.schedule().demand;
+        shared.headroom.update(demand, self.waiting.len().saturating_add(self.rounds.len()));
+        next
     }
 
     /// Returns when to poll again, and records that time in the schedule.
@@ -418,6 +434,10 @@ impl Task {
         round.record_reply(reply.index, reply.outcome);
 
         if let Some(verdict) = round.take_verdict() {
+            if verdict == Verdict::Ours {
+                self.shared.headroom.record(round.started);
+            }
+
             let is_in_time = self.timeouts.remove(&(round.timeout(), reply.round));
             if is_in_time {
                 self.renewing.remove(&round.id);
@@ -441,6 +461,8 @@ impl Task {
 
 impl Drop for Task {
     fn drop(&mut self) {
+        self.shared.headroom.open();
+
         // A simulated clock cannot be read from another thread.
         if matches!(self.shared.clock, Clock::System) {
             let held: Vec<SharedLease> = self.shared.schedule().due.values().cloned().collect();

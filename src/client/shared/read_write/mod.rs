@@ -167,7 +167,9 @@ impl Locker {
 
     fn read_slots(&self, name: &str) -> Result<Slots, OptionsError> {
         check_stem(name, format!("#read#{READ_SLOTS}").len())?;
-        Slots::new(&format!("{name}#read"), READ_SLOTS, self.default_params()?)
+        // The caller has already waited for headroom at the gate, and blocks others while it holds that.
+        let params = LockParams { ignores_load: true, ..self.default_params()? };
+        Slots::new(&format!("{name}#read"), READ_SLOTS, params)
     }
 
     /// Acquires the gate and runs `step` under it: a reader takes a slot, and a writer drains the

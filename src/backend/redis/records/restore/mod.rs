@@ -106,8 +106,14 @@ impl Restorer {
         // A long TTL would delay the takeover from a dead client.
         let ttl = defaults.ttl.min(DEFAULT_TTL);
         let renew_every = ttl.checked_div(3);
-        let params =
-            LockParams { ttl, wait: Duration::ZERO, renew_every, max_hold: None, ..defaults };
+        let params = LockParams {
+            ttl,
+            wait: Duration::ZERO,
+            renew_every,
+            max_hold: None,
+            ignores_load: true,
+            ..defaults
+        };
         // Leaves most of the request limit to the application.
         let concurrency = (max_in_flight / 8).clamp(1, MAX_JOBS);
         Self { locks, quorum, admins, params, concurrency, has_warned: AtomicBool::new(false) }

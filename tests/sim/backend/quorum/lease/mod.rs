@@ -4,6 +4,7 @@
 //! simulation, so the first renewal is due at 1,100 ms.
 
 mod renewal;
+mod headroom;
 mod slow_renewals;
 mod late_renewals;
 mod extension;

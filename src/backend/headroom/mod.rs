@@ -1,0 +1,181 @@
+//! Delays new locks while a client's renewals use most of their capacity.
+//!
+//! The *window* is the number of renewals that the backend sends at once. The renewal scheduler
+//! reports their latency ([`Headroom::record`]) and its leases ([`Headroom::update`]). No request
+//! is sent only for measurement.
+//!
+//! | State | New locks | Ends when |
+//! |---|---|---|
+//! | Open | Proceed | Renewals fill the window, and their [`load`] is too high |
+//! | Full | Wait or fail | The load is no longer too high |
+//!
+//! Each acquisition runs in [`Headroom::admit`]. Any number can pass that check together, so the
+//! backend repeats the [`check`](Headroom::check) when a request leaves its local queue.
+//!
+//! Mutual exclusion does not depend on this module.
+
+mod load;
+
+use std::{future::pending, time::Duration};
+
+use tokio::{task::yield_now, time::timeout};
+
+pub(crate) use self::load::Demand;
+use self::load::Samples;
+use crate::{
+    runtime::{Clock, Moment, Mutex, watch},
+    types::{AcquireError, LockParams, NodeFailure},
+};
+
+/// An evaluation reads all samples, so it must not follow every reply.
+const EVALUATION_INTERVAL: Duration = Duration::from_millis(20);
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum State {
+    Open,
+    Full { leases: usize },
+}
+
+#[derive(Debug)]
+pub(crate) struct Headroom {
+    clock: Clock,
+    window: usize,
+    state: watch::Sender<State>,
+    measurement: Mutex<Measurement>,
+}
+
+#[derive(Debug, Default)]
+struct Measurement {
+    samples: Samples,
+    latency: Option<Duration>,
+    next_evaluation: Moment,
+}
+
+impl Headroom {
+    pub(crate) fn new(clock: Clock, window: usize) -> Self {
+        let state = watch::Sender::new(State::Open);
+        Self { clock, window, state, measurement: Mutex::default() }
+    }
+
+    /// Records a renewal that the server has just confirmed.
+    pub(crate) fn record(&self, sent: Moment) {
+        self.measurement.lock().samples.record(sent, self.clock.now());
+    }
+
+    /// Decides the state. `outstanding` is the number of renewals that are due or in flight.
+    pub(crate) fn update(&self, demand: Demand, outstanding: usize) {
+        let was_full = *self.state.borrow() != State::Open;
+        // Locks that are released before their first renewal never fill the window.
+        if !was_full && outstanding < self.window {
+            return;
+        }
+
+        let latency = self.latency();
+        let is_full = latency.is_some_and(|latency| demand.exceeds(self.window, latency));
+        let leases = demand.leases;
+        if is_full && !was_full {
+            tracing::debug!(leases, ?latency, "renewals leave no room for new locks");
+            self.state.send_replace(State::Full { leases });
+        } else if was_full && !is_full {
+            tracing::debug!(leases, ?latency, "renewals leave room for new locks again");
+            self.state.send_replace(State::Open);
+        }
+    }
+
+    /// Ends all waits, because the scheduler is idle or has stopped, and makes no more updates.
+    pub(crate) fn open(&self) {
+        self.state.send_replace(State::Open);
+    }
+
+    fn latency(&self) -> Option<Duration> {
+        let now = self.clock.now();
+        let mut measurement = self.measurement.lock();
+        if now >= measurement.next_evaluation {
+            measurement.samples.expire(now);
+            measurement.latency = measurement.samples.latency();
+            measurement.next_evaluation = now.plus(EVALUATION_INTERVAL);
+        }
+        measurement.latency
+    }
+
+    /// Fails if there is no room for a lock with these parameters.
+    pub(crate) fn check(&self, params: &LockParams) -> Result<(), NodeFailure> {
+        match self.refusal() {
+            Some(cause) if params.needs_headroom() => Err(cause),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// The failure for new locks, if there is no room for them.
+    pub(crate) fn refusal(&self) -> Option<NodeFailure> {
+        match *self.state.borrow() {
+            State::Full { leases } => Some(NodeFailure::RenewalLoad { leases }),
+            State::Open => None,
+        }
+    }
+
+    /// Resolves as soon as [`check`](Self::check) fails.
+    #[cfg_attr(not(feature = "etcd"), expect(dead_code, reason = "other backends poll"))]
+    pub(crate) async fn until_refused(&self, params: &LockParams) -> NodeFailure {
+        let mut state = self.state.subscribe();
+        loop {
+            if let Err(cause) = self.check(params) {
+                return cause;
+            }
+            if state.changed().await.is_err() {
+                return pending().await;
+            }
+        }
+    }
+
+    /// Runs `acquire` once there is room for the lock, with the rest of `params.wait`. Waits again
+    /// if `acquire` fails a later [`check`](Self::check).
+    ///
+    /// `unavailable` converts a refusal to the backend's error.
+    pub(crate) async fn admit<T, F: Future<Output = Result<T, AcquireError>>>(
+        &self,
+        lock: &str,
+        mut params: LockParams,
+        unavailable: impl Fn(NodeFailure) -> AcquireError,
+        acquire: impl Fn(LockParams) -> F,
+    ) -> Result<T, AcquireError> {
+        let called = self.clock.now();
+        let deadline = called.plus(params.wait);
+        loop {
+            let error = match self.check(&params) {
+                Err(cause) => unavailable(cause),
+                Ok(()) => match acquire(params).await {
+                    Ok(granted) => return Ok(granted),
+                    Err(error) => error,
+                },
+            };
+
+            // Boxed, because every acquisition would otherwise pay for the size of this future.
+            let may_retry = is_refusal(&error) && Box::pin(self.opens_by(lock, deadline)).await;
+            let now = self.clock.now();
+            if !may_retry {
+                return Err(error.waited(now.since(called)));
+            }
+            params.wait = deadline.since(now);
+        }
+    }
+
+    /// Waits for room. Returns `false` if the `deadline` comes first.
+    async fn opens_by(&self, lock: &str, deadline: Moment) -> bool {
+        tracing::debug!(lock, "acquisition deferred by the renewal load");
+        let left = deadline.since(self.clock.now());
+        if left.is_zero() {
+            // A caller that retries in a loop must not starve the renewals.
+            yield_now().await;
+            return false;
+        }
+
+        let mut state = self.state.subscribe();
+        timeout(left, state.wait_for(|state| *state == State::Open)).await.is_ok()
+    }
+}
+
+/// Whether an acquisition has failed a [`Headroom::check`].
+pub(crate) fn is_refusal(error: &AcquireError) -> bool {
+    error.count_failures(|failure| matches!(failure, NodeFailure::RenewalLoad { .. })) > 0
+}

@@ -1,0 +1,77 @@
+//! A client takes only as many locks as it can renew.
+
+use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
+
+use super::*;
+
+/// Takes locks for three TTLs. `max_in_flight` and the latency allow 200 renewals per second.
+async fn take_all(client: &SimClient) -> (Locker, Vec<LockGuard>) {
+    client.set_link(0, LinkFaults::latency(10, 10));
+    let builder = builder(client).max_in_flight(8).node_timeout(MS(200));
+    let locker = builder.connect().await.unwrap();
+
+    let end = Instant::now() + TTL * 3;
+    let take = async |task: u32| {
+        let mut guards = Vec::new();
+        while Instant::now() < end {
+            match locker.try_acquire(&format!("r{task}-{}", guards.len())).await {
+                Ok(guard) => guards.push(guard),
+                Err(_) => sleep(MS(100)).await,
+            }
+        }
+        guards
+    };
+    let guards = join_all((0..2).map(take)).await;
+    (locker, guards.into_iter().flatten().collect())
+}
+
+#[tokio::test(start_paused = true)]
+async fn full_client_loses_no_lock_on_a_node_at_half_speed() {
+    let cluster = SimCluster::new(1);
+    let client = cluster.client();
+    let (locker, guards) = take_all(&client).await;
+    assert!(guards.len() > 80, "{}", guards.len());
+
+    client.set_link(0, LinkFaults::latency(20, 20));
+    sleep(TTL * 3).await;
+    assert!(guards.iter().all(|guard| !guard.is_lost()));
+
+    for error in [
+        locker.try_acquire("x").await.unwrap_err(),
+        locker.try_permit("pool", 2).await.unwrap_err(),
+    ] {
+        assert!(error.is_no_quorum(), "{error}");
+        assert!(error.to_string().contains("renewing this client's"), "{error}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn guards_of_lost_locks_take_no_headroom() {
+    let cluster = SimCluster::new(1);
+    let client = cluster.client();
+    let (locker, _guards) = take_all(&client).await;
+    partition(&client, 0);
+    sleep(TTL * 2).await;
+    heal(&client, 0);
+    sleep(TTL * 2).await;
+    let _guard = locker.try_acquire("x").await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn throttled_waiters_stop_at_the_limit_and_continue_after_releases() {
+    let cluster = SimCluster::new(3);
+    let client = cluster.client();
+    (0..3).for_each(|node| client.set_link(node, LinkFaults::latency(40, 40)));
+    let builder = builder(&client).max_in_flight(8).node_timeout(MS(400)).wait(TTL * 100);
+    let locker = builder.connect().await.unwrap();
+
+    let take = async |index: u32| locker.acquire(&index.to_string()).await.unwrap();
+    let mut waiters: FuturesUnordered<_> = (0..200).map(take).collect();
+    let guards: Vec<_> = waiters.by_ref().take_until(sleep(TTL * 3)).collect().await;
+    (0..3).for_each(|node| client.set_link(node, LinkFaults::latency(80, 80)));
+    timeout(TTL * 3, waiters.next()).await.unwrap_err();
+    assert!(guards.len() > 30 && guards.iter().all(|guard| !guard.is_lost()));
+
+    drop(guards);
+    assert!(timeout(TTL, waiters.next()).await.unwrap().is_some());
+}

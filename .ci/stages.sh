@@ -163,18 +163,28 @@ stage_mutants() {
     step env GROUP="$1/$shards" cargo test --all-features --test mutants
 }
 
+# Sets `results` to an empty directory, from which a release publishes the fault search $1.
+create_results() {
+    results=$PWD/target/fault-search/$1
+    rm -rf "$results"
+    mkdir -p "$results"
+}
+
 # Every shard draws new seeds, and prints the commands that repeat them.
 stage_simulation() {
     local from=$(((RANDOM * 32768 + RANDOM) * 5000))
     local searches=(--all-features --test sim --test search -- script_search no_schedule)
     # Only a debug build checks for overflows.
     step env FROM="$from" RUNS=126 cargo test "${searches[@]}"
-    step env FROM="$from" RUNS=5000 cargo test --release "${searches[@]}"
+
+    create_results "simulation-$1"
+    step env HISTORIES="$results" FROM="$from" RUNS=5000 cargo test --release "${searches[@]}"
 }
 
 stage_chaos() {
     provide_redis_image
-    step env CHAOS_SECONDS=600 cargo test --all-features --release --test chaos
+    create_results chaos
+    step env CHAOS_OUT="$results" CHAOS_SECONDS=600 cargo test --all-features --release --test chaos
 }
 
 stage_chaos_docker() {
@@ -186,5 +196,7 @@ stage_chaos_released() {
     local released
     provide_redis_image
     released=$(tests/chaos/released/build)
-    step env CHAOS_RELEASED="$released" CHAOS_SECONDS=300 cargo test --all-features --release --test chaos
+    create_results chaos_released
+    step env CHAOS_OUT="$results" CHAOS_RELEASED="$released" CHAOS_SECONDS=300 \
+        cargo test --all-features --release --test chaos
 }

@@ -163,12 +163,14 @@ async fn transfer(State(app): State<App>, Json(transfer): Json<Transfer>) -> Res
     tasks.spawn(critical_section).await?
 }
 
+/// Moves the money in one transaction, unless `token` is stale. Repeating a transfer with the same
+/// ID succeeds without moving it again, so clients can retry safely.
 async fn apply(pool: &PgPool, transfer: Transfer, token: FencingToken) -> Result<(), AppError> {
     let Transfer { id, from, to, amount } = transfer;
     let amount: i64 = amount.into();
     let mut transaction = pool.begin().await?;
-    // Check before reading. This waits for any commit that an earlier holder still has in flight,
-    // and fails if a later holder has already written.
+    // Check the token before reading. This waits for any commit that an earlier holder still has in
+    // flight, and fails if a later holder has already written.
     check(&mut transaction, "ledger", token).await?;
 
     let previous: Option<(i64, i64, i64)> =
@@ -191,6 +193,8 @@ async fn apply(pool: &PgPool, transfer: Transfer, token: FencingToken) -> Result
         .bind(amount)
         .execute(&mut *transaction)
         .await?;
+
+    // The leader task sends a receipt for each transfer in the outbox.
     sqlx::query("INSERT INTO outbox VALUES ($1)").bind(id).execute(&mut *transaction).await?;
     Ok(transaction.commit().await?)
 }

@@ -56,11 +56,14 @@ where
                 }
                 let has_written = step(&store, &state).await;
                 writes.fetch_add(has_written.into(), SeqCst);
+                if has_written {
+                    continue;
+                }
 
-                // A paused clock only advances while all threads wait, so a step that only reads
-                // must sleep to let the writers' timers fire. The sleep itself advances the clock,
-                // which before `MIN_DURATION` would end the race early, as for a simulated store.
-                if !has_written && timer.real_start.elapsed() >= MIN_DURATION {
+                // A paused clock only advances while all threads wait, so a step that did not write
+                // must sleep to let the writers' timers fire. It must not sleep too soon: advancing
+                // the clock makes any store count as simulated, which waives `MIN_DURATION`.
+                if timer.real_start.elapsed() >= MIN_DURATION {
                     sleep(Duration::from_millis(1)).await;
                 }
             }

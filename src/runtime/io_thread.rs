@@ -44,7 +44,8 @@ pub(crate) fn start(parent: &Handle) -> io::Result<(Handle, KeepAlive)> {
 }
 
 /// Builds a runtime, sends its handle or the error to the caller of [`start`], and runs it until
-/// either of the other two channels closes.
+/// every [`KeepAlive`] is dropped, which closes `all_keep_alives`, or the application's runtime
+/// shuts down, which closes `stop_requested`. Neither channel carries messages.
 fn run_thread(
     to_caller: &mpsc::Sender<io::Result<Handle>>,
     all_keep_alives: &watch::Sender<()>,

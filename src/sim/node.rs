@@ -54,15 +54,21 @@ impl Node for SimNode {
         let master = located.map_err(|_| no_answer("the peers did not reply"))?;
         let node = master.map_or(self.node, |master| master.node);
 
+        // Send the handshake. `closed` later receives the cause of a disconnection, and
+        // `notifications` receives lock hand-offs.
         let Opened { id, answer, closed, notifications } =
             self.world.connect(self.client, node, stale);
         // Closes the connection if this future fails or is cancelled.
         let open = OpenConnection { world: self.world.clone(), id };
-        let (link_id, has_ended_stale) = match timeout(self.connect_timeout, answer).await {
-            Ok(Ok(hello)) => hello?,
-            Ok(Err(_)) => return Err(no_answer("the connection was closed")),
-            Err(_) => return Err(no_answer("the connection attempt timed out")),
+
+        let Ok(received) = timeout(self.connect_timeout, answer).await else {
+            return Err(no_answer("the connection attempt timed out"));
         };
+        let handshake = received.map_err(|_| no_answer("the connection was closed"))?;
+
+        // The server returns its own ID for this connection, which a later call can list as stale,
+        // and whether all `stale` connections have ended.
+        let (link_id, has_ended_stale) = handshake?;
 
         let max_batch = self.world.with(|state| state.max_batch);
         Ok(SimLink {

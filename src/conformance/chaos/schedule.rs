@@ -211,13 +211,14 @@ impl Nemesis<'_> {
         while !names.is_empty() && Instant::now() + rest < end {
             sleep(rest).await;
 
-            let percent = dice.pick(&[1, 5, 10, 20, 30, 35, 40, 80, 120, 160, 220, 500]);
+            // A `Stage` describes one injection: the fault, its duration and the client to target.
+            let duration_percent = dice.pick(&[1, 5, 10, 20, 30, 35, 40, 80, 120, 160, 220, 500]);
             let stage = Stage {
                 name: first.next().unwrap_or_else(|| dice.pick(&names)),
                 clients: self.clients,
                 nodes: self.nodes,
                 dice: &dice,
-                duration: (ttl * percent / 100).min(self.plan.length),
+                duration: (ttl * duration_percent / 100).min(self.plan.length),
                 victim: self.clients.victim(&dice),
             };
             self.inject(&stage).await;
@@ -227,11 +228,12 @@ impl Nemesis<'_> {
     }
 
     /// Injects the fault that `stage` names. Faults of a client are handled here, and all others by
-    /// the deployment. The history records a fault for as long as its guard, such as `_fault`,
-    /// lives.
+    /// the deployment. `begin` and `begin_for_victim` only record a fault in the history, with its
+    /// nodes and effects. The recorded fault lasts until the guard that they return is dropped.
     async fn inject(&self, stage: &Stage<'_>) {
         let clients = self.clients;
         let victim = stage.victim;
+        let no_nodes = &[];
 
         match stage.name {
             PAUSE => {
@@ -246,11 +248,12 @@ impl Nemesis<'_> {
                 process.set_paused(false);
             }
             KILL => {
-                let _fault = stage.begin_for_victim(&[], &[Effect::Killed]);
+                let _fault = stage.begin_for_victim(no_nodes, &[Effect::Killed]);
                 clients.kill_and_replace(victim);
             }
             RESTART => {
-                let _fault = stage.begin_for_victim(&[], &[]);
+                let no_effects = &[];
+                let _fault = stage.begin_for_victim(no_nodes, no_effects);
                 clients.stop_and_replace(victim).await;
             }
             // The client releases a lock by force. It records this fault itself, because the

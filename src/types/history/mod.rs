@@ -126,7 +126,8 @@ impl History {
     }
 
     /// Decides whether to run the job for its scheduled time `at`. That occurrence is only due until
-    /// the `next` one, and not at all if it precedes `earliest`.
+    /// the `next` one, and not at all if it precedes `earliest`, which is when the schedule was
+    /// first registered or the job was last resumed.
     ///
     /// The caller has found no *completion record* for it, which is the expiring entry that a
     /// successful run leaves. `Skip` means that it is too late for a first attempt, whereas `Ignore`
@@ -138,8 +139,9 @@ impl History {
         earliest: u64,
         now: u64,
     ) -> Decision {
-        // A success in the history only counts from `done.next`. Its completion record lasts at least
-        // that long, so one that is missing earlier was reset so that the job runs again.
+        // The history stores the latest success, whose completion record lasts at least until that
+        // success's own `next` time. A record that is missing before then was deleted to make the
+        // job run again, so the stored success only counts afterwards.
         let has_succeeded = self.success.is_some_and(|done| done.at == at && now >= done.next);
         if now >= next || at < earliest || has_succeeded {
             return Decision::Ignore;

@@ -262,7 +262,10 @@ impl Defaults {
         if ttl > self.max_ttl {
             return Err(OptionsError::TtlTooLong { ttl, max_ttl: self.max_ttl });
         }
-        if validity(ttl, Duration::ZERO, drift).is_none() {
+
+        // A lock is valid for its TTL, minus the acquisition's duration and the drift allowance.
+        let validity_after = |elapsed| validity(ttl, elapsed, drift);
+        if validity_after(Duration::ZERO).is_none() {
             return Err(OptionsError::TtlTooShort { ttl, drift: drift.over(ttl) });
         }
 
@@ -270,7 +273,7 @@ impl Defaults {
         if node_timeout.is_zero() {
             return Err(OptionsError::Zero { name: "node_timeout" });
         }
-        if validity(ttl, node_timeout, drift).is_none() {
+        if validity_after(node_timeout).is_none() {
             return Err(OptionsError::NodeTimeoutTooLong { node_timeout, ttl });
         }
 
@@ -292,7 +295,9 @@ impl Defaults {
         Ok(LockParams {
             ttl,
             wait: options.wait_timeout.unwrap_or(self.wait),
+            // The wait applies to a held lock, and not only to an outage.
             may_queue: true,
+            // A lock that needs renewal is only taken if the client has the capacity for that.
             ignores_load: false,
             node_timeout,
             drift,

@@ -91,6 +91,8 @@ fn expired_grant(facts: &Facts<'_>, hold: &Hold<'_>) -> Option<Finding> {
     facts.history.profile.is_virtual.then(|| finding.of_lock(hold.lock))
 }
 
+/// Reports `hold` if its mode forbids sharing the lock with `others`, the holds of the same lock
+/// that were still active at its grant.
 fn overlap(facts: &Facts<'_>, others: &[&Hold<'_>], hold: &Hold<'_>) -> Option<Finding> {
     let is_allowed = match hold.mode {
         Mode::Exclusive => others.is_empty(),
@@ -108,13 +110,18 @@ fn overlap(facts: &Facts<'_>, others: &[&Hold<'_>], hold: &Hold<'_>) -> Option<F
     let ids: Vec<_> = others.iter().map(|other| other.id).collect();
     let text = format!("{} was granted to {:?} while {ids:?} held it", hold.lock, hold.id);
 
-    let must_quarantine = facts.history.profile.has_local_quarantine
+    // A total data loss is normally an excuse, because a new client mistakes empty servers for a
+    // new deployment. It is none if this client had acquired a lock before the loss, on a backend
+    // where each client detects a loss and waits out the quarantine by itself.
+    let had_to_detect_loss = facts.history.profile.has_local_quarantine
         && facts.faults.witnessed_losses(hold.client(), period);
-    // A fault can also expire an early vote of the later holder.
+    let is_acceptable = |excuse: &Excuse| !(*excuse == Excuse::TotalLoss && had_to_detect_loss);
+
+    // Look for a fault that may have taken the lock from one of the holders. That includes the new
+    // holder, whose first votes a fault can expire before its grant.
     let holders = others.iter().copied().chain([hold]);
-    let excuse = holders
-        .filter_map(|holder| taken_from(facts, holder, hold.granted_at))
-        .find(|excuse| *excuse != Excuse::TotalLoss || !must_quarantine);
+    let excuse =
+        holders.filter_map(|holder| taken_from(facts, holder, hold.granted_at)).find(is_acceptable);
     Some(Finding::new(Rule::Exclusion, period, text).of_lock(hold.lock).unless(excuse))
 }
 

@@ -13,15 +13,15 @@ use super::{
 /// How long an outage lasts before the clients must have slowed down.
 const SLOWDOWN: Micros = 10 * SECOND;
 /// The requests per second and node of a client's probes and retries.
-const RETRIES: usize = 5;
+const RETRIES_PER_SECOND: usize = 5;
 /// The same for a recipe's waiters, which keep polling while reads succeed.
-const POLLS: usize = 10;
+const POLLS_PER_SECOND: usize = 10;
 /// The same for a held lock, whose renewal never pauses.
-const RENEWALS: usize = 20;
+const RENEWALS_PER_SECOND: usize = 20;
 /// A writer acquires and releases every slot of its lock.
-const SWEEP: usize = 64 * 4;
+const REQUESTS_PER_WRITER: usize = 64 * 4;
 /// The additional requests of a client that starts during an outage, until it has slowed down.
-const STARTUP: usize = 200;
+const REQUESTS_PER_STARTUP: usize = 200;
 const REQUESTS_PER_CALL: usize = 3;
 
 pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
@@ -81,26 +81,33 @@ fn flood(facts: &Facts<'_>, outage: &Span) -> Option<Finding> {
     Some(Finding::new(Rule::BoundedRequests, period, text).unless(excuse))
 }
 
-/// Returns how many requests all nodes may receive in a part of an outage, in which `calls` returned.
+/// Returns how many requests the nodes may receive in total during `from..to`, a part of `outage`.
+/// `returned_calls` counts the clients' finished API calls. Returns `None` if an integer conversion
+/// fails.
 fn request_limit(
     facts: &Facts<'_>,
     outage: &Span,
     (from, to): Period,
-    calls: usize,
+    returned_calls: usize,
 ) -> Option<u64> {
     let History { plan, profile, .. } = facts.history;
-    let held =
+    let held_locks =
         facts.holds.iter().filter(|hold| hold.granted_at < to && hold.held_until > from).count();
-    let lives = facts.faults.lives.values();
-    let starts = lives.filter(|life| (outage.from..to).contains(&life.from)).count();
+    let client_lives = facts.faults.lives.values();
+    let started_clients =
+        client_lives.filter(|life| (outage.from..to).contains(&life.from)).count();
 
-    let mut per_second = plan.clients * RETRIES + held * RENEWALS;
-    let mut one_off = calls * REQUESTS_PER_CALL + starts * STARTUP;
-    let may_read = !outage.fault.has(Effect::Refusal);
-    if may_read {
-        per_second += plan.clients * plan.recipes.len() * POLLS;
+    // Each node may receive a steady rate of requests, plus a fixed number.
+    let mut per_second = plan.clients * RETRIES_PER_SECOND + held_locks * RENEWALS_PER_SECOND;
+    let mut one_off = returned_calls * REQUESTS_PER_CALL + started_clients * REQUESTS_PER_STARTUP;
+
+    // Unless the servers refuse even reads, the waiters of each recipe keep polling. A writer may
+    // also acquire and release every slot of its read/write lock.
+    let reads_can_succeed = !outage.fault.has(Effect::Refusal);
+    if reads_can_succeed {
+        per_second += plan.clients * plan.recipes.len() * POLLS_PER_SECOND;
         if plan.recipes.contains(&Recipe::ReadWrite) {
-            one_off += plan.clients * SWEEP;
+            one_off += plan.clients * REQUESTS_PER_WRITER;
         }
     }
 

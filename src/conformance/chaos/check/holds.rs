@@ -72,7 +72,9 @@ pub(in super::super) fn holds(history: &History) -> Vec<Hold<'_>> {
             // only on recent votes, so limit `since` to two TTLs before the grant.
             let requested_at = since.max(at.saturating_sub(micros(history.plan.ttl * 2)));
 
-            // A killed client writes no `Ended` entry, so by default a hold ends with its validity.
+            // `until` is the end of the validity that the grant promised. The hold and its work end
+            // then too, unless a later entry updates them. A killed client records no end.
+            let first_promise = (at, until);
             index_by_id.insert(id, holds.len());
             holds.push(Hold {
                 id,
@@ -84,10 +86,11 @@ pub(in super::super) fn holds(history: &History) -> Vec<Hold<'_>> {
                 held_until: until,
                 work_ended: until,
                 valid_until: until,
-                promises: vec![(at, until)],
+                promises: vec![first_promise],
                 lost: None,
             });
         } else if let Some(&index) = index_by_id.get(&id) {
+            // The entry is about an existing hold, such as its renewal, its end or its loss.
             holds[index].update(&entry.event, at);
         }
     }

@@ -45,14 +45,16 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
             readings.insert(client, is_ready);
         }
 
-        // A server may refuse only new names. Any other grant therefore justifies a reading of
-        // `true`, even while the probes fail.
+        // A server can refuse new names while it still grants existing ones. A grant outside a
+        // probe therefore justifies a reading of `true`, and ends a disagreement about it.
         let claims_readiness = disagreements.get(&client).is_some_and(|open| open.is_ready);
         if claims_readiness && shows_a_grant(&entry.event) {
             disagreements.remove(&client);
         }
 
-        let Some((sent, outcome)) = probe(entry) else { continue };
+        // The remaining steps only apply to the result of a probe. It consumes the reading, and
+        // closes the disagreement unless the last step inserts that again.
+        let Some((sent_at, outcome)) = probe(entry) else { continue };
         let reading = readings.remove(&client);
         let previous = disagreements.remove(&client);
 
@@ -70,7 +72,9 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
             }
             _ => Disagreement { since: entry.at, is_ready, probes: 1 },
         };
-        if disagreement.is_too_long(sent, entry.at) {
+
+        // A disagreement that has lasted too long stays closed, so that it is reported at most once.
+        if disagreement.is_too_long(sent_at, entry.at) {
             findings.extend(disagreement.finding(facts, client, entry.at));
         } else {
             disagreements.insert(client, disagreement);

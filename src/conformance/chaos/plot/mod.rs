@@ -20,19 +20,22 @@ const PROBE_INTERVAL: Micros = 2 * SECOND;
 pub fn timeline(history: &History, findings: &[Finding]) -> String {
     let scale = Scale { end: history.end() };
     let violations: Vec<_> = findings.iter().filter(|finding| finding.excuse.is_none()).collect();
+
+    // The image has four sections of rows. `fault_bands` are the periods to shade behind them all.
     let (faults, fault_bands) = faults(history, scale);
     let mut rules = Section::new("Violations");
     let mut locks = locks(history, &violations, scale);
     let mut probes = probes(history, scale);
 
     // Mark each violation in its rule's row, and in the row of its lock or else its client.
-    for Finding { rule, to, lock, client, .. } in &violations {
-        let x = scale.x(*to);
-        rules.row(&format!("{rule:?}")).mark(Mark::Violation, 0, x);
+    let top_lane = 0;
+    for Finding { rule, to: ended_at, lock, client, .. } in &violations {
+        let x = scale.x(*ended_at);
+        rules.row(&format!("{rule:?}")).mark(Mark::Violation, top_lane, x);
         if let Some(lock) = lock {
-            locks.row(short_name(history, lock)).mark(Mark::Violation, 0, x);
+            locks.row(short_name(history, lock)).mark(Mark::Violation, top_lane, x);
         } else if let Some(client) = client {
-            probes.row(&client_name(*client)).mark(Mark::Violation, 0, x);
+            probes.row(&client_name(*client)).mark(Mark::Violation, top_lane, x);
         }
     }
 

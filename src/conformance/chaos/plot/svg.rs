@@ -45,6 +45,7 @@ pub(super) fn document(
     bands: &Lane,
     sections: &[Section],
 ) -> String {
+    // Draw the foreground from the top down. `bottom` is the lower edge of the sections so far.
     let mut front = Layer::default();
     front.text("heading", MARGIN, 20, title);
     let mut bottom = TOP;
@@ -52,10 +53,12 @@ pub(super) fn document(
         front.text("heading", MARGIN, bottom + LINE_HEIGHT / 2, section.heading);
         bottom += LINE_HEIGHT;
         for row in &section.rows {
-            bottom += front.row(row, bottom);
+            let row_height = front.row(row, bottom);
+            bottom += row_height;
         }
     }
-    let height = front.legend(highest_client_id, bottom + 2 * LINE_HEIGHT) + LINE_HEIGHT;
+    let last_line_y = front.legend(highest_client_id, bottom + 2 * LINE_HEIGHT);
+    let height = last_line_y + LINE_HEIGHT;
 
     // A band is a horizontal line whose stroke, set in the style below, is as high as all sections.
     let mut back = Layer::default();

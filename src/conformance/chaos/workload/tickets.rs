@@ -43,13 +43,17 @@ pub(super) async fn resume(client: &Client, id: Id, ticket: String) {
 
         match client.call(Call::Resume, client.locker.resume(&ticket)).await {
             Ok(guard) => {
+                // A `Hold` records the grant, the renewals and the end of the work in the history.
                 let hold = Hold::fenced(client, &guard, since);
                 let outcome = Outcome::Ok;
                 client.append(Event::Resumed { ticket: id, hold: Some(hold.id), outcome });
 
-                let hold = keep(client, hold).await;
+                let hold_id = keep(client, hold).await;
+
+                // Detaching issues a new ticket. Otherwise, dropping the guard releases the lock,
+                // as it always does in the recovery phase at the end of a schedule.
                 if client.dice.chance(30) && !client.is_recovering() {
-                    detach(client, guard, hold).await;
+                    detach(client, guard, hold_id).await;
                 }
                 return;
             }

@@ -57,8 +57,8 @@ const ERROR_GRACE: Duration = Duration::from_millis(50);
 
 /// Waits until all nodes are connected, or a quorum has been connected for [`GRACE`].
 ///
-/// Fails if a node is unfit, or no quorum connects within `limit`. The wait can exceed `limit` if the quorum
-/// depends on a *young* server, which is quarantined because it has just started without data.
+/// Fails if a node is *unfit* (misconfigured), or no quorum connects within `limit`. The wait can exceed
+/// `limit` if the quorum depends on a young server.
 pub(crate) async fn wait_for_quorum(
     nodes: Vec<&StatusReceiver>,
     limit: Duration,
@@ -71,9 +71,12 @@ pub(crate) async fn wait_for_quorum(
             nodes.iter().map(|node| node.status_and_cause()).unzip();
         // An unfit node fails the call here, unless it is a replica, whose error is deferred.
         let replica_error = check_fitness(&observed, &causes)?;
+
+        // If the quorum depends on a young server, log a warning and allow a later deadline.
         wait.note_young_server(&observed, &causes);
 
-        // During a failover, an address can briefly lead to a replica. That is only an error if it lasts.
+        // During a failover, an address can briefly lead to a replica. That is only an error if it lasts
+        // until the connect timeout.
         if let Some(error) = replica_error {
             let has_changed = changes_by(wait.end, &mut events).await;
             if has_changed {
@@ -138,11 +141,12 @@ impl QuorumWait {
             return Some(self.end);
         }
 
-        // Wait out a young server's quarantine, or a `try_acquire` right after connecting would fail.
-        let end_for_young = self.end.checked_add(MAX_YOUNG_SERVER_WAIT).unwrap_or(self.end);
+        // If the quorum needs a young server's vote, wait for its quarantine to end, even past the connect
+        // timeout. Otherwise, a `try_acquire` right after connecting would fail.
+        let extended_end = self.end.checked_add(MAX_YOUNG_SERVER_WAIT).unwrap_or(self.end);
         let quorum_needs_young = self.awaits_young && voting < quorum;
-        if quorum_needs_young && any_votes_by(observed, end_for_young) {
-            return Some(end_for_young);
+        if quorum_needs_young && any_votes_by(observed, extended_end) {
+            return Some(extended_end);
         }
 
         // Keep waiting if a quarantine is about to end, or if the nodes that are being inspected would

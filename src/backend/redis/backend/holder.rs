@@ -217,11 +217,12 @@ fn determine_holders(
     Some(holders)
 }
 
-/// Reads many locks and their queues on all nodes, until every holder is determined. Each entry of
-/// `keys` has the key of a lock and that of its queue.
+/// Returns the holder of each lock in `keys`, or `None` for a free lock. Each entry of `keys` has the key
+/// of a lock and that of its queue. Fails if the nodes' replies leave any holder undetermined.
 ///
-/// The remaining nodes then get [`LEFTOVER_TIMEOUT`] to reply, because they may have a *leftover*: a
-/// lock that was detached from its guard, and remains on less than a quorum. It is listed too.
+/// A lock without a holder is reported with its *leftover*, if it has one: a lock that was detached from its
+/// guard, and remains on less than a quorum. Any node may have one, so the slower nodes still get
+/// [`LEFTOVER_TIMEOUT`] to reply after every holder is determined.
 pub(crate) async fn holders(
     quorum: &Quorum,
     admins: &[Arc<dyn Admin>],
@@ -229,9 +230,9 @@ pub(crate) async fn holders(
 ) -> Result<Vec<Option<Holder>>, AcquireError> {
     let started = quorum.clock.now();
     let nodes = admins.len();
-    // The outcomes are only for the error, which is built after every node has replied or failed.
+    // The outcomes are only for the error. Each starts as a success, and a failed read overwrites it.
     let mut outcomes = vec![NodeOutcome::Answered(Answer::Done); nodes];
-    let mut locks = vec![Listed::default(); keys.len()];
+    let mut replies_by_lock = vec![Listed::default(); keys.len()];
     let mut reads = FuturesUnordered::new();
     for (index, node) in admins.iter().enumerate() {
         reads.push(node.read_locks(keys).map(move |read| (index, read)));
@@ -240,7 +241,7 @@ pub(crate) async fn holders(
     // Set when the replies first determine every holder.
     let mut leftover_deadline = None;
     loop {
-        let determined = determine_holders(quorum, &locks, nodes);
+        let determined = determine_holders(quorum, &replies_by_lock, nodes);
         let next_reply = if determined.is_some() {
             let end = *leftover_deadline.get_or_insert_with(|| due_after(LEFTOVER_TIMEOUT));
             timeout_at(end, reads.next()).await.unwrap_or(None)
@@ -254,9 +255,9 @@ pub(crate) async fn holders(
         };
 
         match read {
-            Ok(stored) => {
-                for (lock, stored) in locks.iter_mut().zip(stored) {
-                    lock.record(stored, quorum.has_raw_keys());
+            Ok(node_locks) => {
+                for (replies, stored) in replies_by_lock.iter_mut().zip(node_locks) {
+                    replies.record(stored, quorum.has_raw_keys());
                 }
             }
             Err(failure) => {

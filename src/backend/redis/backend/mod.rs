@@ -83,11 +83,12 @@ impl RedisBackend {
     ) -> Arc<Self> {
         let Environment { spawner, clock, random, .. } = environment;
         let LockParams { ttl, node_timeout, drift, .. } = defaults;
-        // A single node that restarts empty would be mistaken for a new fleet.
+        // A single node that restarts empty would be mistaken for a new fleet, unless the fleet is declared
+        // to exist already. This flag only affects the diagnosis.
         let needs_persistence = nodes.len() == 1 && !fleet.is_existing;
 
-        // The drivers record here which lock was released to protocol v1 waiters, so acquisitions can yield
-        // it.
+        // Shared state: the drivers record which lock was released to waiters of the older protocol v1, so
+        // that this client's acquisitions let those waiters go first.
         let legacy_yield = Arc::default();
         let common = Common::new(max_in_flight, node_timeout, drift, &legacy_yield, random);
         let registry = Arc::new(NodeRegistry::new(fleet, millis(ttl), *clock, random.clone()));
@@ -105,7 +106,8 @@ impl RedisBackend {
             drivers.push(driver);
             tasks.push(task);
         }
-        let (watchdog, renewals) = Watchdog::new(*clock, max_in_flight.div_ceil(2));
+        let max_renewals_in_flight = max_in_flight.div_ceil(2);
+        let (watchdog, renewals) = Watchdog::new(*clock, max_renewals_in_flight);
         tasks.push(spawner.spawn(renewals));
 
         let quorum = Quorum::new(
@@ -270,14 +272,15 @@ impl Backend for RedisBackend {
             let granted = acquire(&self.quorum, resource.lock_key(), is_fenced, &brief).await?;
             let lease = Lease::new(granted, self.shared(params));
 
-            // Extend the slot to its full TTL. A success serves one caller, so its turn is not returned to
-            // `turns`.
+            // Wait until a caller needs the slot, and then extend it to the full TTL.
             let turn = turns.acquire().await;
             if lease.extend(*params).await.is_ok() {
+                // This slot serves one caller, so its turn must not return to `turns`.
                 if let Ok(turn) = turn {
                     turn.forget();
                 }
                 let lease = self.watch(lease, resource);
+                // Slots are not fenced, so the token is a placeholder.
                 return Ok(Grant { lease, token: FencingToken::new(0), was_raised: false });
             }
 

@@ -43,8 +43,8 @@ impl RedisBackend {
 
         match attempt(&self.quorum, key, is_fenced, params, since, mode).await {
             Ok(mut granted) => {
-                // By default, releasing the claim would restore the detached lock. `keep` disables that,
-                // because the ticket is now used up.
+                // The claim tracks the keys that this attempt has taken over. Releasing it would undo the
+                // takeover and restore the detached lock. `keep` disables that, because the ticket is used up.
                 granted.claim.keep();
                 self.quorum.end_ticket(key, ticket.id, lineages);
                 Ok(self.hold(granted, params, resource))

@@ -79,9 +79,10 @@ impl Copies {
         // Copy the record to the nodes that lack it. The record of a job's first attempt is
         // excluded, because a late copy of it could outlive the completion record.
         if RecordKind::COPIED.contains(&self.kind) {
-            // A delayed copy must not recreate a record that a later holder has deleted, so the node
-            // requires this owner's lock key. That key can outlive the lease by up to `margin_ms`, so
-            // the node also refuses the copy once the key's TTL is within this margin.
+            // A delayed copy must not recreate a record that a later holder has deleted, so it must
+            // arrive while this lease is valid. The node therefore checks that this owner has the lock
+            // key. That key can outlive the lease, so its TTL must also exceed a margin: the part of the
+            // full TTL that the lease no longer covers.
             let margin_ms = millis(lease.params.ttl.saturating_sub(lease.remaining()));
             let copy = Operation::CopyRecord {
                 key: self.key.clone(),
@@ -179,6 +180,7 @@ impl Copies {
             let left = MAX_WAIT.saturating_sub(clock.now().since(started));
             // One copy of a state record is not enough, because another node may have a newer one.
             let is_found = !self.kind.is_state() && replies.iter().flatten().any(Option::is_some);
+            // The last condition holds if the nodes that replied would have the record, if it exists.
             if is_found
                 || left.is_zero()
                 || proves_absence(&has_replied, &registry.admissions(), since_ms)

@@ -85,10 +85,12 @@ impl RedisNode {
 
         let missing = commands.missing_permissions(&server, keys).await?;
 
-        // Read the marker, and update `self.mirroring`. Errors are ignored, because a refused read is
-        // already reported as a missing permission or in the node's state.
+        // The next two reads ignore errors, because a refused read is already reported as a missing
+        // permission or in the node's state.
         let marker = commands.get(&keys.marker).await.ok().flatten();
         let marker = marker.as_deref().and_then(Marker::parse);
+
+        // `commands` shares `self.mirroring`, and stores there whether the server uses a mirror.
         commands.detect_mirror().await.ok();
         let is_mirrored = self.mirroring.key().is_some();
 

@@ -4,6 +4,9 @@
 //! locks is first *quarantined* until they would have expired. The marker's *floor* is a lower bound
 //! on the fencing tokens that the server issues afterwards. The *mirror* is a hash from which a server
 //! restores evicted keys.
+//!
+//! A server without a marker is either new or has lost its keys. The script cache survives a flush of the
+//! keys, so the client caches a *usage script* as evidence that the server has had a marker.
 
 use std::{
     collections::BTreeMap,
@@ -88,19 +91,20 @@ impl Commands {
             info.unix_ms = self.time().await?;
         }
 
-        let loads =
+        let load_scripts =
             async { if scope.scripts { self.load_lock_scripts(&run_id).await } else { Ok(()) } };
         // A failed subscription must close the connection, because fred delivers its error reply to
         // the next command. Both futures therefore run to completion, and the subscription's error
         // takes precedence.
         let (loaded, subscribed) =
-            futures::join!(loads, subscription.ensure(&self, &info, &keys.marker, &channel));
+            futures::join!(load_scripts, subscription.ensure(&self, &info, &keys.marker, &channel));
         subscribed?;
         loaded?;
 
         let forbidden = self.forbidden_commands(&keys, &run_id).await?;
         info.forbidden = needed_for_locks(forbidden, scope, &run_id);
         if !info.may_read() {
+            // The ACL forbids `GET`, so the marker cannot be read.
             return Ok(info);
         }
 
@@ -120,8 +124,8 @@ impl Commands {
 
     /// Reads the marker, the upper bound on tokens (`max`) and the elapsed quarantine into `info`.
     ///
-    /// The script cache survives a flush of the keys, so it records that the server has had a
-    /// marker. If the marker is missing, that record distinguishes a flushed server from a new one.
+    /// If the marker is missing, also checks whether the server has had one. Otherwise, caches the
+    /// usage script for later checks, unless this client is read-only.
     async fn inspect_metadata(
         &self,
         info: &mut Inspection,
@@ -142,16 +146,16 @@ impl Commands {
         };
 
         if scope.scripts {
-            // The script cache may have been flushed. Clear these flags, so that `record_use` and the
-            // mirror load their scripts again.
+            // This inspection reloads the scripts, because the server may have lost them. Flag the
+            // usage script and the mirror's script as not loaded, so that they are sent again too.
             self.loaded.usage.store(false, Ordering::Relaxed);
             self.loaded.mirror.store(false, Ordering::Relaxed);
         }
 
-        // `record_use` caches a script as evidence of a marker, and `had_marker` checks for that script.
         if marker.is_none() {
             info.had_marker = self.had_marker(keys).await?;
         } else if !keys.is_read_only {
+            // Cache the usage script, in case the marker is lost later.
             self.record_use(keys).await?;
         }
 
@@ -246,6 +250,9 @@ impl Commands {
 
     /// Writes `marker` by compare-and-set. Returns `false` if the stored marker is no longer the
     /// `observed` one.
+    ///
+    /// Also leaves evidence in the script cache, so that the server is not mistaken for a new one if
+    /// its keys are flushed later.
     pub(super) async fn mark(
         self,
         keys: FleetKeys,
@@ -256,18 +263,18 @@ impl Commands {
         let floor = marker.floor.to_string();
         let args = [observed.as_deref().unwrap_or_default(), &text, &floor];
 
-        // Use `EVAL`, which caches the script and writes the marker atomically. If the keys are flushed
-        // later, the cached script shows `had_marker` that this server is not new.
+        // Use `EVAL`, which caches the script and writes the marker atomically. That cached script is
+        // the first evidence of the marker.
         let source = Script::Mark.text_for(keys.prefix.as_str());
         let script_and_keys = [&source, "2", keys.marker.as_str(), keys.max.as_str()];
         let reply = match self.send("EVAL", &[&script_and_keys[..], &args].concat()).await {
             // Holders cannot renew without a marker, so it must be written even if memory is full.
             // The server only refuses a script's first write, so this variant starts by deleting an
-            // unused key. The refused `EVAL` has still cached its script for `had_marker`.
+            // unused key. The refused `EVAL` has still cached its script as evidence.
             Err(failure) if is_out_of_memory(&failure) => {
                 let unused = unused_key(&keys);
-                let keys = [&keys.marker, &keys.max, &unused];
-                self.eval_on(script::mark_when_full(), &keys, &args).await?
+                let script_keys = [&keys.marker, &keys.max, &unused];
+                self.eval_on(script::mark_when_full(), &script_keys, &args).await?
             }
             reply => reply?,
         };
@@ -277,10 +284,11 @@ impl Commands {
         let response = Response::read(&reply).filter(|response| response.to == marker.id);
         match response.map(|response| response.code) {
             Some(script::DONE) => {
-                // The server can evict a script that `EVAL` has cached, so store lasting evidence too.
+                // The server can evict a script that `EVAL` has cached, so load the usage script too.
                 self.record_use(&keys).await?;
                 Ok(true)
             }
+            // The stored marker differs from `observed`.
             Some(script::MISSING) => Ok(false),
             _ => Err(mismatched_reply()),
         }

@@ -197,7 +197,10 @@ impl RedisNode {
         })
     }
 
-    /// Finds the master, connects to it, kills the `stale` connections and verifies its identity.
+    /// Finds the master, connects to it, and verifies that it is the expected server.
+    ///
+    /// Also kills the `stale` connections: this client's earlier ones, whose delayed commands could
+    /// otherwise still run.
     async fn connect_and_set_up(&self, stale: &[LinkId]) -> Result<RedisLink, NodeFailure> {
         let route = self.route().await?;
         let addresses = route.addresses();
@@ -217,6 +220,7 @@ impl RedisNode {
             route.verify(&commands, &id.run_id).await?;
             Ok((id, has_ended_stale))
         };
+        // fred never completes a command on a closed connection, so stop if its connection task ends.
         let (id, has_ended_stale) =
             while_open(&mut task, set_up).await.map_err(|failure| cannot_serve(&failure))?;
 

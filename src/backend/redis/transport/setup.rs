@@ -38,14 +38,17 @@ impl Commands {
         if is_serverless {
             // The process behind a serverless node can change undetected. Client IDs are only
             // unique within one process, so `CLIENT KILL` could hit another client.
+            // Nothing is killed, so the stale connections only count as closed if there are none.
             return Ok((LinkId { run_id, client_id: None }, stale.is_empty()));
         }
         if !identifies_process(&run_id) {
             return Err(NodeFailure::Unfit { reason: NO_RUN_ID.to_owned() });
         }
 
+        // A later connection needs this ID to kill this one.
         let client_id = self.send_optional("CLIENT ID", &[]).await?;
-        // A client ID is only meaningful to the server process that assigned it.
+
+        // Skip the connections to other server processes, whose IDs could belong to other clients here.
         let mut has_ended_stale = true;
         for old in stale.iter().filter(|old| old.run_id == run_id) {
             has_ended_stale &= self.kill(old).await?;

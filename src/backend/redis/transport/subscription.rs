@@ -70,7 +70,7 @@ impl Subscription {
         channel: &str,
     ) -> Result<(), NodeFailure> {
         let state = *self.state();
-        // `POSTPONED` records a `SUBSCRIBE` that failed because the server had stopped accepting writes.
+        // Postpone if the server refuses writes now, or recently refused `SUBSCRIBE` for that reason.
         let is_postponed = server.write_refusal.is_some()
             || commands.forbidden.has_within(POSTPONED, POSTPONE_FOR);
         if is_postponed || matches!(state, State::Active | State::Unavailable) {
@@ -79,7 +79,7 @@ impl Subscription {
 
         // The script checks the ACL permissions. It ignores `marker`, but `eval` takes a key.
         let reply = match commands.eval(MAY_SUBSCRIBE, marker, &[channel]).await {
-            // The inspection reports this missing permission.
+            // The ACL denies access to the `marker` key. The caller checks and reports that separately.
             Err(failure) if failure.is_forbidden_key() => return Ok(()),
             reply => reply?,
         };

@@ -122,14 +122,16 @@ impl Restorer {
     /// Copies the records whenever a new node instance needs them, and retries with backoff. Runs
     /// until the node drivers stop.
     pub(crate) async fn run(self, mut events: NodeEvents) {
-        // The node instances that the latest successful `restore` covered.
-        let mut finished = Vec::new();
+        // The node instances that the latest successful copying covered.
+        let mut restored_nodes = Vec::new();
         // The number of attempts for the current instances, which determines the backoff.
         let mut attempts = 0_u32;
         while self.quorum.closed().is_none() {
             let nodes = instances(&self.quorum);
+
+            // There is nothing to copy if no instance needs a transfer, or all have been restored.
             let is_idle = Transfer::plan(&nodes).is_empty()
-                || nodes.iter().all(|node| finished.contains(node));
+                || nodes.iter().all(|node| restored_nodes.contains(node));
             if is_idle {
                 attempts = 0;
                 // A node can be readmitted without a status event, so check again after a timeout too.
@@ -141,15 +143,16 @@ impl Restorer {
                 continue;
             }
 
-            // The first delay lets nodes that return together share a scan.
+            // Wait even before the first attempt, so that nodes that return together share a scan.
             attempts = attempts.saturating_add(1);
             sleep(RETRY.random_delay(attempts, &self.quorum.random)).await;
 
+            // If the instances have changed during the delay, skip this attempt and plan again.
             let is_plan_current = instances(&self.quorum) == nodes;
             if is_plan_current {
                 let restored = self.restore(&nodes).await;
                 if restored.is_ok() {
-                    finished = nodes;
+                    restored_nodes = nodes;
                     continue;
                 }
             }
@@ -319,11 +322,16 @@ impl Restorer {
     /// that does not reply counts as lacking it.
     async fn may_be_missing(&self, transfer: &Transfer, record: &RecordName) -> bool {
         let key = self.quorum.registry.keys().key(record.kind, &record.name);
-        let is_state = record.kind.is_state();
 
-        // Only state records have versions. For the others, all copies compare as equal.
+        // Only state records (a job's history, pause or trigger) have versions. For the others, all
+        // copies compare as equal.
+        let is_versioned = record.kind.is_state();
         let version = |copy: Record| {
-            if is_state { (copy.unix_ms, copy.starts, copy.revision) } else { Default::default() }
+            if is_versioned {
+                (copy.unix_ms, copy.starts, copy.revision)
+            } else {
+                Default::default()
+            }
         };
         // A read yields `Ok(None)` if the node has no copy, and `Err` if the request fails.
         let read_version = |node: &Instance| {
@@ -340,13 +348,16 @@ impl Restorer {
             return false;
         }
 
-        targets.iter().any(|target| match (target, &source) {
-            // The target has no copy, or did not reply.
-            (Ok(None) | Err(()), _) => true,
-            // Both nodes have a copy, so compare their versions.
-            (Ok(target), Ok(source)) => target < source,
-            // Without a reply from the source, a state record may be outdated.
-            (Ok(Some(_)), Err(())) => is_state,
+        targets.iter().any(|target| {
+            let Ok(Some(target_version)) = target else {
+                // The target has no copy, or did not reply.
+                return true;
+            };
+            let Ok(Some(source_version)) = &source else {
+                // The source did not reply, so the target's copy may be outdated if it has versions.
+                return is_versioned;
+            };
+            target_version < source_version
         })
     }
 

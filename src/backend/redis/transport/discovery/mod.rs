@@ -240,6 +240,7 @@ impl Discovery {
                 if pending.is_empty() {
                     return None;
                 }
+                // This only returns requests that have not been sent for this round yet.
                 peers.dispatch(round, &pending, Instant::now())
             };
 

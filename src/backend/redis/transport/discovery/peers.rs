@@ -82,8 +82,8 @@ pub(super) struct Peers {
     adopted: Option<Master>,
     /// The number of the latest round.
     round: u64,
-    /// Whether a report has changed since the last pruning.
-    has_changed: bool,
+    /// Whether a reply has changed, or a peer has become a member, since the last pruning.
+    has_changed_since_pruning: bool,
 }
 
 impl Peers {
@@ -98,7 +98,7 @@ impl Peers {
             members: BTreeSet::new(),
             adopted: None,
             round: 0,
-            has_changed: false,
+            has_changed_since_pruning: false,
         }
     }
 
@@ -191,7 +191,8 @@ impl Peers {
         }
     }
 
-    /// Stores a peer's reply unless it is outdated, and adds the members and addresses that it reveals.
+    /// Stores a peer's reply to the query numbered `round`, and adds the members and addresses that it
+    /// reveals. The reply is ignored if the peer has already replied to that round or a later one.
     pub(super) fn record(&mut self, address: &Server, round: u64, reply: Result<Report, String>) {
         let Some(peer) = self.by_address.get_mut(address) else { return };
         peer.in_flight = peer.in_flight.saturating_sub(1);
@@ -202,20 +203,28 @@ impl Peers {
         if let Ok(report) = &reply {
             peer.id = Some(report.sender.clone());
         }
+
+        // A changed reply may no longer list some peers, so flag the known peers for later pruning.
         let differs_from_last_reply = peer.reply.as_ref() != Some(&reply);
-        self.has_changed |= differs_from_last_reply;
+        self.has_changed_since_pruning |= differs_from_last_reply;
+
         peer.replied_round = round;
         peer.reply = Some(reply);
         peer.is_slow = false;
 
+        self.add_new_peers();
+    }
+
+    /// Adds the peers that now qualify as members, and then the peers that the members list.
+    fn add_new_peers(&mut self) {
         // A new member's report can qualify further peers.
         while let Some(id) = self.find_new_member() {
             self.members.insert(id);
-            self.has_changed = true;
+            self.has_changed_since_pruning = true;
         }
 
-        // The flag stays set, because `decide` also uses it to prune the peers once there is a quorum.
-        if self.has_changed {
+        // Only a changed reply or a new member can list an unknown peer.
+        if self.has_changed_since_pruning {
             self.add_listed_peers();
         }
     }
@@ -278,7 +287,7 @@ impl Peers {
 
         // Prune only when there is a quorum, because the client needs the known addresses to
         // reconnect after an outage.
-        if std::mem::take(&mut self.has_changed) {
+        if std::mem::take(&mut self.has_changed_since_pruning) {
             self.prune();
         }
         Some(master)

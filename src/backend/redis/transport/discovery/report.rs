@@ -85,11 +85,13 @@ impl Report {
             None => listed.clone(),
         };
 
+        // The sentinel still reports the address of a master that it cannot reach, although another
+        // server may have taken that address. The report then names the `run_id` to expect there.
+        // A responsive master is exempt: after a restart, the sentinel takes up to 10 s to read its new ID.
         let is_unresponsive = flags.contains("_down")
             || flags.contains("disconnected")
             || fields.get("last-ping-sent").is_some_and(|pending_ms| pending_ms != "0");
-        // The client checks the master's `run_id` against `expected_id`, if there is one. Expect none of a
-        // responsive server: it may have restarted, and the sentinel takes up to 10 s to read its new ID.
+        // The `runid` field belongs to the listed address, which is the old master during a failover.
         let runid_describes_master = address == listed;
         let expected_id = if is_unresponsive && runid_describes_master {
             fields.get("runid").cloned()

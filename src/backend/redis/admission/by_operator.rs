@@ -61,6 +61,8 @@ impl Fleet {
         command: OwnerId,
         clearing: u64,
     ) -> Result<Option<Marker>, Refusal> {
+        // Start from the marker that a client would write or keep now, rather than from the stored one.
+        // If the node needs a new quarantine, that marker has a new ID.
         let Some(marker) = self.next_marker(index, view, at)? else { return Ok(None) };
         let is_still_announced = marker.id == id_before_wait && marker.is_announced_by(command);
         if !is_still_announced {

@@ -1,4 +1,7 @@
 //! Names the event that may have cost a node its locks, for the log. No verdict depends on this.
+//!
+//! A node's *marker* records whether it is admitted to vote or waiting in quarantine. A `run_id` identifies a
+//! server process, and a `reign` is the failover epoch of a Sentinel or Cluster master.
 
 use super::Observation;
 use crate::backend::redis::protocol::MarkState;
@@ -29,9 +32,10 @@ impl Observation {
         let Some(new) = &self.marker else {
             return Some("flush or eviction: the marker vanished without a restart");
         };
-        let was_voting =
-            old.state == MarkState::Admitted && old.run_id == new.run_id && old.reign == new.reign;
-        if was_voting && new.state == MarkState::Waiting {
+        let has_quarantine_begun =
+            old.state == MarkState::Admitted && new.state == MarkState::Waiting;
+        let is_same_master = old.run_id == new.run_id && old.reign == new.reign;
+        if has_quarantine_begun && is_same_master {
             return Some("flush, eviction or fleet reset: a quarantine began without a restart");
         }
         None

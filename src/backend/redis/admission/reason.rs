@@ -79,15 +79,18 @@ impl Node<'_> {
     pub(super) fn why(self, marker: &Marker) -> QuarantineReason {
         // A bootstrap is the first admission of a fleet that looks new. If a server has only just started,
         // the node also waits out the locks that the server's predecessor may have granted.
-        let is_bootstrap = marker.max_ttl_ms == 0 && self.view.known.is_none();
+        let quarantine_ttl_ms = marker.max_ttl_ms;
+        let has_seen_admitted_node = self.view.known.is_some();
+        let is_bootstrap = quarantine_ttl_ms == 0 && !has_seen_admitted_node;
         if is_bootstrap {
             return match self.fleet.predecessor_ttl(self.view) {
                 Some(_) => QuarantineReason::YoungServer,
                 None => QuarantineReason::NewFleet,
             };
         }
-        // The wait for a predecessor is at most `DEFAULT_TTL`. A longer one has another cause.
-        if marker.is_young() && marker.max_ttl_ms <= millis(DEFAULT_TTL) {
+        // `is_young` marks an ordinary quarantine that includes the wait for a predecessor. That wait is
+        // at most `DEFAULT_TTL`, so a longer quarantine has another cause.
+        if marker.is_young() && quarantine_ttl_ms <= millis(DEFAULT_TTL) {
             return QuarantineReason::YoungServer;
         }
 
@@ -104,7 +107,7 @@ impl Node<'_> {
                 QuarantineReason::CountChanged
             }
             Cause::KeysEvicted => QuarantineReason::Evicts,
-            Cause::DataLoss if marker.max_ttl_ms > millis(LONG_QUARANTINE) => {
+            Cause::DataLoss if quarantine_ttl_ms > millis(LONG_QUARANTINE) => {
                 QuarantineReason::LongTtl
             }
             Cause::DataLoss if self.may_be_first_use() => QuarantineReason::FirstUseOrDataLoss,

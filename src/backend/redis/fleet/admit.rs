@@ -141,8 +141,10 @@ impl<N: Node + Admin> Nodes<N> {
     /// `announced` has each node's index and the ID of its marker in step 2. Fails if a node no longer has
     /// that marker.
     async fn admit(&self, announced: Vec<(usize, String)>) -> Result<(), AdmitError> {
-        let (servers, _) = self.connect().await?;
+        let (servers, _unreachable) = self.connect().await?;
         self.check_locks(&servers).await?;
+
+        // `view` has the state of every node, and `at` has the current time and an ID for a new marker.
         let (view, at) = self.inspect(&servers).await?;
         // The new markers store this number, which orders this command after every earlier `fleet admit`.
         let clearing = self.fleet.next_clearing(&view, at.unix_ms);

@@ -58,7 +58,9 @@ pub(crate) fn acquire(
     quorum.headroom.admit(key.as_str(), *params, |cause| refused(quorum, cause), acquire)
 }
 
-/// Acquires a lock for which the client's renewals have left room.
+/// Makes a non-waiting acquisition if `params.wait` is zero, and otherwise repeats attempts.
+///
+/// *Admitted* means that [`acquire`] has checked that the client has the capacity to renew another lock.
 async fn acquire_admitted(
     quorum: &Arc<Quorum>,
     key: &Key,
@@ -73,7 +75,8 @@ async fn acquire_admitted(
         return Box::pin(try_acquire(quorum, key, is_fenced, &params, since)).await;
     }
 
-    // Only a limited number of this client's tasks wait on the nodes for one lock.
+    // Only a limited number of this client's tasks wait on the nodes for one lock. The others wait here
+    // for a turn, which they then keep until this function returns.
     let queue_entry = quorum.throttle.waiters.enter(key);
     let _turn = if params.may_queue {
         // Protocol v1 waiters do not queue, so they may need a head start after this client's release.
@@ -109,6 +112,7 @@ async fn repeat(
     loop {
         attempts = attempts.saturating_add(1);
         let left = params.wait.saturating_sub(quorum.clock.now().since(called));
+        // The deadline of the whole acquisition.
         let end = due_after(left);
 
         // If this client has just released a raw key, leave it free for a while, so that other libraries'
@@ -126,7 +130,8 @@ async fn repeat(
             // The lock was held at the last attempt, so report contention rather than an overload.
             return Err(quorum.closed().unwrap_or_else(|| locally_contended(quorum, key, called)));
         }
-        // Earlier calls may have taken as many locks as the client can renew in the meantime.
+        // Fail if the client cannot renew another lock. Other calls may have used up that capacity while
+        // this one waited.
         quorum.headroom.check(params).map_err(|cause| refused(quorum, cause))?;
 
         // 2. Make an attempt. Report an overload instead if there is no permit, or if an attempt is
@@ -154,6 +159,8 @@ async fn repeat(
         if let Some(attempt) = error.attempt_mut() {
             attempt.attempts = attempts;
             attempt.waited = waited;
+
+            // In case of a retry, allow more time if a node has timed out.
             node_timeout = next_timeout(node_timeout, params.ttl, &attempt.nodes);
         }
         let left = params.wait.saturating_sub(waited);

@@ -1,7 +1,8 @@
 //! The watchdog: one task per `Locker` that renews its locks and signals their loss.
 //!
 //! The task follows a schedule ordered by due time. Locks that are due at about the same time are
-//! renewed in batches.
+//! renewed in batches. A *round* is one renewal of one lease on all nodes. The task reports its load
+//! to [`Headroom`], which delays new locks while renewals use most of their capacity.
 //!
 //! If a voting node lacks a key, the client restores it and counts that node from the next renewal
 //! on. Once all nodes vote and the keys of dead clients have expired, every node therefore has the
@@ -324,9 +325,10 @@ impl Task {
         }
     }
 
-    /// Processes the due leases, and returns when to poll again.
+    /// Expires or renews the leases that are due, and returns when to poll again.
     fn poll(&mut self) -> Next {
         let shared = Arc::clone(&self.shared);
+        // Due leases leave the schedule below. This guard blocks `Watchdog::close`, which would miss them.
         let _polling = shared.polling.lock();
         let now = self.shared.clock.now();
         self.time_out_rounds(now);
@@ -334,22 +336,31 @@ impl Task {
         loop {
             let due = shared.schedule().take_due(now);
             let Some((id, lease)) = due else { break };
-            if lease.expire() {
+
+            // Ends the lease only if its validity has run out.
+            let has_ended = lease.expire();
+            if has_ended {
                 continue;
             }
-            // A lease is first due shortly after its grant, only to free the late replies.
-            if lease.settle() {
+
+            // A lease is first due shortly after its grant, so that `settle` can free the replies that
+            // arrived after the quorum. It then goes back into the schedule without a renewal.
+            let is_first_visit = lease.settle();
+            if is_first_visit {
                 shared.put(id, &lease);
             } else {
-                self.renew(id, &lease);
+                self.queue_renewal(id, &lease);
             }
         }
         self.start_queued_renewals();
 
-        // Read after planning: if the task now sleeps until it is woken, no lease may be counted.
         let next = self.plan_next_poll(now);
+
+        // Report the load after planning. If the plan found the schedule empty, the task stops polling,
+        // so an earlier count of its leases would stay in effect and could keep delaying new locks.
         let demand = shared.schedule().demand;
-        shared.headroom.update(demand, self.waiting.len().saturating_add(self.rounds.len()));
+        let outstanding_renewals = self.waiting.len().saturating_add(self.rounds.len());
+        shared.headroom.update(demand, outstanding_renewals);
         next
     }
 
@@ -394,7 +405,7 @@ impl Task {
         }
     }
 
-    fn renew(&mut self, id: u64, lease: &SharedLease) {
+    fn queue_renewal(&mut self, id: u64, lease: &SharedLease) {
         if let Some(end) = lease.end() {
             // Do not start a second renewal until the first is decided or times out.
             if lease.params.renew_every.is_some() && self.renewing.insert(id) {
@@ -435,21 +446,27 @@ impl Task {
 
         if let Some(verdict) = round.take_verdict() {
             if verdict == Verdict::Ours {
+                // A quorum has confirmed the renewal. Its latency shows how many locks the client can renew.
                 self.shared.headroom.record(round.started);
             }
 
+            // Cancel the round's timeout, and allow the lease's next renewal. If the timeout has already
+            // fired, `renewing` may now list the lease for a retry, so that entry must stay.
             let is_in_time = self.timeouts.remove(&(round.timeout(), reply.round));
             if is_in_time {
                 self.renewing.remove(&round.id);
             }
-            // A late failure adds nothing, and a retry may have succeeded since.
+
+            // Apply the verdict and reschedule the lease. Skip a late `Unknown`: the timeout has already
+            // marked the lock as at risk, and a retry may have succeeded since.
             if is_in_time || verdict != Verdict::Unknown {
                 round.lease.judge(verdict, round.started, *round.lease.params);
                 self.shared.put(round.id, &round.lease);
             }
         }
 
-        // Repairs wait for the verdict or the round's timeout, because the lock may turn out to be lost.
+        // Restore the key on the nodes that reported it missing. Wait for the verdict first, because the
+        // lock may turn out to be lost.
         if round.judged {
             round.repair(&self.inbox);
         }

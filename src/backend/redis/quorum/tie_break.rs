@@ -31,9 +31,11 @@ pub(super) async fn break_tie(claim: &mut Claim, params: &LockParams, end: Insta
     let left = || end.saturating_duration_since(Instant::now());
     let mut round = 0_u32;
     // For each node, the rival that last had its key. A rival is a caller that started later.
+    // This is kept across rounds, because a single round may not show that a rival has a quorum.
     let mut rivals = vec![None; claim.votes.len()];
     loop {
         note_rivals(&mut rivals, claim.votes.outcomes());
+        // Stop if an earlier caller has a key, a rival has a quorum, or too few nodes are available.
         if !may_win_tie(claim.votes.outcomes(), &rivals) {
             break;
         }
@@ -46,8 +48,8 @@ pub(super) async fn break_tie(claim: &mut Claim, params: &LockParams, end: Insta
         }
 
         tracing::debug!(lock = claim.key().as_str(), round, "retrying to break a tie");
-        let overtaken = claim.votes.indices(|outcome| rival(outcome).is_some());
-        claim.send(overtaken, params, IfHeld::Refuse);
+        let held_by_rivals = claim.votes.indices(|outcome| rival(outcome).is_some());
+        claim.send(held_by_rivals, params, IfHeld::Refuse);
         if decide(claim, left()).await == Decision::Granted {
             return true;
         }

@@ -1,4 +1,6 @@
 //! Retries a completed lock request, or delivers its outcome.
+//!
+//! A node's *marker* records its admission to vote. An *inspection* reads the marker and the server's state.
 
 use super::{REPLY_TIMEOUT, Worker};
 use crate::{
@@ -16,7 +18,8 @@ use crate::{
 impl<N: Node> Worker<N> {
     /// Updates the node's state from the outcome, and then repeats or finishes the request.
     pub(super) fn request_completed(&mut self, request: LockRequest, outcome: Outcome) {
-        if self.writability.answered(&request.operation, &outcome) {
+        let has_writability_changed = self.writability.answered(&request.operation, &outcome);
+        if has_writability_changed {
             // The node has started or stopped refusing writes. Publish that first, because the caller may
             // read the state as soon as it has the outcome.
             self.publish_state();
@@ -25,6 +28,9 @@ impl<N: Node> Worker<N> {
         if let Err(failure) = &outcome {
             let lock = request.key();
             tracing::trace!(node = %self.node.name(), lock, cause = %failure, "request failed");
+
+            // If the node lacks the scripts or its admission has changed, it has executed nothing, and may
+            // accept the request after an inspection.
             self.inspect_after_failure(&request, failure);
             if self.may_retry_refused(&request, failure) {
                 return self.request(request);

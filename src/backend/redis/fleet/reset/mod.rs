@@ -192,11 +192,13 @@ impl FleetReset {
         replace_markers(&servers, &mut idle, withdraw).await?;
 
         // The nodes could issue fencing tokens until they were suspended, so read the token floor again.
+        // Like every survey, this also fails if a node has a lock.
         let (servers, retired) = survey(&self.old, &self.new).await?;
         let floor = floor.max(retired.floor(Clock::System.unix_ms()));
         let copied = self.copy_records(&servers).await?;
 
-        // Admit the new nodes. This fails unless they still have the markers that suspended them.
+        // Admit the new nodes. This fails unless they still have the markers that suspended them, which
+        // `idle` records.
         let admit = |node: &Surveyed| {
             node.is_new.then(|| self.admitted_marker(node, floor, &history).into_initial())
         };

@@ -249,12 +249,13 @@ impl Lease {
                 state.extend_validity(until);
                 self.loss.renewed();
             }
-            // Invariant 3: the keys stay until the validity ends.
+            // Too few nodes have the key. The remaining keys stay until the validity ends (invariant 3).
             Renewed::Lost if now < state.valid_until => {
                 state.lose(Reason::Gone);
                 drop(state);
                 self.loss.notify(Reason::Gone);
             }
+            // The validity has already ended, so even a confirmed renewal comes too late.
             Renewed::Lost => self.lose_and_release(state, Reason::Expired),
             Renewed::Inconclusive { remaining } => {
                 tracing::debug!(
@@ -331,7 +332,8 @@ impl Lease {
             return Err(ReleaseError::Lost { nodes: self.reports() });
         };
 
-        // A key's origin is a vote or a later hand-off, which is weaker evidence of ownership.
+        // `origins` records how this owner got each node's key: by a vote, or by a hand-off from the
+        // node's queue after the grant. A handed-off key is weaker evidence that the lock was still held.
         let origins = self.state().claim.origins();
         let decide = |outcomes: &[NodeOutcome]| {
             ownership::after_release(outcomes, &origins, |node| self.is_rejoining(node))

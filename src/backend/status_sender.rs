@@ -38,8 +38,12 @@ impl StatusSender {
     /// Publishes a new snapshot if anything has changed. Only a change of state is counted and
     /// logged.
     ///
-    /// `transient` is a cause of the state that `connect` waits out. With `is_opening`, requests
-    /// are queued instead of rejected, because the node should be available shortly.
+    /// The snapshot consists of the node's new state `to`, and of these details:
+    ///
+    /// - `transient` is set if the state has a temporary cause, so that `connect` keeps waiting.
+    /// - `replicas` is the number of replicas that are attached to the node.
+    /// - `is_opening` queues requests instead of rejecting them, because the node should be
+    ///   available shortly.
     pub(crate) fn publish_with(
         &self,
         to: &NodeState,
@@ -48,6 +52,7 @@ impl StatusSender {
         is_opening: bool,
     ) {
         let Some(next) = self.snapshot.borrow().then(to, transient, replicas, is_opening) else {
+            // The current snapshot already has these values.
             return;
         };
         let from = self.snapshot.send_replace(next).state;

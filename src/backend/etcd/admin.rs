@@ -104,6 +104,9 @@ impl Session {
 
     /// Stores a job's pause or trigger. Fails if a different record has the same or a later
     /// revision, or is written concurrently.
+    ///
+    /// A record's `revision` is part of its value. It is unrelated to `key_revision`, the etcd
+    /// revision at which its key was last modified.
     pub(super) async fn update_request(
         &self,
         kind: RecordKind,

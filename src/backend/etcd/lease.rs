@@ -231,6 +231,8 @@ impl Lease {
     ///
     /// Returns the time at which the confirmed keep-alive was sent, or `None` if the lease or its
     /// key is gone. Retries for up to `limit`.
+    ///
+    /// `class` selects the concurrency limit and the backoff of the keep-alive request.
     async fn keep_alive_as(
         &self,
         class: Class,
@@ -261,7 +263,8 @@ impl Lease {
             };
             let read = self.pool.reader.read(key, read_limit).await?;
 
-            // 3. The keep-alive counts only if the key exists and the term is unchanged.
+            // 3. The keep-alive counts only if the key exists and both replies have the same term,
+            // which shows that no new leader had taken over.
             let left = from_seconds(reply.ttl());
             match judge(raft_term(reply.header()), revision, read.value) {
                 Verdict::KeyIsGone => {

@@ -7,6 +7,8 @@
 //!
 //! A *claim* is one contender's key together with its lease. Failover may send several *copies* of a
 //! request, and etcd may apply any of them.
+//!
+//! *Headroom* is the client's spare capacity for renewals. Without it, new locks wait or fail.
 
 use std::{sync::Arc, time::Duration};
 
@@ -163,6 +165,8 @@ impl Session {
     }
 
     /// Obtains a lease, schedules its renewal, and returns a claim whose key does not exist yet.
+    ///
+    /// Retries the request for the lease for up to `limit`. Fails if the client is shutting down.
     pub(super) async fn new_claim(
         self: &Arc<Self>,
         name: &str,
@@ -208,9 +212,14 @@ impl Session {
             let is_retry = failing_since.is_some();
             let attempted = self.attempt(name, params, until, is_retry).await;
             let left = until.since(self.clock.now());
+            // Only `NoQuorum` is retried. It covers both failed and refused requests.
             let Err(error @ AcquireError::NoQuorum(_)) = &attempted else { return attempted };
             tracing::debug!(lock = name, cause = %error, "attempt failed");
-            if left.is_zero() || headroom::is_refusal(error) {
+
+            // A lack of headroom is not a failure of the cluster. `Headroom::admit`, which wraps the
+            // acquisition, waits for it instead.
+            let lacks_headroom = headroom::is_refusal(error);
+            if left.is_zero() || lacks_headroom {
                 return attempted;
             }
 
@@ -218,13 +227,18 @@ impl Session {
                 tracing::warn!(name, %error, "etcd refused the lock; retrying");
                 Instant::now()
             });
-            if timeout_at(due_after(left), self.members.backoff.turn(since)).await.is_err() {
+            let backoff = self.members.backoff.turn(since);
+            let is_time_up = timeout_at(due_after(left), backoff).await.is_err();
+            if is_time_up {
                 return attempted;
             }
         }
     }
 
+    /// Creates a claim under a new owner ID, and waits until it holds the lock or `until` passes.
     /// Returns `None` if the lease ended before the lock was acquired.
+    ///
+    /// `is_retry` means that the cluster failed or refused the previous attempt.
     async fn attempt(
         self: &Arc<Self>,
         name: &str,
@@ -233,8 +247,8 @@ impl Session {
         is_retry: bool,
     ) -> Result<Option<Claim>> {
         let limit = until.since(self.clock.now());
-        // Earlier calls may use up the headroom while the request for a lease is queued. If that
-        // request was already sent, its lease has no key and expires.
+        // Fail if other acquisitions use up the headroom while this one waits for its lease. If the
+        // request for the lease was already sent, that lease has no key and expires.
         let claim = tokio::select! {
             biased;
             cause = self.renewals.headroom.until_refused(&params) => {
@@ -245,7 +259,10 @@ impl Session {
         let owner = claim.owner;
 
         let attempted = self.wait_for_turn(name, claim, until, is_retry).await;
-        if matches!(attempted, Ok(None) | Err(AcquireError::NoQuorum(_))) {
+        let may_leave_key = matches!(attempted, Ok(None) | Err(AcquireError::NoQuorum(_)));
+        if may_leave_key {
+            // Record the owner ID, so that this client can later distinguish its own leftover key
+            // from another holder's.
             self.abandoned.record(&self.keys.queue(name), owner, params.ttl);
         }
         attempted

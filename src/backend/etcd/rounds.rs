@@ -5,7 +5,8 @@
 //! 3. The reply to any earlier copy is accepted throughout. Unless the request is a renewal, that lasts for at least
 //!    [`RETRY_TIMEOUT`] from the first copy.
 //!
-//! A *copy* is one transmission of the request to one member.
+//! A *copy* is one transmission of the request to one member. A *final* failure, such as a missing
+//! permission, ends the request without further copies.
 
 use std::{
     pin::pin,
@@ -68,6 +69,7 @@ impl Members {
         end: Instant,
         call: impl Fn(Arc<Client>) -> F,
     ) -> Outcome<T> {
+        // How long each copy may stay in flight.
         let copy_limit = copy_timeout(class, end);
         let started = Instant::now();
         // Copies that are still in flight at `end` may be awaited until this time.
@@ -86,7 +88,7 @@ impl Members {
         for (copy_number, (index, member)) in rotation.enumerate() {
             // 1. Send a copy to this member.
             let sent = Instant::now();
-            let delay = self.hedge_delay();
+            let hedge_delay = self.hedge_delay();
             let reply = timeout(copy_limit, member.call(&call));
             // Counts the copy in the member's status while it is in flight, without a limit.
             let permit = Permit::take(&member.in_flight, class.reported_as(), usize::MAX);
@@ -99,17 +101,18 @@ impl Members {
             // 2. Wait up to the hedge delay for its result, or for a reply to an earlier copy. A
             // slower copy counts as timed out, but stays in `pending` and can still succeed.
             let next_result = conclusive(&mut pending, Some(copy_number));
-            let outcome = match timeout(delay, next_result).await {
+            let outcome = match timeout(hedge_delay, next_result).await {
+                // A reply becomes the response, and makes its member the preferred one.
                 Ok(Some(finished)) => self.respond(finished, copy_number),
-                Ok(None) | Err(_) => Err((&**member, NodeFailure::Timeout { after: delay })),
+                Ok(None) | Err(_) => Err((&**member, NodeFailure::Timeout { after: hedge_delay })),
             };
             let (failed_member, failure) = match outcome {
                 Ok(response) => return Ok(response),
                 Err(member_and_failure) => member_and_failure,
             };
 
-            // 3. Record the failure, and continue with the next member of this round. A final
-            // failure, such as a missing permission, ends the request instead.
+            // 3. Record the failure, which may also trigger a probe or a reconnection of the member.
+            // Unless it is final, continue with the next member of this round.
             let is_final = is_final(&failure);
             self.handle_failure(failed_member, &failure, class, copy_number, sent);
             failed.reports.push(failed_member.report(failure));
@@ -141,6 +144,8 @@ impl Members {
             }
             next_round = due_after(POLL_INTERVAL);
         }
+
+        // In each timeout, report how long the whole request waited instead of the hedge delay.
         Err(with_total_wait(failed, started.elapsed()))
     }
 

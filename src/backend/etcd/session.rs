@@ -68,6 +68,7 @@ impl Session {
         environment: &Environment,
     ) -> Self {
         let Environment { spawner, clock, identity, .. } = environment;
+        // The members share this record, to detect endpoints that belong to different clusters.
         let cluster_ids = Arc::new(ClusterIds::default());
         let member = |endpoint| Member::new(endpoint, connect_timeout, Arc::clone(&cluster_ids));
         let members = endpoints.into_iter().map(member).map(Arc::new).collect();
@@ -75,35 +76,29 @@ impl Session {
         let probe_key = keys.directory(RecordKind::Lock);
         let leases = Arc::new(LeasePool::new(Arc::clone(&members), probe_key.clone(), *clock));
 
+        // Each monitor probes one member. `nodes` receives the states that they publish.
+        let may_write = !inspect_only;
         let mut monitors = Vec::new();
         let mut nodes = Vec::new();
         for member in &members.all {
             let (monitor, status) =
                 Monitor::new(Arc::clone(member), Arc::clone(&leases.pending_revocations));
-            let probes = monitor.run(
-                probe_key.clone(),
-                keys.empty_write(),
-                Arc::clone(&members),
-                !inspect_only,
-            );
+            let probes =
+                monitor.run(probe_key.clone(), keys.empty_write(), Arc::clone(&members), may_write);
             monitors.push(AbortOnDropHandle::new(spawner.spawn(probes)));
             nodes.push(status);
         }
 
         // The scheduler pauses new leases while its renewals are backlogged.
         let throttled = Arc::clone(&members);
+        let max_renewals = Class::Renew.capacity();
+        let on_backlog = move |backlog| throttled.pause_grants(backlog > max_renewals);
+        let headroom = Headroom::new(*clock, max_renewals);
         Self {
-            renewals: Renewals::start(
-                spawner,
-                Class::Renew.capacity(),
-                Headroom::new(*clock, Class::Renew.capacity()),
-                move |backlog| {
-                    throttled.pause_grants(backlog > Class::Renew.capacity());
-                },
-            ),
+            renewals: Renewals::start(spawner, max_renewals, headroom, on_backlog),
             members,
             leases,
-            // etcd has not refused any number of reads per transaction yet.
+            // Lowered when etcd refuses a transaction for having too many reads.
             refused_reads: AtomicUsize::new(usize::MAX),
             abandoned: Abandoned::default(),
             local_queues: LocalQueues::of_waiters(),

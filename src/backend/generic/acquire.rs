@@ -2,6 +2,8 @@
 //!
 //! A *claim* tracks the writes made under one owner ID. Dropping it releases the lock and leaves the
 //! queue, in the background.
+//!
+//! *Headroom* is the client's spare capacity for renewals. Without it, new locks wait or fail.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -133,11 +135,13 @@ impl Session {
 
             let error = match attempt {
                 Ok(Attempt::Granted(Written { version: token, sent })) => {
+                    // Report the success to the backoff that all of this client's calls share.
                     self.calls.retries.record(Evidence::Granted);
                     let timer = LeaseTimer::new(clock, *params, sent);
                     if !timer.remaining().is_zero() {
                         return Ok(Lease { claim, token, timer });
                     }
+                    // The grant arrived too late, and is handled below like a failure.
                     self.validity_used_up(name, params, sent)
                 }
                 Ok(Attempt::Refused(refusal)) => {
@@ -177,8 +181,8 @@ impl Session {
             }
 
             if takes_lock_unconfirmed(&claim).await {
-                // Each retry would block other clients for longer, so the claim is replaced.
-                // Dropping the old one releases the lock.
+                // The claim's writes take the lock, but get no timely reply. Each retry would block
+                // other clients for longer, so replace the claim. Dropping it releases the lock.
                 tracing::debug!(%node, lock = name, "releasing a lock that was never confirmed");
                 given_up = Some(GivenUp { owner: claim.0.owner, error: error.clone() });
                 claim = self.new_claim(name, params.ttl);
@@ -258,10 +262,12 @@ impl Session {
             identity: self.identity.clone(),
             ttl: params.ttl,
             waits: params.may_queue && !left.is_zero(),
+            // Set if this waiter's writes to the queue keep conflicting.
             is_starved: pacing.is_starved(self.calls.clock.now()),
             has_given_up,
             // After a failed write, a waiter tests the store on this key before it writes the lock.
             scratch_key: has_failed_put.then(|| self.keys.scratch(claim.0.owner.bits())),
+            // The version of the lock that the latest refused attempt found.
             seen: pacing.seen(),
             was_new_name: Arc::clone(&self.was_new_name),
         };
@@ -273,7 +279,8 @@ impl Session {
             headroom.check(&params)?;
             request.attempt(&mut *tracked.lock().await?).await
         };
-        self.calls.run(Class::Acquire, left.max(limit), attempt).await
+        let max_wait_for_slot = left.max(limit);
+        self.calls.run(Class::Acquire, max_wait_for_slot, attempt).await
     }
 
     fn attempt_failed(&self, lock: &str, cause: NodeFailure) -> AcquireError {

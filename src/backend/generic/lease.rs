@@ -1,4 +1,7 @@
 //! A granted lease and its renewal.
+//!
+//! A lease's *claim* tracks its writes to the lock. Renewals and the release use the claim one at a
+//! time, under a mutex.
 
 use std::{ops::Deref, sync::Arc, time::Duration};
 
@@ -39,35 +42,43 @@ impl Lease {
         // A later release must be retried for as long as the extended entry can last.
         tracked.edit_release(|release| release.ttl = release.ttl.max(ttl));
 
-        // Within the bounds below, a store call may take half the remaining validity. That leaves
-        // time to reconnect if the connection was dropped silently.
-        let half_validity = self.remaining().div_f64(2.0);
+        let reply_timeout = self.reply_timeout();
         let calls = &self.claim.0.claims.calls;
-        let usual_timeout = call_timeout(&self.params);
-        let limit =
-            half_validity.clamp(MIN_RENEWAL_TIMEOUT, MAX_RENEWAL_TIMEOUT.max(usual_timeout));
-        let store = calls.timed(limit);
+        let store = calls.timed(reply_timeout);
+        // A renewal counts as slow once it exceeds the timeout of an ordinary store call. It may
+        // keep running, but must no longer delay this lock's release or other locks' renewals.
+        let slow_after = call_timeout(&self.params);
 
         let renew = async move {
             let mut claim = tracked.lock().await?;
-            // A release needs the claim's mutex, so it may interrupt a renewal that has exceeded
-            // the usual timeout. The release also cleans up the unanswered write.
+            // A release needs the mutex that was just locked, so it interrupts a slow renewal. The
+            // release also cleans up the unanswered write.
             let yield_to_release = async {
-                sleep(usual_timeout).await;
+                sleep(slow_after).await;
                 tracked.releasing.notified().await;
             };
             tokio::select! {
                 biased;
                 renewed = claim.renew(&store, ttl) => renewed,
-                () = yield_to_release => Err(NodeFailure::Timeout { after: usual_timeout }),
+                () = yield_to_release => Err(NodeFailure::Timeout { after: slow_after }),
             }
         };
 
-        // After the usual timeout, the renewal continues, but frees its concurrency slot for other
-        // locks.
-        let renewed =
-            calls.run_with_slot_limit(class, self.remaining(), Some(usual_timeout), renew);
-        Ok(renewed.await?.map(|written| written.sent))
+        // Wait for one of the concurrency slots of `class` for as long as the lease is valid. A slow
+        // renewal frees its slot for other locks.
+        let max_wait_for_slot = self.remaining();
+        let max_time_in_slot = Some(slow_after);
+        let written =
+            calls.run_with_slot_limit(class, max_wait_for_slot, max_time_in_slot, renew).await?;
+        Ok(written.map(|written| written.sent))
+    }
+
+    /// The timeout of each store call in a renewal: half the remaining validity, within bounds. The
+    /// other half leaves time to reconnect if the connection was dropped silently.
+    fn reply_timeout(&self) -> Duration {
+        let half_validity = self.remaining().div_f64(2.0);
+        let usual_timeout = call_timeout(&self.params);
+        half_validity.clamp(MIN_RENEWAL_TIMEOUT, MAX_RENEWAL_TIMEOUT.max(usual_timeout))
     }
 }
 

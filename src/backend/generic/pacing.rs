@@ -70,8 +70,10 @@ impl Pacing {
         // A notification was spurious if the attempt after it found no change.
         let follows_notification = mem::take(&mut self.was_notified);
         let is_spurious = follows_notification && self.is_unchanged(&refusal);
+        // Also updates `self.moved`, the time at which the waiter's queue position last changed.
         self.record(refusal, now);
 
+        // A waiter polls less often if it is far back in the queue or has not moved for a while.
         let time_at_position = now.since(self.moved);
         let client_waiters = session.polling.len();
         let poll = turn::poll_interval(refusal.ahead, time_at_position, client_waiters);
@@ -104,6 +106,8 @@ impl Pacing {
                 () = queue_changed => {}
             }
         };
+
+        // With a store that sends notifications, `read_interval` replaces `poll` with a fixed interval.
         let limit = read_interval(calls, poll).min(until_turn).min(left);
         self.was_notified = timeout(limit, changed).await.is_ok();
     }

@@ -94,7 +94,8 @@ pub(super) struct Session {
 }
 
 impl Session {
-    /// Spawns the monitor, the sweeps and the renewal scheduler.
+    /// Creates the session and spawns its tasks: the monitor, which probes the store, the sweeps,
+    /// which delete expired entries, and the renewal scheduler.
     pub(super) fn start(
         store: Box<dyn ErasedStore>,
         settings: Settings,
@@ -104,6 +105,8 @@ impl Session {
         let Environment { spawner, random, identity, .. } = environment;
         profile.concurrency = profile.concurrency.clamp(1, 1_024);
 
+        // The store is reported as one node. `status` publishes its state, and `node` reads that
+        // state and two counters: the operations in flight and the pending releases.
         let in_flight = Arc::<InFlight>::default();
         let pending = Arc::<AtomicUsize>::default();
         let name = NodeName::new(&profile.name);
@@ -150,10 +153,13 @@ impl Session {
         let max_backlog = calls.profile.concurrency.saturating_mul(MAX_BACKLOG);
         let pause_grants = move |backlog| flag.store(backlog > max_backlog, Ordering::Relaxed);
 
-        let window = calls.profile.renewal_concurrency();
-        let max_renewals = window.saturating_mul(QUEUED_RENEWALS);
-        let headroom = Headroom::new(calls.clock, window);
+        // The scheduler starts several renewals per slot, which queue ahead of acquisitions.
+        // `headroom` delays new locks while renewals use most of the slots' capacity.
+        let renewal_slots = calls.profile.renewal_concurrency();
+        let max_renewals = renewal_slots.saturating_mul(QUEUED_RENEWALS);
+        let headroom = Headroom::new(calls.clock, renewal_slots);
 
+        // How many of this client's tasks wait for one lock in the store. The others queue locally.
         let local_waiters = if calls.is_in_process() { queue::MAX_QUEUED } else { LOCAL_WAITERS };
         Self {
             renewals: Renewals::start(spawner, max_renewals, headroom, pause_grants),

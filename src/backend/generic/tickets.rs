@@ -141,12 +141,15 @@ impl Session {
 
         // Until the lock is granted, dropping the claim restores the detached lock.
         let clock = self.calls.clock;
+        // A holder's text can include a retry number. The restored detached lock has none.
         let retry = 0;
         let undo = Some(Undo {
             holder: holder::format(DETACHED, ticket.id.owner(), retry),
             expires: clock.now().plus(left),
         });
         let claim = self.begin_claim(&ticket.name, owner, Release { ttl: params.ttl, undo });
+        // Wait for this client's background releases of the lock. One of them may be restoring the
+        // detached lock after an earlier attempt.
         self.claims.after_releases(&claim.0.key).await;
 
         let limit = call_timeout(params);
@@ -218,15 +221,18 @@ impl Request {
     /// to confirm that the store's generation (`epoch`) is still that of the ticket.
     async fn attempt(self, claim: &mut Claim) -> Result<Resumed, NodeFailure> {
         let store = &self.store;
-        // The result of this attempt's latest write. It is `None` if that write conflicted.
+        // This attempt's latest write, by which the next pass recognizes its own entry. It is `None`
+        // before the first write and after a conflict.
         let mut taken = None;
         for _ in 0..TRIES {
+            // Continue only if the entry is the detached lock, or the lock of an attempt to resume it.
             let lock = match store.get(&claim.key).await? {
                 Some(lock) if self.belongs_to_ticket(&lock) => lock,
                 Some(_) | None => return Ok(Resumed::Gone),
             };
 
             match self.state(&lock, taken) {
+                // The entry is still the detached lock.
                 TicketState::Unused => {
                     taken = claim.take(store, Some(lock.version), &self.identity, self.ttl).await?;
                 }

@@ -11,7 +11,8 @@ use crate::{
 /// with `Inconclusive` if the request failed but validity remains.
 ///
 /// If the server extended the lease, `reply` contains the time just before the request was sent.
-/// `Ok(None)` means that the server no longer has the lease.
+/// `Ok(None)` means that the server no longer has the lease. `report` builds the node reports for
+/// an error.
 pub(crate) fn extension(
     lease: &LeaseTimer,
     params: LockParams,
@@ -30,7 +31,8 @@ pub(crate) fn extension(
         Err(failure) => Err(failure),
     };
 
-    // Even a confirmation does not revive a lease that has expired meanwhile.
+    // `expire` ends the lease only if no validity remains. Even a confirmation does not revive a
+    // lease that has expired meanwhile.
     let has_ended = lease.expire();
     if has_ended {
         return Err(ExtendError::Lost { nodes: Some(report(outcome)) });

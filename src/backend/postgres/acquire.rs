@@ -133,11 +133,13 @@ impl Session {
             // 1. Request the lock. For a waiter, this also takes or refreshes its queue position.
             *attempts = attempts.saturating_add(1);
             let attempt = self.request_grant(&claim, params).await;
+            // A reply ends the client's shared backoff, and a server failure triggers a health probe.
             self.record_health(&claim, &attempt);
             self.log_refusal(name, &attempt, *attempts, &position);
             wasted = count_wasted(wasted, &attempt);
-            // Save a needless release. Only the first reply can prove that it is needless, because an
-            // earlier attempt could have left a lease behind.
+
+            // A refused caller that does not queue has nothing to release. This is only certain on the
+            // first attempt, because an earlier one could have left a lease behind.
             if *attempts == 1 && leaves_nothing_to_release(&attempt, params) {
                 claim.settle();
             }
@@ -158,8 +160,8 @@ impl Session {
                     return Err(error);
                 }
             } else {
-                // The attempt may hold the lock despite the error. Record its owner ID, so that it
-                // is not mistaken for another holder.
+                // The attempt may hold the lock despite the error. Record its owner ID, so that the
+                // client can tell after a later refusal whether its own attempt is in the way.
                 self.claims.abandoned.record(&claim.lock.to_string(), claim.owner, params.ttl);
             }
             let left = deadline.since(clock.now());
@@ -188,6 +190,9 @@ impl Session {
     }
 
     /// Interprets an attempt, and updates the waiter's `position` if the lock is busy.
+    ///
+    /// `NotAcquired` carries the delay until the next poll, and the error to return if there is none.
+    /// `Final` ends the polling at once.
     fn judge(
         &self,
         name: &str,
@@ -198,10 +203,13 @@ impl Session {
         let clock = self.pool.clock;
         let failed = |error| Verdict::NotAcquired { error, interval: RECHECK_INTERVAL };
         match attempt {
+            // The request was not sent, because the client has no capacity to renew another lock.
+            // The wait for that capacity happens outside the polling loop, in `Headroom::admit`.
             Err(cause @ NodeFailure::RenewalLoad { .. }) => {
                 Verdict::Final(self.pool.unavailable(cause))
             }
             Ok(Attempt::Granted { token, sent }) => {
+                // The validity counts from when the request was sent, so a slow reply can use it up.
                 let timer = LeaseTimer::new(clock, *params, sent);
                 if timer.remaining().is_zero() {
                     return failed(self.validity_used_up(name, params, sent));
@@ -212,8 +220,8 @@ impl Session {
                 if ahead != position.ahead {
                     *position = Position { ahead, since: clock.now() };
                 }
-                let interval =
-                    self.busy_interval(ahead, clock.now().since(position.since), remaining);
+                let unchanged_for = clock.now().since(position.since);
+                let interval = self.busy_interval(ahead, unchanged_for, remaining);
                 Verdict::NotAcquired { error: self.pool.contended(remaining), interval }
             }
             Ok(Attempt::TooLong { max_ms }) => {
@@ -371,13 +379,17 @@ impl Session {
             params.queues()
         );
         let call = Call::for_lock(lock, sql).timeout(request_timeout(params));
-        let reply = self.pool.call(call.within(&self.renewals.headroom, params)).await?;
+        // The *headroom* is the client's capacity to renew more locks. If this lock needs some and
+        // none is left when the call is due to be sent, the call fails with `RenewalLoad` instead.
+        let call = call.within(&self.renewals.headroom, params);
+        let reply = self.pool.call(call).await?;
 
         match reply.word(0) {
             "granted" => Ok(Attempt::Granted { token: reply.number(1)?, sent: reply.sent }),
             "busy" => Ok(Attempt::Busy {
                 remaining: Duration::from_millis(reply.number(1)?),
                 ahead: reply.number(2)?,
+                // Whether the pool had to send the call again after a disconnection.
                 is_repeated: reply.is_repeated,
             }),
             "too_long" => Ok(Attempt::TooLong { max_ms: reply.number(1)? }),

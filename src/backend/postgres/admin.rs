@@ -116,12 +116,17 @@ impl Session {
         prefix: &str,
     ) -> Result<BTreeSet<String>, NodeFailure> {
         let table = if kind == RecordKind::Lock { "locks" } else { "records" };
+        // A stored key is `directory`, which all keys of this kind share, followed by the name.
+        // The query strips `directory`, and returns the name in hex.
         let directory = self.key(kind, "");
         let start = self.key(kind, prefix);
 
         let mut names = BTreeSet::new();
         loop {
-            let after = self.key(kind, names.last().map_or("", String::as_str));
+            // Each page continues after the greatest name so far.
+            let last_name = names.last().map_or("", String::as_str);
+            let after = self.key(kind, last_name);
+
             // UTF-8 never contains 0xff, so `BETWEEN` matches exactly the keys that begin with
             // `start`.
             let sql = format!(

@@ -47,6 +47,7 @@ impl Request {
         let survey = schema::survey(&self.pool).await.map_err(|failure| self.failed(&failure))?;
         let unsupported = |reason| Err(AdmitError::Unsupported { reason });
         match survey.revision {
+            // The schema is not installed, so there is no quarantine to shorten.
             None => return Err(AdmitError::NoFleet),
             Some(Revision::First) => {
                 return unsupported(
@@ -81,7 +82,8 @@ impl Request {
             return Err(AdmitError::Held { lock, ttl: duration(ms) });
         }
 
-        Ok(self.remaining().await?.min(self.ttl))
+        let quarantine_left = self.remaining().await?;
+        Ok(quarantine_left.min(self.ttl))
     }
 
     /// Shortens the quarantine to at most `self.ttl`, and waits for its end.

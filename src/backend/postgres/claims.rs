@@ -115,6 +115,8 @@ impl Claims {
     /// `undo_until` is set if `owner` was trying to take over a *detached* lock, which its holder
     /// exchanged for a ticket. The release then returns the lock to that ticket instead of freeing it,
     /// and the lock expires at `undo_until`, a Unix time in milliseconds.
+    ///
+    /// With `Urgency::Shutdown`, retries skip the backoff that all calls share during an outage.
     fn release_with_retries(
         self: &Arc<Self>,
         lock: &Bytea,
@@ -141,7 +143,9 @@ impl Claims {
                     }
                     Err(cause) => cause,
                 };
-                // `owner` may still hold the lock, and must not be mistaken for another holder.
+
+                // `owner` may still hold the lock. Record it, so that the client can tell after a
+                // refused acquisition whether its own unreleased lease is in the way.
                 this.abandoned.record(&lock.to_string(), owner, RELEASE_TIMEOUT);
                 if cause == NodeFailure::ShutDown {
                     return;

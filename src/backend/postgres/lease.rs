@@ -62,6 +62,7 @@ impl Lease {
         cap: Duration,
     ) -> Result<Extension, NodeFailure> {
         let mut delay = ROW_LOCKED_DELAY;
+        let mut has_logged_wait = false;
         loop {
             // The other half of the validity leaves time to reconnect if the connection was dropped
             // silently.
@@ -78,15 +79,16 @@ impl Lease {
                 }
                 "too_long" => return Ok(Extension::Invalid(ttl_too_long(ttl, reply.number(1)?))),
                 "busy" => {
-                    let is_first_retry = delay == ROW_LOCKED_DELAY;
-                    if is_first_retry {
+                    // Another transaction has locked the row. Retry with exponential backoff.
+                    if !has_logged_wait {
+                        has_logged_wait = true;
                         tracing::debug!(node = %self.pool().name, lock = self.key(), "renewal waits for a locked row");
                     }
                     sleep(delay).await;
+                    delay = delay.saturating_mul(2).min(RETRY_DELAY);
                 }
                 _ => return Err(reply.unexpected()),
             }
-            delay = delay.saturating_mul(2).min(RETRY_DELAY);
         }
     }
 }

@@ -62,7 +62,8 @@ impl Listener {
         loop {
             // Subscribe. `LISTEN` is idempotent, so the same statements also serve as the ping.
             let statements = [&sql, "SHOW transaction_read_only"];
-            let ping = direct.transact_with("", &statements, |payload| claims.wake(payload));
+            let no_label = "";
+            let ping = direct.transact_with(no_label, &statements, |payload| claims.wake(payload));
             let results = timeout(REQUEST_TIMEOUT, ping)
                 .await
                 .map_err(|_| NodeFailure::Timeout { after: REQUEST_TIMEOUT })??;
@@ -75,7 +76,9 @@ impl Listener {
                 });
             }
 
+            // Waiters poll less often while this is set, because they can expect a notification.
             self.is_connected.store(true, Ordering::Relaxed);
+
             // Deliver notifications until the connection has been idle for `PING_INTERVAL`.
             while let Ok(payload) = timeout(PING_INTERVAL, direct.notification()).await {
                 let closed = || NodeFailure::Unreachable { cause: "connection closed".to_owned() };

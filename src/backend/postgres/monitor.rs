@@ -88,17 +88,19 @@ impl Monitor {
                 self.pool.pause.end();
             }
 
-            // Wait for at least `minimum`. Its timer starts here, so it overlaps with the backoff after
+            // The delay until the next probe has two parts, whose lengths depend on the state.
+            let (minimum, skippable) = probe_intervals(&state);
+
+            // Always wait for `minimum`. Its timer starts here, so it overlaps with the backoff after
             // a failure.
-            let (minimum, idle) = probe_intervals(&state);
             let minimum_elapsed = sleep(minimum);
             if has_failed {
                 self.pool.pause.before_probe().await;
             }
             minimum_elapsed.await;
 
-            // Then wait for `idle`, or until a call suspects that the server's state has changed.
-            timeout(idle, self.pool.suspected.notified()).await.ok();
+            // Then wait for `skippable`, or until a call suspects that the server's state has changed.
+            timeout(skippable, self.pool.suspected.notified()).await.ok();
         }
     }
 
@@ -200,7 +202,8 @@ impl Monitor {
     async fn prepare_schema(&mut self) -> Result<Schema, NodeFailure> {
         let pool = &*self.pool;
         let survey = schema::survey(pool).await?;
-        if survey.revision.is_none() {
+        let is_missing = survey.revision.is_none();
+        if is_missing {
             let install_obstacle = survey.problem();
             if self.inspect_only {
                 let state = match install_obstacle {
@@ -221,6 +224,8 @@ impl Monitor {
             schema::check_privileges(pool).await?;
         }
 
+        // An outdated schema remains usable. If it is not upgraded now, the first probe after
+        // `next_upgrade` calls this function again.
         self.next_upgrade = due_after(UPGRADE_INTERVAL);
         let tries_upgrade = survey.can_upgrade() && !self.inspect_only;
         if tries_upgrade {

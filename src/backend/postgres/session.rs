@@ -60,6 +60,8 @@ impl Session {
     ///
     /// `direct` opens the connection for release notifications. An `inspect_only` client neither listens for
     /// them nor deletes expired rows.
+    ///
+    /// `expectation` is what the client knows about locks that the server may have lost.
     pub(super) fn start(
         connector: Connector,
         direct: Option<Connector>,
@@ -72,6 +74,8 @@ impl Session {
         let pool = Arc::new(Pool::start(connector, *clock));
         let claims = Arc::new(Claims::new(Arc::clone(&pool)));
 
+        // The monitor probes the server, and publishes its state and its clock on two channels.
+        // The session keeps their receivers, `node` and `server_clock`.
         let max_in_flight = usize::MAX;
         let (status, node) = StatusSender::new(
             pool.name.clone(),
@@ -79,11 +83,11 @@ impl Session {
             max_in_flight,
             Arc::clone(&claims.pending_releases),
         );
-        let (samples, server_clock) = watch::channel::<ClockSample>(None);
+        let (clock_sender, server_clock) = watch::channel::<ClockSample>(None);
         let monitor = Monitor {
             pool: Arc::clone(&pool),
             status,
-            server_clock: samples,
+            server_clock: clock_sender,
             inspect_only,
             expectation,
             revision: None,
@@ -99,17 +103,18 @@ impl Session {
             }
         }
 
+        // One batch of renewals can queue while another is in flight.
+        let max_concurrent_renewals = MAX_RENEWAL_BATCH.saturating_mul(2);
+        // Tracks whether the client has the capacity to renew more locks.
+        let headroom = Headroom::new(*clock, MAX_RENEWAL_BATCH);
+        // Acquisitions use other connections, so they need not pause when renewals are late.
+        let ignore_backlog = |_| ();
+        let renewals = Renewals::start(spawner, max_concurrent_renewals, headroom, ignore_backlog);
+
         Self {
             pool,
             claims,
-            // The limit lets one batch of renewals queue while another is in flight. The callback is empty:
-            // acquisitions use other connections, so they need not pause for renewals.
-            renewals: Renewals::start(
-                spawner,
-                MAX_RENEWAL_BATCH.saturating_mul(2),
-                Headroom::new(*clock, MAX_RENEWAL_BATCH),
-                |_| (),
-            ),
+            renewals,
             listener,
             local_queues: LocalQueues::of_waiters(),
             polling: TaskTracker::new(),

@@ -103,7 +103,8 @@ impl Session {
         })
     }
 
-    /// Transfers a detached lock, which expires after `left`, to `owner`.
+    /// Transfers a detached lock to `owner`, with the TTL in `params`. `left` is the ticket's remaining
+    /// lifetime, which applies again if the transfer is undone.
     ///
     /// Fails with `Foreign` if the ticket is from another backend, key prefix or database, and with
     /// `Gone` if it is no longer valid.
@@ -117,6 +118,7 @@ impl Session {
         if ticket.origin.deployment != self.deployment() {
             return Err(ResumeError::Foreign);
         }
+        // A PostgreSQL ticket stores the database's ID in this list, followed by its generation.
         let [Some(database), Some(generation)] = ticket.origin.generations[..] else {
             return Err(ResumeError::Foreign);
         };

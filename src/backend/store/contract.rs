@@ -83,8 +83,9 @@ pub trait Store: Send + Sync + 'static {
 
     /// Deletes the expired entries under `prefix`, and optionally other expired entries.
     ///
-    /// Rules 2 and 3 of the contract apply: an entry that is rewritten meanwhile must stay. One client
-    /// calls this each minute. It cancels a call after 50 s, and then calls again at once.
+    /// An entry that is rewritten meanwhile must stay, and the versions of a deleted key must keep
+    /// increasing (rules 2 and 3 of the contract). One client calls this each minute. It cancels a
+    /// call after 50 s, and then calls again at once.
     ///
     /// The default lists all entries, so override it if the store can find the expired ones
     /// directly.

@@ -81,8 +81,9 @@ fn split_url(scheme: &str, rest: &str) -> Result<Vec<Parameter>, String> {
     parameters.extend(split_query(scheme, query));
 
     // JDBC verifies the server after `ssl=true`, unless another parameter turns that off.
-    let has = |key: &str, value: &str| {
-        parameters.iter().any(|it| it.key == key && it.value.ends_with(value.as_bytes()))
+    // Values are matched by suffix, because `sslfactory` is a class name that includes its package.
+    let has = |key: &str, suffix: &str| {
+        parameters.iter().any(|it| it.key == key && it.value.ends_with(suffix.as_bytes()))
     };
     // JDBC's scheme is `jdbc:postgresql`.
     let is_jdbc = scheme.contains(':');

@@ -208,7 +208,9 @@ impl Tls {
         options: Option<TlsOptions>,
     ) -> Result<Self, String> {
         let mut config = if let Some(options) = options {
-            if variables(MIN_VERSION).is_some_and(|version| is_tls13(&version) != Some(false)) {
+            // A minimum of TLS 1.2 or lower needs no warning, because rustls supports nothing older.
+            let allows_tls12 = |version: &str| is_tls13(version) == Some(false);
+            if variables(MIN_VERSION).is_some_and(|version| !allows_tls12(&version)) {
                 tracing::warn!("{MIN_VERSION} is ignored, because TLS options are set");
             }
             params.config_with(options)?
@@ -220,6 +222,8 @@ impl Tls {
         // Required by `sslnegotiation=direct`.
         config.alpn_protocols = vec![b"postgresql".to_vec()];
         config.enable_sni = !params.omits_server_name;
+
+        // tokio-postgres only decides whether to use TLS. Certificates are verified through `config`.
         let mode = match params.mode() {
             Mode::Disable => SslMode::Disable,
             Mode::Prefer => SslMode::Prefer,

@@ -173,7 +173,9 @@ impl Pool {
     /// Spawns a driver task for each of the four queues. A driver opens its connection for its first call.
     pub(super) fn start(connector: Connector, clock: Clock) -> Self {
         let connector = Arc::new(connector);
+        // Wakes the health monitor when the server's state may have changed.
         let suspected = Arc::default();
+        // Records when an abandoned transaction was last found waiting for a standby.
         let terminations = Arc::default();
 
         let start_queue = |role| {
@@ -185,6 +187,7 @@ impl Pool {
                 driver: AbortOnDropHandle::new(connector.spawner.spawn(driver.run())),
             }
         };
+        // The reserved queue serves renewals and probes.
         let reserved = start_queue(Role::Reserved { interrupted: None });
         let general = [Role::General; 3].map(start_queue);
 
@@ -218,23 +221,30 @@ impl Pool {
         reply
     }
 
-    /// Runs the call. Retries if its connection was stale, or if another call may have aborted its batch.
+    /// Runs the call, and returns its reply. Retries once after a disconnection, and once unbatched
+    /// after a rejection, because another call may have aborted the shared transaction.
+    ///
+    /// The reply's `is_repeated` is set after a disconnection: the server may have run the call twice.
     pub(super) async fn call(&self, mut call: Call) -> Result<Reply, NodeFailure> {
+        // A call that is not for a lock, such as a probe, gets at least the client's node timeout.
         if call.lock.is_none() {
             call.timeout = call.timeout.max(self.connector.node_timeout);
         }
-        // The driver's runtime may be blocked, so its own timeouts are not enough.
-        let after = call.timeout.saturating_add(self.connector.timeout);
+        // The driver task that serves the queue enforces `call.timeout`, but its runtime may be blocked.
+        // This second limit covers that case, and includes the time to connect.
+        let limit = call.timeout.saturating_add(self.connector.timeout);
 
         let mut is_repeated = false;
         loop {
-            let result = timeout(after, self.submit(call.clone()))
+            let result = timeout(limit, self.submit(call.clone()))
                 .await
-                .map_err(|_| NodeFailure::Timeout { after })?;
+                .map_err(|_| NodeFailure::Timeout { after: limit })?;
             match result.unwrap_or(Err(NodeFailure::ShutDown)) {
                 Err(NodeFailure::Disconnected { .. }) if !is_repeated => {
                     is_repeated = true;
-                    // The first copy may have taken the lock, so the call cannot be reported as unsent.
+                    // With `headroom` set, the driver refuses to send an acquisition if the client
+                    // cannot renew another lock. Skip that check now, because the first attempt may
+                    // already have taken the lock.
                     call.headroom = None;
                 }
                 Err(NodeFailure::Rejected { message }) if call.can_batch => {

@@ -4,6 +4,9 @@
 //! TTL. A restart or failover outdates that row and leads to a *quarantine*, in which no new locks
 //! are granted until any lost ones have expired.
 //!
+//! Two parameters guard against using the wrong server. `role` checks that it is the primary.
+//! `route` checks that new connections still reach it, and is `None` on a new connection.
+//!
 //! In a nested result, the outer error is a failed query. The inner one is a *refusal*: the server
 //! has replied, but cannot be used, for example because it is read-only.
 
@@ -44,6 +47,7 @@ pub(super) async fn write(
     route: Option<&Route>,
     (key, expected, entry): (&str, Option<u64>, &Entry),
 ) -> sqlx::Result<Result<Option<u64>>> {
+    // The TTL that the state row must cover, which is zero if the entry is not a lock.
     let lock_ttl = lock_ttl(entry);
     for _ in 0..TRIES {
         let statement = write_statement(key, expected, entry, lock_ttl);
@@ -120,6 +124,7 @@ async fn resolve_miss(
         Err(refusal) => return Ok(Miss::Refused(refusal)),
     };
     if state.was_updated {
+        // The row did need an update, so a retry may now succeed.
         return Ok(Miss::Transient);
     }
 

@@ -108,6 +108,7 @@ impl Monitor {
             Err(refusal) => return Ok(Err(refusal)),
         };
 
+        // Later probes can skip the checks of the tables and privileges, until a call fails.
         self.record_passed_checks(probe, now);
 
         health.warnings.extend(state.warning());
@@ -136,20 +137,22 @@ impl Monitor {
         probe: &Probe,
         if_missing: IfMissing,
     ) -> sqlx::Result<Result<Option<i64>>> {
-        // A stall forces the full check, even if an overlapping probe has set `is_checked`.
+        // `is_checked` means that a probe has passed the full check since the latest failure. An
+        // overlapping probe may have set it during a stall, so a known stall still forces the check.
         let may_skip_checks =
             self.is_checked.load(Ordering::Relaxed) && !self.is_stalled.load(Ordering::Relaxed);
         if may_skip_checks {
             return Ok(Ok(Some(state::created(connection).await?)));
         }
 
+        // While `self.is_stalled` is set, the client refuses further writes, and this probe fails too.
         let is_stalled = state::is_stalled(connection).await?;
         self.is_stalled.store(is_stalled, Ordering::Relaxed);
         if let Err(refusal) = self.check_not_stalled() {
             return Ok(Err(refusal));
         }
 
-        // This fails if a privilege is missing.
+        // `check_tables` returns the creation time if all tables exist. It fails if a privilege is missing.
         if let Some(created) = state::check_tables(connection).await? {
             return Ok(Ok(Some(created)));
         }

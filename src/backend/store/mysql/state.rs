@@ -25,6 +25,8 @@ pub(super) async fn check_server(
     let (is_primary, is_mariadb, now_ms, version, autocommits, logs_statements, is_durable) =
         text::fetch_one::<(_, _, _, Vec<u8>, i64, i64, i64)>(connection, sql::SERVER).await?;
 
+    // Refuse a read-only server, and a replica unless the user allows one. The result is a warning if
+    // the replication status is unknown.
     let role_warning = match role.check_row(connection, (is_primary, is_mariadb)).await? {
         Ok(warning) => warning,
         Err(refusal) => return Ok(Err(refusal)),

@@ -43,6 +43,7 @@ pub(crate) fn parse(text: &str) -> Result<MySqlStore, String> {
 
     let options = connect_options(&url)?;
     let store = MySqlStore::open(&options);
+    // The lookup ignores hyphens, so this finds `allow-replica`.
     let allow_replica = find_parameter(&url, "allowreplica").map(|(_, value)| value);
     match allow_replica.as_deref() {
         Some("true") => Ok(store.allow_replica()),

@@ -94,6 +94,7 @@ impl Batches {
         let (reply, mut receiver) = oneshot::channel();
         let key = key.to_owned();
         let entry = entry.clone();
+        // The limit on waiting for a database that another connection has locked counts from here.
         let requested = Clock::System.now();
         self.0.lock().push(Write { key, expected, entry, marker, requested, reply });
 

@@ -146,12 +146,14 @@ impl Database {
         Ok(())
     }
 
-    /// Returns the ID (on Unix, the inode) of the file at `path`, and records when it changes.
+    /// Returns the ID (on Unix, the inode) of the database file. If the ID has changed, records the
+    /// time, from which locks are refused until those in the old file would have expired.
     ///
     /// An open connection keeps using a deleted or replaced file, so it must not be reused once the
     /// ID has changed.
     fn identify(&self) -> sqlx::Result<u64> {
         let metadata = self.location.metadata();
+        // The file that earlier calls have found, if any.
         let mut known = self.file.lock();
 
         // With the application's pool, an inaccessible file does not count as replaced, because open

@@ -31,6 +31,9 @@ pub(crate) enum End {
 }
 
 impl End {
+    /// A held lock or a server that is still in use has blocked an administrative command.
+    pub(crate) const IN_USE: Self = Self::Held(75);
+
     /// Converts the command's exit status.
     pub(crate) fn of(status: ExitStatus) -> Self {
         if let Some(code) = status.code().and_then(|code| u8::try_from(code).ok()) {

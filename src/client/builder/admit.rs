@@ -81,8 +81,9 @@ impl LockerBuilder {
                 let connector = self
                     .postgres_connector(self.postgres_url()?.trim(), &environment)
                     .map_err(ConnectError::from)?;
-                let locks = [self.prefix_or_default(), RecordKind::Lock.namespace(), ":"].concat();
-                postgres::admit::prepare(connector, locks, ttl).await
+                let lock_key_prefix =
+                    [self.prefix_or_default(), RecordKind::Lock.namespace(), ":"].concat();
+                postgres::admit::prepare(connector, lock_key_prefix, ttl).await
             }
         }
     }

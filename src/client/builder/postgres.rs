@@ -82,7 +82,8 @@ impl LockerBuilder {
     }
 
     /// Combines `url`, the process's environment variables and the builder's options into the
-    /// settings for opening connections. Does not connect.
+    /// settings for opening connections. Does not connect. `environment` is the client's runtime
+    /// context, and only provides the task spawner.
     pub(super) fn postgres_connector(
         &self,
         url: &str,
@@ -106,6 +107,7 @@ impl LockerBuilder {
             spawner: environment.spawner.clone(),
             resolver: Arc::clone(&self.connection.resolver),
             accepts_read_only: self.inspect_only,
+            // The index of the host that accepted the latest connection. It starts at the first host.
             primary: 0.into(),
         })
     }

@@ -106,8 +106,9 @@ impl Locker {
             let nodes = self.nodes();
             match Readiness::of_quorum(&nodes, quorum) {
                 Readiness::Ready => return Ok(()),
-                // The deadline only follows the quarantine's end for a short time. A node that keeps
-                // losing data would otherwise prolong the wait forever.
+                // Postpone the deadline until `GRACE` after the quarantine ends. Do so only shortly after
+                // a quarantine is first seen, or a node that keeps losing data would prolong the wait
+                // forever.
                 Readiness::QuarantinedUntil(end) => {
                     let first_seen = quarantine_first_seen.get_or_insert_with(Instant::now);
                     if first_seen.elapsed() < EXTEND_DEADLINE_FOR {
@@ -123,6 +124,8 @@ impl Locker {
                 let attempt = FailedAttempt { quorum, nodes, attempts: 1, waited };
                 return Err(AcquireError::NoQuorum(attempt));
             }
+
+            // Check again when a node's state changes, or at the deadline.
             timeout_at(deadline, events.next()).await.ok();
         }
     }

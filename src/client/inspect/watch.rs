@@ -168,6 +168,7 @@ impl Watch {
             // A failed read is no change if the last holder's lock may still be valid, or if no
             // holder was known.
             Err(_) if may_be_held || self.owner.is_none() => {
+                // Back off before the caller reads again.
                 self.pause().await;
                 return Ok(Reading::Unchanged);
             }
@@ -175,6 +176,7 @@ impl Watch {
             Err(_) => None,
         };
 
+        // Update `self.expires` even if the holder is the same, because it may have renewed its lock.
         self.record_expiry(sent, holder.as_ref().map_or(Duration::ZERO, Holder::remaining));
         Ok(self.report_if_changed(holder))
     }

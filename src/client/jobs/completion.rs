@@ -36,8 +36,13 @@ impl Locker {
     /// Writes a completion record, then releases the lock. Once polled, both steps continue even if
     /// the future is dropped.
     ///
-    /// `elapsed` is the time since the job's first attempt. `extra_record` is written under the
-    /// lock's name, and a failure to write it is ignored.
+    /// The completion record is stored under `key`, and keeps other callers from repeating the job.
+    /// Its TTL follows from `retention` and from `elapsed`, the time since the job's first attempt.
+    /// `extra_record`, such as the job's history, is written concurrently under the lock's name, and
+    /// a failure to write it is ignored.
+    ///
+    /// An error means that the job may run twice: its completion record is unconfirmed, or the lock
+    /// was lost.
     pub(super) async fn complete(
         &self,
         guard: LockGuard,
@@ -57,10 +62,12 @@ impl Locker {
             let lease = guard.lease();
             let write_completion = completion.write(&*lease, clock, retry_for);
             let write_extra = extra_record.as_ref().map(|record| lease.write(lease.name(), record));
-            let (written, _) = tokio::join!(write_completion, OptionFuture::from(write_extra));
+            let (completion_written, _) =
+                tokio::join!(write_completion, OptionFuture::from(write_extra));
 
+            // Release the lock even if the write has failed.
             let released = guard.release().await;
-            written.map_err(Unconfirmed::Record)?;
+            completion_written.map_err(Unconfirmed::Record)?;
             match released {
                 Err(error) if error.is_lost() => Err(Unconfirmed::Ownership(error)),
                 // Any other failure of the release leaves the job completed and recorded.

@@ -252,7 +252,8 @@ impl Locker {
     }
 
     /// Runs `body` under the job's lock, unless the job is running or has completed. `waited` is how
-    /// long the caller has already waited for this job in earlier calls.
+    /// long the caller has already waited for this job in earlier calls. A periodic job that has
+    /// succeeded during that wait counts as completed, even if its period has ended.
     async fn once_after<G: Guard + From<FencedGuard>, T, E>(
         &self,
         name: &str,
@@ -274,8 +275,9 @@ impl Locker {
             Claim::Running => return Ok(Once::Running),
         };
 
-        // 2. Measure how much of a periodic job's period has passed. The period counts from its
-        //    first attempt, which may be an earlier call that failed. Other jobs get zero.
+        // 2. A periodic job's period counts from its first attempt. `first_attempt` finds the record of
+        //    an earlier, failed attempt, and then marks `retention` as that of a retry. Otherwise it
+        //    stores this attempt as the first. Other jobs keep their retention, and get a time of zero.
         let lease = guard.borrow().lend();
         let since_call = self.clock.now().since(called);
         let (retention, since_first_attempt) = first_attempt(&*lease, retention, since_call).await;
@@ -285,6 +287,7 @@ impl Locker {
         // The `async` block defers the call of `body` until `while_held` has checked the lock. The
         // lock may have expired since its grant, and the call alone may start the job.
         let ended = while_held(&lease, pin!(async { body(&mut guard).await })).await;
+        // `ended` is `None` if the lock was lost before the job finished.
         let Some(job_result) = ended else {
             guard.into().release().await.ok();
             return Err(OnceError::Lost);

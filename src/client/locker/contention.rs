@@ -47,12 +47,16 @@ fn is_own(stored: &str, own: &[OwnerId]) -> bool {
 
 impl Locker {
     /// Acquires the lock unless another caller has it, and retries an outage until `deadline`.
+    ///
+    /// Returns `Held` if another caller holds the lock, and `Tied` if other callers have some of the
+    /// votes but none is known to hold it.
     pub(in crate::client) async fn acquire_unless_held<G: Guard>(
         &self,
         name: &str,
         deadline: Moment,
     ) -> Result<Tried<G>, AcquireError> {
         let called = self.clock.now();
+        // Without queueing, a held lock is refused at once, and `params.wait` only applies to outages.
         let mut params = LockParams { may_queue: false, ..self.default_params()? };
         let mut refusals = 0_u32;
         loop {
@@ -63,9 +67,9 @@ impl Locker {
                 Err(error) => return Err(error.waited(self.clock.now().since(called))),
             };
 
+            // `abandoned` has the owner IDs of this client's failed attempts, which may still hold the
+            // lock. Without such attempts or split votes, a refusal proves another holder.
             let abandoned = self.backend.abandoned_owners(name);
-            // This client's abandoned attempts may still hold the lock. Without such attempts or
-            // split votes, a refusal proves another holder.
             if abandoned.is_empty() && !self.backend.can_split_votes() {
                 return Ok(Tried::Held);
             }
@@ -80,6 +84,7 @@ impl Locker {
 
             let left = deadline.since(self.clock.now());
             if left.is_zero() {
+                // No other holder was confirmed, so report an outage instead of contention.
                 return Err(as_outage(refusal).waited(self.clock.now().since(called)));
             }
             tracing::debug!(lock = name, ?blocker, "no other holder confirmed; retrying");

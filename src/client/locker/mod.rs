@@ -140,13 +140,17 @@ impl Locker {
             backend.poll_locks(names)
         });
 
+        let held_locks = Arc::default();
+        // A subject replaces a lock's name in errors. Plain locks need none.
+        let subject = None;
         Self {
+            // Limits the concurrent attempts of all writers that wait for their readers to finish.
             drains: Arc::new(Semaphore::new(backend.max_fan_out())),
             job_poller: Arc::new(jobs),
             lock_poller: Arc::new(locks),
             backend,
             background,
-            context: Arc::new(GuardContext::new(defaults, Arc::default(), None)),
+            context: Arc::new(GuardContext::new(defaults, held_locks, subject)),
             semaphores: Arc::default(),
             startup: Arc::new(startup),
             max_hold_warning: Arc::new(Once::new()),

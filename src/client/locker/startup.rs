@@ -88,8 +88,9 @@ impl Startup {
         let nodes = backend.nodes();
         let quorum = backend.quorum_size();
 
-        // A new server may need `MAX_BOOTSTRAP` beyond the deadline to become ready. After that,
-        // a missing quorum is an ordinary outage, so the startup wait no longer applies.
+        // Only calls during the client's startup wait here. The startup lasts `MAX_BOOTSTRAP` beyond
+        // the deadline, because a new server may need that long to become ready. After that, a missing
+        // quorum is an ordinary outage.
         let is_startup_over = now >= self.deadline.plus(MAX_BOOTSTRAP);
         if is_ready(backend) || is_startup_over {
             return;
@@ -98,6 +99,7 @@ impl Startup {
         tracing::debug!("waiting for the client's first connections");
         let mut events = NodeEvents::new(nodes.iter().copied());
         let usable = || nodes.iter().filter(|node| !has_failed(&node.status().state)).count();
+        // Resolves once the nodes that have not failed are too few for a quorum, or the events end.
         let too_many_failed = async {
             while usable() >= quorum {
                 if events.next().await.is_none() {

@@ -58,9 +58,9 @@ fn failure(error: &AdmitError) -> Failure {
             (End::Usage, "")
         }
         AdmitError::Held { lock: Some(_), .. } => {
-            (End::Held(75), ", then `quorumlock free` it; or pass its TTL with --ttl")
+            (End::IN_USE, ", then `quorumlock free` it; or pass its TTL with --ttl")
         }
-        AdmitError::Held { .. } => (End::Held(75), ", or pass its TTL with --ttl"),
+        AdmitError::Held { .. } => (End::IN_USE, ", or pass its TTL with --ttl"),
         AdmitError::Node { .. } | AdmitError::Changed { .. } | _ => (End::NoQuorum, ""),
     };
     Failure::new(end, &format!("cannot admit the nodes: {}{advice}", explain(error)))

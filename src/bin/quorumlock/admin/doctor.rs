@@ -35,6 +35,7 @@ pub(crate) async fn status(fleet: &Fleet, format: Format) -> Result<End, Failure
     // The observer is a second client, which reports the nodes' states even if connecting fails.
     let observer = fleet.observe();
     let Survey { nodes, ready } = survey(fleet, observer.as_ref()).await;
+    // `ready` is whether a new client could acquire locks, or why it failed to connect.
     let can_lock = matches!(ready, Ok(true));
 
     if !nodes.is_empty() {
@@ -52,6 +53,7 @@ pub(crate) async fn status(fleet: &Fleet, format: Format) -> Result<End, Failure
             "nodes": rows.collect::<Value>(),
         });
 
+        // Print everything as JSON, or only the nodes as a table.
         show(format.json, &all, "/nodes", &["node", "state"]);
         if !format.json {
             if let Some(explanation) = explanation {
@@ -114,6 +116,8 @@ fn is_transient(node: &NodeStatus) -> bool {
 /// Prints each server's diagnosis, followed by advice. Exits with 1 unless locks can be acquired
 /// and every node votes and has no problem. Warnings do not affect the exit code.
 pub(crate) async fn doctor(fleet: &Fleet, format: Format) -> Result<End, Failure> {
+    // Two checks run concurrently. The observer, a separate client, diagnoses each server. The survey
+    // connects as a new client, and finds each node's state and whether locks can be acquired.
     let observer = fleet.observe();
     let diagnose = async { Some(observer.as_ref()?.diagnose().await) };
     let (diagnoses, survey) = tokio::join!(diagnose, survey(fleet, observer.as_ref()));
@@ -137,6 +141,7 @@ pub(crate) async fn doctor(fleet: &Fleet, format: Format) -> Result<End, Failure
     }
     if is_healthy {
         if !fleet.is_redis() {
+            // Point out that writes were not tested.
             advice.push(UNCHECKED.to_owned());
         }
         let warnings = diagnoses.iter().map(|node| node.warnings.len()).sum();
@@ -145,6 +150,7 @@ pub(crate) async fn doctor(fleet: &Fleet, format: Format) -> Result<End, Failure
 
     let all =
         json!({ "is_well": is_healthy, "can_lock": can_lock, "refusal": refusal, "nodes": rows });
+    // Print everything as JSON, or the nodes as a table that is followed by the advice.
     show(format.json, &all, "/nodes", &non_empty_columns(&rows));
     if !format.json {
         write("\n");

@@ -11,7 +11,7 @@ use crate::{
     exit::End,
     output::{
         failure::{Failure, note},
-        show::{printable, show, write},
+        show::{printable, show, show_json, write},
     },
     settings::servers::Fleet,
 };
@@ -242,7 +242,7 @@ async fn control(
 
     let has_changed = result.map_err(|error| control.failure(name, &error))?;
     if as_json {
-        show(true, &json!({ "job": name, "changed": has_changed }), "", &[]);
+        show_json(&json!({ "job": name, "changed": has_changed }));
     } else {
         write(format!("{shown} {}\n", control.outcome(has_changed)));
     }
@@ -263,13 +263,13 @@ async fn remove(fleet: &Fleet, name: &str, wait: Duration, as_json: bool) -> Res
             let why = format!(
                 "cannot remove {shown}: the job is running or waiting to retry; stop it, or raise --wait"
             );
-            return Failure::new(End::Held(75), &why);
+            return Failure::new(End::IN_USE, &why);
         }
         failure(&format!("remove {shown}"), &error)
     })?;
 
     if as_json {
-        show(true, &json!({ "job": name, "changed": existed }), "", &[]);
+        show_json(&json!({ "job": name, "changed": existed }));
     } else if existed {
         write(format!("{shown} is removed\n"));
     } else {

@@ -11,7 +11,7 @@ use crate::{
     exit::End,
     output::{
         failure::{Failure, note},
-        show::{lifetime, printable, show, write},
+        show::{lifetime, printable, show, show_json, write},
     },
     settings::servers::Fleet,
 };
@@ -73,13 +73,13 @@ pub(super) async fn reset(
         if error.is_contended() {
             let why =
                 format!("cannot reset {name}: the job is running; retry later, or raise --wait");
-            return Failure::new(End::Held(75), &why);
+            return Failure::new(End::IN_USE, &why);
         }
         failure(&format!("reset {name}, which every node must confirm"), &error)
     })?;
 
     if as_json {
-        show(true, &json!({ "job": key, "deleted": existed }), "", &[]);
+        show_json(&json!({ "job": key, "deleted": existed }));
     } else if existed {
         write(format!("deleted the completion record of {name}\n"));
     } else {

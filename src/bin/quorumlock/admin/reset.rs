@@ -65,7 +65,7 @@ fn failure(error: &ResetError) -> Failure {
             (End::Usage, "; to move all clients back, pass the list that they use now with --from")
         }
         ResetError::Unconfirmed { .. } => (End::Usage, " (--from sets the old list)"),
-        ResetError::Held { .. } | ResetError::Changed { .. } => (End::Held(75), ""),
+        ResetError::Held { .. } | ResetError::Changed { .. } => (End::IN_USE, ""),
         ResetError::Node { .. } | _ => (End::NoQuorum, ""),
     };
     Failure::new(end, &format!("cannot reset the fleet: {}{advice}", explain(error)))

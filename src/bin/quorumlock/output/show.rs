@@ -19,11 +19,16 @@ const MAX_COLUMN_WIDTH: usize = 80;
 /// Prints `all` as JSON, or the array at the JSON pointer `path` as a table.
 pub(crate) fn show(as_json: bool, all: &Value, path: &str, columns: &[&str]) {
     if as_json {
-        return write(json(all));
+        return show_json(all);
     }
     let rows = all.pointer(path).and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
     let has_colours = io::stdout().is_terminal() && env::var_os("NO_COLOR").is_none();
     write(table(rows, columns, has_colours));
+}
+
+/// Prints `value` as JSON.
+pub(crate) fn show_json(value: &Value) {
+    write(json(value));
 }
 
 /// The first error on stdout.

@@ -39,6 +39,7 @@ impl Job {
         scheduled_at: Option<u64>,
     ) -> Result<Self, End> {
         let ttl = task.hold.ttl;
+        // When the lock's validity ends, on the system clock.
         let until = end_of(lock);
         let max_hold = task.hold.max_hold.unwrap_or(Duration::MAX);
 

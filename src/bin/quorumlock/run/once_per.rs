@@ -33,15 +33,15 @@ impl Session<'_> {
     pub(super) async fn once_per(&mut self, period: Duration, wait: Wait) -> Result<End, Failure> {
         let called = clock::now();
         let mut is_announced = false;
-        // Each attempt skips the command if another run has succeeded within the last `waited`.
+        // The time since `called`, updated after each wait. If another run has succeeded in that time,
+        // the next attempt skips the command, even if `period` has already passed.
         let mut waited = Duration::ZERO;
         loop {
             let end = self.once_now(period, wait, waited).await;
             let is_unavailable = matches!(end, Err(Failure { end: End::NoQuorum, .. }));
-            let is_held = matches!(end, Err(Failure { end: End::Held(_), .. }));
 
-            // Retry if the attempt failed on a busy SQLite file. These retries have their own
-            // deadline, so they also happen with `-n`, which does not wait for the lock.
+            // If the attempt failed on a busy SQLite file, `retries_busy_file` pauses and returns whether
+            // to retry. It has its own deadline, so it applies even if `wait` allows no wait for the lock.
             let busy_file = async { is_unavailable && wait.retries_busy_file(&self.locker).await };
             let should_retry_now = unless_signalled(busy_file, &mut self.signals).await?;
             if should_retry_now {
@@ -54,6 +54,7 @@ impl Session<'_> {
             if left.is_zero() || is_denied(&self.locker) {
                 return end;
             }
+            let is_held = matches!(end, Err(Failure { end: End::Held(_), .. }));
             let is_temporary = is_held || is_unavailable;
             if !is_temporary {
                 return end;

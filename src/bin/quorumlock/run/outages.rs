@@ -33,6 +33,8 @@ struct Outage {
 
 impl Outage {
     /// Records the node's state at one poll. Returns the change to report, if any.
+    ///
+    /// `self` tracks the node's current outage: whether it has begun, and which causes were reported.
     fn observe(&mut self, state: &NodeState) -> Option<String> {
         if *state == NodeState::Voting {
             let was_reported = !self.reported.is_empty();

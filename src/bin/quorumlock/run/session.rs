@@ -80,6 +80,7 @@ impl<'a> Session<'a> {
     /// Runs the command under the lock or a semaphore permit.
     pub(super) async fn locked(&mut self, wait: Wait, mode: Mode) -> Result<End, Failure> {
         let Self { locker, signals, task, .. } = self;
+        // A signal or a missing permission aborts the wait. `report_waiting` only prints, and never ends.
         let acquired = tokio::select! {
             acquired = acquire(locker, &task.name, mode, wait) => acquired,
             signal = signals.next() => return Err(Failure::silent(End::by(signal))),
@@ -91,7 +92,8 @@ impl<'a> Session<'a> {
             Err(error) => return Err(self.not_acquired(&error, mode).await),
         };
 
-        let end = match Job::start(task, &lock, token, None) {
+        let scheduled_at = None;
+        let end = match Job::start(task, &lock, token, scheduled_at) {
             Ok(mut job) => job.ended(Some(&lock), signals).await,
             Err(end) => end,
         };

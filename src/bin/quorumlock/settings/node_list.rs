@@ -55,8 +55,10 @@ pub(crate) fn why_unshared(url: &str) -> Option<&'static str> {
     }
 }
 
-/// Adds the username and password to a URL, unless it has its own.
+/// Adds `username` and `password` to a URL. Each is added only if the URL does not already specify
+/// it, either before the `@` or as a query parameter.
 pub(crate) fn with_credentials(url: &str, username: &str, password: &str) -> String {
+    // PostgreSQL also accepts a connection string such as `host=db user=app`.
     if is_keyword_string(url) {
         return with_credential_keywords(url, username, password);
     }
@@ -65,6 +67,7 @@ pub(crate) fn with_credentials(url: &str, username: &str, password: &str) -> Str
         return url.to_owned();
     };
 
+    // The URL is `scheme://own_username:own_password@host`, followed by `tail`: its path and query.
     let (authority, tail) = split_authority(scheme, rest);
     let (own, host) = authority.rsplit_once('@').unwrap_or(("", authority));
     let (own_username, own_password) = own.split_once(':').unwrap_or((own, ""));
@@ -80,7 +83,8 @@ pub(crate) fn with_credentials(url: &str, username: &str, password: &str) -> Str
         own_password.to_owned()
     };
 
-    if username == own_username && password == own_password {
+    let is_unchanged = username == own_username && password == own_password;
+    if is_unchanged {
         return url.to_owned();
     }
     format!("{scheme}://{username}:{password}@{host}{tail}")

@@ -368,12 +368,17 @@ impl Locker {
     ///
     /// The records are overwritten instead of deleted, because a deleted record could be restored
     /// from a node's outdated copy.
+    ///
+    /// Returns whether there was a job or an open request to remove. If the job was paused, also
+    /// returns the update that resumed it, which the caller keeps stored until the replicas have read it.
     async fn remove_records(&self, lease: &dyn Lease) -> Result<Removal, AcquireError> {
         let name = lease.name();
+        // With a maximum age of zero, the reads disregard any earlier loss of data.
+        let max_age = Duration::ZERO;
         let (history, pause, trigger) = tokio::try_join!(
-            lease.read(RecordKind::History, name, Duration::ZERO),
-            lease.read(RecordKind::Pause, name, Duration::ZERO),
-            lease.read(RecordKind::Trigger, name, Duration::ZERO),
+            lease.read(RecordKind::History, name, max_age),
+            lease.read(RecordKind::Pause, name, max_age),
+            lease.read(RecordKind::Trigger, name, max_age),
         )?;
         let pause = JobRequest::parse(pause);
         let trigger = JobRequest::parse(trigger);
@@ -383,11 +388,13 @@ impl Locker {
         if history.is_none() && !has_request {
             return Ok(Removal { existed: false, resumed: None });
         }
+        // A job that was removed earlier may still have a history, but is not registered.
         let was_registered = History::of_registered_job(history.clone()).is_some();
 
         self.update_trigger(name, trigger.withdraw(now)).await?;
         // Record a resumption even if the job is not paused. Replicas that still schedule the job
         // ignore all occurrences before a resumption, and so treat the job as new.
+        // `stamped` raises the revision to at least `now`, to supersede updates that the servers lost.
         let resumed = pause.close(now).stamped(now);
         self.write_request(RecordKind::Pause, name, resumed).await?;
 

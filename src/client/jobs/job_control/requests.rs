@@ -46,6 +46,7 @@ impl Locker {
 
             // Write even if the state is unchanged. A failed call may have stored it on only a
             // minority of nodes, and the job's replicas may have cached a different state.
+            // An unchanged state keeps the time at which it was set.
             let changed_at = if is_change { now } else { stored.unix_ms };
             // Revisions order the updates of a record. `stamped` raises this one to at least `now`,
             // so that it also supersedes an earlier update that the servers have lost.

@@ -34,8 +34,9 @@ impl Scheduler<'_> {
     /// Runs `job` until it returns or its lock is lost, and returns whether it succeeded. The
     /// outcome is only stored if the job returns.
     ///
-    /// `failures` counts this replica's earlier attempts. After a scheduled run fails, this call
-    /// also waits for the retry backoff, and returns an error if the scheduler stops meanwhile.
+    /// `failures` counts this replica's failed attempts at the same scheduled run. After a scheduled
+    /// run fails, this call keeps the lock during the retry backoff, so that the other replicas wait
+    /// too. It returns an error if the scheduler stops meanwhile.
     pub(super) async fn attempt<E: Display>(
         &self,
         mut run: Run,
@@ -82,6 +83,7 @@ impl Scheduler<'_> {
             Ok(()) => {
                 tracing::info!(job = name, at_ms, attempt, "job succeeded");
                 metrics::job_succeeded(name, self.now());
+                // Store the outcome and release the lock. If unconfirmed, the job may run again.
                 let is_confirmed = self.record_success(run, took).await;
                 let outcome = if is_confirmed { "succeeded" } else { "unconfirmed" };
                 metrics::job_ran(name, outcome, took);

@@ -60,8 +60,8 @@ impl Scheduler<'_> {
                 Ok(guard) => self.choose_run(guard, occurrence, eligible).await,
                 Err(error) => Err(error),
             };
-            // If the client is shutting down, discard even a chosen run. This does not check
-            // `stopping`, because a graceful stop of this scheduler still lets that run start.
+            // `closing` means that the whole client is shutting down, so discard even a chosen run.
+            // If only this scheduler is stopping, that run still starts.
             if self.locker.background.closing.is_cancelled() {
                 return Err(AcquireError::ShutDown);
             }
@@ -71,6 +71,7 @@ impl Scheduler<'_> {
                 Ok(Some(ref run)) if run.guard.is_lost() => {}
                 Ok(run) => return Ok(run),
                 Err(error) if !error.is_retryable() => return Err(error),
+                // Retry all other errors, but warn only once. Contention is normal, and needs no warning.
                 Err(error) if !has_warned && !error.is_contended() => {
                     has_warned = true;
                     tracing::warn!(job = self.name, %error, "cannot start the job; retrying");
@@ -106,6 +107,8 @@ impl Scheduler<'_> {
 
     /// Chooses between running the scheduled `occurrence`, an extra run that an operator has
     /// requested, and no run. Stores the choice in the job's history.
+    ///
+    /// A returned run keeps `guard`. Without a run, the guard is dropped, which releases the lock.
     async fn choose_run(
         &mut self,
         guard: FencedGuard,
@@ -127,8 +130,9 @@ impl Scheduler<'_> {
         // 2. Decide whether the occurrence should start. An occurrence is ignored if it was due
         //    before the schedule was first registered, or before the job was last resumed.
         let earliest = first_seen_at.max(self.resumed_at(pause, now).await);
+        // It is also ignored if it has completed, or if the job is paused. `self.completed` remembers
+        // the completed occurrence across calls, because the servers may lose its record.
         if is_completed {
-            // Cache the completion, because the servers may lose its record.
             self.completed = Some(at);
         }
         let decision = if self.completed == Some(at) || pause.is_open() {
@@ -139,6 +143,7 @@ impl Scheduler<'_> {
 
         // 3. Serve an operator's request for a run. If the occurrence is about to start, its run
         //    serves the request, so that the work is not done twice. Otherwise start an extra run.
+        //    `take_trigger` closes the request on the servers, so that no other replica serves it too.
         let request = self.take_trigger(trigger, now).await?;
         if let Some(requested_at) = request {
             let needs_extra_run = decision != Decision::Start;
@@ -156,6 +161,9 @@ impl Scheduler<'_> {
         // 5. Add the decision to the history, and store the history.
         let skipped = self.apply(decision, &mut history, earliest, at, now);
         self.store_decision(&*lease, decision, &mut history, &stored).await?;
+
+        // Remember the registration time and the latest handled occurrence. If the servers lose the
+        // history, step 1 of a later call restores both.
         self.first_seen_at = Some(first_seen_at);
         self.last_handled = history.latest();
         self.report_skipped(skipped);

@@ -293,12 +293,14 @@ impl<'a> Scheduler<'a> {
 
             let occurrence = self.schedule.current(self.now());
             let mut progress = Progress { occurrence, attempts: 0, is_done: false };
+            // `next_run` waits for each run, and returns `None` once the next occurrence is due.
             while let Some(run) = self.next_run(&mut progress).await? {
-                // `taken` is an operator's request for a run that this replica has accepted. Any
-                // run fulfils it, whether scheduled or extra.
+                // `self.taken` holds an operator's request that this replica has accepted but not yet
+                // served. This run serves it, so clear it, or the next claim would serve it again.
                 self.taken = None;
                 if run.occurrence.is_none() {
-                    // An extra run does not count as an attempt of the occurrence.
+                    // This is an extra run, which an operator has requested outside the schedule. It
+                    // does not count as an attempt of the occurrence.
                     let earlier_failures = 0;
                     self.attempt(run, earlier_failures, job.clone()).await?;
                 } else {

@@ -61,8 +61,9 @@ impl Monitor {
             let change = self.locker.backend.subscribe(&RecordKind::STATES, &self.name).await;
             let polled = next_poll(&self.locker, &self.name).await;
 
-            // If this replica remembers a newer record than the stored one, the servers have lost
-            // an update.
+            // `latest_pause` and `latest_trigger` merge the stored record into this replica's memory,
+            // and return the record that applies. If that differs from the stored one, the servers
+            // have lost an update.
             let stored_pause = polled.pause;
             let stored_trigger = polled.trigger;
             let pause = self.latest_pause(stored_pause);
@@ -85,7 +86,7 @@ impl Monitor {
             }
 
             // If the backend supports subscriptions, postpone the next read until a record changes
-            // or `Self::until` needs a fresh read.
+            // or the scheduler requests a fresh read through `self.wanted`.
             if let Some(change) = change {
                 tokio::select! {
                     biased;

@@ -176,8 +176,10 @@ impl Locker {
     /// slots. Returns the reader's slot or the writer's gate. Starts over if the gate is lost
     /// during `step`, or if the guard to return is no longer valid.
     ///
-    /// `step` receives the remainder of the wait timeout. With `first_attempt_params`, a reader
-    /// gives its gate a shorter TTL, which limits how long it blocks the gate if it is paused.
+    /// `step` receives the remainder of the wait timeout, and returns which lock the caller keeps.
+    ///
+    /// `first_attempt_params` replaces the default parameters of the gate, for the first attempt only.
+    /// A reader passes a shorter TTL, which limits how long it blocks the gate if it is paused.
     async fn behind_gate<G: Guard, F: Future<Output = Result<Keep<G>, AcquireError>>>(
         &self,
         name: &str,
@@ -209,7 +211,7 @@ impl Locker {
                     }
                 }
             } else {
-                // A loss is permanent, so this guard fails the next check and is not returned.
+                // The gate was lost. It stays lost, so the checks below start over or time out.
                 gate
             };
 

@@ -155,6 +155,9 @@ struct State<'a> {
 impl<'a> State<'a> {
     /// Creates a state whose first search is due at once. That search reads no holders, and instead
     /// tries `guesses`: the slots in random order.
+    ///
+    /// `turns` is a local semaphore. When several queued requests are handed a slot at once, it lets
+    /// only one per caller extend its slot to the full TTL.
     fn new(locker: &'a Locker, slots: &'a Slots, turns: &'a Semaphore) -> Self {
         let order = slots.shuffled(locker.random.bits());
         let held = locker.semaphores.last_held(slots);
@@ -175,6 +178,7 @@ impl<'a> State<'a> {
             pause: MIN_PAUSE,
             search_at: Instant::now(),
             is_retry: false,
+            // The client queues for no slot until a search has failed.
             window: None,
             unqueued_slots: order.into(),
             turns,

@@ -23,9 +23,13 @@ pub(super) fn unexplained(
     let interruptions = merge(interruptions);
 
     // Only the start of a node's fault counts, or one dead node would explain every later loss.
+    // A node that was only briefly unresponsive explains no loss.
+    let is_brief_stall = |fault: &NodeFault| {
+        fault.state == State::Unresponsive && length(&fault.period) < long_stall
+    };
     let mut starts: Vec<_> = faults
         .iter()
-        .filter(|fault| fault.state != State::Unresponsive || length(&fault.period) >= long_stall)
+        .filter(|fault| !is_brief_stall(fault))
         .map(|fault| fault.period.start)
         .collect();
     starts.sort_unstable();
@@ -36,9 +40,11 @@ pub(super) fn unexplained(
         let from = loss.saturating_sub(ttl.mul_f64(1.5));
         let window = from..loss.saturating_add(MAX_OBSERVATION_DELAY);
 
+        // A fault began in the window if the first one to begin at or after `from` did.
         let next_start = starts.get(starts.partition_point(|start| *start < from));
         let has_fault = next_start.is_some_and(|start| window.contains(start));
-        if !has_fault && time_within(&interruptions, &window) < long_stall {
+        let is_explained = has_fault || time_within(&interruptions, &window) >= long_stall;
+        if !is_explained {
             unexplained.push(loss);
         }
     }

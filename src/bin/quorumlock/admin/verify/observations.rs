@@ -128,13 +128,16 @@ impl Observations {
         status: &NodeStatus,
         now: Duration,
     ) -> Option<&Event> {
-        // Requests time out while this process is paused, whatever the node does.
+        // Requests time out while this process is paused, even on a healthy node. Ignore `Unresponsive`
+        // right after such a pause, which `self.stalls` records.
         let has_just_resumed = self.stalls.last().is_some_and(|stall| {
             losses::length(stall) > MIN_OUTAGE && now.saturating_sub(stall.end) < BRIEF_STALL
         });
         if has_just_resumed && status.state == NodeState::Unresponsive {
             return None;
         }
+
+        // `record` returns `None` if the node's state is unchanged.
         let state = self.nodes.record(index, &status.state, now)?;
 
         // A state's text can end with advice for applications, after a semicolon. The event omits

@@ -102,7 +102,8 @@ impl<'a> Workload<'a> {
         self.run_new(&locker).await.map_err(|error| error.to_string())
     }
 
-    /// Waits until a new client can lock, requests each held lock once, and then contends for [`LIFETIME`].
+    /// Runs one replacement client, `locker`. Waits until it can lock, requests each held lock once,
+    /// and then contends for [`LIFETIME`]. Fails only on an error that is not retryable.
     async fn run_new(&self, locker: &Locker) -> Result<(), AcquireError> {
         // Retry with the same client, because some quarantines only elapse while it is connected.
         let name = format!("{}:probe-{}", self.prefix, OwnerId::random());
@@ -117,9 +118,11 @@ impl<'a> Workload<'a> {
             self.new_client_failed(&error.to_string(), is_quarantined);
             sleep(self.pace.poll).await;
         }
+        // The client can lock, which ends any outage that `new_client_failed` has recorded.
         self.observer.seen.borrow_mut().new_client_outage = None;
 
         // If this client has reached a different master, it is granted locks that are still held.
+        // `hold` records such a grant as a second holder, and releases it. A refusal is ignored.
         for name in self.held_locks() {
             let result = locker.try_acquire_fenced(&name).await;
             let hold_for = Duration::ZERO;
@@ -127,6 +130,7 @@ impl<'a> Workload<'a> {
             self.hold(result, hold_for, pause_after).await?;
         }
 
+        // Contend for two shared locks: `take_turns` queues for one, and `lead` polls the other.
         tokio::select! {
             error = self.take_turns(locker) => Err(error),
             error = self.lead(locker, SHORT_HOLD) => Err(error),

@@ -83,7 +83,7 @@ pub(super) async fn verify(fleet: &Fleet, verify: &Verify) -> Result<End, Failur
 async fn test(fleet: &Fleet, verify: &Verify, operator: &Locker) -> Result<End, Failure> {
     // 1. Report a bad path or bad settings before the test starts.
     let plot = verify.plot.as_deref().map(create_plot).transpose()?;
-    // Each client that runs recipes takes one of these builders, because its launch cannot fail.
+    // Create a builder for each recipe client now, because launching a client cannot return an error.
     let builders: Result<Vec<_>, _> = (0..verify.clients).map(|_| fleet.builder()).collect();
     let builders = RefCell::new(builders?);
     let prefix = scratch_prefix(operator).await;
@@ -131,6 +131,8 @@ async fn test(fleet: &Fleet, verify: &Verify, operator: &Locker) -> Result<End, 
     if !is_clean {
         note(&cleanup::advice(&plan));
     }
+
+    // 5. Check the history and the observations, and print the report.
     conclude(verify, &history, &observer.seen.take(), elapsed.get(), plot)
 }
 

@@ -125,18 +125,6 @@ impl Roots {
     }
 }
 
-/// Chooses the error for a certificate that the rules of libpq refuse. rustls has the more detailed
-/// errors, unless it accepted the certificate or refused its format (`Other`).
-fn most_informative_error(
-    rustls_result: Result<(), Error>,
-    libpq_error: CertificateError,
-) -> Error {
-    match rustls_result {
-        Ok(()) | Err(Error::InvalidCertificate(CertificateError::Other(_))) => libpq_error.into(),
-        Err(detailed) => detailed,
-    }
-}
-
 #[derive(Debug)]
 struct Verifier {
     algorithms: WebPkiSupportedAlgorithms,
@@ -156,40 +144,39 @@ impl ServerCertVerifier for Verifier {
     ) -> Result<ServerCertVerified, Error> {
         let Some(roots) = &self.roots else { return Ok(ServerCertVerified::assertion()) };
         let algorithms = self.algorithms.all;
-        // Applies the strict rules of rustls. The host name is checked only if one is given.
-        let verify_strictly = |store: &RootCertStore, chain: &[CertificateDer<'_>], host| {
+        let strictly = |store: &RootCertStore, chain: &[CertificateDer<'_>], checks_name: bool| {
             let leaf = leaf.try_into()?;
             verify_server_cert_signed_by_trust_anchor(&leaf, store, chain, now, algorithms)?;
-            match host {
-                Some(host) => verify_server_name(&leaf, host),
-                None => Ok(()),
-            }
+            if checks_name { verify_server_name(&leaf, name) } else { Ok(()) }
         };
 
-        // 1. Try the system's roots, by the rules of rustls. The host name must always match.
-        match verify_strictly(&roots.system, intermediates, Some(name)) {
+        // 1. The system's roots, by the rules of rustls. The host name must always match.
+        match strictly(&roots.system, intermediates, true) {
             Ok(()) => return Ok(ServerCertVerified::assertion()),
             Err(error) if roots.bundle.is_empty() => return Err(error),
             Err(_) => {}
         }
 
-        // 2. Try the bundle, whose roots are in `roots.private`, by the rules of rustls. A bundle that
-        //    was inherited from the environment was chosen for libpq, so it must pass step 3 anyway.
-        let required_name = roots.checks_name.then_some(name);
+        // 2. The bundle, whose roots are in `roots.private`, by the rules of rustls. If the bundle was
+        // inherited from the environment, step 3 decides even after a success here.
         let issuers = [intermediates, &roots.bundle].concat();
-        let strict = verify_strictly(&roots.private, &issuers, required_name);
+        let strict = strictly(&roots.private, &issuers, roots.checks_name);
         if strict.is_ok() && !roots.is_inherited {
             return Ok(ServerCertVerified::assertion());
         }
 
-        // 3. Try the bundle, by the rules of libpq.
+        // 3. The bundle, by the rules of libpq.
         let chain = Chain { intermediates, roots: &roots.bundle, now, algorithms };
-        if let Err(libpq_error) = chain.verify(leaf, required_name) {
-            return Err(most_informative_error(strict, libpq_error));
+        if let Err(error) = chain.verify(leaf, roots.checks_name.then_some(name)) {
+            // rustls has the more detailed errors, unless it accepted the certificate or refused its
+            // format (`Other`).
+            return Err(match strict {
+                Ok(()) | Err(Error::InvalidCertificate(CertificateError::Other(_))) => error.into(),
+                Err(detailed) => detailed,
+            });
         }
-
-        // libpq would now check the certificate revocation list (CRL), if there is one. This client
-        // cannot, so it refuses the certificate. Steps 1 and 2 ignore the CRL.
+        // libpq would now check the revocation list. This client cannot, so it accepts nothing by
+        // the rules of libpq. The rules of rustls in steps 1 and 2 ignore that list.
         if roots.has_crl {
             return Err(Error::General(UNCHECKED_CRL.to_owned()));
         }

@@ -98,66 +98,41 @@ impl Chain<'_> {
         Ok(())
     }
 
-    /// Follows the issuers from `leaf`, the server's certificate, and succeeds if they lead to a
-    /// self-signed root in the *bundle*: the certificates that the user trusts.
-    ///
-    /// `name` is the host to verify, if any. It matters here only if an issuer has name constraints.
     fn check_issuers(
         &self,
         leaf: &Parsed<'_>,
         name: Option<&ServerName<'_>>,
     ) -> Result<(), CertificateError> {
-        let bundle = Parsed::all(self.roots);
-        let sent = Parsed::all(self.intermediates);
-
-        // The chain so far. It ends with `subject`, the certificate whose issuer is needed next.
+        let (bundle, sent) = (Parsed::all(self.roots), Parsed::all(self.intermediates));
         let mut path = vec![leaf];
-        let mut subject = leaf;
-        // Whether issuers come from the bundle, rather than from the certificates that the server sent.
-        // As in OpenSSL, the search moves to the bundle as soon as it has a match, and stays there.
-        let mut is_bundled = false;
-
+        let (mut subject, mut is_bundled) = (leaf, false);
         for depth in 0..=MAX_INTERMEDIATES {
-            // 1. Find the first currently valid certificate that `subject` names as its issuer.
-            //    OpenSSL tries no other candidate if that one fails a later check.
-            let is_named = |candidate: &Parsed<'_>| names_issuer(subject.tbs(), candidate.tbs());
+            // OpenSSL prefers the bundle, never leaves it again, and tries only one issuer.
+            let is_named = |it: &Parsed<'_>| names_issuer(subject.tbs(), it.tbs());
             is_bundled |= bundle.iter().any(is_named);
-            let candidates = if is_bundled { &bundle } else { &sent };
-            let issuer = candidates
+            let issuer = if is_bundled { &bundle } else { &sent }
                 .iter()
                 .find(|it| is_named(it) && self.check_current(it.tbs()).is_ok())
                 .ok_or(CertificateError::UnknownIssuer)?;
-            // `tbs` ("to be signed") holds the fields of the issuer's certificate.
             let tbs = issuer.tbs();
-            // An intermediate in the bundle is not a root, because its issuers' restrictions apply too.
+            // An intermediate in the bundle is no anchor, because the restrictions of its issuers apply too.
             let is_root = is_bundled && is_own_issuer(tbs);
-
-            // 2. A subject that names itself as its issuer ends the chain. It is trusted only if that
-            //    very certificate is a root in the bundle.
             if is_named(subject) {
                 let is_trusted = is_root && issuer.der == subject.der;
-                return if is_trusted { Ok(()) } else { Err(CertificateError::UnknownIssuer) };
+                return is_trusted.then_some(()).ok_or(CertificateError::UnknownIssuer);
             }
-
-            // 3. The issuer must be a CA, must have signed `subject`, and must permit the names in
-            //    `path`. A v1 certificate has no CA flag, so it counts as a CA only if it is a root.
+            // A v1 certificate cannot say that it is a CA, so it is one only as a root.
             let is_v1 = tbs.version == Version::V1 && tbs.extensions.is_none();
             let may_issue = is_ca(tbs, depth) || (is_root && is_v1);
-            let is_valid_issuer =
-                may_issue && self.has_issued(tbs, subject) && self.permits(issuer, &path, name);
-            if !is_valid_issuer {
-                return Err(CertificateError::UnknownIssuer);
+            if !(may_issue && self.has_issued(tbs, subject) && self.permits(issuer, &path, name)) {
+                break;
             }
-
-            // 4. Stop at a root, or continue with the issuer's own issuer.
             if is_root {
                 return Ok(());
             }
             path.push(issuer);
             subject = issuer;
         }
-
-        // The chain has too many intermediates.
         Err(CertificateError::UnknownIssuer)
     }
 

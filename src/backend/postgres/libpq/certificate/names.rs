@@ -12,9 +12,7 @@ use x509_cert::{
             db::{rfc3280::EMAIL_ADDRESS, rfc4519::CN},
         },
     },
-    ext::pkix::{
-        NameConstraints, SubjectAltName, constraints::name::GeneralSubtree, name::GeneralName,
-    },
+    ext::pkix::{NameConstraints, SubjectAltName, name::GeneralName},
     name::Name,
 };
 
@@ -94,45 +92,31 @@ pub(super) fn has_valid_names(tbs: &TbsCertificate) -> bool {
     canonical(&tbs.subject).is_some() && tbs.get::<AlternativeNames<'_>>().is_ok()
 }
 
-/// Whether a CA's name constraints allow the names that rustls does not check: the email addresses
-/// in each subject, and the host names in the server's common name.
-///
-/// `path` holds the certificates below that CA, starting with the server's.
+/// Applies name constraints to the names that rustls ignores. `path` starts with the server.
 pub(super) fn permits_subjects(constraints: NameConstraints, path: &[&TbsCertificate]) -> bool {
-    let permitted_subtrees = constraints.permitted_subtrees.unwrap_or_default();
-    let excluded_subtrees = constraints.excluded_subtrees.unwrap_or_default();
-
-    // Email constraints apply to every certificate.
-    let mail = [email_constraints(&permitted_subtrees), email_constraints(&excluded_subtrees)];
+    let subtrees = [constraints.permitted_subtrees, constraints.excluded_subtrees]
+        .map(Option::unwrap_or_default);
+    let mail = subtrees
+        .each_ref()
+        .map(|all| -> Vec<_> { all.iter().filter_map(|it| email_name(&it.base)).collect() });
     if !path.iter().all(|tbs| permits_addresses(&mail, tbs)) {
         return false;
     }
-
-    // DNS constraints apply to the server's common names. A malformed name fails the check.
-    let permitted = dns_constraints(&permitted_subtrees);
-    let excluded = dns_constraints(&excluded_subtrees);
+    let [permitted, excluded] =
+        subtrees.map(|all| -> Vec<_> { all.iter().filter_map(|it| dns_name(&it.base)).collect() });
     let Some(hosts) = path.first().and_then(|leaf| common_host_names(leaf)) else { return false };
     hosts.iter().all(|host| {
-        let contains_host = |domain: &String| is_in_domain(host, domain);
-        let is_permitted = permitted.is_empty() || permitted.iter().any(contains_host);
-        is_permitted && !excluded.iter().any(contains_host)
+        let contains_host = |domain: &String| {
+            host.strip_suffix(domain).is_some_and(|rest| {
+                rest.is_empty()
+                    || rest.ends_with('.')
+                    || domain.is_empty()
+                    || domain.starts_with('.')
+            })
+        };
+        (permitted.is_empty() || permitted.iter().any(contains_host))
+            && !excluded.iter().any(contains_host)
     })
-}
-
-fn email_constraints(subtrees: &[GeneralSubtree]) -> Vec<&str> {
-    subtrees.iter().filter_map(|subtree| email_name(&subtree.base)).collect()
-}
-
-fn dns_constraints(subtrees: &[GeneralSubtree]) -> Vec<String> {
-    subtrees.iter().filter_map(|subtree| dns_name(&subtree.base)).collect()
-}
-
-/// Whether `host` is `domain` or one of its subdomains. An empty domain contains every host.
-fn is_in_domain(host: &str, domain: &str) -> bool {
-    let Some(prefix) = host.strip_suffix(domain) else { return false };
-    let is_at_label_boundary =
-        prefix.is_empty() || prefix.ends_with('.') || domain.starts_with('.');
-    is_at_label_boundary || domain.is_empty()
 }
 
 /// Applies email constraints to the subject. An `SmtpUTF8Mailbox` is not evaluated, so it fails any of them.

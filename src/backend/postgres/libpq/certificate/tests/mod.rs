@@ -20,8 +20,6 @@ use crate::backend::postgres::libpq::RootSource;
 type Edit = fn(&mut [CertificateParams; 3]);
 
 /// Verifies a root, an intermediate and a leaf with the common name `*.db.test`, after `edit` has changed them.
-///
-/// With `has_other_root`, the trusted root has another key than the one that signed the intermediate.
 fn verify(host: &str, has_other_root: bool, edit: Edit) -> Result<(), CertificateError> {
     let mut params = ["root", "intermediate", "*.db.test"].map(|name| {
         let mut params = CertificateParams::default();
@@ -30,26 +28,21 @@ fn verify(host: &str, has_other_root: bool, edit: Edit) -> Result<(), Certificat
         params
     });
     edit(&mut params);
-
     let keys = [(); 4].map(|()| KeyPair::generate().unwrap());
-    let [root_key, middle_key, leaf_key, other_key] = &keys;
-    let [root, middle, leaf] = &params;
+    let ([root, middle, leaf], [root_key, middle_key, leaf_key, other_key]) = (&params, &keys);
     let trusted = root.self_signed(if has_other_root { other_key } else { root_key }).unwrap();
     let leaf = leaf.signed_by(leaf_key, &Issuer::from_params(middle, middle_key)).unwrap();
     let middle = middle.signed_by(middle_key, &Issuer::from_params(root, root_key)).unwrap();
     let certificates = [middle.into(), trusted.into()];
-
-    let verify_with = |intermediates, roots| {
+    let verify = |intermediates, roots| {
         let algorithms = crate::types::tls::provider().signature_verification_algorithms.all;
         Chain { intermediates, roots, now: UnixTime::now(), algorithms }
             .verify(leaf.der(), Some(&host.try_into().unwrap()))
     };
     let (middle, root) = certificates.split_at(1);
-    let result = verify_with(middle, root);
-
-    // Moving the intermediate into the bundle of roots changes nothing, but it cannot replace the root.
-    assert_eq!(verify_with(&[], &certificates), result, "with the intermediate in the bundle");
-    assert!(verify_with(root, middle).is_err(), "with only the intermediate in the bundle");
+    let result = verify(middle, root);
+    assert_eq!(verify(&[], &certificates), result, "with the intermediate in the bundle");
+    assert!(verify(root, middle).is_err(), "with only the intermediate in the bundle");
     result
 }
 

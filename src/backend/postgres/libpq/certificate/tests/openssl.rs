@@ -44,45 +44,25 @@ impl Case {
         format!("length {length}, key identifiers: {has_key_identifiers}, {edits:?}")
     }
 
-    /// Returns the position of a certificate's issuer. The server is at 0, and the root, which comes
-    /// last, is its own issuer.
-    fn issuer_of(&self, position: usize) -> usize {
-        (position + 1).min(self.length - 1)
-    }
-
-    /// Returns the unsigned chain, server first, with the edits applied. `index` numbers the case.
-    fn drafts(&self, index: usize) -> Vec<Draft> {
+    fn build(&self, index: usize) -> Certificates {
+        let issuer = |position: usize| (position + 1).min(self.length - 1);
         let mut drafts: Vec<_> =
             (0..self.length).map(|at| Draft::new(index, at, self.length)).collect();
-        if self.has_key_identifiers {
-            for (at, draft) in drafts.iter_mut().enumerate() {
-                draft.identify(at.try_into().unwrap(), self.issuer_of(at).try_into().unwrap());
-            }
+        for (at, draft) in drafts.iter_mut().enumerate().filter(|_| self.has_key_identifiers) {
+            draft.identify(at.try_into().unwrap(), issuer(at).try_into().unwrap());
         }
         for (at, (_, edit)) in &self.edits {
             edit(&mut drafts[*at]);
         }
-
-        // Start at the root, so that an issuer's name is final before it is copied.
         for at in (0..self.length).rev() {
             if drafts[at].has_issuers_name {
-                drafts[at].tbs.subject = drafts[self.issuer_of(at)].tbs.subject.clone();
+                drafts[at].tbs.subject = drafts[issuer(at)].tbs.subject.clone();
             }
         }
-        drafts
-    }
-
-    /// Signs the chain, and sorts it into the server's certificate, the others that the server sends,
-    /// and the bundle that the client trusts.
-    fn build(&self, index: usize) -> Certificates {
-        let drafts = self.drafts(index);
-        let mut leaf = None;
-        let mut sent = Vec::new();
-        let mut bundle = Vec::new();
-        for (at, original) in drafts.iter().enumerate() {
-            // A twin is an edited copy. It comes first, so `leaf` ends up as the original.
-            for draft in original.with_twin() {
-                let signed = draft.sign(&drafts[self.issuer_of(at)]);
+        let (mut leaf, mut sent, mut bundle) = (None, Vec::new(), Vec::new());
+        for (at, draft) in drafts.iter().enumerate() {
+            for draft in draft.with_twin() {
+                let signed = draft.sign(&drafts[issuer(at)]);
                 if at == 0 {
                     leaf = Some(signed.clone());
                 } else if draft.is_sent {

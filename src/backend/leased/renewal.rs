@@ -182,7 +182,7 @@ struct Due {
 }
 
 /// The result of visiting every lease.
-struct Scan<L> {
+struct Findings<L> {
     /// The leases that were removed from the schedule.
     expired: Vec<Arc<L>>,
     /// The leases that need a renewal and have none running, in order of expiry.
@@ -206,7 +206,7 @@ struct Scheduler<L: Renewable> {
 impl<L: Renewable> Scheduler<L> {
     async fn run(self) {
         loop {
-            let Scan { expired, due, is_late, running, demand, next_scan } = self.scan();
+            let Findings { expired, due, is_late, running, demand, next_scan } = self.scan();
             // Signalled after the scan has released its mutex, because this wakes application tasks.
             for lease in expired {
                 lease.end();
@@ -234,8 +234,8 @@ impl<L: Renewable> Scheduler<L> {
     }
 
     /// Removes the expired leases from the schedule, and finds those that are due for renewal.
-    fn scan(&self) -> Scan<L> {
-        let mut scan = Scan {
+    fn scan(&self) -> Findings<L> {
+        let mut found = Findings {
             expired: Vec::new(),
             due: Vec::new(),
             is_late: false,
@@ -248,31 +248,31 @@ impl<L: Renewable> Scheduler<L> {
         state.entries.retain(|key, Entry { lease, renewal }| {
             let remaining = lease.remaining();
             if remaining.is_zero() {
-                scan.expired.push(Arc::clone(lease));
+                found.expired.push(Arc::clone(lease));
                 return false;
             }
-            scan.demand.add(&lease.params);
+            found.demand.add(&lease.params);
 
             // A lease with little time to spare brings the next scan forward.
             let interval = scan_interval(lease, remaining);
             if interval < POLL_INTERVAL {
-                scan.next_scan = scan.next_scan.min(due_after(interval));
+                found.next_scan = found.next_scan.min(due_after(interval));
             }
 
             renewal.take_if(|task| task.is_finished());
             if renewal.is_some() {
-                scan.running = scan.running.saturating_add(1);
+                found.running = found.running.saturating_add(1);
             } else if let Some(overdue) = lease.overdue() {
-                scan.is_late |= overdue.saturating_mul(4) > lease.params.ttl;
-                scan.due.push(Due { remaining, key: *key });
+                found.is_late |= overdue.saturating_mul(4) > lease.params.ttl;
+                found.due.push(Due { remaining, key: *key });
             }
             true
         });
-        state.next_scan = scan.next_scan;
+        state.next_scan = found.next_scan;
         drop(state);
 
-        scan.due.sort_unstable();
-        scan
+        found.due.sort_unstable();
+        found
     }
 
     fn renew(&self, key: u64, slot: OwnedSemaphorePermit) {

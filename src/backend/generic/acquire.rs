@@ -262,7 +262,7 @@ impl Session {
             identity: self.identity.clone(),
             ttl: params.ttl,
             waits: params.may_queue && !left.is_zero(),
-            // Set if this waiter's writes to the queue keep conflicting.
+            // Set if this waiter's writes to the queue or the lock keep conflicting.
             is_starved: pacing.is_starved(self.calls.clock.now()),
             has_given_up,
             // After a failed write, a waiter tests the store on this key before it writes the lock.

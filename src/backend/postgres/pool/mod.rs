@@ -187,7 +187,7 @@ impl Pool {
                 driver: AbortOnDropHandle::new(connector.spawner.spawn(driver.run())),
             }
         };
-        // The reserved queue serves renewals and probes.
+        // The reserved queue serves renewals, probes and schema management.
         let reserved = start_queue(Role::Reserved { interrupted: None });
         let general = [Role::General; 3].map(start_queue);
 

@@ -144,7 +144,8 @@ impl<N: Node + Admin> Nodes<N> {
         let (servers, _unreachable) = self.connect().await?;
         self.check_locks(&servers).await?;
 
-        // `view` has the state of every node, and `at` has the current time and an ID for a new marker.
+        // `view` has the state of each reachable node, and `at` has the current time and an ID for a
+        // new marker.
         let (view, at) = self.inspect(&servers).await?;
         // The new markers store this number, which orders this command after every earlier `fleet admit`.
         let clearing = self.fleet.next_clearing(&view, at.unix_ms);

@@ -466,7 +466,7 @@ impl Task {
         }
 
         // Restore the key on the nodes that reported it missing. Wait for the verdict first, because the
-        // lock may turn out to be lost.
+        // lock may turn out to be lost. If the round times out first, `time_out_rounds` restores it.
         if round.judged {
             round.repair(&self.inbox);
         }

@@ -73,7 +73,8 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Finding> {
             _ => Disagreement { since: entry.at, is_ready, probes: 1 },
         };
 
-        // A disagreement that has lasted too long stays closed, so that it is reported at most once.
+        // A disagreement that has lasted too long stays closed. If the probes keep disagreeing, they
+        // open a new one, which can be reported too.
         if disagreement.is_too_long(sent_at, entry.at) {
             findings.extend(disagreement.finding(facts, client, entry.at));
         } else {

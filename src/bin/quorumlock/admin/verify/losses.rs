@@ -23,7 +23,7 @@ pub(super) fn unexplained(
     let interruptions = merge(interruptions);
 
     // Only the start of a node's fault counts, or one dead node would explain every later loss.
-    // A node that was only briefly unresponsive explains no loss.
+    // A node that was only briefly unresponsive does not count as a fault.
     let is_brief_stall = |fault: &NodeFault| {
         fault.state == State::Unresponsive && length(&fault.period) < long_stall
     };
